@@ -85,6 +85,9 @@ mod file_identity;
 
 mod legacy;
 
+#[cfg(test)]
+mod crash_tests;
+
 pub use any::AnyStore;
 pub use batch::{Batch, KEY_LEN_MAX, VALUE_LEN_MAX};
 pub use contents::DiskContents;

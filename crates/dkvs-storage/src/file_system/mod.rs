@@ -13,6 +13,9 @@ mod os;
 
 mod page_cache;
 
+#[cfg(test)]
+pub(crate) mod simulated;
+
 use std::fmt::Debug;
 use std::fs::TryLockError;
 use std::io::{self, IoSlice, Read, Write};

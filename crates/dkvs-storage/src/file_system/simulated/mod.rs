@@ -1,0 +1,297 @@
+//! A file system in memory that can fail any one operation, and records its changes.
+//!
+//! A test applies the first changes of that record to a [`Disk`], and asks what a power cut would leave of it. Paths
+//! are absolute. Locks always succeed, and space never runs out by itself.
+
+mod disk;
+
+#[cfg(test)]
+mod power_cut;
+
+#[cfg(test)]
+pub(crate) mod random;
+
+use std::fs::TryLockError;
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use rustix::io::Errno;
+
+use self::disk::SECTOR_LEN;
+pub(crate) use self::disk::{Change, Disk};
+use super::{Access, File, FileSystem, Metadata};
+use crate::files::Dir;
+
+/// Its clones share one disk.
+#[derive(Clone, Debug)]
+pub(crate) struct SimulatedFileSystem(Arc<Mutex<State>>);
+
+/// A change of the disk, and the operation that has made it.
+#[derive(Clone, Debug)]
+pub(crate) struct Event {
+    pub(crate) verb: &'static str,
+    pub(crate) path: PathBuf,
+    pub(crate) change: Change,
+}
+
+#[derive(Debug)]
+struct State {
+    disk: Disk,
+    events: Vec<Event>,
+    operations: usize,
+    /// The number of the operation that is to fail, and its error.
+    fault: Option<(usize, Errno)>,
+    /// Describes that operation, once it has failed.
+    failure: Option<String>,
+}
+
+/// An operation in progress.
+struct Operation<'a> {
+    state: MutexGuard<'a, State>,
+    verb: &'static str,
+    path: &'a Path,
+    error: Option<Errno>,
+}
+
+#[derive(Debug)]
+struct SimulatedFile {
+    fs: SimulatedFileSystem,
+    path: PathBuf,
+    inode: usize,
+    position: usize,
+}
+
+impl SimulatedFileSystem {
+    pub(crate) fn new(disk: Disk) -> Self {
+        let state = State { disk, events: Vec::new(), operations: 0, fault: None, failure: None };
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    pub(crate) fn dir(&self, path: &str) -> Dir {
+        Dir { fs: Arc::new(self.clone()), path: path.into() }
+    }
+
+    /// Makes the operation with this number fail. The first one has number 0.
+    pub(crate) fn fail(&self, operation: usize, error: Errno) {
+        self.lock().fault = Some((operation, error));
+    }
+
+    /// Describes the operation that was made to fail, if it has happened.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.lock().failure.clone()
+    }
+
+    /// How many operations there have been, reads included.
+    pub(crate) fn operations(&self) -> usize {
+        self.lock().operations
+    }
+
+    pub(crate) fn events(&self) -> Vec<Event> {
+        self.lock().events.clone()
+    }
+
+    pub(crate) fn event_count(&self) -> usize {
+        self.lock().events.len()
+    }
+
+    pub(crate) fn disk(&self) -> Disk {
+        self.lock().disk.clone()
+    }
+
+    /// Begins an operation that has no effect if it fails.
+    fn begin<'a>(&'a self, verb: &'static str, path: &'a Path) -> io::Result<Operation<'a>> {
+        let operation = self.begin_partial(verb, path);
+        operation.result()?;
+        Ok(operation)
+    }
+
+    /// Begins an operation that has an effect even if it fails.
+    fn begin_partial<'a>(&'a self, verb: &'static str, path: &'a Path) -> Operation<'a> {
+        let mut state = self.lock();
+        let number = state.operations;
+        state.operations += 1;
+        let error = state.fault.filter(|(faulty, _)| *faulty == number).map(|(_, error)| error);
+        if let Some(error) = error {
+            state.failure = Some(format!("operation {number}, {verb} {}: {error}", path.display()));
+        }
+        Operation { state, verb, path, error }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Operation<'_> {
+    fn result(&self) -> io::Result<()> {
+        self.error.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    fn apply(&mut self, change: Change) {
+        self.state.disk.apply(change.clone());
+        self.state.events.push(Event { verb: self.verb, path: self.path.into(), change });
+    }
+
+    fn find(&self) -> io::Result<usize> {
+        self.state.disk.find(self.path)
+    }
+
+    fn create(&mut self, is_dir: bool) -> io::Result<()> {
+        let (dir, name) = self.state.disk.locate(self.path)?;
+        self.apply(Change::Create { dir, name, is_dir });
+        Ok(())
+    }
+
+    fn metadata(&self, number: usize) -> Metadata {
+        let inode = &self.state.disk.inodes[number];
+        Metadata { len: inode.len() as u64, is_dir: inode.is_dir, identity: (0, number as u64) }
+    }
+}
+
+impl FileSystem for SimulatedFileSystem {
+    fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn File>> {
+        let mut operation = self.begin("open", path)?;
+        match access {
+            Access::Read | Access::ReadCached | Access::ReadWrite => {}
+            Access::CreateNew if operation.find().is_ok() => return Err(ErrorKind::AlreadyExists.into()),
+            Access::CreateNew | Access::Overwrite => operation.create(false)?,
+        }
+        let inode = operation.find()?;
+        Ok(Box::new(SimulatedFile { fs: self.clone(), path: path.into(), inode, position: 0 }))
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let operation = self.begin("read", path)?;
+        let inode = &operation.state.disk.inodes[operation.find()?];
+        let mut bytes = vec![0; inode.len()];
+        inode.read(&mut bytes, 0);
+        Ok(bytes)
+    }
+
+    fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        let operation = self.begin("stat", path)?;
+        Ok(operation.metadata(operation.find()?))
+    }
+
+    fn names(&self, dir: &Path) -> io::Result<Vec<String>> {
+        let operation = self.begin("list", dir)?;
+        Ok(operation.state.disk.inodes[operation.find()?].names.keys().cloned().collect())
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        let mut operation = self.begin("mkdir", path)?;
+        if operation.find().is_ok() {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        operation.create(true)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        assert_eq!(from.parent(), to.parent(), "a rename stays in its directory");
+        let mut operation = self.begin("rename", from)?;
+        operation.find()?;
+        let (dir, from) = operation.state.disk.locate(from)?;
+        let (_, to) = operation.state.disk.locate(to)?;
+        operation.apply(Change::Rename { dir, from, to });
+        Ok(())
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        let mut operation = self.begin("remove", path)?;
+        operation.find()?;
+        let (dir, name) = operation.state.disk.locate(path)?;
+        operation.apply(Change::Remove { dir, name });
+        Ok(())
+    }
+
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
+        self.begin("statvfs", dir).map(|_| 1 << 40)
+    }
+}
+
+impl File for SimulatedFile {
+    fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
+        let operation = self.fs.begin("read", &self.path)?;
+        let inode = &operation.state.disk.inodes[self.inode];
+        let offset = usize::try_from(offset).map_err(io::Error::other)?;
+        if offset.saturating_add(into.len()) > inode.len() {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        inode.read(into, offset);
+        Ok(())
+    }
+
+    fn read_cached_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_exact_at(into, offset)
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let mut operation = self.fs.begin_partial("write", &self.path);
+        let offset = usize::try_from(offset).map_err(io::Error::other)?;
+        let mut end = offset + bytes.len();
+        if operation.error.is_some() {
+            // It gets as far as the last sector boundary in its first half.
+            end = offset.midpoint(end) / SECTOR_LEN * SECTOR_LEN;
+        }
+        if end > offset {
+            let bytes = Bytes::copy_from_slice(&bytes[..end - offset]);
+            operation.apply(Change::Write { file: self.inode, offset, bytes });
+        }
+        operation.result()
+    }
+
+    fn write_pieces_at(&self, pieces: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &**piece).collect();
+        self.write_all_at(&pieces.concat(), offset)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        let mut operation = self.fs.begin_partial("sync", &self.path);
+        match operation.error {
+            None => operation.apply(Change::Sync(self.inode)),
+            Some(_) => operation.apply(Change::FailedSync(self.inode)),
+        }
+        operation.result()
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.sync_data()
+    }
+
+    fn metadata(&self) -> io::Result<Metadata> {
+        Ok(self.fs.begin("stat", &self.path)?.metadata(self.inode))
+    }
+
+    fn try_lock(&self) -> Result<(), TryLockError> {
+        self.fs.begin("lock", &self.path).map(drop).map_err(TryLockError::Error)
+    }
+
+    fn unlock(&self) -> io::Result<()> {
+        self.fs.begin("unlock", &self.path).map(drop)
+    }
+}
+
+impl Read for SimulatedFile {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let operation = self.fs.begin("read", &self.path)?;
+        let inode = &operation.state.disk.inodes[self.inode];
+        let len = into.len().min(inode.len() - self.position);
+        inode.read(&mut into[..len], self.position);
+        self.position += len;
+        Ok(len)
+    }
+}
+
+impl Write for SimulatedFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all_at(bytes, self.position as u64)?;
+        self.position += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
