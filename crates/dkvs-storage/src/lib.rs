@@ -27,6 +27,8 @@
 //! poisons the store like any failed write. So the server checks [`Store::free_bytes`] before it writes, and leaves
 //! [`Usage::reserved_bytes`] free.
 
+#![allow(unexpected_cfgs, reason = "the build of the fuzz targets sets `fuzzing`")]
+
 mod error;
 
 mod batch;
@@ -87,6 +89,9 @@ mod legacy;
 
 #[cfg(test)]
 mod crash_tests;
+
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 
 pub use any::AnyStore;
 pub use batch::{Batch, KEY_LEN_MAX, VALUE_LEN_MAX};

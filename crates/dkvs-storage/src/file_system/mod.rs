@@ -13,7 +13,8 @@ mod os;
 
 mod page_cache;
 
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
+#[cfg_attr(not(test), expect(dead_code, reason = "fuzz targets inject no failures"))]
 pub(crate) mod simulated;
 
 use std::fmt::Debug;

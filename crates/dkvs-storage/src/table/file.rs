@@ -79,10 +79,6 @@ impl TableFile {
         &*self.caches.fs
     }
 
-    pub(super) fn checksum(&self, offset: u64, part: &[u8]) -> [u8; 8] {
-        (xxh3_64(part) ^ self.id.rotate_left(40) ^ offset).to_le_bytes()
-    }
-
     pub(super) fn read_part(&self, extent: Extent, wait: Wait) -> Result<Vec<u8>, StoreError> {
         self.read_parts(extent, [extent.len].into_iter(), wait)
     }
@@ -101,7 +97,8 @@ impl TableFile {
         for len in lens {
             let offset = extent.offset + start as u64;
             let part = bytes.get(start..start + len).and_then(<[u8]>::split_last_chunk);
-            let Some((part, _)) = part.filter(|(part, checksum)| self.checksum(offset, part) == **checksum)
+            let Some((part, _)) =
+                part.filter(|(part, sum)| checksum(self.id, offset, part) == **sum)
             else {
                 let detail = format!("the block at byte {offset} has a wrong checksum");
                 return Err(StoreError::corrupt("reading", &self.path, detail));
@@ -135,6 +132,11 @@ impl TableFile {
     pub(crate) fn malformed(&self) -> StoreError {
         StoreError::corrupt("reading", &self.path, "it is not what was written")
     }
+}
+
+/// The checksum of a part at `offset` in the table with the number `id`.
+pub(crate) fn checksum(id: u64, offset: u64, part: &[u8]) -> [u8; 8] {
+    (xxh3_64(part) ^ id.rotate_left(40) ^ offset).to_le_bytes()
 }
 
 impl Drop for TableFile {

@@ -79,7 +79,7 @@ impl Footer {
         bytes
     }
 
-    fn decode(mut bytes: &[u8]) -> Option<Self> {
+    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut footer = Self { weight: bytes.try_get_u64_le().ok()?, ..Self::default() };
         while !bytes.is_empty() {
             let mut section = Section::new(varint::take_slice(&mut bytes)?, bytes.try_get_u64_le().ok()?);

@@ -36,6 +36,9 @@ pub(crate) mod cursor;
 
 mod varint;
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod parts;
+
 #[cfg(test)]
 mod tests;
 

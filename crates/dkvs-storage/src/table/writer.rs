@@ -5,7 +5,7 @@ use std::mem::take;
 use std::sync::Arc;
 
 use super::block::Entry;
-use super::file::{Extent, TableFile};
+use super::file::{Extent, TableFile, checksum};
 use super::footer::{Footer, Section};
 use super::index::{IndexBuilder, separator};
 use super::key_list::KeyListBuilder;
@@ -156,7 +156,7 @@ impl Output {
 
     fn end_part(&mut self) -> Extent {
         let offset = self.written + self.part_start as u64;
-        self.buffer.extend(self.file.checksum(offset, self.part()));
+        self.buffer.extend(checksum(self.file.id, offset, self.part()));
         let len = self.part().len();
         self.part_start = self.buffer.len();
         Extent { offset, len }

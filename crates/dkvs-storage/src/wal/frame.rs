@@ -18,8 +18,8 @@ const BEGIN: u8 = 0xd5;
 const END: u8 = 0xe5;
 
 /// Up to here, the head's own checksum covers it.
-const HEAD_SUM: usize = 1 + 4 + 8;
-const HEAD_LEN: usize = HEAD_SUM + 8;
+pub(crate) const HEAD_SUM: usize = 1 + 4 + 8;
+pub(crate) const HEAD_LEN: usize = HEAD_SUM + 8;
 
 /// Values of this length and more go to the kernel from where they are. Shorter ones are cheaper to copy.
 const SHARED_LEN_MIN: usize = 2 << 10;
