@@ -40,11 +40,12 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use crate::engine::manifest;
 use crate::file_identity::{identity, inode_and_ctime, origin};
 use crate::file_system::OsFileSystem;
 use crate::files::{self, Dir, LOST_AND_FOUND, TEMPORARY, create_dir, sync_dir, sync_parent};
 use crate::legacy::trees::{self, OldStore};
-use crate::{LegacyStore, StoreError, disk_store};
+use crate::{LegacyStore, StoreError, creation, disk_store};
 
 /// The version of the layout this program reads and writes.
 pub const FORMAT_VERSION: u32 = 4;
@@ -220,7 +221,7 @@ impl DataDir {
             start
         } else {
             dir.write(OWNER, &format!("{owner}\n"))?;
-            disk_store::create(&Dir::os(&dir.begin_staging()?))?;
+            creation::create(&Dir::os(&dir.begin_staging()?))?;
             dir.commit_staging()?;
             // An earlier, interrupted creation may have skipped this step.
             sync_parent(&OsFileSystem, path).map_err(io_error("flush the directory above", path))?;
@@ -330,8 +331,13 @@ impl DataDir {
         // A store of format 1 is read-only, and keeps its marker for another attempt at migration.
         if !self.is_legacy {
             self.finish_swap()?;
-            if Dir::os(&self.store_path()).names()?.is_empty() {
+            let store = Dir::os(&self.store_path());
+            if store.names()?.is_empty() {
                 return Err(StoreError::corrupt("opening", self.store_path(), "its files are gone").into());
+            }
+            // `DiskStore::open` would take it for an interrupted creation, but this store was complete once.
+            if creation::is_blank(&store)? {
+                return Err(StoreError::corrupt("opening", store.join(manifest::NAME), "it is gone").into());
             }
             self.remove_clean_marker()?;
         }

@@ -34,12 +34,9 @@ use crate::file_system::{Access, File};
 use crate::files::Dir;
 use crate::follower::Reading;
 use crate::threads::spawn;
-use crate::wal::mark::SyncMark;
 use crate::workers::Workers;
 use crate::writer::SharedWriter;
-use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage, legacy, wal};
-
-const FIRST_COMMIT: u64 = 1;
+use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage, creation, legacy};
 
 /// An operator's choices about a [`DiskStore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,8 +81,8 @@ pub struct DiskStore {
 }
 
 impl DiskStore {
-    /// Opens the store in `dir`, and recovers its WAL. In a missing or empty directory it creates one. It
-    /// migrates a store of format 2 or 3.
+    /// Opens the store in `dir`, and recovers its WAL. In a missing or empty directory it creates one, and
+    /// it finishes an interrupted creation. It migrates a store of format 2 or 3.
     ///
     /// This blocks. The store needs `dir` for itself; [`DataDir`](crate::DataDir) makes sure that it is the
     /// right directory.
@@ -150,18 +147,10 @@ impl DiskStore {
 pub(crate) fn claim(dir: &Dir) -> Result<Box<dyn File>, StoreError> {
     dir.create()?;
     let lock = lock(dir)?;
-    if dir.names()?.is_empty() {
-        create(dir)?;
+    if creation::is_blank(dir)? {
+        creation::create(dir)?;
     }
     Ok(lock)
-}
-
-/// Creates an empty store in an empty directory.
-pub(crate) fn create(dir: &Dir) -> Result<(), StoreError> {
-    let wal_dir = dir.subdir(wal::DIR);
-    wal_dir.create()?;
-    SyncMark::create(&wal_dir, FIRST_COMMIT).map_err(|e| StoreError::io("create", &wal_dir.path, e))?;
-    Engine::create(dir, FIRST_COMMIT)
 }
 
 /// Whether `dir` has a store of this format, whole or not.

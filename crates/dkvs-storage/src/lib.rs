@@ -45,6 +45,8 @@ mod data_dir;
 
 mod disk_store;
 
+mod creation;
+
 mod workers;
 
 mod writer;

@@ -97,9 +97,7 @@ impl TableFile {
         for len in lens {
             let offset = extent.offset + start as u64;
             let part = bytes.get(start..start + len).and_then(<[u8]>::split_last_chunk);
-            let Some((part, _)) =
-                part.filter(|(part, sum)| checksum(self.id, offset, part) == **sum)
-            else {
+            let Some((part, _)) = part.filter(|(part, sum)| checksum(self.id, offset, part) == **sum) else {
                 let detail = format!("the block at byte {offset} has a wrong checksum");
                 return Err(StoreError::corrupt("reading", &self.path, detail));
             };

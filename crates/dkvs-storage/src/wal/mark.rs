@@ -17,7 +17,7 @@ use crate::StoreError;
 use crate::file_system::{Access, File};
 use crate::files::{self, Dir, unreadable};
 
-const NAME: &str = "SYNCED";
+pub(crate) const NAME: &str = "SYNCED";
 
 #[derive(Debug)]
 pub(crate) struct SyncMark {
