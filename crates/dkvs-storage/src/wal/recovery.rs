@@ -104,6 +104,14 @@ fn lost(dir: &Dir, last: Option<&Prefix>, next: u64, synced: u64) -> StoreError 
     }
 }
 
+/// The length up to the last byte that is not zero. Most segments end with many preallocated zeros.
+fn len_without_zeros(mut bytes: &[u8]) -> usize {
+    while let Some(rest) = bytes.strip_suffix(&[0; 512]) {
+        bytes = rest;
+    }
+    bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1)
+}
+
 impl Prefix {
     fn read(fs: &dyn FileSystem, path: PathBuf, first: u64) -> Result<Self, StoreError> {
         let bytes = Bytes::from(fs.read(&path).map_err(unreadable(&path))?);
@@ -111,7 +119,7 @@ impl Prefix {
         let (batches, end) =
             if has_header { frame::decode_all(&bytes, HEADER.len()) } else { (Vec::new(), 0) };
         let (next, memtable) = (first + batches.len() as u64, batches.into_iter().collect());
-        let torn_len = bytes[end..].iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
+        let torn_len = len_without_zeros(&bytes[end..]);
         Ok(Self { path, bytes: bytes.slice(..end), memtable, next, torn_len })
     }
 
