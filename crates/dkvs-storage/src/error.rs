@@ -97,6 +97,11 @@ impl StoreError {
         Self::Poisoned { reason: self.to_string().into() }
     }
 
+    /// The error for a commit that is already in the WAL. `Poisoned` would claim that nothing was written.
+    pub(crate) fn for_begun_write(self) -> Self {
+        if let Self::Poisoned { reason } = self { Self::Unknown { reason } } else { self }
+    }
+
     /// Whether space or descriptors have run out.
     #[must_use]
     pub fn is_shortage(&self) -> bool {

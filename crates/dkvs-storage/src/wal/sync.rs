@@ -68,7 +68,10 @@ impl Syncer {
 
     /// Serves all requests with a single sync.
     pub(crate) fn serve(&mut self, requests: Vec<Sync>) {
-        let (mut answers, mut must_sync, mut result) = (Vec::new(), false, Ok(()));
+        let mut answers = Vec::new();
+        let mut must_sync = false;
+        // A commit that needs no sync fails too if an earlier sync has. Its success would show readers the failed commit.
+        let mut result = self.condition.check();
         for request in requests {
             match request {
                 Sync::CommitNotice { needs_sync, answer } => {
@@ -87,6 +90,7 @@ impl Syncer {
         if must_sync {
             result = result.and_then(|()| self.sync());
         }
+        let result = result.map_err(StoreError::for_begun_write);
         answers.into_iter().for_each(|answer| self.throttle.pass(answer, result.clone()));
     }
 
