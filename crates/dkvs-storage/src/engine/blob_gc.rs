@@ -27,7 +27,7 @@ const SLACK: u64 = 4 << 20;
 #[derive(Debug)]
 pub(crate) struct BlobGc {
     slack: u64,
-    /// Files whose live values cannot be determined because of corruption. They are kept.
+    /// Files whose live values cannot be determined or read. They are kept.
     stuck: BTreeSet<u64>,
 }
 
@@ -103,11 +103,8 @@ fn relocate(engine: &Engine, edit: &mut Edit<'_>, id: u64, file: BlobFile) -> Re
             continue;
         }
         rest.resize(pointer.len as usize, 0);
-        match read_at(offset, &mut rest) {
-            // The checksum reports unreadable bytes to later readers.
-            Ok(()) | Err(StoreError::Corrupt { .. }) => {}
-            Err(error) => return Err(error),
-        }
+        // A read that fails may succeed later, so the file has to stay.
+        read_at(offset, &mut rest)?;
         let moved = edit.blobs.append(tree, &key, &rest, pointer.checksum)?;
         edit.add_garbage(tree, &key, &old, 1);
         edit.write(tree, key, Some(Value::Separated { head, rest: moved }));
