@@ -16,9 +16,9 @@ pub(super) struct Machine {
     pub(super) acknowledged: usize,
     /// How often the processes have done each kind of background work.
     pub(super) work: BTreeMap<&'static str, usize>,
-    disk_at_boot: Disk,
     /// The seed and the power cuts that have led here.
-    story: String,
+    pub(super) story: String,
+    disk_at_boot: Disk,
 }
 
 /// What a power cut leaves of the changes that are not synced.
@@ -43,6 +43,13 @@ impl Machine {
             disk_at_boot: disk,
             story,
         }
+    }
+
+    /// A copy that would go on as this machine does. It counts its operations and events from zero.
+    pub(super) fn fork(&self) -> Self {
+        let model = self.model.rebased(self.fs.event_count());
+        let copy = Self::boot(self.fs.disk(), model, self.random.clone(), self.story());
+        Self { acknowledged: self.acknowledged, ..copy }
     }
 
     /// Opens the store, checks its contents, takes so many steps, and ends the process.
@@ -70,7 +77,7 @@ impl Machine {
                 let cut = format!("power cut ({unsynced:?}) after event {events}");
                 let story = format!("{}; {cut}, {} {}", self.story(), event.verb, event.path.display());
                 let random = Random::new(self.random.next());
-                check(Self::boot(image, self.model.after_power_cut(events), random, story));
+                check(Self::boot(image, self.model.rebased(events), random, story));
             }
         }
     }

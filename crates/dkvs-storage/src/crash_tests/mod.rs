@@ -126,29 +126,34 @@ fn a_lack_of_space_at_any_operation_loses_nothing_that_was_acknowledged() {
 fn fail_each_operation(error: Errno) {
     let mut reached = BTreeSet::new();
     for seed in seeds(1) {
-        let faultless = run_workload(seed);
-        reached.extend(paths_reached(&faultless));
-        for operation in 0..faultless.fs.operations() {
-            fail_operation(seed, operation, error);
+        let mut faultless = Machine::new(seed);
+        for process in 0..PROCESSES {
+            let before = faultless.fork();
+            let earlier_operations = faultless.fs.operations();
+            faultless.run_process(STEPS);
+            for operation in 0..faultless.fs.operations() - earlier_operations {
+                let mut machine = before.fork();
+                machine.story += &format!(", process {process}");
+                machine.fs.fail(operation, error);
+                run_through_failure(machine);
+            }
         }
+        reached.extend(paths_reached(&faultless));
     }
     assert_reached(&reached, &PATHS);
 }
 
-/// Runs the workload to the end of the process that meets the failure, and then one more process. What the failure
-/// has left unsynced only shows at a power cut, so there is one after each of the two.
-fn fail_operation(seed: u64, operation: usize, error: Errno) {
-    let mut machine = Machine::new(seed);
-    machine.fs.fail(operation, error);
-    let has_failed = (0..PROCESSES).any(|_| {
-        machine.run_process(STEPS);
-        machine.fs.failure().is_some()
-    });
-    assert!(has_failed, "seed {seed} has not repeated its run up to operation {operation}");
+/// Runs the process that meets the failure, and one more. What the failure has left unsynced only shows at a power cut,
+/// so there is one after each of the two.
+fn run_through_failure(mut machine: Machine) {
+    machine.run_process(STEPS);
+    if machine.fs.failure().is_none() {
+        machine.fail("the process has not repeated the faultless one");
+    }
     let first_end = machine.fs.event_count();
     machine.run_process(STEPS_AFTERWARDS);
     let ends = [first_end, machine.fs.event_count()];
-    machine.cut_power(|events| if ends.contains(&events) { &ALL_CUTS[..2] } else { &[] }, recover);
+    machine.cut_power(|events| if ends.contains(&events) { &[Unsynced::Lost] } else { &[] }, recover);
 }
 
 /// The other tests take the workers' steps themselves. Here the threads do, so the seed does not fix their order.

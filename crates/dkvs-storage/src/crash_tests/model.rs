@@ -73,13 +73,13 @@ impl Model {
     }
 
     /// The last batch that must survive a power cut after so many events.
-    pub(super) fn durable_after(&self, events: usize) -> usize {
+    fn durable_after(&self, events: usize) -> usize {
         let made = self.promises.iter().filter(|promise| promise.events <= events);
         made.map(|promise| promise.batch).max().unwrap_or(0)
     }
 
-    /// The model for a new file system, on the image of a power cut after so many events.
-    pub(super) fn after_power_cut(&self, events: usize) -> Self {
+    /// The model for a new file system, which begins with the disk after so many events.
+    pub(super) fn rebased(&self, events: usize) -> Self {
         let batch = self.durable_after(events);
         Self { states: self.states.clone(), latest: batch, promises: vec![Promise { batch, events: 0 }] }
     }

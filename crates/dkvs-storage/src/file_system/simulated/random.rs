@@ -2,6 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+#[derive(Clone)]
 pub(crate) struct Random {
     seed: u64,
     drawn: u64,
