@@ -21,6 +21,9 @@ pub(crate) const NAME: &str = "MANIFEST";
 
 const MAGIC: &[u8; 8] = b"DKVSMAN\x04";
 
+/// No store counts this far, so the numbers of later commits and blob files cannot overflow.
+const NUMBER_MAX: u64 = 1 << 62;
+
 #[derive(Debug)]
 pub(crate) struct Manifest {
     /// The engine has all commits before this one.
@@ -88,7 +91,7 @@ impl Manifest {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut bytes = bytes.strip_prefix(MAGIC)?;
         let mut number = || bytes.try_get_u64_le().ok();
-        let mut manifest = Self::new(number()?);
+        let mut manifest = Self::new(number().filter(|commit| *commit <= NUMBER_MAX)?);
         for tree in &mut manifest.trees {
             tree.live = number()?;
             for _ in 0..number()? {
@@ -110,7 +113,13 @@ pub(crate) fn read_with<A>(dir: &Dir, decode: impl FnOnce(&[u8]) -> Option<A>) -
 pub(crate) fn decode_blobs(mut bytes: &[u8]) -> Option<BTreeMap<u64, BlobFile>> {
     let mut blobs = BTreeMap::new();
     while let Ok(id) = bytes.try_get_u64_le() {
-        blobs.insert(id, BlobFile { len: bytes.try_get_u64_le().ok()?, live: bytes.try_get_u64_le().ok()? });
+        if id > NUMBER_MAX {
+            return None;
+        }
+        let len = bytes.try_get_u64_le().ok()?;
+        // The length is checked against the file, and that bounds all sums of live bytes.
+        let live = bytes.try_get_u64_le().ok()?.min(len);
+        blobs.insert(id, BlobFile { len, live });
     }
     Some(blobs)
 }

@@ -97,7 +97,7 @@ impl Tree {
     pub(super) fn push(&self, table: Arc<Table>, added: u64, replaced: u64) {
         self.change(|version| {
             version.tables.insert(0, table);
-            version.live = version.live.saturating_sub(replaced) + added;
+            version.live = version.live.saturating_sub(replaced).saturating_add(added);
         });
     }
 
@@ -106,7 +106,7 @@ impl Tree {
         self.change(|version| {
             if inputs.len() == earlier.tables.len() {
                 let counted = output.as_ref().map_or(0, |table| table.weight());
-                version.live = (version.live + counted).saturating_sub(earlier.live);
+                version.live = version.live.saturating_add(counted).saturating_sub(earlier.live);
             }
             let end = version.tables.len() - (earlier.tables.len() - inputs.end);
             version.tables.splice(end - inputs.len()..end, output);

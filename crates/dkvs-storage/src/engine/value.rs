@@ -10,7 +10,7 @@ use std::path::Path;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::table::block::{Entry, Kind};
-use crate::{HEAD_LEN, Head, StoreError};
+use crate::{HEAD_LEN, Head, StoreError, VALUE_LEN_MAX};
 
 /// Values of this length and more go to blob files. Of a shorter one, head and pointer would be a third.
 pub(crate) const BLOB_LEN_MIN: usize = 4 * HEAD_LEN;
@@ -98,10 +98,28 @@ impl Value {
                     len: bytes.get_u32_le(),
                     checksum: bytes.get_u64_le(),
                 };
-                Some(Self::Separated { head: bytes, rest })
+                // A read would allocate this much.
+                let is_possible = bytes.len().saturating_add(rest.len as usize) <= VALUE_LEN_MAX;
+                Some(if is_possible { Self::Separated { head: bytes, rest } } else { Self::Lost })
             }
             Kind::Separated | Kind::Lost => Some(Self::Lost),
             Kind::Removal => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pointer_to_more_than_the_longest_value_is_lost() {
+        let decode = |len: usize| {
+            let rest = Pointer { file: 1, offset: 0, len: u32::try_from(len).unwrap(), checksum: 0 };
+            let value = Value::Separated { head: vec![0; HEAD_LEN].into(), rest };
+            Value::decode(Kind::Separated, value.encode().1.to_vec().into())
+        };
+        assert_eq!(decode(VALUE_LEN_MAX - HEAD_LEN).unwrap().len(), VALUE_LEN_MAX);
+        assert!(matches!(decode(VALUE_LEN_MAX - HEAD_LEN + 1), Some(Value::Lost)));
     }
 }

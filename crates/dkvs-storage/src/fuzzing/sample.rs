@@ -73,7 +73,7 @@ impl Sample {
         mark.expect("the sample has a WAL");
     }
 
-    pub(super) fn edit_manifest(&self, edit: impl FnOnce(&mut Manifest)) {
+    fn edit_manifest(&self, edit: impl FnOnce(&mut Manifest)) {
         let mut manifest = Manifest::read(&self.dir).expect("the sample has a manifest");
         edit(&mut manifest);
         manifest.write(&self.dir).expect("the sample has a directory");

@@ -8,6 +8,7 @@
 
 use bytes::{Buf, BufMut};
 
+use super::block::Entry;
 use super::file::{Extent, TableFile, Wait};
 use super::{sort_prefix, varint};
 use crate::{StoreError, files};
@@ -44,9 +45,20 @@ impl Footer {
         let mut offset = [0; 8];
         file.read_at(end, &mut offset, Wait::ForDisk)?;
         let offset = u64::from_le_bytes(offset);
-        let len = end.checked_sub(offset).and_then(|len| usize::try_from(len).ok());
-        let len = len.filter(|len| *len <= LEN_MAX).ok_or_else(|| file.malformed())?;
-        Self::decode(&file.read_part(Extent { offset, len }, Wait::ForDisk)?).ok_or_else(|| file.malformed())
+        let part_len = end.checked_sub(offset).and_then(|len| usize::try_from(len).ok());
+        let part_len = part_len.filter(|len| *len <= LEN_MAX).ok_or_else(|| file.malformed())?;
+        let part = file.read_part(Extent { offset, len: part_len }, Wait::ForDisk)?;
+        Self::decode(&part).filter(|footer| footer.fits(len)).ok_or_else(|| file.malformed())
+    }
+
+    /// Whether a file of `len` bytes can hold what the footer claims. Reads allocate by these numbers, and add them up.
+    fn fits(&self, len: u64) -> bool {
+        let is_inside = |part: Extent| part.offset.saturating_add(part.len as u64) <= len;
+        let fits = |section: &Section| {
+            section.offset <= len && is_inside(section.index) && is_inside(section.key_list)
+        };
+        // No entry weighs more for each of its bytes than one that has a single byte.
+        self.weight / Entry::weight(1, 0) <= len && self.sections.iter().all(fits)
     }
 
     /// The only section that can have this key; `None` if it sorts before all.

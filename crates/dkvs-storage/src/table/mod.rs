@@ -149,7 +149,9 @@ impl Table {
 
     fn extent(&self, section: usize, index: &Index, blocks: Range<usize>) -> Extent {
         let bytes = index.bytes_of(blocks);
-        Extent { offset: self.footer.sections[section].offset + bytes.start as u64, len: bytes.len() }
+        // A wrong index must not make a read allocate more than the file has.
+        let len = bytes.len().min(usize::try_from(self.len).unwrap_or(usize::MAX));
+        Extent { offset: self.footer.sections[section].offset + bytes.start as u64, len }
     }
 
     /// Makes a stand-in for a part from the section's key list, if the `error` of its read is corruption.

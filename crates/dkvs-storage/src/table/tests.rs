@@ -141,3 +141,40 @@ fn a_table_under_the_name_of_another_is_corrupt() {
     fs::copy(table.path(), dir.path().join("2")).unwrap();
     assert!(matches!(Table::open(file(dir.path(), 2), table.len), Err(StoreError::Corrupt { .. })));
 }
+
+#[test]
+fn a_footer_that_claims_more_than_its_file_has_is_corrupt() {
+    let dir = tempfile::tempdir().unwrap();
+    let table = write(dir.path(), 1, &Model::from([(b"key".to_vec(), (Kind::Inline, Vec::new()))]));
+    let written = fs::read(table.path()).unwrap();
+    let open_with = |edit: fn(&mut Footer)| {
+        let mut footer = Footer::read(&table.file, table.len).unwrap();
+        edit(&mut footer);
+        let part = footer.encode();
+        let sum = file::checksum(2, table.len, &part);
+        let bytes = [&written[..], &part, &sum, &table.len.to_le_bytes()].concat();
+        fs::write(dir.path().join("2"), &bytes).unwrap();
+        Table::open(file(dir.path(), 2), bytes.len() as u64)
+    };
+    assert!(open_with(|_| {}).is_ok());
+    let edits: [fn(&mut Footer); 4] = [
+        |footer| footer.weight = u64::MAX,
+        |footer| footer.sections[0].offset = u64::MAX,
+        |footer| footer.sections[0].index.len = 1 << 30,
+        |footer| footer.sections[0].key_list.offset = u64::MAX,
+    ];
+    for (number, edit) in edits.into_iter().enumerate() {
+        assert!(matches!(open_with(edit), Err(StoreError::Corrupt { .. })), "edit {number}");
+    }
+}
+
+#[test]
+fn a_wrong_index_asks_for_no_more_bytes_than_the_file_has() {
+    let dir = tempfile::tempdir().unwrap();
+    let table = write(dir.path(), 1, &Model::from([(b"key".to_vec(), (Kind::Inline, Vec::new()))]));
+    let mut index = index::IndexBuilder::default();
+    index.add(b"key", 0, Kind::Inline);
+    index.end_block(1 << 31);
+    let index = Index::new(index.finish().into()).unwrap();
+    assert!(table.extent(0, &index, 0..1).len as u64 <= table.len);
+}

@@ -142,6 +142,17 @@ async fn a_directory_that_is_gone_is_damage_and_not_a_new_store() {
     }
 }
 
+#[tokio::test]
+async fn a_store_that_lost_its_files_is_not_taken_for_an_interrupted_creation() {
+    let (dir, _) = closed_store().await;
+    for kept in [None, Some(Path::new("log/SYNCED"))] {
+        let copied = copy(dir.path());
+        let gone = files(copied.path()).into_iter().filter(|file| Some(file.as_path()) != kept);
+        gone.for_each(|file| fs::remove_file(copied.path().join(file)).unwrap());
+        assert!(matches!(try_open(copied.path()), Err(StoreError::Corrupt { .. })), "{kept:?}");
+    }
+}
+
 #[test]
 fn a_directory_with_unknown_files_is_not_taken_for_a_new_store() {
     let dir = temporary();

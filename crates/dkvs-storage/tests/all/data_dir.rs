@@ -113,6 +113,8 @@ fn a_directory_that_lost_its_store_is_refused() {
     assert!(refusal(&path).ends_with("store is corrupt, opening: it is gone"));
     fs::create_dir(path.join("store")).unwrap();
     assert!(refusal(&path).ends_with("store is corrupt, opening: its files are gone"));
+    fs::create_dir(path.join("store/log")).unwrap();
+    assert!(refusal(&path).ends_with("MANIFEST is corrupt, opening: it is gone"));
 }
 
 #[test]
