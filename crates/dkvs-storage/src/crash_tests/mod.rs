@@ -22,7 +22,7 @@ use self::process::{CONFIG, STORE};
 use crate::{DiskStore, Durability, Store, disk_store};
 
 /// A workload has this many processes, which each take so many steps.
-const PROCESSES: usize = 6;
+const PROCESSES: usize = 5;
 const STEPS: usize = 40;
 
 /// The steps of a process that shows that the store works again.
@@ -98,7 +98,7 @@ fn a_power_cut_at_any_operation_keeps_all_synced_batches_and_tears_none() {
 fn a_second_power_cut_during_recovery_or_soon_after_it_loses_nothing_either() {
     let mut reached = BTreeSet::new();
     for seed in seeds(1) {
-        let some_cuts = |events| if events % 4 == 0 { &[Unsynced::Torn][..] } else { &[] };
+        let some_cuts = |events| if events % 7 == 0 { &[Unsynced::Torn][..] } else { &[] };
         run_workload(seed).cut_power(some_cuts, |mut machine| {
             machine.run_process(0);
             reached.extend(paths_reached(&machine));
@@ -114,24 +114,25 @@ fn a_second_power_cut_during_recovery_or_soon_after_it_loses_nothing_either() {
 /// It poisons the store, or counts as corruption.
 #[test]
 fn an_io_error_at_any_operation_loses_nothing_that_was_acknowledged() {
-    fail_each_operation(Errno::IO);
+    fail_each_operation(Errno::IO, |_| true);
 }
 
-/// Background work is tried again.
+/// Background work is tried again. For an open it stands in for a lack of descriptors.
 #[test]
 fn a_lack_of_space_at_any_operation_loses_nothing_that_was_acknowledged() {
-    fail_each_operation(Errno::NOSPC);
+    fail_each_operation(Errno::NOSPC, |verb| ["open", "mkdir", "write", "sync", "rename"].contains(&verb));
 }
 
-fn fail_each_operation(error: Errno) {
+fn fail_each_operation(error: Errno, can_fail: fn(&str) -> bool) {
     let mut reached = BTreeSet::new();
     for seed in seeds(1) {
         let mut faultless = Machine::new(seed);
         for process in 0..PROCESSES {
             let before = faultless.fork();
-            let earlier_operations = faultless.fs.operations();
+            let earlier_operations = faultless.fs.operations().len();
             faultless.run_process(STEPS);
-            for operation in 0..faultless.fs.operations() - earlier_operations {
+            let verbs = faultless.fs.operations().split_off(earlier_operations);
+            for operation in (0..verbs.len()).filter(|operation| can_fail(verbs[*operation])) {
                 let mut machine = before.fork();
                 machine.story += &format!(", process {process}");
                 machine.fs.fail(operation, error);

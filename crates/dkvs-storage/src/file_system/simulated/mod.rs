@@ -40,7 +40,8 @@ pub(crate) struct Event {
 struct State {
     disk: Disk,
     events: Vec<Event>,
-    operations: usize,
+    /// The verb of each.
+    operations: Vec<&'static str>,
     /// The number of the operation that is to fail, and its error.
     fault: Option<(usize, Errno)>,
     /// Describes that operation, once it has failed.
@@ -65,7 +66,7 @@ struct SimulatedFile {
 
 impl SimulatedFileSystem {
     pub(crate) fn new(disk: Disk) -> Self {
-        let state = State { disk, events: Vec::new(), operations: 0, fault: None, failure: None };
+        let state = State { disk, events: Vec::new(), operations: Vec::new(), fault: None, failure: None };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -83,9 +84,9 @@ impl SimulatedFileSystem {
         self.lock().failure.clone()
     }
 
-    /// How many operations there have been, reads included.
-    pub(crate) fn operations(&self) -> usize {
-        self.lock().operations
+    /// The verbs of all operations so far, reads included.
+    pub(crate) fn operations(&self) -> Vec<&'static str> {
+        self.lock().operations.clone()
     }
 
     pub(crate) fn events(&self) -> Vec<Event> {
@@ -110,8 +111,8 @@ impl SimulatedFileSystem {
     /// Begins an operation that has an effect even if it fails.
     fn begin_partial<'a>(&'a self, verb: &'static str, path: &'a Path) -> Operation<'a> {
         let mut state = self.lock();
-        let number = state.operations;
-        state.operations += 1;
+        let number = state.operations.len();
+        state.operations.push(verb);
         let error = state.fault.filter(|(faulty, _)| *faulty == number).map(|(_, error)| error);
         if let Some(error) = error {
             state.failure = Some(format!("operation {number}, {verb} {}: {error}", path.display()));

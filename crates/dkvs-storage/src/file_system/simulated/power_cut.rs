@@ -141,7 +141,7 @@ mod tests {
         let file = fs.open(Path::new("/file"), Access::CreateNew).unwrap();
         fs.open(Path::new("/"), Access::Read).unwrap().sync_all().unwrap();
         file.write_all_at(&[1], 0).unwrap();
-        fs.fail(fs.operations(), Errno::IO);
+        fs.fail(fs.operations().len(), Errno::IO);
         file.sync_data().unwrap_err();
         file.sync_data().unwrap();
         assert_eq!(fs.read(Path::new("/file")).unwrap(), [1]);
