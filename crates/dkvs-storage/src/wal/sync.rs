@@ -114,24 +114,46 @@ impl Syncer {
 
 #[cfg(test)]
 mod tests {
+    use rustix::io::Errno;
+    use tokio::sync::oneshot;
+
     use super::*;
     use crate::file_system::Access;
+    use crate::file_system::simulated::{Disk, SimulatedFileSystem};
     use crate::files::Dir;
+
+    fn syncer(dir: &Dir) -> Syncer {
+        SyncMark::create(dir, 1).unwrap();
+        Syncer::new(
+            Segment::create(dir, 1).unwrap(),
+            dir.fs.open(&dir.path, Access::Read).unwrap(),
+            Arc::new(SyncMark::open(dir).unwrap()),
+            Arc::default(),
+            Throttle::new(Arc::default()).0,
+            Duration::from_secs(3_600),
+        )
+    }
 
     /// Commits may be in the new segment already, and their request for a sync came before it.
     #[test]
     fn a_new_segment_is_synced_in_time_without_any_further_commit() {
-        let temporary = tempfile::tempdir().unwrap();
-        let dir = Dir::os(temporary.path());
-        let segment = |first| Segment::create(&dir, first).unwrap();
-        SyncMark::create(&dir, 1).unwrap();
-        let mark = Arc::new(SyncMark::open(&dir).unwrap());
-        let hour = Duration::from_secs(3_600);
-        let opened = dir.fs.open(&dir.path, Access::Read).unwrap();
-        let mut syncer =
-            Syncer::new(segment(1), opened, mark, Arc::default(), Throttle::new(Arc::default()).0, hour);
+        let dir = SimulatedFileSystem::new(Disk::empty()).dir("/");
+        let mut syncer = syncer(&dir);
         syncer.serve(vec![Sync::Soon]);
-        syncer.serve(vec![Sync::Next(segment(2))]);
+        syncer.serve(vec![Sync::Next(Segment::create(&dir, 2).unwrap())]);
         assert!(syncer.due.is_some());
+    }
+
+    #[test]
+    fn commits_that_began_during_a_failing_sync_are_unknown_too() {
+        let fs = SimulatedFileSystem::new(Disk::empty());
+        let mut syncer = syncer(&fs.dir("/"));
+        fs.fail(fs.operations().len(), Errno::IO);
+        for needs_sync in [true, false, true] {
+            let (to, mut answered) = oneshot::channel();
+            syncer.serve(vec![Sync::CommitNotice { needs_sync, answer: CommitNotice { to, len: 0 } }]);
+            let result = answered.try_recv().unwrap();
+            assert!(matches!(result, Err(StoreError::Unknown { .. })), "{result:?}");
+        }
     }
 }
