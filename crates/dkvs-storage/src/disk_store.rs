@@ -16,6 +16,9 @@
 //!
 //! Callers touch the engine only in `get_now`, which never waits for the disk. If it lags behind, commits are slowed by
 //! [backpressure](crate::backpressure).
+//!
+//! [`workers`](crate::workers) recovers the store and connects these threads. All of them reach the disk through a
+//! [`FileSystem`](crate::file_system::FileSystem).
 
 use std::fs::TryLockError;
 use std::io;

@@ -23,6 +23,8 @@
 //!   failed write may be on disk, and a later success would hide that. Reads continue.
 //! - A disk store opens with everything that was synced, or not at all.
 //!
+//! Tests check them on a simulated file system, with a power cut and a failure at each file operation.
+//!
 //! It leaves out versions, partitions and expiry: keys and values are bytes. A commit that finds the disk full
 //! poisons the store like any failed write. So the server checks [`Store::free_bytes`] before it writes, and leaves
 //! [`Usage::reserved_bytes`] free.
