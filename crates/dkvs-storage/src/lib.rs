@@ -29,8 +29,6 @@
 //! poisons the store like any failed write. So the server checks [`Store::free_bytes`] before it writes, and leaves
 //! [`Usage::reserved_bytes`] free.
 
-#![allow(unexpected_cfgs, reason = "the build of the fuzz targets sets `fuzzing`")]
-
 mod error;
 
 mod batch;
