@@ -96,6 +96,14 @@ fn the_session_in_the_readme_goes_as_it_says_and_every_command_of_the_pages_is_u
         terminal.run(line, output.trim_start_matches('\n'));
     }
 
+    // The session leaves a server down, and many commands would wait for it.
+    terminal.run("dkvs-server --config configs/three-servers/server-2.toml &", "");
+    // Other addresses in the pages become this one, where nobody answers.
+    let nobody = free_ports(1)[0].to_string();
+    let address = format!("127.0.0.1:{nobody}");
+    let addresses = format!("{address},127.0.0.2:{nobody}");
+    let redis = format!("redis://{address}");
+
     let is_command = |code: &&str| code.starts_with("dkvs-client ");
     let commands: Vec<&str> = PAGES.iter().flat_map(|page| page.split('`')).filter(is_command).collect();
     assert!(commands.len() > 30, "{commands:?}");
@@ -104,9 +112,11 @@ fn the_session_in_the_readme_goes_as_it_says_and_every_command_of_the_pages_is_u
             command.split_whitespace().skip(1).take_while(|word| *word != ">").collect();
         for argument in &mut arguments {
             *argument = match *argument {
-                "IP" | "WITH-IP" => "127.0.0.1",
-                "PORT" | "WITH-PORT" => "9",
-                "HOST:PORT" => "127.0.0.1:9",
+                "IP" | "WITH-IP" | "HOST" => "127.0.0.1",
+                "PORT" | "WITH-PORT" => &nobody,
+                "HOST:PORT" => &address,
+                "A:1234,B:1234" => &addresses,
+                "redis://HOST:6379" => &redis,
                 "COUNT" => "64",
                 "N" => "3",
                 "NAME" => "rack-1",
@@ -121,7 +131,11 @@ fn the_session_in_the_readme_goes_as_it_says_and_every_command_of_the_pages_is_u
         }
         if arguments == ["bench"] {
             // It would take ten seconds.
-            arguments.extend(["--ops", "10"]);
+            arguments.extend(["--ops", "10", "--keys", "10"]);
+        }
+        if arguments.contains(&"--from") {
+            // It would wait a dozen timeouts for that server.
+            arguments.extend(["--timeout", "100ms"]);
         }
         let output = terminal.client(&arguments);
         assert_ne!(output.status.code(), Some(MISUSED), "{command}: {output:?}");
