@@ -28,7 +28,7 @@ missed=0
 for checker in "${checkers[@]}"; do
     git apply "$here/$checker.patch"
     # Most bugs show within a few seeds, so a quick build is worth more than a quick simulator.
-    cargo build --quiet --package dkvs-sim --config profile.dev.opt-level=0 --config 'profile.dev.package."*".opt-level=1'
+    cargo build --quiet --package dkvs-sim --profile test
     read -ra flags <<<"$(sed -n 's/^Flags: //p' "$here/$checker.patch")"
     exec 3< <(exec "$CARGO_TARGET_DIR/debug/dkvs-sim" --seed 1 --seeds "${SEEDS:-300}" "${flags[@]}" --jobs 2 2>/dev/null)
     found=missed
