@@ -19,6 +19,8 @@ fn a_benchmark_checks_what_it_reads_and_counts_every_operation() {
     assert!(table.text().starts_with("OPERATION  OPS  "), "{table:?}");
     assert!(table.text().contains("\nget        200  "), "{table:?}");
     assert!(table.text().contains("\n0 errors in "), "{table:?}");
+    assert_eq!(table.text().contains("This build is unoptimized"), cfg!(debug_assertions), "{table:?}");
+    assert_eq!(result["optimized"], !cfg!(debug_assertions), "{result}");
 }
 
 #[test]

@@ -74,6 +74,8 @@ fn in_memory_nothing_is_left_and_the_banner_says_so() {
     let process = up(directory.path(), &["--base-port", "0", "--servers", "2", "--memory"]);
     assert!(process.banner.contains("all data is LOST when this stops"), "{}", process.banner);
     assert!(process.banner.contains("(n = 2, r = 2, w = 2)"), "{}", process.banner);
+    let advice = "unoptimized; for speed, type: cargo run --release --bin dkvs-server";
+    assert_eq!(process.banner.contains(advice), cfg!(debug_assertions), "{}", process.banner);
     let ended = process.end_with("INT");
     assert_eq!(ended.stdout, "Stopped cleanly: the data was in memory and is gone.\n");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
