@@ -2,7 +2,7 @@
 //! two devices add to the cart at the same time.
 //!
 //! ```text
-//! cargo run --release --bin dkvs-server                  # in one terminal
+//! cargo run --bin dkvs-server                            # in one terminal
 //! cargo run -p dkvs --example shopping_cart              # in another
 //! ```
 
