@@ -1,14 +1,12 @@
 //! Clusters in which most servers are not neighbors.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use dkvs::Liveness;
 use dkvs::register::Voting;
 use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_core::ring::ServerIndex;
-use dkvs_sim::fleet::{Fleet, name, run};
+use dkvs_sim::fleet::{Fleet, run};
 use dkvs_testkit::network::Link;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, sleep};
@@ -23,33 +21,8 @@ pub(crate) async fn ask(redis: &mut DuplexStream, command: &str) -> Result<Strin
     Ok(String::from_utf8(reply)?.trim_end().into())
 }
 
-async fn suspects(fleet: &Fleet, server: u16) -> Result<Vec<u16>> {
-    let peers = fleet.client(server).status(&name(server)).await?.peers;
-    Ok(peers.iter().filter(|peer| peer.liveness != Liveness::Up).map(|peer| peer.server.number()).collect())
-}
-
 fn neighbors(server: u16) -> impl Iterator<Item = u16> {
     (0..SERVERS).filter(move |&other| are_neighbors(server.into(), other.into(), SERVERS.into()))
-}
-
-#[test]
-fn all_servers_learn_of_a_failure_and_its_end_also_if_its_neighbors_share_it() -> Result<()> {
-    run(SERVERS, async |fleet| {
-        for (away, seconds) in [(BTreeSet::from([7]), 4), (neighbors(7).chain([7]).collect(), 8)] {
-            fleet.divide(|server| away.contains(&server), Link::Cut);
-            sleep(seconds * SECOND).await;
-            for server in (0..SERVERS).filter(|server| !away.contains(server)) {
-                assert_eq!(BTreeSet::from_iter(suspects(fleet, server).await?), away, "server {server}");
-            }
-            sleep(20 * SECOND).await;
-            fleet.divide(|server| away.contains(&server), Link::Whole);
-            sleep(3 * SECOND).await;
-            for server in 0..SERVERS {
-                assert!(suspects(fleet, server).await?.is_empty(), "server {server}");
-            }
-        }
-        Ok(())
-    })
 }
 
 #[test]

@@ -5,6 +5,8 @@
 mod sites;
 
 mod determinism;
+mod failure_detection;
 mod fleet;
+mod membership;
 mod replication;
 mod stops;

@@ -1,5 +1,6 @@
 //! Clusters with several datacenters.
 
+#[allow(dead_code, reason = "the second tier uses the rest")]
 mod sites;
 
 mod failover;

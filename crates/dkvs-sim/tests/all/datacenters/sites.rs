@@ -1,11 +1,13 @@
 //! Two datacenters of three servers, 80 ms apart: 0 to 2 in `eu`, and 3 to 5 in `us`.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dkvs::Client;
+use dkvs::cluster::Layout;
+use dkvs::{Client, Error};
 use dkvs_sim::fleet::{Fleet, ROUND_TRIP, name, run_in};
 use dkvs_testkit::network::{Link, Port};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -88,4 +90,19 @@ pub(crate) async fn lag(fleet: &Fleet) -> Result<Duration> {
         most = most.max(fleet.client(server).lags(&name(server)).await?[0].age);
     }
     Ok(most)
+}
+
+pub(crate) async fn until_settled(client: &Client<Port>) -> Result<()> {
+    let start = Instant::now();
+    while client.cluster().await?.view.new.is_some() {
+        ensure!(start.elapsed() < 120 * SECOND, "the change does not end");
+        sleep(SECOND / 4).await;
+    }
+    Ok(())
+}
+
+pub(crate) async fn change(fleet: &Fleet, goal: impl Fn(&Layout) -> Result<Layout, Error>) -> Result<()> {
+    let (client, view) = (fleet.client(EU), fleet.client(EU).cluster().await?.view);
+    client.change(view.epoch, Some(goal(&view.old)?), &BTreeSet::new()).await?;
+    until_settled(client).await
 }
