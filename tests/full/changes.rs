@@ -8,7 +8,7 @@ use dkvs::{Bytes, Client};
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
 
-use crate::shared::changes::{alone, change_to, config, name};
+use crate::common::changes::{alone, change_to, config, name};
 
 /// Keys that a worker writes and reads.
 const KEYS: usize = 20;

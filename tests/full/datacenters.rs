@@ -5,7 +5,7 @@ use std::fs;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
 
-use crate::shared::datacenters::{client, until};
+use crate::common::datacenters::{client, until};
 
 #[test]
 fn an_operator_names_a_datacenter_adds_one_and_goes_on_without_the_first() {

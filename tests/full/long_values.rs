@@ -13,7 +13,7 @@ use dkvs_tests::{PATIENCE, eventually, free_ports};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use crate::shared::long_values::{config, first_owner, servers};
+use crate::common::long_values::{config, first_owner, servers};
 
 /// Many clients read and write values of the greatest length at the same time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

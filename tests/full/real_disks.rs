@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_tests::{PATIENCE, eventually_within};
 
-use crate::shared::real_disks::{MIB, server, tree};
+use crate::common::real_disks::{MIB, server, tree};
 
 #[tokio::test]
 async fn the_space_of_expired_values_returns_without_a_scrub() {

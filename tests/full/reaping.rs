@@ -9,7 +9,7 @@ use dkvs_tests::many::{client, delete_all, key, put_all};
 use dkvs_tests::{Cluster, PATIENCE, eventually};
 use tokio::time::Instant;
 
-use crate::shared::reaping::{ROUND, count, reaped, reaping, value};
+use crate::common::reaping::{ROUND, count, reaped, reaping, value};
 
 /// One server was down during the deletes, and gets them later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::time::timeout;
 
-use crate::shared::strangers::{WITH_KEY, client_with, put};
+use crate::common::strangers::{WITH_KEY, client_with, put};
 
 /// The next datagrams at a port.
 async fn next(port: &Port) -> Vec<Vec<u8>> {

@@ -12,7 +12,7 @@ use dkvs_tests::processes::binary;
 use dkvs_tests::redis::RawClient;
 use dkvs_tests::{eventually_within, free_ports};
 
-use crate::shared::changes::{CHANGE_MAX, alone, change_to, config, name};
+use crate::common::changes::{CHANGE_MAX, alone, change_to, config, name};
 
 #[tokio::test]
 async fn the_front_ends_follow_a_change_of_servers() {

@@ -8,7 +8,7 @@ use std::process::Command;
 use dkvs_tests::http::http;
 use dkvs_tests::processes::{Process, binary};
 
-use crate::shared::datacenters::{client, until};
+use crate::common::datacenters::{client, until};
 
 /// `dkvs-server --datacenters`.
 pub(crate) struct Datacenters {

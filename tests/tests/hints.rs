@@ -10,7 +10,7 @@ use dkvs_tests::many::{client, key, put_all};
 use dkvs_tests::{Cluster, Plan, TestClient, eventually};
 use futures::{StreamExt, stream};
 
-use crate::shared::hints::converged;
+use crate::common::hints::converged;
 
 /// Waits until these servers keep hints for another one of all their records.
 async fn hinted(cluster: &Cluster, holders: &[ServerIndex], target: ServerIndex) {

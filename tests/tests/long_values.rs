@@ -10,7 +10,7 @@ use dkvs_tests::fleet::RunDirectory;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use crate::shared::long_values::{config, first_owner, servers};
+use crate::common::long_values::{config, first_owner, servers};
 
 async fn read_all(client: &Client, key: &'static str, r: usize) -> Vec<Option<Bytes>> {
     let read = || async { client.get(key).n(3).r(r).await.ok() };

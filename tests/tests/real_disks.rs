@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
 use dkvs_tests::eventually;
 
-use crate::shared::real_disks::{MIB, server, tree};
+use crate::common::real_disks::{MIB, server, tree};
 
 #[tokio::test]
 async fn keys_are_listed_without_their_long_values() {

@@ -7,7 +7,7 @@ use dkvs_tests::many::{client, delete_all, key, put_all};
 use dkvs_tests::{Cluster, Plan, TestClient, eventually};
 use tokio::time::Instant;
 
-use crate::shared::reaping::{ROUND, count, reaped, reaping, value};
+use crate::common::reaping::{ROUND, count, reaped, reaping, value};
 
 async fn forgotten(cluster: &Cluster, client: &TestClient) -> u64 {
     let mut sum = 0;

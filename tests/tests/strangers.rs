@@ -36,7 +36,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use crate::shared::strangers::{WITH_KEY, client_with, put};
+use crate::common::strangers::{WITH_KEY, client_with, put};
 
 /// A caller made by hand.
 struct Caller<'a> {
