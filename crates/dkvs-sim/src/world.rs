@@ -144,7 +144,7 @@ impl World {
             self.restart_if_poisoned(server);
             self.start(server);
         }
-        debug_assert!(self.cuts.values().chain(self.holds.values()).all(|&count| count == 0));
+        assert!(self.cuts.values().chain(self.holds.values()).all(|&count| count == 0));
     }
 
     // Links.

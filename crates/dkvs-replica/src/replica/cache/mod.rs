@@ -219,7 +219,7 @@ impl Cache {
 
     /// Moves the staged entries into a commit. No other commit may be in flight.
     pub(crate) fn take_staged(&mut self) -> Vec<Change> {
-        debug_assert!(self.under_way.is_empty(), "one commit at a time");
+        assert!(self.under_way.is_empty(), "one commit at a time");
         let next = Vec::with_capacity(self.staged.len());
         self.under_way = std::mem::replace(&mut self.staged, next);
         let mut changes = Vec::with_capacity(self.under_way.len());
