@@ -180,9 +180,9 @@ fn json_fields_stay() {
     let (mut fleet, web, _) = start(directory.path());
     fs::write(directory.path().join("bytes"), b"\xff").unwrap();
     fs::write(directory.path().join("twins.jsonl"), TWINS).unwrap();
-    let look = |names: &mut Names| {
+    let look = |names: &mut Names, timeout: &str| {
         for command in COMMANDS.split("; ") {
-            let (output, _) = run(directory.path(), &format!("dkvs-client --timeout 1s {command}"));
+            let (output, _) = run(directory.path(), &format!("dkvs-client --timeout {timeout} {command}"));
             let subject = format!("dkvs-client {}", command.split(" -").next().unwrap());
             let values = serde_json::Deserializer::from_str(&output).into_iter();
             values.for_each(|value| add_fields(&subject, "", &value.unwrap(), names));
@@ -198,10 +198,10 @@ fn json_fields_stay() {
     let mut names = Names::new();
     // Some fields tell of a server that is down, or of hints for it.
     collect("json.txt", &mut names, |names| {
-        look(names);
-        look(names);
+        look(names, "1s");
+        look(names, "1s");
         fleet.kill(&[2]);
-        look(names);
+        look(names, "300ms");
         fleet.start(&[2]);
     });
     // Which other fields show up depends on the moment.

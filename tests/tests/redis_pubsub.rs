@@ -137,7 +137,7 @@ async fn a_slow_subscriber_is_closed_and_an_idle_one_is_not() {
 #[tokio::test]
 async fn a_sentinel_names_itself_also_as_the_last_server_and_tells_of_a_failover() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
-    let front_ends = front_ends(&cluster, Duration::from_secs(5)).await;
+    let front_ends = front_ends(&cluster, Duration::from_secs(2)).await;
     let [own, first, second] = [0, 1, 2].map(|server| front_ends[server].address().port());
     let answers = async |command: &str, part: &str| {
         let has_part =

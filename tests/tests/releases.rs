@@ -13,7 +13,6 @@ use dkvs_proto::PROTOCOL;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
-use futures::future::join_all;
 use tempfile::TempDir;
 
 /// Data directories of each format. README.md there says what they hold.
@@ -97,8 +96,18 @@ fn format_of(fleet: &Fleet) -> String {
     fs::read_to_string(fleet.data(0).join("FORMAT")).unwrap()
 }
 
-#[tokio::test]
-async fn data_of_every_format_opens_whole() {
+/// Gives each case a thread, because starting and stopping a server blocks.
+fn side_by_side<C: Send>(cases: impl Iterator<Item = C>, run: impl AsyncFn(C) + Sync) {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    std::thread::scope(|scope| {
+        for case in cases {
+            scope.spawn(|| runtime().block_on(run(case)));
+        }
+    });
+}
+
+#[test]
+fn data_of_every_format_opens_whole() {
     let layouts = ["store-1-first", "store-1", "store-2", "store-3", "store-4"];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
@@ -118,7 +127,7 @@ async fn data_of_every_format_opens_whole() {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }
     };
-    join_all(goldens.chain(["store-1-both/stopped".into()]).map(opens)).await;
+    side_by_side(goldens.chain(["store-1-both/stopped".into()]), opens);
 }
 
 #[test]
@@ -133,10 +142,11 @@ async fn a_migration_that_is_interrupted_at_any_step_loses_nothing() {
     const GOLDEN: &str = "store-1-both/stopped";
     let (_directory, mut migrated) = server_on(GOLDEN);
     has_all(&mut migrated, GOLDEN).await;
+    let migrated = migrated.data(0).join("store");
     let opens = async |step: u8| {
         let (_directory, mut fleet) = server_on(GOLDEN);
         let data = fleet.data(0);
-        copy(&migrated.data(0).join("store"), &data.join("store.new"), 0);
+        copy(&migrated, &data.join("store.new"), 0);
         match step {
             0 => fs::remove_dir_all(data.join("store.new/log")),
             1 => fs::remove_file(data.join("CLEAN")),
@@ -152,11 +162,11 @@ async fn a_migration_that_is_interrupted_at_any_step_loses_nothing() {
         has_all(&mut fleet, GOLDEN).await;
         assert!(!data.join("store.new").exists() && !data.join("store/keyspaces").exists(), "step {step}");
     };
-    join_all((0..5).map(opens)).await;
+    side_by_side(0..5, opens);
 }
 
-#[tokio::test]
-async fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
+#[test]
+fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
     const GOLDEN: &str = "store-3/killed";
     let (_directory, migrated) = server_on(GOLDEN);
     drop(dkvs_storage::DataDir::open(&migrated.data(0), &migrated.owner(0)).unwrap());
@@ -174,7 +184,7 @@ async fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
         has_all(&mut fleet, GOLDEN).await;
         assert!(!store.join("trees").exists() && format_of(&fleet) == "4\n", "step {step}");
     };
-    join_all((0..3).map(opens)).await;
+    side_by_side(0..3, opens);
 }
 
 #[tokio::test]

@@ -56,23 +56,41 @@ async fn write(
     store.commit(batch, Durability::Memory).await.unwrap();
 }
 
+/// Writes values of `len` bytes, and then replaces or deletes most of them.
+async fn space_returns_on_an_idle_store(len: usize, replacement: Option<usize>) {
+    let (dir, mut model, count) = (temporary(), Content::new(), 48 * MIB / len);
+    let store = open(dir.path());
+    write(&store, &mut model, 0..count, Some(len)).await;
+    // The rest are spread over all files, so no file becomes garbage as a whole.
+    write(&store, &mut model, (0..count).filter(|number| number % 5 != 0), replacement).await;
+    let allowed =
+        model.iter().map(|((_, key), value)| key.len() + value.len()).sum::<usize>() * 3 / 2 + SLACK;
+    eventually(&format!("{allowed} bytes"), || bytes_in(dir.path()) <= allowed);
+    let counted = || usize::try_from(store.usage().unwrap().disk_bytes.load(Ordering::Relaxed)).unwrap();
+    eventually("the gauge to agree", || counted().abs_diff(bytes_in(dir.path())) < MIB);
+    assert!(content(&store) == model);
+    store.close().await.unwrap();
+    assert!(content(&open(dir.path())) == model, "after a restart");
+}
+
 #[tokio::test]
-async fn the_space_of_deleted_and_replaced_values_returns_on_an_idle_store() {
-    for (len, replacement) in [(900, None), (900, Some(1)), (50_000, None), (50_000, Some(1))] {
-        let (dir, mut model, count) = (temporary(), Content::new(), 48 * MIB / len);
-        let store = open(dir.path());
-        write(&store, &mut model, 0..count, Some(len)).await;
-        // The rest are spread over all files, so no file becomes garbage as a whole.
-        write(&store, &mut model, (0..count).filter(|number| number % 5 != 0), replacement).await;
-        let allowed =
-            model.iter().map(|((_, key), value)| key.len() + value.len()).sum::<usize>() * 3 / 2 + SLACK;
-        eventually(&format!("{allowed} bytes after values of {len}"), || bytes_in(dir.path()) <= allowed);
-        let counted = || usize::try_from(store.usage().unwrap().disk_bytes.load(Ordering::Relaxed)).unwrap();
-        eventually("the gauge to agree", || counted().abs_diff(bytes_in(dir.path())) < MIB);
-        assert!(content(&store) == model, "values of {len}");
-        store.close().await.unwrap();
-        assert!(content(&open(dir.path())) == model, "values of {len}, after a restart");
-    }
+async fn the_space_of_deleted_short_values_returns() {
+    space_returns_on_an_idle_store(900, None).await;
+}
+
+#[tokio::test]
+async fn the_space_of_replaced_short_values_returns() {
+    space_returns_on_an_idle_store(900, Some(1)).await;
+}
+
+#[tokio::test]
+async fn the_space_of_deleted_long_values_returns() {
+    space_returns_on_an_idle_store(50_000, None).await;
+}
+
+#[tokio::test]
+async fn the_space_of_replaced_long_values_returns() {
+    space_returns_on_an_idle_store(50_000, Some(1)).await;
 }
 
 #[tokio::test]
