@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::backpressure::Backpressure;
 use crate::{StoreError, Usage};
 
-/// The pause before a retry after running out of space or descriptors.
+/// The pause before a retry after a failed read, or after running out of space or descriptors.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -46,8 +46,8 @@ impl Condition {
         Err(StoreError::Unknown { reason })
     }
 
-    /// Like [`Self::guarded`], for retryable work. Running out of space or descriptors does not poison the store.
-    /// `is_told` limits the log to one line per shortage. Returns `None` after any failure.
+    /// Like [`Self::guarded`], for retryable work. A failed read does not poison the store, nor does running out of
+    /// space or descriptors. `is_told` limits the log to one line for a row of those. Returns `None` after any failure.
     pub(crate) fn attempt<A>(
         &self,
         what: &str,
@@ -55,7 +55,7 @@ impl Condition {
         work: impl FnOnce() -> Result<A, StoreError>,
     ) -> Option<A> {
         let attempt = || match work() {
-            Err(error) if error.is_shortage() => {
+            Err(error) if error.is_shortage() || error.unreadable_file().is_some() => {
                 if !std::mem::replace(is_told, true) {
                     tracing::warn!(%error, "{what} has to wait, and will be tried again");
                 }

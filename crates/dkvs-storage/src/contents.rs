@@ -78,7 +78,8 @@ impl Contents for DiskContents {
             Some(write) => Ok(write.as_deref().map(Bytes::copy_from_slice)),
             None => {
                 let start = Instant::now();
-                let found = reader.get(keyspace, key)?.map(|value| reader.load(value)).transpose();
+                let get = || reader.get(keyspace, key)?.map(|value| reader.load(value)).transpose();
+                let found = self.engine.read_with_retry(get);
                 self.engine.hit_rate.saw(start.elapsed());
                 found
             }
@@ -96,8 +97,10 @@ impl Contents for DiskContents {
             Value::Inline(value) => Ok(Bytes::copy_from_slice(&value)),
             Value::Separated { .. } | Value::Lost => reader.load(value),
         };
-        let page = self.page(&reader, (keyspace, after), limit, Value::len)?;
-        page.into_iter().map(|(key, value)| Ok((key, whole(value)?))).collect()
+        self.engine.read_with_retry(|| {
+            let page = self.page(&reader, (keyspace, after), limit, Value::len)?;
+            page.into_iter().map(|(key, value)| Ok((key, whole(value)?))).collect()
+        })
     }
 
     fn scan_heads(
@@ -106,7 +109,9 @@ impl Contents for DiskContents {
         after: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Head)>, StoreError> {
-        let page = self.page(&self.reader()?, (keyspace, after), limit, |value| value.head().len())?;
+        let reader = self.reader()?;
+        let heads = || self.page(&reader, (keyspace, after), limit, |value| value.head().len());
+        let page = self.engine.read_with_retry(heads)?;
         Ok(page.into_iter().map(|(key, value)| (key, value.to_head())).collect())
     }
 }

@@ -44,7 +44,7 @@ pub enum StoreError {
         path: PathBuf,
     },
 
-    /// The data is corrupt or unreadable. Nothing changed. If this prevents opening, keep the directory for inspection,
+    /// The data is corrupt, or unreadable on a disk that otherwise works. Nothing changed. If this prevents opening, keep the directory for inspection,
     /// start with an empty one, and let the other replicas fill it.
     #[error("{} is corrupt, {what}: {detail}", path.display())]
     Corrupt {
@@ -78,14 +78,19 @@ impl StoreError {
         Self::Corrupt { what, path: path.into(), detail: detail.to_string().into() }
     }
 
-    /// Classifies a read error. Missing data and `EIO` count as corruption: only the other replicas still have the
-    /// data.
+    /// Classifies a read error. Missing data and `EIO` may be corruption, which a
+    /// [second read](crate::engine::second_read) has to confirm.
     pub(crate) fn of_read(path: &Path, source: io::Error) -> Self {
         let is_missing = matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
         if is_missing || Errno::from_io_error(&source) == Some(Errno::IO) {
             return Self::corrupt("reading", path, source);
         }
         Self::io("read", path, source)
+    }
+
+    /// The file whose read has failed, if that is the error. Nothing has changed then, so the work may be tried again.
+    pub(crate) fn unreadable_file(&self) -> Option<&Path> {
+        if let Self::Corrupt { path, .. } | Self::Io { what: "read", path, .. } = self { Some(path) } else { None }
     }
 
     /// The error for all writes after a commit that has failed with this one.

@@ -251,14 +251,15 @@ fn read_all(
             met(Read::Gap { first, last, reason });
         }
         let is_end = page.last().is_none();
+        let unreadable = page.gap(contents, keyspace, after.as_deref().unwrap_or_default())?;
         after = page.last().cloned().or(after);
         page.entries.into_iter().for_each(|(place, value)| met(Read::Entry(place, value)));
-        match page.corruption {
+        match page.corruption.zip(unreadable) {
             None if is_end => return Ok(()),
             None => {}
-            Some(Corrupt(reason)) => {
+            Some((Corrupt(reason), unreadable)) => {
                 let (first, reason) = gap.take().unwrap_or((after.as_ref().map_or(0, partition_of), reason));
-                after = pages::beyond(after.as_deref());
+                after = pages::beyond(Some(&unreadable.end().to_be_bytes()));
                 if after.is_none() {
                     met(Read::Gap { first, last: u16::MAX, reason });
                     return Ok(());

@@ -12,6 +12,8 @@ mod process;
 
 mod model;
 
+mod bad_reads;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -111,7 +113,7 @@ fn a_second_power_cut_during_recovery_or_soon_after_it_loses_nothing_either() {
     assert_reached(&reached, &["rewrite of a segment"]);
 }
 
-/// It poisons the store, or counts as corruption.
+/// A failed write poisons the store, and a failed read is tried again.
 #[test]
 fn an_io_error_at_any_operation_loses_nothing_that_was_acknowledged() {
     fail_each_operation(Errno::IO, |_| true);

@@ -77,45 +77,53 @@ impl Blobs {
         let mut value = vec![0; head.len() + pointer.len as usize];
         let (start, rest) = value.split_at_mut(head.len());
         start.copy_from_slice(head);
-        self.read_at(pointer.file, pointer.offset, rest)?;
-        if xxh3_64(rest) != pointer.checksum {
-            let detail = format!("the value at byte {} has a wrong checksum", pointer.offset);
-            return Err(StoreError::corrupt("reading", self.path(pointer.file), detail));
-        }
+        self.open_file(pointer.file)?.read_value(pointer, rest)?;
         Ok(value.into())
     }
 
-    fn read_at(&self, id: u64, offset: u64, into: &mut [u8]) -> Result<(), StoreError> {
-        self.reader(id)?(offset, into)
-    }
-
-    /// Opens a file for several reads, each at an offset.
-    pub(crate) fn reader(
-        &self,
-        id: u64,
-    ) -> Result<impl Fn(u64, &mut [u8]) -> Result<(), StoreError> + use<>, StoreError> {
+    pub(crate) fn open_file(&self, id: u64) -> Result<BlobReader, StoreError> {
         let path = self.path(id);
         let file = self.dir.fs.open(&path, Access::Read).map_err(|e| StoreError::of_read(&path, e))?;
-        Ok(move |offset, into: &mut [u8]| {
-            file.read_exact_at(into, offset).map_err(|e| StoreError::of_read(&path, e))
-        })
-    }
-
-    /// The directory of a file of `len` bytes.
-    pub(crate) fn list(&self, id: u64, len: u64) -> Result<Vec<Listed>, StoreError> {
-        let corrupt =
-            || StoreError::corrupt("reading", self.path(id), "its directory is not what was written");
-        let (mut start, end) = ([0; 8], len.checked_sub(8).ok_or_else(corrupt)?);
-        self.read_at(id, end, &mut start)?;
-        let start = u64::from_le_bytes(start);
-        let len = end.checked_sub(start).and_then(|len| usize::try_from(len).ok()).ok_or_else(corrupt)?;
-        let mut bytes = vec![0; len];
-        self.read_at(id, start, &mut bytes)?;
-        files::checked(&bytes).and_then(decode_directory).ok_or_else(corrupt)
+        Ok(BlobReader { file, path })
     }
 
     fn path(&self, id: u64) -> PathBuf {
         self.dir.join(&format!("{id}{ENDING}"))
+    }
+}
+
+/// Verified reads of one blob file.
+pub(crate) struct BlobReader {
+    file: Box<dyn File>,
+    path: PathBuf,
+}
+
+impl BlobReader {
+    /// Reads the rest of a value. `into` must have its length.
+    pub(crate) fn read_value(&self, pointer: Pointer, into: &mut [u8]) -> Result<(), StoreError> {
+        self.read_at(pointer.offset, into)?;
+        if xxh3_64(into) != pointer.checksum {
+            self.file.uncache(pointer.offset, into.len());
+            let detail = format!("the value at byte {} has a wrong checksum", pointer.offset);
+            return Err(StoreError::corrupt("reading", &self.path, detail));
+        }
+        Ok(())
+    }
+
+    /// The directory of the file, which has `len` bytes.
+    pub(crate) fn list(&self, len: u64) -> Result<Vec<Listed>, StoreError> {
+        let corrupt = || StoreError::corrupt("reading", &self.path, "its directory is not what was written");
+        let (mut start, end) = ([0; 8], len.checked_sub(8).ok_or_else(corrupt)?);
+        self.read_at(end, &mut start)?;
+        let start = u64::from_le_bytes(start);
+        let len = end.checked_sub(start).and_then(|len| usize::try_from(len).ok()).ok_or_else(corrupt)?;
+        let mut bytes = vec![0; len];
+        self.read_at(start, &mut bytes)?;
+        files::checked(&bytes).and_then(decode_directory).ok_or_else(corrupt)
+    }
+
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), StoreError> {
+        self.file.read_exact_at(into, offset).map_err(|e| StoreError::of_read(&self.path, e))
     }
 }
 
@@ -147,7 +155,7 @@ impl<'a> BlobWriter<'a> {
         Self { blobs, files: BTreeMap::new(), open: None }
     }
 
-    /// Appends the rest of a value. The caller gives the checksum, so that a corrupt value that moves stays corrupt.
+    /// Appends the rest of a value, which has this checksum.
     pub(crate) fn append(
         &mut self,
         tree: usize,

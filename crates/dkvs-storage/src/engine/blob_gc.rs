@@ -3,7 +3,8 @@
 //! A step is small, so it works on a nearly full disk and interleaves with flushes. A value is live if its tree points
 //! to it. Nothing else changes the trees' entries meanwhile, because flushes run on the same thread.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use super::Engine;
 use super::blob::Listed;
@@ -24,11 +25,15 @@ const FILE_COST: u64 = 64 << 10;
 /// This much garbage is never worth a step.
 const SLACK: u64 = 4 << 20;
 
+/// The time until a file that could not be read is tried again.
+const STUCK_PAUSE: Duration = Duration::from_secs(60);
+
 #[derive(Debug)]
 pub(crate) struct BlobGc {
     slack: u64,
-    /// Files whose live values cannot be determined or read. They are kept.
-    stuck: BTreeSet<u64>,
+    /// Files whose live values could not be determined or read, and when. They stay until a later attempt succeeds, or
+    /// until all their values are replaced.
+    stuck: BTreeMap<u64, Instant>,
 }
 
 impl Default for BlobGc {
@@ -39,13 +44,14 @@ impl Default for BlobGc {
 
 impl BlobGc {
     pub(crate) fn with_slack(slack: u64) -> Self {
-        Self { slack, stuck: BTreeSet::new() }
+        Self { slack, stuck: BTreeMap::new() }
     }
 
     /// Takes a step if there is too much garbage. Returns whether it did.
     pub(crate) fn step(&mut self, engine: &Engine, budget: GarbageBudget) -> Result<bool, StoreError> {
         // A step whose save has failed has not freed its files yet.
         engine.save()?;
+        self.stuck.retain(|_, since| since.elapsed() < STUCK_PAUSE);
         let chosen = choose(&engine.catalog().blobs, self, budget);
         if chosen.is_empty() {
             return Ok(false);
@@ -54,9 +60,11 @@ impl BlobGc {
         for (id, file) in chosen {
             match relocate(engine, &mut edit, id, file) {
                 Ok(()) => edit.collected.push(id),
+                // The count of live bytes errs only upwards.
+                Err(StoreError::Corrupt { .. }) if file.live == 0 => edit.collected.push(id),
                 Err(error @ StoreError::Corrupt { .. }) => {
-                    tracing::error!(%error, file = id, "the space of a blob file cannot be freed");
-                    self.stuck.insert(id);
+                    tracing::warn!(%error, file = id, "the space of a blob file cannot be freed yet");
+                    self.stuck.insert(id, Instant::now());
                 }
                 Err(error) => return Err(error),
             }
@@ -68,7 +76,7 @@ impl BlobGc {
 /// The files of the next step; none while the garbage is within the budget.
 fn choose(files: &BTreeMap<u64, BlobFile>, gc: &BlobGc, budget: GarbageBudget) -> Vec<(u64, BlobFile)> {
     let garbage = |file: &BlobFile| (file.len + FILE_COST).saturating_sub(file.live);
-    let files = files.iter().filter(|(id, _)| !gc.stuck.contains(id));
+    let files = files.iter().filter(|(id, file)| file.live == 0 || !gc.stuck.contains_key(id));
     let live: u64 = files.clone().map(|(_, file)| file.live).sum();
     let garbage_max = budget.garbage_max(live, 1);
     if files.clone().map(|(_, file)| garbage(file)).sum::<u64>() <= garbage_max + gc.slack {
@@ -92,9 +100,9 @@ fn choose(files: &BTreeMap<u64, BlobFile>, gc: &BlobGc, budget: GarbageBudget) -
 
 /// Adds copies of a file's live values to an edit.
 fn relocate(engine: &Engine, edit: &mut Edit<'_>, id: u64, file: BlobFile) -> Result<(), StoreError> {
-    let (listed, read_at, mut rest) =
-        (engine.blobs.list(id, file.len)?, engine.blobs.reader(id)?, Vec::new());
-    for Listed { tree, offset, key } in listed {
+    let reader = engine.blobs.open_file(id)?;
+    let mut rest = Vec::new();
+    for Listed { tree, offset, key } in reader.list(file.len)? {
         let Some(old) = engine.trees.get(tree).map_or(Ok(None), |tree| tree.get(&key, Wait::ForDisk))? else {
             continue;
         };
@@ -103,8 +111,8 @@ fn relocate(engine: &Engine, edit: &mut Edit<'_>, id: u64, file: BlobFile) -> Re
             continue;
         }
         rest.resize(pointer.len as usize, 0);
-        // A read that fails may succeed later, so the file has to stay.
-        read_at(offset, &mut rest)?;
+        // A read that fails or is wrong may be right later, so the file has to stay.
+        reader.read_value(pointer, &mut rest)?;
         let moved = edit.blobs.append(tree, &key, &rest, pointer.checksum)?;
         edit.add_garbage(tree, &key, &old, 1);
         edit.write(tree, key, Some(Value::Separated { head, rest: moved }));

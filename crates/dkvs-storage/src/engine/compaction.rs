@@ -4,7 +4,7 @@
 //! |---|---|
 //! | more garbage than its [budget](super::budget) | all its tables: a *major* compaction |
 //! | several tables of a similar length | these: see [`tiers`] |
-//! | a table with a corrupt block | that table alone, which drops the block |
+//! | a table with a corrupt block | that table alone, but [not before](super::postponed) the block's keys are replaced |
 //!
 //! A merge may take minutes, while flushes add tables. So it stops after each step for the much shorter merges that are
 //! due, and those do the same. Flushes wait if merges are too far in [`Debt`].
@@ -17,12 +17,17 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::budget::{COPIES_MAX, GarbageBudget, Planner};
+use super::postponed::Postponed;
 use super::tree::{TREES, TreeVersion};
+use super::value::Value;
 use super::{Engine, tiers};
 use crate::StoreError;
 use crate::condition::{Condition, RETRY_PAUSE};
+use crate::table::Table;
 use crate::table::block::Kind;
 use crate::table::cursor::MergeCursor;
+use crate::table::file::Wait;
+use crate::table::filter::KeyHash;
 use crate::table::writer::TableWriter;
 
 /// This much garbage in a tree is never worth a major compaction.
@@ -67,6 +72,7 @@ pub(crate) struct Compactor<'a> {
     condition: &'a Condition,
     /// How many of each tree's oldest tables are in a stopped merge, or below one.
     taken: [usize; TREES],
+    postponed: [Option<Postponed>; TREES],
     /// Whether a tree's shortage has been logged.
     is_told: [bool; TREES],
     /// The same for the manifest.
@@ -75,7 +81,7 @@ pub(crate) struct Compactor<'a> {
 
 impl<'a> Compactor<'a> {
     pub(crate) fn new(engine: &'a Engine, planner: &'a Planner, condition: &'a Condition) -> Self {
-        Self { engine, planner, condition, taken: [0; TREES], is_told: [false; TREES], is_save_told: false }
+        Self { engine, planner, condition, taken: [0; TREES], postponed: Default::default(), is_told: [false; TREES], is_save_told: false }
     }
 
     /// Runs until the store closes or fails.
@@ -103,7 +109,8 @@ impl<'a> Compactor<'a> {
         for tree in 0..TREES {
             let version = self.engine.trees[tree].version();
             let taken = self.taken[tree];
-            let Some(inputs) = choose(&version, taken, bytes_max, budget) else { continue };
+            let left_out = self.postponed[tree].as_ref().map_or(0, |it| it.tables_left_out(&version));
+            let Some(inputs) = choose(&version, taken.max(left_out), bytes_max, budget) else { continue };
             self.taken[tree] = version.tables.len() - inputs.start;
             let mut is_told = self.is_told[tree];
             let merged =
@@ -128,6 +135,9 @@ impl<'a> Compactor<'a> {
         let stopped_bytes = engine.unfinished_bytes.load(Ordering::Relaxed);
         let copied = self.copy(&version, inputs.clone(), &mut output, stopped_bytes);
         engine.unfinished_bytes.store(stopped_bytes, Ordering::Relaxed);
+        if let Some(table) = copied.as_ref().err().and_then(StoreError::unreadable_file) {
+            self.postponed[tree] = Some(Postponed::new(table, self.postponed[tree].take(), &version));
+        }
         if !copied? {
             return Ok(false);
         }
@@ -153,12 +163,21 @@ impl<'a> Compactor<'a> {
         stopped_bytes: u64,
     ) -> Result<bool, StoreError> {
         let has_older = inputs.end < version.tables.len();
+        let newer = &version.tables[..inputs.start];
         let inputs = &version.tables[inputs];
         let len: u64 = inputs.iter().map(|table| table.len).sum();
         let mut cursor = MergeCursor::new(inputs, &[])?;
         while let Some((entry, _)) = cursor.next()? {
             if entry.kind != Kind::Removal || has_older {
                 output.add(entry)?;
+            }
+            if entry.kind == Kind::Lost {
+                let key = entry.key.to_vec();
+                if let Some(table) = cursor.unreadable_table()
+                    && !has_key(newer, &key)?
+                {
+                    return Err(Value::lost_in(table.path()));
+                }
             }
             if cursor.bytes_read < STEP_BYTES {
                 continue;
@@ -180,6 +199,15 @@ impl<'a> Compactor<'a> {
     fn budget(&self) -> GarbageBudget {
         self.planner.budget(self.condition.usage.reserved_bytes.load(Ordering::Relaxed))
     }
+}
+
+fn has_key(tables: &[Arc<Table>], key: &[u8]) -> Result<bool, StoreError> {
+    for table in tables {
+        if table.get(key, KeyHash::of(key), Wait::ForDisk, |_| ())?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The tables to merge next, without the `taken` oldest ones.

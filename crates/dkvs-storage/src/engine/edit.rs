@@ -87,7 +87,8 @@ impl<'a> Edit<'a> {
 
     /// Looks up the value that a write replaces. It stands for `count` values.
     fn count_garbage(&mut self, tree: usize, key: &[u8], count: u64) -> Result<(), StoreError> {
-        match self.engine.trees[tree].get(key, Wait::ForDisk) {
+        let engine = self.engine;
+        match engine.read_with_retry(|| engine.trees[tree].get(key, Wait::ForDisk)) {
             Ok(Some(old)) => self.add_garbage(tree, key, &old, count),
             // This may be the write that repairs the entry.
             Ok(None) | Err(StoreError::Corrupt { .. }) => {}

@@ -32,6 +32,10 @@ mod tiers;
 
 pub(crate) mod compaction;
 
+mod postponed;
+
+pub(crate) mod second_read;
+
 pub(crate) mod hit_rate;
 
 use std::collections::BTreeMap;

@@ -54,6 +54,9 @@ pub(crate) trait File: Read + Write + Debug + Send + Sync {
     /// Fails rather than wait for the disk.
     fn read_cached_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
 
+    /// Asks the page cache to forget these bytes, so that the next read of them reaches the disk.
+    fn uncache(&self, offset: u64, len: usize);
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Writes the pieces in a row. It may move the file's position, so only one thread may call it.

@@ -61,6 +61,10 @@ impl File for fs::File {
         page_cache::read_exact_at(self, into, offset)
     }
 
+    fn uncache(&self, offset: u64, len: usize) {
+        page_cache::forget(self, offset, len);
+    }
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         FileExt::write_all_at(self, bytes, offset)
     }

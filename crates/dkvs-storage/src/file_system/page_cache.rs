@@ -1,4 +1,5 @@
-//! Reads that fail rather than wait for the disk. They need Linux, and a file system with `RWF_NOWAIT`.
+//! Reads that fail rather than wait for the disk, and reads that must reach it. Both need Linux, and the first a file
+//! system with `RWF_NOWAIT`.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -24,3 +25,16 @@ pub(super) fn read_exact_at(file: &File, into: &mut [u8], offset: u64) -> io::Re
 pub(super) fn read_exact_at(_: &File, _: &mut [u8], _: u64) -> io::Result<()> {
     Err(ErrorKind::Unsupported.into())
 }
+
+#[cfg(target_os = "linux")]
+pub(super) fn forget(file: &File, offset: u64, len: usize) {
+    // The kernel drops only whole folios, which may be this long.
+    const FOLIO_LEN_MAX: u64 = 2 << 20;
+
+    let start = offset - offset % FOLIO_LEN_MAX;
+    let len = (offset - start + len as u64).next_multiple_of(FOLIO_LEN_MAX);
+    let _ = rustix::fs::fadvise(file, start, std::num::NonZeroU64::new(len), rustix::fs::Advice::DontNeed);
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn forget(_: &File, _: u64, _: usize) {}

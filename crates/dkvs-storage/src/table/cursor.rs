@@ -30,6 +30,8 @@ struct TableCursor {
     block: usize,
     read_ahead: usize,
     entries: Bytes,
+    /// Whether they come from the key list, because their block could not be read.
+    is_salvaged: bool,
     /// The present one among them.
     prefix: u64,
     key: Range<usize>,
@@ -69,6 +71,12 @@ impl MergeCursor {
         let value = &first.entries[first.value.clone()];
         Ok(Some((Entry { key: first.key(), kind: first.kind, value }, &first.entries)))
     }
+
+    /// The table of the entry that was returned last, if the entry's block could not be read.
+    pub(crate) fn unreadable_table(&self) -> Option<&Table> {
+        let cursor = &self.cursors[*self.current.first()?];
+        cursor.is_salvaged.then_some(&*cursor.table)
+    }
 }
 
 impl TableCursor {
@@ -84,6 +92,7 @@ impl TableCursor {
             block,
             read_ahead: 1,
             entries: Bytes::new(),
+            is_salvaged: false,
             prefix: 0,
             key: 0..0,
             kind: Kind::Removal,
@@ -126,13 +135,13 @@ impl TableCursor {
     fn read(&mut self) -> Result<Vec<u8>, StoreError> {
         let index = self.table.index(self.section)?;
         let blocks = self.block..index.blocks().min(self.block + self.read_ahead);
-        let entries = match self.table.blocks(self.section, &index, blocks) {
-            Err(StoreError::Corrupt { .. }) => {
-                self.read_ahead = 1;
-                self.table.block(self.section, &index, self.block, Wait::ForDisk)?
-            }
-            read => read?,
-        };
+        let mut read = self.table.blocks(self.section, &index, blocks);
+        if let Err(StoreError::Corrupt { .. }) = read {
+            self.read_ahead = 1;
+            read = self.table.blocks(self.section, &index, self.block..self.block + 1);
+        }
+        self.is_salvaged = read.is_err();
+        let entries = read.or_else(|error| self.table.lost_block(error, self.section, self.block, Wait::ForDisk))?;
         self.block += self.read_ahead;
         self.read_ahead = READ_AHEAD_MAX.min(2 * self.read_ahead);
         if self.block >= index.blocks() {

@@ -98,6 +98,9 @@ impl TableFile {
             let offset = extent.offset + start as u64;
             let part = bytes.get(start..start + len).and_then(<[u8]>::split_last_chunk);
             let Some((part, _)) = part.filter(|(part, sum)| checksum(self.id, offset, part) == **sum) else {
+                if wait == Wait::ForDisk {
+                    self.uncache(extent);
+                }
                 let detail = format!("the block at byte {offset} has a wrong checksum");
                 return Err(StoreError::corrupt("reading", &self.path, detail));
             };
@@ -125,6 +128,13 @@ impl TableFile {
             (None, Wait::Never) => Err(ErrorKind::NotConnected.into()),
         };
         read.map_err(|error| StoreError::of_read(&self.path, error))
+    }
+
+    /// Makes the next read of these bytes reach the disk.
+    pub(super) fn uncache(&self, extent: Extent) {
+        if let Ok(file) = self.fs().open(&self.path, Access::Read) {
+            file.uncache(extent.offset, extent.len);
+        }
     }
 
     pub(crate) fn malformed(&self) -> StoreError {

@@ -13,8 +13,8 @@
 //! page cache.
 //!
 //! A corrupt block reads as [lost](block::Kind::Lost) entries with the keys from its key list. So it hides no other
-//! key, uncovers no older value, and a merge can drop it. A corrupt index is rebuilt from the key list. No 4 KiB sector
-//! has both a key list and a part that it stands in for.
+//! key, and uncovers no older value. A merge drops it once all these keys are written again. A corrupt index is rebuilt
+//! from the key list. No 4 KiB sector has both a key list and a part that it stands in for.
 
 pub(crate) mod block;
 
@@ -91,6 +91,12 @@ impl Table {
         self.has_corruption.load(Ordering::Relaxed)
     }
 
+    /// Whether the disk delivers the footer now.
+    pub(crate) fn is_footer_readable(&self) -> bool {
+        self.file.uncache(Extent { offset: self.len.saturating_sub(1), len: 1 });
+        Footer::read(&self.file, self.len).is_ok()
+    }
+
     /// Passes the entry of a key to `take`, if there is one.
     pub(crate) fn get<A>(
         &self,
@@ -138,7 +144,12 @@ impl Table {
     /// The entries of a block, or what is left of them.
     fn block(&self, section: usize, index: &Index, block: usize, wait: Wait) -> Result<Vec<u8>, StoreError> {
         let read = self.file.read_part(self.extent(section, index, block..block + 1), wait);
-        read.or_else(|error| self.salvage(error, section, wait, |list| key_list::lost_block(list, block)))
+        read.or_else(|error| self.lost_block(error, section, block, wait))
+    }
+
+    /// The keys of a block whose read has ended with `error`.
+    fn lost_block(&self, error: StoreError, section: usize, block: usize, wait: Wait) -> Result<Vec<u8>, StoreError> {
+        self.salvage(error, section, wait, |list| key_list::lost_block(list, block))
     }
 
     /// The entries of several blocks, by one read. It fails if any of them is corrupt.
@@ -168,7 +179,7 @@ impl Table {
         }
         let list = self.file.read_part(self.footer.sections[section].key_list, wait)?;
         if !self.has_corruption.swap(true, Ordering::Relaxed) {
-            tracing::error!(%error, "a table will be rewritten without its corrupt part");
+            tracing::error!(%error, "a part of a table cannot be read");
         }
         rebuild(&list).ok_or(error)
     }

@@ -162,7 +162,7 @@ fn a_directory_with_unknown_files_is_not_taken_for_a_new_store() {
 }
 
 #[tokio::test]
-async fn a_corrupt_block_is_dropped_while_writes_go_on_and_its_keys_fail_until_they_are_written() {
+async fn a_corrupt_block_stays_while_writes_go_on_until_its_keys_are_written() {
     let dir = temporary();
     let open =
         || DiskStore::open(dir.path(), &DiskConfig { log_bytes_max: 1, ..DiskConfig::default() }).unwrap();
@@ -187,7 +187,8 @@ async fn a_corrupt_block_is_dropped_while_writes_go_on_and_its_keys_fail_until_t
     for _ in 0..8 {
         write(&store, &keys[1..2], "old").await;
     }
-    eventually("a compaction", || !table.exists());
+    eventually("a compaction of the newer tables", || files(&dir.path().join("tables")).len() < 8);
+    assert!(table.exists());
     store.close().await.unwrap();
 
     let store = open();
@@ -205,4 +206,6 @@ async fn a_corrupt_block_is_dropped_while_writes_go_on_and_its_keys_fail_until_t
     assert!((1..30).contains(&lost.len()), "{lost:?}");
     write(&store, &lost, "new").await;
     assert_eq!(crate::kit::content(&store).len(), keys.len());
+    drop(contents);
+    eventually("a compaction of the corrupt table", || !table.exists());
 }

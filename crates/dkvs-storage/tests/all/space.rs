@@ -134,9 +134,9 @@ async fn heads_are_read_without_the_rest_of_their_values() {
     assert!(heads.into_iter().map(|(key, head)| (key, head.bytes, head.len)).eq(expected));
 }
 
-/// A collection must neither hide damage nor stop at it.
+/// The damage may pass, so a collection must not copy the wrong bytes and delete the right ones.
 #[tokio::test]
-async fn a_damaged_value_that_a_collection_has_moved_is_still_damaged() {
+async fn a_file_with_a_damaged_value_stays_until_its_values_are_replaced() {
     let (dir, mut model) = (temporary(), Content::new());
     let (store, first) = (open(dir.path()), dir.path().join("blobs/1.blob"));
     write(&store, &mut model, 0..400, Some(50_000)).await;
@@ -145,11 +145,16 @@ async fn a_damaged_value_that_a_collection_has_moved_is_still_damaged() {
     bytes[100] ^= 1;
     fs::write(&first, bytes).unwrap();
     write(&store, &mut model, 2..400, None).await;
-    eventually("a collection", || !first.exists());
+    write(&store, &mut model, 400..800, Some(50_000)).await;
+    write(&store, &mut model, 400..800, None).await;
+    let second = dir.path().join("blobs/2.blob");
+    eventually("a collection", || !second.exists());
 
     let get = |number: usize| store.contents().unwrap().get(Keyspace::Records, &number.to_le_bytes());
-    assert!(matches!(get(0), Err(StoreError::Corrupt { .. })));
+    assert!(first.exists() && matches!(get(0), Err(StoreError::Corrupt { .. })));
     assert_eq!(get(1).unwrap().as_ref(), model.values().last());
+    write(&store, &mut model, 0..400, Some(50_000)).await;
+    eventually("the end of the file", || !first.exists());
 }
 
 #[tokio::test]

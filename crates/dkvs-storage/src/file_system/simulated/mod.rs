@@ -13,6 +13,7 @@ pub(crate) mod random;
 
 use std::fs::TryLockError;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -46,6 +47,20 @@ struct State {
     fault: Option<(usize, Errno)>,
     /// Describes that operation, once it has failed.
     failure: Option<String>,
+    bad_reads: Option<BadReads>,
+}
+
+/// A fault of the reads of some files. It changes no byte on the disk.
+#[derive(Clone, Debug)]
+pub(crate) struct BadReads {
+    /// A part of the files' paths.
+    pub(crate) files: &'static str,
+    /// A read is hit if it begins here.
+    pub(crate) offsets: Range<u64>,
+    /// Without an error, a read returns wrong bytes.
+    pub(crate) error: Option<Errno>,
+    /// The fault ends after so many reads.
+    pub(crate) count: usize,
 }
 
 /// An operation in progress.
@@ -66,7 +81,7 @@ struct SimulatedFile {
 
 impl SimulatedFileSystem {
     pub(crate) fn new(disk: Disk) -> Self {
-        let state = State { disk, events: Vec::new(), operations: Vec::new(), fault: None, failure: None };
+        let state = State { disk, events: Vec::new(), operations: Vec::new(), fault: None, failure: None, bad_reads: None };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -77,6 +92,11 @@ impl SimulatedFileSystem {
     /// Makes the operation with this number fail. The first one has number 0.
     pub(crate) fn fail(&self, operation: usize, error: Errno) {
         self.lock().fault = Some((operation, error));
+    }
+
+    /// Begins or ends a fault of reads.
+    pub(crate) fn spoil_reads(&self, bad_reads: Option<BadReads>) {
+        self.lock().bad_reads = bad_reads;
     }
 
     /// Describes the operation that was made to fail, if it has happened.
@@ -128,6 +148,16 @@ impl SimulatedFileSystem {
 impl Operation<'_> {
     fn result(&self) -> io::Result<()> {
         self.error.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    /// Lets the fault of reads act on one that has brought `bytes` from `offset`.
+    fn spoil(&mut self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        let path = self.path.to_string_lossy();
+        let hits = |bad: &&mut BadReads| bad.count > 0 && path.contains(bad.files) && bad.offsets.contains(&offset);
+        let Some(bad) = self.state.bad_reads.as_mut().filter(hits) else { return Ok(()) };
+        bad.count -= 1;
+        bytes.fill(0xBA);
+        bad.error.map_or(Ok(()), |error| Err(error.into()))
     }
 
     fn apply(&mut self, change: Change) {
@@ -214,19 +244,21 @@ impl FileSystem for SimulatedFileSystem {
 
 impl File for SimulatedFile {
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        let operation = self.fs.begin("read", &self.path)?;
+        let mut operation = self.fs.begin("read", &self.path)?;
         let inode = &operation.state.disk.inodes[self.inode];
-        let offset = usize::try_from(offset).map_err(io::Error::other)?;
-        if offset.saturating_add(into.len()) > inode.len() {
+        let start = usize::try_from(offset).map_err(io::Error::other)?;
+        if start.saturating_add(into.len()) > inode.len() {
             return Err(ErrorKind::UnexpectedEof.into());
         }
-        inode.read(into, offset);
-        Ok(())
+        inode.read(into, start);
+        operation.spoil(offset, into)
     }
 
     fn read_cached_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
         self.read_exact_at(into, offset)
     }
+
+    fn uncache(&self, _: u64, _: usize) {}
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut operation = self.fs.begin_partial("write", &self.path);

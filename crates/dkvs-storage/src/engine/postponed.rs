@@ -1,0 +1,42 @@
+//! Keeps merges away from a table that they could not read.
+//!
+//! A merge deletes its inputs, so it must not go on without the values of a block: they may be readable tomorrow. It
+//! fails instead, and is tried again after a pause. By then the block may be readable, or its keys written again.
+//! Meanwhile the newer tables are merged among themselves.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::tree::TreeVersion;
+use crate::condition::RETRY_PAUSE;
+
+/// The pause doubles up to this. An attempt may read gigabytes before it fails.
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// The table of one tree that a merge has failed to read last.
+pub(super) struct Postponed {
+    table: PathBuf,
+    since: Instant,
+    pause: Duration,
+}
+
+impl Postponed {
+    /// A merge could not read `table`. `before` is the tree's previous failure.
+    pub(super) fn new(table: &Path, before: Option<Self>, version: &TreeVersion) -> Self {
+        let unresolved = before.filter(|before| before.position(version).is_some());
+        let pause = unresolved.map_or(RETRY_PAUSE, |before| (before.pause * 2).min(PAUSE_MAX));
+        Self { table: table.into(), since: Instant::now(), pause }
+    }
+
+    /// How many of the oldest tables merges must leave out now.
+    pub(super) fn tables_left_out(&self, version: &TreeVersion) -> usize {
+        match self.position(version) {
+            Some(position) if self.since.elapsed() < self.pause => version.tables.len() - position,
+            Some(_) | None => 0,
+        }
+    }
+
+    fn position(&self, version: &TreeVersion) -> Option<usize> {
+        version.tables.iter().position(|table| table.path() == self.table)
+    }
+}
