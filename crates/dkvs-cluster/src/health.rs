@@ -27,6 +27,7 @@ use dkvs_proto::message::admin::LagReport;
 use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::replica::Ask;
+use dkvs_storage::StoreError;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster_clock::ClusterClock;
@@ -87,6 +88,8 @@ pub(crate) struct Monitor {
 struct Facts<'a> {
     exclusion: Option<Exclusion>,
     store_failure: Option<Arc<str>>,
+    /// The error that keeps flushes from succeeding, if writes are refused for it.
+    stall: Option<StoreError>,
     commit_age: Duration,
     data_dir: &'a str,
     disk_free: Option<u64>,
@@ -136,6 +139,7 @@ impl Monitor {
         let facts = Facts {
             exclusion: peers.exclusion.get().filter(|_| !is_joining),
             store_failure: replica.poisoned(),
+            stall: replica.stalled_by(),
             commit_age: replica.commit_times.age(),
             data_dir: &self.config.data_dir,
             disk_free: replica.peek_free_space(),
@@ -237,6 +241,9 @@ impl Facts<'_> {
             excluded(Exclusion::Left)
         } else if let Some(failure) = &self.store_failure {
             Health::new(HealthState::StoreFailed, &**failure)
+        } else if let Some(error) = &self.stall {
+            let state = if error.is_shortage() { HealthState::DiskFull } else { HealthState::DiskHangs };
+            Health::new(state, format!("it refuses writes until it can flush its WAL: {error}"))
         } else if self.commit_age > COMMIT_AGE_MAX {
             let age_s = self.commit_age.as_secs();
             Health::new(HealthState::DiskHangs, format!("a write to its disk has not ended for {age_s} s"))
@@ -299,6 +306,16 @@ fn log(server: &ServerName, before: HealthState, Health { state, reason, .. }: &
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flushes_that_fail_are_reported_with_their_error() {
+        const ENOSPC: i32 = 28;
+        let source = Arc::new(std::io::Error::from_raw_os_error(ENOSPC));
+        let stall = Some(StoreError::Io { what: "create a file in", path: "log".into(), source });
+        let health = Facts { stall, ..Facts::default() }.judge();
+        assert_eq!(health.state, HealthState::DiskFull);
+        assert!(health.reason.contains("create a file in log: No space left"), "{health:?}");
+    }
 
     #[test]
     fn each_state_outranks_those_before_it() {

@@ -45,6 +45,10 @@ impl Store for AnyStore {
         on_either!(self, store => store.poisoned())
     }
 
+    fn stalled_by(&self) -> Option<StoreError> {
+        on_either!(self, store => store.stalled_by())
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         on_either!(self, store => store.free_bytes())
     }

@@ -10,6 +10,8 @@
 //! | 2 | for the flush time of its bytes, so that the backlog stays as it is |
 //! | 3 | four times as long, so that it shrinks |
 //! | 4 or more | until a flush ends |
+//!
+//! If no new segment can be created, the active one grows on. It then counts as the full ones that it stands for.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,10 +20,15 @@ use std::time::{Duration, Instant};
 const BACKLOG_FREE: u32 = 1;
 const BACKLOG_MAX: u32 = 4;
 
+/// An overfull segment counts once for each `log_bytes_max`, but for no fewer bytes than these.
+const OVERFLOW_LEN_MIN: u64 = 4 << 20;
+
 #[derive(Debug, Default)]
 pub(crate) struct Backpressure {
     /// Full segments that are not flushed yet.
     backlog: AtomicU32,
+    /// The full segments that the active one stands for.
+    overflow: AtomicU32,
     pace: Mutex<Pace>,
 }
 
@@ -46,6 +53,12 @@ impl Backpressure {
         self.backlog.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// The active segment has `len` bytes after an attempt to end it.
+    pub(crate) fn segment_has(&self, len: u64, len_max: u64) {
+        let overflow = (len / len_max.max(OVERFLOW_LEN_MIN)).min(BACKLOG_MAX.into());
+        self.overflow.store(u32::try_from(overflow).unwrap_or(BACKLOG_MAX), Ordering::Relaxed);
+    }
+
     pub(crate) fn flush_begins(&self, len: u64) {
         self.pace().under_way = Some((Instant::now(), len));
     }
@@ -58,13 +71,22 @@ impl Backpressure {
 
     /// Whether commits are delayed at all.
     pub(crate) fn is_on(&self) -> bool {
-        self.backlog.load(Ordering::Relaxed) > BACKLOG_FREE
+        self.unflushed() > BACKLOG_FREE
+    }
+
+    /// Whether one more full segment would stop all commits.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.unflushed() + 1 >= BACKLOG_MAX
     }
 
     /// How long commits of this many bytes wait, as things stand now.
     pub(crate) fn delay(&self, len: usize) -> Duration {
         let pace = self.pace();
-        delay(self.backlog.load(Ordering::Relaxed), pace.seconds_per_byte.max(pace.so_far()), len)
+        delay(self.unflushed(), pace.seconds_per_byte.max(pace.so_far()), len)
+    }
+
+    fn unflushed(&self) -> u32 {
+        self.backlog.load(Ordering::Relaxed) + self.overflow.load(Ordering::Relaxed)
     }
 
     fn pace(&self) -> MutexGuard<'_, Pace> {

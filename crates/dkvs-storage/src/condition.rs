@@ -19,6 +19,8 @@ pub(crate) struct Condition {
     /// Bytes of all WAL segments.
     pub(crate) wal_bytes: AtomicU64,
     pub(crate) backpressure: Backpressure,
+    /// Why the last attempt to flush or to end a segment has failed, if it has.
+    obstacle: Mutex<Option<StoreError>>,
     pub(crate) usage: Arc<Usage>,
     is_closing: Mutex<bool>,
     /// Wakes the threads that pause.
@@ -67,6 +69,28 @@ impl Condition {
             }
         };
         self.guarded(what, attempt).ok().flatten()
+    }
+
+    /// Like [`Self::attempt`], for work without which the WAL grows.
+    pub(crate) fn attempt_for_wal<A>(
+        &self,
+        what: &str,
+        is_told: &mut bool,
+        work: impl FnOnce() -> Result<A, StoreError>,
+    ) -> Option<A> {
+        self.attempt(what, is_told, || {
+            let result = work();
+            *self.obstacle.lock().unwrap_or_else(PoisonError::into_inner) = result.as_ref().err().cloned();
+            result
+        })
+    }
+
+    /// See [`Store::stalled_by`](crate::Store::stalled_by).
+    pub(crate) fn stalled_by(&self) -> Option<StoreError> {
+        if !self.backpressure.is_nearly_full() {
+            return None;
+        }
+        self.obstacle.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Sleeps until woken or for `time`. Returns whether the thread should continue.

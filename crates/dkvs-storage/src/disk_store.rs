@@ -218,6 +218,10 @@ impl Store for DiskStore {
         self.condition.poison.get().cloned()
     }
 
+    fn stalled_by(&self) -> Option<StoreError> {
+        self.condition.stalled_by()
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.dir.free_bytes()
     }

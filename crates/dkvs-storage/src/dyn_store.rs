@@ -25,6 +25,7 @@ trait BoxedStore: Send + Sync {
     fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>>;
     fn commit(&self, batch: Batch, durability: Durability) -> Pending<'_, ()>;
     fn poisoned(&self) -> Option<Arc<str>>;
+    fn stalled_by(&self) -> Option<StoreError>;
     fn free_bytes(&self) -> Option<u64>;
     fn gets_per_disk_read(&self) -> usize;
     fn usage(&self) -> Option<&Arc<Usage>>;
@@ -71,6 +72,10 @@ impl Store for DynStore {
         self.0.poisoned()
     }
 
+    fn stalled_by(&self) -> Option<StoreError> {
+        self.0.stalled_by()
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.0.free_bytes()
     }
@@ -103,6 +108,10 @@ impl<T: Store> BoxedStore for T {
 
     fn poisoned(&self) -> Option<Arc<str>> {
         Store::poisoned(self)
+    }
+
+    fn stalled_by(&self) -> Option<StoreError> {
+        Store::stalled_by(self)
     }
 
     fn free_bytes(&self) -> Option<u64> {

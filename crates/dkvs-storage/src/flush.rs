@@ -90,7 +90,7 @@ impl Flusher<'_> {
     pub(crate) fn try_flush(&mut self, segment: &Segment, memtable: &Memtable) -> Option<()> {
         let free_bytes = self.budget().free_bytes;
         let Self { engine, is_told, .. } = self;
-        self.condition.attempt("a flush of the log", is_told, || {
+        self.condition.attempt_for_wal("a flush of the log", is_told, || {
             if segment.len() > free_bytes {
                 return Err(StoreError::io("flush", &segment.path, Errno::NOSPC.into()));
             }

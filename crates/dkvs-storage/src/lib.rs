@@ -285,6 +285,12 @@ pub trait Store: Send + Sync + 'static {
     /// The first failure, if there was one. The store refuses all writes since then.
     fn poisoned(&self) -> Option<Arc<str>>;
 
+    /// The error that keeps the WAL from being flushed, once so much waits that commits would soon stop. Callers should
+    /// refuse writes meanwhile. The store keeps trying, so this can pass.
+    fn stalled_by(&self) -> Option<StoreError> {
+        None
+    }
+
     /// Free bytes on the store's file system; `None` if unlimited or unknown. Each call is a system call.
     fn free_bytes(&self) -> Option<u64>;
 
@@ -327,6 +333,10 @@ impl<S: Store> Store for Arc<S> {
 
     fn poisoned(&self) -> Option<Arc<str>> {
         S::poisoned(self)
+    }
+
+    fn stalled_by(&self) -> Option<StoreError> {
+        S::stalled_by(self)
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -4,6 +4,7 @@
 //!   commits would go on into files that no start will find.
 //! - It syncs the [sync mark](crate::wal::mark).
 //! - It ends a WAL segment that fills too slowly. Deletions free space only when they are flushed.
+//! - It tries again to end a segment whose successor could not be created.
 //! - It forgets the [unflushed](crate::unflushed) keys that the engine has by now.
 //! - It measures the [`Usage`](crate::Usage).
 
@@ -47,6 +48,7 @@ impl Watchdog<'_> {
         let is_small = measure(engine, condition) <= SMALL_STORE_BYTES;
         let Some(writer) = &mut *writer.lock() else { return };
         writer.unflushed.flushed(engine.next_commit.load(Ordering::Acquire));
+        writer.retry_roll();
         if !is_small {
             writer.roll_if_older(segment_age_max);
         }

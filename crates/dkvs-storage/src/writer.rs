@@ -60,7 +60,7 @@ pub(crate) struct Writer {
     /// Short commits are handed over up to this number.
     handed_until: u64,
     condition: Arc<Condition>,
-    /// Whether the failure to create a segment has been logged.
+    /// Whether the last attempt to create a segment has failed, which is logged once.
     is_told: bool,
     /// The numbers of the last commit that began, of the last one that was not done at once, of the last one
     /// that the sync thread has to answer, and of the last one whose caller knows that it is done.
@@ -176,6 +176,14 @@ impl Writer {
         Ok(())
     }
 
+    /// Repeats a failed attempt to end the segment. The next commit would do that, but backpressure may hold it back.
+    pub(crate) fn retry_roll(&mut self) {
+        if self.is_told {
+            self.roll();
+            self.end(self.done);
+        }
+    }
+
     /// Ends the segment if it has had a commit for this long.
     pub(crate) fn roll_if_older(&mut self, age: Duration) {
         if self.first_commit.is_some_and(|first| first.elapsed() >= age) {
@@ -193,9 +201,10 @@ impl Writer {
         let (dir, first) = (&self.dir, self.segment.next());
         let create =
             || Segment::create(dir, first).map_err(|e| StoreError::io("create a file in", &dir.path, e));
-        let Some(segment) = self.condition.attempt("a new log file", &mut self.is_told, create) else {
-            return;
-        };
+        let created = self.condition.attempt_for_wal("a new log file", &mut self.is_told, create);
+        let active = created.as_ref().unwrap_or(&self.segment);
+        self.condition.backpressure.segment_has(active.len(), self.segment_len_max);
+        let Some(segment) = created else { return };
         self.condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
         self.unflushed.end_segment(first);
         let _ = self.syncs.send(Sync::Next(Arc::clone(&segment)));

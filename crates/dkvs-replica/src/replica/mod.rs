@@ -437,6 +437,11 @@ impl<T: Store> Replica<T> {
         self.store.poisoned()
     }
 
+    /// Why writes are refused for now, if flushes keep failing.
+    pub fn stalled_by(&self) -> Option<StoreError> {
+        self.store.stalled_by()
+    }
+
     /// The gauges of the record cache and of uncommitted writes.
     pub fn levels(&self) -> [Level; 2] {
         [self.table_bytes.level("table_bytes"), self.change_bytes.level("change_bytes")]

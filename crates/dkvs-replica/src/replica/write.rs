@@ -100,13 +100,16 @@ pub struct Merged {
 }
 
 impl<T: Store> Replica<T> {
-    /// Refuses a write if its lease has expired, a commit has failed, or memory or disk space is short.
+    /// Refuses a write if its lease has expired, a commit has failed, flushes fail, or memory or disk space is short.
     pub(super) fn admit(&self, valid: &Lease, cause: Cause) -> Result<(), ReplicaError> {
         // While the lease holds, everything stored here predates its expiry. So the write replaces nothing newer.
         if !valid.holds() {
             return Err(ReplicaError::Refused(Refusal::Overloaded));
         }
         self.admit_space(cause)?;
+        if let Some(error) = self.stalled_by() {
+            return Err(ReplicaError::Refused(Refusal::Storage(format!("the WAL cannot be flushed: {error}"))));
+        }
         let state = self.state.borrow();
         if let Some(error) = state.commits.failure() {
             return Err(ReplicaError::Storage(error.for_later_writes()));
@@ -392,6 +395,7 @@ impl<T: Store> Replica<T> {
         match self.admit(&Lease::unlimited(), Cause::Background) {
             // A server that cannot persist a view stays on the old ring, and cannot even serve reads.
             Err(ReplicaError::Refused(Refusal::DiskFull { free, .. })) if free >= NOTE_FREE_BYTES_MIN => {}
+            Err(ReplicaError::Refused(Refusal::Storage(_))) => {}
             admitted => admitted?,
         }
         let state = &mut *self.state.borrow_mut();

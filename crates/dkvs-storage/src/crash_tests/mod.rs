@@ -21,7 +21,7 @@ use rustix::io::Errno;
 
 use self::machine::{Machine, Unsynced};
 use self::process::{CONFIG, STORE};
-use crate::{DiskStore, Durability, Store, disk_store};
+use crate::{Batch, DiskStore, Durability, Keyspace, Store, disk_store};
 
 /// A workload has this many processes, which each take so many steps.
 const PROCESSES: usize = 5;
@@ -183,4 +183,29 @@ async fn the_threads_keep_the_order_that_a_power_cut_needs() {
         assert_reached(&paths_reached(&machine), &["manifest replacement", "removal of a segment"]);
         machine.cut_power(|_| &ALL_CUTS[..2], recover);
     }
+}
+
+#[tokio::test]
+async fn without_inodes_the_store_says_why_it_stalls_and_goes_on_once_there_are_some() {
+    let fs = Machine::new(0).fs;
+    let dir = fs.dir(STORE);
+    let store = DiskStore::start(&dir, disk_store::claim(&dir).unwrap(), &CONFIG).unwrap();
+    let mebibyte = || {
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Records, "key", vec![0; 1 << 20]);
+        batch
+    };
+    fs.set_free_inodes(false);
+    let mut written = 0;
+    while store.stalled_by().is_none() {
+        assert!(written < 16, "the WAL grows without a limit");
+        store.commit(mebibyte(), Durability::Memory).await.unwrap();
+        written += 1;
+    }
+    assert!(store.stalled_by().is_some_and(|error| error.is_shortage()));
+
+    fs.set_free_inodes(true);
+    store.commit(mebibyte(), Durability::Fsync).await.unwrap();
+    assert!(store.stalled_by().is_none());
+    store.close().await.unwrap();
 }

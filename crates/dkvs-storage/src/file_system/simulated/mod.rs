@@ -48,6 +48,7 @@ struct State {
     /// Describes that operation, once it has failed.
     failure: Option<String>,
     bad_reads: Option<BadReads>,
+    has_free_inodes: bool,
 }
 
 /// A fault of the reads of some files. It changes no byte on the disk.
@@ -81,7 +82,7 @@ struct SimulatedFile {
 
 impl SimulatedFileSystem {
     pub(crate) fn new(disk: Disk) -> Self {
-        let state = State { disk, events: Vec::new(), operations: Vec::new(), fault: None, failure: None, bad_reads: None };
+        let state = State { disk, events: Vec::new(), operations: Vec::new(), fault: None, failure: None, bad_reads: None, has_free_inodes: true };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -97,6 +98,11 @@ impl SimulatedFileSystem {
     /// Begins or ends a fault of reads.
     pub(crate) fn spoil_reads(&self, bad_reads: Option<BadReads>) {
         self.lock().bad_reads = bad_reads;
+    }
+
+    /// Without free inodes, files can grow, but none can be created.
+    pub(crate) fn set_free_inodes(&self, has_free_inodes: bool) {
+        self.lock().has_free_inodes = has_free_inodes;
     }
 
     /// Describes the operation that was made to fail, if it has happened.
@@ -170,6 +176,9 @@ impl Operation<'_> {
     }
 
     fn create(&mut self, is_dir: bool) -> io::Result<()> {
+        if !self.state.has_free_inodes {
+            return Err(Errno::NOSPC.into());
+        }
         let (dir, name) = self.state.disk.locate(self.path)?;
         self.apply(Change::Create { dir, name, is_dir });
         Ok(())
