@@ -1,5 +1,7 @@
 //! Corruption repair: rebuilds a corrupt local record from the other owners.
 //!
+//! Each attempt first reads the record again, as the fault may have passed.
+//!
 //! A write in the lost record may survive on only W - 1 other owners, and this server cannot tell which. So a quorum is
 //! not enough: the repair merges the records of *all* other owners. While one of them is down the key stays incomplete,
 //! and reads take their quorum from the rest. Non-owners that are up are asked too, because requests with a larger N
@@ -18,7 +20,6 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::placement;
 use dkvs_core::ring::position::Partition;
 use dkvs_replica::{ReplicaError, key_at};
-use dkvs_storage::StoreError;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
@@ -45,7 +46,12 @@ pub(crate) async fn run(owners: Rc<Owners>) {
     }
 }
 
-async fn all(owners: &Rc<Owners>) -> Result<(), StoreError> {
+async fn all(owners: &Rc<Owners>) -> Result<(), ReplicaError> {
+    if owners.replica.damage()[2] == 0 {
+        return Ok(());
+    }
+    // Records that were repaired must have left the list.
+    owners.replica.all_done(false).await?;
     let mut after = None;
     loop {
         let places = owners.replica.damaged_places(after).await?;
@@ -63,6 +69,9 @@ async fn all(owners: &Rc<Owners>) -> Result<(), StoreError> {
 async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
     let Owners { peers, replica, .. } = &**owners;
     let _in_use = replica.in_use().begin(&key);
+    if replica.is_whole_again(&key).await? {
+        return Ok(());
+    }
     let [_, again, _] = replica.damage();
     let deadline = Instant::now() + ANSWER_MAX;
     let others = placement::other_holders(&peers.ring, peers.me, Partition::of_key(&key));

@@ -171,7 +171,7 @@ impl Status {
             disk_free,
             disk_free_min: replica.free_space_needed(),
             damaged_found: found,
-            damaged_waiting: waiting,
+            damaged_waiting: waiting + replica.damaged_registers(),
             scrubs: self.scrubs.get(),
             siblings_warned: replica.siblings_warned(),
             partitions_unread: replica.tree_unknown_len() as u64,

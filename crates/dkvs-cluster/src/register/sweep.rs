@@ -43,17 +43,20 @@ impl Registers {
         let mut pause = REPAIR_PAUSE;
         loop {
             let repair = async |names: Vec<Bytes>| self.repropose(&names).await.iter().any(Option::is_some);
+            // The index has a register only after a commit, for which this also waits.
+            let _ = replica.count_damaged_registers().await;
             if self.for_each_due(Due::Damaged, 1, is_own, repair).await {
                 pause = match timeout(pause, replica.register_damage_news.notified()).await {
                     Ok(()) => REPAIR_PAUSE,
                     Err(_) => (2 * pause).min(SWEEP_PAUSE),
                 };
             } else {
+                if replica.damaged_registers() > 0 {
+                    let _ = replica.count_damaged_registers().await;
+                }
                 replica.register_damage_news.notified().await;
                 pause = REPAIR_PAUSE;
             }
-            // The index has a register once its mark is committed.
-            let _ = replica.all_done(false).await;
         }
     }
 

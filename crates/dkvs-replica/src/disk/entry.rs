@@ -13,6 +13,8 @@
 //! ```
 //! The digest and the flags are computed once per change. Reads and anti-entropy reuse them.
 //!
+//! Flag 64 is never stored. It marks the cache's [placeholder](Stored::placeholder) for an unreadable entry.
+//!
 //! An incomplete entry must never match a peer's copy, so its digest includes a random salt.
 
 use bytes::Bytes;
@@ -29,6 +31,7 @@ const IS_INCOMPLETE: u8 = 2;
 const IS_LIVE: u8 = 4;
 const IS_DELETED: u8 = 8;
 const HAS_COPIES: u8 = 32;
+const IS_PLACEHOLDER: u8 = 64;
 const FINGERPRINT_LEN: usize = 16;
 const HEAD_LEN: usize = 2 + FINGERPRINT_LEN;
 const OWN_LEN: usize = 20;
@@ -73,6 +76,15 @@ impl Stored {
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_be_bytes());
         record::encode(record, &mut bytes);
+        Self(bytes.into())
+    }
+
+    /// Stands in the cache for an entry that cannot be read. It is incomplete and empty. `was_live` says whether the
+    /// totals count the entry as a key with a value.
+    pub(crate) fn placeholder(key: &[u8], was_live: bool, odd: EntryHash) -> Self {
+        let incomplete = Entry { is_incomplete: true, ..Entry::default() };
+        let mut bytes = Self::new(key, &incomplete, odd).0.to_vec();
+        bytes[1] |= IS_PLACEHOLDER | if was_live { IS_LIVE } else { 0 };
         Self(bytes.into())
     }
 
@@ -130,6 +142,10 @@ impl Stored {
     /// Whether corruption has lost part of the record here.
     pub fn is_incomplete(&self) -> bool {
         self.flags() & IS_INCOMPLETE != 0
+    }
+
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.flags() & IS_PLACEHOLDER != 0
     }
 
     /// Whether readers find a value, if none has expired.

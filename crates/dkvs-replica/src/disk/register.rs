@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   registers/      partition, database, key                   ->  the state, as in `dkvs_proto::register`
-//!   registers-due/  u8 reason, u64 time, the storage key above ->  empty
+//!   registers-due/  u8 reason, u64 time, the storage key above ->  empty, or a u16 for a corrupt state
 //!   meta/"acceptor"                                            ->  a note: promises, vote counters and totals
 //! ```
 //! All three change in one commit.

@@ -1,35 +1,67 @@
-//! Quarantines corrupt records and tracks them until they are repaired.
+//! Tracks corrupt records until they are repaired.
 //!
-//! Quorums count on a record that this server has acknowledged, so a corrupt one must not read as missing. An
-//! *incomplete* entry replaces it. That entry accepts later writes, but readers do not see it.
+//! Quorums count on a record that this server has acknowledged, so a corrupt one must not read as missing. But it may
+//! be readable again tomorrow, so reading it must not change it. Only the cache gets a *placeholder*:
 //!
 //! ```text
-//!   meta/"damaged/" and the storage key   the corrupt bytes, as far as they could be read
+//!   whole ──a bad read──> placeholder ──a write──> incomplete ──all other owners have answered──> whole
+//!     ^────a good read───────┘
 //! ```
-//! The quarantined bytes double as the durable repair list.
+//! Readers see neither a placeholder nor an incomplete entry. The repair list survives a restart:
+//!
+//! ```text
+//!   meta/"damaged/" and the storage key   empty while the corrupt entry is in place; not empty once it is replaced
+//! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, StoreError};
+use dkvs_core::causal::record::Record;
+use dkvs_net::Lease;
+use dkvs_proto::message::replica::Cause;
+use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, Store, StoreError};
 
+use super::loading::LoadTarget;
+use super::merkle::LeafChange;
+use super::metadata::totals::Totals;
+use super::write::refusal;
+use super::{Replica, ReplicaError, ReplicaState};
+use crate::disk::entry::Stored;
 use crate::disk::pages::{Corrupt, or_corrupt};
-use crate::disk::{key_at, partition_at};
+use crate::disk::{key_at, partition_at, place_of};
 
 const PREFIX: &[u8] = b"damaged/";
+
+/// The value on the list once a write has replaced the corrupt entry.
+const REPLACED: &[u8] = b"replaced";
+
+/// Beyond so many corrupt entries, their repair makes the total of bytes too high.
+const LENS_MAX: usize = 1 << 16;
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
 
 /// What is known about a corrupt record.
 #[derive(Debug)]
 pub(crate) struct Remains {
-    pub(crate) reason: Corrupt,
-    /// The corrupt bytes, as far as they could be read.
-    pub(crate) bytes: Bytes,
+    reason: Corrupt,
+    /// The length of the entry, if the store has delivered it.
+    len: Option<usize>,
     /// Whether the record was known to hold nothing but tombstones.
-    pub(crate) was_deleted: bool,
-    /// Whether it is already on the repair list; `None` if that part of the list is corrupt too.
-    was_listed: Option<bool>,
+    was_deleted: bool,
+    listed: Listed,
+}
+
+/// What the repair list says about a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Listed {
+    No,
+    /// The same corruption was found before.
+    InPlace,
+    /// Writes have replaced a corrupt entry, and now they are lost too.
+    Replaced,
+    /// That part of the list is corrupt as well.
+    Unreadable,
 }
 
 impl Remains {
@@ -38,34 +70,47 @@ impl Remains {
     pub(crate) fn find(
         contents: &dyn Contents,
         place: &Bytes,
-        bytes: Bytes,
         reason: Corrupt,
+        len: Option<usize>,
     ) -> Result<Self, StoreError> {
-        let has = |keyspace, place: &[u8]| {
-            let found = or_corrupt(contents.get(keyspace, place))?;
-            Ok::<_, StoreError>(found.ok().map(|found| found.is_some()))
+        let was_deleted = matches!(or_corrupt(contents.get(Keyspace::Tombstones, place))?, Ok(Some(_)));
+        let listed = match or_corrupt(contents.get(Keyspace::Meta, &list_place(place)))? {
+            Ok(None) => Listed::No,
+            Ok(Some(value)) if value.is_empty() => Listed::InPlace,
+            Ok(Some(_)) => Listed::Replaced,
+            Err(_) => Listed::Unreadable,
         };
-        let was_deleted = has(Keyspace::Tombstones, place)? == Some(true);
-        let was_listed = has(Keyspace::Meta, &list_place(place))?;
-        Ok(Self { reason, bytes, was_deleted, was_listed })
+        Ok(Self { reason, len, was_deleted, listed })
     }
 }
 
 /// The repair list and its counters.
 #[derive(Debug, Default)]
 pub(crate) struct CorruptRecords {
-    /// Corrupt records found since startup.
+    /// Corrupt records and registers found since startup.
     pub(crate) found: u64,
     /// How often a record was found corrupt again before its repair.
     pub(crate) again: u64,
     /// Records that are not repaired yet.
     pub(crate) waiting: u64,
-    /// Records found since the last commit began, and those in the commit in flight. They cannot be repaired yet,
-    /// because peers' replies may predate the lost write. Their Merkle leaves may be wrong, and are rebuilt.
-    fresh: BTreeSet<Bytes>,
-    under_way: BTreeSet<Bytes>,
+    /// The same for registers, which are listed in their index.
+    pub(crate) registers_waiting: u64,
+    /// The lengths of corrupt entries, which stay in the totals until the entries are replaced.
+    lens: BTreeMap<Bytes, usize>,
+    next: Findings,
+    under_way: Findings,
     /// Changes of the list for the next commit.
     staged: Batch,
+}
+
+/// What one commit has to do with corruption.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// Records that it lists or replaces. They cannot be repaired yet, because peers' replies may predate the lost
+    /// write. Their Merkle leaves may be wrong, and are rebuilt.
+    pub(crate) fresh: BTreeSet<Bytes>,
+    /// Placeholders that stay cached until it has listed them. Otherwise the next read would count them again.
+    pub(crate) held: Vec<LoadTarget>,
 }
 
 impl CorruptRecords {
@@ -84,34 +129,28 @@ impl CorruptRecords {
         Self { waiting, ..Self::default() }
     }
 
-    /// Quarantines a corrupt record.
-    pub(crate) fn put_aside(&mut self, place: &Bytes, remains: Remains) {
-        tracing::error!(
-            partition = partition_at(place).number(),
-            key = format_args!("{:?}", String::from_utf8_lossy(&key_at(place).unwrap_or_default())),
-            reason = remains.reason.0,
-            "a stored record is corrupt: clients do not see it, and the other owners' copies will repair it"
-        );
+    /// Counts a new finding. Its placeholder must be pinned, and is released when the next commit has ended.
+    pub(crate) fn count_finding(&mut self, placeholder: LoadTarget) {
         self.found += 1;
-        self.again += u64::from(remains.was_listed != Some(false));
-        self.waiting += u64::from(remains.was_listed != Some(true));
-        self.fresh.insert(place.clone());
-        self.staged.put(Keyspace::Meta, list_place(place), remains.bytes);
+        self.next.held.push(placeholder);
     }
 
-    /// Notes that a corrupt record is being rewritten from the cache.
-    pub(crate) fn written_again(&mut self, place: &Bytes) {
-        self.fresh.insert(place.clone());
+    /// Notes that a write replaces a corrupt entry. Returns the length of that, if it is known.
+    pub(crate) fn replaced(&mut self, place: &Bytes) -> Option<usize> {
+        self.next.fresh.insert(place.clone());
+        self.staged.put(Keyspace::Meta, list_place(place), REPLACED);
+        self.lens.remove(place)
     }
 
     /// Whether the corruption is so recent that peers' replies may lack the lost write.
     pub(crate) fn is_fresh(&self, place: &Bytes) -> bool {
-        self.fresh.contains(place) || self.under_way.contains(place)
+        self.next.fresh.contains(place) || self.under_way.fresh.contains(place)
     }
 
     /// Takes a repaired record off the list.
-    pub(crate) fn repaired(&mut self, place: &Bytes) {
+    fn repaired(&mut self, place: &Bytes) {
         self.waiting = self.waiting.saturating_sub(1);
+        self.lens.remove(place);
         self.staged.delete(Keyspace::Meta, list_place(place));
     }
 
@@ -122,12 +161,123 @@ impl CorruptRecords {
     /// Adds the changes of the list to a commit.
     pub(crate) fn stage(&mut self, batch: &mut Batch) {
         batch.append(std::mem::take(&mut self.staged));
-        self.under_way = std::mem::take(&mut self.fresh);
+        self.under_way = std::mem::take(&mut self.next);
     }
 
-    /// Ends a commit. Returns the corrupt records that it replaced.
-    pub(crate) fn committed(&mut self) -> BTreeSet<Bytes> {
+    /// Ends a commit.
+    pub(crate) fn committed(&mut self) -> Findings {
         std::mem::take(&mut self.under_way)
+    }
+}
+
+impl ReplicaState {
+    /// Prepares a write of a key, in case that replaces a corrupt entry.
+    pub(super) fn replace_if_corrupt(&mut self, key: &Bytes) {
+        let stored = Stored::trusted(self.records.newest(key));
+        if !stored.is_placeholder() {
+            return;
+        }
+        let place = place_of(key);
+        if let Some(len) = self.corruption.replaced(&place) {
+            // The commit takes the placeholder out of the totals, so that must stand in for the entry first.
+            let corrupt = Totals::of_one(stored.is_live(), place.len() + len);
+            self.totals.replace(corrupt, Totals::of(&place, &stored));
+            // These overwrite the others when the commit in flight is done.
+            self.under_way.totals.replace(corrupt, Totals::of(&place, &stored));
+        }
+    }
+}
+
+impl<T: Store> Replica<T> {
+    /// Caches a placeholder for a corrupt record, and lists the record for repair.
+    pub(super) fn put_aside(&self, key: &Bytes, Remains { reason, len, was_deleted, listed }: Remains) {
+        let state = &mut *self.state.borrow_mut();
+        state.records.insert(key, Stored::placeholder(key, !was_deleted, self.odd).bytes().clone());
+        let place = place_of(key);
+        if let Some(len) = len.filter(|_| state.corruption.lens.len() < LENS_MAX) {
+            state.corruption.lens.insert(place.clone(), len);
+        }
+        if listed == Listed::InPlace {
+            return;
+        }
+        tracing::error!(
+            partition = partition_at(&place).number(),
+            key = format_args!("{:?}", String::from_utf8_lossy(key)),
+            reason = reason.0,
+            "a stored record is corrupt: clients do not see it, and the other owners' copies will repair it"
+        );
+        state.records.hold(key);
+        state.tree.committed([LeafChange { place: place.clone(), change: None }]);
+        let list = &mut state.corruption;
+        list.count_finding((Keyspace::Records, key.clone()));
+        list.again += u64::from(listed != Listed::No);
+        list.waiting += u64::from(listed != Listed::Replaced);
+        list.staged.put(Keyspace::Meta, list_place(&place), Bytes::new());
+        list.next.fresh.insert(place);
+        self.changed();
+    }
+
+    /// Handles suspected corruption: rewrites the entry if it is cached, or else loads it, which lists it for repair.
+    pub(crate) fn check_for_corruption(self: &Rc<Self>, place: &Bytes) {
+        let Some(key) = key_at(place) else { return };
+        if self.is_at_hand(&key) {
+            return self.write_again(&key);
+        }
+        let replica = self.clone();
+        tokio::task::spawn_local(async move {
+            if let Err(error) = replica.load(&key).await {
+                tracing::debug!(%error, "a record that seems corrupt cannot be read now");
+            }
+        });
+    }
+
+    /// [`Replica::check_for_corruption`] for a record or a register.
+    pub(crate) fn check_for_corruption_in(self: &Rc<Self>, keyspace: Keyspace, place: &Bytes) {
+        if keyspace == Keyspace::Registers {
+            self.rewrite_register(place);
+        } else {
+            self.check_for_corruption(place);
+        }
+    }
+
+    /// Writes a cached entry to the disk once more, and has its Merkle leaf rebuilt.
+    fn write_again(&self, key: &Bytes) {
+        let state = &mut *self.state.borrow_mut();
+        let stored = Stored::trusted(state.records.newest(key));
+        if !stored.is_placeholder() {
+            state.corruption.next.fresh.insert(place_of(key));
+            self.stage(state, key, &mut stored.entry());
+        }
+    }
+
+    /// Reads a record of the repair list from the disk again. Returns whether it is whole, and takes it off the list
+    /// if so. The list must have been read after all earlier repairs were committed.
+    pub async fn is_whole_again(self: &Rc<Self>, key: &Bytes) -> Result<bool, ReplicaError> {
+        self.reload_placeholder(Keyspace::Records, key).await?;
+        if Stored::trusted(self.state.borrow_mut().records.newest(key)).is_incomplete() {
+            return Ok(false);
+        }
+        self.admit(&Lease::unlimited(), Cause::Background)?;
+        self.write_again(key);
+        self.state.borrow_mut().corruption.repaired(&place_of(key));
+        Ok(true)
+    }
+
+    /// Repairs an incomplete record with the merged records of all other owners. `again` is the second counter of
+    /// [`Replica::damage`] from before they were asked. If it has grown, their replies may be stale and nothing is
+    /// done.
+    pub fn repair(&self, key: &Bytes, theirs: &Record, again: u64) -> Result<(), ReplicaError> {
+        self.admit(&Lease::unlimited(), Cause::Background)?;
+        let state = &mut *self.state.borrow_mut();
+        let place = place_of(key);
+        let mut entry = Stored::trusted(state.records.newest(key)).entry();
+        if state.corruption.again != again || !entry.is_incomplete || state.corruption.is_fresh(&place) {
+            return Ok(());
+        }
+        entry.repair(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
+        self.stage(state, key, &mut entry);
+        state.corruption.repaired(&place);
+        Ok(())
     }
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::ReplicaError;
 use super::corruption::Remains;
+use super::registers::corruption::LostRegister;
 use crate::disk::entry::Stored;
 use crate::disk::pages::{Corrupt, or_corrupt};
 use crate::disk::{place_of, register};
@@ -92,17 +93,16 @@ pub(super) enum Found {
     Record(Stored),
     Corrupt(Remains),
     Hint(Bytes),
-    Register(Result<Bytes, Corrupt>),
+    Register(Bytes),
+    CorruptRegister(LostRegister),
 }
 
 impl Found {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Record(stored) => stored.len(),
-            Self::Corrupt(Remains { bytes, .. }) | Self::Hint(bytes) | Self::Register(Ok(bytes)) => {
-                bytes.len()
-            }
-            Self::Register(Err(_)) => 0,
+            Self::Hint(bytes) | Self::Register(bytes) => bytes.len(),
+            Self::Corrupt(_) | Self::CorruptRegister(_) => 0,
         }
     }
 
@@ -130,19 +130,25 @@ impl Found {
             let verified = |bytes: Bytes| {
                 Accepted::read(bytes.clone()).map(|_| bytes).map_err(|error| Corrupt(error.to_string()))
             };
-            let read = or_corrupt(contents.get(Keyspace::Registers, &register::place_of(key)))?;
-            return Ok(Self::Register(read.and_then(|found| found.map_or(Ok(Bytes::new()), verified))));
+            let place = register::place_of(key);
+            let read = or_corrupt(contents.get(Keyspace::Registers, &place))?;
+            return match read.and_then(|found| found.map_or(Ok(Bytes::new()), verified)) {
+                Ok(bytes) => Ok(Self::Register(bytes)),
+                Err(corruption) => LostRegister::find(contents, &place, corruption).map(Self::CorruptRegister),
+            };
         }
         let place = place_of(key);
-        let (bytes, corruption) = match or_corrupt(contents.get(Keyspace::Records, &place))? {
+        let read = or_corrupt(contents.get(Keyspace::Records, &place))?;
+        let len = read.as_ref().ok().and_then(Option::as_ref).map(Bytes::len);
+        let corruption = match read {
             Ok(None) => return Ok(Self::Record(Stored::NOTHING)),
-            Ok(Some(bytes)) => match Stored::read(bytes.clone()) {
+            Ok(Some(bytes)) => match Stored::read(bytes) {
                 Ok(stored) => return Ok(Self::Record(stored)),
-                Err(error) => (bytes, Corrupt(error.to_string())),
+                Err(error) => Corrupt(error.to_string()),
             },
-            Err(corruption) => (Bytes::new(), corruption),
+            Err(corruption) => corruption,
         };
-        Remains::find(contents, &place, bytes, corruption).map(Self::Corrupt)
+        Remains::find(contents, &place, corruption, len).map(Self::Corrupt)
     }
 }
 

@@ -11,7 +11,7 @@
 //! Everything here runs on the event loop. Syncs, and reads that need the disk, run on the store's threads.
 //!
 //! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`] and [`listing`] scan the store.
-//! - [`mod@write`] applies puts, merges, repairs and the steps of [`tombstone_gc`].
+//! - [`mod@write`] applies puts, merges and the steps of [`tombstone_gc`].
 //! - [`registers`] is the acceptor. It has a cache and a Merkle tree of its own, and shares the commits.
 //! - [`hints`], [`merkle`], [`corruption`] and [`metadata`] hold the remaining state.
 
@@ -400,6 +400,11 @@ impl<T: Store> Replica<T> {
     pub fn damage(&self) -> [u64; 3] {
         let CorruptRecords { found, again, waiting, .. } = &self.state.borrow().corruption;
         [*found, *again, *waiting]
+    }
+
+    /// The corrupt registers that wait for repair.
+    pub fn damaged_registers(&self) -> u64 {
+        self.state.borrow().corruption.registers_waiting
     }
 
     /// A page of the repair list, as storage keys.

@@ -13,10 +13,10 @@ use dkvs_storage::{Contents, Keyspace, Store, StoreError};
 use tokio::sync::oneshot;
 
 use super::loading::{Found, LoadTarget};
+use super::registers::corruption::is_mark;
 use super::{Replica, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint, Target};
-use crate::disk::place_of;
 
 /// Pins an entry, so that it is not evicted between its load and its use. The caller must use the entry right after
 /// dropping this, before any await.
@@ -67,6 +67,38 @@ impl<T: Store> Replica<T> {
         let _hold = Hold::new(&self.state, (keyspace, key.clone()));
         while !is_at_hand() {
             self.read_once((keyspace, key.clone())).await?;
+        }
+        Ok(())
+    }
+
+    /// Loads a record or a register. If the cache has a [placeholder](super::corruption) for it, the disk gets another
+    /// chance.
+    pub(super) async fn reload_placeholder(self: &Rc<Self>, keyspace: Keyspace, key: &Bytes) -> Result<(), ReplicaError> {
+        let is_placeholder = || {
+            let mut state = self.state.borrow_mut();
+            let cache = state.table(keyspace);
+            let bytes = cache.newest(key);
+            cache.is_clean(key)
+                && if keyspace == Keyspace::Registers {
+                    is_mark(&bytes)
+                } else {
+                    Stored::trusted(bytes).is_placeholder()
+                }
+        };
+        let target = (keyspace, key.clone());
+        // While it is pinned, an entry that a write has replaced cannot turn into a placeholder again.
+        let _hold = Hold::new(&self.state, target.clone());
+        self.load_from(keyspace, key).await?;
+        if !is_placeholder() {
+            return Ok(());
+        }
+        let bytes = match self.store.read(move |contents| Found::look_up(contents, &target)).await? {
+            Found::Record(stored) => stored.bytes().clone(),
+            Found::Register(bytes) => bytes,
+            Found::Corrupt(_) | Found::CorruptRegister(_) | Found::Hint(_) => return Ok(()),
+        };
+        if is_placeholder() {
+            self.state.borrow_mut().table(keyspace).correct(key, bytes);
         }
         Ok(())
     }
@@ -155,10 +187,10 @@ impl<T: Store> Replica<T> {
     fn arrived(&self, (_, key): &LoadTarget, found: Found) {
         match found {
             Found::Record(stored) => self.state.borrow_mut().records.insert(key, stored.bytes().clone()),
-            Found::Corrupt(remains) => self.put_aside(key, &place_of(key), remains),
+            Found::Corrupt(remains) => self.put_aside(key, remains),
             Found::Hint(bytes) => self.state.borrow_mut().hints.cache.insert(key, bytes),
-            Found::Register(Ok(bytes)) => self.state.borrow_mut().registers.cache.insert(key, bytes),
-            Found::Register(Err(corruption)) => self.lose_register(key, &corruption),
+            Found::Register(bytes) => self.state.borrow_mut().registers.cache.insert(key, bytes),
+            Found::CorruptRegister(lost) => self.lose_register(key, lost),
         }
         self.balance(&mut self.state.borrow_mut());
     }

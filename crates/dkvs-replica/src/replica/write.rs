@@ -19,12 +19,10 @@ use dkvs_proto::message::{self, Refusal};
 use dkvs_storage::{Durability, Keyspace, Store};
 use serde::Serialize;
 
-use super::corruption::Remains;
-use super::metadata::totals::Totals;
 use super::{Replica, ReplicaConfig, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::expiry::Expiring;
-use crate::disk::{key_at, note, place_of};
+use crate::disk::note;
 
 /// The refusal message for a record that exceeds the format's limits.
 pub const TOO_MANY_VERSIONS: &str = "the key's record would have more versions than a record can hold";
@@ -251,7 +249,10 @@ impl<T: Store> Replica<T> {
         Ok(Merged { missed, commit: self.needed(state, state.records.commit_of(key), terms) })
     }
 
-    fn stage(&self, state: &mut ReplicaState, key: &Bytes, entry: &mut Entry) {
+    pub(super) fn stage(&self, state: &mut ReplicaState, key: &Bytes, entry: &mut Entry) {
+        if state.corruption.waiting > 0 {
+            state.replace_if_corrupt(key);
+        }
         if entry.record.siblings().iter().any(|sibling| sibling.write.expires.is_some()) {
             entry.record.drop_expired(self.clock.surely_long_ago());
         }
@@ -263,65 +264,7 @@ impl<T: Store> Replica<T> {
         self.changed();
     }
 
-    // ------------------------------------------------------------------------------------------- corruption
-
-    /// Quarantines a corrupt record and replaces it with an incomplete entry.
-    pub(super) fn put_aside(&self, key: &Bytes, place: &Bytes, remains: Remains) {
-        let state = &mut *self.state.borrow_mut();
-        let mut entry = Entry { is_incomplete: true, ..Entry::default() };
-        let stored = Stored::new(key, &entry, self.odd);
-        let before = Totals::of_one(!remains.was_deleted, place.len() + remains.bytes.len());
-        let after = Totals::of(place, &stored);
-        state.totals.replace(before, after);
-        // These totals overwrite `state.totals` when the commit in flight is done.
-        state.under_way.totals.replace(before, after);
-        state.records.insert(key, stored.bytes().clone());
-        state.corruption.put_aside(place, remains);
-        self.stage(state, key, &mut entry);
-    }
-
-    /// Handles suspected corruption: rewrites the entry if it is cached, or else loads it, which quarantines it.
-    pub(crate) fn check_for_corruption(self: &std::rc::Rc<Self>, place: &Bytes) {
-        let Some(key) = key_at(place) else { return };
-        if self.is_at_hand(&key) {
-            let state = &mut *self.state.borrow_mut();
-            let mut entry = Stored::trusted(state.records.newest(&key)).entry();
-            state.corruption.written_again(place);
-            return self.stage(state, &key, &mut entry);
-        }
-        let replica = self.clone();
-        tokio::task::spawn_local(async move {
-            if let Err(error) = replica.load(&key).await {
-                tracing::debug!(%error, "a record that seems corrupt cannot be read now");
-            }
-        });
-    }
-
-    /// [`Replica::check_for_corruption`] for a record or a register.
-    pub(crate) fn check_for_corruption_in(self: &std::rc::Rc<Self>, keyspace: Keyspace, place: &Bytes) {
-        if keyspace == Keyspace::Registers {
-            self.rewrite_register(place);
-        } else {
-            self.check_for_corruption(place);
-        }
-    }
-
-    /// Repairs an incomplete record with the merged records of all other owners. `again` is the second counter of
-    /// [`Replica::damage`] from before they were asked. If it has grown, their replies may be stale and nothing is
-    /// done.
-    pub fn repair(&self, key: &Bytes, theirs: &Record, again: u64) -> Result<(), ReplicaError> {
-        self.admit(&Lease::unlimited(), Cause::Background)?;
-        let state = &mut *self.state.borrow_mut();
-        let place = place_of(key);
-        let mut entry = Stored::trusted(state.records.newest(key)).entry();
-        if state.corruption.again != again || !entry.is_incomplete || state.corruption.is_fresh(&place) {
-            return Ok(());
-        }
-        entry.repair(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
-        state.corruption.repaired(&place);
-        self.stage(state, key, &mut entry);
-        Ok(())
-    }
+    // ----------------------------------------------------------------------------------------------- expiry
 
     /// Drops the bytes of long-expired values, and adds a deleted record to the tombstone index.
     pub(crate) fn reclaim(&self, key: &Bytes) -> Result<(), ReplicaError> {

@@ -74,14 +74,11 @@ impl Cluster {
         read.await.expect("the server runs").ok()
     }
 
-    /// All records of a server, by key. The server need not run.
-    ///
-    /// # Panics
-    /// When a record is corrupt.
+    /// All records of a server that are not corrupt, by key. The server need not run.
     #[must_use]
     pub fn records(&self, server: ServerIndex) -> BTreeMap<Bytes, Record> {
-        let entry = |(place, value)| decode_entry(&place, &value).expect("a whole record");
-        let entries = self.entries(server, Keyspace::Records).into_iter().map(entry);
+        let entry = |(place, value)| decode_entry(&place, &value);
+        let entries = self.entries(server, Keyspace::Records).into_iter().filter_map(entry);
         entries.map(|entry| (entry.key, entry.record)).collect()
     }
 

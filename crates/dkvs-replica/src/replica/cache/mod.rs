@@ -199,6 +199,20 @@ impl Cache {
         }
     }
 
+    /// Whether a key is cached, and has no write that waits for a commit.
+    pub(crate) fn is_clean(&self, key: &[u8]) -> bool {
+        self.cache.find(key).is_some_and(|row| self.cache[row].1.is_settled())
+    }
+
+    /// Replaces a [clean](Self::is_clean) entry with what a second read of the store has found.
+    pub(crate) fn correct(&mut self, key: &Bytes, committed: Bytes) {
+        let Some(row) = self.cache.find(key) else { return };
+        let (_, cell) = &mut self.cache[row];
+        self.len -= cell.len(key);
+        cell.committed = committed;
+        self.len += cell.len(key);
+    }
+
     /// Stages a write to a [cached](Self::has) key for `commit`.
     pub(crate) fn stage(&mut self, key: &Bytes, entry: Bytes, commit: u64) {
         let found = self.cache.find(key);

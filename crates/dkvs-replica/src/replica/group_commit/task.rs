@@ -142,7 +142,9 @@ impl<T: Store> Replica<T> {
                     state.tree.committed(under_way.leaves.into_iter().map(unknown));
                 }
             }
-            let has_corruption = !state.corruption.committed().is_empty();
+            let findings = state.corruption.committed();
+            findings.held.iter().for_each(|(keyspace, key)| state.table(*keyspace).release(key));
+            let has_corruption = !findings.fresh.is_empty();
             (
                 state.commits.end(result),
                 has_corruption,

@@ -1,20 +1,19 @@
-//! Registers that no client asks for: corrupt ones, those that are due, and those that go.
+//! Registers that no client asks for: those that are due, and those that go.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::register::acceptor::Promises;
-use dkvs_core::register::{Ballot, Round};
+use dkvs_core::register::Ballot;
 use dkvs_core::ring::groups::GroupId;
 use dkvs_net::Lease;
 use dkvs_proto::message::replica::Cause;
-use dkvs_proto::register::{Accepted, Head};
+use dkvs_proto::register::Head;
 use dkvs_storage::{Keyspace, ScanLimit, Store};
 use futures::future::try_join_all;
 
 use crate::disk::key_at;
-use crate::disk::pages::{self, Corrupt};
+use crate::disk::pages;
 use crate::disk::register::{DUE_LEN, Due, indexed, place_of};
 use crate::replica::{Replica, ReplicaError};
 
@@ -24,40 +23,6 @@ const DUE_PAGE: ScanLimit = ScanLimit { entries_max: 512, bytes_max: 64 << 10 };
 const LOADS_AT_ONCE: usize = 32;
 
 impl<T: Store> Replica<T> {
-    /// Replaces a corrupt state with a mark. This server is silent about the register until it accepts a proposal, and
-    /// that must be of a new round: a late one of the old round could be older than the lost state.
-    pub(in crate::replica) fn lose_register(&self, name: &Bytes, Corrupt(reason): &Corrupt) {
-        let (db, key) = (name.first(), String::from_utf8_lossy(name.get(1..).unwrap_or_default()));
-        tracing::error!(db, ?key, reason, "a stored register is corrupt: the other owners will repair it");
-        let state = &mut *self.state.borrow_mut();
-        self.change_promises(state, Promises::lose_state);
-        // The salt makes its digest differ from any peer's. The step tells whether a recovery has come since.
-        let [.., a, b, c, d, e, f, g, h] = *self.odd.as_bytes();
-        let round = Round { number: 0, random: u64::from_be_bytes([a, b, c, d, e, f, g, h]) };
-        let mark = Accepted::damaged(Ballot { round, step: state.registers.recoveries.unwrap_or(0).into() });
-        state.corruption.found += 1;
-        state.registers.cache.insert(name, mark.bytes().clone());
-        state.registers.rewritten.insert(name.clone());
-        self.stage_register(state, name, mark.bytes().clone());
-        self.register_damage_news.notify_one();
-    }
-
-    /// Handles suspected corruption: loads the register, and writes it and its index entry again.
-    pub(crate) fn rewrite_register(self: &Rc<Self>, place: &Bytes) {
-        let (replica, Some(name)) = (self.clone(), key_at(place)) else { return };
-        tokio::task::spawn_local(async move {
-            if let Err(error) = replica.load_register(&name).await {
-                return tracing::debug!(%error, "a register that seems corrupt cannot be read now");
-            }
-            let state = &mut *replica.state.borrow_mut();
-            if state.commits.failure().is_none() {
-                let newest = state.registers.cache.newest(&name);
-                state.registers.rewritten.insert(name.clone());
-                replica.stage_register(state, &name, newest);
-            }
-        });
-    }
-
     /// Reads a page of the registers that were `due` before `until`, and returns the `wanted` names and the next
     /// cursor. A cursor of `None` means the start as an argument, and the end as a result.
     pub async fn due_registers(
@@ -89,7 +54,7 @@ impl<T: Store> Replica<T> {
 
     /// The name, if the index entry is current. Deletes one that corruption has left behind.
     async fn if_due(self: &Rc<Self>, name: &Bytes, entry: &Bytes) -> Result<Option<Bytes>, ReplicaError> {
-        self.load_register(name).await?;
+        self.reload_register(name, entry).await?;
         let state = &mut *self.state.borrow_mut();
         let (place, cache) = (place_of(name), &mut state.registers.cache);
         let is_current = |bytes: Bytes| indexed(&place, Head::trusted(&bytes)).as_ref() == Some(entry);

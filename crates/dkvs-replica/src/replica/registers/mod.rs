@@ -1,12 +1,14 @@
 //! The acceptor's data: the states of registers, the promises, and the vote counter.
 //!
 //! Votes go through the replica's group commit, and every commit that has one is synced. [`acceptor`] casts them,
-//! [`trust`] decides whether this disk may, and [`background`] handles corruption and removal. [`listing`] serves
-//! clients, with the help of the [`census`] and its [`occupancy`].
+//! [`trust`] decides whether this disk may, [`corruption`] tracks unreadable states, and [`background`] removes old ones.
+//! [`listing`] serves clients, with the help of the [`census`] and its [`occupancy`].
 
 pub(crate) mod acceptor;
 
 mod trust;
+
+pub(super) mod corruption;
 
 mod background;
 
@@ -85,6 +87,8 @@ pub(super) struct Registers {
     must_store_heard: bool,
     /// Staged names whose old bytes on disk may be corrupt, so that their leaves must be rebuilt.
     rewritten: BTreeSet<Bytes>,
+    /// Changes of the index for [corrupt](corruption) registers.
+    listed: Batch,
     under_way: Option<UnderWay>,
 }
 
@@ -147,12 +151,13 @@ impl Registers {
             has_heard: false,
             must_store_heard: false,
             rewritten: BTreeSet::new(),
+            listed: Batch::new(),
             under_way: None,
         }
     }
 
     pub(super) fn has_staged(&self) -> bool {
-        self.has_votes() || self.must_store_heard
+        self.has_votes() || self.must_store_heard || !self.listed.is_empty()
     }
 
     fn has_votes(&self) -> bool {
@@ -168,6 +173,8 @@ impl Registers {
         let has_votes = self.has_votes() && self.voting == Voting::Yes;
         let counter = self.counter.max(self.counter_min) + u64::from(has_votes);
         let mut under_way = UnderWay { totals: self.totals, leaves: Vec::new(), counts: Vec::new(), counter };
+        // These come first, because a state that replaces a mark takes it off the list.
+        batch.append(std::mem::take(&mut self.listed));
         for change in self.cache.take_staged() {
             let is_rewritten = !self.rewritten.is_empty() && self.rewritten.remove(&change.key[..]);
             under_way.add(change, is_rewritten, batch);
@@ -220,6 +227,8 @@ impl Registers {
 impl UnderWay {
     fn add(&mut self, Change { key, before, after }: Change, is_rewritten: bool, batch: &mut Batch) {
         let (place, was, is) = (place_of(&key), Head::trusted(&before), Head::trusted(&after));
+        // A mark says nothing about the bytes on the disk.
+        let is_rewritten = is_rewritten || was.is_some_and(|head| head.is_damaged);
         let share = |head: Option<Head>, bytes: &Bytes| {
             let of = |head: Head| Totals::of_one(is_counted(head), place.len() + bytes.len());
             head.map(of).unwrap_or_default()

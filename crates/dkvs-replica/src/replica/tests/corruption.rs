@@ -28,13 +28,13 @@ async fn has_repaired(life: &Life, theirs: &Record, again: u64) {
     sleep(A_WHILE).await;
 }
 
-/// The Merkle root computed from the records on disk.
+/// The Merkle root computed from the records on disk. A corrupt one counts as missing.
 async fn true_sum(life: &Life) -> Option<EntryHash> {
     let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
     let page = life.read(move |contents| pages::page(contents, Keyspace::Records, None, all)).await.unwrap();
     let mut leaves = Leaves::empty();
     for (place, bytes) in page.entries {
-        leaves.add(partition_at(&place), Stored::read(bytes).unwrap().fingerprint());
+        leaves.add(partition_at(&place), Stored::read(bytes).map_or(EntryHash::ZERO, |it| it.fingerprint()));
     }
     leaves.sum(Node::ROOT, &PartitionSet::of(|_| true))
 }
@@ -113,6 +113,40 @@ fn a_record_damaged_twice_is_repaired_only_with_answers_from_after_the_second_ti
     });
 }
 
+#[test]
+fn a_record_that_was_only_read_stays_on_the_disk_and_may_turn_out_whole() {
+    play(async {
+        for restarts in [false, true] {
+            let disk = Disk::new(1);
+            let mut life = open_with(&disk, no_memory).await;
+            life.has_put(1, value("v")).await;
+            let before = (life.totals(), true_sum(&life).await);
+            let place = (Keyspace::Records, crate::disk::place_of(&KEY));
+            let original = disk.lock().visible[&place].clone();
+            flip(&disk, &life).await;
+            let flipped = disk.lock().visible[&place].clone();
+            for _ in 0..2 {
+                life.load(&"another key".into()).await.unwrap();
+                assert!(is_found_damaged(&life).await);
+                assert!(!life.is_whole_again(&KEY).await.unwrap());
+            }
+            assert_eq!(life.damage(), [1, 0, 1]);
+            assert_eq!(disk.lock().visible[&place], flipped);
+
+            disk.lock().spoil(&place, original);
+            if restarts {
+                drop(life);
+                life = open(&disk).await;
+            }
+            assert!(life.is_whole_again(&KEY).await.unwrap());
+            sleep(A_WHILE).await;
+            assert_eq!(life.shown().await, [value("v")]);
+            assert_eq!((life.totals(), tree_sum(&life).await), before);
+            assert!(life.damage()[2] == 0 && life.damaged_places(None).await.unwrap().is_empty());
+        }
+    });
+}
+
 /// A put that treated it as missing would drop siblings.
 #[test]
 fn a_record_that_cannot_be_read_now_is_an_error_and_no_missing_one() {
@@ -168,7 +202,7 @@ fn damage_that_is_found_during_a_stop_leaves_the_hash_tree_true() {
 }
 
 #[test]
-fn a_rebuild_passes_an_unreadable_record_in_a_few_reads_and_forgets_it_after_its_removal() {
+fn a_rebuild_passes_an_unreadable_record_in_a_few_reads_and_forgets_it_once_it_is_replaced() {
     play(async {
         let disk = Disk::new(1);
         open(&disk).await.has_put(1, Body::Value("stored".into())).await;
@@ -186,7 +220,7 @@ fn a_rebuild_passes_an_unreadable_record_in_a_few_reads_and_forgets_it_after_its
         };
         assert_ne!(first_leaf().await, Some(EntryHash::ZERO));
         assert!(life.fetch(&KEY).await.unwrap().is_incomplete());
-        life.all_done(false).await.unwrap();
+        life.has_put(2, Body::Value("anew".into())).await;
         assert_eq!(first_leaf().await, Some(EntryHash::ZERO));
     });
 }

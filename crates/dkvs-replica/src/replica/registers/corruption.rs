@@ -1,0 +1,127 @@
+//! Registers whose state cannot be read.
+//!
+//! As with [records](crate::replica::corruption), the state stays on the disk, and the cache gets a placeholder: a
+//! *mark*. This server is silent about the register until it can read the state again, or accepts a proposal. That
+//! must be of a new round, because a late one of the old round could be older than the lost state.
+//!
+//! The index lists the register as [`Due::Damaged`]. The entry's value is the number of recoveries that an operator had
+//! made by then. After one more, the register counts as having no state here.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_core::register::acceptor::Promises;
+use dkvs_core::register::{Ballot, Round};
+use dkvs_proto::register::{Accepted, Head};
+use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
+
+use crate::disk::key_at;
+use crate::disk::pages::{self, Corrupt, or_corrupt};
+use crate::disk::register::{Due, place_of};
+use crate::replica::{Replica, ReplicaError, ReplicaState};
+
+const PAGE: ScanLimit = ScanLimit { entries_max: 512, bytes_max: 64 << 10 };
+
+/// What is known about a corrupt register.
+pub(in crate::replica) struct LostRegister {
+    reason: Corrupt,
+    /// The value of its entry in the index, if the same corruption was found before.
+    listed: Option<u16>,
+}
+
+impl LostRegister {
+    pub(in crate::replica) fn find(contents: &dyn Contents, place: &[u8], reason: Corrupt) -> Result<Self, StoreError> {
+        let value = or_corrupt(contents.get(Keyspace::RegistersDue, &listed_as(place)))?.ok().flatten();
+        let listed = value.and_then(|value| Some(u16::from_be_bytes(*value.first_chunk()?)));
+        Ok(Self { reason, listed })
+    }
+}
+
+fn listed_as(place: &[u8]) -> Bytes {
+    Due::Damaged.indexed(0, place)
+}
+
+pub(in crate::replica) fn is_mark(bytes: &Bytes) -> bool {
+    Head::trusted(bytes).is_some_and(|head| head.is_damaged)
+}
+
+impl<T: Store> Replica<T> {
+    /// Caches a mark for a corrupt state, and lists the register for repair.
+    pub(in crate::replica) fn lose_register(&self, name: &Bytes, LostRegister { reason, listed }: LostRegister) {
+        let state = &mut *self.state.borrow_mut();
+        let recoveries = listed.or(state.registers.recoveries).unwrap_or(0);
+        // The salt makes its digest differ from any peer's.
+        let [.., a, b, c, d, e, f, g, h] = *self.odd.as_bytes();
+        let round = Round { number: 0, random: u64::from_be_bytes([a, b, c, d, e, f, g, h]) };
+        let mark = Accepted::damaged(Ballot { round, step: recoveries.into() });
+        state.registers.cache.insert(name, mark.bytes().clone());
+        if listed.is_some() {
+            return;
+        }
+        let (db, key) = (name.first(), String::from_utf8_lossy(name.get(1..).unwrap_or_default()));
+        tracing::error!(db, ?key, reason = reason.0, "a stored register is corrupt: the other owners will repair it");
+        self.change_promises(state, Promises::lose_state);
+        state.registers.cache.hold(name);
+        state.corruption.count_finding((Keyspace::Registers, name.clone()));
+        state.corruption.registers_waiting += 1;
+        state.registers.listed.put(Keyspace::RegistersDue, listed_as(&place_of(name)), recoveries.to_be_bytes().to_vec());
+        self.sync_next(state);
+        self.register_damage_news.notify_one();
+    }
+
+    /// Loads the register that an `entry` of the index names. One that was corrupt is read from the disk again.
+    pub(super) async fn reload_register(self: &Rc<Self>, name: &Bytes, entry: &Bytes) -> Result<(), ReplicaError> {
+        if *entry != listed_as(&place_of(name)) {
+            return self.load_register(name).await;
+        }
+        self.reload_placeholder(Keyspace::Registers, name).await?;
+        let state = &mut *self.state.borrow_mut();
+        if state.registers.cache.is_clean(name) && !is_mark(&state.registers.cache.newest(name)) {
+            state.registers.listed.delete(Keyspace::RegistersDue, entry.clone());
+            self.write_register_again(state, name);
+        }
+        Ok(())
+    }
+
+    /// Handles suspected corruption: loads the register, and writes it and its index entry again.
+    pub(crate) fn rewrite_register(self: &Rc<Self>, place: &Bytes) {
+        let (replica, Some(name)) = (self.clone(), key_at(place)) else { return };
+        tokio::task::spawn_local(async move {
+            match replica.load_register(&name).await {
+                Ok(()) => replica.write_register_again(&mut replica.state.borrow_mut(), &name),
+                Err(error) => tracing::debug!(%error, "a register that seems corrupt cannot be read now"),
+            }
+        });
+    }
+
+    fn write_register_again(&self, state: &mut ReplicaState, name: &Bytes) {
+        let newest = state.registers.cache.newest(name);
+        if state.commits.failure().is_none() && !is_mark(&newest) {
+            state.registers.rewritten.insert(name.clone());
+            self.stage_register(state, name, newest);
+        }
+    }
+
+    /// Corrects [`Replica::damaged_registers`] by the index, once all findings and repairs so far are committed.
+    pub async fn count_damaged_registers(&self) -> Result<(), ReplicaError> {
+        self.all_done(false).await?;
+        let count = self.read(count_listed).await?;
+        self.state.borrow_mut().corruption.registers_waiting = count;
+        Ok(())
+    }
+}
+
+fn count_listed(contents: &dyn Contents) -> Result<u64, StoreError> {
+    let prefix = listed_as(&[]);
+    let mut after = prefix.clone();
+    let mut count = 0;
+    loop {
+        let page = pages::heads(contents, Keyspace::RegistersDue, Some(&after), PAGE)?;
+        let listed = page.entries.iter().take_while(|(entry, _)| entry.starts_with(&prefix)).count();
+        count += listed as u64;
+        match page.last() {
+            Some(last) if listed == page.entries.len() => after = last.clone(),
+            Some(_) | None => return Ok(count),
+        }
+    }
+}
