@@ -4,6 +4,8 @@
 //! verifies checksums while a repair is still possible. It also finds expired values and tombstones that are missing
 //! from their indexes.
 //!
+//! A pass over a large disk takes weeks, so the next start goes on from the saved position.
+//!
 //! If the engine has lost even the key of a record, anti-entropy compares the whole partition.
 
 use std::cell::Cell;
@@ -16,10 +18,12 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::register::Accepted;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
-use tokio::time::sleep;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use crate::clock::Clock;
 use crate::disk::entry::Stored;
+use crate::disk::note::{self, read_note};
 use crate::disk::pages::{self, Corrupt, beyond, or_corrupt};
 use crate::disk::{key_at, partition_at, register, start_of};
 use crate::replica::Replica;
@@ -34,6 +38,23 @@ const ENTRIES_PER_S_MIN: u64 = 2_048;
 /// Pauses after a failed read and after a corrupt page.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 const CORRUPTION_PAUSE: Duration = Duration::from_millis(2);
+
+/// Failed reads of a page before the scrub passes over its partition.
+const TRIES_MAX: u32 = 60;
+
+/// A crash repeats this much of the scrub. A clean stop repeats a page.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+const NOTE: &[u8] = b"scrub";
+
+/// How far the present pass has come.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Position {
+    /// Registers follow the records.
+    is_in_registers: bool,
+    /// The last storage key that was checked.
+    after: Option<Vec<u8>>,
+}
 
 /// The findings on one page.
 struct Looked {
@@ -103,51 +124,81 @@ pub async fn run<T: Store>(
     if bytes_per_s == 0 {
         return;
     }
+    // Without a position that can be read, it is safe to begin anew.
+    let saved = replica.read(|contents| read_note(contents, NOTE, Some)).await;
+    let mut position: Position = saved.ok().flatten().unwrap_or_default();
     loop {
-        for keyspace in [Keyspace::Records, Keyspace::Registers] {
-            pass(&replica, keyspace, &clock, bytes_per_s).await;
+        let is_last = position.is_in_registers;
+        pass(&replica, position, &clock, bytes_per_s).await;
+        position = Position { is_in_registers: !is_last, after: None };
+        replica.note_at_close(NOTE, note::encode(&position));
+        if is_last {
+            passes.set(passes.get() + 1);
+            sleep(pause).await;
         }
-        passes.set(passes.get() + 1);
-        sleep(pause).await;
     }
 }
 
-async fn pass<T: Store>(replica: &Rc<Replica<T>>, keyspace: Keyspace, clock: &Clock, bytes_per_s: u64) {
+/// Scans the rest of the records, or of the registers.
+async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock: &Clock, bytes_per_s: u64) {
+    let keyspace = if position.is_in_registers { Keyspace::Registers } else { Keyspace::Records };
     let pace = Pace::new(bytes_per_s);
     let entry_len_min =
         usize::try_from(bytes_per_s / ENTRIES_PER_S_MIN).unwrap_or(usize::MAX).min(ENTRY_LEN_MIN);
-    let mut after: Option<Bytes> = None;
+    let mut saved_at = Instant::now();
     let mut is_told = false;
     loop {
-        let (start, long_ago) = (after.clone(), clock.long_ago());
-        let looked =
-            replica.read(move |contents| Looked::at(contents, keyspace, start.as_deref(), long_ago)).await;
-        let (reason, pause) = match looked {
+        replica.note_at_close(NOTE, note::encode(&position));
+        if saved_at.elapsed() >= SAVE_INTERVAL && replica.note(NOTE, &position).is_ok() {
+            saved_at = Instant::now();
+        }
+        let after = &mut position.after;
+        let reason = match look(replica, keyspace, after.as_deref(), clock).await {
             Ok(Looked { last: None, corruption: None, .. }) => break,
             Ok(Looked { last, entries, bytes, corruption, corrupt, reclaimable }) => {
                 is_told &= last.is_none();
-                after = last.or(after);
+                *after = last.map(Vec::from).or(after.take());
                 corrupt.iter().for_each(|place| replica.check_for_corruption_in(keyspace, place));
                 for key in reclaimable.iter().filter_map(key_at) {
                     reclaim(replica, &key).await;
                 }
                 pace.spend(bytes.max(entries * entry_len_min)).await;
                 let Some((Corrupt(reason), gap)) = corruption else { continue };
-                after = Some(start_of(Partition::new(*gap.end())));
+                *after = Some(start_of(Partition::new(*gap.end())).into());
                 gap.for_each(|partition| replica.invalidate(keyspace, Partition::new(partition)));
-                (reason, CORRUPTION_PAUSE)
+                reason
             }
-            Err(error) => (error.to_string(), ERROR_PAUSE),
+            Err(error) => error.to_string(),
         };
         if !std::mem::replace(&mut is_told, true) {
             let partition = partition_at(after.as_deref().unwrap_or_default()).number();
             tracing::error!(reason, partition, "the scrub skips records that cannot be read");
         }
-        sleep(pause).await;
+        sleep(CORRUPTION_PAUSE).await;
         match beyond(after.as_deref()) {
-            Some(next) => after = Some(next),
+            Some(next) => *after = Some(next.into()),
             None => break,
         }
+    }
+}
+
+/// Reads a page, and waits for a disk whose reads fail.
+async fn look<T: Store>(
+    replica: &Replica<T>,
+    keyspace: Keyspace,
+    after: Option<&[u8]>,
+    clock: &Clock,
+) -> Result<Looked, StoreError> {
+    let mut tries = 1;
+    loop {
+        let (after, long_ago) = (after.map(Vec::from), clock.long_ago());
+        let looked =
+            replica.read(move |contents| Looked::at(contents, keyspace, after.as_deref(), long_ago)).await;
+        if looked.is_ok() || tries == TRIES_MAX {
+            return looked;
+        }
+        tries += 1;
+        sleep(ERROR_PAUSE).await;
     }
 }
 
@@ -161,10 +212,10 @@ async fn reclaim<T: Store>(replica: &Rc<Replica<T>>, key: &Bytes) {
 mod tests {
     use std::sync::Arc;
 
+    use dkvs_core::causal::record::Body;
     use dkvs_fake_disk::Disk;
     use dkvs_net::Lease;
     use tokio::task::spawn_local;
-    use tokio::time::Instant;
 
     use super::*;
     use crate::replica::ReplicaConfig;
@@ -188,8 +239,36 @@ mod tests {
             }
             life.all_done(false).await.unwrap();
             let start = Instant::now();
-            pass(&life.replica, Keyspace::Records, &Clock::new(Arc::new(|| 1_000), 1_000), 4 << 20).await;
+            pass(&life.replica, Position::default(), &Clock::new(Arc::new(|| 1_000), 1_000), 4 << 20).await;
             assert_eq!(start.elapsed().as_secs_f64().round(), 4.0);
+        });
+    }
+
+    /// A pass takes 100 s.
+    #[test]
+    fn a_pass_goes_on_after_a_stop_and_after_a_crash() {
+        play(async {
+            for (is_clean, seconds) in [(true, 30), (false, 70)] {
+                let disk = Disk::new(1);
+                let life = open_with(&disk, |config| config.change_bytes_max = 1 << 30).await;
+                for number in 0..1_000 {
+                    let write = client_write(number, Body::Value(vec![0; 10_000].into()));
+                    life.put(&number.to_string().into(), write, PUT, &Lease::unlimited()).unwrap();
+                }
+                life.all_done(true).await.unwrap();
+                drop(life);
+                let passes = Rc::new(Cell::new(0));
+                for _ in 0..120_u64.div_ceil(seconds) {
+                    let life = open(&disk).await;
+                    let clock = Rc::new(Clock::new(Arc::new(|| 1_000), 1_000));
+                    let scrub = run(life.replica.clone(), clock, 100_000, Duration::from_secs(3_600), passes.clone());
+                    let _ = tokio::time::timeout(Duration::from_secs(seconds), scrub).await;
+                    if is_clean {
+                        life.close().await.unwrap();
+                    }
+                }
+                assert_eq!(passes.get(), 1, "clean: {is_clean}");
+            }
         });
     }
 

@@ -7,7 +7,8 @@
 //!   meta/"leaves"   u8 layout version, 3 | for each leaf that is not zero: u16 partition, 16 bytes |
 //!                   u32 CRC-32 of all before
 //! ```
-//! Those of the registers are in `meta/"register-leaves"`.
+//! Those of the registers are in `meta/"register-leaves"`. A shutdown during a rebuild saves the leaves before the first
+//! unknown one, in layout version 4. There the number of that partition, a u16, follows the version.
 //!
 //! After an unclean shutdown all leaves are unknown, and a background scan rebuilds them. Each page of the scan is a
 //! snapshot. Commits that finish during its read are applied after it.
@@ -30,6 +31,7 @@ use crate::disk::pages::Page;
 use crate::disk::{digest_at, partition_at, start_of};
 
 const LAYOUT_VERSION: u8 = 3;
+const PARTIAL_LAYOUT_VERSION: u8 = 4;
 const LEAF_LEN: usize = 18;
 
 /// The name of the saved leaves.
@@ -148,8 +150,8 @@ impl MerkleTree {
         Some(reading.after.clone())
     }
 
-    /// Applies a page; `None` if the read failed. Returns the storage keys of corrupt entries, which hash to zero until
-    /// they are quarantined.
+    /// Applies a page; `None` if the read failed. Returns the storage keys of corrupt entries, whose hashes match no
+    /// peer's until they are replaced.
     pub(crate) fn end_page(&mut self, page: Option<&Page>) -> Vec<Bytes> {
         let corrupt = page.map(|page| self.add_page(page)).unwrap_or_default();
         for change in self.meanwhile.take().unwrap_or_default() {
@@ -167,7 +169,7 @@ impl MerkleTree {
                 Some((digest, _)) => digest,
                 None => {
                     corrupt.push(place.clone());
-                    EntryHash::ZERO
+                    self.odd_hash(partition_at(place), place)
                 }
             };
             now = Some(Reading { after: place.clone(), sum: reading.sum ^ hash, ..reading });
@@ -210,10 +212,14 @@ impl MerkleTree {
     }
 
     fn give_up(&mut self, partition: Partition) {
-        // Equal hashes of two partitions would cancel out in their parent.
-        let hash = xxh3_128_with_seed(self.odd.as_bytes(), partition.number().into());
-        self.leaves.set(partition, Some(EntryHash::from_bytes(hash.to_be_bytes())));
+        self.leaves.set(partition, Some(self.odd_hash(partition, &[])));
         self.unreadable.insert(partition);
+    }
+
+    /// A hash that no peer has. Each partition and storage key gets its own, because two equal ones would cancel out.
+    fn odd_hash(&self, partition: Partition, place: &[u8]) -> EntryHash {
+        let hash = xxh3_128_with_seed(&[self.odd.as_bytes(), place].concat(), partition.number().into());
+        EntryHash::from_bytes(hash.to_be_bytes())
     }
 
     /// Marks a partition with unreadable entries for a rebuild, unless it is empty.
@@ -224,10 +230,12 @@ impl MerkleTree {
         }
     }
 
-    /// Saves the leaves, if all are known and could be read.
+    /// Saves the leaves, up to the first that is unknown or could not be read.
     pub(crate) fn stage(&self, batch: &mut Batch) {
-        if let Some(leaves) = self.leaves.known().filter(|_| self.unreadable.is_empty()) {
-            batch.put(Keyspace::Meta, key(self.keyspace), encode(&leaves));
+        let first = Partition::new(0);
+        let end = self.leaves.next_unknown(first).into_iter().chain(self.unreadable.first().copied()).min();
+        if end != Some(first) {
+            batch.put(Keyspace::Meta, key(self.keyspace), encode(&self.leaves, end));
         }
     }
 }
@@ -247,10 +255,14 @@ fn reach(leaves: &mut Leaves, reading: Option<Reading>, next: Option<Partition>)
     Some(reading)
 }
 
-fn encode(leaves: &[(Partition, EntryHash)]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(1 + leaves.len() * LEAF_LEN + 4);
-    bytes.push(LAYOUT_VERSION);
-    for (partition, sum) in leaves {
+/// Encodes the leaves before `end`, or all.
+fn encode(leaves: &Leaves, end: Option<Partition>) -> Vec<u8> {
+    let mut bytes = match end {
+        None => vec![LAYOUT_VERSION],
+        Some(end) => [&[PARTIAL_LAYOUT_VERSION][..], &end.number().to_be_bytes()].concat(),
+    };
+    for partition in (0..=u16::MAX).map(Partition::new).take_while(|&partition| Some(partition) != end) {
+        let Some(sum) = leaves.get(partition).filter(|sum| *sum != EntryHash::ZERO) else { continue };
         bytes.extend_from_slice(&partition.number().to_be_bytes());
         bytes.extend_from_slice(sum.as_bytes());
     }
@@ -265,9 +277,17 @@ fn decode(bytes: &Bytes) -> Option<Leaves> {
     if crc32fast::hash(bytes).to_be_bytes() != *crc {
         return None;
     }
-    let (&[LAYOUT_VERSION], rest) = bytes.split_first_chunk()? else { return None };
-    let (kept, []) = rest.as_chunks::<LEAF_LEN>() else { return None };
     let mut leaves = Leaves::empty();
+    let rest = match bytes {
+        [LAYOUT_VERSION, rest @ ..] => rest,
+        [PARTIAL_LAYOUT_VERSION, high, low, rest @ ..] => {
+            let unknown = u16::from_be_bytes([*high, *low])..=u16::MAX;
+            unknown.for_each(|partition| leaves.set(Partition::new(partition), None));
+            rest
+        }
+        _ => return None,
+    };
+    let (kept, []) = rest.as_chunks::<LEAF_LEN>() else { return None };
     for leaf in kept {
         let (partition, sum) = leaf.split_first_chunk()?;
         let sum = EntryHash::from_bytes(sum.try_into().ok()?);
@@ -389,6 +409,24 @@ mod tests {
         let after = tree.begin_page().unwrap();
         tree.end_page(Some(&page(&store, &after)));
         assert_eq!(tree.leaves.get(held[7]), Some(truth[7].1));
+    }
+
+    #[test]
+    fn a_rebuild_goes_on_after_each_clean_stop() {
+        let store = store();
+        let mut tree = MerkleTree::new(Keyspace::Records, None, Start::Unclean, ODD);
+        // Each run reads less than a third of the store.
+        for _ in 0..4 {
+            for _ in 0..3 {
+                let page = tree.begin_page().map(|after| page(&store, &after));
+                tree.end_page(page.as_ref());
+            }
+            let mut batch = Batch::new();
+            tree.stage(&mut batch);
+            let kept = batch.writes().find_map(|(_, _, value)| value.cloned());
+            tree = MerkleTree::new(Keyspace::Records, kept.as_ref(), Start::Clean, ODD);
+        }
+        assert_eq!(tree.leaves.known(), Some(truth(&store)));
     }
 
     #[test]

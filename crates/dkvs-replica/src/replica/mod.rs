@@ -49,7 +49,7 @@ mod tombstone_gc;
 pub(crate) mod tests;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -156,6 +156,8 @@ struct ReplicaState {
     loading: Loading,
     /// Metadata writes for the next commit.
     notes: Batch,
+    /// Encoded notes that a clean stop saves, by their names.
+    closing_notes: BTreeMap<&'static [u8], Vec<u8>>,
     /// Bytes of staged writes.
     change_bytes: usize,
     /// Records removed since startup, by tombstone GC or cleanup.
@@ -321,6 +323,7 @@ impl<T: Store> Replica<T> {
             totals: left.totals,
             loading: Loading::new(),
             notes: Batch::new(),
+            closing_notes: BTreeMap::new(),
             change_bytes: 0,
             reaped: 0,
             under_way: UnderWay::default(),

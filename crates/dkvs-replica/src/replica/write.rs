@@ -351,6 +351,11 @@ impl<T: Store> Replica<T> {
         Ok(self.needed(state, newest, Terms { durability, ..Terms::BACKGROUND }))
     }
 
+    /// Has a clean stop save an encoded note.
+    pub(crate) fn note_at_close(&self, name: &'static [u8], encoded: Vec<u8>) {
+        self.state.borrow_mut().closing_notes.insert(name, encoded);
+    }
+
     /// Waits until everything so far is committed, and is on the disk if `is_durable`.
     pub async fn all_done(&self, is_durable: bool) -> Result<(), ReplicaError> {
         self.admit(&Lease::unlimited(), Cause::Background)?;

@@ -175,6 +175,9 @@ impl<T: Store> Replica<T> {
                 state.tree.stage(&mut batch);
                 state.registers.close(&mut batch);
                 state.identity.stage(&mut batch);
+                for (name, note) in std::mem::take(&mut state.closing_notes) {
+                    batch.put(Keyspace::Meta, name, note);
+                }
                 break;
             }
         }

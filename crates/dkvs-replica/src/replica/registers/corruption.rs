@@ -18,6 +18,7 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 use crate::disk::key_at;
 use crate::disk::pages::{self, Corrupt, or_corrupt};
 use crate::disk::register::{Due, place_of};
+use crate::replica::merkle::LeafChange;
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 512, bytes_max: 64 << 10 };
@@ -62,6 +63,8 @@ impl<T: Store> Replica<T> {
         tracing::error!(db, ?key, reason = reason.0, "a stored register is corrupt: the other owners will repair it");
         self.change_promises(state, Promises::lose_state);
         state.registers.cache.hold(name);
+        state.registers.tree.committed([LeafChange { place: place_of(name), change: None }]);
+        self.tree_news.notify_one();
         state.corruption.count_finding((Keyspace::Registers, name.clone()));
         state.corruption.registers_waiting += 1;
         state.registers.listed.put(Keyspace::RegistersDue, listed_as(&place_of(name)), recoveries.to_be_bytes().to_vec());

@@ -28,13 +28,13 @@ async fn has_repaired(life: &Life, theirs: &Record, again: u64) {
     sleep(A_WHILE).await;
 }
 
-/// The Merkle root computed from the records on disk. A corrupt one counts as missing.
+/// The Merkle root computed from the records on disk.
 async fn true_sum(life: &Life) -> Option<EntryHash> {
     let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
     let page = life.read(move |contents| pages::page(contents, Keyspace::Records, None, all)).await.unwrap();
     let mut leaves = Leaves::empty();
     for (place, bytes) in page.entries {
-        leaves.add(partition_at(&place), Stored::read(bytes).map_or(EntryHash::ZERO, |it| it.fingerprint()));
+        leaves.add(partition_at(&place), Stored::read(bytes).unwrap().fingerprint());
     }
     leaves.sum(Node::ROOT, &PartitionSet::of(|_| true))
 }
@@ -187,6 +187,7 @@ fn damage_that_is_found_during_a_stop_leaves_the_hash_tree_true() {
             let disk = Disk::new(seed);
             let life = open_with(&disk, no_memory).await;
             life.has_put(1, value("v")).await;
+            let (record, whole) = (life.record().await, true_sum(&life).await);
             flip(&disk, &life).await;
             let replica = life.replica.clone();
             spawn_local(async move { replica.load(&KEY).await });
@@ -196,6 +197,9 @@ fn damage_that_is_found_during_a_stop_leaves_the_hash_tree_true() {
             let life = open(&disk).await;
             assert_eq!(life.start, Start::Clean);
             assert!(is_found_damaged(&life).await);
+            let damaged = tree_sum(&life).await;
+            assert!(![None, Some(EntryHash::ZERO), whole].contains(&damaged), "{seed}: it matches a peer");
+            has_repaired(&life, &record, 0).await;
             assert_eq!(tree_sum(&life).await, true_sum(&life).await, "{seed}");
         }
     });
