@@ -171,6 +171,9 @@ pub(crate) enum Failure {
     /// An import lost contact with the cluster partway.
     #[error("{error}; {keys} keys were imported. Run the same command again to go on")]
     Stopped { error: Box<dkvs::Error>, keys: u64 },
+    /// Too many copies of a quorum key, or of a register in `db`, are corrupt.
+    #[error("cannot read \"{}\": {error}. {}", escaped(key), cure(*db))]
+    CorruptKey { key: Bytes, db: Option<u8>, error: Box<dkvs::Error> },
     /// A backup is corrupt or cut off, or cannot be restored.
     #[error("{file}: {reason}")]
     BadBackup { file: String, reason: String },
@@ -234,6 +237,18 @@ fn with_advice(error: &dkvs::Error) -> String {
     error.to_string()
 }
 
+fn cure(db: Option<u8>) -> String {
+    match db {
+        None => {
+            "Restore a backup, or put or delete the key. 'dkvs-server check' lists a server's corrupt keys"
+                .into()
+        }
+        Some(db) => format!(
+            "It is a register of database {db}. Run 'dkvs-client cluster recover --registers', and then restore a backup"
+        ),
+    }
+}
+
 fn present(version: Option<u64>) -> String {
     version.map_or_else(|| "no value".into(), |version| format!("a value, with version {version}"))
 }
@@ -289,11 +304,24 @@ impl Failure {
         error.into()
     }
 
+    /// The failure of a job over many keys, after `error` for a quorum key or for a register in `db`.
+    pub(crate) fn of_key(db: Option<u8>, key: &Bytes, error: dkvs::Error) -> Self {
+        if error.is_corruption() {
+            Self::CorruptKey { key: key.clone(), db, error: error.into() }
+        } else if db.is_some() {
+            Self::of_registers(error)
+        } else {
+            error.into()
+        }
+    }
+
     /// A word for programs, and the exit status.
     pub(crate) fn class(&self) -> (&'static str, Exit) {
         match self {
             Self::Client(error) => client_class(error),
-            Self::Ring { error, .. } | Self::Stopped { error, .. } => client_class(error),
+            Self::Ring { error, .. } | Self::Stopped { error, .. } | Self::CorruptKey { error, .. } => {
+                client_class(error)
+            }
             Self::PartlyRestored { cause, .. } => cause.class(),
             Self::Usage(_) => ("usage", Exit::Usage),
             Self::NotFound(_) | Self::SourceNotFound { .. } | Self::NoRegister => {

@@ -181,6 +181,7 @@ impl<W: Write> Output<W> {
             | Failure::TooLong { .. }
             | Failure::NoRing { .. }
             | Failure::Ring { .. }
+            | Failure::CorruptKey { .. }
             | Failure::Client(_)
             | Failure::Interrupted { .. }
             | Failure::Terminal(_)

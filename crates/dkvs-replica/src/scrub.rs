@@ -261,7 +261,8 @@ mod tests {
                 for _ in 0..120_u64.div_ceil(seconds) {
                     let life = open(&disk).await;
                     let clock = Rc::new(Clock::new(Arc::new(|| 1_000), 1_000));
-                    let scrub = run(life.replica.clone(), clock, 100_000, Duration::from_secs(3_600), passes.clone());
+                    let scrub =
+                        run(life.replica.clone(), clock, 100_000, Duration::from_secs(3_600), passes.clone());
                     let _ = tokio::time::timeout(Duration::from_secs(seconds), scrub).await;
                     if is_clean {
                         life.close().await.unwrap();

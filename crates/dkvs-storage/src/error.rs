@@ -90,7 +90,11 @@ impl StoreError {
 
     /// The file whose read has failed, if that is the error. Nothing has changed then, so the work may be tried again.
     pub(crate) fn unreadable_file(&self) -> Option<&Path> {
-        if let Self::Corrupt { path, .. } | Self::Io { what: "read", path, .. } = self { Some(path) } else { None }
+        if let Self::Corrupt { path, .. } | Self::Io { what: "read", path, .. } = self {
+            Some(path)
+        } else {
+            None
+        }
     }
 
     /// The error for all writes after a commit that has failed with this one.

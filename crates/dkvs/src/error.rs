@@ -116,6 +116,18 @@ impl Error {
         !matches!(self, Self::Unknown(_))
     }
 
+    /// Whether a read has failed only because copies of its key are corrupt. If too many are, that lasts until somebody
+    /// writes the key.
+    #[must_use]
+    pub fn is_corruption(&self) -> bool {
+        let Self::Unavailable(report) = self else { return false };
+        let failed =
+            || report.owners.iter().map(|(_, report)| report).filter(|report| **report != OwnerReport::Ok);
+        let is_corrupt =
+            |report: &OwnerReport| matches!(report, OwnerReport::Failed(reason) if reason == CORRUPT);
+        failed().next().is_some() && failed().all(is_corrupt)
+    }
+
     /// Whether a [`Watch`](crate::Watch) ends with this error: its arguments are wrong, or there are too many watchers.
     #[must_use]
     pub fn ends_watch(&self) -> bool {
@@ -302,6 +314,8 @@ impl fmt::Display for Seconds {
 /// The prefix of the reason that a full disk is reported with.
 const DISK_FULL: &str = "disk full";
 
+const CORRUPT: &str = "its copy of the key is corrupt, and being repaired from the other owners";
+
 /// The reason of a server that sheds load.
 pub(crate) const OVERLOADED: &str = "overloaded";
 
@@ -344,7 +358,7 @@ pub(crate) fn in_words(refusal: &Refusal) -> String {
         Refusal::DiskFull { path, free, needed } => {
             format!("{DISK_FULL}: {path} has {free} bytes free, but needs {needed}")
         }
-        Refusal::Damaged => "its copy of the key is corrupt, and being repaired from the other owners".into(),
+        Refusal::Damaged => CORRUPT.into(),
         Refusal::TooManySiblings { siblings, .. } => {
             format!("the key has {siblings} siblings, too many for a put")
         }

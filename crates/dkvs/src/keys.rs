@@ -1,7 +1,8 @@
 //! Lists all keys of the cluster.
 //!
 //! The client asks R owners to list the same partitions. A key is listed if all of them have it with the same digest.
-//! For any other key a quorum get decides. So a listing has every key that a get would find.
+//! For any other key a quorum get decides. So a listing has every key that a get would find. It also has the keys that
+//! are too corrupt for a get, so that one of them does not hide all others.
 //!
 //! Registers are listed likewise: by a majority of their owners, with digests of their ballots.
 //!
@@ -275,7 +276,14 @@ impl ClientCore {
                 && fingerprints.iter().all(|hash| *hash == fingerprints[0] && *hash != EntryHash::ZERO);
             let key =
                 if matches!(listing, Listing::Registers(_)) { key.slice(key.len().min(1)..) } else { key };
-            Ok((is_settled || self.exists(&key, listing).await?).then_some(key))
+            if is_settled {
+                return Ok(Some(key));
+            }
+            match self.exists(&key, listing).await {
+                Ok(exists) => Ok(exists.then_some(key)),
+                Err(error) if error.is_corruption() => Ok(Some(key)),
+                Err(error) => Err(error),
+            }
         };
         let existing = stream::iter(found).map(key_if_exists).buffered(GETS_MAX);
         existing.try_filter_map(|key| async move { Ok(key) }).try_collect().await

@@ -87,6 +87,13 @@ impl Cluster {
         runtime().block_on(self.servers.restart(server));
     }
 
+    /// Flips bits in all copies of a key.
+    pub(crate) fn corrupt(&mut self, key: &str) {
+        for server in self.servers.servers() {
+            runtime().block_on(self.servers.damage_stopped(server, key));
+        }
+    }
+
     /// Runs the client with these arguments, separated by spaces.
     pub(crate) fn run(&self, arguments: &str) -> Ran {
         self.run_args(arguments.split_ascii_whitespace())

@@ -201,3 +201,17 @@ fn an_unknown_outcome_is_not_counted_as_done() {
     let has_begun = ran.stderr.contains("Restoring it will");
     assert_eq!(ran.stderr.contains("incomplete, after changing at least 0 keys"), has_begun, "{ran:?}");
 }
+
+#[test]
+fn a_backup_names_a_corrupt_key_and_a_restore_cures_it() {
+    let mut cluster = Cluster::start_with(1, 1, Vec::new());
+    cluster.run_all(&["put good 1", "put rotten 2", "backup good.gz"]);
+    let before = state(&cluster);
+    cluster.corrupt("rotten");
+    assert_eq!(cluster.run("keys --count").text().trim(), "2");
+    let backup = cluster.run("backup next.gz");
+    assert!(backup.code == 3 && backup.stderr.contains("cannot read \"rotten\""), "{backup:?}");
+
+    assert_eq!(changes(&cluster.run("restore --yes --json good.gz")), [0, 1, 0]);
+    assert_eq!(state(&cluster), before);
+}

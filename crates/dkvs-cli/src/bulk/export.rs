@@ -274,12 +274,13 @@ async fn scan(
 /// `None` if the key was deleted since its page was read.
 async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Option<Read>, Failure> {
     let Some(db) = db else {
-        let got = persist(cluster.timeout(), || cluster.get(&key)).await?;
+        let got = persist(cluster.timeout(), || cluster.get(&key)).await;
+        let got = got.map_err(|error| Failure::of_key(None, &key, error))?;
         return Ok(line::of_key(&key, &got).map(|line| Read { line, has_siblings: got.siblings().len() > 1 }));
     };
     let register = cluster.client.register(db, key.clone());
     let got = persist(cluster.timeout(), async || register.get().await.map_err(plain)).await;
-    let got = got.map_err(Failure::of_registers)?;
+    let got = got.map_err(|error| Failure::of_key(Some(db), &key, error))?;
     got.map(|got| Ok(Read { line: line::of_register(db, &key, &got)?, has_siblings: false })).transpose()
 }
 

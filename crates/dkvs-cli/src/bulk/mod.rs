@@ -75,6 +75,9 @@ const PARTITIONS: u64 = 1 << 16;
 /// How long a request is retried, as a multiple of `--timeout`. A quorum may be missing while a server restarts.
 const RETRY_TIMEOUTS: u32 = 10;
 
+/// Servers try each second to repair a corrupt key. One that outlasts this will stay corrupt.
+const REPAIR_TIME: Duration = Duration::from_secs(3);
+
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -220,10 +223,13 @@ where
     F: IntoFuture<Output = Result<T, dkvs::Error>>,
 {
     let mut first_failure = None;
-    let mut has_time = || first_failure.get_or_insert_with(Instant::now).elapsed() < timeout * RETRY_TIMEOUTS;
+    let mut has_time = |error: &dkvs::Error| {
+        let time_max = if error.is_corruption() { REPAIR_TIME } else { timeout * RETRY_TIMEOUTS };
+        first_failure.get_or_insert_with(Instant::now).elapsed() < time_max
+    };
     loop {
         match request().await {
-            Err(error) if may_pass(&error) && has_time() => tokio::time::sleep(PAUSE).await,
+            Err(error) if may_pass(&error) && has_time(&error) => tokio::time::sleep(PAUSE).await,
             ended => return ended,
         }
     }

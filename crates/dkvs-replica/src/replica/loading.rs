@@ -134,7 +134,9 @@ impl Found {
             let read = or_corrupt(contents.get(Keyspace::Registers, &place))?;
             return match read.and_then(|found| found.map_or(Ok(Bytes::new()), verified)) {
                 Ok(bytes) => Ok(Self::Register(bytes)),
-                Err(corruption) => LostRegister::find(contents, &place, corruption).map(Self::CorruptRegister),
+                Err(corruption) => {
+                    LostRegister::find(contents, &place, corruption).map(Self::CorruptRegister)
+                }
             };
         }
         let place = place_of(key);

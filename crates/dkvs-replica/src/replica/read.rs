@@ -73,7 +73,11 @@ impl<T: Store> Replica<T> {
 
     /// Loads a record or a register. If the cache has a [placeholder](super::corruption) for it, the disk gets another
     /// chance.
-    pub(super) async fn reload_placeholder(self: &Rc<Self>, keyspace: Keyspace, key: &Bytes) -> Result<(), ReplicaError> {
+    pub(super) async fn reload_placeholder(
+        self: &Rc<Self>,
+        keyspace: Keyspace,
+        key: &Bytes,
+    ) -> Result<(), ReplicaError> {
         let is_placeholder = || {
             let mut state = self.state.borrow_mut();
             let cache = state.table(keyspace);

@@ -106,7 +106,9 @@ impl<T: Store> Replica<T> {
         }
         self.admit_space(cause)?;
         if let Some(error) = self.stalled_by() {
-            return Err(ReplicaError::Refused(Refusal::Storage(format!("the WAL cannot be flushed: {error}"))));
+            return Err(ReplicaError::Refused(Refusal::Storage(format!(
+                "the WAL cannot be flushed: {error}"
+            ))));
         }
         let state = self.state.borrow();
         if let Some(error) = state.commits.failure() {

@@ -81,7 +81,15 @@ pub(crate) struct Compactor<'a> {
 
 impl<'a> Compactor<'a> {
     pub(crate) fn new(engine: &'a Engine, planner: &'a Planner, condition: &'a Condition) -> Self {
-        Self { engine, planner, condition, taken: [0; TREES], postponed: Default::default(), is_told: [false; TREES], is_save_told: false }
+        Self {
+            engine,
+            planner,
+            condition,
+            taken: [0; TREES],
+            postponed: Default::default(),
+            is_told: [false; TREES],
+            is_save_told: false,
+        }
     }
 
     /// Runs until the store closes or fails.

@@ -19,7 +19,10 @@ const FOOTERS_MAX: usize = 3;
 
 impl Engine {
     /// Runs `read`, and reports corruption only if that is confirmed.
-    pub(crate) fn read_with_retry<A>(&self, read: impl Fn() -> Result<A, StoreError>) -> Result<A, StoreError> {
+    pub(crate) fn read_with_retry<A>(
+        &self,
+        read: impl Fn() -> Result<A, StoreError>,
+    ) -> Result<A, StoreError> {
         match read() {
             Err(StoreError::Corrupt { .. }) if self.does_disk_work() => read(),
             Err(StoreError::Corrupt { path, detail, .. }) => {

@@ -141,7 +141,8 @@ impl TableCursor {
             read = self.table.blocks(self.section, &index, self.block..self.block + 1);
         }
         self.is_salvaged = read.is_err();
-        let entries = read.or_else(|error| self.table.lost_block(error, self.section, self.block, Wait::ForDisk))?;
+        let entries =
+            read.or_else(|error| self.table.lost_block(error, self.section, self.block, Wait::ForDisk))?;
         self.block += self.read_ahead;
         self.read_ahead = READ_AHEAD_MAX.min(2 * self.read_ahead);
         if self.block >= index.blocks() {

@@ -148,7 +148,13 @@ impl Table {
     }
 
     /// The keys of a block whose read has ended with `error`.
-    fn lost_block(&self, error: StoreError, section: usize, block: usize, wait: Wait) -> Result<Vec<u8>, StoreError> {
+    fn lost_block(
+        &self,
+        error: StoreError,
+        section: usize,
+        block: usize,
+        wait: Wait,
+    ) -> Result<Vec<u8>, StoreError> {
         self.salvage(error, section, wait, |list| key_list::lost_block(list, block))
     }
 

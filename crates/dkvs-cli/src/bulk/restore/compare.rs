@@ -23,9 +23,17 @@ pub(super) enum Effect {
 
 /// `saved` and `found` have the latest sibling first. The order counts, because Redis clients see only the first.
 pub(super) fn of_key(saved: &[Value], found: &[Version], now: WallMs) -> Effect {
-    let is_wanted = saved.iter().any(|value| value.is_live() && !has_expired(value.expires, now));
     let is_equal = saved.len() == found.len() && saved.iter().zip(found).all(|(a, b)| is_same_sibling(a, b));
-    effect(is_wanted, found.iter().any(|version| version.value.is_some()), is_equal)
+    effect(is_wanted(saved, now), found.iter().any(|version| version.value.is_some()), is_equal)
+}
+
+/// The cluster has the key, but cannot read it.
+pub(super) fn of_corrupt_key(saved: &[Value], now: WallMs) -> Effect {
+    if is_wanted(saved, now) { Effect::Replace } else { Effect::Delete }
+}
+
+fn is_wanted(saved: &[Value], now: WallMs) -> bool {
+    saved.iter().any(|value| value.is_live() && !has_expired(value.expires, now))
 }
 
 /// An equal value with a lower version is written again, because the backup's version may be in use as a fencing token.

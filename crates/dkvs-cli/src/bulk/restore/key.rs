@@ -1,7 +1,9 @@
 //! Reads one key, and gives it the state of the backup.
 //!
-//! The first put has the context of the get, so it replaces all siblings and tombstones. Further puts add the other
-//! siblings. Each write has an id, so a retry after an unknown outcome counts once. The id is random: a server ignores
+//! The first put has the context of the get, so it replaces all siblings and tombstones. A corrupt key gives no context,
+//! so that put is blind. Further puts add the other siblings.
+//!
+//! Each write has an id, so a retry after an unknown outcome counts once. The id is random: a server ignores
 //! a put whose id one of the key's siblings has, such as one from an earlier import.
 
 use std::cmp::Reverse;
@@ -65,21 +67,28 @@ impl Visit<'_> {
             return Ok(compare::of_key(&saved, &[], now_ms()));
         }
         // A key that is not listed may have tombstones, which would hide an older value.
-        let got = persist(cluster.timeout(), || cluster.get(key)).await?;
-        self.len += got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();
-        let effect = compare::of_key(&saved, got.versions(), now_ms());
+        let (effect, mut context) = match persist(cluster.timeout(), || cluster.get(key)).await {
+            Ok(got) => {
+                self.len += got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();
+                (compare::of_key(&saved, got.versions(), now_ms()), Some(got.context().clone()))
+            }
+            Err(error) if error.is_corruption() => (compare::of_corrupt_key(&saved, now_ms()), None),
+            Err(error) => return Err(error),
+        };
         let values = match (pass, effect) {
             (Pass::Plan, _) | (_, Effect::Same | Effect::Gone | Effect::Kept) => return Ok(effect),
             (Pass::Fill, Effect::Replace | Effect::Delete) => return Ok(Effect::Kept),
             (_, Effect::Add | Effect::Replace) => saved,
             (_, Effect::Delete) => vec![Value { content: Content::Deleted, written: None, expires: None }],
         };
-        let mut context = got.context().clone();
         // Oldest first, which keeps the order also if a server replaces the timestamps by its own time.
         for value in values.iter().rev() {
-            let put = put(cluster, key, value).named(rand::random()).context(&context);
+            let mut put = put(cluster, key, value).named(rand::random());
+            if let Some(context) = &context {
+                put = put.context(context);
+            }
             persist(cluster.timeout(), || put.clone()).await?;
-            context = Context::default();
+            context = Some(Context::default());
         }
         Ok(effect)
     }

@@ -60,8 +60,7 @@ impl Tally {
                     progress.note(&format!("{}: {error}", shown(&name)));
                 }
             }
-            Err(error) if name.db().is_some() => return Err(Failure::of_registers(error)),
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(Failure::of_key(name.db(), &name.key, error)),
         }
         Ok(())
     }

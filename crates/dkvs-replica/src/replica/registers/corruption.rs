@@ -31,7 +31,11 @@ pub(in crate::replica) struct LostRegister {
 }
 
 impl LostRegister {
-    pub(in crate::replica) fn find(contents: &dyn Contents, place: &[u8], reason: Corrupt) -> Result<Self, StoreError> {
+    pub(in crate::replica) fn find(
+        contents: &dyn Contents,
+        place: &[u8],
+        reason: Corrupt,
+    ) -> Result<Self, StoreError> {
         let value = or_corrupt(contents.get(Keyspace::RegistersDue, &listed_as(place)))?.ok().flatten();
         let listed = value.and_then(|value| Some(u16::from_be_bytes(*value.first_chunk()?)));
         Ok(Self { reason, listed })
@@ -48,7 +52,11 @@ pub(in crate::replica) fn is_mark(bytes: &Bytes) -> bool {
 
 impl<T: Store> Replica<T> {
     /// Caches a mark for a corrupt state, and lists the register for repair.
-    pub(in crate::replica) fn lose_register(&self, name: &Bytes, LostRegister { reason, listed }: LostRegister) {
+    pub(in crate::replica) fn lose_register(
+        &self,
+        name: &Bytes,
+        LostRegister { reason, listed }: LostRegister,
+    ) {
         let state = &mut *self.state.borrow_mut();
         let recoveries = listed.or(state.registers.recoveries).unwrap_or(0);
         // The salt makes its digest differ from any peer's.
@@ -60,20 +68,33 @@ impl<T: Store> Replica<T> {
             return;
         }
         let (db, key) = (name.first(), String::from_utf8_lossy(name.get(1..).unwrap_or_default()));
-        tracing::error!(db, ?key, reason = reason.0, "a stored register is corrupt: the other owners will repair it");
+        tracing::error!(
+            db,
+            ?key,
+            reason = reason.0,
+            "a stored register is corrupt: the other owners will repair it"
+        );
         self.change_promises(state, Promises::lose_state);
         state.registers.cache.hold(name);
         state.registers.tree.committed([LeafChange { place: place_of(name), change: None }]);
         self.tree_news.notify_one();
         state.corruption.count_finding((Keyspace::Registers, name.clone()));
         state.corruption.registers_waiting += 1;
-        state.registers.listed.put(Keyspace::RegistersDue, listed_as(&place_of(name)), recoveries.to_be_bytes().to_vec());
+        state.registers.listed.put(
+            Keyspace::RegistersDue,
+            listed_as(&place_of(name)),
+            recoveries.to_be_bytes().to_vec(),
+        );
         self.sync_next(state);
         self.register_damage_news.notify_one();
     }
 
     /// Loads the register that an `entry` of the index names. One that was corrupt is read from the disk again.
-    pub(super) async fn reload_register(self: &Rc<Self>, name: &Bytes, entry: &Bytes) -> Result<(), ReplicaError> {
+    pub(super) async fn reload_register(
+        self: &Rc<Self>,
+        name: &Bytes,
+        entry: &Bytes,
+    ) -> Result<(), ReplicaError> {
         if *entry != listed_as(&place_of(name)) {
             return self.load_register(name).await;
         }

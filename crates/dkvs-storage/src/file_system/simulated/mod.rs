@@ -82,7 +82,15 @@ struct SimulatedFile {
 
 impl SimulatedFileSystem {
     pub(crate) fn new(disk: Disk) -> Self {
-        let state = State { disk, events: Vec::new(), operations: Vec::new(), fault: None, failure: None, bad_reads: None, has_free_inodes: true };
+        let state = State {
+            disk,
+            events: Vec::new(),
+            operations: Vec::new(),
+            fault: None,
+            failure: None,
+            bad_reads: None,
+            has_free_inodes: true,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -159,7 +167,8 @@ impl Operation<'_> {
     /// Lets the fault of reads act on one that has brought `bytes` from `offset`.
     fn spoil(&mut self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let path = self.path.to_string_lossy();
-        let hits = |bad: &&mut BadReads| bad.count > 0 && path.contains(bad.files) && bad.offsets.contains(&offset);
+        let hits =
+            |bad: &&mut BadReads| bad.count > 0 && path.contains(bad.files) && bad.offsets.contains(&offset);
         let Some(bad) = self.state.bad_reads.as_mut().filter(hits) else { return Ok(()) };
         bad.count -= 1;
         bytes.fill(0xBA);
