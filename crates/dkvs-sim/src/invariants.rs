@@ -20,6 +20,7 @@ mod queues_stay_under_their_limits;
 mod replaced_values_never_return;
 mod single_writers_are_linearizable;
 mod sloppy_answers_are_what_they_say;
+mod the_last_write_wins;
 
 mod expired_registers_are_hidden;
 mod only_owners_keep_registers;
@@ -51,7 +52,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 31] = [
+const ALL: [Invariant; 32] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -62,6 +63,7 @@ const ALL: [Invariant; 31] = [
     ("contexts_cover_what_was_seen", contexts_cover_what_was_seen::check),
     ("single_writers_are_linearizable", single_writers_are_linearizable::check),
     ("sloppy_answers_are_what_they_say", sloppy_answers_are_what_they_say::check),
+    ("the_last_write_wins", the_last_write_wins::check),
     ("nothing_unwritten_appears", nothing_unwritten_appears::check),
     ("no_dot_carries_two_values", no_dot_carries_two_values::check),
     ("owners_agree_after_healing", owners_agree_after_healing::check),

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   put         adds a value under this server's next dot, and drops the values that its context covers
-//!   supersede   rewrites that value under a later dot, and drops the values that the put missed
+//!   supersede   rewrites that value under a later dot and timestamp, and drops the values that the put missed
 //!   merge       merges another server's record
 //!   repair      rebuilds a corrupt entry from the records of all other owners
 //! ```
@@ -112,19 +112,38 @@ impl Entry {
     /// The event is made even if another put has replaced the first one meanwhile. That put may never be acknowledged,
     /// and the missed values would then survive.
     ///
+    /// It is dated `now`, because it may replace writes that began after the first event. With the first event's
+    /// timestamp, a sibling that one of those had beaten would be the latest again.
+    ///
     /// # Errors
     /// As [`Entry::put`].
-    pub fn supersede(
+    pub fn supersede_at(
         &mut self,
+        now: Hlc,
         first: &Event,
         missed: &VersionVector,
         next_dot: impl FnOnce(&VersionVector, Option<Dot>) -> Dot,
     ) -> Result<Event, Refused> {
         let mut context = missed.clone();
         context.add(first.dot);
-        let dot = self.make_event(&context, first.write.clone(), next_dot)?;
+        let write = Write { hlc: now.max(first.write.hlc), ..first.write.clone() };
+        let dot = self.make_event(&context, write.clone(), next_dot)?;
         context.merge(&first.seen);
-        Ok(Event { dot, write: first.write.clone(), seen: self.record.seen_after(&context, dot) })
+        Ok(Event { dot, write, seen: self.record.seen_after(&context, dot) })
+    }
+
+    /// [`Entry::supersede_at`] with the timestamp of the first event.
+    ///
+    /// # Errors
+    /// As [`Entry::put`].
+    #[deprecated(note = "use `supersede_at`: an old timestamp can make an older sibling the latest")]
+    pub fn supersede(
+        &mut self,
+        first: &Event,
+        missed: &VersionVector,
+        next_dot: impl FnOnce(&VersionVector, Option<Dot>) -> Dot,
+    ) -> Result<Event, Refused> {
+        self.supersede_at(first.write.hlc, first, missed, next_dot)
     }
 
     /// Merges another server's record. Returns whether anything changed.

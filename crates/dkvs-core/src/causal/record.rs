@@ -116,9 +116,12 @@ pub struct Sibling {
 }
 
 impl Sibling {
-    /// Concurrent siblings are shown latest first; the dot breaks ties so that all replicas agree.
-    fn recency(&self) -> (Hlc, Dot) {
-        (self.write.hlc, self.dot)
+    /// Concurrent siblings are shown latest first.
+    ///
+    /// A change of the expiry keeps the timestamp of its value, so concurrent ones tie. The longest life wins then, or a
+    /// session would end although it was renewed. The dot breaks the remaining ties, so that all replicas agree.
+    fn recency(&self) -> (Hlc, WallMs, Dot) {
+        (self.write.hlc, self.write.expires.unwrap_or(WallMs::MAX), self.dot)
     }
 
     /// Whether the sibling has expired at `now`. One whose bytes were dropped has expired at any time.
@@ -205,7 +208,7 @@ impl Record {
         shown
     }
 
-    /// The unexpired sibling with the latest timestamp; the dot breaks ties. With `now` = 0, only values whose bytes
+    /// The unexpired sibling with the latest timestamp. With `now` = 0, only values whose bytes
     /// were dropped are skipped.
     #[must_use]
     pub fn winner(&self, now: WallMs) -> Option<&Sibling> {

@@ -150,7 +150,7 @@ impl Key {
             [value, "also", "replaces", missed @ ..] => {
                 let (first, missed) = (self.events[*value].clone(), self.dots_of(missed));
                 let next_dot = |known: &VersionVector, own| self.dots.next(known, own).expect("a free dot");
-                let second = self.entry.supersede(&first, &missed, next_dot);
+                let second = self.entry.supersede_at(first.write.hlc, &first, &missed, next_dot);
                 self.made(value, second.expect("a second event"))
             }
             [other, "has", value] => {
@@ -322,7 +322,7 @@ fn an_entry_never_exceeds_its_layout() {
         put(&mut siblings(1), Body::Tombstone, Some(full.clone()), 9).unwrap_err(),
         Refused::TooManyVersions
     );
-    let second = entry.supersede(&first, &full, |_, _| dot(VERSION_VECTOR_LEN_MAX + 1));
+    let second = entry.supersede_at(Hlc::default(), &first, &full, |_, _| dot(VERSION_VECTOR_LEN_MAX + 1));
     assert_eq!(second.unwrap_err(), Refused::TooManyVersions);
     assert_eq!(entry.merge(&record(&full)), Err(Refused::TooManyVersions));
     assert_eq!(entry.repair(&record(&full)), Err(Refused::TooManyVersions));
@@ -342,7 +342,7 @@ fn a_value_keeps_the_expiry_that_the_first_server_chose() {
     let Write { op, hlc, expires, body } = expiring(2_000);
     let event = entry.put(Wanted { op, body, context: None, expires }, 9, hlc, |_, _| dot(3)).unwrap();
     assert_eq!((event.dot, event.write.expires), (dot(3), Some(1_000)));
-    let second = entry.supersede(&event, &VersionVector::new(), |_, _| dot(4)).unwrap();
+    let second = entry.supersede_at(hlc, &event, &VersionVector::new(), |_, _| dot(4)).unwrap();
     assert_eq!((second.dot, second.write), (dot(4), expiring(1_000)));
 }
 

@@ -5,6 +5,7 @@ mod clock_tables;
 mod datacenters;
 mod entry_stories;
 mod failure_detector_stories;
+mod last_write;
 mod paxos;
 mod placement;
 mod proposer_stories;

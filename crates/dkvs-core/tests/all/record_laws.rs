@@ -274,7 +274,7 @@ proptest! {
     ) {
         for record in run(&steps).0 {
             let shown = record.values(now);
-            let recency = |sibling: &Sibling| (sibling.write.hlc, sibling.dot);
+            let recency = |Sibling { write, dot }: &Sibling| (write.hlc, write.expires.unwrap_or(u64::MAX), *dot);
             prop_assert!(shown.windows(2).all(|pair| recency(pair[0]) > recency(pair[1])), "{shown:?}");
             let is_gone = |write: &Write| {
                 write.expires.is_some_and(|at| at <= now || write.body == Body::Tombstone)

@@ -192,7 +192,8 @@ impl<T: Store> Replica<T> {
         let state = &mut *self.state.borrow_mut();
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
         let identity = &mut state.identity;
-        let event = entry.supersede(first, missed, |known, own| identity.next_dot(known, own));
+        let event =
+            entry.supersede_at(self.clock.tick(), first, missed, |known, own| identity.next_dot(known, own));
         let event = event.map_err(|refused| refusal(refused, key, &entry, &self.config))?;
         self.stage(state, key, &mut entry);
         Ok(self.made(state, key, event, terms))

@@ -17,6 +17,7 @@ mod queues_stay_under_their_limits;
 mod replaced_values_never_return;
 mod single_writers_are_linearizable;
 mod sloppy_answers_are_what_they_say;
+mod the_last_write_wins;
 
 mod clocks;
 mod linearizability;

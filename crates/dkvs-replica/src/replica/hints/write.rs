@@ -51,9 +51,9 @@ impl<T: Store> Replica<T> {
         let (record, own) = state.hints.merged(target, key);
         let mut entry = Entry { record, own, ..Entry::default() };
         let identity = &mut state.identity;
-        let event = entry
-            .merge(first_record)
-            .and_then(|_| entry.supersede(first, missed, |known, own| identity.next_dot(known, own)));
+        let event = entry.merge(first_record).and_then(|_| {
+            entry.supersede_at(self.clock.tick(), first, missed, |known, own| identity.next_dot(known, own))
+        });
         let event = event.map_err(|refused| refusal(refused, key, &entry, &self.config))?;
         self.made_in_hint(state, target, key, event, entry, terms)
     }
