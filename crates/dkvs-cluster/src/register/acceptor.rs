@@ -40,7 +40,7 @@ impl Registers {
     ) {
         let replica = &self.owners.replica;
         replica.hear_counter(count);
-        if replica.voting() == Voting::Checking {
+        if replica.voting() == Voting::Checking && !self.is_check_stuck() {
             // It will vote in a moment, so the proposer asks again.
             return answer(Err(Refusal::Overloaded));
         }

@@ -148,7 +148,7 @@ impl Registers {
                         }
                         report(&mut proposer, owner, voted);
                     }
-                    () = &mut timer => match self.prolong(name, commands, timer.deadline()) {
+                    () = &mut timer => match self.prolong(name, commands, &refusals, timer.deadline()) {
                         // An earlier timer is that of a proposer that seems cut off.
                         Some(later) if timer.deadline() >= deadline => timer.as_mut().reset(later),
                         Some(_) | None => proposer.time_is_up(),

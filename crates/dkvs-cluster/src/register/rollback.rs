@@ -47,6 +47,9 @@ const WITNESSES_AT_ONCE: usize = 8;
 /// Servers that start together have met by then.
 const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 
+/// Until then, servers that are down may only be starting later than this one.
+const STUCK_AFTER: Duration = Duration::from_secs(3);
+
 /// The check of this server's disk, on one ring.
 pub(super) struct DiskCheck {
     /// The servers' disks, indexed by `ServerIndex`.
@@ -90,6 +93,13 @@ impl Registers {
         let is_overdue = self.disk_check.is_overdue.get() && self.owners.replica.voting() == Voting::Checking;
         let missing = peers.others().filter(|&server| is_overdue && !self.has_confirmed(server));
         missing.map(|server| peers.name(server).clone()).collect()
+    }
+
+    /// Whether the check of this disk waits for a server that is down, so that it will not end in a moment.
+    pub(super) fn is_check_stuck(&self) -> bool {
+        let peers = &self.owners.peers;
+        let is_missed = |server| !self.has_confirmed(server) && !peers.is_up(server);
+        self.start.elapsed() >= STUCK_AFTER && peers.others().any(is_missed)
     }
 
     /// What a server may hear of this disk's counter: nothing before it has told what it knew.

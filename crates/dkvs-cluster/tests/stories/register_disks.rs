@@ -8,7 +8,7 @@ use dkvs_proto::message::register::{Phase, Voted};
 use dkvs_replica::registers::place_of;
 use dkvs_storage::{Batch, Durability, Keyspace, Store};
 use futures::TryStreamExt;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::register_stage::{ARE_COPIES, CACHE_BYTES, accept, play, prepare, round, value};
 use crate::stage::{A_MOMENT, LONG, Stage, key_of, layout, name};
@@ -90,6 +90,27 @@ fn a_disk_that_was_put_back_votes_no_more_until_an_operator_says_so() {
         recover(stage, &client).await;
         stage.kill('A');
         assert_eq!((value(&register).await, health(&client, 'C').await), ("new".into(), HealthState::Ok));
+    });
+}
+
+#[test]
+fn a_client_that_waits_for_progress_is_soon_told_that_too_few_can_vote() {
+    play(layout(3, "ABC"), async |stage, client| {
+        client.wait_for_progress(LONG);
+        let register = client.register(1, key_of("BAC"));
+        register.set("v").await.unwrap();
+        sleep(LONG).await;
+        let copy = stage.disk('C').copy().await;
+        stage.kill('A');
+        stage.kill('C');
+        ARE_COPIES.set(true);
+        stage.start('C', Some(copy)).await;
+        ARE_COPIES.set(false);
+        sleep(LONG).await;
+        let began = Instant::now();
+        let error = register.get().await.unwrap_err();
+        assert!(began.elapsed().as_secs() < 3, "{:?}", began.elapsed());
+        assert!(error.to_string().contains("vote"), "{error}");
     });
 }
 
