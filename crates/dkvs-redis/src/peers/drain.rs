@@ -14,7 +14,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dkvs::HealthState;
+use dkvs::{HealthState, Partition, Ring, ServerName};
+use dkvs_core::ring::servers::ServerIndex;
 use tokio::time::Instant;
 
 use super::outbox::{Peer, Reach};
@@ -30,10 +31,16 @@ const HOLD: Duration = Duration::from_secs(2);
 /// Time for proxies to notice, and for clients that were just told this address to connect.
 const NOTICE: Duration = Duration::from_secs(1);
 
+/// Every so many partitions stand for all.
+const SAMPLE_STEP: usize = 128;
+
+/// More than half, with a margin. If half of the servers fail, those that are left are still the best there are.
+const MOST_PERCENT: usize = 60;
+
 /// Why clients are better off elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// Most servers may be running, but do not answer.
+    /// Servers that may be running do not answer, and they have the quorums of most keys.
     CutOff,
     /// Its server is no part of the cluster.
     Outside(HealthState),
@@ -79,17 +86,19 @@ pub(crate) fn is_unfit(health: HealthState) -> bool {
 }
 
 impl Reason {
-    /// Judges a front end by its server's `health`, the other servers, and the number of servers in its own process.
-    pub(crate) fn of(health: HealthState, peers: &[Peer], local: usize) -> Option<Self> {
-        let near = || peers.iter().filter(|peer| !peer.is_far);
-        let silent = near().filter(|peer| peer.reach == Reach::Silent).count();
+    /// Judges a front end by its server's `health`, and by the servers of the ring that are in other processes.
+    pub(crate) fn of(health: HealthState, ring: &Ring, peers: &[(&ServerName, Peer)]) -> Option<Self> {
+        let is_silent = |peer: &Peer| !peer.is_far && peer.reach == Reach::Silent;
+        let silent = peers.iter().filter(|(_, peer)| is_silent(peer));
+        let silent: Vec<_> = silent.filter_map(|(name, _)| ring.servers().position(name)).collect();
         // On an empty disk, the front end still follows the cluster and gets its messages.
         if health.is_excluded() && health != HealthState::EmptyDisk {
             Some(Self::Outside(health))
-        } else if 2 * silent > near().count() + local {
+        } else if have_most_quorums(ring, &silent) {
             Some(Self::CutOff)
         } else {
-            (is_unfit(health) && peers.iter().any(Peer::takes_clients)).then_some(Self::Unfit(health))
+            (is_unfit(health) && peers.iter().any(|(_, peer)| peer.takes_clients()))
+                .then_some(Self::Unfit(health))
         }
     }
 
@@ -99,6 +108,19 @@ impl Reason {
         let fails = command == WhileDraining::Fails || command == WhileDraining::FailsIfAlone && is_alone;
         fails.then(|| Failure::new(format!("MASTERDOWN this server {self}: use another one")))
     }
+}
+
+/// Whether some servers of one datacenter are a majority of its owners for most keys. Their number does not tell that:
+/// a machine with many servers may have only one copy of each key.
+fn have_most_quorums(ring: &Ring, servers: &[ServerIndex]) -> bool {
+    let Some(&first) = servers.first() else { return false };
+    let has_majority = |&partition: &Partition| {
+        let mut owners = ring.all_holders(partition, 0);
+        owners.retain(|&owner| !ring.is_far(owner, first));
+        2 * owners.iter().filter(|owner| servers.contains(owner)).count() > owners.len()
+    };
+    let sample = (0..=u16::MAX).step_by(SAMPLE_STEP).map(Partition::new);
+    100 * sample.clone().filter(has_majority).count() > MOST_PERCENT * sample.count()
 }
 
 impl fmt::Display for Reason {
@@ -153,12 +175,21 @@ impl DrainState {
 
 #[cfg(test)]
 mod tests {
+    use dkvs::servers::parse;
+
     use super::*;
     use crate::address::Address;
 
-    fn peers(reaches: &[Reach]) -> Vec<Peer> {
+    /// The reason of a server in the first zone. The others are in the remaining ones.
+    fn reason(health: HealthState, zones: &[&str], reaches: &[Reach]) -> Option<Reason> {
+        let lines = zones.iter().zip(1..).map(|(zone, host)| format!("10.0.0.{host} 1 256 {zone}\n"));
+        let ring = Ring::new(parse(&lines.collect::<String>(), "test").unwrap());
         let address = Some(Address { host: "other".into(), port: 1 });
-        reaches.iter().map(|&reach| Peer { reach, address: address.clone(), is_far: false }).collect()
+        let peer = |(server, &reach): (ServerIndex, &Reach)| {
+            let is_far = ring.is_far(ServerIndex::new(0), server);
+            (&ring.servers()[server].name, Peer { reach, address: address.clone(), is_far })
+        };
+        Reason::of(health, &ring, &Vec::from_iter(ring.servers().indices().skip(1).zip(reaches).map(peer)))
     }
 
     #[test]
@@ -176,19 +207,28 @@ mod tests {
             (ClockOff, &[Fit, Fit], None),
             (Left, &[], Some(Reason::Outside(Left))),
         ];
-        for (health, reaches, reason) in table {
-            assert_eq!(Reason::of(health, &peers(reaches), 1), reason, "{health:?} with {reaches:?}");
+        for (health, reaches, expected) in table {
+            let zones = vec![""; 1 + reaches.len()];
+            assert_eq!(reason(health, &zones, reaches), expected, "{health:?} with {reaches:?}");
         }
     }
 
     #[test]
     fn only_the_own_datacenter_counts_for_being_cut_off() {
-        let reason = |near, far| {
-            let far = peers(&[far; 6]).into_iter().map(|peer| Peer { is_far: true, ..peer });
-            Reason::of(HealthState::Ok, &Vec::from_iter(peers(&[near; 2]).into_iter().chain(far)), 1)
-        };
+        let zones = [&["eu/"; 3][..], &["us/"; 6]].concat();
+        let reason = |near, far| reason(HealthState::Ok, &zones, &[&[near; 2][..], &[far; 6]].concat());
         assert_eq!(reason(Reach::Fit, Reach::Silent), None);
         assert_eq!(reason(Reach::Silent, Reach::Fit), Some(Reason::CutOff));
+    }
+
+    #[test]
+    fn a_large_machine_counts_for_its_one_copy() {
+        use Reach::{Fit, Silent};
+        let small =
+            reason(HealthState::Ok, &["a", "b", "c", "c", "c", "c"], &[Fit, Silent, Silent, Silent, Silent]);
+        let large =
+            reason(HealthState::Ok, &["c", "c", "c", "c", "a", "b"], &[Fit, Fit, Fit, Silent, Silent]);
+        assert_eq!((small, large), (None, Some(Reason::CutOff)));
     }
 
     #[test]

@@ -258,7 +258,9 @@ impl Peers {
 
     /// Why clients would be better off at another server.
     pub(crate) fn drain_reason(self: &Arc<Self>) -> Option<Reason> {
-        Reason::of(self.inbox.health(), &self.all(), self.cluster.remote_servers().1)
+        let outboxes = self.follow_ring();
+        let peers: Vec<_> = outboxes.iter().map(|outbox| (&outbox.server, outbox.peer())).collect();
+        Reason::of(self.inbox.health(), &self.cluster.ring(), &peers)
     }
 
     /// Some clients follow any sentinel that tells of a failover, so one that does not want them must stay silent.
