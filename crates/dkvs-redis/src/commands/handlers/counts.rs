@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::{DATABASES, Db0};
+use dkvs::types::Placed;
 use dkvs::{Partition, Quorum};
 use dkvs_resp::Reply;
 use futures::future::{join_all, ready};
@@ -103,14 +104,28 @@ async fn kept_count(caller: &Caller, keyspace: Keyspace) -> Option<u64> {
     }
 }
 
-/// Estimates the quorum keys from each server's replica count. A server that does not answer counts as average.
+/// Estimates the quorum keys from the replica counts of the servers in the own datacenter, which has copies of all. A
+/// server that does not answer counts as average.
 async fn quorum_keys(caller: &Caller) -> u64 {
     let cluster = &caller.front_end.cluster;
-    let copies = caller.quorum_choice.quorum(cluster).map_or(1, Quorum::n) as u64;
-    let (_, statuses) = cluster.statuses(COUNTING_MAX).await;
-    let counts: Vec<u64> = statuses.into_iter().flatten().map(|status| status.keys).collect();
-    let (held, answered) = (counts.iter().sum::<u64>(), counts.len() as u64);
-    (held * cluster.ring().servers().len() as u64).div_ceil((answered * copies).max(1))
+    let (ring, statuses) = cluster.statuses(COUNTING_MAX).await;
+    let home = cluster.datacenter();
+    let datacenters = ring.layouts().last().map(Placed::datacenters).unwrap_or_default();
+    let home = datacenters.iter().find(|datacenter| Some(&datacenter.name) == home.as_ref());
+    let copies = match home {
+        Some(home) => home.copies,
+        None if datacenters.is_empty() => caller.quorum_choice.quorum(cluster).map_or(1, Quorum::n),
+        None => ring.copies(),
+    };
+    let (mut servers, mut answered, mut held) = (0, 0, 0);
+    for (entry, status) in ring.servers().iter().zip(statuses) {
+        if home.is_none_or(|home| entry.datacenter() == Some(&home.name)) {
+            servers += 1;
+            answered += u64::from(status.is_ok());
+            held += status.map_or(0, |status| status.keys);
+        }
+    }
+    (held * servers).div_ceil((answered * copies as u64).max(1))
 }
 
 /// Updates the front end's counts of registers. They stay as they are if no server answers.
