@@ -148,7 +148,11 @@ impl Owners {
         self.lags.begin(self.peers.far_datacenter(to)?, since)
     }
 
+    /// Empty for an excluded server, whose disk may not be the one that has taken the writes.
     pub(crate) fn lag(&self) -> Vec<LagReport> {
+        if self.peers.exclusion.get().is_some() {
+            return Vec::new();
+        }
         self.lags.report(|target| self.replica.hints_for(target).hints > 0)
     }
 

@@ -19,7 +19,8 @@ pub struct DatacenterJson {
     pub up: usize,
     /// Its copies of each key.
     pub copies: usize,
-    /// The age of the oldest write that it may lack. `None` if no server elsewhere has answered.
+    /// The age of the oldest write that it may lack. `None` unless all servers elsewhere have told it: each knows only
+    /// of the writes that it has coordinated.
     pub lag_ms: Option<u64>,
 }
 
@@ -31,16 +32,26 @@ impl DatacenterJson {
             let there =
                 || ring.servers().iter().zip(reports).filter(|(entry, _)| entry.datacenter() == Some(name));
             let mut listed = ring.layouts().iter().rev().flat_map(Placed::datacenters);
-            let lags = reports.iter().flat_map(|report| &report.lags).filter(|lag| lag.datacenter == *name);
             Self {
                 name: name.clone(),
                 servers: there().count(),
                 up: there().filter(|(_, report)| report.health.is_ok()).count(),
                 copies: listed.find(|it| it.name == *name).map_or(0, |it: &Datacenter| it.copies),
-                lag_ms: lags.map(|lag| ms(lag.age)).max(),
+                lag_ms: lag_ms(name, ring, reports),
             }
         };
         // One that is being renamed has no server left.
         ring.datacenters().iter().map(of).filter(|datacenter| datacenter.servers > 0).collect()
     }
+}
+
+fn lag_ms(datacenter: &str, ring: &Ring, reports: &[ServerHealth]) -> Option<u64> {
+    let mut longest = None;
+    for (entry, report) in ring.servers().iter().zip(reports) {
+        if entry.datacenter() != Some(datacenter) {
+            let lag = report.lags.iter().find(|lag| lag.datacenter == datacenter)?;
+            longest = longest.max(Some(ms(lag.age)));
+        }
+    }
+    longest
 }

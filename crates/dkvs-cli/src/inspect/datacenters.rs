@@ -22,6 +22,7 @@ pub(super) fn write_table(
     }
     let row = |it: &DatacenterJson| {
         let lag = match it.lag_ms {
+            None if datacenters.len() > 1 => "unknown".into(),
             None => "-".into(),
             Some(ms @ ..1_000) => format!("{ms} ms"),
             Some(ms) => uptime(Duration::from_millis(ms)),

@@ -73,7 +73,10 @@ impl Parts {
             Arc::new(Metrics::new(replica, peers.endpoint.counters().clone(), cluster_clock))
         });
         let peers = Rc::new(peers);
-        let far = peers.others().filter_map(|server| peers.far_datacenter(server)).collect();
+        // A disk that replaces a lost one knows nothing of the writes that the old one had yet to send across.
+        let knows_lags = !views.view().lost.contains(&views.name);
+        let far =
+            peers.others().filter_map(|server| peers.far_datacenter(server)).filter(|_| knows_lags).collect();
         self.lags.enter(&far, peers.ring.is_changing());
         let (lags, call_max) = (self.lags.clone(), config.timeout_max.clamp(CALL_MIN, CALL_MAX));
         let owners =
