@@ -42,6 +42,9 @@ const TICK: Duration = Duration::from_secs(1);
 /// A commit that takes longer means that the disk hangs.
 const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
 
+/// The datacenters of a new cluster may start so far apart without a warning.
+const FAR_VIEWS_TIME: Duration = Duration::from_secs(5);
+
 /// A certificate with less than 14 days left is reported as expiring.
 const CERTIFICATE_LEFT_MS_MIN: u64 = 14 * 86_400_000;
 
@@ -87,6 +90,8 @@ pub(crate) struct Monitor {
 #[derive(Default)]
 struct Facts<'a> {
     exclusion: Option<Exclusion>,
+    /// Whether its disk is empty, and another datacenter has not answered since it started.
+    awaits_far_views: bool,
     store_failure: Option<Arc<str>>,
     /// The error that keeps flushes from succeeding, if writes are refused for it.
     stall: Option<StoreError>,
@@ -138,6 +143,8 @@ impl Monitor {
         let overdue_witnesses = self.registers.overdue_witnesses();
         let facts = Facts {
             exclusion: peers.exclusion.get().filter(|_| !is_joining),
+            awaits_far_views: peers.exclusion.get().is_none()
+                && peers.far.views_awaited_since.get().is_some_and(|since| since.elapsed() > FAR_VIEWS_TIME),
             store_failure: replica.poisoned(),
             stall: replica.stalled_by(),
             commit_age: replica.commit_times.age(),
@@ -249,6 +256,9 @@ impl Facts<'_> {
             Health::new(HealthState::DiskHangs, format!("a write to its disk has not ended for {age_s} s"))
         } else if let Some(why) = self.exclusion {
             excluded(why)
+        } else if self.awaits_far_views {
+            let reason = "its disk is empty, and it serves nobody until a server of each other datacenter has answered";
+            Health::new(HealthState::EmptyDisk, reason)
         } else if let Some(free) = self.disk_free.filter(|free| *free < self.disk_free_min) {
             Health::disk_full(self.data_dir, free, self.disk_free_min)
         } else if certificate_left_ms == Some(0) {

@@ -2,11 +2,15 @@
 //!
 //! A datacenter cannot vouch for itself, because all its disks may have been restored together. So a started server
 //! asks a far one for its disk's GC count too. Meanwhile it serves its own datacenter, and lets no record cross.
+//!
+//! Its disks may also have been emptied together, and then look like those of a new cluster. So a server that has no
+//! data and no view serves nobody until each other datacenter has told it its view.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
-use futures::future::select_ok;
+use futures::future::{join_all, select_ok};
 use tokio::time::{Instant, sleep_until};
 
 use crate::membership::Membership;
@@ -18,6 +22,33 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Far servers that are asked at once. Any one of them decides.
 const WITNESSES: usize = 3;
+
+/// Returns once this server cannot be an emptied member of an older cluster, or has been told that cluster's view.
+pub(crate) async fn await_far_views(membership: &Membership) {
+    let peers = &membership.owners.peers;
+    if peers.ring.epoch() > 0 || membership.entries() > 0 {
+        return;
+    }
+    let mut datacenters: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for server in peers.successors() {
+        if let Some(datacenter) = peers.far_datacenter(server) {
+            datacenters.entry(datacenter).or_default().push(server);
+        }
+    }
+    let await_view = async |mut servers: Vec<_>| loop {
+        let began = Instant::now();
+        // All of them are heard out, since the first to answer may have an empty disk too.
+        let standings = join_all(servers.iter().take(WITNESSES).map(|&server| membership.meet(server))).await;
+        if standings.iter().any(Option::is_some) {
+            return;
+        }
+        servers.rotate_left(1);
+        sleep_until(began + PAUSE).await;
+    };
+    peers.far.views_awaited_since.set(Some(Instant::now()));
+    join_all(datacenters.into_values().map(&await_view)).await;
+    peers.far.views_awaited_since.set(None);
+}
 
 /// Returns once a far server has answered: false if it knows that the disk was rolled back.
 pub(crate) async fn is_latest(membership: &Membership) -> bool {

@@ -156,7 +156,7 @@ impl Membership {
 
     /// Counts records, hints and registers. Initial keys do not count: GC never collects them, so they resurrect
     /// nothing.
-    fn entries(&self) -> u64 {
+    pub(crate) fn entries(&self) -> u64 {
         let replica = &self.owners.replica;
         let (totals, targets) = (replica.totals(), replica.hint_targets());
         let hints: u64 = targets.into_iter().map(|target| replica.hints_for(target).hints).sum();

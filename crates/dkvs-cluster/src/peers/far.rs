@@ -22,6 +22,8 @@ const SHUNNED: Duration = Duration::from_secs(5);
 pub(crate) struct Far {
     /// Cancelled once a far server has [confirmed this disk](crate::datacenters::witness).
     pub(crate) confirmed: CancellationToken,
+    /// Since when this empty server has been [waiting](crate::datacenters::witness) for the other datacenters' views.
+    pub(crate) views_awaited_since: Cell<Option<Instant>>,
     /// When this server was last catching up, or entered the ring.
     busy: Cell<Instant>,
     /// The start of the present window, and its records and bytes.
@@ -31,7 +33,12 @@ pub(crate) struct Far {
 impl Far {
     pub(super) fn new(confirmed: CancellationToken) -> Self {
         let now = Instant::now();
-        Self { confirmed, busy: Cell::new(now), window: Cell::new((now, 0, 0)) }
+        Self {
+            confirmed,
+            views_awaited_since: Cell::new(None),
+            busy: Cell::new(now),
+            window: Cell::new((now, 0, 0)),
+        }
     }
 
     /// Counts a record that a hint or anti-entropy has brought.

@@ -227,10 +227,14 @@ impl Parts {
             if dispatcher.owners.peers.check().is_err() {
                 break;
             }
+            let checked = async {
+                witness::await_far_views(&dispatcher.membership).await;
+                rollback_detection::is_latest(&dispatcher.membership, start, || current.open()).await
+            };
             tokio::select! {
                 biased;
                 () = self.views.news.notified() => self.enter(&current, &background, start == Start::New),
-                is_latest = rollback_detection::is_latest(&dispatcher.membership, start, || current.open()) => {
+                is_latest = checked => {
                     // The replies may have carried a newer view.
                     self.enter(&current, &background, start == Start::New);
                     let dispatcher = current.dispatcher();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use dkvs_sim::fleet::Fleet;
+use dkvs_sim::fleet::{Fleet, name};
 use dkvs_testkit::network::Link;
 use futures::future::join_all;
 use tokio::time::sleep;
@@ -82,4 +82,47 @@ fn an_overloaded_far_stand_in_gives_every_acknowledged_write_to_its_own_datacent
         };
         assert_burst_reaches_us(fleet, put).await
     })
+}
+
+#[test]
+fn a_server_on_an_empty_disk_tells_no_lag_until_it_is_filled() -> Result<()> {
+    run(async |fleet| {
+        fleet.link_sites(Link::Cut);
+        fleet.client(EU).put("key", "v").await?;
+        fleet.kill(EU).await;
+        fleet.start(EU, None).await?;
+        sleep(10 * SECOND).await;
+        assert!(fleet.client(EU + 1).lags(&name(EU)).await?.is_empty());
+        fleet.link_sites(FAR);
+        sleep(60 * SECOND).await;
+        assert_eq!(value(fleet.client(US), "key").await?, Some("v".into()));
+        assert_eq!(lag(fleet).await?, Duration::ZERO);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_datacenter_on_empty_disks_does_not_take_itself_for_a_new_cluster() -> Result<()> {
+    for link in [Link::Far(SECOND / 5), Link::Cut] {
+        run(async |fleet| {
+            fleet.client(EU).put("key", "v").scope(dkvs::Scope::Each).await?;
+            fleet.link_sites(link);
+            for server in US..US + 3 {
+                fleet.kill(server).await;
+            }
+            for server in US..US + 3 {
+                fleet.start(server, None).await?;
+            }
+            for _ in 0..10 {
+                let client = fleet.client(US);
+                assert!(value(client, "key").await.is_err() && client.put("other", "v").await.is_err());
+                sleep(SECOND).await;
+            }
+            let (_, reports) = fleet.client(US).health(SECOND).await;
+            let health = reports[usize::from(US)].health.clone()?;
+            assert_eq!(health.state, dkvs::HealthState::EmptyDisk, "{link:?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
