@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use dkvs_net::Socket;
 use futures::StreamExt;
 use tokio::io::{AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
@@ -21,6 +22,9 @@ const STREAM_LEN: usize = 1 << 16;
 
 /// The writes that a far connection has under way at most.
 const CHUNKS_MAX: usize = 1 << 10;
+
+/// A connection passes a bottleneck in pieces of this length.
+const SEGMENT_LEN: usize = 4 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
@@ -44,6 +48,18 @@ pub struct Network {
     sent: Arc<Mutex<Sent>>,
     far_bytes: AtomicUsize,
     link_changes: Notify,
+    bottleneck: Mutex<Option<Bottleneck>>,
+    /// Lets connections into the bottleneck one after the other, for each direction.
+    turns: [tokio::sync::Mutex<()>; 2],
+}
+
+/// One wire that all far links share.
+#[derive(Debug)]
+struct Bottleneck {
+    bytes_per_s: u32,
+    queue: Duration,
+    /// When the queue is empty: towards lower addresses, and towards higher ones.
+    idle_at: [Instant; 2],
 }
 
 /// All traffic so far. A message is a datagram, a new TCP connection, or a write to one.
@@ -90,6 +106,12 @@ impl Network {
         self.link_changes.notify_waiters();
     }
 
+    /// Leads all far links through one wire with this bandwidth in each direction. A datagram is lost if it would wait
+    /// for longer than `queue`. Connections take turns, and lose nothing.
+    pub fn narrow(&self, bytes_per_s: u32, queue: Duration) {
+        *lock(&self.bottleneck) = Some(Bottleneck { bytes_per_s, queue, idle_at: [Instant::now(); 2] });
+    }
+
     pub fn sends(&self, from: SocketAddr) -> usize {
         lock(&self.sends).get(&from).copied().unwrap_or(0)
     }
@@ -116,7 +138,7 @@ impl Network {
         let ((ours, near), (far, theirs)) = (duplex(STREAM_LEN), duplex(STREAM_LEN));
         let ((from_near, to_near), (from_far, to_far)) = (split(near), split(far));
         tokio::spawn(self.clone().carry(pair, latency, from_near, to_far));
-        tokio::spawn(self.clone().carry(pair, latency, from_far, to_near));
+        tokio::spawn(self.clone().carry((pair.1, pair.0), latency, from_far, to_near));
         (ours, theirs)
     }
 
@@ -128,11 +150,17 @@ impl Network {
         mut to: WriteHalf<DuplexStream>,
     ) -> io::Result<()> {
         let (sent, mut under_way) = mpsc::channel(CHUNKS_MAX);
+        let network = self.clone();
         tokio::spawn(async move {
             let mut chunks = ReaderStream::with_capacity(from, STREAM_LEN);
-            while let Some(Ok(bytes)) = chunks.next().await
-                && sent.send((Instant::now() + latency, bytes)).await.is_ok()
-            {}
+            while let Some(Ok(mut bytes)) = chunks.next().await {
+                while !bytes.is_empty() {
+                    let (segment, passed_at) = network.pass_segment(a, b, &mut bytes).await;
+                    if sent.send((passed_at + latency, segment)).await.is_err() {
+                        return;
+                    }
+                }
+            }
         });
         while let Some((due, bytes)) = under_way.recv().await {
             sleep_until(due).await;
@@ -143,6 +171,25 @@ impl Network {
             to.write_all(&bytes).await?;
         }
         to.shutdown().await
+    }
+
+    /// Takes the next bytes of a connection to the bottleneck. Returns them, and when they will have passed it.
+    async fn pass_segment(&self, from: SocketAddr, to: SocketAddr, bytes: &mut Bytes) -> (Bytes, Instant) {
+        let _turn = self.turns[usize::from(from < to)].lock().await;
+        let len = bytes.len().min(SEGMENT_LEN);
+        let queued = lock(&self.bottleneck).as_mut().map(|wire| (wire.enqueue(from, to, len), wire.queue));
+        let Some((passed_at, queue)) = queued else { return (std::mem::take(bytes), Instant::now()) };
+        // As with TCP's congestion control, the senders keep the queue from running empty or over.
+        sleep(passed_at.saturating_duration_since(Instant::now() + queue / 2)).await;
+        (bytes.split_to(len), passed_at)
+    }
+
+    /// How long a datagram takes through the bottleneck. `None` if it is lost there.
+    fn pass_datagram(&self, from: SocketAddr, to: SocketAddr, len: usize) -> Option<Duration> {
+        let now = Instant::now();
+        let Some(wire) = &mut *lock(&self.bottleneck) else { return Some(Duration::ZERO) };
+        let has_room = wire.idle_at[usize::from(from < to)] <= now + wire.queue;
+        has_room.then(|| wire.enqueue(from, to, len) - now)
     }
 
     fn counted(&self, stream: DuplexStream) -> Stream {
@@ -161,6 +208,16 @@ impl Network {
     }
 }
 
+impl Bottleneck {
+    /// Returns when the bytes will have passed.
+    fn enqueue(&mut self, from: SocketAddr, to: SocketAddr, len: usize) -> Instant {
+        let idle_at = &mut self.idle_at[usize::from(from < to)];
+        let time = Duration::from_secs_f64(len as f64 / f64::from(self.bytes_per_s));
+        *idle_at = Instant::now().max(*idle_at) + time;
+        *idle_at
+    }
+}
+
 impl Socket for Port {
     type Stream = Stream;
 
@@ -171,8 +228,12 @@ impl Socket for Port {
     fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) -> io::Result<()> {
         *lock(&self.network.sends).entry(self.address).or_default() += 1;
         bytes.chunks(segment_len).for_each(|datagram| lock(&self.network.sent).add(datagram));
-        let (inbox, latency) = self.network.way(self.address, to)?;
+        let (inbox, mut latency) = self.network.way(self.address, to)?;
         if let Link::Far(_) = self.network.link(self.address, to) {
+            let Some(queued) = self.network.pass_datagram(self.address, to, bytes.len()) else {
+                return Ok(());
+            };
+            latency += queued;
             self.network.far_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
         }
         let datagrams: Vec<_> =
