@@ -43,7 +43,6 @@ const PAGE_RECORDS: usize = 4_096;
 pub(crate) struct Cluster {
     pub(crate) client: Client,
     durability: Durability,
-    timeout: Duration,
     value_len_max: usize,
 }
 
@@ -71,8 +70,7 @@ impl Cluster {
     fn of(client: Client, common: &Common) -> Result<Self, Failure> {
         client.quorum(common.n, common.r, common.w)?;
         let durability = common.durability.map(Durability::from).unwrap_or_default();
-        let (timeout, value_len_max) = (common.timeout, config(common).value_len_max);
-        Ok(Self { client, durability, timeout, value_len_max })
+        Ok(Self { client, durability, value_len_max: config(common).value_len_max })
     }
 
     /// Opens the cluster for the registers of a database, or without one for quorum keys.
@@ -99,7 +97,7 @@ impl Cluster {
     }
 
     pub(crate) fn timeout(&self) -> Duration {
-        self.timeout
+        self.client.timeout()
     }
 
     pub(crate) fn value_len_max(&self) -> usize {

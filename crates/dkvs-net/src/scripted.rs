@@ -73,7 +73,7 @@ impl Scripted {
         self.0.begin_tick();
         match self.0.received(Instant::now(), from, &mut datagram.to_vec()) {
             Ok(Arrival::Hello(answer)) => Heard::Hello(answer),
-            Ok(Arrival::Answer) => Heard::Answer,
+            Ok(Arrival::Answer(_)) => Heard::Answer,
             Ok(Arrival::Sealed { contents, .. }) => {
                 read_contents(contents).map_or(Heard::Nothing, |(_, frames)| {
                     let message = |&Frame { kind, id, expires, body }: &Frame<'_>| Message {

@@ -76,7 +76,7 @@ impl ClientCore {
             failed(reason)
         };
         let to = snapshot.address_of(server).map_err(|error| no_answer(error.to_string()))?;
-        let options = CallOptions::until(Instant::now() + self.config().timeout);
+        let options = CallOptions::until(Instant::now() + self.timeout());
         let answer = if matches!(request, AdminRequest::Scan { .. }) {
             self.endpoint().call_by_stream(to, &Request::Admin(request), options).await
         } else {

@@ -21,7 +21,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
-use crate::config::ClientConfig;
+use crate::config::{ClientConfig, TIMEOUT_DEFAULT};
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::progress::ProgressLimits;
 use crate::read::batching::Batching;
@@ -31,6 +31,12 @@ use crate::register::shared::Shared;
 use crate::snapshot::{Asked, Chosen, Snapshot};
 use crate::watch::shared::Watching;
 use crate::window::Window;
+
+/// Enough for a handshake, a new connection, and the two phases of Paxos.
+const TIMEOUT_ROUND_TRIPS: u32 = 8;
+
+/// The round trip to another datacenter until it is measured: that between the farthest continents.
+const DISTANCE_ASSUMED: Duration = Duration::from_millis(400);
 
 /// A silent server gets `1 / SILENCE_SHARE` of an operation's timeout before the client fails over.
 pub(crate) const SILENCE_SHARE: u32 = 4;
@@ -128,7 +134,28 @@ impl ClientCore {
     }
 
     pub(crate) fn timeout(&self) -> Duration {
-        self.inner.config.timeout
+        self.timeout_at_distance(self.endpoint().farthest())
+    }
+
+    /// The timeout of a register's operation. That may cross to another datacenter before the client has.
+    pub(crate) fn register_timeout(&self) -> Duration {
+        let snapshot = self.snapshot();
+        let is_measured_abroad = |server| {
+            snapshot.ring.servers()[server].datacenter() != snapshot.home.name()
+                && snapshot.address_of(server).is_ok_and(|to| !self.endpoint().distance(to).is_zero())
+        };
+        if snapshot.ring.datacenters().len() > 1 && !snapshot.ring.servers().indices().any(is_measured_abroad)
+        {
+            return self.timeout_at_distance(DISTANCE_ASSUMED);
+        }
+        self.timeout()
+    }
+
+    fn timeout_at_distance(&self, round_trip: Duration) -> Duration {
+        match self.inner.config.timeout {
+            TIMEOUT_DEFAULT => TIMEOUT_DEFAULT.max(round_trip * TIMEOUT_ROUND_TRIPS),
+            chosen => chosen,
+        }
     }
 
     pub(crate) fn levels(&self) -> Vec<Level> {

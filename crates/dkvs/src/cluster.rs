@@ -204,7 +204,7 @@ impl ClientCore {
         elsewhere: &Mutex<Vec<ServerIndex>>,
     ) -> Result<ClusterStatus, Error> {
         let start = Instant::now();
-        let deadline = start + self.config().timeout.max(STATUS_TIME_MIN);
+        let deadline = start + self.timeout().max(STATUS_TIME_MIN);
         let ask = |server| {
             let asked = self.ask_member(snapshot, server, AdminRequest::Cluster, deadline);
             async move {
@@ -272,7 +272,7 @@ impl ClientCore {
     /// Tries one server after another until one accepts the command.
     async fn give(&self, command: AdminRequest) -> Result<u64, Error> {
         let (start, snapshot) = (Instant::now(), self.snapshot());
-        let deadline = start + self.config().timeout.max(COMMAND_TIME_MIN);
+        let deadline = start + self.timeout().max(COMMAND_TIME_MIN);
         let mut in_vain = Vec::new();
         for server in members(&snapshot) {
             let name = snapshot.name(server);

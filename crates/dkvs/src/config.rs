@@ -5,6 +5,8 @@ use std::time::Duration;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
 use dkvs_net::EndpointConfig;
 
+pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
+
 /// Settings of a client. All have defaults.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
@@ -17,10 +19,11 @@ pub struct ClientConfig {
     /// Whether other servers may stand in for owners that are down. `None` means the cluster's setting once the client
     /// has fetched the ring from a server, and `false` before that.
     pub sloppy: Option<bool>,
-    /// The timeout of an operation, including all retries.
+    /// The timeout of an operation, including all retries. The default of one second follows the distance: it grows to
+    /// eight round trips to the farthest server that the client has called. Any other value holds as it is.
     pub timeout: Duration,
     /// The client fails over to the next server after this much silence, or a quarter of the timeout if that is less. A
-    /// server must begin a put within this time, so raise it if the network's round trip takes nearly as long.
+    /// far server gets two and a half round trips, if that is more.
     ///
     /// A coordinator that waits for other datacenters gets more than that quarter, if one retransmission needs it.
     pub silence_max: Duration,
@@ -44,7 +47,7 @@ impl Default for ClientConfig {
             r: None,
             w: None,
             sloppy: None,
-            timeout: Duration::from_secs(1),
+            timeout: TIMEOUT_DEFAULT,
             silence_max: Duration::from_millis(250),
             operations_max: 512,
             value_len_max: VALUE_LEN_MAX_DEFAULT,

@@ -56,12 +56,17 @@ impl ClientCore {
         Box::pin(async move {
             let names: Vec<ServerName> =
                 servers.split(',').map(|name| name.trim().parse()).collect::<Result<_, _>>()?;
+            let began = Instant::now();
             let report = ask_for_ring(&names, &config).await?;
+            let may_be_far = began.elapsed() >= config.silence_max;
             let unusable = |reason| Error::Connect { server: servers.to_owned(), reason };
             let view = View::try_from(&report.ring.view).map_err(unusable)?;
             let ring = Ring::of(&view).map_err(|error| unusable(error.to_string()))?;
             let (addresses, port) = reach(ring.servers()).await?;
             let client = Self::new(DynSocket::new(port), Snapshot::told(ring, addresses, &report), config)?;
+            if may_be_far {
+                client.measure_distances().await;
+            }
             // If this fails, the first operation tries again.
             let _ = client.find_home(&names, Instant::now() + client.timeout()).await;
             Ok(client)

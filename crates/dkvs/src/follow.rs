@@ -65,7 +65,7 @@ impl ClientCore {
     pub(crate) fn refresh(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let start = Instant::now();
-            let deadline = start + self.config().timeout;
+            let deadline = start + self.timeout();
             // While this is held, no other task replaces the snapshot.
             let _asked = self.asked().lock().await;
             loop {
@@ -103,7 +103,7 @@ impl ClientCore {
     fn refresh_locally(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let asked = self.asked().lock().await;
-            let (snapshot, deadline) = (self.snapshot(), Instant::now() + self.config().timeout);
+            let (snapshot, deadline) = (self.snapshot(), Instant::now() + self.timeout());
             if let Some(&server) = self.local_servers(&snapshot).first()
                 && let Ok(report) = self.ask_one_for_ring(&snapshot, server, deadline).await
                 && matches!(self.take(&snapshot, &report), Outcome::Newer | Outcome::Same)
@@ -207,7 +207,7 @@ impl ClientCore {
     /// server has acted as a member of that.
     pub(crate) async fn follow_any(&self, snapshot: &Arc<Snapshot>, servers: Vec<ServerIndex>) {
         let _asked = self.asked().lock().await;
-        let deadline = Instant::now() + self.config().timeout;
+        let deadline = Instant::now() + self.timeout();
         for server in servers {
             if Arc::ptr_eq(snapshot, &self.snapshot())
                 && let Ok(report) = self.ask_one_for_ring(snapshot, server, deadline).await

@@ -58,7 +58,7 @@ impl<S: Socket> Client<S> {
 
 impl ClientCore {
     async fn health_on(&self, snapshot: &Snapshot, timeout: Duration) -> Vec<ServerHealth> {
-        let deadline = Instant::now() + timeout.min(self.config().timeout);
+        let deadline = Instant::now() + timeout.min(self.timeout());
         let ask = |server| self.ask_for_health(snapshot, server, deadline);
         let answers = join_all(snapshot.ring.servers().indices().map(ask));
         let lags = async |server| timeout_at(deadline, self.lags_on(snapshot, server)).await.ok()?.ok();

@@ -231,7 +231,7 @@ impl<S: Socket> Client<S> {
     ) -> Result<KeyReport, Error> {
         let key = key.into_bytes();
         check_key(&key)?;
-        let deadline = Instant::now() + self.core.config().timeout;
+        let deadline = Instant::now() + self.core.timeout();
         let (mut snapshot, mut server) = self.core.find(server.into()).await?;
         loop {
             let request = AdminRequest::Explain { ring: snapshot.ring.id(), key: key.clone() };

@@ -1,5 +1,6 @@
 //! Probes that measure the [distance](crate::distance) to a server.
 
+use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +9,21 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Answered, CallOptions, Endpoint};
 use dkvs_proto::message::Request;
 use dkvs_proto::message::client::{ClientRequest, ReadMany};
-use tokio::time::Instant;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout};
 
 use crate::client_core::ClientCore;
+use crate::config::TIMEOUT_DEFAULT;
 use crate::distance::{Measured, NEAR};
 use crate::error::QuorumKind;
 use crate::snapshot::Snapshot;
 
 /// The first probe may wait for a handshake, and any may be lost.
 const PROBES_MAX: usize = 3;
+
+/// The servers that a new client probes if it may be far from them.
+const FIRST_PROBED_MAX: usize = 16;
 
 /// New reads avoid a server whose answer has been pending for `silence_max / OVERDUE_SHARE`.
 const OVERDUE_SHARE: u32 = 16;
@@ -60,6 +67,16 @@ impl ClientCore {
             }
         }
         overdue
+    }
+
+    /// Probes some servers, and returns with the first answer. The first operation would take far ones for silent.
+    pub(crate) async fn measure_distances(&self) {
+        let snapshot = self.snapshot();
+        let servers = snapshot.ring.servers().indices().take(FIRST_PROBED_MAX);
+        let probes: FuturesUnordered<_> =
+            servers.map(|server| self.probe(&snapshot, server, Duration::MAX)).collect();
+        // Without an answer, the first operation finds out why.
+        let _ = timeout(TIMEOUT_DEFAULT, probes.any(|probed| ready(probed.is_some()))).await;
     }
 
     /// Probes a server in the background, if that is due.

@@ -199,7 +199,7 @@ impl<S: Socket> Put<S> {
 
 impl PutCore {
     fn new(client: ClientCore, key: Bytes, body: PutBody) -> Self {
-        let timeout = client.config().timeout;
+        let timeout = client.timeout();
         Self {
             client,
             key,

@@ -24,6 +24,10 @@ use crate::tcp::framing::malformed;
 /// The channel number in the hello of a link. A connection for single calls has 0.
 pub(crate) const LINK_INDEX: u32 = 1;
 
+/// An incomplete record is a sign of life each time it has grown by so much. A record with a corrupt length swallows
+/// pings and their answers, and these must not keep its link open.
+pub(crate) const PROGRESS_LEN_MIN: usize = 512;
+
 const LENGTH_LEN: usize = 4;
 const PING_LEN: usize = OLDEST_LEN + TAG_LEN;
 
@@ -51,6 +55,8 @@ pub(crate) struct Wire<T> {
     keys: ChannelKeys,
     input: Vec<u8>,
     opened: u64,
+    /// Bytes of the opened records.
+    opened_len: u64,
     output: Vec<u8>,
     /// Bytes of `output` that the kernel has.
     sent: usize,
@@ -66,6 +72,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
             keys,
             input: Vec::new(),
             opened: 0,
+            opened_len: 0,
             output: Vec::new(),
             sent: 0,
             sealed: 0,
@@ -76,6 +83,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
     /// Whether part of a record has been read or written.
     pub(crate) fn is_within_record(&self) -> bool {
         !self.input.is_empty() || !self.is_flushed()
+    }
+
+    /// All bytes that have come.
+    pub(crate) fn received_len(&self) -> u64 {
+        self.opened_len + self.input.len() as u64
     }
 
     /// The bytes that have come of a record that is not whole yet.
@@ -148,6 +160,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
             (start, self.opened) = (start + len, self.opened + 1);
         }
         self.carried += start as u64;
+        self.opened_len += start as u64;
         self.input.drain(..start);
         if self.input.is_empty() {
             give_back(&mut self.input);

@@ -106,6 +106,18 @@ impl<S: Socket> Endpoint<S> {
         lock(&self.shared.datagrams).peers.timeout_of(to)
     }
 
+    /// The shortest recent round trip to a server, which no load or loss has lengthened. Zero until it is measured.
+    #[must_use]
+    pub fn distance(&self, to: SocketAddr) -> Duration {
+        lock(&self.shared.datagrams).peers.distance_of(to)
+    }
+
+    /// The greatest [distance](Self::distance) of any server that was called.
+    #[must_use]
+    pub fn farthest(&self) -> Duration {
+        lock(&self.shared.datagrams).peers.farthest
+    }
+
     /// Opens a TCP connection to `to`, and closes it. A pooled connection would not reveal a new firewall rule.
     ///
     /// # Errors

@@ -61,8 +61,8 @@ pub(crate) enum Arrival<'a> {
     Sealed { sender: Sender, contents: &'a [u8], is_new_way: bool },
     /// A caller begins a handshake. This answer goes back to it.
     Hello(Vec<u8>),
-    /// A server has answered our hello, and can be called.
-    Answer,
+    /// A server has answered our hello, and can be called. The hello was first sent so long ago.
+    Answer(Duration),
 }
 
 /// Why a datagram is dropped without an answer.
@@ -426,7 +426,7 @@ impl Channels {
             return Err(Junk::NoChannel);
         }
         self.listen(index, incoming);
-        Ok(Arrival::Answer)
+        Ok(Arrival::Answer(now - made))
     }
 
     fn listen(&mut self, index: u32, channel: Incoming) {

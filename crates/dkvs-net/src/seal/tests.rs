@@ -69,7 +69,7 @@ impl Port {
     fn open(&mut self, from: &Self, datagram: &[u8]) -> Result<(u64, Vec<u8>), Junk> {
         match self.channels.received(Instant::now(), from.address, &mut datagram.to_vec())? {
             Arrival::Sealed { sender, contents, .. } => Ok((sender.session, contents.to_vec())),
-            other @ (Arrival::Hello(_) | Arrival::Answer) => panic!("{other:?}"),
+            other @ (Arrival::Hello(_) | Arrival::Answer(_)) => panic!("{other:?}"),
         }
     }
 
@@ -80,13 +80,13 @@ impl Port {
     fn answer(&mut self, from: SocketAddr, hello: &[u8]) -> Result<Vec<u8>, Junk> {
         match self.channels.received(Instant::now(), from, &mut hello.to_vec())? {
             Arrival::Hello(answer) => Ok(answer),
-            other @ (Arrival::Sealed { .. } | Arrival::Answer) => panic!("{other:?}"),
+            other @ (Arrival::Sealed { .. } | Arrival::Answer(_)) => panic!("{other:?}"),
         }
     }
 
     fn hear_answer(&mut self, from: &Self, answer: &[u8]) -> Result<(), Junk> {
         match self.channels.received(Instant::now(), from.address, &mut answer.to_vec())? {
-            Arrival::Answer => Ok(()),
+            Arrival::Answer(_) => Ok(()),
             other @ (Arrival::Sealed { .. } | Arrival::Hello(_)) => panic!("{other:?}"),
         }
     }

@@ -14,6 +14,7 @@ use dkvs_proto::frame::{Frame, Kind};
 use tokio::time::Instant;
 
 use crate::counters::Counters;
+use crate::rpc::client::distance::Bound;
 use crate::rpc::client::in_flight::Peers;
 use crate::seal::channels::{Arrival, Channels, Junk, Sealer, Sender};
 use crate::udp::outbox::{Outbox, Run};
@@ -73,7 +74,8 @@ impl Datagrams {
     ) -> Result<Taken<'a>, Junk> {
         let (sender, contents) = match self.channels.received(now, from, datagram)? {
             Arrival::Hello(answer) => return Ok(Taken::Hello(answer)),
-            Arrival::Answer => {
+            Arrival::Answer(took) => {
+                self.peers.measured(from, Bound::Handshake(took));
                 // The channel stays half open until the server gets a datagram on it.
                 self.outbox.show_up(from);
                 self.joined(now, from, local);

@@ -147,7 +147,7 @@ impl<S: Socket> Client<S> {
         key: impl IntoBytes<K>,
     ) -> Result<RegisterReport, Error> {
         let register = self.core.register(db, key);
-        let deadline = Instant::now() + self.core.config().timeout;
+        let deadline = Instant::now() + self.core.timeout();
         register.check()?;
         let (mut snapshot, mut server) = self.core.find(server.into()).await?;
         self.core.with_registers(deadline).await?;
@@ -171,7 +171,7 @@ impl<S: Socket> Client<S> {
     pub async fn recover_registers(&self, epoch: u64) -> Result<u64, Error> {
         let before = self
             .core
-            .with_registers(Instant::now() + self.core.config().timeout)
+            .with_registers(Instant::now() + self.core.timeout())
             .await?
             .ring
             .features()

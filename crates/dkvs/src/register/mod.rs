@@ -179,7 +179,7 @@ impl ClientCore {
         RegisterCore {
             client: self.clone(),
             name: name_of(db, &key.into_bytes()),
-            timeout: self.config().timeout,
+            timeout: self.register_timeout(),
         }
     }
 

@@ -93,6 +93,8 @@ pub(crate) struct Call {
     pub(super) short_lease: Option<Instant>,
     /// Whether the server has answered with `Expired` since the last transmission.
     pub(super) needs_lease: bool,
+    /// When its first datagram was queued.
+    pub(super) first_sent_at: Option<Instant>,
     /// When its last datagram was queued.
     pub(super) sent_at: Instant,
     pub(super) repeat_at: Instant,
@@ -179,6 +181,7 @@ impl Call {
         }
         let expires = expires(way?.clock, until, now);
         self.times_sent += u32::from(self.lane != Lane::Link);
+        self.first_sent_at.get_or_insert(now);
         self.sent_at = now;
         let takes_long_answer = self.kind == Kind::ClientRequest && self.is_idempotent && !self.is_short_only;
         let (kind, body) = match (self.lane, &self.body) {

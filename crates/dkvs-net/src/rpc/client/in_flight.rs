@@ -23,6 +23,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 use super::call::{Call, CallState, End, Ended, Heard, Lane, Woken};
+use super::distance::{Bound, Distance};
 use super::link_state::LinkState;
 use super::round_trip::RoundTrips;
 use super::{Body, CallOptions, Question};
@@ -45,8 +46,13 @@ const BUSY_PAUSES_UNHEARD_MAX: u32 = 20;
 /// A request is retransmitted by this part of the time in which it needs a sign of life.
 const SILENCE_PART: u32 = 4;
 
-/// A link is closed if a ping has had no answer for this many times `retransmit_max`.
+/// A link is closed if a ping has had no answer for this many times `retransmit_max`, or twice as many round trips.
+/// TCP needs a few of those after each lost packet.
 const LINK_PAUSES_UNHEARD_MAX: u32 = 4;
+
+/// A server may be silent for so many half round trips. Its first sign of life takes two, and a lease loses another
+/// two on its way.
+const SILENT_HALF_TRIPS: u32 = 5;
 
 /// A server counts as busy for this long after its last `Busy`.
 const BUSY_MEMORY: Duration = Duration::from_secs(1);
@@ -64,6 +70,7 @@ pub(super) struct Peer {
     silence: Duration,
     probed: Option<Instant>,
     round_trips: RoundTrips,
+    distance: Option<Distance>,
     /// Until then, unanswered requests are probably queued in the server's socket rather than lost.
     busy_until: Option<Instant>,
     /// Boxed, as a map moves its values often.
@@ -78,6 +85,9 @@ pub(crate) struct Peers {
     in_flight: usize,
     /// The longest silence of any server at the last [`Peers::tick`].
     longest_silence: Duration,
+    /// The least and the greatest distance of any server.
+    nearest: Duration,
+    pub(crate) farthest: Duration,
     is_closed: bool,
     calls_max: usize,
     pause_min: Duration,
@@ -99,6 +109,8 @@ impl Peers {
             next_id: first_id,
             in_flight: 0,
             longest_silence: Duration::ZERO,
+            nearest: Duration::ZERO,
+            farthest: Duration::ZERO,
             is_closed: false,
             calls_max: config.calls_max,
             pause_min: config.retransmit_min,
@@ -131,8 +143,10 @@ impl Peers {
         self.next_id += 1;
         self.in_flight += 1;
         let CallOptions { deadline, silence, ref within, is_short_only, .. } = question.options;
-        let silent_at = silence.map_or(deadline, |silence| deadline.min(now + silence));
         let (peer, way) = (self.peers.entry(to).or_default(), channels.info(to, now));
+        // A server that has never answered is probably no nearer than all that have.
+        let distance = peer.distance.map_or(self.nearest, Distance::round_trip);
+        let silent_at = silence.map_or(deadline, |silence| deadline.min(now + allowed(silence, distance)));
         let timeout = peer.timeout(&self.round_trips, now).clamp(self.pause_min, self.pause_max);
         let timeout = if question.wants_link || question.is_parked { self.pause_max } else { timeout };
         let pause = timeout.min((silent_at - now) / SILENCE_PART).max(self.pause_min);
@@ -160,10 +174,14 @@ impl Peers {
             extension: question.extension,
             is_on_stream: false,
             silent_at,
-            failover_after: question.failover_after.filter(|_| question.is_idempotent),
+            failover_after: question
+                .failover_after
+                .filter(|_| question.is_idempotent)
+                .map(|silence| allowed(silence, distance)),
             within: within.clone(),
             short_lease: None,
             needs_lease: false,
+            first_sent_at: None,
             sent_at: now,
             repeat_at,
             pause,
@@ -263,8 +281,9 @@ impl Peers {
         expires(clock, until, now)
     }
 
-    /// Probes the server for a call that is on TCP, and returns how long the server has been silent. The probe is the
-    /// call's announcement, which a server answers at once. All calls to a server share one probe per `interval`.
+    /// Probes the server for a call that is on TCP, and returns how long the server has been silent beyond its
+    /// distance. The probe is the call's announcement, which a server answers at once. All calls to a server share one
+    /// probe per `interval`.
     pub(crate) fn probe(
         &mut self,
         to: SocketAddr,
@@ -282,7 +301,7 @@ impl Peers {
             peer.probed = Some(now);
             peer.unheard.get_or_insert(now);
         }
-        peer.silence
+        peer.silence.saturating_sub(peer.distance())
     }
 
     /// Renews the lease of an extensible call that is on TCP, whenever that is due. The answer extends its deadline.
@@ -333,8 +352,29 @@ impl Peers {
             peer.round_trips.learn(sample, now);
             self.round_trips.learn(sample, now);
         }
+        let first_sent_at = peer.calls.get(&frame.id).and_then(|call| call.first_sent_at);
         let said = Said::Encoded(frame.kind, Bytes::copy_from_slice(frame.body));
-        peer.heard(now, frame.id, said, false, &mut self.woken)
+        let has_call = peer.heard(now, frame.id, said, false, &mut self.woken);
+        if let Some(sent_at) = first_sent_at {
+            self.measured(from, Bound::Request(now - sent_at));
+        }
+        has_call
+    }
+
+    /// Learns about the distance to a server.
+    pub(crate) fn measured(&mut self, to: SocketAddr, bound: Bound) {
+        let Some(peer) = self.peers.get_mut(&to) else { return };
+        let before = peer.distance();
+        peer.distance.get_or_insert(Distance::UNKNOWN).learn(bound);
+        if peer.distance() != before {
+            let distances = || self.peers.values().filter_map(|peer| peer.distance).map(Distance::round_trip);
+            self.nearest = distances().min().unwrap_or_default();
+            self.farthest = distances().max().unwrap_or_default();
+        }
+    }
+
+    pub(crate) fn distance_of(&self, to: SocketAddr) -> Duration {
+        self.peers.get(&to).map_or(Duration::ZERO, Peer::distance)
     }
 
     /// Handles a new channel to a server: sends the requests that waited for one, and detects a restart.
@@ -342,10 +382,11 @@ impl Peers {
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let is_another_process = peer.session != 0 && peer.session != way.session;
         (peer.session, peer.unheard, peer.silence) = (way.session, None, Duration::ZERO);
+        let silence_min = allowed(Duration::ZERO, peer.distance());
         for (&id, call) in &mut peer.calls {
             if call.times_sent == 0 && call.is_waiting() && call.lane != Lane::Link {
                 // The silence timeout starts again with the first transmission.
-                call.silent_at = call.deadline.min(now + (call.silent_at - call.began));
+                call.silent_at = call.deadline.min(now + silence_min.max(call.silent_at - call.began));
                 call.send(now, (to, id), Some(way), false, outbox);
             } else if is_another_process {
                 // The previous process may have executed the request, and its answer may be in flight. Under the old
@@ -384,11 +425,8 @@ impl Peers {
         for (&to, peer) in peers {
             peer.silence = peer.unheard.map_or(Duration::ZERO, |since| now - since);
             *longest_silence = peer.silence.max(*longest_silence);
-            if peer
-                .link
-                .unanswered_since()
-                .is_some_and(|since| now - since >= *pause_max * LINK_PAUSES_UNHEARD_MAX)
-            {
+            let unheard_max = (peer.distance() * 2).max(*pause_max) * LINK_PAUSES_UNHEARD_MAX;
+            if peer.link.unanswered_since().is_some_and(|since| now - since >= unheard_max) {
                 peer.close_link(now, woken);
             }
             if peer.calls.is_empty() {
@@ -444,6 +482,11 @@ impl Peers {
     }
 }
 
+/// How long a server at this distance may be silent, if a near one may be for `silence`.
+fn allowed(silence: Duration, distance: Duration) -> Duration {
+    silence.max(distance / 2 * SILENT_HALF_TRIPS)
+}
+
 impl Peer {
     /// Handles an answer or a notice. Returns whether it matched a call.
     pub(super) fn heard(
@@ -473,6 +516,11 @@ impl Peer {
         self.round_trips.timeout(now).or_else(|| all.timeout(now)).unwrap_or_default()
     }
 
+    /// Zero until it is measured.
+    fn distance(&self) -> Duration {
+        self.distance.map_or(Duration::ZERO, Distance::round_trip)
+    }
+
     fn is_busy(&self, now: Instant) -> bool {
         self.busy_until.is_some_and(|until| now < until)
     }
@@ -492,7 +540,7 @@ impl Peer {
         } else {
             timeout * PAUSES_UNHEARD_MAX
         };
-        if now - since >= unheard_max {
+        if now - since >= unheard_max.max(self.distance() * PAUSES_UNHEARD_MAX) {
             outbox.greet(to);
         }
     }

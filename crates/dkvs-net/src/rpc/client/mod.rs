@@ -12,6 +12,7 @@
 //! TCP is a task on the same runtime.
 
 mod call;
+pub(crate) mod distance;
 mod error;
 pub(crate) mod in_flight;
 mod link;

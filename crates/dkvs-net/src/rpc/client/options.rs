@@ -11,7 +11,8 @@ use crate::rpc::lease::Lease;
 pub struct CallOptions {
     /// When the call times out.
     pub deadline: Instant,
-    /// Gives up earlier if the server has not acknowledged the request within this time.
+    /// Gives up earlier if the server has not acknowledged the request within this time. A server that is far
+    /// away gets two and a half [round trips](crate::Endpoint::distance), if that is longer.
     pub silence: Option<Duration>,
     /// The lease of the request on whose behalf this call is made. The call's own lease does not outlast it.
     pub within: Option<Lease>,

@@ -17,7 +17,7 @@ use crate::config::KeyLimits;
 use crate::dyn_socket::DynStream;
 use crate::event_loop::{Shared, others_first};
 use crate::link::local::{Reply, Said};
-use crate::link::wire::{LINK_INDEX, Wire};
+use crate::link::wire::{LINK_INDEX, PROGRESS_LEN_MIN, Wire};
 use crate::rpc::lease::{KnownClock, expires};
 use crate::seal::channels::ChannelInfo;
 use crate::seal::stream;
@@ -30,10 +30,6 @@ const OPENING_MAX: Duration = Duration::from_secs(3);
 
 /// How often a retired link looks whether its calls have ended.
 const RETIRED_LOOK: Duration = Duration::from_millis(2);
-
-/// An incomplete record is a sign of life each time it has grown by so much. A record with a corrupt length swallows
-/// the answers to pings, and these must not keep its link open.
-const PROGRESS_LEN_MIN: usize = 512;
 
 struct Task<'a> {
     shared: &'a Shared,

@@ -15,14 +15,15 @@ use super::{OnLink, Served};
 use crate::dyn_socket::DynStream;
 use crate::event_loop::others_first;
 use crate::link::local::{Reply, Said};
-use crate::link::wire::Wire;
+use crate::link::wire::{PROGRESS_LEN_MIN, Wire};
 use crate::rpc::server::responder::Caller;
 use crate::rpc::server::{Service, Serving};
 use crate::seal::channels::Sender;
 use crate::tcp::connections::{Awaited, StreamPlace};
 use crate::tcp::framing::malformed;
 
-/// A link that is not read cannot answer pings, so it sends an empty record this often.
+/// A ping may wait behind requests: while the link is not read, or while they cross a narrow path. An empty record is
+/// then sent this often in place of its answer.
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
 struct Task<'a, V> {
@@ -37,6 +38,9 @@ struct Task<'a, V> {
     /// Whether a ping waits for its answer. Any record will do.
     is_pinged: bool,
     heartbeat: Pin<Box<Sleep>>,
+    /// When the last record was sealed, and the bytes that had come by then.
+    sealed_at: Instant,
+    received_len_then: u64,
 }
 
 impl Serving {
@@ -59,6 +63,8 @@ impl Serving {
             kind: Kind::ClientRequest,
             is_pinged: false,
             heartbeat: Box::pin(sleep(HEARTBEAT)),
+            sealed_at: Instant::now(),
+            received_len_then: 0,
         };
         loop {
             let awaited = if task.wire.is_within_record() { Awaited::Rest } else { Awaited::Request };
@@ -79,18 +85,29 @@ impl<V: Service> Task<'_, V> {
             let replies = if self.wire.has_sealed() { self.served.take_record(cx) } else { Vec::new() };
             if std::mem::take(&mut self.is_pinged) || !replies.is_empty() {
                 self.wire.seal(0, |into| replies.into_iter().for_each(|reply| write(reply, into)));
+                self.sealed_at = Instant::now();
+                self.received_len_then = self.wire.received_len();
                 let _is_flushed = self.wire.poll_flush(cx)?;
                 has_moved = true;
             }
         }
         // The task is woken when a record is flushed, or a request has ended.
         if self.has_capacity() {
-            has_moved |= self.poll_receive(cx)?.is_ready();
+            if self.poll_receive(cx)?.is_ready() {
+                self.is_pinged |= self.owes_sign_of_life();
+                has_moved = true;
+            }
         } else if self.wire.is_flushed() && self.heartbeat.as_mut().poll(cx).is_ready() {
             self.heartbeat.as_mut().reset(Instant::now() + HEARTBEAT);
             (self.is_pinged, has_moved) = (true, true);
         }
         if has_moved { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    /// Whether bytes keep coming, and the caller has heard nothing of it.
+    fn owes_sign_of_life(&self) -> bool {
+        let unconfirmed_len = self.wire.received_len() - self.received_len_then;
+        unconfirmed_len >= PROGRESS_LEN_MIN as u64 && self.sealed_at.elapsed() >= HEARTBEAT
     }
 
     fn has_capacity(&self) -> bool {
