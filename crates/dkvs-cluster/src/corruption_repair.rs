@@ -22,9 +22,10 @@ use dkvs_core::ring::position::Partition;
 use dkvs_replica::{ReplicaError, key_at};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::owners::{Copy, Owners};
+use crate::peers::Transfer;
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
@@ -73,15 +74,17 @@ async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
         return Ok(());
     }
     let [_, again, _] = replica.damage();
-    let deadline = Instant::now() + ANSWER_MAX;
     let others = placement::other_holders(&peers.ring, peers.me, Partition::of_key(&key));
     let nothing = Record::new();
-    let ask = |server| {
-        let fetched = owners.fetch(server, key.clone(), (EntryHash::ZERO, &nothing), deadline);
-        async move { (server, fetched.await) }
+    let ask = async |to| {
+        let fetch =
+            async |deadline| owners.fetch(to, key.clone(), (EntryHash::ZERO, &nothing), deadline).await;
+        // The record's length was lost with it.
+        let len = peers.window(to).len_of(1);
+        (to, peers.transfer(Transfer { to, len, work_max: peers.fetch_max(to, ANSWER_MAX) }, fetch).await)
     };
     let asked = peers.others().filter(|server| others.contains(server) || peers.is_up(*server));
-    let mut copies: FuturesUnordered<_> = asked.map(ask).collect();
+    let mut copies: FuturesUnordered<_> = asked.map(&ask).collect();
     let (mut theirs, mut beyond) = (Record::new(), Record::new());
     let (mut is_whole_somewhere, mut is_lost_elsewhere) = (false, false);
     while let Some((server, copy)) = copies.next().await {

@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::datacenters;
 use crate::owners::Owners;
+use crate::peers::Transfer;
 
 /// The largest window of hints in flight to one target. Overload or a timeout shrinks the window to 1, and each
 /// acknowledgement grows it by 1. With a fixed window, the first hints would always starve the rest.
@@ -197,15 +198,15 @@ pub(crate) async fn one(
     }
     // Sequential: under a tight limit on calls, concurrent copies of one hint would starve each other forever.
     for &to in &receivers {
-        let (entry, deadline) =
-            (Entry { key: key.clone(), record: bytes.clone() }, Instant::now() + ANSWER_MAX);
+        let entry = Entry { key: key.clone(), record: bytes.clone() };
         let merged = if to == peers.me {
-            owners.merge(to, entry.key, entry.record, terms, deadline).await.map(drop)
+            owners.merge(to, entry.key, entry.record, terms, Instant::now() + ANSWER_MAX).await.map(drop)
         } else if receivers.len() > 1 {
             // A relay may keep hints of its own. Each would go to all owners again, so they would multiply.
-            owners.merge_many(to, vec![entry], terms, deadline).await.map(drop)
+            let merge = async |deadline| owners.merge_many(to, vec![entry], terms, deadline).await;
+            peers.transfer(Transfer { to, len: bytes.len(), work_max: ANSWER_MAX }, merge).await.map(drop)
         } else {
-            owners.deliver(to, vec![entry], terms, deadline).await
+            owners.deliver(to, vec![entry], terms, ANSWER_MAX).await
         };
         let Err(reason) = merged else { continue };
         tracing::debug!(?server, ?reason, "a hint was not acknowledged");

@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::datacenters::lag::{Crossing, Lags};
 use crate::deadline::CallDeadline;
-use crate::peers::{Peers, another_question};
+use crate::peers::{Peers, Transfer, another_question};
 
 /// Concurrent key loads per batch. They reach the disk as one group.
 const LOADS_AT_ONCE: usize = 32;
@@ -112,18 +112,23 @@ impl Owners {
         }
     }
 
-    /// Has a remote server merge records that it has missed. A far one relays them.
+    /// Has a remote server merge records that it has missed, at the speed of the path. A far one relays them.
     pub(crate) async fn deliver(
         &self,
-        server: ServerIndex,
+        to: ServerIndex,
         entries: Vec<Entry>,
         terms: Terms,
-        deadline: Instant,
+        work_max: Duration,
     ) -> Result<(), OwnerAnswer> {
-        if self.peers.is_far(server) {
-            return self.relay(server, entries, terms, deadline).await.map(drop);
-        }
-        self.merge_many(server, entries, terms, deadline).await.map(drop)
+        let transfer = Transfer { to, len: len_of(&entries), work_max };
+        let call = async |deadline| {
+            if self.peers.is_far(to) {
+                self.relay(to, entries, terms, deadline).await.map(drop)
+            } else {
+                self.merge_many(to, entries, terms, deadline).await.map(drop)
+            }
+        };
+        self.peers.transfer(transfer, call).await
     }
 
     /// The terms for hints and anti-entropy.
@@ -324,6 +329,11 @@ impl Owners {
             Err(_) => Err(OwnerAnswer::TimedOut),
         }
     }
+}
+
+/// The bytes of keys and records.
+pub(crate) fn len_of(entries: &[Entry]) -> usize {
+    entries.iter().map(|entry| entry.key.len() + entry.record.len()).sum()
 }
 
 fn nothing() -> Merging {

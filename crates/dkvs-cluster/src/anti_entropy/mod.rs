@@ -23,7 +23,8 @@
 //! Invariant: a hash mismatch only selects keys. Each record is then read afresh and merged, and merging is idempotent.
 //! So a round may stop at any point, or run twice.
 //!
-//! Pairs in two datacenters [take turns](crate::datacenters::turns), and keep more messages under way.
+//! Pairs in two datacenters [take turns](crate::datacenters::turns). Distant pairs keep more messages under way, as
+//! far as the window of their path allows.
 //!
 //! Registers have a Merkle tree and rounds of their own. They are never merged: a register that differs is settled by
 //! its proposer, which writes it to all owners.
@@ -57,7 +58,7 @@ use self::transfer::{CAPACITY_PAUSE, RECORD_LEN};
 use crate::anti_entropy::exchanges::{Halt, Records};
 use crate::datacenters::turns::{Turn, Turns};
 use crate::owners::Owners;
-use crate::peers::another_question;
+use crate::peers::{Transfer, another_question};
 use crate::register::Registers;
 
 /// Merkle node hashes per message.
@@ -67,9 +68,11 @@ const NODES_MAX: usize = 1_024;
 /// with each peer in a row, so it shrinks in a large cluster.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(500);
 
-/// Timeouts for a hash comparison and for a record transfer.
+/// How long a near peer may work on a comparison.
 const COMPARE_MAX: Duration = Duration::from_secs(1);
-const RECORD_MAX: Duration = Duration::from_secs(5);
+
+/// About the bytes that a comparison has for each hash.
+const HASH_LEN: usize = 20;
 
 /// Delay before the next round, after a failed one and after one that repaired something.
 const RETRY: Duration = Duration::from_secs(1);
@@ -85,11 +88,11 @@ const RUN_MAX: usize = 256;
 const GAP_MAX: u16 = 8;
 const RUNS_AT_ONCE: usize = 4;
 
-/// Between datacenters a round trip costs more than the digests of so many keys, so a gap may have them.
+/// To a distant peer a round trip costs more than the digests of so many keys, so a gap may have them.
 const FAR_GAP_KEYS: u64 = 64;
 const FAR_GAP_MAX: u16 = 256;
 
-/// Runs, and messages with hashes, that are under way to another datacenter.
+/// Runs, and messages with hashes, that are under way to a distant peer.
 const FAR_AT_ONCE: usize = 16;
 
 /// The records that a run pulls from another datacenter to learn which side is ahead.
@@ -122,14 +125,13 @@ pub(crate) fn takes_at_most(
     (!interval.is_zero()).then(|| ((interval + waits) * turns).saturating_add(moves))
 }
 
-/// Runs rounds with one peer until dropped. All peers share `outgoing`. `message_max` caps a message's lifetime.
-/// `registers` is there if `anti_entropy` compares registers.
+/// Runs rounds with one peer until dropped. All peers share `outgoing`. `registers` is there if `anti_entropy`
+/// compares registers.
 pub(crate) async fn run(
     owners: Rc<Owners>,
     (anti_entropy, registers): (Rc<AntiEntropy>, Option<Rc<Registers>>),
     outgoing: Rc<Mutex<()>>,
     server: ServerIndex,
-    message_max: Duration,
 ) {
     let pair = anti_entropy.with(server);
     let peers = &owners.peers;
@@ -168,7 +170,6 @@ pub(crate) async fn run(
                 server,
                 pair,
                 turns: &turns,
-                record_max: RECORD_MAX.min(message_max),
                 records: Records::new(has_failed),
                 unwanted: &unwanted,
                 has_left_out: Cell::new(false),
@@ -233,7 +234,6 @@ struct Round<'a> {
     server: ServerIndex,
     pair: &'a Pair,
     turns: &'a Turns,
-    record_max: Duration,
     records: Records,
     unwanted: &'a RefCell<Unwanted>,
     /// Whether a record was skipped because one side could not send or accept it.
@@ -295,13 +295,17 @@ impl Round<'_> {
         }
     }
 
+    fn is_distant(&self) -> bool {
+        self.owners.peers.is_distant(self.server)
+    }
+
     /// The most equal partitions between two that differ in one run.
     fn gap_max(&self) -> u16 {
         let (ring, totals) = (&self.owners.peers.ring, self.owners.replica.totals());
         let owned = (PARTITIONS * ring.copies() / ring.servers().len()) as u64;
         let gap =
             u16::try_from(FAR_GAP_KEYS * owned / (totals.keys + totals.tombstones + 1)).unwrap_or(u16::MAX);
-        if self.pair.is_far { gap.clamp(GAP_MAX, FAR_GAP_MAX) } else { GAP_MAX }
+        if self.is_distant() { gap.clamp(GAP_MAX, FAR_GAP_MAX) } else { GAP_MAX }
     }
 
     /// Repairs the differences within some of the shared partitions.
@@ -328,7 +332,7 @@ impl Round<'_> {
             self.pair.differing.set(self.pair.differing.get().saturating_sub(run.len()));
             Ok(())
         });
-        let at_once = if self.pair.is_far { FAR_AT_ONCE } else { RUNS_AT_ONCE };
+        let at_once = if self.is_distant() { FAR_AT_ONCE } else { RUNS_AT_ONCE };
         self.records.finish(stream::iter(compared).buffer_unordered(at_once)).await
     }
 
@@ -356,7 +360,7 @@ impl Round<'_> {
             let RepairAnswer::Differing(digits) = answer else { return Err(unexpected(&answer)) };
             Ok(Vec::from_iter(digits.into_iter().filter_map(|digits| Node::new(level, digits))))
         };
-        let at_once = if self.pair.is_far && !self.records.is_narrow.get() { FAR_AT_ONCE } else { 1 };
+        let at_once = if self.is_distant() && !self.records.is_narrow.get() { FAR_AT_ONCE } else { 1 };
         stream::iter(nodes.chunks(NODES_MAX)).map(&compare).buffered(at_once).try_concat().await
     }
 
@@ -386,7 +390,7 @@ impl Round<'_> {
                 let (mut both, only_theirs): (Vec<Bytes>, Vec<Bytes>) = theirs.iter().cloned().partition(has);
                 self.send_all(yours.difference(&theirs).cloned().collect()).await?;
                 self.bring_all(only_theirs).await?;
-                if self.pair.is_far && self.is_ahead.get().is_none() {
+                if self.is_distant() && self.is_ahead.get().is_none() {
                     self.exchange_both(both.split_off(both.len().saturating_sub(SAMPLE_LEN))).await?;
                 }
                 if self.is_ahead.get() == Some(true) && !has_pushed && !both.is_empty() {
@@ -410,13 +414,20 @@ impl Round<'_> {
 
     /// Asks the peer. Retries for a while if it is overloaded or busy with a third server.
     async fn ask(&self, compare: Compare) -> Result<RepairAnswer, Halt> {
+        let hashes = match &compare {
+            Compare::Hashes { nodes, .. } => nodes.len(),
+            Compare::Keys { entries, .. } => entries.len(),
+            Compare::Done => 0,
+        };
+        let work_max = if self.pair.is_far { self.owners.call_max } else { COMPARE_MAX };
+        let transfer = Transfer { to: self.server, len: hashes * HASH_LEN, work_max };
         let asked = || async {
-            let deadline = Instant::now() + if self.pair.is_far { self.owners.call_max } else { COMPARE_MAX };
             let ask = match self.registers {
                 Some(_) => Ask::Register(RegisterAsk::Compare(compare.clone())),
                 None => Ask::Repair(compare.clone()),
             };
-            let answer = self.owners.peers.ask(self.server, ask, deadline).await?;
+            let call = async |deadline| self.owners.peers.ask(self.server, ask, deadline).await;
+            let answer = self.owners.peers.transfer(transfer, call).await?;
             let ReplicaAnswer::Repair(answer) = answer else { return Err(another_question()) };
             Ok(answer)
         };

@@ -1,5 +1,5 @@
 //! Transfers differing records: in batches if only one side has the key, and one by one if both do.
-//! Between datacenters all go in batches, and spread on the other side. Registers are settled instead.
+//! With a distant peer all go in batches, and in another datacenter they spread. Registers are settled instead.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -20,8 +20,8 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
 use super::{Halt, Round};
-use crate::owners::{Copy, Owners, read_record};
-use crate::peers::another_question;
+use crate::owners::{Copy, Owners, len_of, read_record};
+use crate::peers::{Transfer, another_question};
 use crate::register::Registers;
 
 /// Backoff while the peer is overloaded.
@@ -41,9 +41,10 @@ impl Round<'_> {
         while !rest_of_keys.is_empty() {
             let place = self.records.places.acquire_many(MANY).await.map_err(|_| Halt::Over)?;
             let replica = &self.owners.replica;
-            let in_use: Vec<_> =
-                rest_of_keys.iter().take(RECORDS_MAX).map(|key| replica.in_use().begin(key)).collect();
-            let (entries, len) = replica.fetch_many(rest_of_keys).await?;
+            let batch = self.next_batch(rest_of_keys);
+            let in_use: Vec<_> = batch.iter().map(|key| replica.in_use().begin(key)).collect();
+            let (entries, len) = replica.fetch_many(batch).await?;
+            self.note_lengths(&entries);
             self.anti_entropy.pace.spend(cost(&entries)).await;
             let merged = self.patiently(|| self.merge_many(&entries)).await?;
             drop((place, in_use));
@@ -64,7 +65,7 @@ impl Round<'_> {
 
     /// Leaves both servers with the merges of their records.
     pub(super) async fn exchange_both(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
-        if !self.pair.is_far || keys.is_empty() {
+        if !self.is_distant() || keys.is_empty() {
             return self.exchange_each(&keys).await;
         }
         let mut theirs = BTreeMap::new();
@@ -87,11 +88,12 @@ impl Round<'_> {
         let mut rest_of_keys = keys;
         while !rest_of_keys.is_empty() {
             let place = self.records.places.acquire_many(MANY).await.map_err(|_| Halt::Over)?;
-            let asked = &rest_of_keys[..rest_of_keys.len().min(RECORDS_MAX)];
+            let asked = self.next_batch(rest_of_keys);
             let in_use: Vec<_> = asked.iter().map(|key| self.owners.replica.in_use().begin(key)).collect();
             let Some((entries, len)) = self.patiently(|| self.fetch_many(asked)).await? else {
                 return Ok(());
             };
+            self.note_lengths(&entries);
             self.anti_entropy.pace.spend(cost(&entries)).await;
             let moved = entries.len() as u64;
             let (terms, forever) = (self.owners.catch_up(), Lease::unlimited());
@@ -114,9 +116,19 @@ impl Round<'_> {
         Ok(())
     }
 
+    /// The first keys, as many as should go in one message.
+    fn next_batch<'k>(&self, keys: &'k [Bytes]) -> &'k [Bytes] {
+        let records_max = self.owners.peers.window(self.server).records_per_message().min(RECORDS_MAX);
+        &keys[..keys.len().min(records_max)]
+    }
+
+    fn note_lengths(&self, entries: &[Entry]) {
+        self.owners.peers.window(self.server).saw_records(entries.len(), len_of(entries));
+    }
+
     /// Passes records from another datacenter on to the near owners. One that misses them finds that in its own rounds.
     async fn spread(&self, entries: &[Entry]) {
-        let (owners, deadline) = (self.owners, Instant::now() + self.record_max);
+        let (owners, deadline) = (self.owners, Instant::now() + self.owners.call_max);
         let shares =
             owners.near_shares(entries, 0).into_iter().filter(|(owner, _)| owners.peers.is_up(*owner));
         join_all(shares.map(|(owner, share)| owners.merge_many(owner, share, owners.catch_up(), deadline)))
@@ -196,34 +208,49 @@ impl Round<'_> {
     }
 
     async fn fetch(&self, key: &Bytes, known: (EntryHash, &Record)) -> Result<Record, OwnerAnswer> {
-        let _permit = self.records.one_by_one().await?;
-        let deadline = Instant::now() + self.record_max;
-        match self.owners.fetch(self.server, key.clone(), known, deadline).await? {
+        let fetch = async |deadline| self.owners.fetch(self.server, key.clone(), known, deadline).await;
+        // The two records are probably alike.
+        match self.transfer(known.1.value_len(), fetch).await? {
             Copy::Whole(record) => Ok(record),
             Copy::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
         }
     }
 
     async fn merge(&self, key: &Bytes, record: &Bytes) -> Result<(), OwnerAnswer> {
-        let _permit = self.records.one_by_one().await?;
-        let deadline = Instant::now() + self.record_max;
-        let merged = self.owners.merge(self.server, key.clone(), record.clone(), Terms::BACKGROUND, deadline);
-        merged.await.map(drop)
+        let merge = async |deadline| {
+            self.owners.merge(self.server, key.clone(), record.clone(), Terms::BACKGROUND, deadline).await
+        };
+        self.transfer(record.len(), merge).await.map(drop)
     }
 
     async fn merge_many(&self, entries: &[Entry]) -> Result<(), OwnerAnswer> {
         let _permit = self.records.one_by_one().await?;
-        let deadline = Instant::now() + self.record_max;
-        self.owners.deliver(self.server, entries.to_vec(), self.owners.catch_up(), deadline).await
+        self.owners.deliver(self.server, entries.to_vec(), self.owners.catch_up(), self.owners.call_max).await
     }
 
     /// Also returns how many of the keys the reply covers.
     async fn fetch_many(&self, keys: &[Bytes]) -> Result<(Vec<Entry>, usize), OwnerAnswer> {
         let _permit = self.records.one_by_one().await?;
-        let deadline = Instant::now() + self.record_max;
-        let answer = self.owners.peers.ask(self.server, Ask::FetchMany(keys.to_vec()), deadline).await?;
+        let peers = &self.owners.peers;
+        let transfer = Transfer {
+            to: self.server,
+            len: peers.window(self.server).len_of(keys.len()),
+            work_max: peers.fetch_max(self.server, self.owners.call_max),
+        };
+        let fetch = async |deadline| peers.ask(self.server, Ask::FetchMany(keys.to_vec()), deadline).await;
+        let answer = peers.transfer(transfer, fetch).await?;
         let ReplicaAnswer::Many { entries, keys } = answer else { return Err(another_question()) };
         Ok((entries, usize::try_from(keys).unwrap_or(usize::MAX)))
+    }
+
+    async fn transfer<A>(
+        &self,
+        len: usize,
+        call: impl AsyncFnOnce(Instant) -> Result<A, OwnerAnswer>,
+    ) -> Result<A, OwnerAnswer> {
+        let _permit = self.records.one_by_one().await?;
+        let transfer = Transfer { to: self.server, len, work_max: self.owners.call_max };
+        self.owners.peers.transfer(transfer, call).await
     }
 
     /// Retries while the peer is overloaded, and serializes later transfers. `None` means a permanent refusal.

@@ -1,7 +1,7 @@
 //! Sends the record of an answered put to the owners outside its scope, once to each datacenter.
 //!
 //! The records of a tick share messages. One that cannot go now, or is not acknowledged, becomes a single hint for its
-//! whole datacenter.
+//! whole datacenter. So does one that would only add to the queue of a congested link.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,13 +14,14 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::Entry;
 use dkvs_replica::{Terms, UnderWay};
 use futures::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::hints::{Missed, RETRY_SOON};
 use super::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX};
 use crate::datacenters::lag::Crossing;
+use crate::peers::Transfer;
 
-/// The time until an unacknowledged record becomes a hint.
+/// The time until a record becomes a hint, if its relay acknowledges nothing.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// Relays get this part of the port's calls, so that a silent datacenter leaves the rest to local requests.
@@ -112,7 +113,7 @@ impl Coordinator {
     }
 
     async fn send_or_keep(self: &Rc<Self>, message: Packed<(ServerIndex, Terms), Leaving>) {
-        let (Packed { key: (receiver, terms), items, .. }, peers) = (message, &self.owners.peers);
+        let (Packed { key: (receiver, terms), items, bytes: len, .. }, peers) = (message, &self.owners.peers);
         let entry = |Leaving { missed, .. }: &Leaving| Entry {
             key: missed.key.clone(),
             record: missed.record.clone(),
@@ -121,11 +122,11 @@ impl Coordinator {
         if receiver == peers.me {
             return self.relay_here(entries(), terms).await;
         }
-        if let Some(_call) = peers.is_up(receiver).then(|| self.outbox.calls.try_take(1)).flatten() {
-            let deadline = Instant::now() + ANSWER_MAX.min(self.owners.call_max);
-            let relayed =
-                self.stopping.run_until_cancelled(self.owners.relay(receiver, entries(), terms, deadline));
-            if let Some(Ok(_)) = relayed.await {
+        let may_go = peers.is_up(receiver) && !peers.window(receiver).is_congested();
+        if let Some(_call) = may_go.then(|| self.outbox.calls.try_take(1)).flatten() {
+            let relay = async |deadline| self.owners.relay(receiver, entries(), terms, deadline).await;
+            let relayed = peers.transfer_now(Transfer { to: receiver, len, work_max: ANSWER_MAX }, relay);
+            if let Some(Ok(_)) = self.stopping.run_until_cancelled(relayed).await {
                 return;
             }
         }

@@ -25,11 +25,8 @@ use tokio::time::Instant;
 use crate::hinted_handoff::{self, Delivery, Pass};
 use crate::owners::Owners;
 
-/// Pages of hints under way to one target. They fill a link of 100 ms with 10 MB a second.
+/// Pages of hints that are read ahead for one target. The window of the path decides how much of them is under way.
 const PAGES_AT_ONCE: usize = 16;
-
-/// A message takes no more records beyond this size, and so fits a link.
-const MESSAGE_LEN_MAX: usize = 256 << 10;
 
 /// One pass over the hints for a far server.
 struct FarPass<'a> {
@@ -82,7 +79,7 @@ impl FarPass<'_> {
         let Owners { peers, replica, .. } = &**self.owners;
         let _in_use: Vec<_> = page.iter().map(|(key, _)| replica.in_use().begin(key)).collect();
         let routes = try_join_all(page.iter().map(|(key, hint)| self.route(key, hint.as_ref()))).await?;
-        let capacity = Capacity { bytes: MESSAGE_LEN_MAX, ..Capacity::UNLIMITED };
+        let capacity = Capacity { bytes: peers.window(self.server).message_len(), ..Capacity::UNLIMITED };
         let (mut packer, mut alone) = (Packer::default(), Vec::new());
         for ((key, hint), route) in page.into_iter().zip(routes) {
             match (route, hint) {
@@ -98,6 +95,9 @@ impl FarPass<'_> {
         let mut worst = Delivery::Done;
         for message in packer {
             worst = worst.max(self.send(message).await?);
+            if worst == Delivery::GiveUp {
+                return Ok(worst);
+            }
         }
         for (key, hint) in alone {
             let may_go =
@@ -146,8 +146,8 @@ impl FarPass<'_> {
     async fn send(&self, message: Packed<(ServerIndex, Terms), Carried>) -> Result<Delivery, ReplicaError> {
         let (Packed { key: (relay, terms), items, .. }, replica) = (message, &self.owners.replica);
         let entries = items.iter().map(|carried| carried.entry.clone()).collect();
-        match self.owners.relay(relay, entries, terms, Instant::now() + self.owners.call_max).await {
-            Ok(_) => {}
+        match self.owners.deliver(relay, entries, terms, self.owners.call_max).await {
+            Ok(()) => items.iter().for_each(|sent| self.owners.peers.far.caught_up(sent.entry.record.len())),
             Err(OwnerAnswer::Refused(Refusal::Invalid(_) | Refusal::TooLong { .. })) => {
                 let mut worst = Delivery::Done;
                 for Carried { entry: Entry { key, .. }, .. } in items {

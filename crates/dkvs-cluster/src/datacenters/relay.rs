@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::coordinator::hints::Missed;
 use crate::coordinator::{CALL_LEN, Coordinator};
-use crate::owners::Relayed;
+use crate::owners::{Relayed, len_of};
 
 /// How long the answer waits for other owners after the relay's own commit.
 const PATIENCE: Duration = Duration::from_millis(50);
@@ -40,9 +40,7 @@ impl Coordinator {
         let _in_use: Vec<_> =
             entries.iter().map(|entry| replica.in_use().begin_passing_on(&entry.key)).collect();
         let shares = owners.near_shares(&entries, terms.copies);
-        let len = |entry: &Entry| entry.key.len() + entry.record.len();
-        let permit =
-            self.background_bytes.try_take(shares.len() * CALL_LEN + entries.iter().map(len).sum::<usize>());
+        let permit = self.background_bytes.try_take(shares.len() * CALL_LEN + len_of(&entries));
         // The own merge checks lease and records first.
         let Merged { missed, commit } = match owners.merge_received(from, entries, terms, &lease).await {
             Ok(merged) => merged,

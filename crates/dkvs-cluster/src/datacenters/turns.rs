@@ -8,8 +8,8 @@
 //!               hints, and the   the first owners of each side   every pair compares
 //!               own datacenter   compare their partitions        all that it shares
 //! ```
-//! What crosses is relayed, so little is left for the last step. Only that one settles a pair. A new datacenter has
-//! nothing to wait for, so its first owners begin at once.
+//! What crosses is relayed, so little is left for the last step. Only that one settles a pair, and in a small cluster it
+//! waits for all servers to be quiet. A new datacenter has nothing to wait for, so its first owners begin at once.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -19,6 +19,7 @@ use dkvs_core::ring::placement::{is_in_new_datacenter, led_partitions};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::peers::{Peers, another_question};
@@ -57,12 +58,25 @@ impl Turns {
         if ours < if may_lead { LEAD_AFTER } else { ALL_AFTER } {
             return Ok(Turn::Nothing);
         }
-        let answer = peers.ask(far, Ask::Quiet, Instant::now() + ANSWER_MAX).await?;
-        let ReplicaAnswer::Quiet(theirs_ms) = answer else { return Err(another_question()) };
-        Ok(match ours.min(Duration::from_millis(theirs_ms.into())) {
-            quiet if quiet >= ALL_AFTER => Turn::All,
-            quiet if quiet >= LEAD_AFTER && may_lead => Turn::Led(led_partitions(ring, me, far)),
-            _ => Turn::Nothing,
+        let pair = ours.min(quiet_for(peers, far).await?);
+        // Other pairs may still be moving the same records. In a large cluster, few of them share any.
+        let others = peers.others().filter(|&other| other != far && peers.is_up(other));
+        let others = others.filter(|_| pair >= ALL_AFTER && !peers.is_large());
+        let theirs = join_all(others.map(|other| quiet_for(peers, other))).await;
+        let all = theirs.into_iter().flatten().fold(pair, Duration::min);
+        Ok(if all >= ALL_AFTER {
+            Turn::All
+        } else if pair >= LEAD_AFTER && may_lead {
+            Turn::Led(led_partitions(ring, me, far))
+        } else {
+            Turn::Nothing
         })
     }
+}
+
+/// How long ago another server was catching up.
+async fn quiet_for(peers: &Peers, server: ServerIndex) -> Result<Duration, OwnerAnswer> {
+    let answer = peers.ask(server, Ask::Quiet, Instant::now() + ANSWER_MAX).await?;
+    let ReplicaAnswer::Quiet(ms) = answer else { return Err(another_question()) };
+    Ok(Duration::from_millis(ms.into()))
 }

@@ -10,11 +10,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::Peers;
 
-/// A server is *catching up* while hints and anti-entropy bring it so many records, or bytes, within a second. Less
-/// than that is the usual noise.
+/// A server is *catching up* while hints and anti-entropy move so many records, or bytes, within a second. Less than
+/// that is the usual noise.
 const CATCH_UP_RECORDS: usize = 64;
-const CATCH_UP_BYTES: usize = 4 << 20;
+const CATCH_UP_BYTES: usize = 64 << 10;
 const CATCH_UP_WINDOW: Duration = Duration::from_secs(1);
+
+/// From this round trip on, fewer round trips are worth more bytes.
+const DISTANT: Duration = Duration::from_millis(20);
 
 /// How long other relays are preferred to one that has failed.
 const SHUNNED: Duration = Duration::from_secs(5);
@@ -41,7 +44,7 @@ impl Far {
         }
     }
 
-    /// Counts a record that a hint or anti-entropy has brought.
+    /// Counts a record that a hint or anti-entropy has brought, or that a hint has taken across.
     pub(crate) fn caught_up(&self, len: usize) {
         let (now, window) = (Instant::now(), self.window.get());
         let (start, records, bytes) = if now < window.0 + CATCH_UP_WINDOW { window } else { (now, 0, 0) };
@@ -49,6 +52,10 @@ impl Far {
         if records + 1 >= CATCH_UP_RECORDS || bytes + len >= CATCH_UP_BYTES {
             self.busy.set(now);
         }
+    }
+
+    pub(super) fn note_busy(&self) {
+        self.busy.set(Instant::now());
     }
 
     pub(crate) fn quiet_for(&self) -> Duration {
@@ -60,6 +67,11 @@ impl Peers {
     /// Whether a server is in another datacenter.
     pub(crate) fn is_far(&self, server: ServerIndex) -> bool {
         self.ring.is_far(self.me, server)
+    }
+
+    /// Whether a round trip to a server is long, even if the ring names no datacenters.
+    pub(crate) fn is_distant(&self, server: ServerIndex) -> bool {
+        self.is_far(server) || self.distance(server) >= DISTANT
     }
 
     /// The name of a far server's datacenter.

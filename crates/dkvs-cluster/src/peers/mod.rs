@@ -7,6 +7,8 @@ mod failure_detector;
 pub(crate) mod far;
 mod neighbors;
 mod pings;
+mod transfer;
+mod window;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -33,11 +35,17 @@ use self::failure_detector::outcome;
 use self::far::Far;
 pub(crate) use self::neighbors::TURN_PINGS;
 use self::pings::PingState;
+pub(crate) use self::transfer::Transfer;
+use self::window::Window;
 use crate::deadline::CallDeadline;
 use crate::exclusion::Exclusion;
 
-/// Wakes the background tasks that serve one peer.
-#[derive(Debug, Default)]
+/// A call with a long message may take so many round trips: to announce it, to connect, to shake hands, and two for TCP
+/// to gain speed.
+const CALL_ROUND_TRIPS: u32 = 5;
+
+/// The state of the background tasks that serve one peer.
+#[derive(Default)]
 pub(crate) struct Work {
     /// The peer is up again, or has a new hint.
     pub(crate) hinted_handoff: Notify,
@@ -48,6 +56,10 @@ pub(crate) struct Work {
     pings: PingState,
     /// When it last failed to relay records.
     pub(crate) failed_as_relay: Cell<Option<Instant>>,
+    /// When it last answered a [`Transfer`].
+    transferred_at: Cell<Option<Instant>>,
+    /// See [`Peers::window`].
+    window: Window,
 }
 
 /// A round of anti-entropy that does not wait for its turn. One is due at the start, and it stays due on the next ring.
@@ -94,6 +106,8 @@ pub(crate) struct Peers {
     /// Cancelled when this server leaves the ring.
     pub(crate) over: CancellationToken,
     ping_interval: Duration,
+    /// No message may live longer, because tombstone GC waits only so long for it.
+    lease_max: Duration,
     start: Instant,
 }
 
@@ -104,6 +118,7 @@ impl Peers {
         endpoint: Endpoint,
         addresses: Addresses,
         ping_interval: Duration,
+        lease_max: Duration,
     ) -> Self {
         let servers = ring.servers().len();
         Self {
@@ -127,6 +142,7 @@ impl Peers {
             exclusion: Cell::new(None),
             over: CancellationToken::new(),
             ping_interval,
+            lease_max,
             start: Instant::now(),
         }
     }
@@ -136,7 +152,7 @@ impl Peers {
         let before = self.ring.servers();
         let places = ring.servers().iter().map(|entry| before.position(&entry.name));
         let detector = RefCell::new(self.detector.borrow().moved(places, self.now()));
-        let next = Self::new(ring, me, self.endpoint.clone(), addresses, self.ping_interval);
+        let next = Self::new(ring, me, self.endpoint.clone(), addresses, self.ping_interval, self.lease_max);
         for server in next.others().filter(|_| next.is_large()) {
             let Some(earlier) = before.position(next.name(server)) else { continue };
             let (work, earlier) = (next.work(server), self.work(earlier));
@@ -213,14 +229,28 @@ impl Peers {
         self.start.elapsed()
     }
 
-    /// Calls a peer. An error has the form in which clients are told of it.
+    /// The shortest recent round trip to a peer. Zero until it is measured.
+    pub(crate) fn distance(&self, server: ServerIndex) -> Duration {
+        self.addresses.current(server).map_or(Duration::ZERO, |address| self.endpoint.distance(address))
+    }
+
+    /// The least time that a call to a peer must be given.
+    fn time_for_distance(&self, server: ServerIndex) -> Duration {
+        (self.distance(server) * CALL_ROUND_TRIPS).min(self.lease_max)
+    }
+
+    /// Calls a peer. A background call gets at least the time that the peer's distance needs. An error has the form in
+    /// which clients are told of it.
     pub(crate) async fn ask(
         &self,
         to: ServerIndex,
         ask: Ask,
         deadline: impl Into<CallDeadline>,
     ) -> Result<ReplicaAnswer, OwnerAnswer> {
-        let CallDeadline { at: deadline, extension } = deadline.into();
+        let CallDeadline { at: mut deadline, extension } = deadline.into();
+        if extension.is_none() {
+            deadline = deadline.max(Instant::now() + self.time_for_distance(to));
+        }
         if self.is_barred(to) && far::sends_records(&ask) {
             timeout_at(deadline, self.far.confirmed.cancelled()).await.map_err(|_| OwnerAnswer::TimedOut)?;
         }

@@ -25,7 +25,7 @@ use rand::{Rng, SeedableRng};
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use super::parts::{Background, Parts};
+use super::parts::{Background, CALL_MIN, Parts};
 use crate::config::ServerConfig;
 use crate::datacenters::lag::Lags;
 use crate::dispatch::current::CurrentDispatcher;
@@ -168,7 +168,8 @@ impl ServerCore {
                 Seat::Member(me) => (Arc::new(ring), me),
                 Seat::OtherDisk | Seat::Outside => (parts.config.ring.clone(), parts.config.me),
             };
-            let peers = Peers::new(ring, me, endpoint, addresses, ping_interval);
+            let lease_max = parts.config.timeout_max.max(CALL_MIN);
+            let peers = Peers::new(ring, me, endpoint, addresses, ping_interval, lease_max);
             if start == Start::New {
                 // Nobody has a count for a new disk.
                 peers.far.confirmed.cancel();

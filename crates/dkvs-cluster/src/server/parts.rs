@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// Bounds of the timeout of a background call with records. No message may outlive `timeout_max` or a second.
-const CALL_MIN: Duration = Duration::from_secs(1);
+pub(super) const CALL_MIN: Duration = Duration::from_secs(1);
 const CALL_MAX: Duration = Duration::from_secs(5);
 
 /// The time between two notes of the lag of other datacenters.
@@ -198,13 +198,7 @@ impl Parts {
             for server in owners.peers.others() {
                 let outgoing = if owners.peers.is_far(server) { &far } else { &near };
                 let (compared, outgoing) = (compared.clone(), outgoing.clone());
-                background.spawn_local(anti_entropy::run(
-                    owners.clone(),
-                    compared,
-                    outgoing,
-                    server,
-                    config.timeout_max,
-                ));
+                background.spawn_local(anti_entropy::run(owners.clone(), compared, outgoing, server));
             }
         }
         background

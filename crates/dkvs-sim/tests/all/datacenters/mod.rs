@@ -4,6 +4,7 @@
 mod sites;
 
 mod failover;
+mod links;
 mod membership;
 mod redis;
 mod replication;

@@ -6,7 +6,7 @@ use dkvs_testkit::network::Link;
 use tokio::io::AsyncReadExt;
 use tokio::time::sleep;
 
-use super::sites::{EU, FAR, SECOND, US, VALUE_LEN, is_near, run, timed};
+use super::sites::{EU, FAR, SECOND, US, VALUE_LEN, is_near, load, run, timed, until_keys};
 use crate::fleet::ask;
 
 #[test]
@@ -91,6 +91,39 @@ fn sentinel_names_the_front_ends_of_the_own_datacenter_first() -> Result<()> {
             [true, true, false, false, false],
             "{reply}"
         );
+        Ok(())
+    })
+}
+
+#[test]
+fn of_refreshes_on_both_sides_of_a_cut_the_longer_one_wins() -> Result<()> {
+    for seconds in [[30, 3_000], [3_000, 30]] {
+        run(async |fleet| {
+            let mut sides = [fleet.connect(EU), fleet.connect(US)];
+            ask(&mut sides[0], "SET session 1 EX 100").await?;
+            sleep(SECOND).await;
+            fleet.link_sites(Link::Cut);
+            for (redis, seconds) in sides.iter_mut().zip(seconds) {
+                assert_eq!(ask(redis, &format!("EXPIRE session {seconds}")).await?, ":1");
+            }
+            fleet.link_sites(FAR);
+            sleep(60 * SECOND).await;
+            for redis in &mut sides {
+                assert_eq!(ask(redis, "GET session").await?, "$1\r\n1", "{seconds:?}");
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn info_counts_a_key_once() -> Result<()> {
+    run(async |fleet| {
+        load(fleet.client(EU), 0..100).await?;
+        until_keys(fleet, 0..6, 100).await?;
+        let info = ask(&mut fleet.connect(US), "INFO keyspace").await?;
+        assert!(info.contains("db0:keys=100,"), "{info}");
         Ok(())
     })
 }

@@ -1,0 +1,120 @@
+//! Calls that move records in the background, at whatever speed their path has.
+//!
+//! No fixed timeout suits both a rack and a congested link between continents. So such a call has the longest lease
+//! that any message may have, and a share of its path's [`Window`]. It is given up early only if its server is down, or
+//! has stopped making progress: each answer to any transfer starts the wait anew.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use dkvs_core::membership::failure_detector::{CallEnd, Liveness};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::message::client::OwnerAnswer;
+use tokio::time::{Instant, timeout_at};
+
+use super::Peers;
+use super::window::{Share, Window};
+
+/// Until answers show otherwise, a path is taken to move so many bytes a second or more.
+const BYTES_PER_S_MIN: f64 = 16e3;
+
+/// How often a call that waits looks whether its server is down.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// A shorter call that is late says nothing about the speed of its path.
+const LONG_LEN: usize = 8 << 10;
+
+/// One call with records.
+#[derive(Clone, Copy)]
+pub(crate) struct Transfer {
+    pub(crate) to: ServerIndex,
+    /// The bytes of its records, in either direction.
+    pub(crate) len: usize,
+    /// How long the server may take for it, apart from the time on the path.
+    pub(crate) work_max: Duration,
+}
+
+impl Peers {
+    /// The `work_max` of a call that fetches records. Their length is only a guess, and a distant path may be narrow.
+    pub(crate) fn fetch_max(&self, from: ServerIndex, work_max: Duration) -> Duration {
+        if self.is_distant(from) { self.lease_max } else { work_max }
+    }
+
+    /// The window of the path to a server. The servers of another datacenter share one.
+    pub(crate) fn window(&self, to: ServerIndex) -> &Window {
+        let is_on_path = |&other: &ServerIndex| !self.ring.is_far(other, to);
+        let first = self.is_far(to).then(|| self.ring.servers().indices().find(is_on_path)).flatten();
+        &self.work(first.unwrap_or(to)).window
+    }
+
+    /// Makes a call when the window has room for it. `call` gets the deadline.
+    pub(crate) async fn transfer<A>(
+        &self,
+        transfer: Transfer,
+        call: impl AsyncFnOnce(Instant) -> Result<A, OwnerAnswer>,
+    ) -> Result<A, OwnerAnswer> {
+        let share = self.window(transfer.to).enter(transfer.len).await;
+        self.follow_progress(transfer, share, call).await
+    }
+
+    /// Like [`Self::transfer`], ahead of all that wait for the window.
+    pub(crate) async fn transfer_now<A>(
+        &self,
+        transfer: Transfer,
+        call: impl AsyncFnOnce(Instant) -> Result<A, OwnerAnswer>,
+    ) -> Result<A, OwnerAnswer> {
+        let share = self.window(transfer.to).take(transfer.len);
+        self.follow_progress(transfer, share, call).await
+    }
+
+    async fn follow_progress<A>(
+        &self,
+        transfer: Transfer,
+        share: Share<'_>,
+        call: impl AsyncFnOnce(Instant) -> Result<A, OwnerAnswer>,
+    ) -> Result<A, OwnerAnswer> {
+        let to = transfer.to;
+        let began = Instant::now();
+        let mut answer = pin!(call(began + self.lease_max));
+        loop {
+            let stalls_at = self.stalls_at(transfer, began);
+            if Instant::now() >= stalls_at || began.elapsed() >= LOOK && self.is_down(to) {
+                break;
+            }
+            match timeout_at(stalls_at.min(Instant::now() + LOOK), &mut answer).await {
+                Ok(Ok(answer)) => {
+                    self.work(to).transferred_at.set(Some(Instant::now()));
+                    share.answered(began.elapsed(), self.distance(to));
+                    return Ok(answer);
+                }
+                Ok(Err(OwnerAnswer::TimedOut)) => break,
+                Ok(Err(reason)) => return Err(reason),
+                Err(_) => self.note_waiting(transfer, began),
+            }
+        }
+        self.note(to, began - self.start, CallEnd::Unanswered);
+        self.work(to).failed_as_relay.set(Some(Instant::now()));
+        if self.is_up(to) {
+            share.stalled(began.elapsed());
+        }
+        Err(OwnerAnswer::TimedOut)
+    }
+
+    /// When a call is given up, unless its server answers another one first.
+    fn stalls_at(&self, Transfer { to, len, work_max }: Transfer, began: Instant) -> Instant {
+        let progressed_at = self.work(to).transferred_at.get().map_or(began, |at| at.max(began));
+        let on_path = Duration::from_secs_f64(len as f64 / BYTES_PER_S_MIN) + self.time_for_distance(to);
+        progressed_at + work_max + on_path.max(2 * self.window(to).slowest())
+    }
+
+    /// On a narrow link, seconds may pass between two records that arrive. The server is catching up meanwhile too.
+    fn note_waiting(&self, Transfer { to, len, .. }: Transfer, began: Instant) {
+        if self.is_far(to) && len >= LONG_LEN && began.elapsed() > 2 * self.distance(to) {
+            self.far.note_busy();
+        }
+    }
+
+    fn is_down(&self, server: ServerIndex) -> bool {
+        self.detector.borrow().view(server).liveness == Liveness::Down
+    }
+}
