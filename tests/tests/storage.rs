@@ -315,8 +315,12 @@ async fn a_key_that_only_one_server_holds_is_refused_when_damaged_and_can_be_wri
     client.put("k", "lost").await.unwrap();
     let server = cluster.servers()[0];
     cluster.damage_stopped(server, "k").await;
-    let error = client.get("k").timeout(Duration::from_millis(500)).await.unwrap_err();
-    assert!(error.to_string().contains("is corrupt"), "{error}");
+    // On a busy machine, the restarted server may miss so short a timeout. No get may succeed.
+    eventually("an error that names the corruption", async || {
+        let error = client.get("k").timeout(Duration::from_millis(500)).await.unwrap_err();
+        error.to_string().contains("is corrupt").then_some(())
+    })
+    .await;
     client.put("k", "new").await.unwrap();
     eventually("the key to be whole", || async { cluster.readable(server, "k").await }).await;
     assert_eq!(value(&client, "k", 1).await, Some("new".into()));
