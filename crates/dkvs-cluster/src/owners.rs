@@ -153,9 +153,9 @@ impl Owners {
         self.lags.begin(self.peers.far_datacenter(to)?, since)
     }
 
-    /// Empty for an excluded server, whose disk may not be the one that has taken the writes.
+    /// Empty while the server serves nobody: its disk may not be the one that has taken the writes.
     pub(crate) fn lag(&self) -> Vec<LagReport> {
-        if self.peers.exclusion.get().is_some() {
+        if self.peers.exclusion.get().is_some() || self.peers.far.views_awaited_since.get().is_some() {
             return Vec::new();
         }
         self.lags.report(|target| self.replica.hints_for(target).hints > 0)

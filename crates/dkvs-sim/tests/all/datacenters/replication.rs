@@ -121,6 +121,7 @@ fn a_datacenter_on_empty_disks_does_not_take_itself_for_a_new_cluster() -> Resul
             let (_, reports) = fleet.client(US).health(SECOND).await;
             let health = reports[usize::from(US)].health.clone()?;
             assert_eq!(health.state, dkvs::HealthState::EmptyDisk, "{link:?}");
+            assert!(reports[usize::from(US)].lags.is_empty(), "{link:?}");
             Ok(())
         })?;
     }
