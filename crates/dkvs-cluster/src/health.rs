@@ -32,6 +32,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
+use crate::datacenters::witness;
 use crate::exclusion::Exclusion;
 use crate::owners::Owners;
 use crate::peers::Peers;
@@ -41,9 +42,6 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// A commit that takes longer means that the disk hangs.
 const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
-
-/// The datacenters of a new cluster may start so far apart without a warning.
-const FAR_VIEWS_TIME: Duration = Duration::from_secs(5);
 
 /// A certificate with less than 14 days left is reported as expiring.
 const CERTIFICATE_LEFT_MS_MIN: u64 = 14 * 86_400_000;
@@ -143,8 +141,7 @@ impl Monitor {
         let overdue_witnesses = self.registers.overdue_witnesses();
         let facts = Facts {
             exclusion: peers.exclusion.get().filter(|_| !is_joining),
-            awaits_far_views: peers.exclusion.get().is_none()
-                && peers.far.views_awaited_since.get().is_some_and(|since| since.elapsed() > FAR_VIEWS_TIME),
+            awaits_far_views: peers.exclusion.get().is_none() && peers.far.are_views_overdue(),
             store_failure: replica.poisoned(),
             stall: replica.stalled_by(),
             commit_age: replica.commit_times.age(),
@@ -257,8 +254,7 @@ impl Facts<'_> {
         } else if let Some(why) = self.exclusion {
             excluded(why)
         } else if self.awaits_far_views {
-            let reason = "its disk is empty, and it serves nobody until a server of each other datacenter has answered";
-            Health::new(HealthState::EmptyDisk, reason)
+            Health::new(HealthState::EmptyDisk, witness::AWAITS_VIEWS)
         } else if let Some(free) = self.disk_free.filter(|free| *free < self.disk_free_min) {
             Health::disk_full(self.data_dir, free, self.disk_free_min)
         } else if certificate_left_ms == Some(0) {

@@ -5,16 +5,22 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use dkvs_auth::Role;
 use dkvs_core::ring::RingId;
 use dkvs_net::{Arrived, Responder, Service};
-use dkvs_proto::message::Request;
 use dkvs_proto::message::client::ClientRequest;
 use dkvs_proto::message::replica::{Ask, ReplicaRequest};
+use dkvs_proto::message::{Refusal, Request};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::datacenters::witness;
 use crate::dispatch::Dispatcher;
+
+/// How often a held request looks whether it should be refused.
+const LOOK: Duration = Duration::from_millis(500);
 
 pub(crate) struct CurrentDispatcher {
     dispatcher: RefCell<Rc<Dispatcher>>,
@@ -40,6 +46,17 @@ impl CurrentDispatcher {
     pub(crate) fn open(&self) {
         self.is_open.set(true);
         self.opened.cancel();
+    }
+
+    /// Fails if the server has long been waiting for another datacenter. Held requests would take all its capacity, and
+    /// it could not tell its own view to those that wait for it in turn.
+    async fn until_open(&self) -> Result<(), Refusal> {
+        while !self.dispatcher().owners.peers.far.are_views_overdue() {
+            if timeout(LOOK, self.opened.cancelled()).await.is_ok() {
+                return Ok(());
+            }
+        }
+        Err(Refusal::Storage(witness::AWAITS_VIEWS.into()))
     }
 
     /// Installs the dispatcher of the next ring. Puts in flight continue in its coordinator.
@@ -69,8 +86,10 @@ impl Service for CurrentDispatcher {
         }
         let current = self.clone();
         dispatcher.spawn(async move {
-            current.opened.cancelled().await;
-            current.dispatcher().handle(arrived, reply);
+            match current.until_open().await {
+                Ok(()) => current.dispatcher().handle(arrived, reply),
+                Err(refusal) => current.dispatcher().refuse(&arrived.request, refusal, reply),
+            }
         });
     }
 }

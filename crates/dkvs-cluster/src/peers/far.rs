@@ -19,6 +19,9 @@ const CATCH_UP_WINDOW: Duration = Duration::from_secs(1);
 /// From this round trip on, fewer round trips are worth more bytes.
 const DISTANT: Duration = Duration::from_millis(20);
 
+/// The datacenters of a new cluster may start so far apart unnoticed.
+const VIEWS_TIME: Duration = Duration::from_secs(3);
+
 /// How long other relays are preferred to one that has failed.
 const SHUNNED: Duration = Duration::from_secs(5);
 
@@ -52,6 +55,11 @@ impl Far {
         if records + 1 >= CATCH_UP_RECORDS || bytes + len >= CATCH_UP_BYTES {
             self.busy.set(now);
         }
+    }
+
+    /// Whether this empty server has waited for the other datacenters longer than a common start takes.
+    pub(crate) fn are_views_overdue(&self) -> bool {
+        self.views_awaited_since.get().is_some_and(|since| since.elapsed() > VIEWS_TIME)
     }
 
     pub(super) fn note_busy(&self) {
