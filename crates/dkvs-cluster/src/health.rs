@@ -32,10 +32,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
-use crate::datacenters::witness;
 use crate::exclusion::Exclusion;
 use crate::owners::Owners;
 use crate::peers::Peers;
+use crate::peers::far::AWAITS_VIEWS;
 use crate::register::Registers;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -254,7 +254,7 @@ impl Facts<'_> {
         } else if let Some(why) = self.exclusion {
             excluded(why)
         } else if self.awaits_far_views {
-            Health::new(HealthState::EmptyDisk, witness::AWAITS_VIEWS)
+            Health::new(HealthState::EmptyDisk, AWAITS_VIEWS)
         } else if let Some(free) = self.disk_free.filter(|free| *free < self.disk_free_min) {
             Health::disk_full(self.data_dir, free, self.disk_free_min)
         } else if certificate_left_ms == Some(0) {

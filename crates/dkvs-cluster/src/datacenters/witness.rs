@@ -15,10 +15,6 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::membership::Membership;
 
-/// Why a server in [`await_far_views`] refuses requests.
-pub(crate) const AWAITS_VIEWS: &str =
-    "its disk is empty, and it serves nobody until a server of each other datacenter has answered";
-
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The least time between two attempts.

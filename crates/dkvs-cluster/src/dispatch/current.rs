@@ -16,8 +16,8 @@ use dkvs_proto::message::{Refusal, Request};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::datacenters::witness;
 use crate::dispatch::Dispatcher;
+use crate::peers::far::AWAITS_VIEWS;
 
 /// How often a held request looks whether it should be refused.
 const LOOK: Duration = Duration::from_millis(500);
@@ -56,7 +56,7 @@ impl CurrentDispatcher {
                 return Ok(());
             }
         }
-        Err(Refusal::Storage(witness::AWAITS_VIEWS.into()))
+        Err(Refusal::Storage(AWAITS_VIEWS.into()))
     }
 
     /// Installs the dispatcher of the next ring. Puts in flight continue in its coordinator.

@@ -22,6 +22,10 @@ const DISTANT: Duration = Duration::from_millis(20);
 /// The datacenters of a new cluster may start so far apart unnoticed.
 const VIEWS_TIME: Duration = Duration::from_secs(3);
 
+/// Why a server refuses requests while the other datacenters' views are overdue.
+pub(crate) const AWAITS_VIEWS: &str =
+    "its disk is empty, and it serves nobody until a server of each other datacenter has answered";
+
 /// How long other relays are preferred to one that has failed.
 const SHUNNED: Duration = Duration::from_secs(5);
 
