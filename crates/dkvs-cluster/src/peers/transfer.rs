@@ -10,7 +10,7 @@ use std::time::Duration;
 use dkvs_core::membership::failure_detector::{CallEnd, Liveness};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::client::OwnerAnswer;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Peers;
 use super::window::{Share, Window};
@@ -65,6 +65,25 @@ impl Peers {
     ) -> Result<A, OwnerAnswer> {
         let share = self.window(transfer.to).take(transfer.len);
         self.follow_progress(transfer, share, call).await
+    }
+
+    /// Like [`Self::transfer`], for work that moves records by calls of its own, which may take several round trips.
+    pub(crate) async fn transfer_indirectly<A>(
+        &self,
+        transfer: Transfer,
+        work: impl Future<Output = A>,
+    ) -> A {
+        let share = self.window(transfer.to).enter(transfer.len).await;
+        let began = Instant::now();
+        let mut work = pin!(work);
+        let done = loop {
+            match timeout(LOOK, &mut work).await {
+                Ok(done) => break done,
+                Err(_) => self.note_waiting(transfer, began),
+            }
+        };
+        share.answered(began.elapsed(), 2 * self.distance(transfer.to));
+        done
     }
 
     async fn follow_progress<A>(

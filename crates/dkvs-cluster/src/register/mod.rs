@@ -60,8 +60,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::metrics::RegisterMetrics;
-use self::queue::Queue;
 pub(crate) use self::queue::decode;
+use self::queue::{Queue, QueuedCommand};
 use self::rollback::DiskCheck;
 use self::votes::Outbox;
 use crate::cluster_clock::ClusterClock;
@@ -83,6 +83,8 @@ pub(crate) struct Registers {
     rounds: RefCell<Rounds>,
     /// The registers that have a task.
     queues: RefCell<BTreeMap<Bytes, Queue>>,
+    /// The reproposals that are on their way to distant owners, with the commands that have joined them.
+    crossing: RefCell<BTreeMap<Bytes, Vec<QueuedCommand>>>,
     /// Indexed by `ServerIndex`.
     outboxes: Vec<Outbox>,
     disk_check: DiskCheck,
@@ -98,10 +100,20 @@ impl Registers {
         clock: Arc<ClusterClock>,
         tasks: (TaskTracker, CancellationToken),
     ) -> Self {
-        let outboxes = owners.peers.ring.servers().iter().map(|_| Outbox::default()).collect();
-        let (rounds, queues, start) = (RefCell::default(), RefCell::default(), Instant::now());
-        let disk_check = DiskCheck::new(&owners.peers.ring, &views.view());
-        Self { owners, views, config, metrics, clock, tasks, rounds, queues, outboxes, disk_check, start }
+        Self {
+            outboxes: owners.peers.ring.servers().iter().map(|_| Outbox::default()).collect(),
+            disk_check: DiskCheck::new(&owners.peers.ring, &views.view()),
+            owners,
+            views,
+            config,
+            metrics,
+            clock,
+            tasks,
+            rounds: RefCell::default(),
+            queues: RefCell::default(),
+            crossing: RefCell::default(),
+            start: Instant::now(),
+        }
     }
 
     /// The background work, until dropped.

@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::membership::features::THIRD_PROTOCOL;
-use dkvs_core::register::proposer::{Base, Promise, Proposer, ProposerStep, Tally};
+use dkvs_core::register::proposer::{Base, Promise, Proposer, ProposerStep};
 use dkvs_core::register::state::{NO_TIMEKEEPER, Now, Proposal, State};
 use dkvs_core::register::{Ballot, Round};
 use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{Outcome, Phase, Purpose, Settled, Voted};
+use dkvs_proto::message::register::{Outcome, Phase, Purpose, Settled, Vote, Voted};
 use dkvs_proto::register::Accepted;
 use futures::StreamExt;
-use futures::stream::{FuturesUnordered, Stream};
+use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::Registers;
 use super::apply::Run;
@@ -116,7 +116,8 @@ impl Registers {
                     if is_cut_off {
                         timer.as_mut().reset(deadline.min(Instant::now() + CUT_OFF_MAX));
                     }
-                    votes = self.ask_owners(group, name, &Phase::Prepare { round, known }, own_vote.take());
+                    let vote = Vote { name: name.clone(), phase: Phase::Prepare { round, known } };
+                    votes = self.ask_owners(group, &vote, own_vote.take(), deadline);
                 }
                 ProposerStep::Apply(base) => {
                     // The register may have left the cache during the first phase.
@@ -137,7 +138,8 @@ impl Registers {
                         Some(purpose) => Phase::AcceptFor(purpose, proposal.bytes().clone()),
                         None => Phase::Accept(proposal.bytes().clone()),
                     };
-                    votes = self.ask_owners(group, name, &phase, Some(own_vote));
+                    votes =
+                        self.ask_owners(group, &Vote { name: name.clone(), phase }, Some(own_vote), deadline);
                 }
                 ProposerStep::Wait => tokio::select! {
                     biased;
@@ -157,7 +159,7 @@ impl Registers {
                 ProposerStep::Answer => {
                     let (hold, reproposals) = self.answer(name, std::mem::take(commands), run);
                     if let Some(settled) = settled.filter(|_| !reproposals.is_empty()) {
-                        self.answer_reproposals(group, proposer.tally(), votes, settled, reproposals);
+                        self.answer_reproposals(name, proposer.tally(), votes, settled, reproposals);
                     }
                     return Ok(hold);
                 }
@@ -255,18 +257,19 @@ impl Registers {
     fn ask_owners(
         self: &Rc<Self>,
         group: &Group,
-        name: &Bytes,
-        phase: &Phase,
+        vote: &Vote,
         mut own: Option<OwnVote>,
+        deadline: Instant,
     ) -> FuturesUnordered<impl Future<Output = (ServerIndex, Voted)> + use<>> {
         let ask = |&owner: &ServerIndex| {
             let own = own.take_if(|_| owner == self.owners.peers.me);
-            let (registers, name, phase) = (self.clone(), name.clone(), phase.clone());
+            let registers = self.clone();
+            let vote = vote.clone();
             async move {
                 let voted = match own {
                     Some(own) => registers.once_synced(own).await,
                     None if owner == registers.owners.peers.me => Voted::Refused(Refusal::Damaged),
-                    None => registers.ask(owner, name, phase).await,
+                    None => registers.ask(owner, vote, deadline).await,
                 };
                 (owner, voted)
             }
@@ -298,35 +301,6 @@ impl Registers {
             if command.is_reproposal() { reproposals.push(command) } else { self.end(command, outcome) }
         }
         (hold, reproposals)
-    }
-
-    /// Ends the commands that want a state proposed again, once all owners that are up have answered too.
-    fn answer_reproposals(
-        self: &Rc<Self>,
-        group: &Group,
-        tally: &Tally,
-        mut votes: impl Stream<Item = (ServerIndex, Voted)> + Unpin + 'static,
-        mut settled: Settled,
-        commands: Vec<QueuedCommand>,
-    ) {
-        let peers = &self.owners.peers;
-        let is_awaited =
-            |&owner: &ServerIndex| !tally.has_heard(owner) && (owner == peers.me || peers.is_up(owner));
-        let mut awaited: Vec<_> = group.owners.iter().copied().filter(is_awaited).collect();
-        let deadline = commands.iter().map(QueuedCommand::deadline).min().unwrap_or_else(Instant::now);
-        settled.holders.extend(tally.voters());
-        let registers = self.clone();
-        self.spawn(async move {
-            while !awaited.is_empty()
-                && let Ok(Some((owner, voted))) = timeout_at(deadline, votes.next()).await
-            {
-                awaited.retain(|other| *other != owner);
-                settled.holders.extend((voted == Voted::Accepted).then_some(owner));
-            }
-            commands
-                .into_iter()
-                .for_each(|command| registers.end(command, Outcome::Settled(settled.clone())));
-        });
     }
 }
 

@@ -251,7 +251,8 @@ impl Registers {
 
     /// Decides a register's commands until none is left.
     async fn serve(self: Rc<Self>, name: Bytes) {
-        while let Some(commands) = self.take(&name) {
+        while let Some(mut commands) = self.take(&name) {
+            self.join_reproposal(&name, &mut commands);
             if let Some((hold, ended)) = self.decide(&name, commands).await {
                 let _ = timeout(hold, ended).await;
             }

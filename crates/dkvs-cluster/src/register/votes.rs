@@ -51,13 +51,18 @@ pub(super) struct Outbox {
     pub(super) is_suspected: Cell<bool>,
 }
 
-type Question = (Vote, oneshot::Sender<Voted>);
+struct Question {
+    vote: Vote,
+    /// Its attempt waits until then.
+    deadline: Instant,
+    answer: oneshot::Sender<Voted>,
+}
 
 impl Registers {
     /// Asks an acceptor, and again after a failure that may pass. Only the caller's timeout ends that.
-    pub(super) async fn ask(self: &Rc<Self>, to: ServerIndex, name: Bytes, phase: Phase) -> Voted {
+    pub(super) async fn ask(self: &Rc<Self>, to: ServerIndex, vote: Vote, deadline: Instant) -> Voted {
         loop {
-            if let Some(answer) = self.post(to, Vote { name: name.clone(), phase: phase.clone() })
+            if let Some(answer) = self.post(to, vote.clone(), deadline)
                 && let Ok(voted) = answer.await
             {
                 return voted;
@@ -70,7 +75,12 @@ impl Registers {
     }
 
     /// Adds a question to this tick's messages. `None` if too much is under way.
-    fn post(self: &Rc<Self>, to: ServerIndex, vote: Vote) -> Option<oneshot::Receiver<Voted>> {
+    fn post(
+        self: &Rc<Self>,
+        to: ServerIndex,
+        vote: Vote,
+        deadline: Instant,
+    ) -> Option<oneshot::Receiver<Voted>> {
         let outbox = &self.outboxes[to.as_usize()];
         let (is_accept, len) = match &vote.phase {
             Phase::Prepare { .. } => (false, vote.name.len() + PREPARE_LEN),
@@ -91,7 +101,7 @@ impl Registers {
         let datagram = self.owners.peers.endpoint.batch_capacity();
         let capacity = Capacity { items: VOTES_MAX, long_bytes: LONG_LEN_MAX, ..datagram };
         let (answer, answered) = oneshot::channel();
-        open.add(is_accept, (vote, answer), len, capacity);
+        open.add(is_accept, Question { vote, deadline, answer }, len, capacity);
         Some(answered)
     }
 
@@ -106,14 +116,19 @@ impl Registers {
     /// A question that gets no answer here is asked again.
     async fn send(&self, to: ServerIndex, Packed { items, bytes: len, .. }: Packed<bool, Question>) {
         let outbox = &self.outboxes[to.as_usize()];
-        let (votes, waiting): (Vec<_>, Vec<_>) = items.into_iter().unzip();
+        let awaited_until = items.iter().map(|question| question.deadline).max();
+        let (votes, waiting): (Vec<_>, Vec<_>) =
+            items.into_iter().map(|question| (question.vote, question.answer)).unzip();
         let names: Vec<Bytes> = votes.iter().map(|vote| vote.name.clone()).collect();
         let ask = Ask::Register(RegisterAsk::Votes { count: self.told_to(to, self.vote_count()), votes });
         let asked_at = Instant::now();
         // A slow acceptor must neither count as down, nor get the states again.
         let extension = Some(Extension { step: CALL_MAX, limit: asked_at + self.config.timeout_max });
-        let answer =
-            self.owners.peers.ask(to, ask, CallDeadline { at: asked_at + CALL_MAX, extension }).await;
+        // The path to a distant one may be narrow, and a second copy of a state would only lengthen its queue.
+        let awaited_until = awaited_until.filter(|_| self.owners.peers.is_distant(to));
+        let deadline =
+            CallDeadline { at: awaited_until.unwrap_or(asked_at).max(asked_at + CALL_MAX), extension };
+        let answer = self.owners.peers.ask(to, ask, deadline).await;
         outbox.messages.set(outbox.messages.get() - 1);
         outbox.bytes.set(outbox.bytes.get() - len);
         self.metrics.vote_bytes.set(outbox.bytes.get());

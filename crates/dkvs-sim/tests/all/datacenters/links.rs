@@ -97,3 +97,34 @@ fn registers_and_listings_work_across_400_ms_with_default_settings() -> Result<(
         Ok(())
     })
 }
+
+#[test]
+fn registers_catch_up_across_a_narrow_link() -> Result<()> {
+    for (registers, value_len) in [(60, 10_000), (2, 500_000)] {
+        run(async |fleet| {
+            // `eu` and one server of `us` are a majority of the owners. The other two miss the changes.
+            let disks = [fleet.kill(US + 1).await, fleet.kill(US + 2).await];
+            sleep(5 * SECOND).await;
+            for key in 0..registers {
+                fleet.client(EU).register(1, format!("key:{key}")).set(vec![7; value_len]).await?;
+            }
+            fleet.network.narrow(BYTES_PER_S, SECOND / 10);
+            for (server, disk) in (US + 1..).zip(disks) {
+                fleet.start(server, disk).await?;
+            }
+            // Each repair writes to all three far owners, and several pairs of owners may ask for one.
+            let time_max = 20 * SECOND * u32::try_from(registers * value_len as u64)? / BYTES_PER_S;
+            let began = Instant::now();
+            for server in US + 1..US + 3 {
+                while let Some(status) = fleet.client(server).register_status(&name(server)).await?
+                    && status.registers < registers
+                {
+                    assert!(began.elapsed() < time_max, "server {server} has only {}", status.registers);
+                    sleep(SECOND).await;
+                }
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
