@@ -111,7 +111,7 @@ pub(crate) struct Common {
     #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub(crate) credential_file: Option<std::path::PathBuf>,
 
-    /// Longest time for each read or write: 500ms, 1s, 2m, or seconds without a unit
+    /// Longest time for each read or write: 500ms, 1s, 2m, or seconds without a unit. The default grows for far servers
     #[arg(long, global = true, value_name = "D", default_value = "1s", value_parser = timeout)]
     #[arg(allow_hyphen_values = true)]
     pub(crate) timeout: Duration,

@@ -39,7 +39,9 @@ pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer
             format!("{name} and {other} differ in {partitions}, and copy missing records: {moved} so far"),
         );
     }
-    if let Some(within) = status.converges
+    // Writes are always on their way to another datacenter, so the two are seldom equal. The lag tells how they do.
+    let is_far = ring.servers().position(name).is_some_and(|me| ring.is_far(me, peer.server));
+    if let Some(within) = status.converges.filter(|_| !is_far)
         && peer.liveness == Liveness::Up
         && let disagree = peer.agreed.unwrap_or(status.uptime).min(peer.since)
         && disagree > within
