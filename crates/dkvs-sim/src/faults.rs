@@ -46,6 +46,8 @@ pub enum NetworkFault {
     Flapping(Vec<(Host, Host)>, Duration),
     /// Messages between the two machines wait, and all arrive at the end.
     Clog(Host, Host),
+    /// All that this machine sends passes one queue, at so many bytes a second.
+    Narrow(Host, u32),
 }
 
 /// Faults of processes.
@@ -77,6 +79,8 @@ pub enum DiskFault {
     /// A read fails with the first probability, and succeeds when repeated. A commit fails with the second
     /// one, and then the store takes no more writes.
     Failing(Host, f64, f64),
+    /// Every read fails on these servers, although no byte on their disks changes.
+    Unreadable(Vec<Host>),
     /// Only this many bytes are free. At the end there is space again. If the store takes no more writes, the
     /// server is then restarted.
     Full(Host, u64),

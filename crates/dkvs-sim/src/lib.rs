@@ -53,6 +53,8 @@ pub mod socket;
 
 pub mod network_faults;
 
+mod uplink;
+
 pub mod disk;
 
 pub mod clock;

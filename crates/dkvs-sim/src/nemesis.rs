@@ -51,7 +51,11 @@ pub(crate) fn strikes(plan: &Plan) -> Vec<Strike> {
     } else if plan.is_flushed_late {
         return owners::power_cuts(plan);
     }
-    let mut strikes = mixed(plan, &mut seed::random(plan.seed, "nemesis", 0));
+    let mut strikes = mixed(plan, &KINDS, &mut seed::random(plan.seed, "nemesis", 0));
+    let mut random = seed::random(plan.seed, "outages", 0);
+    if random.random_bool(OUTAGE_RUNS) {
+        strikes.extend(mixed(plan, &OUTAGES, &mut random));
+    }
     strikes.extend(late::plan(plan, &mut seed::random(plan.seed, "late", 0)));
     strikes.extend(cuts);
     strikes.extend(owners::plan(plan));
@@ -65,8 +69,8 @@ pub(crate) fn strikes(plan: &Plan) -> Vec<Strike> {
 }
 
 /// Draws faults of a few kinds, at random times.
-fn mixed(plan: &Plan, random: &mut StdRng) -> Vec<Strike> {
-    let kinds: Vec<Kind> = KINDS.into_iter().filter(|_| random.random_bool(0.4)).collect();
+fn mixed(plan: &Plan, kinds: &[Kind], random: &mut StdRng) -> Vec<Strike> {
+    let kinds: Vec<Kind> = kinds.iter().copied().filter(|_| random.random_bool(0.4)).collect();
     if kinds.is_empty() {
         return Vec::new();
     }
@@ -158,6 +162,10 @@ const KINDS: [Kind; 16] = [
     disk::failing,
     clock::wrong,
 ];
+
+/// These stop most work, so only a share of the runs may draw them.
+const OUTAGES: [Kind; 2] = [network::narrow, disk::unreadable];
+const OUTAGE_RUNS: f64 = 0.3;
 
 impl Fault {
     /// Starts the fault. Returns whether there is anything to undo. If the world does not allow the fault

@@ -8,6 +8,8 @@
 //! direction and the sender's other links work normally. So a request arrives when its sender has long asked
 //! another server.
 //!
+//! A host can have a [narrow uplink](crate::uplink).
+//!
 //! A delayed datagram waits in its receiver's `Inbox`. So it arrives even if its sender is killed, and
 //! reaches the process that listens there by then.
 //!
@@ -28,6 +30,7 @@ use tokio::time::sleep;
 
 use crate::history::Micros;
 use crate::trace::{micros, now};
+use crate::uplink::Uplink;
 
 /// Chances of faults for one datagram, each from 0 to 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -126,6 +129,7 @@ struct State {
     breaking: Vec<(IpAddr, IpAddr)>,
     /// Hosts that stand still.
     paused: BTreeSet<IpAddr>,
+    uplinks: BTreeMap<IpAddr, Uplink>,
     random: StdRng,
 }
 
@@ -161,6 +165,7 @@ impl NetworkFaults {
             cuts,
             breaking,
             paused: BTreeSet::new(),
+            uplinks: BTreeMap::new(),
             random,
         }))
     }
@@ -249,6 +254,18 @@ impl NetworkFaults {
         };
     }
 
+    /// Limits the bytes that a host sends in a second, or ends that limit.
+    pub fn set_bandwidth(&self, host: IpAddr, bytes_per_s: Option<u32>) {
+        let uplinks = &mut self.state().uplinks;
+        uplinks.remove(&host);
+        uplinks.extend(bytes_per_s.map(|bytes_per_s| (host, Uplink::new(bytes_per_s))));
+    }
+
+    /// How many of `len` bytes a host's TCP connection may send now.
+    pub(crate) fn admit(&self, from: IpAddr, len: usize) -> usize {
+        self.state().uplinks.get_mut(&from).map_or(len, |uplink| uplink.admit_segment(now(), len))
+    }
+
     /// Decides the fate of a datagram: no copy, one, or two.
     pub fn fate(&self, now: Micros, from: IpAddr, to: IpAddr, bytes: &[u8]) -> Vec<Flight> {
         let mut state = self.state();
@@ -261,6 +278,12 @@ impl NetworkFaults {
         // If the other direction is cut, the link holds back all messages. So this datagram does not use the
         // link.
         let past_the_link = if state.cuts.contains(&(to, from)) { PAST_THE_LINK } else { Duration::ZERO };
+        let uplink = state.uplinks.get_mut(&from).filter(|_| from != to);
+        let Some(queued) =
+            uplink.map_or(Some(Duration::ZERO), |uplink| uplink.queue_datagram(now, bytes.len()))
+        else {
+            return Vec::new();
+        };
         let conditions = state.between(from, to);
         let (late, echoes) = state.lateness(now, from, to);
         let random = &mut state.random;
@@ -271,6 +294,7 @@ impl NetworkFaults {
         let lateness = |copy| if echoes && copy > 0 { Duration::ZERO } else { Duration::from_micros(late) };
         let flight = |copy| Flight {
             delay: past_the_link
+                + queued
                 + lateness(copy)
                 + if random.random_bool(conditions.delay) {
                     conditions.delay_max.mul_f64(random.random_range(0.0..1.0))

@@ -5,9 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use dkvs_net::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::network_faults::{Inbox, NetworkFaults};
@@ -18,6 +20,9 @@ const DATAGRAM_LEN_MAX: usize = 65_535;
 
 /// Datagrams taken in one call. The limit keeps other tasks from starving.
 const BURST: usize = 32;
+
+/// A connection looks this often whether a full uplink has room.
+const UPLINK_PAUSE: Duration = Duration::from_millis(10);
 
 /// A port of a simulated host.
 pub struct SimSocket {
@@ -80,7 +85,13 @@ impl SimSocket {
     }
 
     fn stream(&self, inner: TcpStream, from: IpAddr) -> SimStream {
-        SimStream { inner, network_faults: self.network_faults.clone(), from, to: self.local.ip() }
+        SimStream {
+            inner,
+            network_faults: self.network_faults.clone(),
+            from,
+            to: self.local.ip(),
+            pause: None,
+        }
     }
 }
 
@@ -167,6 +178,8 @@ pub struct SimStream {
     network_faults: Arc<NetworkFaults>,
     from: IpAddr,
     to: IpAddr,
+    /// While the uplink is full.
+    pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl AsyncRead for SimStream {
@@ -184,7 +197,17 @@ impl AsyncRead for SimStream {
 
 impl AsyncWrite for SimStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write(cx, buf)
+        loop {
+            if let Some(pause) = &mut self.pause {
+                ready!(pause.as_mut().poll(cx));
+            }
+            self.pause = None;
+            let len = self.network_faults.admit(self.to, buf.len());
+            if len > 0 || buf.is_empty() {
+                return Pin::new(&mut self.inner).poll_write(cx, &buf[..len]);
+            }
+            self.pause = Some(Box::pin(sleep(UPLINK_PAUSE)));
+        }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

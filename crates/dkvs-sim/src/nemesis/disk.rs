@@ -6,7 +6,7 @@ use dkvs_fake_disk::DiskConditions;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::server;
+use super::{server, shuffled};
 use crate::faults::{DiskFault, Fault};
 use crate::plan::{DISK_FREE_BYTES_MIN, Plan};
 use crate::registers::losses;
@@ -43,6 +43,13 @@ pub(super) fn failing(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
     Some(Fault::Disk(fault))
 }
 
+/// As when a storage network fails, which all servers may share.
+pub(super) fn unreadable(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
+    let mut servers = shuffled(plan, random);
+    servers.truncate(random.random_range(1..=servers.len()));
+    Some(Fault::Disk(DiskFault::Unreadable(servers)))
+}
+
 impl DiskFault {
     pub(super) fn start(&self, world: &mut World) -> bool {
         match *self {
@@ -64,6 +71,9 @@ impl DiskFault {
             Self::Failing(server, reads, writes) => world.set_disk(server, |disk| {
                 (disk.read_fault, disk.write_fault) = (reads, writes);
             }),
+            Self::Unreadable(ref servers) => {
+                servers.iter().all(|&server| world.set_disk(server, |disk| disk.read_fault = 1.0))
+            }
             Self::Full(server, free) => world.set_disk(server, |disk| disk.free = free),
         }
     }
@@ -81,6 +91,11 @@ impl DiskFault {
             Self::Failing(server, ..) => {
                 world.set_disk(server, |disk| (disk.read_fault, disk.write_fault) = (0.0, 0.0));
                 world.restart_if_poisoned(server);
+            }
+            Self::Unreadable(ref servers) => {
+                for &server in servers {
+                    world.set_disk(server, |disk| disk.read_fault = 0.0);
+                }
             }
             Self::Full(server, _) => {
                 world.set_disk(server, |disk| disk.free = healthy.free);

@@ -114,6 +114,11 @@ pub(super) fn clog(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
     (a != b).then_some(Fault::Network(NetworkFault::Clog(a, b)))
 }
 
+pub(super) fn narrow(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
+    let bytes_per_s = *pick(&[5_000, 50_000, 500_000], random);
+    Some(Fault::Network(NetworkFault::Narrow(server(plan, random), bytes_per_s)))
+}
+
 impl NetworkFault {
     pub(super) fn start(&self, world: &mut World) -> bool {
         match self {
@@ -124,6 +129,9 @@ impl NetworkFault {
             Self::Cut(pairs) => pairs.iter().for_each(|&(from, to)| world.cut(from, to)),
             Self::Flapping(pairs, period) => world.flap(pairs.clone(), *period),
             Self::Clog(a, b) => world.hold(*a, *b),
+            Self::Narrow(host, bytes_per_s) => {
+                world.shared.network_faults.set_bandwidth(world.shared.ips[*host], Some(*bytes_per_s));
+            }
         }
         true
     }
@@ -137,6 +145,7 @@ impl NetworkFault {
             Self::Cut(pairs) => pairs.iter().for_each(|&(from, to)| world.repair(from, to)),
             Self::Flapping(pairs, _) => world.stop_flapping(pairs),
             Self::Clog(a, b) => world.release(*a, *b),
+            Self::Narrow(host, _) => world.shared.network_faults.set_bandwidth(world.shared.ips[*host], None),
         }
     }
 }

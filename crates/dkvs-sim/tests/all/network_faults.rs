@@ -93,3 +93,15 @@ fn every_kind_of_trouble_happens_about_as_often_as_asked() {
     assert!((350..520).contains(&late), "{late}");
     assert!(flights.iter().all(|flight| flight.delay <= delay_max));
 }
+
+#[test]
+fn a_narrow_uplink_queues_datagrams_and_loses_those_beyond_its_queue() {
+    let network_faults = NetworkFaults::new(StdRng::seed_from_u64(1));
+    network_faults.set_bandwidth(A, Some(10_000));
+    let delays: Vec<_> =
+        arrived(&network_faults, A, B).iter().map(|flight| flight.delay.as_millis()).collect();
+    assert_eq!(delays, Vec::from_iter((10..=210).step_by(10)));
+    assert_eq!(arrived(&network_faults, B, A).len(), 1_000);
+    network_faults.set_bandwidth(A, None);
+    assert_eq!(arrived(&network_faults, A, B).len(), 1_000);
+}
