@@ -1,28 +1,30 @@
 //! `BLPOP` and its kin: tries the keys in order, and then waits in their [queues](crate::keyspace::blocked).
 //!
 //! The pop itself is an ordinary change of a register, so each element goes to one client. It is never abandoned, not
-//! even at the timeout. If its client leaves meanwhile, the elements are put back.
+//! even at the timeout. If its client leaves meanwhile, the elements are [put back](crate::keyspace::popped).
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dkvs_commands::{BlockingPop, Reply as StepReply};
 use dkvs_resp::Reply;
-use futures::FutureExt;
 use tokio::time::{Instant, sleep};
 
 use super::pipeline::outcome;
 use super::{Connection, End};
 use crate::commands::handlers::values::with_key;
 use crate::commands::plan::answer;
-use crate::commands::spec::{Answer, Spec};
+use crate::commands::spec::Spec;
 use crate::failure::Failure;
-use crate::front_end::FrontEnd;
 use crate::keyspace::databases::Keyspace;
+use crate::keyspace::popped::Popped;
 use crate::requests::RegisterName;
 
 /// Each key that a command waits for has a watch.
 const KEYS_MAX: usize = 1_024;
+
+/// The result of a blocking pop; `None` if it has found no elements.
+type Taken = Result<Option<Popped>, Failure>;
 
 impl Connection {
     pub(super) async fn blocking_pop(
@@ -40,18 +42,40 @@ impl Connection {
         let front_end = self.session.caller.front_end.clone();
         let ticket = front_end.blocked.ticket();
         self.session.caller.changed_register();
-        let mut answer = Box::pin(take_first(&front_end, &pop, db)).await;
+        let mut taken = Box::pin(self.take_first(&pop, db)).await?;
         // The wait is no latency.
         let took = begun.elapsed();
-        if answer == Ok(Reply::NullArray) && !self.session.caller.is_in_exec {
+        if matches!(taken, Ok(None)) && !self.session.caller.is_in_exec {
             self.write().await?;
-            answer = self.await_elements(&pop, db, ticket, begun).await?;
+            taken = self.await_elements(&pop, db, ticket, begun).await?;
         }
-        spec.operation()
-            .inspect(|operation| front_end.config.metrics.answered(*operation, outcome(&answer), took));
-        Box::pin(self.answer_to(spec.name, answer)).await?;
+        Box::pin(self.deliver_popped(spec, &pop, taken, took)).await
+    }
+
+    async fn deliver_popped(
+        &mut self,
+        spec: &Spec,
+        pop: &BlockingPop,
+        taken: Taken,
+        took: Duration,
+    ) -> Result<(), End> {
+        let answer = match &taken {
+            Ok(Some(Popped { name, reply, .. })) => {
+                answer(reply).map(|elements| with_key(name.key.clone(), elements, pop.count.is_some()))
+            }
+            Ok(None) => Ok(Reply::NullArray),
+            Err(failure) => Err(failure.clone()),
+        };
+        if let Some(operation) = spec.operation() {
+            self.session.front_end().config.metrics.answered(operation, outcome(&answer), took);
+        }
+        self.answer_to(spec.name, answer).await?;
         // Whatever follows in the pipeline, these elements exist nowhere else.
-        Ok(self.write().await?)
+        self.write().await?;
+        if let Ok(Some(popped)) = taken {
+            popped.delivered();
+        }
+        Ok(())
     }
 
     async fn parse_pop(&mut self, spec: &Spec, arguments: Vec<Bytes>) -> Result<(BlockingPop, u8), Failure> {
@@ -65,13 +89,55 @@ impl Connection {
         }
     }
 
+    /// Pops from the first key that has elements, beyond those for the clients that wait already.
+    async fn take_first(&mut self, pop: &BlockingPop, db: u8) -> Result<Taken, End> {
+        for key in &pop.keys {
+            let name = RegisterName { db, key: key.clone() };
+            match self.is_claimed(&name, pop).await {
+                Ok(true) => continue,
+                Ok(false) => {}
+                Err(failure) => return Ok(Err(failure)),
+            }
+            match self.take(name, pop).await? {
+                Ok(popped) if !popped.has_elements() && !matches!(popped.reply, StepReply::Error(_)) => {}
+                taken => return Ok(taken.map(Some)),
+            }
+        }
+        Ok(Ok(None))
+    }
+
+    /// Whether a key has no more elements than clients that wait for them.
+    async fn is_claimed(&mut self, name: &RegisterName, pop: &BlockingPop) -> Result<bool, Failure> {
+        let front_end = self.session.front_end();
+        let claimed = front_end.blocked.claimed(name, pop);
+        if claimed == 0 {
+            return Ok(false);
+        }
+        let (len, _) = front_end.registers.run(name.clone(), pop.length()).await?;
+        Ok(matches!(len, StepReply::Integer(len) if usize::try_from(len).is_ok_and(|len| len <= claimed)))
+    }
+
+    /// Pops from one key. Ends the connection if its client leaves first.
+    async fn take(&mut self, name: RegisterName, pop: &BlockingPop) -> Result<Result<Popped, Failure>, End> {
+        let taking = Popped::take(self.session.front_end().registers.clone(), name, pop.clone());
+        // The rest of an `EXEC` must run in any case.
+        if self.session.caller.is_in_exec {
+            return Ok(taking.await);
+        }
+        tokio::select! {
+            biased;
+            () = self.until_closed() => Err(End::Asked),
+            taken = taking => Ok(taken),
+        }
+    }
+
     async fn await_elements(
         &mut self,
         pop: &BlockingPop,
         db: u8,
         ticket: u64,
         begun: Instant,
-    ) -> Result<Answer, End> {
+    ) -> Result<Taken, End> {
         let front_end = self.session.caller.front_end.clone();
         let _blocked = front_end.config.metrics.blocked.charge(1);
         let waiter = match front_end.blocked.join(&front_end.cluster, pop, db, ticket) {
@@ -87,53 +153,17 @@ impl Connection {
                 biased;
                 () = self.until_gone() => return Err(End::Closed),
                 turn = waiter.turn(), if begun.elapsed() < timeout => turn,
-                () = sleep(timeout.saturating_sub(begun.elapsed())) => return Ok(Ok(Reply::NullArray)),
+                () = sleep(timeout.saturating_sub(begun.elapsed())) => return Ok(Ok(None)),
             };
             let name = match turn {
                 Ok(name) => name,
                 Err(failure) => return Ok(Err(failure)),
             };
-            let (popped, _charge) = match Box::pin(front_end.registers.run(name.clone(), pop.pop())).await {
-                Ok(popped) => popped,
-                Err(failure) => return Ok(Err(failure)),
-            };
-            // As in Redis, a value of another type is nothing to wake up for.
-            let StepReply::Items(_, items) = &popped else { continue };
-            if items.iter().next().is_none() {
-                continue;
-            } else if self.stop.is_cancelled() || self.until_gone().now_or_never().is_none() {
-                return Ok(reply(pop, &name.key, &popped));
+            match Box::pin(self.take(name, pop)).await? {
+                // As in Redis, a value of another type is nothing to wake up for.
+                Ok(popped) if !popped.has_elements() => {}
+                taken => return Ok(taken.map(Some)),
             }
-            let undo = async { answer(&front_end.registers.run(name, pop.undo(items)?).await?.0) };
-            if let Err(failure) = Box::pin(undo).await {
-                tracing::warn!(
-                    error = failure.text(),
-                    "a Redis client left during its pop, and its elements may be lost"
-                );
-            }
-            return Err(End::Closed);
         }
     }
-}
-
-/// Pops from the first key that has elements, beyond those for the clients that wait already.
-async fn take_first(front_end: &FrontEnd, pop: &BlockingPop, db: u8) -> Answer {
-    for key in &pop.keys {
-        let name = RegisterName { db, key: key.clone() };
-        if let claimed @ 1.. = front_end.blocked.claimed(&name, pop)
-            && let StepReply::Integer(len) = front_end.registers.run(name.clone(), pop.length()).await?.0
-            && usize::try_from(len).is_ok_and(|len| len <= claimed)
-        {
-            continue;
-        }
-        let reply = reply(pop, key, &front_end.registers.run(name, pop.pop()).await?.0)?;
-        if reply != Reply::NullArray {
-            return Ok(reply);
-        }
-    }
-    Ok(Reply::NullArray)
-}
-
-fn reply(pop: &BlockingPop, key: &Bytes, popped: &StepReply) -> Answer {
-    Ok(with_key(key.clone(), answer(popped)?, pop.count.is_some()))
 }

@@ -84,21 +84,23 @@ impl Connection {
         if is_open { Ok(()) } else { Err(End::Closed) }
     }
 
-    /// Returns when the client sends no more, or the front end stops. Requests that arrive meanwhile join the backlog.
+    /// Returns when the client sends no more, or the front end stops.
     pub(super) async fn until_gone(&mut self) {
-        let Self { stream, backlog, session, stop, .. } = self;
+        self.stop.clone().run_until_cancelled(self.until_closed()).await;
+    }
+
+    /// Returns when the client sends no more. Requests that arrive meanwhile join the backlog.
+    pub(super) async fn until_closed(&mut self) {
+        let Self { stream, backlog, session, .. } = self;
         let budget = &session.front_end().budget;
-        let gone = async {
-            while backlog.len() < READ_LEN_LONG && !budget.is_overdrawn() {
-                if matches!(poll_fn(|cx| backlog.poll_fill(stream, budget, cx)).await, Ok(0) | Err(_)) {
-                    return;
-                }
+        while backlog.len() < READ_LEN_LONG && !budget.is_overdrawn() {
+            if matches!(poll_fn(|cx| backlog.poll_fill(stream, budget, cx)).await, Ok(0) | Err(_)) {
+                return;
             }
-            while matches!(is_read_closed(stream.get_ref()), Ok(false)) {
-                sleep(GONE_CHECK_INTERVAL).await;
-            }
-        };
-        stop.run_until_cancelled(gone).await;
+        }
+        while matches!(is_read_closed(stream.get_ref()), Ok(false)) {
+            sleep(GONE_CHECK_INTERVAL).await;
+        }
     }
 
     /// Grows or releases the permit for the incoming request. Returns how many bytes to read.

@@ -4,4 +4,5 @@ pub(crate) mod atomic;
 pub(crate) mod backpressure;
 pub(crate) mod blocked;
 pub(crate) mod databases;
+pub(crate) mod popped;
 pub(crate) mod quorum;

@@ -11,6 +11,9 @@ use super::register_name::Name;
 /// A value that only one call of the run writes.
 pub type Token = u64;
 
+/// In the reply to a change that has left its register's list of changes.
+const FORGOTTEN: &str = "too many changes have followed";
+
 /// The use that clients make of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -107,6 +110,12 @@ impl Call {
     #[must_use]
     pub fn may_have_run(&self) -> bool {
         !matches!(self.outcome, Outcome::Aborted | Outcome::NothingDone(_))
+    }
+
+    /// Whether the front end has answered `UNKNOWN`, although the register could still have told the outcome.
+    #[must_use]
+    pub fn is_given_up(&self) -> bool {
+        matches!(&self.outcome, Outcome::Unknown(reason) if reason.starts_with("UNKNOWN") && !reason.contains(FORGOTTEN))
     }
 
     /// Whether this call has run before another one on its key: it returned first, or was ahead in their pipeline.

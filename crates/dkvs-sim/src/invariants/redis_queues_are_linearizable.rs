@@ -1,8 +1,8 @@
 //! A list gives out each element at most once, loses none, and keeps their order (G6).
 //!
 //! With unique elements, a few rules replace the search for an order (Henzinger et al. 2013, *Aspect-Oriented
-//! Linearizability Proofs*). A pop with an unknown outcome may have taken one element. A blocking one may also have put
-//! it back.
+//! Linearizability Proofs*). A pop may have taken an element that nobody gets only if its connection has ended, or
+//! its register has forgotten it. A blocking one may also have put the element back, and two may have swapped theirs.
 //!
 //! Excused: a register of which a majority of the owners has lost votes, from that moment on.
 
@@ -45,6 +45,7 @@ impl<'a> Queue<'a> {
         for call in calls.iter().filter(|call| call.may_have_run()) {
             match (call.request, call.tokens()) {
                 (Request::Push(token), _) => _ = queue.pushes.insert(token, call),
+                (Request::Pop, None) if call.is_given_up() => {}
                 (Request::Pop, None) => queue.unknown_pops.push(call),
                 (Request::Pop, Some([token])) => {
                     let other = queue.pops.insert(*token, call);
@@ -61,7 +62,13 @@ impl<'a> Queue<'a> {
         let Some(push) = self.pushes.get(&token) else { return false };
         let is_popped = self.pops.get(&token).is_some_and(|pop| pop.precedes(call));
         let was_later = |other: &Token| self.pushes.get(other).is_some_and(|other| push.precedes(other));
-        !call.precedes(push) && !is_popped && !ahead.contains(&token) && !ahead.iter().any(was_later)
+        let may_be_swapped = self.has_blocking_pops && self.unknown_pops_before(call) >= 2;
+        let is_in_order = may_be_swapped || !ahead.iter().any(was_later);
+        !call.precedes(push) && !is_popped && !ahead.contains(&token) && is_in_order
+    }
+
+    fn unknown_pops_before(&self, call: &Call) -> usize {
+        self.unknown_pops.iter().filter(|pop| !call.precedes(pop)).count()
     }
 
     /// Returns the pushes whose elements a call should have shown, if pops cannot explain them all.
@@ -82,7 +89,7 @@ impl<'a> Queue<'a> {
                 None => unpopped.push(*push),
             }
         }
-        if unpopped.len() > self.unknown_pops.iter().filter(|pop| !call.precedes(pop)).count() {
+        if unpopped.len() > self.unknown_pops_before(call) {
             missed.extend(unpopped);
         }
         missed

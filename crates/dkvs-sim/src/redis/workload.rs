@@ -30,6 +30,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
 /// A client waits for a reply for so many timeouts of the front end.
 const TIMEOUTS: u32 = 3;
+const POP_TIMEOUTS: u32 = 8;
 
 /// Part of the pipelines that arrive in two pieces.
 const CUT: f64 = 0.1;
@@ -173,7 +174,12 @@ impl Worker {
         for ((order, commands), number) in orders.iter().zip(&commands).zip(numbers) {
             let mut replies = Vec::new();
             while broken.is_none() && replies.len() < commands.len() {
-                broken = self.patiently(connection.read()).await.map(|reply| replies.push(reply)).err();
+                // Half of the connections wait out an outage for a pop. The others leave.
+                let is_patient = order.request == Request::Pop && id % 2 == 0;
+                let time_max = shared.plan.timeout * if is_patient { POP_TIMEOUTS } else { TIMEOUTS };
+                let reply =
+                    timeout(time_max, connection.read()).await.unwrap_or_else(|late| Err(late.into()));
+                broken = reply.map(|reply| replies.push(reply)).err();
             }
             let outcome = match &broken {
                 None => order.outcome(&replies),

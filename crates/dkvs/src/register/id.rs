@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::Stamp;
@@ -52,11 +53,15 @@ impl FromStr for OperationId {
 }
 
 /// A change that waits for its outcome. Later changes acknowledge it once this is dropped.
-pub(super) struct PendingChange(Arc<Mutex<Numbers>>, u64);
+pub(super) struct PendingChange {
+    numbers: Arc<Mutex<Numbers>>,
+    /// Its entry in [`Numbers::waiting`].
+    entry: (Bytes, u64),
+}
 
 impl Drop for PendingChange {
     fn drop(&mut self) {
-        lock(&self.0).waiting.remove(&self.1);
+        lock(&self.numbers).waiting.remove(&self.entry);
     }
 }
 
@@ -83,22 +88,22 @@ impl ClientCore {
         self.id().wrapping_add(numbers.last)
     }
 
-    /// The stamp of a change that begins now.
-    pub(super) fn stamp(&self, id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
-        let ids = &self.registers().numbers;
-        let mut numbers = lock(ids);
+    /// The stamp of a change of the register `name` that begins now.
+    pub(super) fn stamp(&self, name: &Bytes, id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
+        let shared = &self.registers().numbers;
+        let mut numbers = lock(shared);
         if let Some(OperationId { op, sent_ms }) = id {
             let is_first = op.client == self.id() && numbers.unused.remove(&op.sequence);
             return (Stamp { op, acknowledged: 0, sent_ms, is_repeated: !is_first }, None);
         }
         numbers.last += 1;
-        let sequence = numbers.last;
-        numbers.waiting.insert(sequence);
-        let (op, acknowledged) =
-            (OpId { client: self.id(), sequence }, numbers.waiting.first().map_or(0, |first| *first));
-        (
-            Stamp { op, acknowledged, sent_ms: self.wall_ms(), is_repeated: false },
-            Some(PendingChange(ids.clone(), sequence)),
-        )
+        let op = OpId { client: self.id(), sequence: numbers.last };
+        let entry = (name.clone(), op.sequence);
+        numbers.waiting.insert(entry.clone());
+        // Only this register's changes count. Otherwise one that waits for long would fill the lists of all others.
+        let oldest = numbers.waiting.range((name.clone(), 0)..).next();
+        let acknowledged = oldest.map_or(0, |(_, sequence)| *sequence);
+        let stamp = Stamp { op, acknowledged, sent_ms: self.wall_ms(), is_repeated: false };
+        (stamp, Some(PendingChange { numbers: shared.clone(), entry }))
     }
 }

@@ -43,6 +43,9 @@ const RELEASE_MAX: Duration = Duration::from_millis(100);
 /// How long the client passes over an owner that others reach, and it does not.
 const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 
+/// Why a repetition can never learn the outcome of its change.
+pub(super) const FORGOTTEN: &str = "too many changes have followed to tell whether it was done";
+
 /// A command that a proposer has carried out.
 pub(super) struct Executed {
     pub(super) outcome: Outcome,
@@ -223,8 +226,7 @@ impl Submission<'_> {
             }
             Ok(Outcome::Forgotten) => {
                 self.may_be_done(attempts);
-                let reason = "too many changes have followed to tell whether it was done";
-                self.report(owner, OwnerReport::Failed(reason.into()), attempts);
+                self.report(owner, OwnerReport::Failed(FORGOTTEN.into()), attempts);
                 return Attempt::Failed(attempts.error());
             }
             Ok(Outcome::NoQuorum { was_proposed, voters, refusals }) => {

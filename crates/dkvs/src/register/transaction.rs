@@ -34,10 +34,10 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::id::PendingChange;
-use super::propose::Executed;
+use super::propose::{Executed, FORGOTTEN};
 use super::shared::Hint;
 use super::{Register, RegisterCore, nonsense};
-use crate::error::{Error, QuorumKind};
+use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::window::WindowPermit;
 
 /// How long the first reservation lasts. After a conflict it is twice that, or twice the time of the run.
@@ -65,6 +65,8 @@ pub(super) struct TransactionCore {
     /// From the first reservation or commit on.
     permit: Option<WindowPermit>,
     run: Option<Run>,
+    /// The commit whose outcome is unknown, while it can still be learned.
+    undecided: Option<Commit>,
 }
 
 /// What a transaction runs on.
@@ -109,6 +111,13 @@ struct Reservation {
     reserved: Executed,
     /// The commit has the same id, and so skips the proposer's queue.
     stamp: Stamp,
+    waiting: Option<PendingChange>,
+}
+
+/// The request that stores the result of a run.
+struct Commit {
+    action: Action,
+    /// While it is held, the register keeps the commit in its list of changes.
     _waiting: Option<PendingChange>,
 }
 
@@ -154,6 +163,7 @@ impl RegisterCore {
             runs: 0,
             permit: None,
             run: None,
+            undecided: None,
         }
     }
 }
@@ -174,6 +184,20 @@ impl<S: Socket> Transaction<S> {
     /// [`Error::Unknown`] if the run may still take effect. After other errors nothing was done.
     pub async fn end(&mut self, slot: Slot) -> Result<Option<u64>, Error> {
         self.core.end(slot).await
+    }
+
+    /// Whether the outcome of the last run is unknown, and [`repeat`](Self::repeat) may yet learn it.
+    #[must_use]
+    pub fn is_undecided(&self) -> bool {
+        self.core.undecided.is_some()
+    }
+
+    /// Sends an undecided commit again, with a new timeout. It counts once. The result is as for [`end`](Self::end).
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if the outcome is still unknown.
+    pub async fn repeat(&mut self) -> Result<Option<u64>, Error> {
+        self.core.repeat().await
     }
 
     /// What the register's next transaction should begin with, once this one is done.
@@ -202,7 +226,7 @@ impl TransactionCore {
 
     pub(super) fn end(&mut self, slot: Slot) -> BoxFuture<'_, Result<Option<u64>, Error>> {
         Box::pin(async move {
-            let run =
+            let mut run =
                 self.run.take().ok_or_else(|| Error::Usage("a transaction reads before it ends".into()))?;
             let worked = run.began.elapsed();
             self.runs += 1;
@@ -212,7 +236,7 @@ impl TransactionCore {
             if !slot.is_changed {
                 return Ok(self.end_unchanged(run).await);
             }
-            let Some(version) = self.commit(&run, slot.value.clone()).await? else {
+            let Some(version) = self.commit(&mut run, slot.value.clone()).await? else {
                 let worked_ms = worked.as_millis().try_into().unwrap_or(u16::MAX);
                 let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
                 self.hold_ms = held_ms.max(worked_ms).saturating_mul(2);
@@ -235,6 +259,21 @@ impl TransactionCore {
         })
     }
 
+    fn repeat(&mut self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
+        Box::pin(async move {
+            let mut commit =
+                self.undecided.take().ok_or_else(|| Error::Usage("no commit is undecided".into()))?;
+            if let Action::Change { stamp, .. } | Action::Commit { stamp, .. } = &mut commit.action {
+                stamp.is_repeated = true;
+            }
+            // It takes no place in the window, which a long outage of some keys would otherwise fill.
+            self.permit = None;
+            self.start = Instant::now();
+            self.forecast = Forecast::default();
+            self.send_commit(commit, false, None).await
+        })
+    }
+
     async fn read_directly(&self) -> Result<(Slot, Run), Error> {
         let decided = self.register.read(&Command::FetchTimed).await?;
         let Reply::Timed(value, now) = decided.reply()? else { return Err(nonsense()) };
@@ -243,14 +282,14 @@ impl TransactionCore {
 
     async fn reserve(&mut self) -> Result<(Slot, Run), Error> {
         self.enter_window().await?;
-        let (stamp, _waiting) = self.register.client.stamp(None);
+        let (stamp, waiting) = self.register.client.stamp(&self.register.name, None);
         let action = Action::Reserve { op: stamp.op, hold_ms: self.hold_ms };
         let reserved = self.submit(action, false, None).await?;
         let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
         let Some(Reply::Whole(value)) = Reply::decode(reply) else { return Err(nonsense()) };
         let slot = Slot::new(value, *now);
         let run = Run::new(*version, Some(reserved.hint()));
-        Ok((slot, Run { reservation: Some(Reservation { reserved, stamp, _waiting }), ..run }))
+        Ok((slot, Run { reservation: Some(Reservation { reserved, stamp, waiting }), ..run }))
     }
 
     async fn end_unchanged(&mut self, run: Run) -> Option<u64> {
@@ -264,12 +303,14 @@ impl TransactionCore {
     }
 
     /// Returns the new version, or `None` after a conflict.
-    async fn commit(&mut self, run: &Run, value: Option<Value>) -> Result<Option<u64>, Error> {
+    async fn commit(&mut self, run: &mut Run, value: Option<Value>) -> Result<Option<u64>, Error> {
         let has_company = self.enter_window().await?;
         let client = &self.register.client;
-        let (stamp, _waiting) = match &run.reservation {
-            Some(Reservation { stamp, .. }) => (Stamp { sent_ms: client.wall_ms(), ..*stamp }, None),
-            None => client.stamp(None),
+        let (stamp, _waiting) = match &mut run.reservation {
+            Some(Reservation { stamp, waiting, .. }) => {
+                (Stamp { sent_ms: client.wall_ms(), ..*stamp }, waiting.take())
+            }
+            None => client.stamp(&self.register.name, None),
         };
         let command = Command::Store { value, ttl_ms: None }.encode();
         let action = if self.has_third_protocol() {
@@ -279,7 +320,22 @@ impl TransactionCore {
             Action::Change { command, condition: Condition::Unchanged(run.version), stamp }
         };
         let is_batched = has_company && run.reservation.is_none();
-        let stored = self.submit(action, is_batched, run.timekeeper).await?.decided()?;
+        self.send_commit(Commit { action, _waiting }, is_batched, run.timekeeper).await
+    }
+
+    async fn send_commit(
+        &mut self,
+        commit: Commit,
+        is_batched: bool,
+        hint: Option<Hint>,
+    ) -> Result<Option<u64>, Error> {
+        let executed = self.submit(commit.action.clone(), is_batched, hint).await;
+        if let Err(Error::Unknown(report)) = &executed
+            && !report.owners.iter().any(|(_, owner)| *owner == OwnerReport::Failed(FORGOTTEN.into()))
+        {
+            self.undecided = Some(commit);
+        }
+        let stored = executed?.decided()?;
         if stored.reply.is_empty() {
             return Ok(None);
         }

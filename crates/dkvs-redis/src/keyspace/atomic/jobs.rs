@@ -39,6 +39,8 @@ pub(super) struct Transaction {
     pub(super) jobs: Vec<Job>,
     /// The version that `WATCH` has seen.
     pub(super) watched: Option<u64>,
+    /// Whether an unknown outcome may lose data, even though the replies have none.
+    pub(super) must_be_known: bool,
 }
 
 pub(crate) enum Job {
@@ -193,7 +195,7 @@ mod tests {
 
     fn transaction(commands: Vec<Command>, watched: Option<u64>) -> Arc<Transaction> {
         let jobs = commands.into_iter().map(|command| Job::Command(command, 1)).collect();
-        Arc::new(Transaction { jobs, watched })
+        Arc::new(Transaction { jobs, watched, must_be_known: false })
     }
 
     fn run(transactions: Vec<Arc<Transaction>>, older_len: usize, value: Option<Value>) -> Ran {

@@ -5,16 +5,21 @@
 //! neither conflict nor each wait for a sync.
 //!
 //! A command's read and its time must lie between its arrival and its reply. [`super::jobs`] keeps that rule.
+//!
+//! The reply to a pop is the only record of what it has removed. So a commit whose replies carry data is repeated until
+//! its outcome is known, however long the owners are away. That also covers `GETDEL`, and scripts that pop.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use dkvs::register::Basis;
-use dkvs_commands::Reply;
+use dkvs_commands::{Command, Reply};
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
-use super::jobs::{Batch, JOBS_MAX, Job, Outcome, Ran, Results, Transaction};
+use super::jobs::{Batch, Done, JOBS_MAX, Job, Outcome, Ran, Results, Transaction};
 use super::{Charged, FETCH_SHORT, Registers};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Turn;
@@ -27,6 +32,12 @@ const INLINE_LEN_MAX: usize = 1 << 20;
 
 /// What a job counts as, beside the bytes that it touches.
 const JOB_LEN: usize = 4 << 10;
+
+/// Some failures return at once.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+const BEHIND_UNDECIDED: Failure =
+    Failure::fixed("TRYAGAIN an earlier command on this key still waits for the key's owners");
 
 /// The keys that have a task, each with the transactions that the task has not seen yet.
 #[derive(Default)]
@@ -46,8 +57,39 @@ impl Registers {
         jobs: Vec<Job>,
         watched: Option<u64>,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
+        self.enqueue(name, Transaction { jobs, watched, must_be_known: false })
+    }
+
+    /// Runs a change that must be done exactly once, and tries until it is.
+    pub(crate) async fn run_surely(
+        self: &Arc<Self>,
+        name: RegisterName,
+        command: Command,
+    ) -> Result<(), Failure> {
+        loop {
+            let jobs = vec![Job::Command(command.clone(), 1)];
+            match self.enqueue(name.clone(), Transaction { jobs, watched: None, must_be_known: true }).await {
+                Ok((results, _)) => {
+                    return match results.as_deref() {
+                        Some([Done::Command(Reply::Error(error))]) => Err((*error).into()),
+                        Some(_) | None => Ok(()),
+                    };
+                }
+                Err(failure) if failure.outcome() == dkvs_metrics::Outcome::Unavailable => {
+                    sleep(RETRY_PAUSE).await
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+
+    fn enqueue(
+        self: &Arc<Self>,
+        name: RegisterName,
+        transaction: Transaction,
+    ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
         let (caller, outcome) = oneshot::channel();
-        let queued = Queued { transaction: Arc::new(Transaction { jobs, watched }), caller };
+        let queued = Queued { transaction: Arc::new(transaction), caller };
         match lock(&self.arrivals.0).entry(name) {
             Entry::Occupied(mut arrivals) => arrivals.get_mut().push(queued),
             Entry::Vacant(vacant) => {
@@ -102,7 +144,13 @@ impl Registers {
             self.take_arrivals(name, queue);
             let older_len = if basis.is_guess { 0 } else { before_read };
             let Ran { slot, outcomes, has_used_time } = self.run_batch(name, queue, basis, older_len).await;
-            match transaction.end(slot).await {
+            let mut ended = transaction.end(slot).await;
+            while transaction.is_undecided() && must_be_known(queue, &outcomes) {
+                self.refuse_behind(name, queue, outcomes.len());
+                sleep(RETRY_PAUSE).await;
+                ended = transaction.repeat().await;
+            }
+            match ended {
                 Ok(Some(_)) => {
                     let forecast = transaction.into_forecast();
                     let forecast = if has_used_time { forecast.without_guess() } else { forecast };
@@ -112,6 +160,14 @@ impl Registers {
                 Ok(None) => {}
                 Err(error) => return vec![Err(error.into()); outcomes.len()],
             }
+        }
+    }
+
+    /// Refuses all transactions but the first `undecided` ones, so that they need not wait for the end of an outage.
+    fn refuse_behind(&self, name: &RegisterName, queue: &mut VecDeque<Queued>, undecided: usize) {
+        self.take_arrivals(name, queue);
+        for Queued { caller, .. } in queue.drain(undecided..) {
+            drop(caller.send(Err(BEHIND_UNDECIDED)));
         }
     }
 
@@ -158,4 +214,12 @@ impl Registers {
             has_used_time: false,
         })
     }
+}
+
+/// Whether somebody waits for one of these outcomes, and would lose data without it.
+fn must_be_known(queue: &VecDeque<Queued>, outcomes: &[Outcome]) -> bool {
+    queue.iter().zip(outcomes).any(|(queued, outcome)| {
+        let carries_data = outcome.as_ref().is_ok_and(|(_, len)| *len > 0);
+        (carries_data || queued.transaction.must_be_known) && !queued.caller.is_closed()
+    })
 }

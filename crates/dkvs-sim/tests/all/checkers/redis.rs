@@ -90,7 +90,7 @@ fn granted() -> Outcome {
 }
 
 fn unknown() -> Outcome {
-    Outcome::Unknown("UNKNOWN".into())
+    Outcome::Unknown("connection reset".into())
 }
 
 fn refused() -> Outcome {
@@ -142,6 +142,7 @@ fn a_queue_gives_out_each_element_once_and_in_order() {
         pushed(&[(Read, shows(&[2, 1]))]),
         pushed(&[(Read, shows(&[1, 2, 2]))]),
         pushed(&[(Pop, unknown()), (Read, shows(&[]))]),
+        pushed(&[(Pop, Outcome::Unknown("UNKNOWN 1 of 2 acknowledged".into())), (Pop, shows(&[2]))]),
         pushed(&[(Pop, refused()), (Read, shows(&[2]))]),
         pushed(&[(Read, shows(&[2])), (Pop, unknown())]),
         vec![(Push(1), refused()), (Pop, shows(&[1]))],

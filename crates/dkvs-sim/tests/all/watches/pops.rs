@@ -1,8 +1,9 @@
 //! Redis clients that block. tests/clients/atomic_replies.txt compares the other replies with those of Redis.
 
 use anyhow::Result;
-use dkvs_sim::fleet::{Fleet, run};
-use tokio::io::{AsyncReadExt, DuplexStream};
+use dkvs_sim::fleet::{Fleet, name, run};
+use dkvs_testkit::network::Link;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{MOMENT, SECOND};
@@ -99,6 +100,71 @@ fn a_timeout_is_kept() -> Result<()> {
             assert_eq!(ask(consumer, &format!("BLPOP q {}", time.as_secs_f64())).await?, "*-1");
             assert!((time..time + MOMENT).contains(&start.elapsed()), "{:?}", start.elapsed());
         }
+        Ok(())
+    })
+}
+
+/// Fills a list. Returns its proposer, which accepts a commit before any other owner has heard of it.
+async fn jobs_at_their_proposer(fleet: &Fleet) -> Result<u16> {
+    let producer = &mut connect(fleet, 0).await?;
+    assert_eq!(ask(producer, "RPUSH q a b c").await?, ":3");
+    // After its start, a front end is more patient.
+    sleep(10 * SECOND).await;
+    Ok(fleet.client(0).register_owners(b"q")[0].number())
+}
+
+/// Sends a command, and cuts its server off once that has accepted the commit. A second pop then fails at once.
+async fn cut_during(fleet: &Fleet, server: u16, command: &str) -> Result<DuplexStream> {
+    let mut redis = connect(fleet, server).await?;
+    let ballot = async || {
+        let report = fleet.client(server).explain_register(&name(server), 1, "q").await?;
+        anyhow::Ok(report.state.map(|state| state.ballot))
+    };
+    let before = ballot().await?;
+    fleet.divide(|other| other == server, Link::Slow(MOMENT));
+    redis.write_all(format!("{command}\r\n").as_bytes()).await?;
+    while ballot().await? == before {
+        sleep(MOMENT / 10).await;
+    }
+    fleet.divide(|other| other == server, Link::Cut);
+    let behind = ask(&mut connect(fleet, server).await?, "RPOP q").await?;
+    assert!(behind.starts_with("-TRYAGAIN an earlier command"), "{command}: {behind}");
+    Ok(redis)
+}
+
+#[test]
+fn a_command_that_takes_elements_outlasts_an_outage() -> Result<()> {
+    for (command, expected) in [
+        ("BLPOP q 1", "q a"),
+        ("LPOP q", "a"),
+        ("EVAL \"return redis.call('RPOP', KEYS[1])\" 1 q", "c"),
+        ("MULTI\r\nLRANGE q 0 0\r\nLTRIM q 1 -1\r\nEXEC", "+OK +QUEUED +QUEUED a +OK"),
+    ] {
+        run(3, async |fleet| {
+            let server = jobs_at_their_proposer(fleet).await?;
+            let worker = &mut cut_during(fleet, server, command).await?;
+            sleep(100 * SECOND).await;
+            fleet.divide(|other| other == server, Link::Whole);
+            sleep(5 * SECOND).await;
+            assert_eq!(popped(worker).await, expected);
+            assert_eq!(ask(&mut connect(fleet, server).await?, "LLEN q").await?, ":2");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_blocking_pop_is_undone_if_its_client_leaves_during_the_first_try() -> Result<()> {
+    run(3, async |fleet| {
+        let server = jobs_at_their_proposer(fleet).await?;
+        drop(cut_during(fleet, server, "BLPOP q 0").await?);
+        sleep(5 * SECOND).await;
+        fleet.divide(|other| other == server, Link::Whole);
+        sleep(5 * SECOND).await;
+        let reader = &mut connect(fleet, server).await?;
+        reader.write_all(b"LRANGE q 0 -1\r\n").await?;
+        assert_eq!(popped(reader).await, "a b c");
         Ok(())
     })
 }
