@@ -128,11 +128,12 @@ impl Error {
         failed().next().is_some() && failed().all(is_corrupt)
     }
 
-    /// Whether a [`Watch`](crate::Watch) ends with this error: its arguments are wrong, or there are too many watchers.
+    /// Whether a [`Watch`](crate::Watch) ends with this error: its arguments are wrong, there are too many watchers, or
+    /// another cluster has taken the place of its own.
     #[must_use]
     pub fn ends_watch(&self) -> bool {
         matches!(self, Self::Usage(_))
-            || matches!(self, Self::Refused { reason, .. } | Self::Connect { reason, .. } if reason == TOO_MANY_WAITERS)
+            || matches!(self, Self::Refused { reason, .. } | Self::Connect { reason, .. } if [TOO_MANY_WAITERS, REPLACED].contains(&&**reason))
     }
 
     /// The text of the error without the name of the server.
@@ -320,6 +321,9 @@ const CORRUPT: &str = "its copy of the key is corrupt, and being repaired from t
 pub(crate) const OVERLOADED: &str = "overloaded";
 
 pub(crate) const TOO_MANY_WAITERS: &str = "overloaded: too many are waiting; try again later";
+
+pub(crate) const REPLACED: &str =
+    "its servers now form another cluster, perhaps one that was rebuilt from a backup; connect again";
 
 /// For a limit that is no single server's.
 pub(crate) fn too_many_waiters(awaited: &str) -> Error {

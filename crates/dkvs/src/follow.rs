@@ -25,7 +25,7 @@ use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -215,6 +215,19 @@ impl ClientCore {
                 self.take_foreign(snapshot, &report);
             }
         }
+    }
+
+    /// Whether most of the known servers now answer for a cluster that shares no disk with the known one.
+    pub(crate) async fn is_cluster_replaced(&self) -> bool {
+        let snapshot = &self.snapshot();
+        let Some(ours) = &snapshot.view else { return false };
+        let deadline = Instant::now() + self.timeout();
+        let is_foreign = |server| async move {
+            let Ok(report) = self.ask_one_for_ring(snapshot, server, deadline).await else { return false };
+            View::try_from(&report.ring.view).is_ok_and(|view| view.is_foreign_to(ours))
+        };
+        let answers = join_all(snapshot.ring.servers().indices().map(is_foreign)).await;
+        2 * answers.iter().filter(|is_foreign| **is_foreign).count() > answers.len()
     }
 
     /// Asks the other servers for their view when `stranger` reports another cluster. It may have left and started

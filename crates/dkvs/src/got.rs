@@ -84,9 +84,11 @@ impl Got {
         self.siblings.iter().flatten().count()
     }
 
-    /// Hides the values that an earlier get has found expired, perhaps by another server's clock.
-    pub(crate) fn keep_expired(&mut self, earlier: &Self) {
-        for expired in earlier.versions.iter().filter(|version| version.has_expired()) {
+    /// Hides the values that an earlier get has found expired, perhaps by another server's clock. That clock was wrong
+    /// about those that expire beyond the `horizon`.
+    pub(crate) fn keep_expired(&mut self, earlier: &Self, horizon: WallMs) {
+        let is_due = |version: &&Version| version.has_expired() && version.expires <= Some(horizon);
+        for expired in earlier.versions.iter().filter(is_due) {
             let is_same =
                 |own: &&mut Version| (own.written, own.expires) == (expired.written, expired.expires);
             self.versions.iter_mut().filter(is_same).for_each(|own| own.value = None);

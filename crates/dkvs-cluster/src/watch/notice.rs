@@ -22,6 +22,9 @@ use crate::register::{Registers, check_name, decode};
 /// The pause between two looks at an unusable copy.
 const UNUSABLE_PAUSE_MS: u64 = 1_000;
 
+/// The pause between two looks at an expired value, until its bytes are dropped.
+const HIDDEN_PAUSE_MS: u64 = 5_000;
+
 /// Bounds the work that one watcher adds to each commit.
 const COMMAND_LEN_MAX: usize = 256;
 
@@ -125,9 +128,22 @@ impl Copies {
     async fn look_at_key(&self, key: &Bytes) -> Option<Look> {
         let stored = self.owners.replica.fetch(key).await.ok().filter(|stored| !stored.is_incomplete())?;
         let record = stored.entry().record;
-        let values = values(&record, self.now(TimerClock::Wall));
+        let now = self.now(TimerClock::Wall);
+        let values = values(&record, now);
         let live = || values.iter().filter(|found| matches!(found.body, PutBody::Value(_)));
-        let again = live().filter_map(|found| found.expires).min().map(|at| TimerClock::Wall.at(at));
+        let next_expiry = live().filter_map(|found| found.expires).min();
+        let hides_value = record
+            .siblings()
+            .iter()
+            .any(|sibling| sibling.is_expired(now) && sibling.write.body.value().is_some());
+        let again = if hides_value {
+            // This clock may be wrong, and be set back.
+            let pause_ms =
+                next_expiry.map_or(HIDDEN_PAUSE_MS, |at| at.saturating_sub(now).min(HIDDEN_PAUSE_MS));
+            Some(TimerClock::Monotonic.at(self.now(TimerClock::Monotonic) + pause_ms))
+        } else {
+            next_expiry.map(|at| TimerClock::Wall.at(at))
+        };
         let live = u32::try_from(live().count()).unwrap_or(u32::MAX);
         let context = self.owners.peers.endpoint.keys().contexts().encode(key, record.vv());
         Some(Look {

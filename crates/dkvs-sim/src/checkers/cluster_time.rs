@@ -59,6 +59,12 @@ pub fn was_far_ahead(history: &History) -> bool {
     history.clocks.values().flatten().any(|state| state.skew_ms > WILD_MS.cast_signed())
 }
 
+/// Whether some clock was far ahead or behind.
+#[must_use]
+pub fn was_far_off(history: &History) -> bool {
+    history.clocks.values().flatten().any(|state| state.skew_ms.unsigned_abs() > WILD_MS)
+}
+
 /// While all clocks are right, each server uses its own.
 fn doubt_ms(history: &History, until: Micros) -> u64 {
     if states(history, until).iter().all(Vec::is_empty) { 0 } else { DOUBT_MS }

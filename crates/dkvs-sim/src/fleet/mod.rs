@@ -7,6 +7,7 @@ pub mod traffic;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -54,6 +55,8 @@ pub struct Fleet {
 struct Process {
     _server: Server<Port, Arc<TestDisk>>,
     disk: Arc<TestDisk>,
+    /// How far the server's clock is ahead.
+    ahead_ms: Arc<AtomicU64>,
     client: Client<Port>,
     connections: mpsc::UnboundedSender<DuplexStream>,
     _front_end: DropGuard,
@@ -119,6 +122,8 @@ impl Fleet {
         let endpoint = EndpointConfig { is_simulated: true, ..EndpointConfig::default() };
         let redis = dkvs_redis::Config::default();
         let inbox = redis.inbox.clone();
+        let ahead_ms = Arc::<AtomicU64>::default();
+        let error_ms = ahead_ms.clone();
         let mut config = ServerConfig {
             endpoint: endpoint.clone(),
             is_original: true,
@@ -127,7 +132,7 @@ impl Fleet {
                 ring.clone(),
                 me,
                 addresses.clone(),
-                Arc::new(move || clock.wall_ms()),
+                Arc::new(move || clock.wall_ms() + error_ms.load(Ordering::Relaxed)),
                 self.seed,
             )?
         };
@@ -154,7 +159,7 @@ impl Fleet {
         ));
         self.running.insert(
             number,
-            Process { _server: server, disk, client, connections, _front_end: stop.drop_guard() },
+            Process { _server: server, disk, ahead_ms, client, connections, _front_end: stop.drop_guard() },
         );
         Ok(())
     }
@@ -163,6 +168,13 @@ impl Fleet {
     pub async fn kill(&mut self, server: u16) -> Option<TestDisk> {
         let disk = self.running.remove(&server)?.disk;
         Some(disk.copy().await)
+    }
+
+    /// Sets a running server's clock ahead of the right time.
+    pub fn set_clock_ahead(&self, server: u16, by: Duration) {
+        self.running[&server]
+            .ahead_ms
+            .store(by.as_millis().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// Sets the links between the servers that are `inside` and all others.

@@ -183,7 +183,7 @@ impl ClientCore {
         }
     }
 
-    fn wall_ms(&self) -> WallMs {
+    pub(crate) fn wall_ms(&self) -> WallMs {
         let system =
             || SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis().try_into().unwrap_or(0));
         self.registers().wall_clock.get().map_or_else(system, |clock| clock())

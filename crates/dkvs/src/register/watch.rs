@@ -1,6 +1,7 @@
 //! Watchers of registers. Versions order their states, and a read is always current.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::{Command, Reply, Slot};
@@ -24,7 +25,6 @@ struct RegisterWatcher<T> {
     decode: Decode<T>,
     /// The reply without a value.
     absent: Bytes,
-    subscription: Option<Subscription>,
     /// Its reply is empty if the reader has only named its version.
     shown: Option<RegisterState>,
 }
@@ -69,14 +69,7 @@ impl RegisterCore {
             reply: if version == 0 { absent.clone() } else { Bytes::new() },
         });
         let topic = self.topic(command, is_reply_only);
-        Watch::of(RegisterWatcher {
-            register: self.clone(),
-            topic,
-            decode,
-            absent,
-            subscription: None,
-            shown,
-        })
+        Watch::of(RegisterWatcher { register: self.clone(), topic, decode, absent, shown })
     }
 
     pub(super) fn topic(&self, command: &Command, is_reply_only: bool) -> Topic {
@@ -91,16 +84,15 @@ impl RegisterCore {
     }
 }
 
-impl<T> RegisterWatcher<T> {
-    async fn begin(&mut self) -> Result<Arc<State>, Error> {
+impl<T: Send + 'static> Watcher for RegisterWatcher<T> {
+    type Item = T;
+
+    async fn begin(&mut self, _: Duration) -> Result<(Subscription, Arc<State>), Error> {
         self.register.check()?;
         let subscription = self.register.client.subscribe(&self.topic, None)?;
-        let named = self.shown.as_ref().map(|shown| shown.version);
-        let is_recent = |state: &Arc<State>| match named {
-            None => false,
-            Some(0) => state.register().reply == self.absent,
-            Some(version) => state.register().version >= version,
-        };
+        // Version 0 does not tell which deletion the reader has seen. The feed may still be at an earlier one.
+        let named = self.shown.as_ref().map(|shown| shown.version).filter(|version| *version > 0);
+        let is_recent = |state: &Arc<State>| named.is_some_and(|named| state.register().version >= named);
         let state = match subscription.current().filter(is_recent) {
             Some(state) => state,
             None => subscription.fresh().await?,
@@ -108,22 +100,14 @@ impl<T> RegisterWatcher<T> {
         let present = state.register().version;
         if let Some(named) = named.filter(|named| (1..*named).contains(&present)) {
             return Err(Error::Usage(format!(
-                "the register is at version {present}, and has never had {named}: name a version that a read has told"
+                "the register is at version {present}, and has never had {named}, unless its disks were put back: name \
+                 a version that a new read tells"
             )));
         }
-        self.subscription = Some(subscription);
-        Ok(state)
+        Ok((subscription, state))
     }
-}
 
-impl<T: Send + 'static> Watcher for RegisterWatcher<T> {
-    type Item = T;
-
-    async fn step(&mut self) -> Result<Option<T>, Error> {
-        let state = match &mut self.subscription {
-            Some(subscription) => subscription.next().await?,
-            None => Box::pin(self.begin()).await?,
-        };
+    fn show(&mut self, state: &State) -> Result<Option<T>, Error> {
         let next = state.register();
         let ignores_version = self.topic.is_reply_only() || next.reply == self.absent;
         let is_same = |shown: RegisterState| {

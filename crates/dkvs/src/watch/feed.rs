@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::features::WATCH_PROTOCOL;
 use dkvs_core::quorum::scope::Quorums;
 use dkvs_core::quorum::slots::Slots;
@@ -12,12 +13,13 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::watch::{Interest, Notice};
 use tokio::time::{Instant, timeout_at};
 
+use super::expiry::is_premature;
 use super::order::Order;
 use super::session::Enrolment;
 use super::shared::{Board, Feed};
-use super::state::{State, agree};
+use super::state::{KeyState, State, agree, progress};
 use crate::client_core::ClientCore;
-use crate::error::{Error, TOO_MANY_WAITERS};
+use crate::error::{Error, REPLACED, TOO_MANY_WAITERS};
 use crate::lock;
 use crate::snapshot::Snapshot;
 
@@ -28,7 +30,7 @@ const GRACE: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Watchers hear of an outage after this time.
-const OUTAGE_MIN: Duration = Duration::from_secs(10);
+pub(super) const OUTAGE_MIN: Duration = Duration::from_secs(10);
 
 /// A feed outlives its last watcher by this, since long polls come back at once.
 const LINGER: Duration = Duration::from_secs(1);
@@ -118,7 +120,12 @@ impl FeedTask {
         let doubt = loop {
             let Some(current) = &board.current else { break None };
             let judge = |placement: &Placement| {
-                placement.judge(current, &board.notices, self.feed.topic.is_reply_only())
+                placement.judge(
+                    current,
+                    &board.notices,
+                    self.feed.topic.is_reply_only(),
+                    self.client.expiry_horizon(),
+                )
             };
             match self.placement.as_ref().map_or(Verdict::Doubtful(PAUSE_MAX), judge) {
                 Verdict::Doubtful(patience) => break Some(Instant::now() + patience.max(self.pause)),
@@ -149,21 +156,48 @@ impl FeedTask {
             board.is_read_wanted = false;
             board.current.clone()
         };
-        let read = self.client.read_topic(&self.feed.topic, current.as_deref()).await;
+        let mut read = self.client.read_topic(&self.feed.topic, current.as_deref()).await;
+        let is_outage = self.failing_since.is_some_and(|since| since.elapsed() >= OUTAGE_MIN);
+        if is_outage
+            && matches!(read, Err(Error::WrongRing { .. }))
+            && self.client.is_cluster_replaced().await
+        {
+            read = Err(Error::Connect { server: "the cluster".into(), reason: REPLACED.into() });
+        }
         let board = &mut *lock(&self.feed.board);
         board.reads_ended += 1;
         board.failure = read.as_ref().err().cloned().map(Box::new);
         self.failing_since = read.is_err().then(|| self.failing_since.unwrap_or_else(Instant::now));
         match read {
-            Ok(next) => publish(&self.feed, board, next, None),
-            Err(error) if self.failing_since.is_some_and(|since| since.elapsed() >= OUTAGE_MIN) => {
-                publish(&self.feed, board, None, Some(error));
+            Ok(next) => {
+                let next = next.filter(|next| self.believes(board, next));
+                publish(&self.feed, board, next, None);
             }
+            Err(error) if is_outage => publish(&self.feed, board, None, Some(error)),
             Err(_) => {}
         }
         self.feed.news.notify_waiters();
         self.read_at = None;
         self.pause = (self.pause * 2).clamp(GRACE, PAUSE_MAX);
+    }
+
+    /// Whether to take the result of a read, which may differ from the feed's state only by one server's
+    /// [clock](super::expiry).
+    fn believes(&self, board: &Board, next: &State) -> bool {
+        let (State::Key(next), Some(State::Key(current))) = (next, board.current.as_deref()) else {
+            return true;
+        };
+        let is_told = |state: &KeyState| {
+            let tells = |owner| {
+                let mut notices = board.notices.iter().filter(|(other, _)| *other == owner);
+                notices.any(|(_, notice)| progress(notice).as_ref() == Some(&state.progress))
+            };
+            self.placement.as_ref().is_some_and(|placement| placement.is_quorum(tells))
+        };
+        if next.progress.events != current.progress.events || is_told(next) {
+            return true;
+        }
+        !is_told(current) && !is_premature(&next.got, self.client.expiry_horizon())
     }
 }
 
@@ -198,7 +232,13 @@ impl Placement {
         Some(Self { snapshot, partition, quorums, enrolment })
     }
 
-    fn judge(&self, current: &State, notices: &[(ServerIndex, Notice)], is_reply_only: bool) -> Verdict {
+    fn judge(
+        &self,
+        current: &State,
+        notices: &[(ServerIndex, Notice)],
+        is_reply_only: bool,
+        horizon: WallMs,
+    ) -> Verdict {
         let tells = |owner, is_it: &dyn Fn(&Notice) -> bool| {
             notices.iter().any(|(other, told)| *other == owner && is_it(told))
         };
@@ -220,7 +260,7 @@ impl Placement {
             let agrees = |owner| tells(owner, &|other| agree(notice, other));
             if self.is_quorum(agrees) {
                 let owners = self.enrolment.owners.iter().filter(|owner| agrees(**owner));
-                let next = current.successor(notice, owners.map(|owner| self.snapshot.name(*owner)));
+                let next = current.successor(notice, owners.map(|owner| self.snapshot.name(*owner)), horizon);
                 return next.map_or(Verdict::Doubtful(Duration::ZERO), Verdict::Replaced);
             }
             verdict = Verdict::Doubtful(GRACE);

@@ -17,6 +17,7 @@ use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cursor::Cursor;
+use super::expiry::surely_live;
 use super::order::{Order, Progress};
 use super::shared::Topic;
 use super::state::{KeyState, State};
@@ -45,8 +46,6 @@ pub(crate) struct WatchedKey {
 struct KeyWatcher {
     watched: WatchedKey,
     after: Option<Cursor>,
-    /// Once it has caught up.
-    subscription: Option<Subscription>,
     shown: Option<Progress>,
 }
 
@@ -57,6 +56,8 @@ struct Seen {
     progress: Progress,
     /// Whether the last write may be in hints only, so that even all owners prove nothing.
     is_hinted: bool,
+    /// Whether an earlier state will do if all owners hold it. A watch goes on from there, and a get fails.
+    may_be_lost: bool,
 }
 
 impl<S: Socket> Client<S> {
@@ -69,7 +70,7 @@ impl<S: Socket> Client<S> {
 
 impl WatchedKey {
     pub(crate) fn watch(self, after: Option<Cursor>) -> Watch<Got> {
-        Watch::of(KeyWatcher { watched: self, after, subscription: None, shown: None })
+        Watch::of(KeyWatcher { watched: self, after, shown: None })
     }
 
     /// The result of `get` if that is no older than `context`. Otherwise the first state that is not.
@@ -87,10 +88,7 @@ impl WatchedKey {
         let mut subscription = self.subscribe()?;
         let caught_up =
             timeout(time.saturating_sub(start.elapsed()), self.catch_up(&mut subscription, &seen)).await;
-        let state = caught_up.map_err(|_| Error::Connect {
-            server: "the write that the context names".into(),
-            reason: format!("it has not arrived within {time:?}; try again, or read without the context"),
-        })??;
+        let state = caught_up.map_err(|_| not_arrived(time))??;
         Ok(state.key().got.clone())
     }
 
@@ -132,6 +130,7 @@ impl WatchedKey {
             match got.map(|got| Progress::of(&got).against(&seen.progress)) {
                 Ok(Order::Same | Order::Later) => return,
                 Ok(Order::Unproven) if !seen.is_hinted => return,
+                Ok(Order::Earlier) if !seen.is_hinted && seen.may_be_lost => return,
                 Ok(Order::Unproven | Order::Earlier) | Err(_) => pause = (pause * 2).min(PAUSE_MAX),
             }
         }
@@ -169,33 +168,29 @@ impl WatchedKey {
     }
 }
 
-impl KeyWatcher {
-    async fn begin(&mut self) -> Result<Arc<State>, Error> {
-        let seen = self.after.as_ref().map(Seen::of).transpose()?;
-        let mut subscription = self.watched.subscribe()?;
-        let state = match &seen {
-            Some(seen) => self.watched.catch_up(&mut subscription, seen).await?,
-            None => subscription.fresh().await?,
-        };
-        self.shown = seen.map(|seen| seen.counted_in(state.key()));
-        self.subscription = Some(subscription);
-        Ok(state)
-    }
-}
-
 impl Watcher for KeyWatcher {
     type Item = Got;
 
-    async fn step(&mut self) -> Result<Option<Got>, Error> {
-        let state = match &mut self.subscription {
-            Some(subscription) => subscription.next().await?,
-            None => Box::pin(self.begin()).await?,
+    async fn begin(&mut self, patience: Duration) -> Result<(Subscription, Arc<State>), Error> {
+        let mut subscription = self.watched.subscribe()?;
+        let Some(after) = &self.after else {
+            let state = subscription.fresh().await?;
+            return Ok((subscription, state));
         };
+        let seen = Seen { may_be_lost: true, ..Seen::of(after)? };
+        // A read that fails says more than this timeout, so it gets its time first.
+        let time = patience + self.watched.client.timeout();
+        let caught_up = timeout(time, self.watched.catch_up(&mut subscription, &seen)).await;
+        let state = caught_up.map_err(|_| not_arrived(time))??;
+        self.shown = Some(seen.counted_in(state.key()));
+        Ok((subscription, state))
+    }
+
+    fn show(&mut self, state: &State) -> Result<Option<Got>, Error> {
         let KeyState { got, progress } = state.key();
-        if self
-            .shown
-            .as_ref()
-            .is_some_and(|shown| matches!(progress.against(shown), Order::Earlier | Order::Same))
+        if let Some(shown) = &self.shown
+            && progress.against(shown) == Order::Same
+            && surely_live(got, self.watched.client.expiry_horizon()) <= shown.live
         {
             return Ok(None);
         }
@@ -208,7 +203,7 @@ impl Seen {
     fn of(Cursor { context, live }: &Cursor) -> Result<Self, Error> {
         let known = context::known(context.as_bytes()).ok_or_else(bad_context)?;
         let progress = Progress { events: known.events, live: live.unwrap_or(usize::MAX) };
-        Ok(Self { context: context.clone(), progress, is_hinted: known.is_hinted })
+        Ok(Self { context: context.clone(), progress, is_hinted: known.is_hinted, may_be_lost: false })
     }
 
     fn is_reached_by(&self, got: &Got) -> bool {
@@ -222,6 +217,13 @@ impl Seen {
             self.progress.live = self.progress.live.min(progress.live + expired);
         }
         self.progress
+    }
+}
+
+fn not_arrived(time: Duration) -> Error {
+    Error::Connect {
+        server: "the write that the context names".into(),
+        reason: format!("it has not arrived within {time:?}; try again, or read without the context"),
     }
 }
 

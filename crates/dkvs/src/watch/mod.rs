@@ -10,7 +10,8 @@
 //! and quiet: a lost owner, a new ring or an older release costs reads, and no state.
 //!
 //! Invariants:
-//! - A feed moves only to a state that [`order`] proves to be later.
+//! - A feed moves only to a state that [`order`] proves to be later, or that all owners hold. [`expiry`] has the rules
+//!   for states that differ only by what has expired.
 //! - A feed rests only while a read quorum of the owners tells its state, and none tells a later one.
 
 pub(crate) mod key;
@@ -23,6 +24,8 @@ mod feed;
 
 mod order;
 
+mod expiry;
+
 mod session;
 
 pub(crate) mod shared;
@@ -32,57 +35,140 @@ pub(crate) mod state;
 mod reads;
 
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 pub use self::cursor::{Cursor, CursorParseError};
+use self::feed::OUTAGE_MIN;
+use self::state::State;
+use self::subscription::Subscription;
 use crate::error::Error;
 
 /// The pause before a watch that could not begin tries again.
 const BEGIN_PAUSE: Duration = Duration::from_millis(500);
 
+/// How long a confirmation waits for the state that its reader has seen elsewhere.
+const CONFIRM_PATIENCE: Duration = Duration::from_secs(1);
+
 /// The states of a key, as a [`Stream`]. It may skip states, but never misses the last one, and never goes back.
 ///
-/// An error says that the watch cannot begin, or has had no quorum for ten seconds. It goes on trying, and tells each
-/// outage once. The stream ends only after an error that [is final](Error::ends_watch).
+/// An error says that the watch cannot begin, or has been unable to tell the key's state for ten seconds. It goes on
+/// trying, and tells each outage once. The stream ends only after an error that [is final](Error::ends_watch).
 #[must_use = "a watch begins when it is polled"]
-pub struct Watch<T>(BoxStream<'static, Result<T, Error>>);
+pub struct Watch<T> {
+    /// `None` answers a request for confirmation: there is no later state.
+    news: BoxStream<'static, Result<Option<T>, Error>>,
+    confirmation: Arc<Notify>,
+}
 
 /// One kind of watcher.
 pub(crate) trait Watcher: Send + 'static {
     type Item: Send + 'static;
 
-    /// The next state, or `None` if it is none for this watcher. It must be safe to call again after an error.
-    fn step(&mut self) -> impl Future<Output = Result<Option<Self::Item>, Error>> + Send;
+    /// Subscribes, and returns the first state that is no older than the reader's. It may be cancelled or fail, and is
+    /// then called again. If it has to wait for such a state, it fails after `patience`.
+    fn begin(
+        &mut self,
+        patience: Duration,
+    ) -> impl Future<Output = Result<(Subscription, Arc<State>), Error>> + Send;
+
+    /// The item for a state. `None` if the reader has it already.
+    fn show(&mut self, state: &State) -> Result<Option<Self::Item>, Error>;
+}
+
+/// Takes a [`Watcher`] from state to state.
+struct Follower<W> {
+    watcher: W,
+    /// Once it has begun.
+    subscription: Option<Subscription>,
+    /// Whether the reader has been told of the present outage.
+    has_failed: bool,
+    confirmation: Arc<Notify>,
 }
 
 impl<T: Send + 'static> Watch<T> {
     pub(crate) fn of<W: Watcher<Item = T>>(watcher: W) -> Self {
-        let next = |state: Option<(W, bool)>| async {
-            let (mut watcher, mut has_failed) = state?;
-            loop {
-                if has_failed {
-                    sleep(BEGIN_PAUSE).await;
-                }
-                match watcher.step().await {
-                    Ok(Some(item)) => return Some((Ok(item), Some((watcher, false)))),
-                    Ok(None) => has_failed = false,
-                    Err(error) if error.ends_watch() => return Some((Err(error), None)),
-                    Err(_) if has_failed => {}
-                    Err(error) => return Some((Err(error), Some((watcher, true)))),
-                }
-            }
-        };
-        Self(stream::unfold(Some((watcher, false)), next).fuse().boxed())
+        let confirmation = Arc::<Notify>::default();
+        let follower =
+            Follower { watcher, subscription: None, has_failed: false, confirmation: confirmation.clone() };
+        let news = stream::unfold(Some(follower), |follower| async {
+            let mut follower = follower?;
+            let news = follower.news().await;
+            let goes_on = !news.as_ref().is_err_and(Error::ends_watch);
+            Some((news, goes_on.then_some(follower)))
+        });
+        Self { news: news.fuse().boxed(), confirmation }
     }
 
     /// The next state. It is cancel safe.
     pub async fn next(&mut self) -> Option<Result<T, Error>> {
-        self.0.next().await
+        StreamExt::next(self).await
+    }
+
+    /// Reads the key now, and returns its next state. `None` proves that the key has not changed, which the silence of
+    /// a watch does not: it may have lost its quorum a moment ago.
+    ///
+    /// # Errors
+    /// If the watch cannot tell.
+    pub async fn confirm(&mut self) -> Result<Option<T>, Error> {
+        self.confirmation.notify_one();
+        self.news.next().await.unwrap_or_else(|| Err(Error::Usage("the watch has ended".into())))
+    }
+}
+
+impl<W: Watcher> Follower<W> {
+    async fn news(&mut self) -> Result<Option<W::Item>, Error> {
+        let confirmation = self.confirmation.clone();
+        tokio::select! {
+            biased;
+            () = confirmation.notified() => Box::pin(self.confirm()).await,
+            item = self.next_item() => item.map(Some),
+        }
+    }
+
+    async fn next_item(&mut self) -> Result<W::Item, Error> {
+        loop {
+            if self.has_failed {
+                sleep(BEGIN_PAUSE).await;
+            }
+            let state = match &mut self.subscription {
+                Some(subscription) => subscription.next().await,
+                // Boxed, to keep an idle watch small.
+                None => Box::pin(self.begin(OUTAGE_MIN)).await,
+            };
+            let item = state.and_then(|state| self.watcher.show(&state));
+            let is_told = std::mem::replace(&mut self.has_failed, item.is_err());
+            match item {
+                Ok(Some(item)) => return Ok(item),
+                Err(error) if !is_told || error.ends_watch() => return Err(error),
+                Ok(None) | Err(_) => {}
+            }
+        }
+    }
+
+    async fn confirm(&mut self) -> Result<Option<W::Item>, Error> {
+        loop {
+            if let Some(subscription) = &self.subscription {
+                let state = subscription.fresh().await?;
+                return self.watcher.show(&state);
+            }
+            let first = self.begin(CONFIRM_PATIENCE).await?;
+            if let Some(item) = self.watcher.show(&first)? {
+                return Ok(Some(item));
+            }
+        }
+    }
+
+    async fn begin(&mut self, patience: Duration) -> Result<Arc<State>, Error> {
+        let (subscription, state) = self.watcher.begin(patience).await?;
+        self.subscription = Some(subscription);
+        Ok(state)
     }
 }
 
@@ -90,7 +176,13 @@ impl<T> Stream for Watch<T> {
     type Item = Result<T, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(cx)
+        loop {
+            // A confirmation may outlast the call that has asked for it.
+            match ready!(self.news.poll_next_unpin(cx)).map(Result::transpose) {
+                Some(None) => {}
+                news => return Poll::Ready(news.flatten()),
+            }
+        }
     }
 }
 

@@ -61,13 +61,17 @@ impl ClientCore {
         chosen: Chosen,
         current: Option<&KeyState>,
     ) -> Result<Option<KeyState>, Error> {
+        let horizon = self.expiry_horizon();
         let order =
             |next: &KeyState| current.map_or(Order::Later, |own| next.progress.against(&own.progress));
-        let mut next = KeyState::new(self.read_as(key, chosen, Snapshot::with_majority).await?, current);
+        let mut next =
+            KeyState::new(self.read_as(key, chosen, Snapshot::with_majority).await?, current, horizon);
         if matches!(order(&next), Order::Earlier | Order::Unproven) {
-            next = KeyState::new(self.read_all_owners(key, chosen).await?, current);
+            // If even all owners hold an earlier state, their disks have gone back, and so has the key.
+            next = KeyState::new(self.read_all_owners(key, chosen).await?, current, horizon);
         }
-        Ok(matches!(order(&next), Order::Later | Order::Unproven).then_some(next))
+        let is_revived = current.is_some_and(|own| next.progress.live > own.progress.live);
+        Ok((order(&next) != Order::Same || is_revived).then_some(next))
     }
 
     /// Afterwards each owner has every write that any of them had.

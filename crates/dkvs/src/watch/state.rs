@@ -1,6 +1,7 @@
 //! A watched key's state, and how an owner's notice relates to it.
 
 use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::context;
 use dkvs_proto::message::watch::Notice;
@@ -29,8 +30,10 @@ pub(crate) struct RegisterState {
 }
 
 impl KeyState {
-    pub(super) fn new(mut got: Got, before: Option<&Self>) -> Self {
-        before.inspect(|before| got.keep_expired(&before.got));
+    pub(super) fn new(mut got: Got, before: Option<&Self>, horizon: WallMs) -> Self {
+        if let Some(before) = before {
+            got.keep_expired(&before.got, horizon);
+        }
         Self { progress: Progress::of(&got), got }
     }
 }
@@ -52,7 +55,8 @@ impl State {
             (Self::Key(own), Notice::Key { .. }) => {
                 let told = progress(notice)?;
                 let lacks_key = told.events.is_empty() && own.progress.live > 0;
-                Some(if lacks_key { Order::Earlier } else { told.against(&own.progress) })
+                let denies_expiry = told.events == own.progress.events && told.live > own.progress.live;
+                Some(if lacks_key || denies_expiry { Order::Earlier } else { told.against(&own.progress) })
             }
             (Self::Register(own), Notice::Register(held)) => {
                 let has_same_reply = held.reply == own.reply && (is_reply_only || held.version == 0);
@@ -73,11 +77,12 @@ impl State {
         &self,
         notice: &Notice,
         owners: impl Iterator<Item = ServerName>,
+        horizon: WallMs,
     ) -> Option<Self> {
         match (self, notice) {
             (Self::Key(own), Notice::Key { context, values, .. }) if !values.is_empty() => {
                 let got = Got::of(values.clone(), Some(context.clone()), owners.collect(), Vec::new());
-                let next = KeyState::new(got, Some(own));
+                let next = KeyState::new(got, Some(own), horizon);
                 let is_later = next.progress.against(&own.progress) == Order::Later;
                 (is_later && next.progress.builds_on(&own.progress)).then(|| Self::Key(next.into()))
             }
@@ -99,7 +104,7 @@ pub(super) fn agree(one: &Notice, other: &Notice) -> bool {
     }
 }
 
-fn progress(notice: &Notice) -> Option<Progress> {
+pub(super) fn progress(notice: &Notice) -> Option<Progress> {
     let Notice::Key { context, live, .. } = notice else { return None };
     Some(Progress { events: context::read(&context.0)?, live: usize::try_from(*live).ok()? })
 }

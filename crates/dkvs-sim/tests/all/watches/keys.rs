@@ -1,15 +1,32 @@
 //! Watchers of quorum keys.
 
 use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::time::Duration;
 
 use anyhow::Result;
-use dkvs::{Client, ClientConfig, Cursor, cluster};
+use dkvs::{Client, ClientConfig, Cursor, Ring, cluster};
 use dkvs_core::ring::position::Partition;
-use dkvs_sim::fleet::{ROUND_TRIP, name, run, run_in};
-use dkvs_testkit::network::Link;
-use tokio::time::sleep;
+use dkvs_sim::fleet::{Fleet, ROUND_TRIP, name, run, run_in};
+use dkvs_testkit::network::{Link, Port};
+use tokio::time::{sleep, timeout};
 
 use super::{COLLECTED, MOMENT, SECOND, SITES, last_words, next, stays_quiet, text};
+
+const OUTSIDE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::new(198, 18, 1, 0), 1));
+
+fn address(server: u16) -> SocketAddr {
+    name(server).to_string().parse().unwrap()
+}
+
+/// A client of three servers that outlives them all.
+fn outside_client(fleet: &Fleet) -> Result<Client<Port>> {
+    let mut config = ClientConfig { seed: Some(1), ..ClientConfig::default() };
+    config.endpoint.is_simulated = true;
+    let ring = Ring::new(fleet.client(0).ring().servers().clone());
+    let addresses = Vec::from_iter((0..3).map(address));
+    Ok(Client::with_socket(fleet.network.port(OUTSIDE), ring, addresses, None, config)?)
+}
 
 #[test]
 fn writes_deletions_and_expiries_arrive_at_once_and_only_once() -> Result<()> {
@@ -57,13 +74,9 @@ fn a_reader_that_returns_learns_of_an_expiry_or_a_collected_deletion() -> Result
 #[test]
 fn a_watcher_that_was_cut_off_learns_of_a_collected_deletion() -> Result<()> {
     run(3, async |fleet| {
-        let (writer, address) = (fleet.client(0), "198.18.1.0:1".parse()?);
-        let servers = (0..3).map(|server| name(server).to_string().parse()).collect::<Result<Vec<_>, _>>()?;
-        let link = |link| servers.iter().for_each(|server| fleet.network.set(address, *server, link));
-        let mut config = ClientConfig { seed: Some(1), ..ClientConfig::default() };
-        config.endpoint.is_simulated = true;
-        let (port, ring) = (fleet.network.port(address), (*writer.ring()).clone());
-        let watch = &mut Client::with_socket(port, ring, servers.clone(), None, config)?.watch("k");
+        let writer = fleet.client(0);
+        let link = |link| (0..3).for_each(|server| fleet.network.set(OUTSIDE, address(server), link));
+        let watch = &mut outside_client(fleet)?.watch("k");
         writer.put("k", "old").await?;
         assert_eq!(text(&next(watch, SECOND).await?), "old");
         for last in ["new", ""] {
@@ -169,7 +182,9 @@ fn during_a_cut_a_watcher_sees_its_own_side_and_takes_no_missing_write_for_a_del
         next(local, SECOND).await?;
         fleet.link_sites(Link::Cut);
         let moved = &mut us.get("k").watch_after(eu.put("k", "eu").await?.context().clone());
-        stays_quiet(moved, 30 * SECOND).await?;
+        let error = next(moved, 30 * SECOND).await.unwrap_err().to_string();
+        assert!(error.contains("has not arrived"), "{error}");
+        assert!(moved.confirm().await.is_err());
         us.put("k", "us").await?;
         assert_eq!(text(&next(local, MOMENT).await?), "us");
         stays_quiet(moved, 30 * SECOND).await?;
@@ -191,6 +206,97 @@ fn a_wrong_context_or_quorum_ends_a_watch() -> Result<()> {
         }
         let error = last_words(client.get("k").r(9).watch()).await;
         assert!(error.contains('9'), "{error}");
+        Ok(())
+    })
+}
+
+#[test]
+fn one_wrong_clock_ends_no_value_for_good() -> Result<()> {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    for wrong in 0..3 {
+        run(3, async |fleet| {
+            let client = fleet.client(0);
+            client.put("k", "up").ttl(HOUR).w(3).await?;
+            let early = &mut client.watch("k");
+            assert_eq!(text(&next(early, SECOND).await?), "up");
+            fleet.set_clock_ahead(wrong, 2 * HOUR);
+            stays_quiet(early, 20 * SECOND).await?;
+
+            // A watch that begins meanwhile may find no value, as a get does.
+            let late = &mut fleet.client(wrong).get("k").r(3).watch();
+            let first = next(late, SECOND).await?;
+            fleet.set_clock_ahead(wrong, Duration::ZERO);
+            if first.latest().is_none() {
+                assert_eq!(text(&next(late, 20 * SECOND).await?), "up");
+                let resumed = &mut client.get("k").watch_after(first.cursor());
+                assert_eq!(text(&next(resumed, SECOND).await?), "up");
+            }
+            stays_quiet(early, 20 * SECOND).await
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn only_a_quorum_confirms_that_nothing_has_changed() -> Result<()> {
+    run(3, async |fleet| {
+        let watch = &mut fleet.client(0).watch("k");
+        assert!(watch.confirm().await?.is_some_and(|first| first.latest().is_none()));
+        assert!(watch.confirm().await?.is_none());
+        fleet.divide(|server| server == 0, Link::Cut);
+        fleet.client(1).put("k", "meanwhile").await?;
+        assert!(watch.confirm().await.is_err());
+        fleet.divide(|server| server == 0, Link::Whole);
+        sleep(5 * SECOND).await;
+        assert_eq!(text(&watch.confirm().await?.unwrap()), "meanwhile");
+        stays_quiet(watch, 20 * SECOND).await
+    })
+}
+
+#[test]
+fn a_watch_follows_a_cluster_whose_disks_are_all_put_back() -> Result<()> {
+    run(3, async |fleet| {
+        let client = outside_client(fleet)?;
+        let context = client.put("k", "old").w(3).await?.context().clone();
+        let mut backups = Vec::new();
+        for server in 0..3 {
+            let disk = fleet.kill(server).await.unwrap();
+            backups.push(disk.copy().await);
+            fleet.start(server, Some(disk)).await?;
+        }
+        sleep(5 * SECOND).await;
+        client.put("k", "new").context(&context).w(3).await?;
+        let watch = &mut client.watch("k");
+        let lost = next(watch, SECOND).await?;
+        for server in 0..3 {
+            fleet.kill(server).await;
+        }
+        for (server, disk) in (0..).zip(backups) {
+            fleet.start(server, Some(disk)).await?;
+        }
+        assert_eq!(text(&next(watch, 20 * SECOND).await?), "old");
+        let resumed = &mut fleet.client(0).get("k").watch_after(lost.cursor());
+        assert_eq!(text(&next(resumed, 5 * SECOND).await?), "old");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_watch_ends_when_its_cluster_is_rebuilt_on_empty_disks() -> Result<()> {
+    run(3, async |fleet| {
+        let watch = &mut outside_client(fleet)?.watch("k");
+        next(watch, SECOND).await?;
+        for server in 0..3 {
+            fleet.kill(server).await;
+        }
+        for server in 0..3 {
+            fleet.start(server, None).await?;
+        }
+        let mut last = String::new();
+        while let Some(state) = timeout(60 * SECOND, watch.next()).await? {
+            last = state.map_or_else(|error| error.to_string(), |got| text(&got));
+        }
+        assert!(last.ends_with("rebuilt from a backup; connect again"), "{last}");
         Ok(())
     })
 }

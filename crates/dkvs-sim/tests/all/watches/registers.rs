@@ -2,6 +2,8 @@
 
 use anyhow::Result;
 use dkvs_sim::fleet::run;
+use dkvs_testkit::network::Link;
+use tokio::time::sleep;
 
 use super::{COLLECTED, MOMENT, SECOND, last_words, next, stays_quiet};
 
@@ -45,5 +47,23 @@ fn a_watch_goes_on_from_a_version_that_the_register_has_had() -> Result<()> {
         let error = last_words(register.watch_after(new + 1)).await;
         assert!(error.contains("has never had"), "{error}");
         Ok(())
+    })
+}
+
+#[test]
+fn a_reader_that_has_seen_a_deletion_gets_no_earlier_value_from_a_slower_server() -> Result<()> {
+    run(3, async |fleet| {
+        let slow = fleet.client(0).register_owners(b"k")[2].number();
+        let register = fleet.client((slow + 1) % 3).register(1, "k");
+        register.set("first").await?;
+        register.delete().await?;
+        let onlooker = &mut fleet.client(slow).register(1, "k").watch();
+        assert!(next(onlooker, SECOND).await?.is_none());
+        fleet.divide(|server| server == slow, Link::Slow(SECOND / 10));
+        stays_quiet(onlooker, 5 * SECOND).await?;
+        register.set("deleted").await?;
+        sleep(4 * MOMENT).await;
+        register.delete().await?;
+        stays_quiet(&mut fleet.client(slow).register(1, "k").watch_after(0), 5 * SECOND).await
     })
 }
