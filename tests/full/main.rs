@@ -17,6 +17,7 @@ mod datacenters;
 mod disk_full;
 mod examples;
 mod hints;
+mod job_control;
 mod live_page;
 mod long_values;
 mod lossy;

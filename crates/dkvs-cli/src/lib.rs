@@ -22,8 +22,9 @@ mod register;
 
 mod watch;
 
-#[cfg(unix)]
 mod lock;
+
+mod program;
 
 mod inspect;
 
@@ -99,9 +100,6 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
             Op::Lock(_) if is_at_prompt => {
                 Err(Failure::Usage("lock takes over signals: run it from a shell".into()))
             }
-            #[cfg(not(unix))]
-            Op::Lock(_) => Err(Failure::Usage("lock needs the signals of Unix".into())),
-            #[cfg(unix)]
             Op::Lock(op) => {
                 // Stdout belongs to the program.
                 out.begin_list();

@@ -1,55 +1,85 @@
-//! `lock`: runs a program while it holds a lock.
+//! `lock`: runs a program while it holds a lock, and frees that when the program and its descendants have ended.
 //!
-//! The program gets a process group of its own, so that signals reach its children too. On a terminal it stays in this
-//! one, because only the foreground group may read the keyboard.
+//! `flock` keeps its lock while its job is suspended. A lease needs a process that goes on renewing it, and a shell needs
+//! one that stops with the job. So there are two:
+//!
+//! ```text
+//!   shell ──> front ──> holder ──> program       all but the holder are in the job's process group
+//! ```
+//! The *front* is the process that the user has started. It starts the *holder* with the same arguments, relays signals
+//! to it, and ends with its status.
 
-use std::ffi::OsString;
-use std::future::poll_fn;
-use std::io::{IsTerminal, stdin};
+use std::env;
+use std::io::stderr;
 use std::os::unix::process::ExitStatusExt;
-use std::process::ExitStatus;
-use std::task::Poll;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use dkvs::RegisterError;
 use dkvs::register::LockGuard;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use tokio::process::{Child, Command};
-use tokio::signal::unix::{self, SignalKind};
-use tokio::time::timeout;
+use rustix::process::{Signal, getpgrp, setpgid};
+use rustix::termios::{LocalModes, tcgetattr};
+use tokio::time::{sleep, timeout};
 
 use crate::args::Common;
 use crate::args::wait::LockOp;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::note;
+use crate::program::signals::{Signals, die_of, is_from_keyboard};
+use crate::program::{Program, ended_by, outcome};
 use crate::register::await_lone_server;
 
-const FORWARDED: [Signal; 6] =
-    [Signal::INT, Signal::QUIT, Signal::TERM, Signal::HUP, Signal::USR1, Signal::USR2];
+/// Set in the environment of the holder.
+const IS_HOLDER: &str = "__DKVS_LOCK_HOLDER";
 
 /// A lock is lost with a fifth of its lease left. The program has a tenth between TERM and KILL.
 const KILL_PART: u32 = 10;
 
-struct Signals(Vec<(Signal, unix::Signal)>);
-
-struct Program {
-    child: Child,
-    pid: Option<Pid>,
-    has_own_group: bool,
-}
+/// Descendants that outlast the program by this time are worth a word.
+const NOTE_AFTER: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(op: &LockOp, common: &Common) -> Result<(), Failure> {
+    if env::var_os(IS_HOLDER).is_some() { hold(op, common).await } else { stand_in_front(op).await }
+}
+
+async fn stand_in_front(op: &LockOp) -> Result<(), Failure> {
+    let mut signals = Signals::catch()?;
+    let mut command = Command::new(env::current_exe().map_err(Failure::Runtime)?);
+    let mut holder = Program::start(command.args(env::args_os().skip(1)).env(IS_HOLDER, "1"))?;
+    let status = loop {
+        tokio::select! {
+            biased;
+            signal = signals.next() => holder.relay(signal),
+            status = holder.ended() => break status,
+        }
+    };
+    if status.signal().is_some() {
+        // The holder was killed, so nobody renews the lease.
+        holder.terminate(op.ttl / KILL_PART).await;
+    }
+    let is_interrupted =
+        status.code() == Some(128 + Signal::INT.as_raw()) || status.signal() == Some(Signal::INT.as_raw());
+    if is_interrupted && signals.last == Some(Signal::INT) && is_from_keyboard(Signal::INT) {
+        die_of(Signal::INT);
+    }
+    outcome(status)
+}
+
+async fn hold(op: &LockOp, common: &Common) -> Result<(), Failure> {
+    // If the front is killed, the job is meant to end.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_parent_process_death_signal(Some(Signal::TERM));
     let client = Cluster::open_for(common, Some(op.db)).await?.client;
     await_lone_server(&client).await;
     let mut signals = Signals::catch()?;
     let lock = client.register(op.db, op.key.clone()).lock().ttl(op.ttl).label(&op.label);
-    let mut caught = None;
-    let end = async { caught = timeout(op.wait.unwrap_or(Duration::MAX), signals.next()).await.ok() };
-    let guard = match if op.no_wait { lock.if_free() } else { lock }.until(end).await {
+    let lock = if op.no_wait { lock.if_free() } else { lock };
+    let end = async { drop(timeout(op.wait.unwrap_or(Duration::MAX), signals.next()).await) };
+    let guard = match lock.until(end).await {
         Ok(Some(guard)) => guard,
         Ok(None) | Err(RegisterError::Conflict { .. }) => {
-            return Err(caught.map_or(Failure::LockHeld, |signal| ended_by(signal.as_raw())));
+            return Err(signals.last.map_or(Failure::LockHeld, |signal| ended_by(signal.as_raw())));
         }
         Err(error) => return Err(error.into()),
     };
@@ -60,76 +90,50 @@ pub(crate) async fn run(op: &LockOp, common: &Common) -> Result<(), Failure> {
         Ok(Err(error)) if ran.is_ok() => note(&format!("the lock stays until its lease ends: {error}")),
         Ok(_) | Err(_) => {}
     }
-    let status = ran?;
-    match status.code() {
-        Some(0) => Ok(()),
-        Some(code) => Err(Failure::Exited(u8::try_from(code).unwrap_or(u8::MAX))),
-        None => Err(ended_by(status.signal().unwrap_or(0))),
-    }
+    outcome(ran?)
 }
 
 async fn supervise(op: &LockOp, guard: &LockGuard, signals: &mut Signals) -> Result<ExitStatus, Failure> {
-    let not_run = |error| Failure::NotRun { program: op.command[0].clone(), error };
     if guard.is_lost() {
         return Err(Failure::LockLost);
     }
-    let mut program = Program::start(&op.command, guard.token()).map_err(not_run)?;
+    let mut command = Command::new(&op.command[0]);
+    command.args(&op.command[1..]).env("DKVS_LOCK_TOKEN", guard.token().to_string()).env_remove(IS_HOLDER);
+    let mut program = Program::start(&mut command)?;
+
+    // Out of the job, so that Ctrl-Z does not stop the renewals. These calls fail only if the job has ended.
+    let job = getpgrp();
+    let _ = setpgid(None, None);
+    let ran = tokio::select! {
+        biased;
+        () = guard.lost() => Err(Failure::LockLost),
+        status = await_all(&mut program, signals) => Ok(status),
+    };
+    if ran.is_err() {
+        program.terminate(op.ttl / KILL_PART).await;
+    }
+    let _ = setpgid(None, Some(job));
+    ran
+}
+
+async fn await_all(program: &mut Program, signals: &mut Signals) -> ExitStatus {
     loop {
         tokio::select! {
             biased;
-            () = guard.lost() => break,
-            status = program.child.wait() => return status.map_err(not_run),
-            // A terminal sends these two to the whole group by itself.
-            signal = signals.next() => if program.has_own_group || ![Signal::INT, Signal::QUIT].contains(&signal) {
-                program.signal(signal);
-            },
+            signal = signals.next() => program.forward(signal),
+            _ = program.ended() => break,
         }
     }
-    program.signal(Signal::TERM);
-    if timeout(op.ttl / KILL_PART, program.child.wait()).await.is_err() || program.has_own_group {
-        program.signal(Signal::KILL);
-    }
-    program.child.wait().await.map_err(not_run)?;
-    Err(Failure::LockLost)
-}
-
-/// As a shell reports it.
-fn ended_by(signal: i32) -> Failure {
-    Failure::Exited(u8::try_from(128 + signal).unwrap_or(u8::MAX))
-}
-
-impl Program {
-    fn start(words: &[OsString], token: u64) -> std::io::Result<Self> {
-        let has_own_group = !stdin().is_terminal();
-        let mut command = Command::new(&words[0]);
-        if has_own_group {
-            command.process_group(0);
+    let explain = async {
+        sleep(NOTE_AFTER).await;
+        // With this setting, the terminal would stop a process outside the job that writes.
+        if !tcgetattr(stderr()).is_ok_and(|terminal| terminal.local_modes.contains(LocalModes::TOSTOP)) {
+            note("the program has ended; the lock stays held for the processes that it has left behind");
         }
-        let child = command.args(&words[1..]).env("DKVS_LOCK_TOKEN", token.to_string()).spawn()?;
-        Ok(Self { pid: child.id().and_then(|id| Pid::from_raw(id.cast_signed())), child, has_own_group })
-    }
-
-    fn signal(&self, signal: Signal) {
-        let send = if self.has_own_group { kill_process_group } else { kill_process };
-        // It may have ended.
-        let _ = self.pid.map(|pid| send(pid, signal));
-    }
-}
-
-impl Signals {
-    fn catch() -> Result<Self, Failure> {
-        let catch = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
-        FORWARDED.into_iter().map(catch).collect::<Result<_, _>>().map(Self).map_err(Failure::Runtime)
-    }
-
-    async fn next(&mut self) -> Signal {
-        poll_fn(|cx| {
-            let caught = self
-                .0
-                .iter_mut()
-                .find_map(|(signal, stream)| stream.poll_recv(cx).is_ready().then_some(*signal));
-            caught.map_or(Poll::Pending, Poll::Ready)
-        })
-        .await
+        std::future::pending().await
+    };
+    tokio::select! {
+        status = program.all_ended(signals) => status,
+        never = explain => never,
     }
 }

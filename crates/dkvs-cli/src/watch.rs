@@ -9,15 +9,17 @@
 
 use std::ffi::OsStr;
 use std::io::Write;
-use std::process::Stdio;
+use std::os::fd::OwnedFd;
+use std::process::{Command, Stdio};
 use std::str::FromStr;
 
 use dkvs::register::Versioned;
 use dkvs::{Bytes, Cursor, Got, Watch};
 use dkvs_commands::Readable;
+use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use tokio::net::unix::pipe;
 
 use crate::args::Common;
 use crate::args::wait::WatchOp;
@@ -25,6 +27,8 @@ use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Format, Output, note, note_siblings, state_json};
 use crate::printable::escaped;
+use crate::program::signals::{Signals, die_of};
+use crate::program::{Program, ended_by};
 use crate::register::{GotJson, await_lone_server, collection_of};
 
 /// A state of either kind of key.
@@ -33,6 +37,12 @@ struct State {
     value: Option<Bytes>,
     cursor: String,
     json: Json,
+}
+
+/// The command of `--exec`. A signal goes to the command first, and then ends the watch.
+struct Exec<'a> {
+    command: &'a OsStr,
+    signals: Signals,
 }
 
 pub(crate) async fn run(op: &WatchOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
@@ -62,10 +72,18 @@ async fn follow<T: Send + 'static>(
     describe: impl Fn(T) -> Result<State, Failure>,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
+    let mut exec = match &op.exec {
+        Some(command) => Some(Exec { command, signals: Signals::catch()? }),
+        None => None,
+    };
     let mut count = 0;
-    while Some(count) != op.count
-        && let Some(state) = states.next().await
-    {
+    while Some(count) != op.count {
+        let state = tokio::select! {
+            biased;
+            Some(signal) = async { Some(exec.as_mut()?.signals.next().await) } => return Err(end_by(signal)),
+            state = states.next() => state,
+        };
+        let Some(state) = state else { break };
         let state = match state {
             Ok(state) => describe(state)?,
             Err(error) if error.ends_watch() || count == 0 && op.after.is_none() => return Err(error.into()),
@@ -78,8 +96,8 @@ async fn follow<T: Send + 'static>(
         out.begin_list();
         let is_found = state.value.is_some();
         let text = state.text(out.format(), op.exec.is_some());
-        match &op.exec {
-            Some(command) => execute(command, &state.cursor, is_found, &text).await?,
+        match &mut exec {
+            Some(exec) => exec.run(&state.cursor, is_found, &text).await?,
             None => out.bytes(&text).and_then(|()| out.finish())?,
         }
     }
@@ -121,19 +139,46 @@ impl State {
     }
 }
 
-/// The value never becomes a part of the command line.
-async fn execute(command: &OsStr, cursor: &str, is_found: bool, input: &[u8]) -> Result<(), Failure> {
-    let not_run = |error| Failure::NotRun { program: "sh".into(), error };
-    let mut shell = Command::new("sh");
-    shell.arg("-c").arg(command).env("DKVS_CURSOR", cursor).env("DKVS_FOUND", u8::from(is_found).to_string());
-    let mut child = shell.stdin(Stdio::piped()).kill_on_drop(true).spawn().map_err(not_run)?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // The command need not read it.
-        let _ = stdin.write_all(input).await;
+impl Exec<'_> {
+    /// The value never becomes a part of the command line.
+    async fn run(&mut self, cursor: &str, is_found: bool, input: &[u8]) -> Result<(), Failure> {
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(self.command).stdin(Stdio::piped());
+        shell.env("DKVS_CURSOR", cursor).env("DKVS_FOUND", u8::from(is_found).to_string());
+        let mut program = Program::start(&mut shell)?;
+        let stdin = program.stdin.take().map(|stdin| pipe::Sender::from_owned_fd(OwnedFd::from(stdin)));
+        let stdin = stdin.transpose().map_err(Failure::Runtime)?;
+        let feed = async {
+            if let Some(mut stdin) = stdin {
+                // The command need not read it.
+                let _ = stdin.write_all(input).await;
+            }
+            std::future::pending().await
+        };
+        let run = async {
+            tokio::select! {
+                biased;
+                signal = self.signals.next() => {
+                    program.forward(signal);
+                    program.all_ended(&mut self.signals).await;
+                    Err(end_by(signal))
+                }
+                status = program.ended() => Ok(status),
+            }
+        };
+        let status = tokio::select! {
+            status = run => status?,
+            never = feed => never,
+        };
+        if !status.success() {
+            note(&format!("the command has failed ({status}); the watch goes on"));
+        }
+        Ok(())
     }
-    let status = child.wait().await.map_err(not_run)?;
-    if !status.success() {
-        note(&format!("the command has failed ({status}); the watch goes on"));
-    }
-    Ok(())
+}
+
+/// Ends the process as the signal would have.
+fn end_by(signal: Signal) -> Failure {
+    die_of(signal);
+    ended_by(signal.as_raw())
 }

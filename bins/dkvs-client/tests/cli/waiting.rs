@@ -102,3 +102,40 @@ fn a_program_is_ended_when_its_lease_cannot_be_renewed_even_if_it_ignores_term()
     let ended = holder.wait();
     assert!(ended.status == Some(7) && ended.stderr.contains("the lock was lost"), "{ended:?}");
 }
+
+/// A shell whose worker needs a moment after SIGTERM. The shell itself ends at once.
+const SLOW_WORKER: &str =
+    "(trap 'sleep 1; echo worker >>log; exit' TERM; echo works >&2; while sleep 0.1; do :; done) & wait";
+
+#[test]
+fn a_signal_reaches_all_descendants_and_they_end_before_the_client_does() {
+    let cluster = Cluster::start();
+    for (words, status) in [("lock nightly -- sh -c", Some(143)), ("watch k --exec", None)] {
+        let mut client = Process::spawn(&mut command(&cluster, words, SLOW_WORKER), Stdio::piped());
+        client.wait_for_log("works");
+        client.signal("TERM");
+        assert_eq!(client.wait_status().code(), status, "{words}");
+        assert_eq!(cluster.read("log"), b"worker\n", "{words}");
+        std::fs::remove_file(cluster.directory.path().join("log")).unwrap();
+    }
+}
+
+#[test]
+fn a_lock_outlasts_its_killed_client_until_the_program_has_ended() {
+    let cluster = Cluster::start();
+    let first =
+        Process::spawn(&mut command(&cluster, "lock --ttl 1h nightly -- sh -c", SLOW_WORKER), Stdio::piped());
+    first.wait_for_log("works");
+    first.kill();
+    ran(&mut command(&cluster, "lock nightly -- sh -c", "echo second >>log")).is(0, "", "");
+    assert_eq!(cluster.read("log"), b"worker\nsecond\n");
+}
+
+#[test]
+fn a_program_inherits_ignored_signals_and_may_take_another_lock() {
+    let cluster = Cluster::start();
+    let client = format!("'{}' --timeout 30s --servers servers.txt", env!("CARGO_BIN_EXE_dkvs-client"));
+    let script =
+        format!("trap '' HUP; {client} lock a -- {client} lock b -- sh -c 'kill -HUP $$; echo alive'");
+    ran(Command::new("sh").args(["-c", &script]).current_dir(cluster.directory.path())).is(0, "alive\n", "");
+}

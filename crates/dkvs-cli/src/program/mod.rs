@@ -1,0 +1,154 @@
+//! Runs a user's program, for `lock` and `watch --exec`.
+//!
+//! The program stays in the process group of the user's job, as under `flock`. So it reads the terminal, and gets
+//! Ctrl-C and Ctrl-Z, as if it had been started directly. Other signals are forwarded to all its [descendants], as
+//! `timeout` does.
+//!
+//! A descendant with a session of its own is a daemon. It gets no forwarded signal, and nobody waits for it.
+
+mod descendants;
+
+pub(crate) mod signals;
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::{ChildStdin, Command, ExitStatus};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
+use tokio::signal::unix::{self, SignalKind};
+use tokio::time::timeout;
+
+use self::signals::{Signals, is_from_keyboard};
+use crate::failure::Failure;
+
+/// Only the end of a child is signalled. Other descendants are looked for this often.
+const LOOK_PAUSE: Duration = Duration::from_millis(100);
+
+/// A program that was started, with all that it starts. If it is dropped before its end, they get SIGTERM.
+pub(crate) struct Program {
+    pid: Pid,
+    /// Once it has ended.
+    status: Option<ExitStatus>,
+    /// If the command asked for a pipe.
+    pub(crate) stdin: Option<ChildStdin>,
+    child_ended: unix::Signal,
+}
+
+impl Program {
+    pub(crate) fn start(command: &mut Command) -> Result<Self, Failure> {
+        descendants::adopt_orphans();
+        let child_ended = unix::signal(SignalKind::child()).map_err(Failure::Runtime)?;
+        let spawned = command.spawn();
+        let mut child =
+            spawned.map_err(|error| Failure::NotRun { program: command.get_program().into(), error })?;
+        Ok(Self { pid: Pid::from_child(&child), status: None, stdin: child.stdin.take(), child_ended })
+    }
+
+    /// Waits until the program itself has ended.
+    pub(crate) async fn ended(&mut self) -> ExitStatus {
+        loop {
+            self.reap();
+            if let Some(status) = self.status {
+                return status;
+            }
+            self.child_ended.recv().await;
+        }
+    }
+
+    /// Waits until its descendants have ended too. Meanwhile they get the signals of this process.
+    pub(crate) async fn all_ended(&mut self, signals: &mut Signals) -> ExitStatus {
+        loop {
+            self.reap();
+            if let Some(status) = self.status
+                && descendants::list().iter().all(|process| process.is_daemon)
+            {
+                return status;
+            }
+            let pause = if self.status.is_some() { LOOK_PAUSE } else { Duration::MAX };
+            tokio::select! {
+                biased;
+                signal = signals.next() => self.forward(signal),
+                _ = timeout(pause, self.child_ended.recv()) => {}
+            }
+        }
+    }
+
+    /// Passes a signal of this process on to the program and its descendants.
+    pub(crate) fn forward(&self, signal: Signal) {
+        if is_from_keyboard(signal) {
+            return;
+        }
+        for process in
+            descendants::list().iter().filter(|process| !process.is_daemon || process.pid == self.pid)
+        {
+            send(process.pid, signal);
+        }
+    }
+
+    /// Passes a signal on to the program alone, which is one that forwards it.
+    pub(crate) fn relay(&self, signal: Signal) {
+        if self.status.is_none() && !is_from_keyboard(signal) {
+            send(self.pid, signal);
+        }
+    }
+
+    /// Ends the program and all its descendants, even daemons: with SIGTERM, and after `grace` with SIGKILL.
+    pub(crate) async fn terminate(&mut self, grace: Duration) {
+        self.signal_all(Signal::TERM);
+        let all_gone = async {
+            while !descendants::list().is_empty() {
+                let _ = timeout(LOOK_PAUSE, self.child_ended.recv()).await;
+            }
+        };
+        let _ = timeout(grace, all_gone).await;
+        // One of them may start another just before it dies.
+        while self.signal_all(Signal::KILL) {
+            let _ = timeout(LOOK_PAUSE, self.child_ended.recv()).await;
+        }
+        self.reap();
+    }
+
+    /// Returns whether any process has got it. One that runs as another user does not.
+    fn signal_all(&self, signal: Signal) -> bool {
+        descendants::list().iter().filter(|process| kill_process(process.pid, signal).is_ok()).count() > 0
+    }
+
+    /// Collects the children that have ended: the program, and the orphans that this process has adopted.
+    fn reap(&mut self) {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            if pid == self.pid {
+                self.status = Some(ExitStatus::from_raw(status.as_raw()));
+            }
+        }
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        if self.status.is_none() {
+            self.forward(Signal::TERM);
+        }
+    }
+}
+
+/// A process that is stopped takes a signal only once it goes on.
+fn send(pid: Pid, signal: Signal) {
+    // It may have ended.
+    let _ = kill_process(pid, signal);
+    if [Signal::TERM, Signal::HUP].contains(&signal) {
+        let _ = kill_process(pid, Signal::CONT);
+    }
+}
+
+/// The result of this process for a program's status, as a shell reports it.
+pub(crate) fn outcome(status: ExitStatus) -> Result<(), Failure> {
+    match status.code() {
+        Some(0) => Ok(()),
+        Some(code) => Err(Failure::Exited(u8::try_from(code).unwrap_or(u8::MAX))),
+        None => Err(ended_by(status.signal().unwrap_or(0))),
+    }
+}
+
+pub(crate) fn ended_by(signal: i32) -> Failure {
+    Failure::Exited(u8::try_from(128 + signal).unwrap_or(u8::MAX))
+}
