@@ -8,7 +8,6 @@ import java.net.http.HttpRequest.BodyPublishers;
 import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandlers;
 import java.time.Duration;
-import java.util.Set;
 
 public record Shop(HttpClient client, String server, String credential) {
     public static void main(String[] arguments) throws IOException, InterruptedException {
@@ -17,20 +16,20 @@ public record Shop(HttpClient client, String server, String credential) {
         var shop = new Shop(client, server, System.getenv("DKVS_CREDENTIAL"));
 
         // Quorum keys suit sessions and caches. `latest` chooses one value if there were concurrent writes.
-        shop.send("PUT", "/v1/keys/session:42?ttl=1800", "alice");
-        System.out.println("session: " + shop.send("GET", "/v1/keys/session:42?latest", "").body());
+        shop.send("PUT", "/v2/keys/session:42?overwrite&ttl=1800", "alice");
+        System.out.println("session: " + shop.send("GET", "/v2/keys/session:42?latest", "").body());
 
         // Registers are atomic, so they can count and lock. Redis clients see these in database 1.
-        System.out.println("orders: " + shop.send("POST", "/v1/registers/1/orders?add=1", "").body());
+        System.out.println("orders: " + shop.send("POST", "/v2/registers/1/orders?add=1", "").body());
 
         // The lock expires if its holder dies. The ETag keeps a late holder from freeing the lock of the next one.
-        var lock = shop.send("PUT", "/v1/registers/1/lock:invoices?ttl=30", "me", "If-None-Match", "*");
+        var lock = shop.send("PUT", "/v2/registers/1/lock:invoices?ttl=30", "me", "If-None-Match", "*");
         if (lock.statusCode() == 412) {
             System.out.println("lock: busy");
             return;
         }
         System.out.println("lock: taken");
-        shop.send("DELETE", "/v1/registers/1/lock:invoices", "", "If-Match", lock.headers().firstValue("ETag").get());
+        shop.send("DELETE", "/v2/registers/1/lock:invoices", "", "If-Match", lock.headers().firstValue("ETag").get());
     }
 
     /** Returns the answer if the request was done, or if its condition was false (412). */
@@ -40,8 +39,8 @@ public record Shop(HttpClient client, String server, String credential) {
         if (condition.length > 0) request.headers(condition);
         if (credential != null) request.header("Authorization", "Bearer " + credential);
         var answer = client.send(request.method(method, BodyPublishers.ofString(body)).build(), BodyHandlers.ofString());
-        // 202 is no success: the outcome of the write is unknown.
-        if (!Set.of(200, 204, 412).contains(answer.statusCode())) {
+        // After a 504 the outcome of a write is unknown.
+        if (answer.statusCode() >= 300 && answer.statusCode() != 412) {
             throw new IOException(method + " " + path + ": " + answer.statusCode() + " " + answer.body());
         }
         return answer;

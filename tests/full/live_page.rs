@@ -1,6 +1,7 @@
 //! The live page in a real browser, headless.
 
 use std::io::{BufRead, BufReader, Lines, Write};
+use std::net::TcpStream;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,9 @@ use dkvs::ClientConfig;
 use dkvs_auth::Role;
 use dkvs_tests::http::fleet_with_front_ends;
 use dkvs_tests::keys::{credential, secrets, write_key};
+use dkvs_tests::processes::Process;
 use dkvs_tests::tools::has_tool;
+use dkvs_tests::{eventually, free_ports};
 
 const BROWSER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/browser/browser.py");
 
@@ -134,6 +137,58 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
     page.wait_for("document.querySelector('h1').textContent === 'The server of this page does not answer'");
     fleet.start(&[0, 2]);
     page.wait_for("document.querySelector('h1').textContent === 'All 3 servers are up'");
+}
+
+/// With the lines for nginx in docs/http.md, and the script in docs/watch.md.
+#[tokio::test]
+async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() {
+    if !has_tool("chromium", &["--version"]) || !has_tool("nginx", &["-v"]) {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let proxy = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let location = block(include_str!("../../docs/http.md"), "nginx")
+        .replace("127.0.0.1:8080", &front_ends[0].to_string());
+    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path t;"))
+        .concat();
+    let config = format!(
+        "daemon off; master_process off; pid pid; events {{}} \
+         http {{ access_log off; {paths} server {{ listen {proxy}; {location} }} }}"
+    );
+    std::fs::write(directory.path().join("nginx.conf"), config).unwrap();
+    let mut nginx = Command::new("nginx");
+    let _nginx = Process::spawn(
+        nginx.arg("-p").arg(directory.path()).args(["-c", "nginx.conf", "-e", "stderr"]),
+        Stdio::null(),
+    );
+    eventually("nginx to listen", async || TcpStream::connect(&proxy).ok()).await;
+
+    let mut page = Page::open(&format!("http://{proxy}/"));
+    let script = block(include_str!("../../docs/watch.md"), "js").replace('\n', " ");
+    page.value(&format!("{{ window.show = state => window.shown = state.values[0]?.value; {script} 0 }}"));
+    let put =
+        "fetch('/v2/keys/color?overwrite', { method: 'PUT', body: 'red' }).then(answer => answer.status)";
+    assert_eq!(page.value(put), 204);
+    page.wait_for("window.shown === 'red'");
+
+    fleet.kill(&[0]);
+    let client =
+        fleet.client(ClientConfig { timeout: dkvs_tests::PATIENCE, ..ClientConfig::default() }).await;
+    client.put("color", "green").await.unwrap();
+    // The proxy's 502 makes a browser give up, unless the script opens the stream again.
+    page.value("{ const Real = EventSource; EventSource = class extends Real { constructor(url) { super(url); window.reopened = true } }; 0 }");
+    page.wait_for("window.reopened");
+    fleet.start(&[0]);
+    page.wait_for("window.shown === 'green'");
+    client.put("color", "blue").await.unwrap();
+    page.wait_for("window.shown === 'blue'");
+}
+
+/// The first block of a page in this language.
+fn block<'p>(page: &'p str, language: &str) -> &'p str {
+    page.split_once(&format!("```{language}\n")).unwrap().1.split_once("```").unwrap().0
 }
 
 #[test]

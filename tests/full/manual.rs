@@ -32,13 +32,16 @@ fn the_commands_of_the_http_page_do_what_their_comments_say() {
     let [credential, keys, context, registers, repeat, list] = blocks[..] else {
         panic!("{} blocks", blocks.len())
     };
-    for line in keys.lines() {
-        let (command, expected) = line.split_once(" # ").unwrap_or((line, "204"));
-        let answer = run(&format!("{command} -sS -w ' %{{http_code}}'"));
+    let (url, commands) = keys.split_once('\n').unwrap();
+    for line in commands.lines() {
+        let (command, expected) = line.split_once(" # ").unwrap();
+        let answer = run(&format!("{url}; {command} -sS -w ' %{{http_code}}'"));
         assert!(answer.contains(expected.trim()), "{line}: {answer}");
     }
     assert!(run(credential).contains("not_found"), "a front end without a key takes any credential");
-    run(context);
+    run(&format!("{url}\n{context}"));
+    run(&format!("{url}\n{}", context.replace("$keys/tags", "$keys/fresh")));
+    assert_eq!(http(front_ends[0], "GET /v2/keys/fresh", &[], b"").body, b"new\n");
     let script =
         format!("id={}\n{registers}{repeat}{list}", "0".repeat(16) + &"8".repeat(16) + &"0".repeat(15) + "1");
     let answers = run(&script);

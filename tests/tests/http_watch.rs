@@ -165,3 +165,33 @@ async fn a_revocation_ends_waiters_of_all_kinds() {
         () = server.until_gauge("dkvs_watched_keys", 0.0) => {}
     }
 }
+
+#[tokio::test]
+async fn clients_that_stop_reading_or_sending_cost_only_themselves() {
+    const LEN: usize = 1_000_000;
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(directory.path()).await;
+    server.write("short").await;
+    let begin = |head: String| {
+        let mut stream = TcpStream::connect(server.http).unwrap();
+        let authorization = format!("authorization: Bearer {}", credential(Role::Write));
+        write!(stream, "{head}\r\nhost: localhost\r\n{authorization}\r\n\r\n").unwrap();
+        stream
+    };
+    let _sleepers =
+        [(); 40].map(|()| begin("GET /v1/keys/long HTTP/1.1\r\naccept: text/event-stream".into()));
+    server.until_gauge("dkvs_waiters", 40.0).await;
+    let mut stalled = [(); 70].map(|()| begin(format!("PUT {KEY} HTTP/1.1\r\ncontent-length: {LEN}")));
+
+    // Each event of this value has six bytes for one, so two of them fill a socket.
+    let mut awake = server.events("/v1/keys/long", "");
+    awake.next();
+    for _ in 0..2 {
+        server.client.put("long", vec![1; LEN]).await.unwrap();
+        assert_eq!(get(server.http, KEY, ("accept", "*/*")).text(), "short");
+        assert!(awake.next().is_some_and(|(_, data)| data.len() > LEN));
+    }
+    let mut answer = String::new();
+    BufReader::new(&mut stalled[0]).read_line(&mut answer).unwrap();
+    assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+}

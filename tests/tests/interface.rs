@@ -136,8 +136,16 @@ fn routes_commands_and_metrics_stay() {
     let (_fleet, web, redis) = start(directory.path());
     let mut names = Names::new();
     for (path, methods) in http(web, "GET /openapi.json", &[], b"").json()["paths"].as_object().unwrap() {
-        let methods = methods.as_object().unwrap().keys().filter(|key| *key != "parameters");
-        names.extend(methods.map(|method| (format!("route {path}"), method.clone())));
+        for method in methods.as_object().unwrap().keys().filter(|key| *key != "parameters") {
+            // The description has only the newest version.
+            for path in [path.clone(), path.replace("/v2/", "/v1/")] {
+                let request =
+                    format!("{} {}", method.to_uppercase(), path.replace("{key}", "k").replace("{db}", "1"));
+                if !http(web, &request, &[], b"").text().contains("; /openapi.json lists all") {
+                    names.insert((format!("route {path}"), method.clone()));
+                }
+            }
+        }
     }
     let mut redis = redis::Client::open(format!("redis://{redis}")).unwrap();
     let commands: Vec<String> = redis::cmd("COMMAND").arg("LIST").query(&mut redis).unwrap();
@@ -170,7 +178,8 @@ const COMMANDS: &str = "put --json text value; put --json --ttl 1h bytes @bytes;
     explain --json bytes; cluster status --json; cluster copies 2 --dry-run --json; bench --json --ops 20 --keys 5";
 
 const REQUESTS: &str = "/health /ready /v1/status /v1/ring /v1/ring?key=text /v1/explain/text /v1/explain/bytes \
-    /v1/keys/none /v1/keys/twins /v1/keys/text?r=3 /v1/registers/1 /v1/explain/lock?db=1";
+    /v1/keys/none /v1/keys/twins /v1/keys/text?r=3 /v1/registers/1 /v1/explain/lock?db=1 \
+    /v2/keys/twins /v2/registers/1";
 
 const TWINS: &str = r#"{"key":"twins","siblings":[{"value":"a"},{"value_base64":"/w=="}]}"#;
 

@@ -46,6 +46,7 @@ mod frozen;
 mod health;
 mod http;
 mod http_registers;
+mod http_v2;
 mod http_watch;
 mod interface;
 mod long_values;

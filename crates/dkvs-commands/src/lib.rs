@@ -48,7 +48,7 @@ pub use expiry::{Conditions, Lifetime, Time, Unit};
 pub use items::{Item, Items};
 pub use keys::KeyCommand;
 pub use lock::{LockCommand, LockStanding};
-pub use readable::{Readable, plain_text};
+pub use readable::{Readable, ReadableBytes, plain_text};
 pub use reply::{Class, Reply, Shape};
 pub use slot::Slot;
 pub use strings::{Presence, StringCommand};

@@ -27,22 +27,24 @@ pub fn plain_text(bytes: &[u8]) -> Option<&str> {
 impl Serialize for Readable<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            Collection::Hash(fields) => {
-                to.collect_seq(fields.iter().map(|(field, value)| (Text(field), Text(value))))
-            }
+            Collection::Hash(fields) => to.collect_seq(
+                fields.iter().map(|(field, value)| (ReadableBytes(field), ReadableBytes(value))),
+            ),
             Collection::List(elements) | Collection::Set(elements) => {
-                to.collect_seq(elements.iter().map(|element| Text(element)))
+                to.collect_seq(elements.iter().map(|element| ReadableBytes(element)))
             }
-            Collection::SortedSet(members) => {
-                to.collect_seq(members.iter().map(|(member, score)| (Text(member), double_text(*score))))
-            }
+            Collection::SortedSet(members) => to.collect_seq(
+                members.iter().map(|(member, score)| (ReadableBytes(member), double_text(*score))),
+            ),
         }
     }
 }
 
-struct Text<'a>(&'a [u8]);
+/// Serializes bytes as a string if they are [plain text](plain_text), and else as `{"base64": …}`.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadableBytes<'a>(pub &'a [u8]);
 
-impl Serialize for Text<'_> {
+impl Serialize for ReadableBytes<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match plain_text(self.0) {
             Some(text) => to.serialize_str(text),

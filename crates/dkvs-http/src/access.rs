@@ -9,7 +9,9 @@ use axum::response::Response;
 use dkvs_auth::{Credential, Keys, Role};
 
 use crate::answer::failed;
+use crate::api::Api;
 use crate::connections::Caller;
+use crate::syntax;
 
 const SCHEME: &str = "Bearer";
 
@@ -20,8 +22,9 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
         // The live page and the OpenAPI document are static, and probes must work without a credential.
         "/" | "/openapi.json" | "/health" | "/ready" => None,
         "/metrics" if is_on_this_machine => None,
-        "/metrics" | "/v1/ring" => Some(Role::Read),
-        path if path.starts_with("/v1/keys/") || path.starts_with("/v1/registers/") => {
+        "/metrics" => Some(Role::Read),
+        path if Api::rest_of(path, "/ring") == Some("") => Some(Role::Read),
+        path if ["/keys/", "/registers/"].iter().any(|route| Api::rest_of(path, route).is_some()) => {
             Some(if is_read { Role::Read } else { Role::Write })
         }
         _ => Some(Role::Admin),
@@ -58,8 +61,7 @@ pub(crate) fn check(keys: &Keys, request: &Request) -> Result<(), Box<Response>>
 
 /// The request's credential, if it is valid.
 pub(crate) fn accepted(keys: &Keys, headers: &HeaderMap) -> Option<Credential> {
-    let (scheme, line) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    line.parse().ok().filter(|credential| scheme.eq_ignore_ascii_case(SCHEME) && keys.accepts(credential))
+    syntax::token(headers, SCHEME)?.parse().ok().filter(|credential| keys.accepts(credential))
 }
 
 pub(crate) fn unauthorized(reason: &str) -> Response {
@@ -96,6 +98,7 @@ mod tests {
             (&get, "/health/", Some(Role::Admin)),
         ] {
             assert_eq!(needed(method, path, false), role, "{method} {path}");
+            assert_eq!(needed(method, &path.replace("/v1", "/v2"), false), role, "{method} {path} in /v2");
         }
         assert_eq!(needed(&get, "/metrics", true), None);
         assert_eq!(needed(&get, "/v1/ring", true), Some(Role::Read));

@@ -8,9 +8,12 @@ use axum::Json;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dkvs_metrics::{Budget, Outcome, Permit};
+use dkvs_metrics::{Outcome, Permit};
 use hyper::body::{Body, Frame, SizeHint};
 use serde_json::{Value as Json_, json};
+
+use crate::api;
+use crate::memory::ValueMemory;
 
 /// The header with the context of a key, in both directions.
 pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("dkvs-context");
@@ -56,7 +59,7 @@ pub(crate) fn error(error: &dkvs::Error) -> Early {
     use dkvs::Error::{Connect, Refused, Siblings, TooManySiblings, Unavailable, Unknown, Usage, WrongRing};
     let (outcome, status, kind) = match error {
         Usage(_) => (Outcome::Refused, StatusCode::BAD_REQUEST, "usage"),
-        Unknown(_) => (Outcome::Unknown, StatusCode::ACCEPTED, "unknown"),
+        Unknown(_) => (Outcome::Unknown, api::UNKNOWN, "unknown"),
         Unavailable(_) | Connect { .. } => {
             (Outcome::Unavailable, StatusCode::SERVICE_UNAVAILABLE, "unavailable")
         }
@@ -67,35 +70,33 @@ pub(crate) fn error(error: &dkvs::Error) -> Early {
     };
     let mut answer = failed(status, kind, &error.to_string());
     if let TooManySiblings { context, .. } = error {
-        add_context(&mut answer, context);
+        add_context(&mut answer, context.to_string());
     }
     (outcome, answer)
 }
 
-pub(crate) fn add_context(answer: &mut Response, context: &dkvs::Context) {
-    // Hexadecimal digits are always valid in a header.
-    if let Ok(context) = HeaderValue::try_from(context.to_string()) {
+pub(crate) fn add_context(answer: &mut Response, context: String) {
+    // Letters and digits are always valid in a header.
+    if let Ok(context) = HeaderValue::try_from(context) {
         answer.headers_mut().insert(CONTEXT, context);
     }
 }
 
-/// A value as `dkvs-client --json` shows it.
-pub(crate) fn value_json(value: &[u8], expires_ms: Option<u64>) -> Json_ {
-    if let Ok(text) = str::from_utf8(value) {
-        return json!({ "value": text, "encoding": "utf8", "expires_ms": expires_ms });
+pub(crate) fn add_etag(answer: &mut Response, tag: impl std::fmt::Display) {
+    // Digits, dots and quotes are always valid in a header.
+    if let Ok(tag) = HeaderValue::try_from(format!("\"{tag}\"")) {
+        answer.headers_mut().insert(header::ETAG, tag);
     }
-    let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
-    json!({ "value_hex": hex, "encoding": "hex", "expires_ms": expires_ms })
 }
 
 /// A 200 with a stored value.
-pub(crate) fn with_value(value: Bytes, budget: &Budget) -> Result<Early, Early> {
-    with_body("application/octet-stream", value, budget)
+pub(crate) fn with_value(value: Bytes, memory: &ValueMemory) -> Result<Early, Early> {
+    with_body("application/octet-stream", value, memory)
 }
 
-/// A 200 whose body counts against `budget` until it is sent.
-pub(crate) fn with_body(kind: &'static str, body: Bytes, budget: &Budget) -> Result<Early, Early> {
-    let permit = budget.try_take(body.len()).ok_or_else(no_capacity)?;
+/// A 200 whose body counts against `memory` until it is sent.
+pub(crate) fn with_body(kind: &'static str, body: Bytes, memory: &ValueMemory) -> Result<Early, Early> {
+    let permit = memory.try_take(body.len()).ok_or_else(no_capacity)?;
     let body = axum::body::Body::new(Value { rest: body, _permit: permit });
     Ok((Outcome::Ok, ([(header::CONTENT_TYPE, kind)], body).into_response()))
 }

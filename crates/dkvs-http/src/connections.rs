@@ -1,13 +1,12 @@
 //! The accept loop, with the connection limit and timeouts.
 //!
 //! Hyper's timeout covers only the head of a request. This module also closes a connection whose client stalls in the
-//! middle of a body or does not read the response.
+//! middle of a body or does not read the response. It does so sooner while [memory](crate::memory) is scarce.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -29,6 +28,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::detached::{self, KeptOpen};
+use crate::memory::ValueMemory;
+use crate::progress::Progress;
 
 /// The default limit on concurrent connections. Seven eighths of them may wait for a key.
 pub const CONNECTIONS_MAX: usize = 4_096;
@@ -42,9 +43,6 @@ const HEAD_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Limit on the head of a request. The longest key takes 98,304 bytes when fully escaped.
 const HEAD_LEN_MAX: usize = 256 << 10;
-
-/// A connection without progress is closed after this time, or up to twice as late.
-const STILL_MAX: Duration = Duration::from_secs(30);
 
 /// Grace period for requests in flight at shutdown.
 const CLOSE_TIME_MAX: Duration = Duration::from_millis(500);
@@ -66,14 +64,10 @@ impl Caller {
     }
 }
 
-/// Counts the bytes that a connection has moved. A long poll adds to it, since it stands still by right.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Progress(Arc<AtomicU64>);
-
-impl Progress {
-    pub(crate) fn count(&self, bytes: usize) {
-        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
+/// What all connections share.
+pub(crate) struct Limits {
+    pub(crate) connections: Budget,
+    pub(crate) memory: ValueMemory,
 }
 
 /// Serves connections until `stop` is cancelled.
@@ -81,7 +75,7 @@ pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<Tls>,
     routers: Threads<Router>,
-    connections: Budget,
+    Limits { connections, memory }: Limits,
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
@@ -106,6 +100,7 @@ pub(crate) async fn serve(
             Some(place) => {
                 let thread = routers.pick();
                 let Ok(stream) = thread.adopt(stream) else { continue };
+                let stream = Watched { stream, progress: Progress::new(memory.clone()) };
                 let serving =
                     connection(stream, caller, tls.clone(), thread.state.clone(), place, stop.clone());
                 let runtime = thread.runtime.clone();
@@ -121,15 +116,14 @@ pub(crate) async fn serve(
 }
 
 async fn connection(
-    stream: TcpStream,
+    stream: Watched,
     caller: Caller,
     tls: Option<Tls>,
     router: Router,
     place: Permit,
     stop: CancellationToken,
 ) {
-    let moved = Progress::default();
-    let stream = Watched { stream, moved: moved.clone() };
+    let progress = stream.progress.clone();
     let opened = timeout(HEAD_TIME_MAX, Stream::open(stream, tls.as_ref()));
     let mut stream = match stop.run_until_cancelled(opened).await {
         Some(Ok(Ok(stream))) => stream,
@@ -137,8 +131,8 @@ async fn connection(
         Some(Err(_)) | None => return,
     };
     // Boxed, so that its memory is free during an endless body.
-    if let Some(body) = Box::pin(requests(&mut stream, caller, router, &moved, &stop)).await
-        && let Err(error) = detached::send(&mut stream, body, || still(&moved)).await
+    if let Some(body) = Box::pin(requests(&mut stream, caller, router, &progress, &stop)).await
+        && let Err(error) = detached::send(&mut stream, body, || progress.stalled()).await
     {
         tracing::debug!(%error, "an HTTP stream failed");
     }
@@ -152,7 +146,7 @@ async fn requests(
     stream: &mut Stream<Watched>,
     caller: Caller,
     router: Router,
-    moved: &Progress,
+    progress: &Progress,
     stop: &CancellationToken,
 ) -> Option<Body> {
     let mut builder = http1::Builder::new();
@@ -160,7 +154,7 @@ async fn requests(
     let (router, endless) = (TowerToHyperService::new(router), Mutex::new(None));
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(caller);
-        request.extensions_mut().insert(moved.clone());
+        request.extensions_mut().insert(progress.clone());
         router.call(request).map_ok(|mut response| {
             *endless.lock().unwrap_or_else(PoisonError::into_inner) = detached::detach(&mut response);
             response
@@ -169,7 +163,7 @@ async fn requests(
     let mut serving = pin!(builder.serve_connection(TokioIo::new(KeptOpen(stream)), service));
     let ended = tokio::select! {
         ended = serving.as_mut() => ended,
-        () = still(moved) => {
+        () = progress.stalled() => {
             tracing::debug!("closing an HTTP connection without progress");
             return None;
         }
@@ -182,21 +176,10 @@ async fn requests(
     endless.lock().unwrap_or_else(PoisonError::into_inner).take()
 }
 
-/// Returns once no bytes have moved for a whole [`STILL_MAX`].
-async fn still(Progress(moved): &Progress) {
-    loop {
-        let before = moved.load(Ordering::Relaxed);
-        sleep(STILL_MAX).await;
-        if moved.load(Ordering::Relaxed) == before {
-            return;
-        }
-    }
-}
-
 /// A TCP connection that counts the bytes read and written.
 struct Watched {
     stream: TcpStream,
-    moved: Progress,
+    progress: Progress,
 }
 
 impl AsyncRead for Watched {
@@ -207,7 +190,7 @@ impl AsyncRead for Watched {
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, into);
-        self.moved.count(into.filled().len() - before);
+        self.progress.count(into.filled().len() - before);
         read
     }
 }
@@ -215,9 +198,7 @@ impl AsyncRead for Watched {
 impl AsyncWrite for Watched {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        if let Poll::Ready(Ok(len)) = written {
-            self.moved.count(len);
-        }
+        self.progress.note_write(&written);
         written
     }
 
@@ -227,9 +208,7 @@ impl AsyncWrite for Watched {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
-        if let Poll::Ready(Ok(len)) = written {
-            self.moved.count(len);
-        }
+        self.progress.note_write(&written);
         written
     }
 
@@ -253,6 +232,10 @@ mod tests {
 
     use super::*;
 
+    fn limits(connections: Budget) -> Limits {
+        Limits { connections, memory: ValueMemory::new(0) }
+    }
+
     /// Sends a request, and returns the status line and the open connection.
     async fn ask(to: std::net::SocketAddr) -> (String, TcpStream) {
         let mut stream = TcpStream::connect(to).await.unwrap();
@@ -273,7 +256,7 @@ mod tests {
             listener,
             None,
             Threads::new(router, []),
-            Budget::new(1),
+            limits(Budget::new(1)),
             CancellationToken::new(),
         ));
 
@@ -289,8 +272,13 @@ mod tests {
         let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
         let places = Budget::new(1);
         let router = Router::new().route("/", get(|| async { "here" }));
-        let serving =
-            tokio::spawn(serve(listener, None, Threads::new(router, []), places.clone(), stop.clone()));
+        let serving = tokio::spawn(serve(
+            listener,
+            None,
+            Threads::new(router, []),
+            limits(places.clone()),
+            stop.clone(),
+        ));
 
         let (answer, first) = ask(address).await;
         assert_eq!(answer, "HTTP/1.1 200");

@@ -17,6 +17,7 @@ use dkvs::ServerList;
 use dkvs::servers::Host;
 
 use crate::answer::failed;
+use crate::api::Api;
 use crate::{FrontEnd, access};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -85,8 +86,10 @@ impl Hosts<'_> {
     }
 }
 
-/// Middleware: applies the cross-site and credential checks, and adds the security headers.
+/// Middleware: applies the cross-site and credential checks, adds the security headers, and gives the
+/// status its form in the request's version.
 pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Request, next: Next) -> Response {
+    let api = Api::of(request.uri());
     let ring = front_end.client.ring();
     let hosts = Hosts { servers: ring.servers(), others: &front_end.hosts };
     let mut answer = match hosts.check(request.method(), request.headers()) {
@@ -96,6 +99,7 @@ pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Reque
         },
         Err(reason) => failed(StatusCode::FORBIDDEN, "forbidden", &reason),
     };
+    *answer.status_mut() = api.status(answer.status());
     let headers = answer.headers_mut();
     for (name, value) in HEADERS {
         headers.entry(name).or_insert(value);

@@ -7,23 +7,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::State;
-use axum::http::{StatusCode, Uri};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use dkvs::{HealthState, Liveness, Scope, ServerIndex, ServerName, Status};
 use dkvs_metrics::Source;
 use futures::future::join_all;
+use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::FrontEnd;
 use crate::answer::failed;
+use crate::request::settings;
+use crate::syntax::Flag;
 
 /// A healthy server answers within this time.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Pause between retries, because some failures return at once.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// The query of `/ready`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Readiness {
+    quorum: Flag,
+}
 
 /// 200 unless a restart may help a server of this process. A server that waits for its operator passes.
 pub(crate) async fn health(State(front_end): State<Arc<FrontEnd>>) -> Response {
@@ -46,9 +57,14 @@ pub(crate) async fn health(State(front_end): State<Arc<FrontEnd>>) -> Response {
 }
 
 /// 200 if all servers of this process should get traffic. With `?quorum`, every key must also have a quorum up.
-pub(crate) async fn ready(State(front_end): State<Arc<FrontEnd>>, uri: Uri) -> Response {
-    let mut settings = uri.query().unwrap_or_default().split('&');
-    let needs_quorum = settings.any(|setting| setting.split('=').next() == Some("quorum"));
+pub(crate) async fn ready(
+    State(front_end): State<Arc<FrontEnd>>,
+    query: Result<Query<Readiness>, QueryRejection>,
+) -> Response {
+    let Flag(needs_quorum) = match settings(query) {
+        Ok(readiness) => readiness.quorum,
+        Err((_, refusal)) => return refusal,
+    };
     let check = async |(name, source): &(ServerName, Arc<dyn Source>)| {
         let status = front_end.client.status(name).await;
         require(name, &**source, HealthState::is_ready)?;

@@ -1,4 +1,4 @@
-//! `/v1/status`, `/v1/ring` and `/v1/explain/{key}`: the state of the cluster, as JSON.
+//! `/v2/status`, `/v2/ring` and `/v2/explain/{key}`: the state of the cluster, as JSON.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::answer::Early;
 use crate::request::{database, key_in, settings};
 use crate::{FrontEnd, inspect_registers, json};
 
-/// `/v1/ring` omits the virtual nodes if there are more than this, which no screen could show.
+/// `/v2/ring` omits the virtual nodes if there are more than this, which no screen could show.
 const NODES_SHOWN_MAX: usize = 16_384;
 
 /// A server that does not answer within this time is reported as down. The live page asks again to confirm.
@@ -138,7 +138,7 @@ pub(crate) async fn explain(
     query: Result<Query<Explaining>, QueryRejection>,
 ) -> Result<Json<Value>, Response> {
     let answer = |(_, answer): Early| answer;
-    let key = key_in(&uri, "/v1/explain/").map_err(answer)?;
+    let key = key_in(&uri, "/explain/").map_err(answer)?;
     Ok(Json(match settings(query).map_err(answer)?.db {
         Some(db) => inspect_registers::explain(&front_end.client, database(&db).map_err(answer)?, key).await,
         None => explain_key(&front_end.client, key).await,

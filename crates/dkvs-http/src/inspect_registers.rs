@@ -1,4 +1,4 @@
-//! The registers' part of `/v1/status`, and `/v1/explain/{key}?db=N`.
+//! The registers' part of `/v2/status`, and `/v2/explain/{key}?db=N`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;

@@ -1,11 +1,11 @@
-//! `/v1/keys/{key}`: get, put and delete.
+//! `/v2/keys/{key}`: get, put and delete.
 //!
 //! A key is any bytes, percent-encoded in the path, and a value is the body. The status code tells the outcome:
 //!
 //! ```text
 //!   200 here is the value      300 here are several values      404 there is no value
-//!   204 written                202 nobody knows whether it was written
-//!   400, 409, 413 change the request                            503 nothing was written, try again
+//!   204 written                504 nobody knows whether it was written
+//!   400, 409, 413, 428 change the request                       503 nothing was written, try again
 //! ```
 //!
 //! The entity tag is the key's [`Cursor`], and only for gets. A quorum cannot compare and set, so a conditional or
@@ -13,24 +13,26 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
-use dkvs::{Bytes, Context, Cursor, Get, Got, Operation, Put, Scope, StandIn};
+use dkvs::{Bytes, Context, Cursor, Durability, Get, Got, Operation, Put, Scope, StandIn};
 use dkvs_metrics::Outcome;
 use serde::Deserialize;
 use serde_json::{Value as Json_, json};
 
 use crate::FrontEnd;
-use crate::answer::{CONTEXT, Early, add_context, error, no_value, refused, usage, value_json, with_value};
-use crate::preconditions::add_etag;
+use crate::answer::{
+    CONTEXT, Early, add_context, add_etag, error, no_value, refused, usage, with_body, with_value,
+};
+use crate::api::{Api, NO_CONTEXT};
 use crate::request::{self, check_whole, key_in, settings};
+use crate::syntax::{self, Flag, Preconditions, Tags};
 use crate::watch::{self, Event};
 
-const PREFIX: &str = "/v1/keys/";
+const ROUTE: &str = "/keys/";
 
 const STAND_INS: HeaderName = HeaderName::from_static("dkvs-stand-ins");
 
@@ -41,9 +43,9 @@ pub(crate) struct Reading {
     n: Option<usize>,
     r: Option<usize>,
     scope: Option<String>,
-    sloppy: Option<bool>,
-    /// If present, return the latest sibling instead of a 300.
-    latest: Option<String>,
+    sloppy: Option<Flag>,
+    /// Return the latest sibling instead of a 300.
+    latest: Flag,
     /// A context that the answer must be no older than.
     after: Option<String>,
     /// The seconds of a long poll.
@@ -57,9 +59,20 @@ pub(crate) struct Writing {
     n: Option<usize>,
     w: Option<usize>,
     scope: Option<String>,
-    sloppy: Option<bool>,
+    sloppy: Option<Flag>,
     /// In seconds.
     ttl: Option<f64>,
+    durability: Option<DurabilityLevel>,
+    /// Replace all values, whether or not the client has seen them.
+    overwrite: Flag,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum DurabilityLevel {
+    Fsync,
+    Interval,
+    Memory,
 }
 
 fn scope(name: &str) -> Result<Scope, Early> {
@@ -84,62 +97,88 @@ pub(crate) async fn get(
     let wants_events = watch::wants_events(&head.headers);
     let waits = wants_events || query.as_ref().is_ok_and(|query| query.wait.is_some());
     let answer = async {
-        let key = key_in(&head.uri, PREFIX)?;
+        let key = key_in(&head.uri, ROUTE)?;
         let settings = settings(query)?;
-        let after = settings
-            .after
-            .as_deref()
-            .map(|text| checked_context(&front_end, &key, "after", text))
-            .transpose()?;
-        let get = settings.apply(front_end.client.get(key))?;
+        let preconditions = preconditions(&head)?;
+        let after =
+            settings.after.as_deref().map(|text| checked_context(&front_end, &head, &key, "after", text));
+        let after = after.transpose()?;
+        let mut get = settings.apply(front_end.client.get(key))?;
         let got = if wants_events {
             let states = match watch::last_event_id::<Cursor>(&head.headers)?.or(after.map(Cursor::from)) {
                 Some(seen) => get.watch_after(seen),
                 None => get.watch(),
             };
             return watch::events(&front_end, &head, states).await;
-        } else if let Some((seen, time)) = watch::long_poll_of::<Cursor>(settings.wait, &head.headers)? {
+        } else if let Some((seen, time)) = watch::long_poll_of::<Cursor>(settings.wait, &preconditions)? {
             watch::long_poll(&front_end, &head, get.watch_after(seen), time).await?
         } else {
-            after.iter().fold(get, Get::after).await.map_err(|failure| error(&failure))?
+            if let Some(after) = &after {
+                get = get.after(after);
+            }
+            get.await.map_err(|failure| error(&failure))?
         };
-        show(&front_end, &got, &settings, &head.headers)
+        show(&front_end, Api::of(&head.uri), &got, settings.latest, &preconditions)
     };
     front_end.count_get(waits, answer).await
 }
 
 impl Reading {
-    fn apply(&self, get: Get) -> Result<Get, Early> {
-        let get = self.r.into_iter().fold(self.n.into_iter().fold(get, Get::n), Get::r);
-        let get = self.scope.as_deref().map(scope).transpose()?.into_iter().fold(get, Get::scope);
-        Ok(self.sloppy.into_iter().fold(get, Get::sloppy))
+    fn apply(&self, mut get: Get) -> Result<Get, Early> {
+        if let Some(n) = self.n {
+            get = get.n(n);
+        }
+        if let Some(r) = self.r {
+            get = get.r(r);
+        }
+        if let Some(name) = &self.scope {
+            get = get.scope(scope(name)?);
+        }
+        if let Some(Flag(sloppy)) = self.sloppy {
+            get = get.sloppy(sloppy);
+        }
+        Ok(get)
     }
 }
 
-fn show(front_end: &FrontEnd, got: &Got, settings: &Reading, headers: &HeaderMap) -> Result<Early, Early> {
-    let value = if settings.latest.is_some() { Ok(got.latest()) } else { got.value() };
-    let tag = got.id();
-    let (outcome, mut answer) = match value {
-        Ok(Some(_)) if names(headers, header::IF_MATCH, &tag) == Some(false) => {
-            refused(StatusCode::PRECONDITION_FAILED, "usage", "If-Match does not name the ETag of the value")
+/// In `/v1`, a malformed header is one that matches nothing.
+fn preconditions(head: &Parts) -> Result<Preconditions, Early> {
+    let nothing = |name| head.headers.contains_key(name).then(|| Tags::List(Vec::new()));
+    match Preconditions::parse(&head.headers) {
+        Err(_) if Api::of(&head.uri) == Api::V1 => {
+            Ok(Preconditions { if_match: nothing("If-Match"), if_none_match: nothing("If-None-Match") })
         }
-        Ok(Some(_)) if names(headers, header::IF_NONE_MATCH, &tag) == Some(true) => {
-            (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
-        }
-        Ok(Some(value)) => with_value(value.clone(), &front_end.value_bytes)?,
-        Ok(None) => no_value(),
-        Err(_) => (Outcome::Ok, (StatusCode::MULTIPLE_CHOICES, Json(siblings(got))).into_response()),
-    };
-    add_etag(&mut answer, tag);
-    add_context(&mut answer, got.context());
-    add_stand_ins(&mut answer, got.stand_ins());
-    Ok((outcome, answer))
+        parsed => parsed,
+    }
 }
 
-/// Whether a precondition header lists this tag, or is `*`. `None` if the header is absent.
-fn names(headers: &HeaderMap, precondition: HeaderName, tag: &str) -> Option<bool> {
-    let tags = headers.get(precondition)?.to_str().unwrap_or_default();
-    Some(tags == "*" || tags.contains(&format!("\"{tag}\"")))
+fn show(
+    front_end: &FrontEnd,
+    api: Api,
+    got: &Got,
+    Flag(wants_latest): Flag,
+    preconditions: &Preconditions,
+) -> Result<Early, Early> {
+    let value = if wants_latest { Ok(got.latest()) } else { got.value() };
+    let tag = got.id();
+    let (outcome, mut answer) = match value {
+        Ok(Some(_)) if preconditions.exclude(&tag) => {
+            refused(StatusCode::PRECONDITION_FAILED, "usage", "If-Match does not name the ETag of the value")
+        }
+        Ok(Some(_)) if preconditions.know(&tag) => (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response()),
+        Ok(Some(value)) => with_value(value.clone(), &front_end.memory)?,
+        Ok(None) => no_value(),
+        Err(_) => {
+            let (outcome, mut answer) =
+                with_body("application/json", siblings(api, got).to_string().into(), &front_end.memory)?;
+            *answer.status_mut() = StatusCode::MULTIPLE_CHOICES;
+            (outcome, answer)
+        }
+    };
+    add_etag(&mut answer, tag);
+    add_context(&mut answer, api.context(got.context()));
+    add_stand_ins(&mut answer, got.stand_ins());
+    Ok((outcome, answer))
 }
 
 impl Event for Got {
@@ -147,8 +186,8 @@ impl Event for Got {
         self.cursor().to_string()
     }
 
-    fn data(&self) -> Json_ {
-        let mut data = siblings(self);
+    fn data(&self, api: Api) -> Json_ {
+        let mut data = siblings(api, self);
         data["found"] = self.siblings().iter().any(Option::is_some).into();
         data
     }
@@ -158,19 +197,19 @@ impl Event for Got {
     }
 }
 
-/// All siblings, as `dkvs-client --json` shows them.
-fn siblings(got: &Got) -> Json_ {
+/// All siblings, latest first.
+fn siblings(api: Api, got: &Got) -> Json_ {
     let shown = got.versions().iter().filter(|version| !version.has_expired());
     let sibling = |version: &dkvs::Version| {
         let mut sibling = version
             .value
             .as_ref()
-            .map_or_else(|| json!({ "deleted": true }), |value| value_json(value, version.expires));
+            .map_or_else(|| json!({ "deleted": true }), |value| api.value(value, version.expires));
         sibling["written_ms"] = version.written.wall_ms().into();
         sibling
     };
     let values: Vec<Json_> = shown.map(sibling).collect();
-    json!({ "ok": true, "siblings": values.len(), "values": values, "context": got.context().to_string() })
+    json!({ "ok": true, "siblings": values.len(), "values": values, "context": api.context(got.context()) })
 }
 
 // ----------------------------------------------------------------------------------------- put and delete
@@ -182,41 +221,40 @@ pub(crate) async fn put(
 ) -> Response {
     let answer = async {
         let (head, body) = request.into_parts();
-        let key = key_in(&head.uri, PREFIX)?;
+        let key = key_in(&head.uri, ROUTE)?;
         let settings = settings(query)?;
         check_unconditional(&head.headers)?;
-        let context = context(&front_end, &key, &head.headers)?;
+        let context = context(&front_end, &head, &key, settings.overwrite)?;
         let (value, _permit) =
-            request::value(body, &front_end.value_bytes, front_end.value_len_max, "value_len_max").await?;
+            request::value(body, &front_end.memory, front_end.value_len_max, "value_len_max").await?;
         let mut put = front_end.client.put(key, value);
         if let Some(ttl) = request::ttl(settings.ttl)? {
             put = put.ttl(ttl);
         }
-        write(put, &settings, context).await
+        write(Api::of(&head.uri), put, &settings, context).await
     };
     front_end.count(Operation::Put, answer).await
 }
 
 pub(crate) async fn delete(
     State(front_end): State<Arc<FrontEnd>>,
-    uri: Uri,
     query: Result<Query<Writing>, QueryRejection>,
-    headers: HeaderMap,
+    head: Parts,
 ) -> Response {
     let answer = async {
-        let key = key_in(&uri, PREFIX)?;
+        let key = key_in(&head.uri, ROUTE)?;
         let settings = settings(query)?;
         if settings.ttl.is_some() {
             return Err(usage("a deletion does not expire: leave out ttl"));
         }
-        check_unconditional(&headers)?;
-        let context = context(&front_end, &key, &headers)?;
-        write(front_end.client.delete(key), &settings, context).await
+        check_unconditional(&head.headers)?;
+        let context = context(&front_end, &head, &key, settings.overwrite)?;
+        write(Api::of(&head.uri), front_end.client.delete(key), &settings, context).await
     };
     front_end.count(Operation::Delete, answer).await
 }
 
-async fn write(mut put: Put, settings: &Writing, context: Option<Context>) -> Result<Early, Early> {
+async fn write(api: Api, mut put: Put, settings: &Writing, context: Option<Context>) -> Result<Early, Early> {
     if let Some(n) = settings.n {
         put = put.n(n);
     }
@@ -226,15 +264,22 @@ async fn write(mut put: Put, settings: &Writing, context: Option<Context>) -> Re
     if let Some(name) = &settings.scope {
         put = put.scope(scope(name)?);
     }
-    if let Some(sloppy) = settings.sloppy {
+    if let Some(Flag(sloppy)) = settings.sloppy {
         put = put.sloppy(sloppy);
+    }
+    if let Some(level) = settings.durability {
+        put = put.durability(match level {
+            DurabilityLevel::Fsync => Durability::Fsync,
+            DurabilityLevel::Interval => Durability::Interval,
+            DurabilityLevel::Memory => Durability::Memory,
+        });
     }
     if let Some(context) = &context {
         put = put.context(context);
     }
     let written = put.await.map_err(|failure| error(&failure))?;
     let mut answer = StatusCode::NO_CONTENT.into_response();
-    add_context(&mut answer, written.context());
+    add_context(&mut answer, api.context(written.context()));
     add_stand_ins(&mut answer, written.stand_ins());
     Ok((Outcome::Ok, answer))
 }
@@ -246,20 +291,49 @@ fn check_unconditional(headers: &HeaderMap) -> Result<(), Early> {
         return Err(usage(&format!(
             "{name} is not supported for writes, because a quorum cannot compare and set; nothing was written. Send \
              the DKVS-Context of a get instead: the write then replaces only the values of that get. Or use \
-             /v1/registers, which can compare and set"
+             /v2/registers, which can compare and set"
         )));
     }
     check_whole(headers)
 }
 
-/// The request's causal context. An empty context means that the client has seen no value. Without the header, the
-/// write replaces all values.
-fn context(front_end: &FrontEnd, key: &[u8], headers: &HeaderMap) -> Result<Option<Context>, Early> {
-    let text = headers.get(CONTEXT).map(|header| String::from_utf8_lossy(header.as_bytes()));
-    text.map(|text| checked_context(front_end, key, "DKVS-Context", &text)).transpose()
+/// The causal context of a write. `None` replaces all values.
+///
+/// A script whose get has failed sends no header, or an empty one. In `/v2` that must not destroy what others wrote.
+fn context(
+    front_end: &FrontEnd,
+    head: &Parts,
+    key: &[u8],
+    Flag(overwrites): Flag,
+) -> Result<Option<Context>, Early> {
+    match syntax::joined(&head.headers, CONTEXT.as_str()) {
+        Some(_) if overwrites => {
+            Err(usage("send either DKVS-Context or ?overwrite, not both; nothing was written"))
+        }
+        Some(text) => checked_context(front_end, head, key, "DKVS-Context", &text).map(Some),
+        None if overwrites || Api::of(&head.uri) == Api::V1 => Ok(None),
+        None => {
+            let reason = "nothing was written: say which values this replaces. Add ?overwrite to replace all, or send \
+                          the header DKVS-Context of a get to replace only those that it has found";
+            Err(refused(StatusCode::PRECONDITION_REQUIRED, "usage", reason))
+        }
+    }
 }
 
-fn checked_context(front_end: &FrontEnd, key: &[u8], source: &str, text: &str) -> Result<Context, Early> {
+fn checked_context(
+    front_end: &FrontEnd,
+    head: &Parts,
+    key: &[u8],
+    source: &str,
+    text: &str,
+) -> Result<Context, Early> {
+    if text == NO_CONTEXT {
+        return Ok(Context::default());
+    } else if text.is_empty() && Api::of(&head.uri) == Api::V2 {
+        return Err(usage(&format!(
+            "{source} is empty, which no answer's context is: check that the get has succeeded"
+        )));
+    }
     let contexts = front_end.credentials.contexts();
     text.parse().ok().filter(|context: &Context| contexts.decode(key, context.as_bytes()).is_ok()).ok_or_else(|| {
         usage(&format!(

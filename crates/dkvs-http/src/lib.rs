@@ -10,6 +10,7 @@
 //! ```
 //! - `guard` refuses cross-site requests and DNS rebinding.
 //! - `access` checks credentials in a cluster with a key.
+//! - `api` has the differences between `/v1` and `/v2`.
 //! - `keys` and `registers` map outcomes to status codes, and `watch` lets their reads wait.
 //!
 //! Invariants: every request but a stream of events ends in bounded time, values in flight count against a memory
@@ -20,11 +21,19 @@
 
 mod connections;
 
+mod progress;
+
 mod detached;
 
 mod guard;
 
 mod access;
+
+mod api;
+
+mod syntax;
+
+mod memory;
 
 mod answer;
 
@@ -35,8 +44,6 @@ mod keys;
 mod registers;
 
 mod watch;
-
-mod preconditions;
 
 mod inspect;
 
@@ -70,9 +77,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::answer::{Early, failed};
-
-/// Budget for the values of all requests in flight. It is raised if two of the longest values would not fit.
-const VALUE_BYTES_MAX: usize = 64 << 20;
+use crate::api::Api;
+use crate::connections::Limits;
+use crate::memory::ValueMemory;
 
 /// The front end's settings, and its handles to the rest of the process.
 #[derive(Debug)]
@@ -105,14 +112,14 @@ struct FrontEnd {
     hosts: Vec<String>,
     value_len_max: usize,
     credentials: Keys,
-    value_bytes: Budget,
+    memory: ValueMemory,
     connections: Budget,
     /// The connections that wait for a key.
     waiters: Budget,
     stop: CancellationToken,
     requests: Arc<Requests>,
     page_policy: String,
-    /// Caches the response to `/v1/ring`, which takes milliseconds to build.
+    /// Caches the response to `/v2/ring`, which takes milliseconds to build.
     ring: Arc<Mutex<Option<(RingId, String)>>>,
 }
 
@@ -170,7 +177,7 @@ fn start(
         hosts,
         value_len_max,
         credentials,
-        value_bytes: Budget::new(VALUE_BYTES_MAX.max(2 * value_len_max)),
+        memory: ValueMemory::new(value_len_max),
         connections: Budget::new(connections_max),
         waiters: Budget::new(connections_max - connections_max.div_ceil(8)),
         stop: stop.clone(),
@@ -182,10 +189,10 @@ fn start(
         ring: Arc::default(),
         client,
     });
-    let connections = front_end.connections.clone();
+    let limits = Limits { connections: front_end.connections.clone(), memory: front_end.memory.clone() };
     let other = |(runtime, client)| (runtime, router(Arc::new(FrontEnd { client, ..(*front_end).clone() })));
     let routers = Threads::new(router(front_end.clone()), threads.into_iter().map(other));
-    Box::pin(connections::serve(listener, tls, routers, connections, stop))
+    Box::pin(connections::serve(listener, tls, routers, limits, stop))
 }
 
 fn router(front_end: Arc<FrontEnd>) -> Router {
@@ -199,21 +206,26 @@ fn router(front_end: Arc<FrontEnd>) -> Router {
             "this page does not know the method; see /openapi.json",
         )
     };
-    Router::new()
+    let mut router = Router::new()
         .route("/", get(page::page))
         .route("/health", get(health::health))
         .route("/ready", get(health::ready))
         .route("/metrics", get(metrics::metrics))
-        .route("/openapi.json", get(|| async { json(include_str!("openapi.json")) }))
-        .route("/v1/status", get(inspect::status))
-        .route("/v1/ring", get(inspect::ring))
-        .route("/v1/explain/{*key}", get(inspect::explain))
-        .route("/v1/keys/{*key}", get(keys::get).put(keys::put).delete(keys::delete))
-        .route("/v1/registers/{db}", get(registers::list))
-        .route(
-            "/v1/registers/{db}/{*key}",
-            get(registers::get).put(registers::put).post(registers::post).delete(registers::delete),
-        )
+        .route("/openapi.json", get(|| async { json(include_str!("openapi.json")) }));
+    for api in Api::ALL {
+        let path = |route: &str| format!("{}{route}", api.prefix());
+        router = router
+            .route(&path("/status"), get(inspect::status))
+            .route(&path("/ring"), get(inspect::ring))
+            .route(&path("/explain/{*key}"), get(inspect::explain))
+            .route(&path("/keys/{*key}"), get(keys::get).put(keys::put).delete(keys::delete))
+            .route(&path("/registers/{db}"), get(registers::list))
+            .route(
+                &path("/registers/{db}/{*key}"),
+                get(registers::get).put(registers::put).post(registers::post).delete(registers::delete),
+            );
+    }
+    router
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
         .layer(from_fn_with_state(front_end.clone(), guard::guard))

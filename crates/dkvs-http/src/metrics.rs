@@ -30,8 +30,7 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub(crate) async fn metrics(State(front_end): State<Arc<FrontEnd>>, headers: HeaderMap) -> Response {
-    let accepted = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    let is_open = accepted.contains("application/openmetrics-text");
+    let is_open = crate::syntax::prefers(&headers, "application/openmetrics-text");
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Families::collect(&front_end).await));
     let mut body = String::new();

@@ -1,7 +1,7 @@
-//! `/v1/registers/{db}/{key}`: linearizable reads, compare-and-set and counters. `/v1/registers/{db}` lists the keys.
+//! `/v2/registers/{db}/{key}`: linearizable reads, compare-and-set and counters. `/v2/registers/{db}` lists the keys.
 //!
 //! ```text
-//!   200, 204 done        202 nobody knows: repeat the request with its DKVS-Operation
+//!   200, 204 done        504 nobody knows: repeat the request with its DKVS-Operation
 //!   404 no value         412 the precondition is false        503 this request did nothing, try again
 //!   400, 409, 413, 422 change the request
 //! ```
@@ -15,10 +15,8 @@ use axum::body::{Body, to_bytes};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, StatusCode, Uri};
+use axum::http::{HeaderName, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use dkvs::register::{
     Change, Changed, CommandError, Kind, OperationId, Register, RegisterError, VALUE_LEN_MAX, Versioned,
@@ -31,14 +29,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::FrontEnd;
-use crate::answer::{Early, error, failure, no_value, refused, usage, value_json, with_body, with_value};
-use crate::preconditions::{Preconditions, Tags, add_etag};
+use crate::answer::{Early, add_etag, error, failure, no_value, refused, usage, with_body, with_value};
+use crate::api::{self, Api};
 use crate::request::{self, check_whole, database, settings};
+use crate::syntax::{self, Preconditions, Tags};
 use crate::watch::{self, Event};
 
-const PREFIX: &str = "/v1/registers/";
+const ROUTE: &str = "/registers/";
 
-/// The header with the id of a change: in a 202, and in the request that repeats the change.
+/// The header with the id of a change: in a 504, and in the request that repeats the change.
 const OPERATION: HeaderName = HeaderName::from_static("dkvs-operation");
 
 /// About so many records of each server make one page of a listing.
@@ -106,12 +105,12 @@ pub(crate) async fn get(
     let waits = wants_events || query.as_ref().is_ok_and(|query| query.wait.is_some());
     let answer = async {
         let (register, Reading { wait }) = (register(&front_end, &head.uri)?, settings(query)?);
-        let Preconditions { if_match, if_none_match } = Preconditions::parse(&head.headers)?;
+        let preconditions = Preconditions::parse(&head.headers)?;
         let found = if wants_events {
             let seen = watch::last_event_id(&head.headers)?;
             let states = seen.map_or_else(|| register.watch(), |seen| register.watch_after(seen));
             return watch::events(&front_end, &head, states).await;
-        } else if let Some((seen, time)) = watch::long_poll_of(wait, &head.headers)? {
+        } else if let Some((seen, time)) = watch::long_poll_of(wait, &preconditions)? {
             watch::long_poll(&front_end, &head, register.watch_after(seen), time).await?
         } else {
             register.get().await.map_err(|failed| not_done(&failed))?
@@ -121,16 +120,17 @@ pub(crate) async fn get(
             wait.inspect(|_| add_etag(&mut answer, 0));
             return Ok((outcome, answer));
         };
-        let (outcome, mut answer) = if if_match.is_some_and(|tags| !tags.contain(found.version)) {
+        let tag = found.version.to_string();
+        let (outcome, mut answer) = if preconditions.exclude(&tag) {
             conflict(Some(found.version))
-        } else if if_none_match.is_some_and(|tags| tags.contain(found.version)) {
+        } else if preconditions.know(&tag) {
             (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
         } else if found.kind == Kind::STRING {
-            with_value(found.value, &front_end.value_bytes)?
+            with_value(found.value, &front_end.memory)?
         } else {
-            with_body("application/json", elements(&found)?, &front_end.value_bytes)?
+            with_body("application/json", elements(&found)?, &front_end.memory)?
         };
-        add_etag(&mut answer, found.version);
+        add_etag(&mut answer, tag);
         Ok((outcome, answer))
     };
     front_end.count_get(waits, answer).await
@@ -141,11 +141,11 @@ impl Event for Option<Versioned> {
         self.as_ref().map_or(0, |found| found.version).to_string()
     }
 
-    fn data(&self) -> serde_json::Value {
+    fn data(&self, api: Api) -> serde_json::Value {
         let Some(found) = self else { return json!({ "ok": true, "found": false }) };
         let mut data = match found.collection() {
             Some(collection) => json!({ "elements": Readable(&collection), "expires_ms": found.expires }),
-            None => value_json(&found.value, found.expires),
+            None => api.value(&found.value, found.expires),
         };
         data["ok"] = true.into();
         data["found"] = true.into();
@@ -173,17 +173,13 @@ pub(crate) async fn list(
     query: Result<Query<Listing>, QueryRejection>,
 ) -> Response {
     let answer = async {
-        let db = database(uri.path().strip_prefix(PREFIX).unwrap_or_default())?;
+        let db = database(Api::rest_of(uri.path(), ROUTE).unwrap_or_default())?;
         let from = settings(query)?.from.map_or(Ok(Partition::new(0)), |from| cursor(&from))?;
         let page = front_end.client.register_keys(db, from, PAGE_RECORDS).await;
         let KeyPage { keys, next } = page.map_err(|failed| error(&failed))?;
-        let key = |key: Bytes| match str::from_utf8(&key) {
-            Ok(text) => json!({ "key": text }),
-            Err(_) => json!({ "key_base64": BASE64_STANDARD.encode(&key) }),
-        };
-        let keys: Vec<_> = keys.into_iter().map(key).collect();
+        let keys: Vec<_> = keys.iter().map(|key| Api::of(&uri).key(key)).collect();
         let page = json!({ "ok": true, "keys": keys, "next": next.map(|next| next.to_string()) });
-        with_body("application/json", page.to_string().into(), &front_end.value_bytes)
+        with_body("application/json", page.to_string().into(), &front_end.memory)
     };
     front_end.count(Operation::List, answer).await
 }
@@ -196,7 +192,7 @@ fn cursor(text: &str) -> Result<Partition, Early> {
 }
 
 fn register(front_end: &FrontEnd, uri: &Uri) -> Result<Register, Early> {
-    let (db, key) = uri.path().strip_prefix(PREFIX).and_then(|rest| rest.split_once('/')).unwrap_or_default();
+    let (db, key) = Api::rest_of(uri.path(), ROUTE).and_then(|rest| rest.split_once('/')).unwrap_or_default();
     Ok(front_end.client.register(database(db)?, request::key(key)?))
 }
 
@@ -211,7 +207,7 @@ pub(crate) async fn put(
         let (head, body) = request.into_parts();
         let (writing, ttl) = (Writing::parse(&front_end, &head)?, request::ttl(settings(query)?.ttl)?);
         let (len_max, limit) = (front_end.value_len_max, "value_len_max").min((VALUE_LEN_MAX, "a register"));
-        let (value, _permit) = request::value(body, &front_end.value_bytes, len_max, limit).await?;
+        let (value, _permit) = request::value(body, &front_end.memory, len_max, limit).await?;
         let changed = writing.send(writing.register.set(value), ttl).await?;
         Ok(done(StatusCode::NO_CONTENT, changed.version))
     };
@@ -259,11 +255,10 @@ impl<'a> Writing<'a> {
         if headers.contains_key("If-Unmodified-Since") {
             return Err(usage("If-Unmodified-Since is not supported; nothing was written. Use If-Match"));
         }
-        let id = |id: &HeaderValue| {
-            let id = id.to_str().ok().and_then(|id| id.parse().ok());
-            id.ok_or_else(|| usage("DKVS-Operation is no operation id: send the one of the 202 unchanged"))
-        };
-        let repeated = headers.get(OPERATION).map(id).transpose()?;
+        let repeated = syntax::joined(headers, OPERATION.as_str()).map(|id| id.parse()).transpose();
+        let repeated = repeated.map_err(|_| {
+            usage("DKVS-Operation is no operation id: send the one that came with the unknown outcome, unchanged")
+        })?;
         Ok(Self { front_end, register, preconditions: Preconditions::parse(headers)?, repeated })
     }
 
@@ -276,8 +271,8 @@ impl<'a> Writing<'a> {
             (None, None) => change,
             (None, Some(Tags::Any)) => change.if_absent(),
             (Some(Tags::Any), None) => change.if_present(),
-            (Some(Tags::Versions(versions)), None) => change.if_version(self.choose(versions).await?),
-            (Some(_), Some(_)) | (None, Some(Tags::Versions(_))) => {
+            (Some(Tags::List(tags)), None) => change.if_version(self.choose(tags).await?),
+            (Some(_), Some(_)) | (None, Some(Tags::List(_))) => {
                 return Err(usage("If-None-Match must be * for a write, and cannot be used with If-Match"));
             }
         };
@@ -296,8 +291,12 @@ impl<'a> Writing<'a> {
     ///
     /// If none holds, the change is still sent. It may repeat one that has raised the version, and only the proposer
     /// knows that.
-    async fn choose(&self, versions: &[u64]) -> Result<u64, Early> {
-        if let [only] = versions {
+    async fn choose(&self, tags: &[String]) -> Result<u64, Early> {
+        // Tags are compared as text, so "07" is not "7". No value has version 0.
+        let is_canonical = |tag: &&String| !tag.starts_with(['0', '+']);
+        let versions: Vec<u64> =
+            tags.iter().filter(is_canonical).filter_map(|tag| tag.parse().ok()).collect();
+        if let [only] = &versions[..] {
             return Ok(*only);
         }
         let present =
@@ -320,7 +319,7 @@ fn unknown(cause: &RegisterError, id: OperationId) -> Early {
         format!("{cause}. Repeat the request with the header \"DKVS-Operation: {id}\": it counts once");
     let mut body = failure("unknown", &reason);
     body["id"] = id.to_string().into();
-    (Outcome::Unknown, (StatusCode::ACCEPTED, [(OPERATION, id.to_string())], body).into_response())
+    (Outcome::Unknown, (api::UNKNOWN, [(OPERATION, id.to_string())], body).into_response())
 }
 
 fn not_done(failed: &RegisterError) -> Early {

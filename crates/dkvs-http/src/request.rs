@@ -9,15 +9,18 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use bytes::Bytes;
 use dkvs::check_key;
 use dkvs::register::DATABASES;
-use dkvs_metrics::{Budget, Permit};
+use dkvs_metrics::Permit;
 use futures::StreamExt;
 use percent_encoding::percent_decode_str;
+use tokio::time::{Instant, timeout_at};
 
 use crate::answer::{Early, error, no_capacity, refused, usage};
+use crate::api::Api;
+use crate::memory::{SLOW_LEN, SLOW_TIME, ValueMemory};
 
 /// Percent-decodes the key in the path. It may hold any bytes, including unescaped slashes.
-pub(crate) fn key_in(uri: &Uri, prefix: &str) -> Result<Bytes, Early> {
-    key(uri.path().strip_prefix(prefix).unwrap_or_default())
+pub(crate) fn key_in(uri: &Uri, route: &str) -> Result<Bytes, Early> {
+    key(Api::rest_of(uri.path(), route).unwrap_or_default())
 }
 
 pub(crate) fn key(escaped: &str) -> Result<Bytes, Early> {
@@ -52,10 +55,10 @@ pub(crate) fn check_whole(headers: &HeaderMap) -> Result<(), Early> {
     }
 }
 
-/// Reads the body, which counts against `budget` until the permit is dropped. `limit` names the source of `len_max`.
+/// Reads the body, which counts against `memory` until the permit is dropped. `limit` names the source of `len_max`.
 pub(crate) async fn value(
     body: Body,
-    budget: &Budget,
+    memory: &ValueMemory,
     len_max: usize,
     limit: &str,
 ) -> Result<(Bytes, Permit), Early> {
@@ -68,10 +71,22 @@ pub(crate) async fn value(
     if len > len_max {
         return Err(too_long());
     }
-    let permit = budget.try_take(len).ok_or_else(no_capacity)?;
+    let permit = memory.try_take(len).ok_or_else(no_capacity)?;
     let mut value = Vec::with_capacity(announced.unwrap_or_default());
     let mut pieces = body.into_data_stream();
-    while let Some(piece) = pieces.next().await {
+    let mut checked_at = Instant::now();
+    let mut checked_len = 0;
+    loop {
+        let Ok(piece) = timeout_at(checked_at + SLOW_TIME, pieces.next()).await else {
+            if ((value.len() - checked_len) as u64) < SLOW_LEN && permit.amount() > 0 && memory.is_scarce() {
+                let reason = "the value arrives too slowly while others need its memory; nothing was written";
+                return Err(refused(StatusCode::SERVICE_UNAVAILABLE, "refused", reason));
+            }
+            checked_at = Instant::now();
+            checked_len = value.len();
+            continue;
+        };
+        let Some(piece) = piece else { break };
         let piece = piece.map_err(|_| {
             usage("the body ends early, or its chunked encoding is malformed; nothing was written")
         })?;

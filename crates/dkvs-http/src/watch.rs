@@ -1,5 +1,8 @@
 //! Requests that wait for a key: long polls, and streams of server-sent events.
 //!
+//! Neither takes silence for proof that the key is unchanged. A long poll confirms that by a read before it answers 304,
+//! and a stream tells an outage as an event.
+//!
 //! Either ends when its client leaves, when its credential is revoked, or when the server stops.
 
 use std::convert::Infallible;
@@ -21,11 +24,16 @@ use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
 use crate::answer::{Early, error, refused, usage};
-use crate::connections::Progress;
+use crate::api::Api;
 use crate::detached::Endless;
+use crate::progress::Progress;
+use crate::syntax::{self, Preconditions, Tags};
 use crate::{FrontEnd, access};
 
 const EVENT_STREAM: &str = "text/event-stream";
+
+/// Without the second one, nginx holds events back until its buffer is full.
+const HEADERS: [(&str, &str); 2] = [("content-type", EVENT_STREAM), ("x-accel-buffering", "no")];
 
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
@@ -42,7 +50,7 @@ const STATUS_DELAY: Duration = Duration::from_millis(250);
 pub(crate) trait Event: Send + 'static {
     /// Its entity tag, without the quotes.
     fn id(&self) -> String;
-    fn data(&self) -> Json;
+    fn data(&self, api: Api) -> Json;
     /// The bytes of its values.
     fn values_len(&self) -> usize;
 }
@@ -68,33 +76,31 @@ struct Charged {
 }
 
 pub(crate) fn wants_events(headers: &HeaderMap) -> bool {
-    headers
-        .get(header::ACCEPT)
-        .and_then(|kinds| kinds.to_str().ok())
-        .is_some_and(|kinds| kinds.contains(EVENT_STREAM))
+    syntax::prefers(headers, EVENT_STREAM)
 }
 
 /// The state from which a stream resumes.
 pub(crate) fn last_event_id<A: FromStr>(headers: &HeaderMap) -> Result<Option<A>, Early> {
-    let Some(id) = headers.get("last-event-id") else { return Ok(None) };
-    let id = id.to_str().ok().and_then(|id| id.parse().ok());
-    id.map(Some).ok_or_else(|| usage("Last-Event-ID must be the id of an event of this key, unchanged"))
+    let Some(id) = syntax::joined(headers, "last-event-id") else { return Ok(None) };
+    id.parse().map(Some).map_err(|_| usage("Last-Event-ID must be the id of an event of this key, unchanged"))
 }
 
 /// The state that a long poll has, and how long it waits for another. `None` for a request that does not wait.
 pub(crate) fn long_poll_of<A: FromStr>(
     seconds: Option<f64>,
-    headers: &HeaderMap,
+    preconditions: &Preconditions,
 ) -> Result<Option<(A, Duration)>, Early> {
     let Some(seconds) = seconds else { return Ok(None) };
     let time = Duration::try_from_secs_f64(seconds).ok().filter(|time| *time <= WAIT_MAX);
     let time =
         time.ok_or_else(|| usage("wait must be a number of seconds from 0 to 600, such as 30 or 0.5"))?;
-    let Some(tag) = headers.get(header::IF_NONE_MATCH).filter(|_| !time.is_zero()) else { return Ok(None) };
-    let tag = tag
-        .to_str()
-        .ok()
-        .and_then(|tag| tag.trim_start_matches("W/").strip_prefix('"')?.strip_suffix('"')?.parse().ok());
+    let Some(tags) = preconditions.if_none_match.as_ref().filter(|_| !time.is_zero()) else {
+        return Ok(None);
+    };
+    let tag = match tags {
+        Tags::List(tags) if tags.len() == 1 => tags[0].parse().ok(),
+        Tags::List(_) | Tags::Any => None,
+    };
     let reason = "with wait, If-None-Match must be one ETag of this key, with its double quotes";
     Ok(Some((tag.ok_or_else(|| usage(reason))?, time)))
 }
@@ -113,6 +119,9 @@ pub(crate) async fn long_poll<T: Event>(
         }
         head.extensions.get().inspect(|progress| Progress::count(progress, 1));
     }
+    if let Some(state) = waiter.states.confirm().await.map_err(|failure| error(&failure))? {
+        return Ok(state);
+    }
     let tag = head.headers.get(header::IF_NONE_MATCH).map(|tag| [(header::ETAG, tag.clone())]);
     Err((Outcome::Ok, (StatusCode::NOT_MODIFIED, tag, ()).into_response()))
 }
@@ -124,19 +133,24 @@ pub(crate) async fn events<T: Event>(
     states: Watch<T>,
 ) -> Result<Early, Early> {
     let mut waiter = Waiter::new(front_end, head, states)?;
-    let first = waiter.next(STATUS_DELAY).await.before_status()?;
-    let first = first.map_or(Wake::Quiet, |state| Wake::State(Ok(state)));
-    let texts = stream::unfold((waiter, Some(first)), |(mut waiter, first)| async move {
+    let api = Api::of(&head.uri);
+    let first = match waiter.next(STATUS_DELAY).await {
+        // A browser never tries again after a status other than 200, so an outage at the start is an event too.
+        Wake::State(Err(error)) if api == Api::V2 && !error.ends_watch() => Wake::State(Err(error)),
+        wake @ (Wake::State(_) | Wake::Quiet | Wake::Revoked | Wake::Ended) => {
+            wake.before_status()?.map_or(Wake::Quiet, |state| Wake::State(Ok(state)))
+        }
+    };
+    let texts = stream::unfold((waiter, Some(first)), move |(mut waiter, first)| async move {
         let wake = match first {
             Some(first) => first,
             None => waiter.next(until_heartbeat()).await,
         };
         let text = match wake {
             Wake::State(Ok(state)) => {
-                let budget = &waiter.front_end.value_bytes;
-                let _permit = budget.take((2 * state.values_len()).min(budget.limit())).await;
+                let _permit = waiter.front_end.memory.take_for_event(2 * state.values_len()).await;
                 Bytes::from_owner(Charged {
-                    text: format!("id: {}\ndata: {}\n\n", state.id(), state.data()),
+                    text: format!("id: {}\ndata: {}\n\n", state.id(), state.data(api)),
                     _permit,
                 })
             }
@@ -150,7 +164,7 @@ pub(crate) async fn events<T: Event>(
         Some((text, (waiter, None)))
     });
     let body = Body::from_stream(texts.map(Ok::<_, Infallible>));
-    Ok((Outcome::Ok, ([(header::CONTENT_TYPE, EVENT_STREAM)], Extension(Endless), body).into_response()))
+    Ok((Outcome::Ok, (HEADERS, Extension(Endless), body).into_response()))
 }
 
 fn until_heartbeat() -> Duration {

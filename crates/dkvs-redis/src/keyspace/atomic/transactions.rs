@@ -76,7 +76,7 @@ impl Registers {
                     };
                 }
                 Err(failure) if failure.outcome() == dkvs_metrics::Outcome::Unavailable => {
-                    sleep(RETRY_PAUSE).await
+                    sleep(RETRY_PAUSE).await;
                 }
                 Err(failure) => return Err(failure),
             }

@@ -1,0 +1,84 @@
+//! Tells when a connection has stalled.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use crate::memory::{SLOW_LEN, SLOW_TIME, ValueMemory};
+
+/// A connection without progress is closed after this time, or up to twice as late.
+const STILL_MAX: Duration = Duration::from_secs(30);
+
+/// The progress of one connection. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Progress(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    /// Bytes read and written.
+    moved: AtomicU64,
+    /// Whether the last write has found the socket full.
+    is_blocked: AtomicBool,
+    became_blocked: Notify,
+    memory: ValueMemory,
+}
+
+impl Progress {
+    pub(crate) fn new(memory: ValueMemory) -> Self {
+        Self(Arc::new(Shared {
+            moved: 0.into(),
+            is_blocked: false.into(),
+            became_blocked: Notify::new(),
+            memory,
+        }))
+    }
+
+    /// Counts bytes that have moved. A long poll counts some too, since it stands still by right.
+    pub(crate) fn count(&self, bytes: usize) {
+        self.0.moved.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_write(&self, written: &Poll<io::Result<usize>>) {
+        self.0.is_blocked.store(written.is_pending(), Ordering::Relaxed);
+        match written {
+            Poll::Ready(written) => self.count(*written.as_ref().unwrap_or(&0)),
+            Poll::Pending => self.0.became_blocked.notify_one(),
+        }
+    }
+
+    /// Returns when the connection should be closed.
+    pub(crate) async fn stalled(&self) {
+        tokio::select! {
+            () = self.stands_still() => {}
+            () = self.reads_too_slowly() => {}
+        }
+    }
+
+    async fn stands_still(&self) {
+        while self.moved_in(STILL_MAX).await > 0 {}
+    }
+
+    /// Returns when the client is slow to read a response while others need its memory.
+    async fn reads_too_slowly(&self) {
+        let is_blocked = || self.0.is_blocked.load(Ordering::Relaxed);
+        loop {
+            while !is_blocked() {
+                self.0.became_blocked.notified().await;
+            }
+            if self.moved_in(SLOW_TIME).await < SLOW_LEN && is_blocked() && self.0.memory.is_scarce() {
+                return;
+            }
+        }
+    }
+
+    async fn moved_in(&self, time: Duration) -> u64 {
+        let before = self.0.moved.load(Ordering::Relaxed);
+        sleep(time).await;
+        self.0.moved.load(Ordering::Relaxed) - before
+    }
+}
