@@ -34,7 +34,7 @@ for checker in "${checkers[@]}"; do
     found=missed
     while read -r first second _ <&3; do
         [ "$first" != seed ] || seed=${second%:}
-        if [ "$first" = "$checker:" ]; then
+        if [ "$first" = "${checker%%.*}:" ]; then
             found="caught by seed $seed"
             break
         fi
