@@ -181,8 +181,10 @@ impl ServerList {
     /// move the keys of a cluster that runs with it.
     #[must_use]
     pub fn zone_clashes(&self) -> Vec<ZoneClash> {
-        let zones: BTreeSet<&Zone> = self.iter().filter_map(|entry| entry.zone.as_ref()).collect();
-        let pairs = zones.iter().flat_map(|&first| zones.iter().map(move |&second| (first, second)));
+        let mut zones: BTreeSet<Zone> = self.iter().filter_map(|entry| entry.zone.clone()).collect();
+        // `eu/a` and `EU/c` clash too, as `eu/` and `EU/`.
+        zones.extend(self.datacenters().into_iter().filter_map(|name| Zone::in_datacenter(name, None)));
+        let pairs = zones.iter().flat_map(|first| zones.iter().map(move |second| (first, second)));
         pairs
             .filter(|(first, second)| first < second && first.as_str().eq_ignore_ascii_case(second.as_str()))
             .map(|(first, second)| ZoneClash(first.clone(), second.clone()))
@@ -224,16 +226,20 @@ impl fmt::Display for ServerList {
 pub fn parse(text: &str, file: &str) -> Result<ServerList, ServersError> {
     let content = text::lines(text).map(|line| line.split('#').next().unwrap_or(line).trim());
     let numbered = (1..).zip(content).filter(|(_, content)| !content.is_empty());
-    // A host may be called `copies` too.
-    let (settings, servers): (Vec<_>, Vec<_>) = numbered.partition(|(_, content)| {
-        content.split_whitespace().next() == Some(COPIES_WORD) && content.contains('=')
-    });
+    let (settings, servers): (Vec<_>, Vec<_>) = numbered.partition(|(_, content)| is_copies_line(content));
     let list = Draft::default()
         .read(servers.into_iter().map(|(line, content)| (line, parse_entry(content))), file)?;
     let words = settings.iter().flat_map(|(_, content)| content.split_whitespace().skip(1));
     let line = settings.last().map(|(line, _)| *line);
     let list = parse_copies(words).and_then(|copies| list.with_own_copies(copies));
     list.map_err(|fault| ServersError { file: file.to_owned(), line, fault })
+}
+
+/// A host may be called `copies` too. Its next word is a port, while that of the setting begins with a datacenter.
+fn is_copies_line(line: &str) -> bool {
+    let mut words = line.split_whitespace();
+    let begins_so = words.next().is_some_and(|word| word.eq_ignore_ascii_case(COPIES_WORD));
+    begins_so && words.next().is_some_and(|word| digits::<u16>(word).is_none())
 }
 
 /// Where and why a list of servers was refused.

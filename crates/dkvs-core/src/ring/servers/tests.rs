@@ -283,3 +283,13 @@ proptest! {
         prop_assert_eq!(parse(&list.to_string(), "servers.txt"), Ok(list));
     }
 }
+
+#[test]
+fn slips_with_datacenters_are_named() {
+    let servers = "a 1 1 eu/a\nb 1 1 us/\n";
+    assert_eq!(parsed(&format!("{servers}Copies us=1")), parsed(&format!("{servers}copies us=1")));
+    assert!(message(&format!("{servers}copies us:1")).contains("\"us:1\""));
+    assert_eq!(parsed("copies 1 1").len(), 1);
+    let clashes = parsed("a 1 1 eu/a\nb 1 1 EU/c").zone_clashes();
+    assert_eq!(Vec::from_iter(clashes.iter().map(|clash| clash.0.as_str())), ["EU/"]);
+}
