@@ -41,7 +41,7 @@ pub(crate) mod hit_rate;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::mem::take;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
@@ -73,6 +73,8 @@ pub(crate) struct Engine {
     blob_bytes: AtomicU64,
     /// Bytes that running compactions have written.
     unfinished_bytes: AtomicU64,
+    /// Set once the file system has refused to read without waiting, as tmpfs and overlayfs do.
+    lacks_cached_reads: AtomicBool,
     /// Readers hold it from finding a pointer to reading its value. A blob file is deleted only in between.
     pointers: RwLock<()>,
     pub(crate) debt: Debt,
@@ -122,6 +124,7 @@ impl Engine {
             pointers: RwLock::new(()),
             debt: Debt::default(),
             hit_rate: HitRate::new(),
+            lacks_cached_reads: AtomicBool::new(false),
         })
     }
 
@@ -133,7 +136,7 @@ impl Engine {
     /// Reads a short value from the page cache. While most gets need the disk, it does not try: each attempt would
     /// search the tables in vain, and start the disk's read on the caller's thread.
     pub(crate) fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>> {
-        if !self.hit_rate.mostly_hits() {
+        if !self.hit_rate.mostly_hits() || self.lacks_cached_reads.load(Ordering::Relaxed) {
             return None;
         }
         let found = match self.trees[tree_of(keyspace, key)].get(key, Wait::Never) {
@@ -141,6 +144,10 @@ impl Engine {
             Ok(Some(Value::Inline(value))) => Some(value),
             Err(StoreError::Io { source, .. }) if source.kind() == ErrorKind::WouldBlock => {
                 self.hit_rate.expect_miss();
+                return None;
+            }
+            Err(StoreError::Io { source, .. }) if source.kind() == ErrorKind::Unsupported => {
+                self.lacks_cached_reads.store(true, Ordering::Relaxed);
                 return None;
             }
             Ok(Some(Value::Separated { .. } | Value::Lost)) | Err(_) => return None,
