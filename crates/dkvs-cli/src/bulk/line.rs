@@ -21,6 +21,7 @@ use dkvs::register::{DATABASES, Kind, Versioned};
 use dkvs::{EXPIRES_MAX, Got, Hlc, Ring, Version, WallMs};
 use dkvs_commands::{Readable, plain_text};
 use dkvs_core::limits::SIBLINGS_LEN_MAX;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -267,8 +268,7 @@ impl Line {
     }
 
     fn parse(line: &[u8]) -> Result<Self, String> {
-        // Most lines are keys. They begin with another field.
-        if line.starts_with(b"{\"dkvs_export") {
+        if is_first_or_last(line) {
             if line.len() > START_LEN_MAX {
                 return Err(format!("the first line of an export has at most {START_LEN_MAX} bytes"));
             }
@@ -315,6 +315,25 @@ impl Line {
             siblings.into_iter().map(FieldsJson::value).collect::<Result<_, _>>()?
         };
         Ok(Self::Key { key, holds: Holds::Siblings(values) })
+    }
+}
+
+/// Whether a line has a field of an export's first or last line. Other programs may reorder and space the fields.
+fn is_first_or_last(line: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Marks {
+        dkvs_export: Option<IgnoredAny>,
+        dkvs_export_end: Option<IgnoredAny>,
+    }
+
+    // Nearly all lines are keys as an export writes them, and are parsed only once.
+    if line.starts_with(b"{\"key") || line.starts_with(b"{\"db\"") || !line.starts_with(b"{") {
+        return false;
+    }
+    match serde_json::from_slice::<Marks>(line) {
+        Ok(marks) => marks.dkvs_export.is_some() || marks.dkvs_export_end.is_some(),
+        // The error should be that of a first line.
+        Err(_) => line.starts_with(b"{\"dkvs_export"),
     }
 }
 

@@ -90,6 +90,17 @@ mod tests {
     }
 
     #[test]
+    fn fields_are_read_in_any_order_and_with_spaces() {
+        for (line, reordered) in [
+            (r#"{"dkvs_export":2,"ring":"r"}"#, r#"{ "ring": "r", "dkvs_export": 2 }"#),
+            (r#"{"dkvs_export_end":true}"#, r#"{ "dkvs_export_end" : true }"#),
+            (r#"{"key":"k","value":"dkvs_export"}"#, r#"{ "value": "dkvs_export", "key": "k" }"#),
+        ] {
+            assert_eq!(Line::read(reordered.as_bytes()).unwrap(), Line::read(line.as_bytes()).unwrap());
+        }
+    }
+
+    #[test]
     fn the_longest_lines_of_an_export_are_read() {
         let list = r#"{"db":1,"key":"a","type":"list","elements":["#;
         assert!(read(list, r#"{"base64":""},"#, VALUE_LEN_MAX / 4 - 8, r#"""]}"#).is_ok());
