@@ -269,6 +269,12 @@ impl fmt::Display for QuorumReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (acked, needed) = (self.acked(), self.needed);
         match self.kind {
+            // The count alone would contradict itself: the answers were enough, but from the wrong servers.
+            QuorumKind::Write | QuorumKind::Read if acked >= needed => write!(
+                f,
+                "the request needs a quorum in each datacenter of its scope, and during a membership change one of \
+                 the old owners and one of the new; the answers do not make all of these"
+            )?,
             QuorumKind::Write => write!(f, "the write needs {needed} servers, and {acked} confirmed it")?,
             QuorumKind::Read => write!(f, "the read needs {needed} servers, and {acked} answered")?,
             QuorumKind::Coordinator => write!(f, "no server answered")?,

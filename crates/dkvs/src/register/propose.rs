@@ -233,7 +233,7 @@ impl Submission<'_> {
                 if was_proposed {
                     self.may_be_done(attempts);
                 }
-                self.missed_quorum(&voters, &refusals, attempts);
+                self.missed_quorum(owner, &voters, &refusals, attempts);
                 self.route.passed_over.push(owner);
             }
             Ok(Outcome::Refused(Refusal::Overloaded)) if attempts.extend() => {
@@ -253,8 +253,10 @@ impl Submission<'_> {
         Attempt::InVain
     }
 
+    /// Reports the vote of one proposer. Votes for different proposers do not add up to a majority.
     fn missed_quorum(
         &self,
+        proposer: ServerIndex,
         voters: &[ServerIndex],
         refusals: &[(ServerIndex, Refusal)],
         attempts: &mut Attempts,
@@ -265,9 +267,28 @@ impl Submission<'_> {
             let report = match refusals.iter().find(|(other, _)| *other == owner) {
                 Some((_, refusal)) => OwnerReport::Failed(in_words(refusal)),
                 None if voters.contains(&owner) => OwnerReport::Ok,
+                None if self.has_voted(owner, attempts) => {
+                    OwnerReport::Failed(self.cut_between(proposer, owner))
+                }
                 None => OwnerReport::TimedOut,
             };
             self.report(owner, report, attempts);
+        }
+    }
+
+    /// Whether an owner has voted in an earlier attempt.
+    fn has_voted(&self, owner: ServerIndex, attempts: &Attempts) -> bool {
+        attempts.reports.contains(&(self.route.snapshot.name(owner), OwnerReport::Ok))
+    }
+
+    /// Why an owner that is up has not voted for this proposer.
+    fn cut_between(&self, proposer: ServerIndex, owner: ServerIndex) -> String {
+        let servers = self.route.snapshot.ring.servers();
+        match (servers[owner].datacenter(), servers[proposer].datacenter()) {
+            (Some(there), Some(here)) if there != here => {
+                format!("the link between {there} and {here} is cut")
+            }
+            _ => format!("{} cannot reach it", servers[proposer].name),
         }
     }
 
