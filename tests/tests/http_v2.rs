@@ -89,3 +89,42 @@ fn both_versions_read_weak_tags_and_weights() {
         assert_eq!(http(front_ends[0], request, &lines, b"").status, 304);
     }
 }
+
+#[tokio::test]
+async fn a_lock_over_http_shares_its_queue_with_the_library() {
+    let directory = tempfile::tempdir().unwrap();
+    let (fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let config = dkvs::ClientConfig { timeout: dkvs_tests::PATIENCE, ..dkvs::ClientConfig::default() };
+    let register = fleet.client(config).await.register(1, "job");
+    let ask = |server: usize, method: &str, query: &str| loop {
+        let answer = http(front_ends[server], &format!("{method} /v2/locks/1/job?holder={query}"), &[], b"");
+        if answer.status < 500 {
+            break answer;
+        }
+    };
+    let guard = register.lock().ttl(dkvs_tests::PATIENCE).await.unwrap();
+    let first_token = guard.token();
+    for (method, query, status) in [
+        ("PUT", "impatient", 409),
+        ("DELETE", "impatient", 409),
+        ("PUT", "ada&ttl=600&wait=0.01", 409),
+        ("PUT", "bob&ttl=600&wait=0.01", 409),
+        ("POST", "ada", 409),
+        ("PUT", "", 400),
+        ("PUT", "eve&wait=26", 400),
+        ("PUT", "eve&ttl=0", 400),
+        ("PUT", "two%0Alines", 400),
+    ] {
+        assert_eq!(ask(0, method, query).status, status, "{method} {query}");
+    }
+    guard.release().await.unwrap();
+
+    assert_eq!(ask(1, "PUT", "bob&wait=0.01").status, 409, "ada has kept her place");
+    assert!(ask(1, "PUT", "ada&wait=25").text().parse::<u64>().unwrap() > first_token);
+    assert_eq!(register.watch_holder().next().await.unwrap().unwrap().as_deref(), Some("ada"));
+    assert_eq!(ask(2, "POST", "ada").status, 204);
+    register.delete().await.unwrap();
+    assert_eq!(ask(2, "PUT", "eve&ttl=600").status, 200);
+    assert_eq!([ask(0, "POST", "ada").status, ask(0, "DELETE", "ada").status], [409, 409]);
+    assert_eq!(ask(0, "DELETE", "eve").status, 204, "a former holder frees nothing");
+}

@@ -11,7 +11,7 @@ use dkvs_auth::{Credential, Keys, Role};
 use crate::answer::failed;
 use crate::api::Api;
 use crate::connections::Caller;
-use crate::syntax;
+use crate::{locks, syntax};
 
 const SCHEME: &str = "Bearer";
 
@@ -27,6 +27,7 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
         path if ["/keys/", "/registers/"].iter().any(|route| Api::rest_of(path, route).is_some()) => {
             Some(if is_read { Role::Read } else { Role::Write })
         }
+        path if Api::rest_of(path, locks::ROUTE).is_some() => Some(Role::Write),
         _ => Some(Role::Admin),
     }
 }
@@ -91,6 +92,7 @@ mod tests {
             (&get, "/v1/registers/1", Some(Role::Read)),
             (&get, "/v1/registers/1/k", Some(Role::Read)),
             (&Method::POST, "/v1/registers/1/k", Some(Role::Write)),
+            (&put, "/v2/locks/1/k", Some(Role::Write)),
             (&get, "/v1/status", Some(Role::Admin)),
             (&get, "/v1/explain/k", Some(Role::Admin)),
             (&get, "/v1/new", Some(Role::Admin)),

@@ -3,6 +3,7 @@
 //! ```text
 //!   connection ──> guard ──┬─> keys       get, put and delete, as bytes
 //!   (limits, time)         ├─> registers  the same with ETags and preconditions, and counters
+//!                          ├─> locks      take, renew and free
 //!                          ├─> inspect    the ring, the servers, one key's copies
 //!                          ├─> health     probes
 //!                          ├─> metrics    Prometheus
@@ -43,6 +44,8 @@ mod keys;
 
 mod registers;
 
+mod locks;
+
 mod watch;
 
 mod inspect;
@@ -63,7 +66,7 @@ use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, put};
 pub use connections::CONNECTIONS_MAX;
 use dkvs::{Client, Operation, RingId, ServerName};
 use dkvs_auth::Keys;
@@ -211,6 +214,7 @@ fn router(front_end: Arc<FrontEnd>) -> Router {
         .route("/health", get(health::health))
         .route("/ready", get(health::ready))
         .route("/metrics", get(metrics::metrics))
+        .route("/v2/locks/{db}/{*key}", put(locks::take).post(locks::renew).delete(locks::free))
         .route("/openapi.json", get(|| async { json(include_str!("openapi.json")) }));
     for api in Api::ALL {
         let path = |route: &str| format!("{}{route}", api.prefix());

@@ -104,7 +104,8 @@ pub(crate) async fn get(
     let wants_events = watch::wants_events(&head.headers);
     let waits = wants_events || query.as_ref().is_ok_and(|query| query.wait.is_some());
     let answer = async {
-        let (register, Reading { wait }) = (register(&front_end, &head.uri)?, settings(query)?);
+        let register = register_in(&front_end, &head.uri, ROUTE)?;
+        let Reading { wait } = settings(query)?;
         let preconditions = Preconditions::parse(&head.headers)?;
         let found = if wants_events {
             let seen = watch::last_event_id(&head.headers)?;
@@ -116,9 +117,7 @@ pub(crate) async fn get(
             register.get().await.map_err(|failed| not_done(&failed))?
         };
         let Some(found) = found else {
-            let (outcome, mut answer) = no_value();
-            wait.inspect(|_| add_etag(&mut answer, 0));
-            return Ok((outcome, answer));
+            return Ok(absent(wait.is_some() || Api::of(&head.uri) == Api::V2));
         };
         let tag = found.version.to_string();
         let (outcome, mut answer) = if preconditions.exclude(&tag) {
@@ -191,8 +190,9 @@ fn cursor(text: &str) -> Result<Partition, Early> {
         .ok_or_else(|| usage("from must be the field next of the previous page: four hexadecimal digits"))
 }
 
-fn register(front_end: &FrontEnd, uri: &Uri) -> Result<Register, Early> {
-    let (db, key) = Api::rest_of(uri.path(), ROUTE).and_then(|rest| rest.split_once('/')).unwrap_or_default();
+/// The register that a path names after `route`.
+pub(crate) fn register_in(front_end: &FrontEnd, uri: &Uri, route: &str) -> Result<Register, Early> {
+    let (db, key) = Api::rest_of(uri.path(), route).and_then(|rest| rest.split_once('/')).unwrap_or_default();
     Ok(front_end.client.register(database(db)?, request::key(key)?))
 }
 
@@ -238,7 +238,11 @@ pub(crate) async fn delete(
     let answer = async {
         let (writing, NoSettings {}) = (Writing::parse(&front_end, &head)?, settings(query)?);
         let had_value = writing.send(writing.register.delete(), None).await?.result;
-        Ok(if had_value { (Outcome::Ok, StatusCode::NO_CONTENT.into_response()) } else { no_value() })
+        if had_value {
+            Ok((Outcome::Ok, StatusCode::NO_CONTENT.into_response()))
+        } else {
+            Ok(absent(Api::of(&head.uri) == Api::V2))
+        }
     };
     front_end.count(Operation::Delete, answer).await
 }
@@ -250,7 +254,7 @@ async fn check_empty(body: Body) -> Result<(), Early> {
 
 impl<'a> Writing<'a> {
     fn parse(front_end: &'a FrontEnd, Parts { uri, headers, .. }: &Parts) -> Result<Self, Early> {
-        let register = register(front_end, uri)?;
+        let register = register_in(front_end, uri, ROUTE)?;
         check_whole(headers)?;
         if headers.contains_key("If-Unmodified-Since") {
             return Err(usage("If-Unmodified-Since is not supported; nothing was written. Use If-Match"));
@@ -314,6 +318,15 @@ fn done(answer: impl IntoResponse, version: u64) -> Early {
     (Outcome::Ok, answer)
 }
 
+/// The tag lets a long poll go on from here, and tells this 404 from that of a wrong URL.
+fn absent(has_tag: bool) -> Early {
+    let (outcome, mut answer) = no_value();
+    if has_tag {
+        add_etag(&mut answer, 0);
+    }
+    (outcome, answer)
+}
+
 fn unknown(cause: &RegisterError, id: OperationId) -> Early {
     let reason =
         format!("{cause}. Repeat the request with the header \"DKVS-Operation: {id}\": it counts once");
@@ -322,7 +335,7 @@ fn unknown(cause: &RegisterError, id: OperationId) -> Early {
     (Outcome::Unknown, (api::UNKNOWN, [(OPERATION, id.to_string())], body).into_response())
 }
 
-fn not_done(failed: &RegisterError) -> Early {
+pub(crate) fn not_done(failed: &RegisterError) -> Early {
     match failed {
         RegisterError::Conflict { version } => conflict(*version),
         RegisterError::Rejected(reason) => rejected(reason),

@@ -167,6 +167,16 @@ pub(crate) async fn events<T: Event>(
     Ok((Outcome::Ok, (HEADERS, Extension(Endless), body).into_response()))
 }
 
+/// Counts a request among those that wait, until the permit is dropped.
+pub(crate) fn place(front_end: &FrontEnd) -> Result<Permit, Early> {
+    let reason = "overloaded: too many are waiting at this server; try again later, or ask another one";
+    front_end.waiters.try_take(1).ok_or_else(|| refused(StatusCode::SERVICE_UNAVAILABLE, "refused", reason))
+}
+
+pub(crate) fn stopping() -> Early {
+    refused(StatusCode::SERVICE_UNAVAILABLE, "refused", "the server is stopping; ask another one")
+}
+
 fn until_heartbeat() -> Duration {
     let into_step = UNIX_EPOCH.elapsed().map_or(0, |now| now.subsec_millis() % HEARTBEAT_STEP_MS);
     HEARTBEAT.saturating_sub(Duration::from_millis(into_step.into()))
@@ -174,11 +184,7 @@ fn until_heartbeat() -> Duration {
 
 impl<T: Event> Waiter<T> {
     fn new(front_end: &Arc<FrontEnd>, head: &Parts, states: Watch<T>) -> Result<Self, Early> {
-        let reason = "overloaded: too many are waiting at this server; try again later, or ask another one";
-        let _place = front_end
-            .waiters
-            .try_take(1)
-            .ok_or_else(|| refused(StatusCode::SERVICE_UNAVAILABLE, "refused", reason))?;
+        let _place = place(front_end)?;
         let credential =
             access::accepted(&front_end.credentials, &head.headers).unwrap_or_else(Credential::open);
         Ok(Self { front_end: front_end.clone(), credential, states, _place })
@@ -204,11 +210,7 @@ impl<T> Wake<T> {
             Self::Revoked => {
                 Err((Outcome::Refused, access::unauthorized("the credential is no longer accepted")))
             }
-            Self::Ended => Err(refused(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "refused",
-                "the server is stopping; ask another one",
-            )),
+            Self::Ended => Err(stopping()),
         }
     }
 }

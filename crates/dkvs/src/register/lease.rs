@@ -117,6 +117,11 @@ impl Contender {
         Self { id: register.client.contender_id(), register, ttl, has_left: false }
     }
 
+    /// A contender in another process. Only that process may give up its place.
+    pub(super) fn remote(register: RegisterCore, ttl: Duration, id: u64) -> Self {
+        Self { id, register, ttl, has_left: true }
+    }
+
     pub(super) async fn run(&self, command: &LockCommand) -> Result<Position, Error> {
         let asked = Instant::now();
         let ran = self.register.run(&Command::Lock(command.clone())).await?;

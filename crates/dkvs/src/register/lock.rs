@@ -12,7 +12,7 @@ use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
 use dkvs_core::membership::features::WATCH_PROTOCOL;
 use dkvs_net::{Port, Socket};
 use futures::future::BoxFuture;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::lease::{Contender, LockGuard, Position, RETRY_PAUSE, not_a_lock, standing};
 use super::{Register, RegisterCore, RegisterError, nonsense};
@@ -98,7 +98,51 @@ impl<S: Socket> Lock<S> {
     }
 }
 
+/// The steps of a contender in another process, such as an HTTP client. It has chosen its `id`, and keeps track of its
+/// own lease. Each step may be repeated, at any server.
+#[doc(hidden)]
+impl<S: Socket> Lock<S> {
+    /// Takes the lock, or a place in its queue, and waits for up to `wait`. Returns the token if `id` holds the lock.
+    /// Otherwise the place is kept for the next call.
+    pub fn claim(self, id: u64, wait: Duration) -> BoxFuture<'static, Result<Option<u64>, RegisterError>> {
+        Box::pin(self.core.claim(id, Instant::now() + wait))
+    }
+
+    /// Begins the lease anew. Returns false if `id` does not hold the lock.
+    pub fn renew(self, id: u64) -> BoxFuture<'static, Result<bool, RegisterError>> {
+        Box::pin(async move { Ok(self.core.run(id, LockCommand::Renew).await? == LockStanding::Holding) })
+    }
+
+    /// Gives up the lock or the place. Returns false if `id` had neither.
+    pub fn leave(self, id: u64) -> BoxFuture<'static, Result<bool, RegisterError>> {
+        Box::pin(async move { Ok(self.core.run(id, LockCommand::Leave).await? != LockStanding::Outside) })
+    }
+}
+
 impl LockCore {
+    async fn claim(self, id: u64, end: Instant) -> Result<Option<u64>, RegisterError> {
+        self.check().await?;
+        let contender = Contender::remote(self.register.clone(), self.ttl, id);
+        let mut joined = contender.run(&self.join(&contender, 0)).await?;
+        let since = joined.version;
+        while joined.standing != LockStanding::Holding {
+            let Ok(turn) = timeout_at(end, self.await_lease(&contender, joined)).await else {
+                return Ok(None);
+            };
+            joined = match turn? {
+                turn if turn.standing == LockStanding::Holding => turn,
+                // The queue has expired with its holder.
+                _ => contender.run(&self.join(&contender, since)).await?,
+            };
+        }
+        Ok(Some(joined.version))
+    }
+
+    async fn run(self, id: u64, command: fn(u64) -> LockCommand) -> Result<LockStanding, Error> {
+        self.check().await?;
+        Ok(Contender::remote(self.register, self.ttl, id).run(&command(id)).await?.standing)
+    }
+
     fn begin(self) -> BoxFuture<'static, Result<LockGuard, RegisterError>> {
         Box::pin(async { Ok(self.until(pending()).await?.expect("only an end gives up")) })
     }

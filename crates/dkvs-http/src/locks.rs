@@ -1,0 +1,136 @@
+//! `/v2/locks/{db}/{key}`: the locks of the library and of `dkvs-client lock`, for HTTP clients.
+//!
+//! ```text
+//!   PUT      takes the lock, or waits in its queue      200 with the fencing token     409 another holds it
+//!   POST     renews the lease                           204                            409 the lock is lost
+//!   DELETE   frees the lock, or leaves the queue        204                            409 it had neither
+//! ```
+//!
+//! The client names itself by `?holder=`, and the front end keeps nothing. So every request may be repeated, at any
+//! server.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use dkvs::register::{Lock, RegisterError};
+use dkvs::{Operation, Position};
+use dkvs_metrics::Outcome;
+use serde::Deserialize;
+
+use crate::answer::{Early, refused, usage};
+use crate::registers::{not_done, register_in};
+use crate::request::{self, settings};
+use crate::{FrontEnd, watch};
+
+pub(crate) const ROUTE: &str = "/locks/";
+
+/// Short enough that no connection counts as stalled. A client asks again to wait on, and keeps its place.
+const WAIT_MAX: Duration = Duration::from_secs(25);
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Taking {
+    holder: String,
+    /// The lease, in seconds.
+    ttl: Option<f64>,
+    /// In seconds. Without it, the client takes no place in the queue.
+    wait: Option<f64>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Holding {
+    holder: String,
+}
+
+pub(crate) async fn take(
+    State(front_end): State<Arc<FrontEnd>>,
+    query: Result<Query<Taking>, QueryRejection>,
+    uri: Uri,
+) -> Response {
+    let answer = async {
+        let Taking { holder, ttl, wait } = settings(query)?;
+        let id = id_of(&holder)?;
+        let wait = wait_time(wait)?;
+        let mut lock = lock_in(&front_end, &uri)?.label(holder);
+        if let Some(ttl) = request::ttl(ttl)? {
+            lock = lock.ttl(ttl);
+        }
+        let claimed = if wait.is_zero() {
+            lock.if_free().claim(id, WAIT_MAX).await
+        } else {
+            let _place = watch::place(&front_end)?;
+            let claim = front_end.stop.run_until_cancelled(lock.claim(id, wait));
+            claim.await.ok_or_else(watch::stopping)?
+        };
+        match claimed {
+            Ok(Some(token)) => Ok((Outcome::Ok, token.to_string().into_response())),
+            Ok(None) | Err(RegisterError::Conflict { .. }) => Err(conflict("another holds the lock")),
+            Err(failed) => Err(not_done(&failed)),
+        }
+    };
+    // Its time is mostly that of the holder before, so it is not counted as a latency.
+    answer.await.unwrap_or_else(|early| early).1
+}
+
+pub(crate) async fn renew(
+    State(front_end): State<Arc<FrontEnd>>,
+    query: Result<Query<Holding>, QueryRejection>,
+    uri: Uri,
+) -> Response {
+    let answer = async {
+        let id = id_of(&settings(query)?.holder)?;
+        let renewed = lock_in(&front_end, &uri)?.renew(id).await;
+        done_or(renewed, "this holder does not have the lock: its lease has ended, or it was deleted")
+    };
+    front_end.count(Operation::Put, answer).await
+}
+
+pub(crate) async fn free(
+    State(front_end): State<Arc<FrontEnd>>,
+    query: Result<Query<Holding>, QueryRejection>,
+    uri: Uri,
+) -> Response {
+    let answer = async {
+        let id = id_of(&settings(query)?.holder)?;
+        let left = lock_in(&front_end, &uri)?.leave(id).await;
+        done_or(left, "this holder has neither the lock nor a place in its queue; nothing was changed")
+    };
+    front_end.count(Operation::Delete, answer).await
+}
+
+fn lock_in(front_end: &FrontEnd, uri: &Uri) -> Result<Lock, Early> {
+    Ok(register_in(front_end, uri, ROUTE)?.lock())
+}
+
+/// The number under which a holder stands in the queue.
+fn id_of(holder: &str) -> Result<u64, Early> {
+    if holder.is_empty() {
+        return Err(usage("holder is empty: choose a text that no other client uses, such as a UUID"));
+    }
+    let hash = *Position::of_key(holder.as_bytes()).as_bytes();
+    Ok(u64::from_be_bytes(std::array::from_fn(|at| hash[at])))
+}
+
+fn wait_time(seconds: Option<f64>) -> Result<Duration, Early> {
+    let time = Duration::try_from_secs_f64(seconds.unwrap_or(0.0)).ok().filter(|time| *time <= WAIT_MAX);
+    time.ok_or_else(|| {
+        usage("wait must be a number of seconds from 0 to 25; repeat the request to wait longer")
+    })
+}
+
+fn done_or(result: Result<bool, RegisterError>, reason: &str) -> Result<Early, Early> {
+    match result {
+        Ok(true) => Ok((Outcome::Ok, StatusCode::NO_CONTENT.into_response())),
+        Ok(false) => Err(conflict(reason)),
+        Err(failed) => Err(not_done(&failed)),
+    }
+}
+
+fn conflict(reason: &str) -> Early {
+    refused(StatusCode::CONFLICT, "conflict", reason)
+}
