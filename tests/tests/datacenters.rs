@@ -46,6 +46,13 @@ fn a_user_cuts_the_link_writes_on_both_sides_and_sees_the_siblings_meet() {
     assert_eq!(http(sides[1], "GET /ready?quorum", &[], b"").status, 200);
     let lag = || http(sides[0], "GET /v1/status", &[], b"").json()["datacenters"][1]["lag_ms"].as_u64();
     until("true", || (lag() > Some(1_000)).to_string());
+    until("registers have stopped in eu and us", || client("status"));
+    assert!(client("explain color").contains(" in us: record"));
+    until("is cut", || {
+        let refusal = client("register add visits");
+        assert!(!refusal.contains("6 answered"), "{refusal}");
+        refusal
+    });
 
     process.signal("USR2");
     for side in ["eu", "us"] {

@@ -20,6 +20,8 @@ mod ops;
 
 mod register;
 
+mod elsewhere;
+
 mod watch;
 
 mod lock;

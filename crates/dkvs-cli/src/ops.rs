@@ -7,14 +7,14 @@
 use std::io::Write;
 
 use bytes::{Bytes, BytesMut};
-use dkvs::{Get, Got};
+use dkvs::Got;
 
 use crate::args::{Common, DataOp};
 use crate::connect::{Cluster, config, with_context};
 use crate::failure::Failure;
-use crate::input;
 use crate::output::{Output, note_siblings};
 use crate::printable::escaped;
+use crate::{elsewhere, input};
 
 /// Some users expect `find` to search for a text.
 const FIND_HINT: &str = " (HAYSTACK and NEEDLE are names of keys, whose values are used)";
@@ -38,8 +38,17 @@ pub(crate) async fn run(op: &DataOp, common: &Common, out: &mut Output<impl Writ
             out.written(&written)
         }
         DataOp::Get { key, siblings, after } => {
-            let got = after.iter().fold(Cluster::open(common).await?.get(key), Get::after).await?;
-            if *siblings { show_siblings(got, out) } else { show_latest(got, out) }
+            let cluster = Cluster::open(common).await?;
+            let got = match after {
+                Some(context) => cluster.get(key).after(context).await?,
+                None => cluster.get(key).await?,
+            };
+            match if *siblings { show_siblings(got, out) } else { show_latest(got, out) } {
+                Err(failure @ Failure::NotFound(_)) => {
+                    Err(elsewhere::with_hint(failure, &cluster.client, key, common).await)
+                }
+                shown => shown,
+            }
         }
         DataOp::Cat { keys } => {
             let Some((dest, keys)) = keys.split_last() else {

@@ -144,6 +144,11 @@ impl<W: Write> Output<W> {
         }
     }
 
+    /// Whether the user has asked for details.
+    pub(crate) fn is_verbose(&self) -> bool {
+        self.verbose
+    }
+
     /// Shows a failure and returns the exit status.
     pub(crate) fn failed(&mut self, failure: &Failure, op: &str) -> Exit {
         match failure {
@@ -167,6 +172,10 @@ impl<W: Write> Output<W> {
                 if self.format != Format::Json {
                     note_siblings("", got);
                 }
+            }
+            Failure::Elsewhere { not_found, hint } => {
+                self.failed(not_found, op);
+                note(hint);
             }
             Failure::SourceNotFound { .. }
             | Failure::NoRegister

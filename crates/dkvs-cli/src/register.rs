@@ -22,9 +22,9 @@ use crate::args::Common;
 use crate::args::register::{ChangeOptions, RegisterCommand, RegisterOp};
 use crate::connect::Cluster;
 use crate::failure::{Exit, Failure};
-use crate::input;
 use crate::output::{Format, Output, ValueJson};
 use crate::printable::{counted, escaped};
+use crate::{elsewhere, input};
 
 /// How long a command waits for a lone server that has just started, between two questions, and for an answer.
 const LONE_START_MAX: Duration = Duration::from_secs(3);
@@ -94,8 +94,10 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
     };
     match &op.command {
         RegisterCommand::Get { key, with_version } => {
-            let (register, _) = open().await?;
-            let got = register.get().await?.ok_or(Failure::NoRegister)?;
+            let (register, client) = open().await?;
+            let Some(got) = register.get().await? else {
+                return Err(elsewhere::with_hint(Failure::NoRegister, &client, key, common).await);
+            };
             let collection = collection_of(key, &got)?;
             let json = GotJson::of(&got, collection.as_ref());
             let version = with_version.then_some(got.version);

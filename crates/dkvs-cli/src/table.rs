@@ -43,6 +43,14 @@ pub(crate) fn wrapped(rows: &[Vec<String>]) -> Vec<String> {
     lines
 }
 
+/// Takes the column with this heading out of a table.
+pub(crate) fn remove_column(table: &mut [Vec<String>], name: &str) {
+    let Some(column) = table[0].iter().position(|heading| heading == name) else { return };
+    for row in table.iter_mut().filter(|row| column < row.len()) {
+        row.remove(column);
+    }
+}
+
 /// Where a line that is too long breaks: between two cells if it can, else between two words.
 fn break_in(line: &str, indent: usize) -> Option<usize> {
     let offset = |column| line.char_indices().nth(column).map(|(at, _)| at);

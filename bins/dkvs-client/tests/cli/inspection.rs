@@ -154,6 +154,15 @@ fn the_status_of_a_healthy_cluster_is_0_without_problems() {
 }
 
 #[test]
+fn status_waits_for_health_only_as_long_as_it_is_told() {
+    assert_eq!(Cluster::start().run("status --wait").code, 0);
+    let one_down = Cluster::start_with(2, 1, Vec::new());
+    let start = std::time::Instant::now();
+    one_down.run("status --timeout 100ms --wait 1s").says(3, "does not answer");
+    assert!(start.elapsed() >= Duration::from_secs(1));
+}
+
+#[test]
 fn status_says_when_servers_were_found_equal_and_how_long_it_takes_at_most() {
     let cluster = Cluster::start_configured(3, 3, Vec::new(), |config| {
         config.repair_interval = Duration::from_millis(100);
@@ -216,7 +225,8 @@ fn explain_shows_what_each_owner_holds_of_a_key_and_not_the_values() {
     let cluster = Cluster::start();
     cluster.run("put -w 3 --ttl 1h color secret").is(0, "OK\n", "");
     cluster.run_args(["delete", "-w", "3", "--context", "", "color"]).is(0, "OK\n", "");
-    let ran = cluster.run("explain color");
+    assert!(!cluster.run("explain color").text().contains("knows"));
+    let ran = cluster.run("explain --verbose color");
     let lines: Vec<&str> = ran.text().lines().collect();
     assert!(ran.code == 0 && ran.stderr.is_empty() && !ran.text().contains("secret"), "{ran:?}");
     assert!(lines.iter().all(|line| line.len() <= 80), "{ran:?}");
@@ -224,7 +234,7 @@ fn explain_shows_what_each_owner_holds_of_a_key_and_not_the_values() {
         lines[0],
         format!("position {}, partition {}", position(b"color"), dkvs::Partition::of_key(b"color"))
     );
-    assert_eq!(lines.last(), Some(&"all owners hold the same record"));
+    assert_eq!(lines.last(), Some(&"all owners hold the same record, with 2 siblings"));
     for name in &cluster.names {
         assert!(ran.text().contains(&format!("\n{name}: record ")), "{ran:?}");
     }
@@ -251,6 +261,7 @@ fn explain_shows_what_each_owner_holds_of_a_key_and_not_the_values() {
 
     let nothing = cluster.run("explain nothing");
     assert!(nothing.code == 0 && nothing.text().matches(": nothing\n").count() == 3, "{nothing:?}");
+    assert!(nothing.text().ends_with("\nno owner has the key\n"), "{nothing:?}");
     cluster.run("explain").is_usage_error("<KEY>");
 }
 
@@ -259,7 +270,7 @@ fn explain_shows_who_is_down_and_what_is_kept_for_it() {
     let cluster = Cluster::start_with(3, 2, Vec::new());
     cluster.run("put --timeout 2s color green").is(0, "OK\n", "");
     // The coordinator writes the hint when it gives up the silent owner, and that may be after its answer.
-    let mut looks = (0..30).map(|_| cluster.run("explain --timeout 1s color"));
+    let mut looks = (0..30).map(|_| cluster.run("explain --verbose --timeout 1s color"));
     let ran = looks.find(|ran| ran.text().contains("  hint ")).expect("a hint");
     let down = &cluster.names[2];
     let hint = ran.text().lines().find(|line| line.starts_with("  hint ")).expect("a hint");

@@ -107,6 +107,10 @@ fn the_prompt_runs_operations_until_ctrl_d() {
         ("nonsense", "error: unrecognized subcommand 'nonsense'"),
         ("get 'open", "a quotation mark is not closed: '\r\n"),
         ("keys", "my key\r\n"),
+        ("register get 'my key'", "a quorum key has this name"),
+        ("register add --db 3 visits", "OK 1\r\n"),
+        ("get visits", "read it with 'dkvs-client register get --db 3'"),
+        ("register get visits", "read it with 'dkvs-client register get --db 3'"),
     ] {
         terminal.types(&format!("{line}\r"));
         terminal.until(answer);

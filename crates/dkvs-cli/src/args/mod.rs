@@ -66,6 +66,7 @@ Exit status:
   4    any other failure
   5    the condition of a register command does not hold; nothing was changed
   6    the outcome of a register command is unknown; stderr tells how to repeat it
+  7    lock has lost its lock. Otherwise it exits with the status of its program
   130  interrupted by Ctrl-C
 
 Without OP, dkvs-client opens a prompt on a terminal.
@@ -219,8 +220,19 @@ pub(crate) enum InspectOp {
         key: Option<Bytes>,
     },
     /// Show the health of each server; exit status 3 if there is a problem
-    Status,
+    ///
+    /// EQUAL is the time since anti-entropy last found the server's copies equal to those of all its peers. VOTES
+    /// says whether it takes part in the commands on registers.
+    Status {
+        /// First wait until the cluster is healthy, for at most this time
+        #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "10m", value_parser = numbers::run_time)]
+        wait: Option<Duration>,
+    },
     /// Watch all servers, once a second, until q
+    ///
+    /// HINTS are writes that a server keeps for others. EQUAL is the time since anti-entropy last found its copies
+    /// equal to theirs, DIFFERING the partitions that are not, and COPIED the records that it has repaired. TICK is
+    /// the longest step of its event loop, during which requests wait.
     Top,
     /// Compare the copies of a key on all servers: versions, times and sizes, but not the values
     Explain {
@@ -341,7 +353,10 @@ impl Args {
             Op::Cluster(op) => op.check(),
             Op::Bulk(op) => op.check(),
             Op::Inspect(
-                InspectOp::Ring { key: None } | InspectOp::DumpRing | InspectOp::Status | InspectOp::Top,
+                InspectOp::Ring { key: None }
+                | InspectOp::DumpRing
+                | InspectOp::Status { .. }
+                | InspectOp::Top,
             )
             | Op::Manual(_) => Ok(()),
         }
@@ -375,7 +390,7 @@ impl Op {
             Self::Data(DataOp::Find { .. }) => "find",
             Self::Inspect(InspectOp::DumpRing) => "dump-ring",
             Self::Inspect(InspectOp::Ring { .. }) => "ring",
-            Self::Inspect(InspectOp::Status) => "status",
+            Self::Inspect(InspectOp::Status { .. }) => "status",
             Self::Inspect(InspectOp::Top) => "top",
             Self::Inspect(InspectOp::Explain { .. }) => "explain",
             Self::Bulk(BulkOp::Keys { .. }) => "keys",

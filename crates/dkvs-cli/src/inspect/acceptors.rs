@@ -4,12 +4,13 @@ use std::io::Write;
 
 use bytes::Bytes;
 use dkvs::register::{Ballot, RegisterReport, StateReport, Voting};
-use dkvs::{Client, Partition, Position, ServerName};
+use dkvs::{Client, Partition, Position, Ring, ServerName};
 use dkvs_core::utc;
 use dkvs_json::AcceptorJson;
 use futures::future::join_all;
 use serde::Serialize;
 
+use super::datacenters::with_datacenter;
 use crate::failure::Failure;
 use crate::output::{Format, OutcomeJson, Output, note};
 use crate::printable::one_line;
@@ -57,7 +58,8 @@ pub(super) async fn run(
             out.text(format_args!("database {db}, position {position}, partition {partition}\n"))?;
             let heading =
                 ["ACCEPTOR", "VOTES", "PROMISE", "BALLOT", "VERSION", "HOLDS"].map(str::to_owned).to_vec();
-            out.table(&std::iter::once(heading).chain(acceptors.iter().map(row)).collect::<Vec<_>>(), &[])?;
+            let rows = acceptors.iter().map(|acceptor| row(&ring, acceptor));
+            out.table(&std::iter::once(heading).chain(rows).collect::<Vec<_>>(), &[])?;
             out.text(format_args!("{}\n", verdict(decided, votes.iter().flatten().any(Option::is_some))))?;
             out.finish()?;
             errors().for_each(|error| note(&one_line(&error.to_string())));
@@ -106,9 +108,10 @@ fn verdict(decided: Option<bool>, has_state: bool) -> &'static str {
     }
 }
 
-fn row((name, report): &Acceptor) -> Vec<String> {
-    let Ok(report) = report else { return vec![name.to_string(), "down".into()] };
-    let mut row = vec![name.to_string(), report.voting.name().into(), report.promise.to_string()];
+fn row(ring: &Ring, (name, report): &Acceptor) -> Vec<String> {
+    let name = with_datacenter(ring, name);
+    let Ok(report) = report else { return vec![name, "down".into()] };
+    let mut row = vec![name, report.voting.name().into(), report.promise.to_string()];
     row.extend(match &report.state {
         _ if report.is_damaged => ["-", "-", "corrupt, not repaired yet"].map(str::to_owned),
         None => ["-", "-", "nothing"].map(str::to_owned),

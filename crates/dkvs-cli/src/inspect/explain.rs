@@ -12,6 +12,7 @@ use dkvs::{Dot, HintReport, KeyReport, Partition, Position, Ring, SiblingReport,
 use dkvs_json::{Copies, CopiesJson};
 use serde::Serialize;
 
+use super::datacenters::with_datacenter;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Format, OutcomeJson, Output, note};
@@ -42,6 +43,7 @@ fn write_owners(key: &Bytes, copies: &Copies, out: &mut Output<impl Write>) -> R
     let (position, partition) = (Position::of_key(key), Partition::of_key(key));
     out.text(format_args!("position {position}, partition {partition}\n"))?;
     for (name, report) in owners {
+        let name = with_datacenter(ring, name);
         match report {
             Ok(report) if report.is_damaged => {
                 out.text(format_args!("{name}: corrupt, not repaired yet\n"))?;
@@ -54,11 +56,12 @@ fn write_owners(key: &Bytes, copies: &Copies, out: &mut Output<impl Write>) -> R
             Err(_) => out.text(format_args!("{name}: down\n"))?,
         }
         if let Ok(report) = report {
-            out.rows(&event_rows("  ", &report.vv, &report.siblings, report.clock_ms))?;
+            write_record("  ", &report.vv, &report.siblings, report.clock_ms, out)?;
             write_hints(ring, report, out)?;
         }
     }
     for (name, report) in others {
+        let name = with_datacenter(ring, name);
         match report {
             Ok(report) => {
                 out.text(format_args!("{name}: does not own the key\n"))?;
@@ -69,31 +72,53 @@ fn write_owners(key: &Bytes, copies: &Copies, out: &mut Output<impl Write>) -> R
             }
         }
     }
-    let verdict = match copies.agree() {
-        Some(true) => "all owners hold the same record",
-        Some(false) => "owners hold different records",
-        None => "some owners did not answer, or have a corrupt record",
-    };
-    out.text(format_args!("{verdict}\n"))?;
+    out.text(format_args!("{}\n", verdict(copies)))?;
     out.finish()?;
     let asked = owners.iter().chain(others);
     asked.filter_map(|(_, report)| report.as_ref().err()).for_each(|error| note(&error.to_string()));
     Ok(())
 }
 
+fn verdict(copies: &Copies) -> String {
+    let first = copies.owners.first().and_then(|(_, report)| report.as_ref().ok());
+    match (copies.agree(), first.map_or(0, |report| report.siblings.len())) {
+        (Some(true), 0) => "no owner has the key".into(),
+        (Some(true), 1) => "all owners hold the same record".into(),
+        (Some(true), siblings) => format!("all owners hold the same record, with {siblings} siblings"),
+        (Some(false), _) => "owners hold different records".into(),
+        (None, _) => "some owners did not answer, or have a corrupt record".into(),
+    }
+}
+
 fn write_hints(ring: &Ring, report: &KeyReport, out: &mut Output<impl Write>) -> Result<(), Failure> {
     for hint in &report.hints {
         let Some(target) = ring.servers().get(hint.target).map(|entry| &entry.name) else { continue };
         out.text(format_args!("  hint for {target}: {}, {} bytes\n", hint_hash(hint), hint.bytes))?;
-        out.rows(&event_rows("    ", &hint.vv, &hint.siblings, report.clock_ms))?;
+        write_record("    ", &hint.vv, &hint.siblings, report.clock_ms, out)?;
     }
     Ok(())
 }
 
-fn event_rows(indent: &str, vv: &[Dot], siblings: &[SiblingReport], clock_ms: u64) -> Vec<Vec<String>> {
-    let knows = vv.iter().map(|dot| vec![format!("{indent}knows"), format!("{dot:?}")]);
-    let holds = siblings.iter().map(|sibling| sibling_row(indent, sibling, clock_ms));
-    knows.chain(holds).collect()
+/// Writes a row for each sibling. Their dots and the version vector are details for `--verbose`.
+fn write_record(
+    indent: &str,
+    vv: &[Dot],
+    siblings: &[SiblingReport],
+    clock_ms: u64,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let mut rows = Vec::new();
+    if out.is_verbose() {
+        rows.extend(vv.iter().map(|dot| vec![format!("{indent}knows"), format!("{dot:?}")]));
+    }
+    for sibling in siblings {
+        let mut row = sibling_row(indent, sibling, clock_ms);
+        if out.is_verbose() {
+            row.insert(1, format!("{:?}", sibling.dot));
+        }
+        rows.push(row);
+    }
+    out.rows(&rows)
 }
 
 fn sibling_row(indent: &str, sibling: &SiblingReport, clock_ms: u64) -> Vec<String> {
@@ -106,7 +131,7 @@ fn sibling_row(indent: &str, sibling: &SiblingReport, clock_ms: u64) -> Vec<Stri
         let word = if at <= clock_ms { "expired" } else { "expires" };
         format!("{word} {}", utc(at))
     });
-    let row = [format!("{indent}{kind}"), format!("{:?}", sibling.dot), utc(sibling.hlc.wall_ms()), size];
+    let row = [format!("{indent}{kind}"), utc(sibling.hlc.wall_ms()), size];
     row.into_iter().chain(expiry).collect()
 }
 

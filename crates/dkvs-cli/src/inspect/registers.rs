@@ -12,17 +12,7 @@ use crate::output::Output;
 use crate::printable::one_line;
 use crate::table::AT_A_GLANCE;
 
-const HEADING: [&str; 9] = [
-    "SERVER",
-    "VOTES",
-    "REGISTERS",
-    "TOMBSTONES",
-    "DONE",
-    "NOT DONE",
-    "UNKNOWN",
-    "CONFLICTS",
-    "REFUSED ROUNDS",
-];
+const HEADING: [&str; 7] = ["SERVER", "VOTES", "REGISTERS", "TOMBSTONES", "DONE", "NOT DONE", "UNKNOWN"];
 
 /// Each server's status, in the ring's order. Servers that have just been silent are not waited for again.
 pub(super) async fn ask_all(
@@ -62,15 +52,7 @@ pub(super) fn write_table(
     for (entry, status) in ring.servers().iter().zip(statuses) {
         let mut row = vec![entry.name.to_string()];
         if let Some(status) = status {
-            let counts = [
-                status.registers,
-                status.tombstones,
-                status.done,
-                status.not_done,
-                status.unknown,
-                status.conflicts,
-                status.refused_rounds,
-            ];
+            let counts = [status.registers, status.tombstones, status.done, status.not_done, status.unknown];
             if statuses.len() > AT_A_GLANCE && status.voting == Voting::Yes {
                 voters += 1;
                 sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);

@@ -1,22 +1,35 @@
 //! `status`: the health of each server.
 
-use std::io::Write;
+use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::RegisterStatus;
+use dkvs::register::{RegisterStatus, Voting};
+use dkvs::servers::ServerEntry;
 use dkvs::{Client, Health, HealthState, Liveness, Ring, ServerHealth, ServerName, Status};
 use dkvs_json::{DatacenterJson, ServerJson};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use super::peer_remarks::{self, Remark};
 use super::{datacenters, registers, shared_hosts};
+use crate::args::Common;
 use crate::cluster::under_way;
-use crate::failure::Failure;
+use crate::connect::Cluster;
+use crate::failure::{Exit, Failure};
 use crate::output::{Format, OutcomeJson, Output, note};
 use crate::printable::{counted, one_line};
-use crate::progress::uptime;
-use crate::table::AT_A_GLANCE;
+use crate::progress::{grouped, uptime};
+use crate::table::{AT_A_GLANCE, remove_column};
+
+/// `--wait` looks this often.
+const LOOK_PAUSE: Duration = Duration::from_millis(200);
+
+/// After this time, `--wait` says what it waits for.
+const QUIET_TIME: Duration = Duration::from_secs(5);
+
+const HEADING: [&str; 9] =
+    ["SERVER", "STATE", "DATACENTER", "VERSION", "UPTIME", "EQUAL", "KEYS", "BYTES", "SECRET"];
 
 pub(super) fn names(ring: &Ring) -> impl Iterator<Item = &ServerName> {
     ring.servers().iter().map(|entry| &entry.name)
@@ -60,19 +73,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
     let rows: Vec<_> = names(&ring).zip(reports).collect();
     match out.format() {
         Format::Text | Format::Raw => {
-            let header = ["SERVER", "STATE", "VERSION", "UPTIME", "EQUAL", "KEYS", "BYTES", "SECRET"]
-                .map(str::to_owned)
-                .to_vec();
-            let mut table: Vec<_> = std::iter::once(header).chain(rows.iter().map(status_row)).collect();
-            if rows.len() > AT_A_GLANCE {
-                table[1..].sort_by_key(|row| row[1] == "up");
-            }
-            let has_key =
-                rows.iter().any(|(_, report)| report.status.as_ref().is_ok_and(|it| it.secret.is_some()));
-            if !has_key {
-                table.iter_mut().for_each(|row| row.truncate(7));
-            }
-            out.table(&table, &[5, 6])?;
+            write_servers(&ring, &rows, out)?;
             datacenters::write_table(&ring, &datacenters, out)?;
             registers::write_table(&ring, &registers, db0, out)?;
             out.finish()?;
@@ -109,6 +110,58 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
     failure.map_or(Ok(()), Err)
 }
 
+/// Returns when the cluster is healthy, or the command is wrong. It also waits for servers that have not started yet.
+pub(super) async fn await_health(common: &Common) {
+    let start = Instant::now();
+    let mut has_told = false;
+    loop {
+        let problem = match Cluster::open(common).await {
+            Ok(Cluster { client, .. }) => {
+                let _is_latest = client.refresh().await;
+                first_problem(&ask_all(&client).await)
+            }
+            Err(failure) if failure.class().1 == Exit::Unavailable => Some("no server answers".into()),
+            Err(_) => None,
+        };
+        let Some(problem) = problem else { return };
+        if !has_told && start.elapsed() > QUIET_TIME {
+            note(&format!("waiting: {problem}"));
+            has_told = true;
+        }
+        sleep(LOOK_PAUSE).await;
+    }
+}
+
+/// A server that has just started is healthy a moment before it votes, and until then registers cannot spare another.
+fn first_problem(Answers { ring, reports, registers, .. }: &Answers) -> Option<String> {
+    let is_checking = registers.iter().flatten().any(|status| status.voting == Voting::Checking);
+    problems(ring, reports)
+        .into_iter()
+        .next()
+        .or_else(|| is_checking.then(|| "a server does not vote yet".into()))
+}
+
+fn write_servers(
+    ring: &Ring,
+    rows: &[(&ServerName, ServerHealth)],
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let mut table = vec![HEADING.map(str::to_owned).to_vec()];
+    table.extend(ring.servers().iter().zip(rows).map(|(entry, (_, report))| status_row(entry, report)));
+    if rows.len() > AT_A_GLANCE {
+        table[1..].sort_by_key(|row| row[1] == "up");
+    }
+    if ring.servers().datacenters().is_empty() {
+        remove_column(&mut table, "DATACENTER");
+    }
+    if !rows.iter().any(|(_, report)| report.status.as_ref().is_ok_and(|status| status.secret.is_some())) {
+        remove_column(&mut table, "SECRET");
+    }
+    let numbers: Vec<_> =
+        (0..table[0].len()).filter(|&at| ["KEYS", "BYTES"].contains(&&*table[0][at])).collect();
+    out.table(&table, &numbers)
+}
+
 /// Lists all reasons why the cluster is unhealthy, in a few words each. The remarks have the details.
 /// `reports` are in the ring's order.
 pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
@@ -135,6 +188,7 @@ pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
     }
     problems.extend(peer_remarks::take_cut_links(ring, &mut cuts));
     problems.extend(peer_remarks::lines(cuts));
+    problems.extend(datacenters::stopped_registers(ring, &Vec::from_iter(reports.iter().map(member))));
     problems
 }
 
@@ -154,20 +208,22 @@ pub(super) async fn ask_all(client: &Client) -> Answers {
     Answers { ring, reports, registers, change }
 }
 
-fn status_row((name, report): &(&ServerName, ServerHealth)) -> Vec<String> {
-    let mut row = vec![name.to_string(), state(report.health.as_ref().ok())];
+fn status_row(entry: &ServerEntry, report: &ServerHealth) -> Vec<String> {
+    // Scripts get plain digits.
+    let number = if io::stdout().is_terminal() { grouped } else { |number: u64| number.to_string() };
+    let datacenter = entry.datacenter().unwrap_or("-").to_owned();
+    let mut row = vec![entry.name.to_string(), state(report.health.as_ref().ok()), datacenter];
     if let Ok(status) = &report.status {
-        let (keys, bytes) = (status.keys.to_string(), status.bytes.to_string());
         row.extend([
             status.version.clone(),
             uptime(status.uptime),
             agreed(status),
-            keys,
-            bytes,
+            number(status.keys),
+            number(status.bytes),
             secret(status),
         ]);
     }
-    row.resize(8, "-".into());
+    row.resize(HEADING.len(), "-".into());
     row
 }
 

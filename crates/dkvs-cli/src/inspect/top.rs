@@ -11,15 +11,16 @@ use crossterm::terminal::{
 };
 use crossterm::{cursor, queue, terminal};
 use dkvs::register::RegisterStatus;
-use dkvs::{Client, Health, RequestsReport, ServerHealth, ServerName, Status};
+use dkvs::servers::ServerEntry;
+use dkvs::{Client, Health, RequestsReport, ServerHealth, Status};
 use futures::StreamExt;
 use tokio::sync::mpsc;
 
 use super::registers;
-use super::status::{Answers, agreed, ask_all, names, problems, state};
+use super::status::{Answers, agreed, ask_all, problems, state};
 use crate::failure::Failure;
 use crate::progress::{grouped, uptime};
-use crate::table::AT_A_GLANCE;
+use crate::table::{AT_A_GLANCE, remove_column};
 
 /// The polling interval. An unresponsive server is shown as down after this time plus [`ANSWER_TIME`].
 const REFRESH: Duration = Duration::from_secs(1);
@@ -30,14 +31,16 @@ pub(super) const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// The fallback for a terminal that does not report its size.
 const SIZE_DEFAULT: (u16, u16) = (80, 24);
 
-const HELP: &str = "q end    sort by: s server  k keys  b bytes  h hints  t turn    r reverse";
+const LEGEND: &str = "EQUAL: when its copies last matched the others'    TICK: its longest pause";
+
+const HELP: &str = "q end    sort by: s server  k keys  b bytes  h hints  t tick    r reverse";
 
 /// The columns of numbers, which are aligned to the right.
 const NUMBERS: [&str; 8] =
-    ["REQUESTS/S", "KEYS", "BYTES", "HINTS", "DIFFERING", "COPIED", "TURN", "REGISTERS"];
+    ["REQUESTS/S", "KEYS", "BYTES", "HINTS", "DIFFERING", "COPIED", "TICK", "REGISTERS"];
 
 /// The columns that a narrow terminal drops, the least important first.
-const OPTIONAL: [&str; 8] = ["COPIED", "DIFFERING", "UPTIME", "EQUAL", "BYTES", "TURN", "HINTS", "REGISTERS"];
+const OPTIONAL: [&str; 8] = ["COPIED", "DIFFERING", "UPTIME", "EQUAL", "BYTES", "TICK", "HINTS", "REGISTERS"];
 
 /// A column of the table, by which the rows can be sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,12 +49,13 @@ enum SortColumn {
     Keys,
     Bytes,
     Hints,
-    Turn,
+    Tick,
 }
 
 /// A server and its last answer.
 struct Row {
     name: String,
+    datacenter: Option<String>,
     health: Option<Health>,
     status: Option<Status>,
     registers: Option<RegisterStatus>,
@@ -129,12 +133,13 @@ impl View {
         self.problems = problems(&ring, &reports);
         self.change = change;
         let before = std::mem::take(&mut self.rows);
-        let row = |((name, report), registers): ((&ServerName, ServerHealth), _)| {
-            let name = name.to_string();
+        let row = |((entry, report), registers): ((&ServerEntry, ServerHealth), _)| {
+            let name = entry.name.to_string();
             let before = before.iter().find(|row| row.name == name);
-            Row::new(name, report.health.ok(), report.status.ok(), registers, before)
+            let row = Row::new(name, report.health.ok(), report.status.ok(), registers, before);
+            Row { datacenter: entry.datacenter().map(String::from), ..row }
         };
-        self.rows = names(&ring).zip(reports).zip(registers).map(row).collect();
+        self.rows = ring.servers().iter().zip(reports).zip(registers).map(row).collect();
     }
 
     /// Reacts to a key. Returns false if it ends the view.
@@ -151,7 +156,7 @@ impl View {
             'k' => self.order = SortColumn::Keys,
             'b' => self.order = SortColumn::Bytes,
             'h' => self.order = SortColumn::Hints,
-            't' => self.order = SortColumn::Turn,
+            't' => self.order = SortColumn::Tick,
             'r' => self.is_reversed = !self.is_reversed,
             _ => {}
         }
@@ -168,7 +173,7 @@ impl View {
             SortColumn::Keys => rows.sort_by_key(|row| number(row, |status| status.keys)),
             SortColumn::Bytes => rows.sort_by_key(|row| number(row, |status| status.bytes)),
             SortColumn::Hints => rows.sort_by_key(|row| number(row, hints)),
-            SortColumn::Turn => rows.sort_by_key(|row| {
+            SortColumn::Tick => rows.sort_by_key(|row| {
                 number(row, |status| u64::try_from(status.longest_turn.as_micros()).unwrap_or(u64::MAX))
             }),
         }
@@ -186,7 +191,15 @@ impl View {
         let states = self.rows.iter().filter_map(|row| row.health.as_ref()).map(|health| health.state);
         let up = states.filter(|state| state.takes_writes()).count();
         let summary = format!("{up} of {} servers up", self.rows.len());
-        let mut lines = vec![(if self.problems.is_empty() { Look::Good } else { Look::Bad }, summary)];
+        let mut lines = match self.problems.first() {
+            None => vec![(Look::Good, summary)],
+            // The count alone would say that all is well.
+            Some(problem) if up == self.rows.len() => wrapped(&format!("{summary}, but {problem}"), width)
+                .into_iter()
+                .map(|line| (Look::Bad, line))
+                .collect(),
+            Some(_) => vec![(Look::Bad, summary)],
+        };
         lines.extend(
             self.change.iter().flat_map(|change| wrapped(change, width)).map(|line| (Look::Plain, line)),
         );
@@ -194,6 +207,7 @@ impl View {
         let heading = [
             "SERVER",
             "STATE",
+            "DATACENTER",
             "UPTIME",
             "REQUESTS/S",
             "KEYS",
@@ -203,7 +217,7 @@ impl View {
             "EQUAL",
             "DIFFERING",
             "COPIED",
-            "TURN",
+            "TICK",
         ];
         let rows = self.sorted();
         let mut table = vec![heading.map(str::to_owned).to_vec()];
@@ -211,18 +225,21 @@ impl View {
         if !rows.iter().filter_map(|row| row.registers.as_ref()).any(registers::is_in_use) {
             remove_column(&mut table, "REGISTERS");
         }
+        if rows.iter().all(|row| row.datacenter.is_none()) {
+            remove_column(&mut table, "DATACENTER");
+        }
         let looks = rows.iter().map(|row| if row.has_fault() { Look::Bad } else { Look::Plain });
         let looks = std::iter::once(Look::Heading).chain(looks);
         let problems: Vec<String> =
             self.problems.iter().flat_map(|problem| wrapped(problem, width)).collect();
-        // A line for the help, one above it, and the problems.
-        let capacity = height.saturating_sub(lines.len() + 2 + problems.len().min(height / 3)).max(2);
+        // The legend, the help, a line above them, and the problems.
+        let capacity = height.saturating_sub(lines.len() + 3 + problems.len().min(height / 3)).max(2);
         lines.extend(looks.zip(fitted(table, width)).take(capacity));
         let hidden = (rows.len() + 1).saturating_sub(capacity);
         lines.push((Look::Plain, if hidden == 0 { String::new() } else { format!("and {hidden} more") }));
         lines.extend(problems.into_iter().map(|line| (Look::Bad, line)));
-        lines.truncate(height.saturating_sub(1));
-        lines.push((Look::Plain, HELP.to_owned()));
+        lines.truncate(height.saturating_sub(2));
+        lines.extend([LEGEND, HELP].map(|line| (Look::Plain, line.to_owned())));
         lines
     }
 }
@@ -237,13 +254,6 @@ fn fitted(mut table: Vec<Vec<String>>, width: usize) -> Vec<String> {
         let fits = lines.iter().all(|line| line.chars().count() <= width);
         let (false, Some(name)) = (fits, optional.next()) else { return lines };
         remove_column(&mut table, name);
-    }
-}
-
-fn remove_column(table: &mut [Vec<String>], name: &str) {
-    let Some(column) = table[0].iter().position(|heading| heading == name) else { return };
-    for row in table.iter_mut().filter(|row| column < row.len()) {
-        row.remove(column);
     }
 }
 
@@ -282,7 +292,7 @@ impl Row {
             )
         };
         let requests_per_s = before.and_then(rate);
-        Self { name, health, status, registers, asked, requests_per_s }
+        Self { name, datacenter: None, health, status, registers, asked, requests_per_s }
     }
 
     fn has_fault(&self) -> bool {
@@ -290,7 +300,8 @@ impl Row {
     }
 
     fn cells(&self) -> Vec<String> {
-        let mut cells = vec![self.name.clone(), state(self.health.as_ref())];
+        let mut cells =
+            vec![self.name.clone(), state(self.health.as_ref()), self.datacenter.clone().unwrap_or_default()];
         let Some(status) = &self.status else { return cells };
         let differing = status.peers.iter().map(|peer| peer.differing_partitions).sum();
         let copied = status.peers.iter().map(|peer| peer.records_moved).sum();
@@ -385,7 +396,7 @@ mod tests {
         let lines = |width| view.lines(width, 24).into_iter().map(|(_, line)| line).collect::<Vec<_>>();
         let narrow = lines(80);
         assert!(narrow.iter().all(|line| line.len() <= 80), "{narrow:#?}");
-        assert!(narrow[2].ends_with("TURN") && !narrow[2].contains("COPIED"), "{narrow:#?}");
+        assert!(narrow[2].ends_with("TICK") && !narrow[2].contains("COPIED"), "{narrow:#?}");
         assert!(narrow.iter().any(|line| line.ends_with("words end")), "{narrow:#?}");
         assert!(lines(200)[2].contains("COPIED"));
     }

@@ -91,8 +91,8 @@ fn command_lines(Classes { work, atomic, one_key, refused }: &Classes<'_>) -> Ve
     }
     let classes = [
         ("work", work),
-        ("need an atomic database: 1 to 15, or 0 with --redis-db0 atomic", atomic),
-        ("work only on one key, in an atomic database", one_key),
+        ("need registers: database 1 to 15, or 0 with --redis-db0 atomic", atomic),
+        ("work only on one register", one_key),
     ];
     let classes = classes.into_iter().map(|(title, class)| (title.to_owned(), class.iter().collect()));
     let refused = by_reason.into_iter().map(|(reason, class)| (format!("do not work ({reason})"), class));
