@@ -1,0 +1,16 @@
+/** The client of DKVS, a leaderless, replicated, durable key-value store. Begin with {@link Client}. */
+
+export { Client, type ClientOptions } from './client.js';
+export * from './errors.js';
+export type { Data } from './failover.js';
+export {
+  Got,
+  type Change,
+  type Merge,
+  type ReadOptions,
+  type Scope,
+  type UpdateOptions,
+  type WriteOptions,
+} from './keys.js';
+export type { Lock, LockOptions } from './lock.js';
+export { newOperation, Register, type Conditions, type SetOptions, type Versioned } from './register.js';

@@ -1,0 +1,157 @@
+import { randomBytes } from 'node:crypto';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { ConflictError, InvalidRequestError } from './errors.js';
+import {
+  type Data,
+  entityTag,
+  OPERATION,
+  POLL_MS,
+  refusal,
+  type Request,
+  seconds,
+  type Servers,
+  toBuffer,
+} from './failover.js';
+import type { Change } from './keys.js';
+import type { Answer } from './transport.js';
+
+const CONFLICT_PAUSE_MAX_MS = 200;
+
+export interface Conditions {
+  /** Change only the value that has this version. The version 0 stands for no value. */
+  ifVersion?: number;
+  /** The id of the change, from an `UnknownOutcomeError` or from {@link newOperation}. */
+  operation?: string;
+}
+
+export interface SetOptions extends Conditions {
+  /** Change only a register that has no value. */
+  ifAbsent?: boolean;
+  /** The time until the value expires. */
+  ttlMs?: number;
+}
+
+/** The state of a register. */
+export interface Versioned {
+  value: Buffer | null;
+  /** It grows with every change, and is 0 while there is no value. */
+  version: number;
+}
+
+/**
+ * An id for one change of a register. With it, the change is repeated also if its answer is lost.
+ *
+ * Make it right before the change, on a machine whose clock is right. A register remembers only its last 64 changes, so
+ * the outcome is unknown if more than these have come between.
+ */
+export function newOperation(): string {
+  const id = randomBytes(24);
+  id[8]! |= 0x80;
+  id.writeBigUInt64BE(BigInt(Date.now()), 16);
+  return id.toString('hex');
+}
+
+/** A linearizable key. A change whose condition does not hold throws a `ConflictError`. */
+export class Register {
+  readonly #servers: Servers;
+  readonly #path: string;
+
+  /** @internal */
+  constructor(servers: Servers, path: string) {
+    this.#servers = servers;
+    this.#path = path;
+  }
+
+  async get({ signal }: { signal?: AbortSignal } = {}): Promise<Versioned> {
+    return versioned(await this.#servers.ask({ method: 'GET', path: this.#path, answers: [200, 404], signal }));
+  }
+
+  /** Replaces the value and its expiry. Returns the new version. */
+  async set(value: Data, options: SetOptions = {}): Promise<number> {
+    return version(await this.#change({ method: 'PUT', answers: [204], body: toBuffer(value) }, options));
+  }
+
+  /** Adds to a counter, and returns the sum. `ttlMs` applies only if the counter has no expiry yet. */
+  add(amount?: number, options?: SetOptions): Promise<number>;
+  /** The same for sums beyond 2^53, which a number would round. */
+  add(amount: bigint, options?: SetOptions): Promise<bigint>;
+  async add(amount: number | bigint = 1, options: SetOptions = {}): Promise<number | bigint> {
+    const { body } = await this.#change({ method: 'POST', answers: [200], query: { add: amount } }, options);
+    return typeof amount === 'bigint' ? BigInt(body.toString()) : Number(body.toString());
+  }
+
+  /** Returns whether there was a value. */
+  async delete(conditions: Conditions = {}): Promise<boolean> {
+    const answer = await this.#change({ method: 'DELETE', answers: [204, 404] }, conditions);
+    return answer.status === 204 || version(answer) !== 0;
+  }
+
+  /** Sets what `change` makes of the value, and returns that. It runs again if another change came between. */
+  async update(change: Change, { ttlMs }: { ttlMs?: number } = {}): Promise<Buffer | null> {
+    const deadline = performance.now() + this.#servers.timeoutMs;
+    for (let pauseMs = 5; ; pauseMs = Math.min(2 * pauseMs, CONFLICT_PAUSE_MAX_MS)) {
+      const found = await this.get();
+      const changed = await change(found.value);
+      try {
+        if (changed !== null) await this.set(changed, { ifVersion: found.version, ttlMs });
+        else if (found.value !== null) await this.delete({ ifVersion: found.version });
+        return changed === null ? null : toBuffer(changed);
+      } catch (error) {
+        if (!(error instanceof ConflictError) || performance.now() >= deadline) throw error;
+      }
+      // Rivals that retry in step would collide again.
+      await sleep(Math.random() * pauseMs);
+    }
+  }
+
+  /** Yields the present state, or the first after a version, and then each later one. It may skip states. */
+  async *watch({ after, signal }: { after?: number; signal?: AbortSignal } = {}): AsyncGenerator<Versioned, void> {
+    if (after === undefined) {
+      const found = await this.get({ signal });
+      after = found.version;
+      yield found;
+    }
+    const query = { wait: seconds(POLL_MS) };
+    const poll = { method: 'GET', path: this.#path, answers: [200, 304, 404], query, waitMs: POLL_MS, signal };
+    for (;;) {
+      const answer = await this.#servers.ask({ ...poll, headers: { 'if-none-match': `"${after}"` } });
+      if (answer.status === 304) continue;
+      const found: Versioned = versioned(answer);
+      after = found.version;
+      yield found;
+    }
+  }
+
+  async #change(request: Omit<Request, 'path'>, options: SetOptions): Promise<Answer> {
+    const { ifVersion, ifAbsent, operation, ttlMs, ...rest } = options;
+    // A misspelt or undefined condition must not make the change unconditional.
+    const [misspelt] = Object.keys(rest);
+    if (misspelt) throw new TypeError(`there is no option ${misspelt}`);
+    if ('ifVersion' in options && !Number.isSafeInteger(ifVersion)) throw new TypeError(`ifVersion is ${ifVersion}`);
+    const headers: Record<string, string> = {};
+    if (ifAbsent || ifVersion === 0) headers['if-none-match'] = '*';
+    if (ifVersion) headers['if-match'] = `"${ifVersion}"`;
+    if (operation) headers[OPERATION] = operation;
+    const answer = await this.#servers.ask({
+      ...request,
+      path: this.#path,
+      // A repeated change gets the answer of the copy that has counted, also if that was a refusal.
+      answers: [...request.answers, 409, 412, 422],
+      query: { ...request.query, ttl: seconds(ttlMs) },
+      headers,
+      write: operation ? 'repeatable' : 'once',
+    });
+    if (!request.answers.includes(answer.status)) throw refusal(answer);
+    return answer;
+  }
+}
+
+const version = (answer: Answer): number => Number(entityTag(answer));
+
+function versioned(answer: Answer): Versioned {
+  const found = { value: answer.status === 200 ? answer.body : null, version: version(answer) };
+  if (found.value === null || answer.headers['content-type'] !== 'application/json') return found;
+  const { type } = JSON.parse(answer.body.toString());
+  throw new InvalidRequestError(`the register holds a ${type}: read it with a Redis client`);
+}

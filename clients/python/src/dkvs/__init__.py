@@ -1,0 +1,45 @@
+"""The client of DKVS, a leaderless, replicated, durable key-value store.
+
+    client = dkvs.Client("http://127.0.0.1:8080")
+    client.put("color", "green")
+    client.get("color").value
+
+Every operation is written once, as a generator that yields HTTP requests and does no I/O (`_keys`, `_registers`,
+`_locks`, and `_failover` below them). `Client` runs these generators with blocking sockets, and `AsyncClient` with
+asyncio.
+"""
+
+from ._asyncio import AsyncClient, AsyncRegister
+from ._blocking import Client, Register
+from ._errors import (
+    AccessDeniedError,
+    ConflictError,
+    DkvsError,
+    InvalidRequestError,
+    LockLostError,
+    SiblingsError,
+    UnavailableError,
+    UnknownOutcomeError,
+)
+from ._keys import Got
+from ._locks import Lock
+from ._registers import Versioned, new_operation
+
+__all__ = [
+    "AccessDeniedError",
+    "AsyncClient",
+    "AsyncRegister",
+    "Client",
+    "ConflictError",
+    "DkvsError",
+    "Got",
+    "InvalidRequestError",
+    "Lock",
+    "LockLostError",
+    "Register",
+    "SiblingsError",
+    "UnavailableError",
+    "UnknownOutcomeError",
+    "Versioned",
+    "new_operation",
+]

@@ -1,0 +1,142 @@
+"""The client for asyncio. `Client` and `Register` document the calls."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from os import PathLike
+from typing import Self, Unpack
+
+import httpx
+
+from ._errors import LockLostError
+from ._failover import Data, Servers, Steps, T, to_bytes, transport_options
+from ._keys import Change, Got, Keys, Merge, ReadOptions, Scope, UpdateOptions, WriteOptions
+from ._locks import Lease, Lock
+from ._registers import Conditions, RegisterSteps, SetOptions, Versioned
+
+
+class AsyncClient:
+    """`Client` for asyncio. The outcome of a write that is cancelled is unknown."""
+
+    def __init__(
+        self,
+        urls: str | Sequence[str],
+        *,
+        credential: str | None = None,
+        ca_file: str | PathLike[str] | None = None,
+        scope: Scope | None = None,
+        timeout: float = 10.0,
+    ) -> None:
+        self._servers = Servers(urls, credential, timeout)
+        self._keys = Keys(self._servers, scope)
+        self._http = httpx.AsyncClient(**transport_options(ca_file))
+
+    async def get(self, key: Data, *, after: str | None = None, **options: Unpack[ReadOptions]) -> Got:
+        return await self._run(self._keys.get(key, after, options))
+
+    async def put(self, key: Data, value: Data, *, context: str | None = None, **options: Unpack[WriteOptions]) -> str:
+        return await self._run(self._keys.write(key, to_bytes(value), context, options))
+
+    async def delete(self, key: Data, *, context: str | None = None, **options: Unpack[WriteOptions]) -> str:
+        return await self._run(self._keys.write(key, None, context, options))
+
+    async def update(self, key: Data, change: Change, merge: Merge, **options: Unpack[UpdateOptions]) -> bytes | None:
+        return await self._run(self._keys.update(key, change, merge, options))
+
+    async def watch(self, key: Data, *, after: str | None = None, **options: Unpack[ReadOptions]) -> AsyncIterator[Got]:
+        while True:
+            got = await self._run(self._keys.next(key, after, options))
+            after = got.cursor
+            yield got
+
+    def register(self, key: Data, *, db: int = 1) -> "AsyncRegister":
+        return AsyncRegister(self, RegisterSteps(self._servers, key, db))
+
+    @asynccontextmanager
+    async def lock(
+        self, name: Data, *, ttl: float = 10.0, wait: float | None = None, db: int = 1
+    ) -> AsyncIterator[Lock]:
+        """As `Client.lock`, but a lost lock cancels its block, which then raises `LockLostError`."""
+        lease = Lease(self._servers, name, db, ttl)
+        limit = asyncio.timeout(None)
+        try:
+            lock = await self._run(lease.take(wait))
+            async with limit:
+                renewing = asyncio.create_task(self._renew(lease, limit))
+                try:
+                    yield lock
+                finally:
+                    renewing.cancel()
+        except TimeoutError:
+            if not limit.expired():
+                raise
+        finally:
+            was_held = await self._run(lease.free())
+        if limit.expired() or not was_held:
+            raise LockLostError("the lock was lost before the end of its block")
+
+    async def aclose(self) -> None:
+        await self._http.aclose()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.aclose()
+
+    async def _renew(self, lease: Lease, limit: asyncio.Timeout) -> None:
+        loop = asyncio.get_running_loop()
+        while not limit.expired():
+            limit.reschedule(loop.time() + max(0.0, lease.seconds_left()))
+            if lease.seconds_left() <= 0:
+                return
+            await asyncio.sleep(max(0.0, lease.seconds_to_renewal()))
+            await self._run(lease.renew())
+
+    async def _run(self, steps: Steps[T]) -> T:
+        try:
+            step = next(steps)
+            while True:
+                if isinstance(step, httpx.Request):
+                    step = steps.send(await self._send(step))
+                else:
+                    await asyncio.sleep(step)
+                    step = next(steps)
+        except StopIteration as end:
+            value: T = end.value
+            return value
+
+    async def _send(self, request: httpx.Request) -> httpx.Response | httpx.RequestError:
+        try:
+            return await self._http.send(request)
+        except httpx.RequestError as error:
+            return error
+
+
+class AsyncRegister:
+    """`Register` for asyncio."""
+
+    def __init__(self, client: AsyncClient, steps: RegisterSteps) -> None:
+        self._client = client
+        self._steps = steps
+
+    async def get(self) -> Versioned:
+        return await self._client._run(self._steps.get())
+
+    async def set(self, value: Data, **options: Unpack[SetOptions]) -> int:
+        return await self._client._run(self._steps.set(value, options))
+
+    async def add(self, amount: int = 1, **options: Unpack[SetOptions]) -> int:
+        return await self._client._run(self._steps.add(amount, options))
+
+    async def delete(self, **conditions: Unpack[Conditions]) -> bool:
+        return await self._client._run(self._steps.delete(conditions))
+
+    async def update(self, change: Change, *, ttl: float | None = None) -> bytes | None:
+        return await self._client._run(self._steps.update(change, ttl))
+
+    async def watch(self, *, after: int | None = None) -> AsyncIterator[Versioned]:
+        while True:
+            found = await self._client._run(self._steps.next(after))
+            after = found.version
+            yield found

@@ -1,0 +1,161 @@
+"""The client for programs without asyncio."""
+
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from os import PathLike
+from typing import Self, Unpack
+
+import httpx
+
+from ._errors import LockLostError
+from ._failover import Data, Servers, Steps, T, to_bytes, transport_options
+from ._keys import Change, Got, Keys, Merge, ReadOptions, Scope, UpdateOptions, WriteOptions
+from ._locks import Lease, Lock
+from ._registers import Conditions, RegisterSteps, SetOptions, Versioned
+
+
+class Client:
+    """A client of one cluster. Threads may share it.
+
+    `urls` names one HTTP front end or several. A request goes on to the next one when its own fails, for `timeout`
+    seconds. `ca_file` has the authority of the servers' certificates. `scope` is the default of all requests.
+    """
+
+    def __init__(
+        self,
+        urls: str | Sequence[str],
+        *,
+        credential: str | None = None,
+        ca_file: str | PathLike[str] | None = None,
+        scope: Scope | None = None,
+        timeout: float = 10.0,
+    ) -> None:
+        self._servers = Servers(urls, credential, timeout)
+        self._keys = Keys(self._servers, scope)
+        self._http = httpx.Client(**transport_options(ca_file))
+
+    def get(self, key: Data, *, after: str | None = None, **options: Unpack[ReadOptions]) -> Got:
+        """Reads a quorum key. With the context of a write as `after`, the result is no older than that write."""
+        return self._run(self._keys.get(key, after, options))
+
+    def put(self, key: Data, value: Data, *, context: str | None = None, **options: Unpack[WriteOptions]) -> str:
+        """Replaces the siblings of `context`, or without one all values. Returns the new context."""
+        return self._run(self._keys.write(key, to_bytes(value), context, options))
+
+    def delete(self, key: Data, *, context: str | None = None, **options: Unpack[WriteOptions]) -> str:
+        """Deletes the siblings of `context`, or without one all values. Returns the new context."""
+        return self._run(self._keys.write(key, None, context, options))
+
+    def update(self, key: Data, change: Change, merge: Merge, **options: Unpack[UpdateOptions]) -> bytes | None:
+        """Changes a quorum key without losing concurrent changes, and returns the new value.
+
+        `merge` makes one value of several siblings. `change` gets the value, or `None`, and returns the new one, or
+        `None` to delete it. After a failure the same result is written again, so the change counts once if merging a
+        value with an older one, or with itself, adds nothing.
+        """
+        return self._run(self._keys.update(key, change, merge, options))
+
+    def watch(self, key: Data, *, after: str | None = None, **options: Unpack[ReadOptions]) -> Iterator[Got]:
+        """Yields the present state, or the first after a cursor, and then each later one. It may skip states."""
+        while True:
+            got = self._run(self._keys.next(key, after, options))
+            after = got.cursor
+            yield got
+
+    def register(self, key: Data, *, db: int = 1) -> "Register":
+        """The register with this name. Redis clients see it in the same database."""
+        return Register(self, RegisterSteps(self._servers, key, db))
+
+    @contextmanager
+    def lock(self, name: Data, *, ttl: float = 10.0, wait: float | None = None, db: int = 1) -> Iterator[Lock]:
+        """Holds a lock during a `with` block, while a thread renews its lease of `ttl` seconds.
+
+        It raises `ConflictError` after `wait` seconds. A lost lock cannot interrupt the block: call `Lock.check` in
+        it. The end of the block then raises `LockLostError` too.
+        """
+        lease = Lease(self._servers, name, db, ttl)
+        is_over = threading.Event()
+        try:
+            lock = self._run(lease.take(wait))
+            threading.Thread(target=self._renew, args=(lease, is_over), daemon=True).start()
+            yield lock
+        finally:
+            is_over.set()
+            was_held = self._run(lease.free())
+        if not was_held:
+            raise LockLostError("the lock was lost before the end of its block")
+
+    def close(self) -> None:
+        """Closes the connections."""
+        self._http.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def _renew(self, lease: Lease, is_over: threading.Event) -> None:
+        while lease.seconds_left() > 0 and not is_over.wait(max(0.0, lease.seconds_to_renewal())):
+            try:
+                self._run(lease.renew())
+            except RuntimeError:
+                # The program may close the client right after the block, while a renewal is still under way.
+                if not self._http.is_closed:
+                    raise
+                return
+
+    def _run(self, steps: Steps[T]) -> T:
+        try:
+            step = next(steps)
+            while True:
+                if isinstance(step, httpx.Request):
+                    step = steps.send(self._send(step))
+                else:
+                    time.sleep(step)
+                    step = next(steps)
+        except StopIteration as end:
+            value: T = end.value
+            return value
+
+    def _send(self, request: httpx.Request) -> httpx.Response | httpx.RequestError:
+        try:
+            return self._http.send(request)
+        except httpx.RequestError as error:
+            return error
+
+
+class Register:
+    """A linearizable key. A change whose condition does not hold raises `ConflictError`."""
+
+    def __init__(self, client: Client, steps: RegisterSteps) -> None:
+        self._client = client
+        self._steps = steps
+
+    def get(self) -> Versioned:
+        return self._client._run(self._steps.get())
+
+    def set(self, value: Data, **options: Unpack[SetOptions]) -> int:
+        """Replaces the value and its expiry. Returns the new version."""
+        return self._client._run(self._steps.set(value, options))
+
+    def add(self, amount: int = 1, **options: Unpack[SetOptions]) -> int:
+        """Adds to a counter, and returns the sum. `ttl` applies only if the counter has no expiry yet."""
+        return self._client._run(self._steps.add(amount, options))
+
+    def delete(self, **conditions: Unpack[Conditions]) -> bool:
+        """Returns whether there was a value."""
+        return self._client._run(self._steps.delete(conditions))
+
+    def update(self, change: Change, *, ttl: float | None = None) -> bytes | None:
+        """Sets what `change` makes of the value, and returns that. It runs again if another change came between."""
+        return self._client._run(self._steps.update(change, ttl))
+
+    def watch(self, *, after: int | None = None) -> Iterator[Versioned]:
+        """Yields the present state, or the first after a version, and then each later one. It may skip states."""
+        while True:
+            found = self._client._run(self._steps.next(after))
+            after = found.version
+            yield found

@@ -1,0 +1,150 @@
+"""The operations on quorum keys."""
+
+import base64
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Literal, TypeAlias, TypedDict
+
+import httpx
+
+from ._errors import SiblingsError
+from ._failover import POLL, Data, Request, Servers, Steps, escaped, header, to_bytes
+
+Scope: TypeAlias = Literal["local", "each", "global"]
+Change: TypeAlias = Callable[[bytes | None], Data | None]
+Merge: TypeAlias = Callable[[list[bytes]], Data]
+
+CONTEXT = "DKVS-Context"
+
+
+class Options(TypedDict, total=False):
+    n: int
+    """The number of servers that keep the key."""
+    scope: Scope
+    """The datacenters in which the quorum counts."""
+    sloppy: bool
+    """Whether other servers may stand in for owners that are down."""
+
+
+class ReadOptions(Options, total=False):
+    r: int
+    """The number of servers that the read waits for."""
+
+
+class WriteOptions(Options, total=False):
+    w: int
+    """The number of servers that the write waits for."""
+    ttl: float
+    """The seconds until the value expires."""
+    durability: Literal["fsync", "interval", "memory"]
+
+
+class UpdateOptions(ReadOptions, WriteOptions, total=False):
+    pass
+
+
+@dataclass(frozen=True)
+class Got:
+    """The state of a quorum key."""
+
+    siblings: list[bytes | None]
+    """All concurrent values, latest first. `None` is a deletion. Equal values are listed once."""
+    context: str
+    """A write with this context replaces these siblings, and no others."""
+    cursor: str
+    """A watch after this cursor begins with the next state."""
+
+    @property
+    def values(self) -> list[bytes]:
+        """The siblings that are no deletions."""
+        return [sibling for sibling in self.siblings if sibling is not None]
+
+    @property
+    def value(self) -> bytes | None:
+        """The one value, or `None` if there is none. Raises `SiblingsError` if there are several siblings."""
+        if len(self.siblings) > 1:
+            raise SiblingsError(f"the key has {len(self.siblings)} siblings: merge them with update, or take latest")
+        return self.latest
+
+    @property
+    def latest(self) -> bytes | None:
+        """The sibling that was written last, by the servers' clocks."""
+        return self.siblings[0] if self.siblings else None
+
+
+@dataclass(frozen=True)
+class Keys:
+    servers: Servers
+    scope: Scope | None
+
+    def get(self, key: Data, after: str | None, options: ReadOptions) -> Steps[Got]:
+        query = {"scope": self.scope, "after": after, **options}
+        response = yield from self.servers.ask(Request("GET", _path(key), (200, 300, 404), query))
+        return _got(response)
+
+    def write(self, key: Data, value: Data | None, context: str | None, options: WriteOptions) -> Steps[str]:
+        """Puts a value, or deletes for `None`."""
+        request = Request(
+            "DELETE" if value is None else "PUT",
+            _path(key),
+            answers=(204,),
+            query={"scope": self.scope, "overwrite": context is None, **options},
+            headers={} if context is None else {CONTEXT: context},
+            body=b"" if value is None else to_bytes(value),
+            writes=True,
+            # A late copy of a write without a context would replace newer values. With one, it is only a sibling.
+            is_repeatable=context is not None,
+        )
+        return header((yield from self.servers.ask(request)), CONTEXT)
+
+    def update(self, key: Data, change: Change, merge: Merge, options: UpdateOptions) -> Steps[bytes | None]:
+        deadline = time.monotonic() + self.servers.timeout
+        while True:
+            got = yield from self.get(key, None, _without(options, "w", "ttl", "durability"))
+            merged = to_bytes(merge(got.values)) if len(got.values) > 1 else next(iter(got.values), None)
+            changed = change(merged)
+            unwanted = ["r", "ttl"] if changed is None else ["r"]
+            try:
+                yield from self.write(key, changed, got.context, _without(options, *unwanted))
+            except SiblingsError:
+                # Others have added too many siblings since the get. Nothing was written.
+                if time.monotonic() >= deadline:
+                    raise
+            else:
+                return None if changed is None else to_bytes(changed)
+
+    def next(self, key: Data, cursor: str | None, options: ReadOptions) -> Steps[Got]:
+        """The first state after that of `cursor`, or without one the present state."""
+        query = {"scope": self.scope, "wait": POLL, **options}
+        headers = {} if cursor is None else {"If-None-Match": f'"{cursor}"'}
+        while True:
+            request = Request("GET", _path(key), (200, 300, 304, 404), query, headers, wait=POLL if headers else 0)
+            response = yield from self.servers.ask(request)
+            if response.status_code != 304:
+                return _got(response)
+
+
+def _path(key: Data) -> str:
+    return f"keys/{escaped(key)}"
+
+
+def _without(options: UpdateOptions, *names: str) -> Any:
+    return {name: value for name, value in options.items() if name not in names}
+
+
+def _got(response: httpx.Response) -> Got:
+    context = header(response, CONTEXT)
+    siblings: list[bytes | None] = []
+    if response.status_code == 200:
+        siblings = [response.content]
+    elif response.status_code == 300:
+        # A repeated write can leave the same value twice.
+        siblings = list(dict.fromkeys(_bytes(sibling.get("value")) for sibling in response.json()["values"]))
+    return Got(siblings, context, header(response, "ETag").removeprefix("W/").strip('"'))
+
+
+def _bytes(value: str | dict[str, str] | None) -> bytes | None:
+    if isinstance(value, dict):
+        return base64.b64decode(value["base64"])
+    return None if value is None else value.encode()

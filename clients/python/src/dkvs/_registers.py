@@ -1,0 +1,137 @@
+"""The operations on a register."""
+
+import random
+import secrets
+import time
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import TypedDict, cast
+
+import httpx
+
+from ._errors import ConflictError, InvalidRequestError
+from ._failover import OPERATION, POLL, Data, Request, Servers, Steps, escaped, header, refusal, to_bytes
+from ._keys import Change
+
+CONFLICT_PAUSE_MAX = 0.2
+
+
+class Conditions(TypedDict, total=False):
+    if_version: int
+    """Change only the value that has this version. The version 0 stands for no value."""
+    operation: str | None
+    """The id of the change, from `UnknownOutcomeError.operation` or `new_operation`."""
+
+
+class SetOptions(Conditions, total=False):
+    if_absent: bool
+    """Change only a register that has no value."""
+    ttl: float | None
+    """The seconds until the value expires."""
+
+
+@dataclass(frozen=True)
+class Versioned:
+    """The state of a register."""
+
+    value: bytes | None
+    version: int
+    """It grows with every change, and is 0 while there is no value."""
+
+
+def new_operation() -> str:
+    """An id for one change of a register. With it, the change is repeated also if its answer is lost.
+
+    Make it right before the change, on a machine whose clock is right. A register remembers only its last 64 changes,
+    so the outcome is unknown if more than these have come between.
+    """
+    return f"{secrets.randbits(64):016x}{1 << 63 | secrets.randbits(63):016x}{time.time_ns() // 1_000_000:016x}"
+
+
+class RegisterSteps:
+    def __init__(self, servers: Servers, key: Data, db: int) -> None:
+        self._servers = servers
+        self._path = f"registers/{db:d}/{escaped(key)}"
+
+    def get(self) -> Steps[Versioned]:
+        return _versioned((yield from self._servers.ask(Request("GET", self._path, (200, 404)))))
+
+    def set(self, value: Data, options: SetOptions) -> Steps[int]:
+        request = self._change("PUT", (204,), options)
+        request.body = to_bytes(value)
+        return _version((yield from self._send(request)))
+
+    def add(self, amount: int, options: SetOptions) -> Steps[int]:
+        request = self._change("POST", (200,), options)
+        request.query = {"add": amount, **request.query}
+        return int((yield from self._send(request)).content)
+
+    def delete(self, conditions: Conditions) -> Steps[bool]:
+        response = yield from self._send(self._change("DELETE", (204, 404), cast(SetOptions, conditions)))
+        return response.status_code == 204 or _version(response) != 0
+
+    def update(self, change: Change, ttl: float | None) -> Steps[bytes | None]:
+        deadline = time.monotonic() + self._servers.timeout
+        pause = 0.005
+        while True:
+            found = yield from self.get()
+            changed = change(found.value)
+            try:
+                if changed is not None:
+                    yield from self.set(changed, {"if_version": found.version, "ttl": ttl})
+                elif found.value is not None:
+                    yield from self.delete({"if_version": found.version})
+            except ConflictError:
+                if time.monotonic() >= deadline:
+                    raise
+            else:
+                return None if changed is None else to_bytes(changed)
+            # Rivals that retry in step would collide again.
+            yield random.uniform(0, pause)
+            pause = min(2 * pause, CONFLICT_PAUSE_MAX)
+
+    def next(self, version: int | None) -> Steps[Versioned]:
+        """The first state after `version`, or without one the present state."""
+        if version is None:
+            return (yield from self.get())
+        headers = {"If-None-Match": f'"{version}"'}
+        while True:
+            request = Request("GET", self._path, (200, 304, 404), {"wait": POLL}, headers, wait=POLL)
+            response = yield from self._servers.ask(request)
+            if response.status_code != 304:
+                return _versioned(response)
+
+    def _change(self, method: str, successes: Collection[int], options: SetOptions) -> Request:
+        # A misspelt condition must not make the change unconditional.
+        if misspelt := options.keys() - SetOptions.__optional_keys__:
+            raise TypeError(f"unexpected keyword argument {misspelt.pop()!r}")
+        headers = {}
+        if options.get("if_absent") or options.get("if_version") == 0:
+            headers["If-None-Match"] = "*"
+        if options.get("if_version", 0) != 0:
+            headers["If-Match"] = f'"{options["if_version"]:d}"'
+        if operation := options.get("operation"):
+            headers[OPERATION] = operation
+        # A repeated change gets the answer of the copy that has counted, also if that was a refusal.
+        answers = (*successes, 409, 412, 422)
+        query = {"ttl": options.get("ttl")}
+        return Request(method, self._path, answers, query, headers, writes=True, is_repeatable=bool(operation))
+
+    def _send(self, request: Request) -> Steps[httpx.Response]:
+        response = yield from self._servers.ask(request)
+        if response.status_code > 404:
+            raise refusal(response)
+        return response
+
+
+def _version(response: httpx.Response) -> int:
+    return int(header(response, "ETag").removeprefix("W/").strip('"'))
+
+
+def _versioned(response: httpx.Response) -> Versioned:
+    version = _version(response)
+    if response.status_code == 404:
+        return Versioned(None, 0)
+    if response.headers.get("Content-Type") == "application/json":
+        raise InvalidRequestError(f"the register holds a {response.json()['type']}: read it with a Redis client")
+    return Versioned(response.content, version)

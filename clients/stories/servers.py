@@ -1,0 +1,146 @@
+"""Real servers for the stories, and a proxy that loses answers. `DKVS_SERVER` names the program."""
+
+import os
+import random
+import re
+import signal
+import socket
+import subprocess
+import tempfile
+import threading
+from pathlib import Path
+from urllib.parse import urlsplit
+
+SERVER = os.environ["DKVS_SERVER"]
+
+
+def random_network():
+    """Addresses on loopback at which no other test has the same ports."""
+    return f"127.{random.randrange(1, 255)}.{random.randrange(255)}"
+
+
+class Processes:
+    def __init__(self):
+        self.temporary = tempfile.TemporaryDirectory()
+        self.directory = Path(self.temporary.name)
+        self.running = {}
+
+    def launch(self, name, *arguments):
+        """Starts a server, and returns its banner."""
+        with open(self.directory / f"{name}.log", "a") as log:
+            server = subprocess.Popen([SERVER, *arguments], cwd=self.directory, stdout=subprocess.PIPE, stderr=log)
+        self.running[name] = server
+        banner = ""
+        while "Ctrl-C" not in banner:
+            line = server.stdout.readline().decode()
+            if not line:
+                with self:
+                    raise AssertionError((self.directory / f"{name}.log").read_text())
+            banner += line
+        return banner
+
+    def kill(self, name):
+        with self.running.pop(name) as server:
+            server.kill()
+
+    def signal(self, name, number):
+        self.running[name].send_signal(number)
+
+    def run(self, *command):
+        return subprocess.run(command, cwd=self.directory, check=True, capture_output=True, text=True).stdout
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        for name in list(self.running):
+            self.kill(name)
+        self.temporary.cleanup()
+
+
+class Cluster(Processes):
+    """Three servers, each a process with its own HTTP front end."""
+
+    def __init__(self, is_secure=False):
+        super().__init__()
+        network = random_network()
+        self.hosts = [f"{network}.{number}" for number in (1, 2, 3)]
+        self.urls = [f"{'https' if is_secure else 'http'}://{host}:8080" for host in self.hosts]
+        (self.directory / "servers.txt").write_text("".join(f"{host} 1234 16\n" for host in self.hosts))
+        security = self.make_secrets() if is_secure else ""
+        for server, host in enumerate(self.hosts):
+            settings = (
+                f'listen = "{host}:1234"\nhttp = "{host}:8080"\nring_file = "servers.txt"\ndata_dir = "{server}"\n'
+            )
+            (self.directory / f"{server}.toml").write_text(settings + security)
+            self.start(server)
+
+    def start(self, server):
+        self.launch(server, "--config", f"{server}.toml")
+
+    def make_secrets(self):
+        self.run(SERVER, "keygen", "cluster.key")
+        names = ",".join(f"IP:{host}" for host in self.hosts)
+        request = (
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=test -keyout tls.key -out tls.crt"
+        )
+        self.run("openssl", *request.split(), "-addext", f"subjectAltName={names}")
+        return 'cluster_key = "cluster.key"\ntls_cert = "tls.crt"\ntls_key = "tls.key"\n'
+
+    def credential(self, role):
+        return self.run(SERVER, "keygen", "--client", role, "--role", role)
+
+
+class Datacenters(Processes):
+    def __init__(self):
+        super().__init__()
+        arguments = f"--datacenters --memory --base-port 0 --redis off --http {random_network()}.1:8080"
+        self.eu, self.us = re.findall(r"http://\S+", self.launch("all", *arguments.split()))
+
+    def cut(self):
+        self.switch(signal.SIGUSR1)
+
+    def restore(self):
+        self.switch(signal.SIGUSR2)
+
+    def switch(self, number):
+        self.signal("all", number)
+        assert self.running["all"].stdout.readline().startswith(b"The link is")
+
+
+class LossyProxy:
+    """Forwards reads. Of a write it forwards the request, waits for the answer, and then sends `instead` and hangs up."""
+
+    def __init__(self, url, instead=b""):
+        self.target, self.instead = (urlsplit(url).hostname, urlsplit(url).port), instead
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.url = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
+        self.lost = 0
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        while True:
+            threading.Thread(target=self.forward, args=self.listener.accept()[:1], daemon=True).start()
+
+    def forward(self, client):
+        with client, socket.create_connection(self.target) as server:
+            while request := message(client):
+                server.sendall(request)
+                answer = message(server)
+                if not request.startswith(b"GET") and not answer.startswith(b"HTTP/1.1 5"):
+                    self.lost += 1
+                    client.sendall(self.instead)
+                    return
+                client.sendall(answer)
+
+
+def message(connection):
+    """Reads a request or a response, or nothing if the connection has ended."""
+    data = b""
+    while chunk := connection.recv(65536):
+        data += chunk
+        head, is_whole, body = data.partition(b"\r\n\r\n")
+        length = re.search(rb"(?i)content-length: (\d+)", head)
+        if is_whole and len(body) >= (int(length[1]) if length else 0):
+            return data
+    return b""
