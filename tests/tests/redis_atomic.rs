@@ -1,4 +1,4 @@
-//! The atomic databases of the Redis front end, where they go beyond one connection or differ from Redis.
+//! Registers in the Redis front end, where they go beyond one connection or differ from Redis.
 //! `redis_replies` compares the rest with a real Redis.
 
 use std::net::SocketAddr;
@@ -177,7 +177,7 @@ async fn front_ends_follow_the_mode_of_database_0_or_refuse_it() {
     let open =
         |db0| RedisFrontEnd::open_with(&cluster, patient(), Config { db0, flush: true, ..Config::default() });
     let (set, against) = (open(Some(Db0::Atomic)).await, open(Some(Db0::Quorum)).await);
-    let mut client = eventually("an atomic database 0", || async {
+    let mut client = eventually("registers in database 0", || async {
         let mut client = set.connect().await;
         (client.ask("INCR n").await == "1").then_some(client)
     })
@@ -191,7 +191,8 @@ async fn front_ends_follow_the_mode_of_database_0_or_refuse_it() {
     assert_eq!(client.last("FLUSHALL; GET n").await, "nil");
     assert!(client.ask("DKVS.GET n").await.ends_with(", [quorum]]"));
 
-    let cure = "ERR database 0 has atomic keys in this cluster, but this server is set to quorum: start all…";
+    let cure =
+        "ERR database 0 is in the mode atomic in this cluster, but this server is set to quorum: start all…";
     eventually("the view to arrive", || async {
         against.connect().await.ask("GET n").await.starts_with("ERR").then_some(())
     })

@@ -32,7 +32,7 @@ pub(crate) struct Tally {
     elapsed: Duration,
 }
 
-/// Spreads the connections evenly over `servers`, in the atomic database. `request` gets the numbers of the connection
+/// Spreads the connections evenly over `servers`, in database 1. `request` gets the numbers of the connection
 /// and of its call. The reply must be an integer, `OK`, or a string of one line.
 pub(crate) fn run(
     servers: &[SocketAddrV4],

@@ -24,7 +24,7 @@ pub(crate) enum Part {
     Waiting,
     /// INCRs of one key by 200 connections, beside Redis; part of the default run
     Counter,
-    /// HGET beside GET, HSET by the size of the hash, LPUSH and ZADD, beside Redis; part of the default run
+    /// GET and SET of registers, HGET, HSET by the size of the hash, LPUSH and ZADD, beside Redis; part of the default run
     Collections,
     /// A rate limiter's script on 50 keys, and on one key by 200 connections, beside Redis; part of the default run
     Scripts,
@@ -33,7 +33,7 @@ pub(crate) enum Part {
     /// GETs and SETs of 10,000,000 quorum keys, uniform and Zipfian, beside Redis; needs 12 GB of memory and 15 GB of
     /// disk
     Large,
-    /// The same with atomic keys
+    /// The same with registers
     LargeAtomic,
     /// Native gets, also beside bare datagrams
     Get,
@@ -117,6 +117,7 @@ impl Part {
             Self::Collections => {
                 let gets = [Value::String, Value::Hash(1_000)].map(|value| (Op::Get, value));
                 let puts = [
+                    Value::String,
                     Value::Hash(10),
                     Value::Hash(1_000),
                     Value::Hash(10_000),

@@ -42,7 +42,7 @@ pub(crate) enum Client {
     Lock { contenders: usize },
     /// This program, with connections to all Redis ports that take writes. A put is an `INCR` of one key.
     Counter { connections: usize },
-    /// This program, with [`REDIS_CLIENTS`] connections to one Redis port. Each has an atomic key of its own.
+    /// This program, with [`REDIS_CLIENTS`] connections to one Redis port. Each has a register of its own.
     OwnKey(Value),
     /// Like `Counter`, but a put is the script of a rate limiter.
     SharedLimit { connections: usize },
@@ -172,7 +172,7 @@ impl fmt::Display for Load {
             Client::Pairs { .. } => {
                 write!(f, "{} of each key, pipeline {}", self.verb(), crate::pairs::PIPELINE)
             }
-            Client::OwnKey(Value::String) => write!(f, "{} of an atomic key", self.verb()),
+            Client::OwnKey(Value::String) => write!(f, "{} of a register", self.verb()),
             Client::OwnKey(Value::RateLimit) => write!(f, "{}, {REDIS_CLIENTS} keys", self.verb()),
             Client::OwnKey(Value::Hash(len)) => write!(f, "{}, {len} fields", self.verb()),
             Client::OwnKey(Value::List(len) | Value::SortedSet(len)) => {

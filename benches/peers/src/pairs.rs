@@ -12,7 +12,7 @@ use crate::resp::{command, get, set};
 /// Commands in a pipeline.
 pub(crate) const PIPELINE: usize = 16;
 
-/// `INCR` and `EXPIRE` in the atomic database, and else `SET` and `GET`. Each command counts as an operation.
+/// `INCR` and `EXPIRE` in database 1, and else `SET` and `GET`. Each command counts as an operation.
 pub(crate) fn run(db: u8, server: SocketAddrV4, data: Data, time: Duration) -> Result<Sample> {
     let value = vec![b'v'; data.value_len];
     let pair = move || {

@@ -8,9 +8,9 @@
 pub enum Support {
     /// It works in every database. Some options may still need an atomic one, such as `NX` of `SET`.
     Everywhere,
-    /// It needs an atomic database.
+    /// It needs a register.
     Atomic,
-    /// It is atomic only in an atomic database, and if all its keys are the same.
+    /// It is atomic only on registers, and if all its keys are the same.
     OneKey,
     /// It is refused, for this reason.
     Refused(&'static str),

@@ -132,7 +132,7 @@ impl From<DurabilityLevel> for Durability {
 pub(crate) enum Db0Mode {
     /// Quorum keys: the fastest, but INCR, SET NX and the like are refused
     Quorum,
-    /// Atomic keys, as in the databases 1 to 15
+    /// Registers, as in the databases 1 to 15
     Atomic,
 }
 

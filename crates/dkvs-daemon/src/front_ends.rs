@@ -9,6 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use dkvs::register::Db0;
 use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::Source;
@@ -160,10 +161,14 @@ impl Setup {
         let (ip, port, is_encrypted) = (address.ip(), address.port(), self.tls.is_some());
         match protocol {
             Protocol::Redis => {
-                let tls = if is_encrypted { " --tls" } else { "" };
+                let (scheme, tls) = if is_encrypted { ("rediss", " --tls") } else { ("redis", "") };
                 let password = if self.credentials.is_open() { "" } else { " -a CREDENTIAL" };
-                let db0 = self.redis.db0.map(|mode| format!("  # database 0 is set to {} keys", mode.name()));
-                format!("redis   redis-cli -h {ip} -p {port}{tls}{password}{}", db0.unwrap_or_default())
+                // Most applications count or lock, so they need a database of registers.
+                let (path, flag) =
+                    if self.redis.db0 == Some(Db0::Atomic) { ("", "") } else { ("/1", " -n 1") };
+                format!(
+                    "redis   {scheme}://{address}{path}  or  redis-cli -h {ip} -p {port}{flag}{tls}{password}"
+                )
             }
             Protocol::Http => format!("http    http{}://{address}", if is_encrypted { "s" } else { "" }),
         }

@@ -125,7 +125,7 @@ impl FrontEnd {
         if self.config.metrics.count_refusals(RefusalReason::QuorumKeys, command, 1) == 1 {
             tracing::warn!(
                 command,
-                "Redis database 0 refuses a command that needs atomic keys: let the client use one of the databases 1 \
+                "Redis database 0 refuses a command that needs registers: let the client use one of the databases 1 \
                  to 15, or start all servers with --redis-db0 atomic"
             );
         }

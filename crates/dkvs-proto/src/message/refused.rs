@@ -8,7 +8,7 @@ use super::register::RefusedCommand;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum RefusalReason {
-    /// It needs an atomic key, and database 0 has quorum keys.
+    /// It needs a register, and database 0 has quorum keys.
     QuorumKeys,
     /// It needs several keys in one step.
     SeveralKeys,
@@ -45,7 +45,7 @@ impl RefusalReason {
             }
             Self::SeveralKeys => "DKVS changes one key in a step, so keep this data in one key, or in Redis",
             Self::Limit => {
-                "something was too large, such as a value above 1 MiB for an atomic key. That key keeps its old value"
+                "something was too large, such as a value above 1 MiB for a register. That key keeps its old value"
             }
             Self::FlushOff => "no key was deleted. To allow that, set redis_flush = true on all servers",
             Self::Unsupported => "DKVS lacks that command or option, so this part of the program needs Redis",

@@ -109,7 +109,7 @@ impl Databases {
             if asked.elapsed() >= MEETING_MAX {
                 return Err(Failure::fixed(
                     "TRYAGAIN the cluster has not decided the mode of database 0 yet: all its servers must have met \
-                     once, and none may be too old for atomic keys",
+                     once, and none may be too old for registers",
                 ));
             }
             self.is_awaited.notify_one();
@@ -121,7 +121,7 @@ impl Databases {
         let mode = self.cluster.redis_db0();
         let (theirs, ours) = (mode.name(), self.setting.unwrap_or(mode).name());
         Failure::other(format_args!(
-            "database 0 has {theirs} keys in this cluster, but this server is set to {ours}: start all servers with \
+            "database 0 is in the mode {theirs} in this cluster, but this server is set to {ours}: start all servers with \
              --redis-db0 {ours}, or this one without that setting (redis_db0)"
         ))
     }

@@ -99,7 +99,7 @@ impl Peers {
     pub(crate) async fn check_protocol(&self) -> Result<(), Failure> {
         if !self.cluster.has_registers() {
             self.cluster.await_protocol().await.map_err(|error| {
-                Failure::new(format!("TRYAGAIN pub/sub begins together with atomic keys: {error}"))
+                Failure::new(format!("TRYAGAIN pub/sub begins together with registers: {error}"))
             })?;
         }
         Ok(())

@@ -49,7 +49,7 @@ pub(crate) async fn parse_eval(
     }))
 }
 
-/// Starts a script. With one atomic key it joins that key's transactions at once.
+/// Starts a script. With one register it joins that key's transactions at once.
 pub(crate) fn eval(
     caller: &Caller,
     keyspace: Keyspace,

@@ -9,17 +9,17 @@ use crate::commands::handlers::{
 pub(super) const TRANSACTIONS: &[Spec] = &[
     row("discard", "", TALK, NONE, Discard, "Forgets the commands since MULTI").one_key(),
     row("exec", "", TALK, NONE, Exec,
-        "Runs the commands since MULTI. They are one step if all have the same atomic key").one_key(),
+        "Runs the commands since MULTI. They are one step if all have the same register").one_key(),
     row("multi", "", TALK, NONE, Multi, "Collects the next commands until EXEC").one_key(),
     row("unwatch", "", TALK, NONE, Session(connection::unwatch), "Forgets the watched key"),
     row("watch", "key [key ...]", TALK, EACH, Watch,
-        "Lets EXEC run only if a key is unchanged. Takes one key of an atomic database").one_key(),
+        "Lets EXEC run only if a key is unchanged. Takes one register").one_key(),
 ];
 
 #[rustfmt::skip]
 pub(super) const SCRIPTING: &[Spec] = &[
     row("eval", "script numkeys [key ...] [arg ...]", EVAL, NONE, Script,
-        "Runs a Lua script on one atomic key, or on none").one_key(),
+        "Runs a Lua script on one register, or on none").one_key(),
     row("eval_ro", "script numkeys [key ...] [arg ...]", EVAL_RO, NONE, Script,
         "Is EVAL for a script that only reads").one_key(),
     row("evalsha", "sha1 numkeys [key ...] [arg ...]", EVAL, NONE, Script,
