@@ -1,4 +1,4 @@
-# Three DKVS servers with a key, Prometheus and Grafana, on one machine. docs/install.md says how to build the image.
+# Three DKVS servers with a key, Prometheus and Grafana, on one machine. docs/start/install.md says how to build the image.
 #
 #   docker compose up --detach
 #   docker compose exec dkvs-1 dkvs-server keygen /key/cluster.key --client me --role admin    # prints a credential

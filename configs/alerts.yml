@@ -2,7 +2,7 @@
 #
 #   rule_files: [alerts.yml]
 #
-# docs/production.md sets up Prometheus, and has the steps of each remedy. `promtool check rules alerts.yml` checks changes.
+# docs/guides/troubleshooting.md has the cure for each. `promtool check rules alerts.yml` checks changes.
 groups:
   - name: dkvs
     rules:

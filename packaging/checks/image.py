@@ -1,4 +1,4 @@
-"""The image by itself, started as docs/install.md says."""
+"""The image by itself, started as docs/reference/packages.md says."""
 
 from .containers import Container, Host, Mount
 from .support import eventually, expect, redis

@@ -1,4 +1,4 @@
-"""A small client of DKVS for clusters without a key, written from docs/protocol.md.
+"""A small client of DKVS for clusters without a key, written from docs/internals/protocol.md.
 
     python3 tests/clients/small_client.py PORT        writes a value at 127.0.0.1:PORT, and reads it
 

@@ -1,4 +1,4 @@
-//! Several membership changes in a row: under load, and as docs/operations.md has them.
+//! Several membership changes in a row: under load, and as docs/guides/operations.md has them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -73,7 +73,7 @@ async fn servers_come_and_go_while_clients_read_and_write() {
     }
 }
 
-/// The work of an operator between the commands of docs/operations.md.
+/// The work of an operator between the commands of docs/guides/operations.md.
 fn before(command: &str, old: &mut Fleet, new: &mut [Fleet; 3]) {
     match command {
         "cluster replace --lost 10.0.0.3 4000 10.0.0.3 4000" => {
@@ -98,7 +98,7 @@ fn words(line: &str) -> Vec<&str> {
 
 #[tokio::test]
 async fn the_commands_of_the_operations_page_work_in_their_order() {
-    let page = include_str!("../../docs/operations.md");
+    let page = include_str!("../../docs/guides/operations.md");
     let directory = tempfile::tempdir().unwrap();
     let mut old = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "durability = \"memory\"");
     old.start(&old.all());

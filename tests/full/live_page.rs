@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use dkvs::ClientConfig;
 use dkvs_auth::Role;
-use dkvs_tests::http::fleet_with_front_ends;
+use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::Process;
+use dkvs_tests::tls::write_certificate;
 use dkvs_tests::tools::has_tool;
 use dkvs_tests::{eventually, free_ports};
 
@@ -139,7 +140,7 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
     page.wait_for("document.querySelector('h1').textContent === 'All 3 servers are up'");
 }
 
-/// With the lines for nginx in docs/http.md, and the script in docs/watch.md.
+/// With the lines for nginx in docs/guides/http.md, and the script in docs/guides/watches.md.
 #[tokio::test]
 async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() {
     if !has_tool("chromium", &["--version"]) || !has_tool("nginx", &["-v"]) {
@@ -147,16 +148,21 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
     }
     let directory = tempfile::tempdir().unwrap();
     let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
-    let proxy = format!("127.0.0.1:{}", free_ports(1)[0]);
-    let location = block(include_str!("../../docs/http.md"), "nginx")
-        .replace("127.0.0.1:8080", &front_ends[0].to_string());
-    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-        .map(|kind| format!("{kind}_temp_path t;"))
-        .concat();
-    let config = format!(
-        "daemon off; master_process off; pid pid; events {{}} \
-         http {{ access_log off; {paths} server {{ listen {proxy}; {location} }} }}"
-    );
+    let ports = free_ports(2);
+    let proxy = format!("127.0.0.1:{}", ports[0]);
+    let paths =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path t;"));
+    // The browser trusts no certificate of a test, so it gets a port without TLS.
+    let mut config = block(include_str!("../../docs/guides/http.md"), "nginx")
+        .replace("listen 443 ssl;", &format!("listen 127.0.0.1:{} ssl; listen {proxy};", ports[1]))
+        .replace(
+            "http {",
+            &format!("daemon off; master_process off; pid pid; http {{ access_log off; {}", paths.concat()),
+        );
+    for host in ["kv1", "kv2", "kv3"] {
+        config = config.replace(&format!("{host}:8080"), &format!("{} fail_timeout=1s", front_ends[0]));
+    }
+    write_certificate(directory.path());
     std::fs::write(directory.path().join("nginx.conf"), config).unwrap();
     let mut nginx = Command::new("nginx");
     let _nginx = Process::spawn(
@@ -166,7 +172,7 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
     eventually("nginx to listen", async || TcpStream::connect(&proxy).ok()).await;
 
     let mut page = Page::open(&format!("http://{proxy}/"));
-    let script = block(include_str!("../../docs/watch.md"), "js").replace('\n', " ");
+    let script = block(include_str!("../../docs/guides/watches.md"), "js").replace('\n', " ");
     page.value(&format!("{{ window.show = state => window.shown = state.values[0]?.value; {script} 0 }}"));
     let put =
         "fetch('/v2/keys/color?overwrite', { method: 'PUT', body: 'red' }).then(answer => answer.status)";
@@ -229,4 +235,28 @@ fn the_live_page_of_a_cluster_with_a_key_asks_for_a_credential() {
     // The tab remembers it.
     page.value(&format!("!open {url}"));
     page.wait_for(is_up);
+}
+
+#[test]
+fn the_live_page_tells_of_siblings_and_of_stopped_registers() {
+    if !has_tool("chromium", &["--version"]) || !has_tool("python3", &["--version"]) {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let web = format!("127.{}.0.1:8080", 1 + free_ports(1)[0] % 250);
+    let arguments = ["--datacenters", "--memory", "--base-port", "0", "--redis", "off", "--http", &web];
+    let servers = Process::server(directory.path(), &arguments);
+    for value in ["milk", "tea"] {
+        let put =
+            || http(web.parse().unwrap(), "PUT /v2/keys/cart", &[("dkvs-context", "none")], value.as_bytes());
+        while put().status != 204 {}
+    }
+    let mut page = Page::open(&format!("http://{web}/#cart"));
+    page.wait_for("/has \\d+ siblings/.test(document.getElementById('verdict').textContent)");
+    page.wait_for("/in eu.*in us|in us.*in eu/.test(document.getElementById('owners').textContent)");
+    servers.signal("USR1");
+    page.wait_for(
+        "document.querySelector('h1').textContent === 'us cannot be reached, and registers have stopped'",
+    );
+    assert_eq!(page.value("!errors"), serde_json::json!([]));
 }

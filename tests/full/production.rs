@@ -1,4 +1,4 @@
-//! docs/production.md leads to a working cluster.
+//! docs/guides/production.md leads to a working cluster.
 
 use std::process::Command;
 

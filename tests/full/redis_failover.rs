@@ -264,7 +264,7 @@ async fn haproxy_keeps_the_last_server_though_that_takes_itself_for_cut_off() {
 
 #[test]
 fn the_clients_connect_with_the_lines_of_the_manual() {
-    let page = include_str!("../../docs/redis-failover.md");
+    let page = include_str!("../../docs/guides/redis-failover.md");
     for (client, program, _) in CLIENTS {
         let program =
             fs::read_to_string(format!("{}/clients/{program}", env!("CARGO_MANIFEST_DIR"))).unwrap();

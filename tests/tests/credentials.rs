@@ -336,7 +336,7 @@ impl Load {
     }
 }
 
-/// An operator who types the commands of docs/security.md. All servers read the same `cluster.key`.
+/// An operator who types the commands of docs/guides/security.md. All servers read the same `cluster.key`.
 struct Operator<'a> {
     directory: &'a Path,
     fleet: Fleet,
@@ -404,7 +404,7 @@ impl<'a> Operator<'a> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_security_page_work_in_their_order() {
-    let page = include_str!("../../docs/security.md");
+    let page = include_str!("../../docs/guides/security.md");
     let sessions = page.split("```console\n").skip(1).map(|block| block.split("```").next().unwrap());
     let [first_key, new_secret, late_key] = sessions.collect::<Vec<_>>()[..] else {
         panic!("three sessions")
@@ -426,7 +426,7 @@ async fn the_commands_of_the_security_page_work_in_their_order() {
     assert!(stranger.get("color").await.is_err(), "a client without a credential");
 }
 
-/// The steps of docs/security.md, under load.
+/// The steps of docs/guides/security.md, under load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_secret_is_replaced_without_a_failed_request() {
     let directory = tempfile::tempdir().unwrap();
@@ -475,7 +475,7 @@ async fn the_secret_is_replaced_without_a_failed_request() {
     assert!(!matches!(refused, Ok(Ok(_))), "its secret is gone: {refused:?}");
 }
 
-/// The steps of docs/security.md for a cluster that has run without a key.
+/// The steps of docs/guides/security.md for a cluster that has run without a key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_gets_its_first_key() {
     let directory = tempfile::tempdir().unwrap();

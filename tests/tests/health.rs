@@ -181,7 +181,7 @@ async fn status_asks_for_the_role_admin_and_a_reload_logs_its_keys() {
 #[test]
 fn each_state_has_a_row_in_the_manual_and_each_that_needs_an_operator_an_alert() {
     let (manual, alerts) =
-        (include_str!("../../docs/operations.md"), include_str!("../../configs/alerts.yml"));
+        (include_str!("../../docs/reference/health.md"), include_str!("../../configs/alerts.yml"));
     for state in HealthState::REPORTED {
         let name = state.name();
         let row = manual.lines().find(|line| line.starts_with(&format!("| `{name}` |"))).expect(name);

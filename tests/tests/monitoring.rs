@@ -144,7 +144,9 @@ fn the_dashboard_and_the_alerts_use_metrics_that_exist() {
 fn each_alert_has_a_cure_and_each_cure_an_alert() {
     let rules = include_str!("../../configs/alerts.yml").lines();
     let mut alerts: Vec<&str> = rules.filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-    let rows = include_str!("../../docs/production.md").lines().filter(|line| line.starts_with("| `Dkvs"));
+    let rows = include_str!("../../docs/guides/troubleshooting.md")
+        .lines()
+        .filter(|line| line.starts_with("| `Dkvs"));
     let mut cured: Vec<&str> =
         rows.flat_map(|row| row.split('`')).filter(|code| code.starts_with("Dkvs")).collect();
     alerts.sort_unstable();

@@ -1,11 +1,12 @@
-//! The recipes of docs/registers.md, word for word.
+//! The examples of docs/guides/rust.md, word for word.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dkvs::register::CommandError;
+use dkvs::register::{Collection, CommandError};
 use dkvs::{Bytes, Client, ClientConfig, Register, RegisterError};
-use dkvs_tests::{Cluster, PATIENCE, SILENCE_MAX};
+use dkvs_tests::{Cluster, PATIENCE, SILENCE_MAX, eventually};
+use futures::TryStreamExt;
 use futures::future::try_join_all;
 
 /// Allows 100 requests a minute for each user.
@@ -49,12 +50,77 @@ async fn cluster() -> (Cluster, Client) {
 
 #[test]
 fn the_manual_has_these_recipes() {
-    let blocks = include_str!("../../docs/registers.md").split("```rust\n").skip(1);
+    let blocks = include_str!("../../docs/guides/rust.md").split("```rust\n").skip(1);
+    let without_spaces = |code: &str| String::from_iter(code.split_whitespace());
+    let here = without_spaces(include_str!("recipes.rs"));
     let recipes: Vec<_> = blocks.filter_map(|block| block.split("```").next()).collect();
-    assert_eq!(recipes.len(), 3);
+    assert_eq!(recipes.len(), 9);
     for recipe in recipes {
-        assert!(include_str!("recipes.rs").contains(recipe), "{recipe}");
+        let recipe =
+            recipe.replace("\"127.0.0.1:1234\"", "address").replace("use futures::TryStreamExt;", "");
+        assert!(here.contains(&without_spaces(&recipe)), "{recipe}");
     }
+}
+
+async fn copy(client: &dkvs::Client, from: &str, to: String) -> Result<(), dkvs::Error> {
+    if let Some(value) = client.get(&from).await?.value()? {
+        client.put(&to, value).await?;
+    }
+    Ok(())
+}
+
+#[expect(clippy::print_stdout, reason = "as in the manual")]
+async fn tour(address: &str) -> Result<(), Box<dyn std::error::Error>> {
+    let client = dkvs::Client::connect(address).await?;
+
+    client.put("color", "green").await?;
+    let got = client.get("color").await?;
+    client.put("color", "blue").context(got.context()).w(3).await?;
+    client.delete("color").await?;
+
+    let visits = client.register(1, "visits");
+    let sum = visits.add(1).await?.result;
+    let found = visits.get().await?.expect("it was just counted");
+    visits.set("0").if_version(found.version).await?;
+    assert_eq!(found.value, sum.to_string());
+
+    let jobs = client.register(1, "jobs");
+    let list = Collection::List(vec!["wash".into(), "dry".into()]);
+    jobs.set_collection(&list).await?;
+    assert_eq!(jobs.get().await?.and_then(|found| found.collection()), Some(list));
+
+    for result in client.get_many(["color", "size"]).await {
+        println!("{:?}", result?.latest());
+    }
+
+    let mut keys = client.key_stream();
+    while let Some(key) = keys.try_next().await? {
+        println!("{key:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_short_examples_run() {
+    let (cluster, client) = cluster().await;
+    let address = cluster.address(cluster.servers()[0]).to_string();
+    // They have the default timeout, which a busy machine may miss.
+    eventually("the examples to run", async || tour(&address).await.ok()).await;
+    assert_eq!(client.register(1, "visits").get().await.unwrap().unwrap().value, "0");
+    client.put("from", "value").await.unwrap();
+    copy(&client, "from", "to".into()).await.unwrap();
+    assert_eq!(client.get("to").await.unwrap().latest().unwrap(), "value");
+}
+
+#[tokio::test]
+async fn a_value_survives_a_dead_server() -> Result<(), dkvs::Error> {
+    let mut cluster = dkvs_testkit::Cluster::start(3).await;
+    let client = cluster.connect().await;
+
+    client.put("color", "green").await?;
+    cluster.kill(cluster.servers()[0]);
+    assert_eq!(client.get("color").await?.latest().unwrap(), "green");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

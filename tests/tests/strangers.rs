@@ -1,4 +1,4 @@
-//! Strangers, eavesdroppers and clients without rights send requests to real servers. docs/testing.md lists all
+//! Strangers, eavesdroppers and clients without rights send requests to real servers. docs/internals/testing.md lists all
 //! tests of this kind.
 
 use std::net::{SocketAddr, UdpSocket as BlockingSocket};

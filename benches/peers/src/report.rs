@@ -45,7 +45,7 @@ impl Name {
 }
 
 impl Report {
-    /// For people, and for docs/performance.md.
+    /// For people, and for docs/reference/performance.md.
     pub(crate) fn table(&self) -> String {
         let has_echo = self.0.iter().any(|row| !row.phases(Name::Echo).is_empty());
         let names = || Name::ALL.into_iter().filter(move |&name| has_echo || name != Name::Echo);

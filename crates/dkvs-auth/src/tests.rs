@@ -24,7 +24,7 @@ fn error(text: &str) -> String {
     Secrets::parse(text, "cluster.key").err().map(|error| error.to_string()).unwrap_or_default()
 }
 
-/// The vectors are from docs/protocol.md. An independent implementation of HKDF made them.
+/// The vectors are from docs/internals/protocol.md. An independent implementation of HKDF made them.
 #[test]
 fn credentials_follow_from_the_secret_as_documented() {
     let secrets = secrets();

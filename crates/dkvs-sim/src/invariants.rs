@@ -1,6 +1,6 @@
 //! Invariants. Each file is named after the claim that it checks.
 //!
-//! The first comment of each file names the promise of docs/consistency.md behind the claim, and the cases
+//! The first comment of each file names the promise of docs/reference/guarantees.md behind the claim, and the cases
 //! that it does not check. An invariant sees only the history. It must not depend on the inside of servers,
 //! and must not fail where nothing was promised. [`examine`] also counts the checks of each claim, because a
 //! claim that is never checked cannot fail.

@@ -14,7 +14,7 @@
 //!
 //! Reading order: [`run`] (one seed, start to end); [`plan`], [`workload`], `client`, `registers` and `redis` (the
 //! requests); `byzantine`, [`faults`], [`nemesis`] and [`world`] (the faults); [`socket`], [`network_faults`],
-//! [`disk`] and [`clock`] (the simulated parts); then [`history`], [`checkers`] and [`invariants`]. See docs/testing.md
+//! [`disk`] and [`clock`] (the simulated parts); then [`history`], [`checkers`] and [`invariants`]. See docs/internals/testing.md
 //! for usage.
 //!
 //! The simulator has no threads, real sockets or real files. One task runs at a time, and time passes in

@@ -1,7 +1,7 @@
 //! Membership changes for whole datacenters. These functions only compute layouts; [`cluster`] submits them.
 //!
 //! A server is in the datacenter that its zone names, as in `eu/rack-1`. Each datacenter keeps its own copies of every
-//! key. See docs/datacenters.md.
+//! key. See docs/guides/datacenters.md.
 
 use std::collections::BTreeSet;
 

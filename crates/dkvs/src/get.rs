@@ -160,7 +160,7 @@ impl<S: Socket> Get<S> {
     }
 
     /// Whether other servers may stand in for owners that are down, and answer with the writes that they keep
-    /// for them. Then a get may miss the latest write, even if R + W > N. See docs/consistency.md, *Sloppy
+    /// for them. Then a get may miss the latest write, even if R + W > N. See docs/reference/guarantees.md, *Sloppy
     /// quorums*.
     pub fn sloppy(mut self, sloppy: bool) -> Self {
         self.core.sloppy = Some(sloppy);

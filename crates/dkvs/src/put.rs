@@ -168,7 +168,7 @@ impl<S: Socket> Put<S> {
     }
 
     /// Allows a sloppy quorum: other servers may stand in for owners that are down, and keep the write as a hint. Until
-    /// the owners are back, only sloppy gets can find the write, and even they may miss it. See docs/consistency.md,
+    /// the owners are back, only sloppy gets can find the write, and even they may miss it. See docs/reference/guarantees.md,
     /// *Sloppy quorums*.
     pub fn sloppy(mut self, sloppy: bool) -> Self {
         self.core.sloppy = Some(sloppy);

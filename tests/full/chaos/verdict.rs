@@ -12,7 +12,7 @@
 //!   began. An acknowledged write has ended, even if several servers had begun it.
 //! - A key with one writer has its last acknowledged write at the end. Two kinds of writes may stand beside
 //!   it, but not replace it: those of unknown outcome, and those that two servers may have begun
-//!   (docs/consistency.md, *A retry*). A deletion is a write too, so deleted keys stay deleted.
+//!   (docs/reference/guarantees.md, *A retry*). A deletion is a write too, so deleted keys stay deleted.
 //! - At the end all servers return the same values, from all owners and from one.
 
 use std::collections::{BTreeMap, BTreeSet};

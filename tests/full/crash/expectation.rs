@@ -1,7 +1,7 @@
 //! The values that a read may find under a key with one writer.
 //!
 //! The writer leaves a key when it does not know the effect of its last write, or when a second server may
-//! have begun that write too (docs/consistency.md, *A retry*). So only the last write of a key can have an
+//! have begun that write too (docs/reference/guarantees.md, *A retry*). So only the last write of a key can have an
 //! unknown outcome, and the possible states form a short list.
 
 use std::collections::BTreeSet;

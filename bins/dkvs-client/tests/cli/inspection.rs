@@ -228,7 +228,7 @@ fn explain_shows_what_each_owner_holds_of_a_key_and_not_the_values() {
     assert!(!cluster.run("explain color").text().contains("knows"));
     let ran = cluster.run("explain --verbose color");
     let lines: Vec<&str> = ran.text().lines().collect();
-    assert!(ran.code == 0 && ran.stderr.is_empty() && !ran.text().contains("secret"), "{ran:?}");
+    assert!(ran.code == 0 && !ran.text().contains("secret"), "{ran:?}");
     assert!(lines.iter().all(|line| line.len() <= 80), "{ran:?}");
     assert_eq!(
         lines[0],

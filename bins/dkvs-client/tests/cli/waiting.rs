@@ -64,8 +64,13 @@ fn a_watch_goes_on_from_its_cursor_and_hands_the_value_to_a_command_as_text() {
 #[test]
 fn a_program_under_a_lock_runs_alone_and_gets_its_signals() {
     let cluster = Cluster::start();
-    let script =
-        include_str!("../../../../docs/cli.md").split("```sh\n").nth(1).unwrap().lines().next().unwrap();
+    let script = include_str!("../../../../docs/reference/cli.md")
+        .split("```sh\n")
+        .nth(1)
+        .unwrap()
+        .lines()
+        .next()
+        .unwrap();
     let program = format!("'{}' --timeout 30s --servers servers.txt", env!("CARGO_BIN_EXE_dkvs-client"));
     let mut manual = Command::new("sh");
     manual.args(["-c", &script.replace("dkvs-client", &program)]).current_dir(cluster.directory.path());

@@ -29,7 +29,7 @@ The file has a line of JSON for each key:
   {\"key\":\"cart\",\"siblings\":[{\"value\":\"apples\",...},{\"value\":\"pears\",...}]}
   {\"db\":1,\"key\":\"visits\",\"type\":\"string\",\"value\":\"7\",\"version\":1766076778123001}
   {\"db\":1,\"key\":\"jobs\",\"type\":\"list\",\"elements\":[\"a\",\"b\"],\"version\":1766076778123002}
-docs/cli.md explains the fields. The last two examples are registers. They need a majority of their
+docs/reference/export.md explains the fields. The last two examples are registers. They need a majority of their
 servers; if there is none, an export with -r 1 leaves them out, and says so.
 
 The export grows in FILE.partial, which becomes FILE at the end. After an interruption, run the

@@ -28,7 +28,7 @@ Examples:
   dkvs-client cluster set servers.txt --dry-run
   dkvs-client cluster add-datacenter us 10.1.0.1:4000 10.1.0.2:4000 10.1.0.3:4000
 
-docs/operations.md and docs/datacenters.md have an example for each.";
+docs/guides/operations.md and docs/guides/datacenters.md have an example for each.";
 
 const LOST_HELP: &str = "\
 The disk of the server is lost, or the server will never return. The change does not wait for it then. Writes that \

@@ -132,13 +132,13 @@ pub(super) async fn await_health(common: &Common) {
     }
 }
 
-/// A server that has just started is healthy a moment before it votes, and until then registers cannot spare another.
+/// After a start or a cut, servers are healthy a moment before they vote, and before they trust each other again.
 fn first_problem(Answers { ring, reports, registers, .. }: &Answers) -> Option<String> {
     let is_checking = registers.iter().flatten().any(|status| status.voting == Voting::Checking);
-    problems(ring, reports)
-        .into_iter()
-        .next()
-        .or_else(|| is_checking.then(|| "a server does not vote yet".into()))
+    let mut peers = reports.iter().filter_map(member).flat_map(|status| &status.peers);
+    let is_settling = is_checking || peers.any(|peer| peer.liveness != Liveness::Up);
+    let settling = is_settling.then(|| "not all servers have heard from each other yet".into());
+    problems(ring, reports).into_iter().next().or(settling)
 }
 
 fn write_servers(

@@ -1,4 +1,4 @@
-//! Registers on full disks (docs/storage.md).
+//! Registers on full disks (docs/reference/storage.md).
 
 use std::time::Duration;
 

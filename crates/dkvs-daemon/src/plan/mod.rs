@@ -191,7 +191,7 @@ fn next_steps(directory: &Path, count: u16, has_firewall: bool) -> String {
     };
     format!(
         "
-Keep the directory secret: {KEY_FILE} gives full access. docs/production.md has the commands for the next steps.
+Keep the directory secret: {KEY_FILE} gives full access. docs/guides/production.md has the commands for the next steps.
   1. Put a certificate and its key into each {hosts}/HOST, as tls.crt and tls.key.
   2. Copy those files to /etc/dkvs on the machine, readable only for root and the group dkvs.
   3. {firewall}

@@ -1,5 +1,5 @@
 //! An answer names the servers that really counted: owners and stand-ins (*Sloppy quorums* in
-//! docs/consistency.md).
+//! docs/reference/guarantees.md).
 //!
 //! 1. A strict answer names no stand-in. Every answer names as many servers as its quorum needs, each once.
 //!    The named owners own the key for the requested N, and the stand-ins do not. Each stand-in stands in for

@@ -63,17 +63,20 @@ mod tests {
 
     #[test]
     fn the_documentation_has_every_command() {
-        let page =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/redis.md")).unwrap();
+        let page = std::fs::read_to_string(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../docs/reference/redis-commands.md"
+        ))
+        .unwrap();
         for command in &*COMMANDS {
             let name = command.name.to_uppercase();
             let quoted = ["`", " "].iter().any(|end| page.contains(&format!("`{name}{end}")));
-            assert!(quoted, "docs/redis.md lacks {name}");
+            assert!(quoted, "docs/reference/redis-commands.md lacks {name}");
             for subcommand in command.subcommands {
                 let name = subcommand.name.replace('|', " ").to_uppercase();
                 let last = name.rsplit(' ').next().unwrap_or_default();
                 let quoted = page.contains(&format!("`{last}")) || page.contains(&format!("`{name}"));
-                assert!(quoted, "docs/redis.md lacks {name}");
+                assert!(quoted, "docs/reference/redis-commands.md lacks {name}");
             }
         }
     }
