@@ -137,8 +137,8 @@ fn the_session_in_the_readme_goes_as_it_says_and_every_command_of_the_pages_is_u
             // It would wait a dozen timeouts for that server.
             arguments.extend(["--timeout", "100ms"]);
         }
-        if arguments.contains(&"--wait") {
-            // Earlier commands have begun changes that wait for servers which do not exist.
+        if arguments.contains(&"--wait") || arguments[0] == "watch" {
+            // They would not end.
             arguments.push("--help");
         }
         let output = terminal.client(&arguments);

@@ -31,7 +31,9 @@ pub(super) const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// The fallback for a terminal that does not report its size.
 const SIZE_DEFAULT: (u16, u16) = (80, 24);
 
-const LEGEND: &str = "EQUAL: when its copies last matched the others'    TICK: its longest pause";
+/// The columns whose headings do not explain themselves.
+const LEGEND: [(&str, &str); 2] =
+    [("EQUAL", "when its copies last matched the others'"), ("TICK", "its longest pause")];
 
 const HELP: &str = "q end    sort by: s server  k keys  b bytes  h hints  t tick    r reverse";
 
@@ -234,12 +236,16 @@ impl View {
             self.problems.iter().flat_map(|problem| wrapped(problem, width)).collect();
         // The legend, the help, a line above them, and the problems.
         let capacity = height.saturating_sub(lines.len() + 3 + problems.len().min(height / 3)).max(2);
-        lines.extend(looks.zip(fitted(table, width)).take(capacity));
+        let table = fitted(table, width);
+        let shown = LEGEND.iter().filter(|(column, _)| table[0].contains(column));
+        let legend =
+            Vec::from_iter(shown.map(|(column, meaning)| format!("{column}: {meaning}"))).join("    ");
+        lines.extend(looks.zip(table).take(capacity));
         let hidden = (rows.len() + 1).saturating_sub(capacity);
         lines.push((Look::Plain, if hidden == 0 { String::new() } else { format!("and {hidden} more") }));
         lines.extend(problems.into_iter().map(|line| (Look::Bad, line)));
         lines.truncate(height.saturating_sub(2));
-        lines.extend([LEGEND, HELP].map(|line| (Look::Plain, line.to_owned())));
+        lines.extend([legend, HELP.to_owned()].map(|line| (Look::Plain, line)));
         lines
     }
 }
