@@ -22,6 +22,10 @@ use crate::error::Error;
 use crate::inspect::{Lag, Status};
 use crate::snapshot::Snapshot;
 
+/// How long a check waits for host names to resolve, and how often it looks meanwhile.
+const LOOKUP_TIME_MAX: Duration = Duration::from_millis(500);
+const LOOKUP_PAUSE: Duration = Duration::from_millis(5);
+
 /// Time for a new view to reach all live servers. Until then, differing rings are not a fault.
 const VIEW_SPREADS: Duration = Duration::from_millis(250);
 
@@ -56,8 +60,18 @@ impl<S: Socket> Client<S> {
     }
 }
 
+/// The name of a server that the client has just learned of is still being looked up. That server is not down.
+async fn await_addresses(snapshot: &Snapshot) {
+    let start = Instant::now();
+    let is_missing = |server| snapshot.address_of(server).is_err();
+    while snapshot.ring.servers().indices().any(is_missing) && start.elapsed() < LOOKUP_TIME_MAX {
+        sleep(LOOKUP_PAUSE).await;
+    }
+}
+
 impl ClientCore {
     async fn health_on(&self, snapshot: &Snapshot, timeout: Duration) -> Vec<ServerHealth> {
+        await_addresses(snapshot).await;
         let deadline = Instant::now() + timeout.min(self.timeout());
         let ask = |server| self.ask_for_health(snapshot, server, deadline);
         let answers = join_all(snapshot.ring.servers().indices().map(ask));
