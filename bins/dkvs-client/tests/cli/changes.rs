@@ -88,3 +88,20 @@ fn keys_stay_while_copies_and_weights_change() {
     cluster.run("keys --count").is(0, "201\n", "");
     cluster.run("get during").is(0, "OK change\n", "");
 }
+
+#[test]
+fn both_waits_end_only_when_a_new_disk_is_filled() {
+    let mut cluster = Cluster::start();
+    cluster.run_all(&["put -w 3 color green", "register add visits"]);
+    for wait in ["cluster status --wait", "status --wait"] {
+        cluster.stop(2);
+        cluster.restart_wiped(2);
+        assert_eq!(cluster.run(wait).code, 0);
+        let status = cluster.run("status --json").json();
+        assert_eq!(
+            (&status["servers"][2]["keys"], &status["change"]),
+            (&1.into(), &().into()),
+            "{wait}: {status}"
+        );
+    }
+}

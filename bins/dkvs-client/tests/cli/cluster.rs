@@ -87,6 +87,12 @@ impl Cluster {
         runtime().block_on(self.servers.restart(server));
     }
 
+    /// Starts a killed server on an empty disk.
+    pub(crate) fn restart_wiped(&mut self, place: usize) {
+        let server = self.servers.servers()[place];
+        runtime().block_on(self.servers.restart_wiped(server));
+    }
+
     /// Flips bits in all copies of a key.
     pub(crate) fn corrupt(&mut self, key: &str) {
         for server in self.servers.servers() {

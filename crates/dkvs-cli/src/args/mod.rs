@@ -224,7 +224,7 @@ pub(crate) enum InspectOp {
     /// EQUAL is the time since anti-entropy last found the server's copies equal to those of all its peers. VOTES
     /// says whether it takes part in the commands on registers.
     Status {
-        /// First wait until the cluster is healthy, for at most this time
+        /// First wait until all servers are healthy and have all their keys, for at most TIME [default: 10m]
         #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "10m", value_parser = numbers::run_time)]
         wait: Option<Duration>,
     },

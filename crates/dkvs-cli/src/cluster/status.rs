@@ -16,7 +16,7 @@ use crate::progress::{Progress, grouped, uptime};
 /// The polling interval during a change.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// How long `--wait` tolerates getting no answer. Servers may restart meanwhile.
+/// How long `--wait` tolerates getting no answer, or a new disk that no change fills. Servers may restart meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Serialize)]
@@ -87,7 +87,14 @@ async fn ended(client: &Client) -> Result<ClusterStatus, Failure> {
     let mut advised = Vec::new();
     loop {
         match client.cluster().await {
-            Ok(status) if status.view.new.is_none() => return Ok(status),
+            Ok(status) if status.view.new.is_none() => {
+                let wrong_disk = status.members.iter().find(|member| member.state == MemberState::OtherDisk);
+                let Some(member) = wrong_disk else { return Ok(status) };
+                // If its disk is empty, the servers are about to begin the change that fills it.
+                if heard.elapsed() > SILENCE_MAX {
+                    return Err(Failure::Unhealthy(Vec::from_iter(advice(&status, member))));
+                }
+            }
             Ok(status) => {
                 heard = Instant::now();
                 let left = status.left();

@@ -48,10 +48,10 @@ pub(crate) async fn run(
         let timeout = common.timeout.min(top::ANSWER_TIME);
         return top::run(&Cluster::open(&Common { timeout, ..common.clone() }).await?.client).await;
     }
-    if let InspectOp::Status { wait: Some(time) } = op {
-        // When the time is over, the status tells what is wrong.
-        let _is_healthy = timeout(*time, status::await_health(common)).await;
-    }
+    let has_waited_in_vain = match op {
+        InspectOp::Status { wait: Some(time) } => timeout(*time, status::await_health(common)).await.is_err(),
+        _ => false,
+    };
     let db = if let InspectOp::Explain { db, .. } = op { *db } else { None };
     let cluster = Cluster::open_for(common, db).await?;
     let is_about_file = matches!(op, InspectOp::Ring { .. }) && common.servers.is_some();
@@ -63,7 +63,7 @@ pub(crate) async fn run(
         InspectOp::DumpRing => dump::run(&cluster.client, out).await,
         InspectOp::Ring { key: None } => ring::nodes(&cluster.client.ring(), out),
         InspectOp::Ring { key: Some(key) } => ring::preference_list(&cluster, key, out),
-        InspectOp::Status { .. } => status::run(&cluster.client, out).await,
+        InspectOp::Status { .. } => status::run(&cluster.client, has_waited_in_vain, out).await,
         InspectOp::Top => top::run(&cluster.client).await,
         InspectOp::Explain { key, db: None } => explain::run(&cluster, key, out).await,
         InspectOp::Explain { key, db: Some(db) } => acceptors::run(&cluster.client, *db, key, out).await,

@@ -59,10 +59,20 @@ struct StatusJson {
     servers: Vec<ServerJson>,
 }
 
-pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
-    let Answers { ring, reports, registers, change } = ask_all(client).await;
+/// `has_waited_in_vain` makes it fail also for what only `--wait` waits for.
+pub(super) async fn run(
+    client: &Client,
+    has_waited_in_vain: bool,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let answers = ask_all(client).await;
+    let unsettled = unsettled(&answers).filter(|_| has_waited_in_vain);
+    let Answers { ring, reports, registers, change } = answers;
     let db0 = client.redis_db0();
-    let problems = problems(&ring, &reports);
+    let mut problems = problems(&ring, &reports);
+    if problems.is_empty() {
+        problems.extend(unsettled);
+    }
     let warnings = shared_hosts::warnings(&ring);
     let failure = if reports.iter().all(|report| report.health.is_err()) {
         Some(Failure::NobodyAnswered)
@@ -118,7 +128,8 @@ pub(super) async fn await_health(common: &Common) {
         let problem = match Cluster::open(common).await {
             Ok(Cluster { client, .. }) => {
                 let _is_latest = client.refresh().await;
-                first_problem(&ask_all(&client).await)
+                let answers = ask_all(&client).await;
+                problems(&answers.ring, &answers.reports).into_iter().next().or_else(|| unsettled(&answers))
             }
             Err(failure) if failure.class().1 == Exit::Unavailable => Some("no server answers".into()),
             Err(_) => None,
@@ -132,13 +143,16 @@ pub(super) async fn await_health(common: &Common) {
     }
 }
 
-/// After a start or a cut, servers are healthy a moment before they vote, and before they trust each other again.
-fn first_problem(Answers { ring, reports, registers, .. }: &Answers) -> Option<String> {
+/// What `--wait` waits for besides health. After a start or a cut, servers are healthy a moment before they vote, and
+/// before they trust each other again.
+fn unsettled(Answers { reports, registers, change, .. }: &Answers) -> Option<String> {
     let is_checking = registers.iter().flatten().any(|status| status.voting == Voting::Checking);
     let mut peers = reports.iter().filter_map(member).flat_map(|status| &status.peers);
-    let is_settling = is_checking || peers.any(|peer| peer.liveness != Liveness::Up);
-    let settling = is_settling.then(|| "not all servers have heard from each other yet".into());
-    problems(ring, reports).into_iter().next().or(settling)
+    if is_checking || peers.any(|peer| peer.liveness != Liveness::Up) {
+        Some("not all servers have heard from each other yet".into())
+    } else {
+        change.clone()
+    }
 }
 
 fn write_servers(
