@@ -17,19 +17,19 @@ const connect = (db) => new Redis({
 
 const UNLOCK = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end";
 
-async function main(cache, atomic) {
+async function main(cache, registers) {
   // Database 0 has quorum keys, which suit sessions and caches.
   await cache.set('session:42', 'alice', 'EX', 1800);
   console.log('session:', await cache.get('session:42'));
 
-  // Databases 1 to 15 are atomic, so they can count and lock.
-  console.log('orders:', await atomic.incr('orders'));
+  // Databases 1 to 15 have registers, so they can count and lock.
+  console.log('orders:', await registers.incr('orders'));
 
   // The lock expires if its holder dies. The token keeps a late holder from freeing the lock of the next one.
   const token = randomUUID();
-  if (await atomic.set('lock:invoices', token, 'EX', 30, 'NX')) {
+  if (await registers.set('lock:invoices', token, 'EX', 30, 'NX')) {
     console.log('lock: taken');
-    await atomic.eval(UNLOCK, 1, 'lock:invoices', token);
+    await registers.eval(UNLOCK, 1, 'lock:invoices', token);
   } else {
     console.log('lock: busy');
   }

@@ -21,7 +21,7 @@ atomic: redis.Redis = sentinel.master_for("mymaster", db=1)
 cache.set("session:42", "alice", ex=1800)
 print("session:", cache.get("session:42"))
 
-# Databases 1 to 15 are atomic, so they can count and lock.
+# Databases 1 to 15 have registers, so they can count and lock.
 print("orders:", atomic.incr("orders"))
 
 # The lock expires if its holder dies.

@@ -66,7 +66,7 @@ impl Terminal {
                 }
             }
             ["dkvs-client", ref arguments @ .., ">/dev/null"] => {
-                assert!(self.client(arguments).status.success())
+                assert!(self.client(arguments).status.success());
             }
             ["dkvs-client", ref arguments @ ..] => {
                 let start = Instant::now();
@@ -191,7 +191,8 @@ fn every_link_leads_to_a_file_and_a_heading() {
         for target in targets.filter(|target| !target.starts_with("https://")) {
             let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
             let file = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
-            if !file.exists()
+            if target.is_empty()
+                || !file.exists()
                 || !anchor.is_empty() && !anchors(&prose(&file)).iter().any(|known| known == anchor)
             {
                 broken.push(format!("{}: {target}", page.display()));

@@ -123,7 +123,7 @@ pub(crate) struct Args {
 #[derive(Subcommand, Debug, PartialEq)]
 pub(crate) enum Command {
     /// Look for corruption in the data of a stopped server. Changes no record, but removes writes that a crash has left
-    /// incomplete, as the next start would
+    /// incomplete, as the next start would. For data of an older format, it tries the conversion on a copy
     Check {
         /// The server's data directory
         #[arg(long, value_name = "DIR")]

@@ -161,7 +161,8 @@ impl Setup {
         let (ip, port, is_encrypted) = (address.ip(), address.port(), self.tls.is_some());
         match protocol {
             Protocol::Redis => {
-                let (scheme, tls) = if is_encrypted { ("rediss", " --tls") } else { ("redis", "") };
+                let (scheme, tls) =
+                    if is_encrypted { ("rediss", " --tls --cacert ca.crt") } else { ("redis", "") };
                 let password = if self.credentials.is_open() { "" } else { " -a CREDENTIAL" };
                 // Most applications count or lock, so they need a database of registers.
                 let (path, flag) =

@@ -196,7 +196,7 @@ Keep the directory secret: {KEY_FILE} gives full access. docs/guides/production.
   2. Copy those files to /etc/dkvs on the machine, readable only for root and the group dkvs.
   3. {firewall}
   4. Start each server: systemctl enable --now dkvs
-  5. In {directory}: DKVS_CREDENTIAL=$(cat admin.credential) dkvs-client status
+  5. In {directory}: DKVS_CREDENTIAL=$(cat admin.credential) dkvs-client status --wait
 ",
         hosts = directory.join(HOSTS).display(),
         directory = directory.display(),

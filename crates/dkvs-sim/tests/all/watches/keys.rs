@@ -16,7 +16,7 @@ use super::{COLLECTED, MOMENT, SECOND, SITES, last_words, next, stays_quiet, tex
 const OUTSIDE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::new(198, 18, 1, 0), 1));
 
 fn address(server: u16) -> SocketAddr {
-    name(server).to_string().parse().unwrap()
+    name(server).to_string().parse().expect("the name is an address")
 }
 
 /// A client of three servers that outlives them all.
