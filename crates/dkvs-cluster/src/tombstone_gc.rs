@@ -14,7 +14,7 @@
 //!   Forget    each server removes the record if it is unchanged; the first owner goes last
 //! ```
 //! Any other write to the key breaks the watch, and drops the key from the round. The full argument is in
-//! docs/decisions/0013.
+//! docs/internals/decisions/0013.
 //!
 //! The pause lasts about a minute, so a round must take all keys deleted during the previous one, possibly millions.
 //! They are pipelined in batches: the first batch's pause runs while later batches are being watched.

@@ -12,7 +12,7 @@
 //!   Confirm   Nothing has changed since the others confirmed, either.
 //!   Forget    I remove the record.
 //! ```
-//! docs/decisions/0013 has the argument. Before Watch and Forget, the caller checks the server's record and hints. The
+//! docs/internals/decisions/0013 has the argument. Before Watch and Forget, the caller checks the server's record and hints. The
 //! steps in between need no check, because any change ends the watch. Times are durations since an origin that the
 //! caller chooses.
 //!

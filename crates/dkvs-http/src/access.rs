@@ -11,7 +11,7 @@ use dkvs_auth::{Credential, Keys, Role};
 use crate::answer::failed;
 use crate::api::Api;
 use crate::connections::Caller;
-use crate::{locks, syntax};
+use crate::syntax;
 
 const SCHEME: &str = "Bearer";
 
@@ -27,7 +27,7 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
         path if ["/keys/", "/registers/"].iter().any(|route| Api::rest_of(path, route).is_some()) => {
             Some(if is_read { Role::Read } else { Role::Write })
         }
-        path if Api::rest_of(path, locks::ROUTE).is_some() => Some(Role::Write),
+        path if Api::rest_of(path, "/locks/").is_some() => Some(Role::Write),
         _ => Some(Role::Admin),
     }
 }

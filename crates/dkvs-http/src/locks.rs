@@ -26,7 +26,7 @@ use crate::registers::{not_done, register_in};
 use crate::request::{self, settings};
 use crate::{FrontEnd, watch};
 
-pub(crate) const ROUTE: &str = "/locks/";
+const ROUTE: &str = "/locks/";
 
 /// Short enough that no connection counts as stalled. A client asks again to wait on, and keeps its place.
 const WAIT_MAX: Duration = Duration::from_secs(25);

@@ -1,4 +1,4 @@
-//! The rules for a membership change (docs/decisions/0016).
+//! The rules for a membership change (docs/internals/decisions/0016).
 
 use std::time::Duration;
 

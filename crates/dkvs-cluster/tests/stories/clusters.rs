@@ -1,4 +1,4 @@
-//! Two clusters with the same server names leave each other alone (docs/decisions/0030).
+//! Two clusters with the same server names leave each other alone (docs/internals/decisions/0030).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The rules for registers on disks that miss, lose or hand over states (docs/decisions/0026).
+//! The rules for registers on disks that miss, lose or hand over states (docs/internals/decisions/0026).
 
 use bytes::Bytes;
 use dkvs::{Client, HealthState};

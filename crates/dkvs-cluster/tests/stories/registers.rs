@@ -1,4 +1,4 @@
-//! The rules for proposals, repeated commands and tombstones of registers (docs/decisions/0026).
+//! The rules for proposals, repeated commands and tombstones of registers (docs/internals/decisions/0026).
 
 use std::cell::Cell;
 use std::time::Duration;

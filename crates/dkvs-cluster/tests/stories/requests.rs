@@ -1,4 +1,4 @@
-//! The rules for requests on a server's one thread (docs/decisions/0014).
+//! The rules for requests on a server's one thread (docs/internals/decisions/0014).
 
 use dkvs::ClientConfig;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, ReadMany};

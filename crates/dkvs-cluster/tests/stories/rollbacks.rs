@@ -1,4 +1,4 @@
-//! A disk votes on registers only if it has all its votes, and then it does vote (docs/decisions/0030).
+//! A disk votes on registers only if it has all its votes, and then it does vote (docs/internals/decisions/0030).
 
 use dkvs::Client;
 use dkvs_core::register::name_of;

@@ -26,7 +26,7 @@
 //! 7. An acceptor that may have lost votes casts no more.
 //! 8. Votes count in one view, and need a quorum in each of its layouts.
 //!
-//! docs/decisions/0026 says what breaks without each of them. This module does not know what commands do.
+//! docs/internals/decisions/0026 says what breaks without each of them. This module does not know what commands do.
 
 pub mod state;
 
