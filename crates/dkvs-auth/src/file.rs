@@ -236,7 +236,8 @@ impl Secrets {
 
     /// Derives the keys that authenticate contexts.
     pub(super) fn contexts(&self) -> ContextKeys {
-        let (first, others) = (&self.0[0], &self.0[1..]);
+        let first = &self.0[0];
+        let others = &self.0[1..];
         ContextKeys::new(&first.context_key(), others.iter().map(|secret| *secret.context_key()))
     }
 }

@@ -191,7 +191,8 @@ impl FromStr for Credential {
         let line = line.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}'));
         let parts: Vec<&str> = line.split('.').collect();
         let [PREFIX, role, name, secret, key] = parts[..] else { return Err(CredentialError::Shape) };
-        let (role, name) = (role.parse()?, client_name(name)?);
+        let role = role.parse()?;
+        let name = client_name(name)?;
         let number = secret.parse().ok().filter(|&number: &u16| number > 0 && number.to_string() == secret);
         let secret = number.ok_or(CredentialError::Damaged)?;
         let label = format!("{PREFIX}.{role}.{name}.{secret}");

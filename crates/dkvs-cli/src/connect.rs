@@ -161,7 +161,8 @@ pub(crate) fn require_admin(common: &Common) -> Result<(), Failure> {
 }
 
 async fn connect(common: &Common) -> Result<Client, Failure> {
-    let (source, config) = (Source::of(common)?, config_with_credential(common)?);
+    let source = Source::of(common)?;
+    let config = config_with_credential(common)?;
     let client = match &source.ring {
         RingAt::File(file) => {
             let list = read_servers(file).map_err(|reason| source.wrong(&reason))?;

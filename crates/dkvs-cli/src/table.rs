@@ -54,7 +54,8 @@ pub(crate) fn remove_column(table: &mut [Vec<String>], name: &str) {
 /// Where a line that is too long breaks: between two cells if it can, else between two words.
 fn break_in(line: &str, indent: usize) -> Option<usize> {
     let offset = |column| line.char_indices().nth(column).map(|(at, _)| at);
-    let (start, end) = (offset(indent + 1)?, offset(WIDTH_MAX)?);
+    let start = offset(indent + 1)?;
+    let end = offset(WIDTH_MAX)?;
     let fitting = line.get(start..end)?;
     Some(start + fitting.rfind(GAP).or_else(|| fitting.rfind(' '))?)
 }
@@ -70,7 +71,8 @@ fn of_columns(rows: &[Vec<String>], numbers: &[usize], columns: &[usize]) -> Vec
     let widths = widths(rows);
     let line = |row: &Vec<String>| {
         let cell = |column: &usize| {
-            let (cell, width) = (row.get(*column)?, widths[*column]);
+            let cell = row.get(*column)?;
+            let width = widths[*column];
             Some(if numbers.contains(column) { format!("{cell:>width$}") } else { format!("{cell:<width$}") })
         };
         columns.iter().filter_map(cell).collect::<Vec<_>>().join(GAP).trim_end().to_owned()

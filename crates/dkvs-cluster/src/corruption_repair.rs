@@ -85,8 +85,10 @@ async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
     };
     let asked = peers.others().filter(|server| others.contains(server) || peers.is_up(*server));
     let mut copies: FuturesUnordered<_> = asked.map(&ask).collect();
-    let (mut theirs, mut beyond) = (Record::new(), Record::new());
-    let (mut is_whole_somewhere, mut is_lost_elsewhere) = (false, false);
+    let mut theirs = Record::new();
+    let mut beyond = Record::new();
+    let mut is_whole_somewhere = false;
+    let mut is_lost_elsewhere = false;
     while let Some((server, copy)) = copies.next().await {
         match (copy, others.contains(&server)) {
             (Ok(Copy::Whole(record) | Copy::Incomplete(record)), false) => beyond.merge(&record),

@@ -106,7 +106,8 @@ impl Deadline {
 
     /// Runs `work` until the time is up.
     pub(crate) async fn run<A>(self, lease: &Lease, work: impl Future<Output = A>) -> Option<A> {
-        let (mut work, mut due) = (pin!(work), self.regular);
+        let mut work = pin!(work);
+        let mut due = self.regular;
         loop {
             match timeout_at(due, &mut work).await {
                 Ok(done) => return Some(done),
@@ -116,7 +117,8 @@ impl Deadline {
     }
 
     fn next_step(self) -> Option<Instant> {
-        let (now, limit) = (Instant::now(), self.extension.limit);
+        let now = Instant::now();
+        let limit = self.extension.limit;
         (now < limit).then(|| limit.min(now + OVERTIME_STEP))
     }
 }

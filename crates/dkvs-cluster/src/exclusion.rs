@@ -31,7 +31,8 @@ impl Exclusion {
 
     /// Logs the reason and the remedy.
     pub(crate) fn log(self, name: &ServerName) {
-        let (reason, name) = (self.reason(), name.ring_text());
+        let reason = self.reason();
+        let name = name.ring_text();
         match self {
             Self::EmptyDisk => tracing::warn!(
                 "this server serves nobody: {reason}. It does so by itself while all other servers are up and no other \

@@ -186,7 +186,8 @@ impl Monitor {
             if peers.check().is_err() {
                 return;
             }
-            let (is_blocked, name) = (is_tcp_blocked(peers, server).await, peers.name(server));
+            let is_blocked = is_tcp_blocked(peers, server).await;
+            let name = peers.name(server);
             let blocked = &mut self.published.lock().tcp_blocked;
             blocked.retain(|other| other != name && peers.ring.servers().position(other).is_some());
             blocked.extend(is_blocked.then(|| name.clone()));
@@ -298,8 +299,11 @@ fn listed(servers: &[&ServerName]) -> String {
 
 /// Recovery is logged as a warning, so that the default log level shows both ends of a problem.
 fn log(server: &ServerName, before: HealthState, Health { state, reason, .. }: &Health) {
-    let (health, was, summary) = (state.name(), before.name(), state.summary());
-    let (reason, advice) = (Some(reason.as_str()).filter(|reason| !reason.is_empty()), state.advice());
+    let health = state.name();
+    let was = before.name();
+    let summary = state.summary();
+    let reason = Some(reason.as_str()).filter(|reason| !reason.is_empty());
+    let advice = state.advice();
     if state.is_fault() && *state != HealthState::Left {
         tracing::error!(%server, health, was, reason, advice, "this server {summary}");
     } else if advice.is_some() || before.advice().is_some() {

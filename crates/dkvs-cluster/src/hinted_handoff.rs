@@ -116,11 +116,13 @@ async fn all(
     in_flight_max: &mut usize,
 ) -> Result<Pass, ReplicaError> {
     let mut after = None;
-    let (mut pass, mut has_any) = (Pass::Delivered, false);
+    let mut pass = Pass::Delivered;
+    let mut has_any = false;
     loop {
         let hints = owners.replica.hints_after(target, after.as_ref()).await?;
         let Some((last, _)) = hints.last() else { return Ok(if has_any { pass } else { Pass::Stuck }) };
-        (after, has_any) = (Some(last.clone()), true);
+        after = Some(last.clone());
+        has_any = true;
         let mut hints = hints.into_iter();
         let mut in_flight = FuturesUnordered::new();
         let mut goes_on = true;

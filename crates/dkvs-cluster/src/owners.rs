@@ -139,7 +139,8 @@ impl Owners {
 
     /// Sorts records by the other servers of this datacenter that hold their keys.
     pub(crate) fn near_shares(&self, entries: &[Entry], copies: u16) -> BTreeMap<ServerIndex, Vec<Entry>> {
-        let (peers, mut shares) = (&self.peers, BTreeMap::<_, Vec<_>>::new());
+        let peers = &self.peers;
+        let mut shares = BTreeMap::<_, Vec<_>>::new();
         for entry in entries {
             let holders = peers.ring.all_holders(Partition::of_key(&entry.key), copies).into_iter();
             let near = holders.filter(|&holder| holder != peers.me && !peers.is_far(holder));
@@ -164,7 +165,8 @@ impl Owners {
     /// What this server knows of a key as a stand-in: its hints, and its record if it is an owner in another
     /// datacenter.
     pub(crate) async fn stand_in_record(&self, key: &Bytes) -> Result<Record, ReplicaError> {
-        let (mut record, ring) = (self.replica.fetch_hints(key).await?, &self.peers.ring);
+        let mut record = self.replica.fetch_hints(key).await?;
+        let ring = &self.peers.ring;
         if ring.datacenters().len() > 1 && ring.owns(self.peers.me, key) {
             let own = Some(self.replica.fetch(key).await?.entry()).filter(|own| !own.is_incomplete);
             record.merge(&own.ok_or(ReplicaError::Damaged)?.record);
@@ -282,7 +284,8 @@ impl Owners {
         if entries.len() < PIECE_LEN {
             return merge_all(entries).await;
         }
-        let (mut merged, mut entries) = (nothing(), entries.into_iter());
+        let mut merged = nothing();
+        let mut entries = entries.into_iter();
         while entries.len() > 0 && merged.is_ok() {
             let piece = entries.by_ref().take(PIECE_LEN).collect();
             merged = both(merged, self.replica.pieces.next(merge_all(piece)).await);
@@ -341,7 +344,8 @@ fn nothing() -> Merging {
 }
 
 fn both(first: Merging, second: Merging) -> Merging {
-    let (mut all, merged) = (first?, second?);
+    let mut all = first?;
+    let merged = second?;
     all.missed.extend(merged.missed);
     Ok(Merged { commit: all.commit.max(merged.commit), ..all })
 }

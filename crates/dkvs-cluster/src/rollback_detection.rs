@@ -79,7 +79,8 @@ pub(crate) async fn ask(
 /// Asks the peers for their view and this disk's count. Adopts a newer view, and returns false if the disk was rolled
 /// back. Calls `is_alone` if there is no verdict after [`ALONE_AFTER`].
 pub(crate) async fn is_latest(membership: &Membership, start: Start, is_alone: impl Fn()) -> bool {
-    let (peers, views) = (&membership.owners.peers, &membership.views);
+    let peers = &membership.owners.peers;
+    let views = &membership.views;
     // A full disk may have no id yet. Then it has never taken part in GC.
     let Ok((disk, own)) = views.own_count().await else { return true };
     membership.is_count_frozen.set(start != Start::New);

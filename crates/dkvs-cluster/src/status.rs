@@ -109,7 +109,8 @@ impl Status {
     }
 
     pub(crate) fn monitor(&self) -> Monitor {
-        let (owners, config) = (self.owners.clone(), self.config.clone());
+        let owners = self.owners.clone();
+        let config = self.config.clone();
         Monitor {
             owners,
             config,
@@ -153,9 +154,11 @@ impl Status {
 
     fn status(&self) -> StatusReport {
         let Owners { peers, replica, clock, .. } = &*self.owners;
-        let (totals, [found, _, waiting]) = (replica.totals(), replica.damage());
+        let totals = replica.totals();
+        let [found, _, waiting] = replica.damage();
         let counters = peers.endpoint.counters();
-        let (disk_free, health) = (replica.free_space(), self.monitor().check());
+        let disk_free = replica.free_space();
+        let health = self.monitor().check();
         let is_poisoned = !health.state.takes_writes() && health.state != HealthState::DiskFull;
         StatusReport {
             version: env!("CARGO_PKG_VERSION").into(),

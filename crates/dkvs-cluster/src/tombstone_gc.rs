@@ -96,7 +96,8 @@ pub(crate) async fn run(
     if interval.is_zero() {
         return;
     }
-    let (mut after, mut is_behind) = (None, false);
+    let mut after = None;
+    let mut is_behind = false;
     for count in (0..owners.peers.turns()).cycle() {
         // A round calls every server. So in a large cluster rounds are rarer, and each takes more keys.
         let is_due = is_behind || owners.peers.has_turn(count);
@@ -139,7 +140,8 @@ impl PackedKeys {
     }
 
     fn unpack(self) -> Vec<ReapKey> {
-        let (mut bytes, mut keys) = (self.0, Vec::new());
+        let mut bytes = self.0;
+        let mut keys = Vec::new();
         while bytes.has_remaining() {
             let len = bytes.get_u32() as usize;
             let key = bytes.split_to(len);
@@ -160,7 +162,8 @@ struct Scan {
 impl Scan {
     /// The next batch; empty at the end.
     async fn next(&mut self, owners: &Owners) -> Result<Vec<ReapKey>, StoreError> {
-        let (ring, me) = (&owners.peers.ring, owners.peers.me);
+        let ring = &owners.peers.ring;
+        let me = owners.peers.me;
         let is_first = |partition| ring.owners(partition, 1) == [me];
         let mut batch = Vec::new();
         while !self.is_over && batch.len() < BATCH_KEYS && key_bytes(&batch) < BATCH_BYTES {
@@ -241,7 +244,11 @@ impl Round<'_> {
         let mut batches = pin!(batches.map_ok(fence).try_buffered(self.batches_in_flight()));
         // Every server leads a round, and all those rounds share the watch limit.
         let keys_max = WATCHES_MAX / everybody.len();
-        let (mut fenced, mut len, mut bytes, mut asked_len, mut asked_bytes) = (Vec::new(), 0, 0, 0, 0);
+        let mut fenced = Vec::new();
+        let mut len = 0;
+        let mut bytes = 0;
+        let mut asked_len = 0;
+        let mut asked_bytes = 0;
         while let Some((asked, keys, fenced_at, end)) = batches.try_next().await? {
             if keys.is_empty()
                 && len > 0
@@ -249,10 +256,13 @@ impl Round<'_> {
             {
                 return Ok((fenced, true));
             }
-            (asked_len, asked_bytes, *after) = (asked_len + asked.0, asked_bytes + asked.1, end);
+            asked_len = asked_len + asked.0;
+            asked_bytes = asked_bytes + asked.1;
+            *after = end;
             if !keys.is_empty() {
                 let packed = PackedKeys::new(&keys);
-                (len, bytes) = (len + keys.len(), bytes + packed.0.len());
+                len = len + keys.len();
+                bytes = bytes + packed.0.len();
                 fenced.push((fenced_at, packed));
             }
             if len >= keys_max || bytes >= ROUND_BYTES_MAX {

@@ -45,7 +45,8 @@ enum Overflow {
 
 impl Accesses {
     pub(crate) fn parse(mut words: &[Bytes], may_write: bool) -> Result<Self, ParseError> {
-        let (mut accesses, mut overflow) = (Vec::new(), Overflow::Wrap);
+        let mut accesses = Vec::new();
+        let mut overflow = Overflow::Wrap;
         while let [word, rest @ ..] = words {
             words = match rest {
                 [how, rest @ ..] if is(word, "OVERFLOW") => {
@@ -60,8 +61,8 @@ impl Accesses {
                     rest
                 }
                 [kind, offset, value, rest @ ..] if is(word, "SET") || is(word, "INCRBY") => {
-                    let (field, action) =
-                        (Access::get(kind, offset)?, if is(word, "SET") { Action::Set } else { Action::Add });
+                    let field = Access::get(kind, offset)?;
+                    let action = if is(word, "SET") { Action::Set } else { Action::Add };
                     accesses.push(Access { action: action(number(value)?, overflow), ..field });
                     rest
                 }
@@ -145,7 +146,8 @@ impl Access {
             Overflow::Fail => self.values().contains(&wanted).then_some(wanted)?,
         };
         for (shift, bit) in self.bits().rev().enumerate() {
-            let (byte, mask) = (&mut string[bit / 8], 0x80 >> (bit % 8));
+            let byte = &mut string[bit / 8];
+            let mask = 0x80 >> (bit % 8);
             *byte = if (new >> shift) & 1 == 1 { *byte | mask } else { *byte & !mask };
         }
         Some(if matches!(self.action, Action::Set(..)) { old } else { new })

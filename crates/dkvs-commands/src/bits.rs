@@ -115,7 +115,8 @@ impl Span {
             let size = usize::try_from(offset.unsigned_abs()).unwrap_or(usize::MAX);
             if offset < 0 { len.saturating_sub(size) } else { size.min(len) }
         };
-        let (start, end) = (place(self.first), len.min(place(self.last.unwrap_or(-1)) + 1));
+        let start = place(self.first);
+        let end = len.min(place(self.last.unwrap_or(-1)) + 1);
         if start < end { start * unit..end * unit } else { 0..0 }
     }
 }
@@ -140,7 +141,8 @@ fn find(string: &[u8], bit: bool, span: Span) -> Reply {
 /// For each byte, the offset of its first bit, and ones for those of `bits` that equal `bit`.
 fn masked(string: &[u8], bits: Range<usize>, bit: bool) -> impl Iterator<Item = (usize, u8)> {
     (bits.start / 8..bits.end.div_ceil(8)).map(move |place| {
-        let (first, byte) = (place * 8, if bit { string[place] } else { !string[place] });
+        let first = place * 8;
+        let byte = if bit { string[place] } else { !string[place] };
         let mask =
             (u8::MAX >> bits.start.saturating_sub(first)) & (u8::MAX << (first + 8).saturating_sub(bits.end));
         (first, byte & mask)

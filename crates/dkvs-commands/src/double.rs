@@ -35,7 +35,8 @@ pub fn double_text(number: f64) -> String {
     // The number is `digits * 10^scale`, and its first digit has the weight `10^exponent`.
     let (digits, scale) = grisu::digits(number.abs());
     let exponent = scale + i32::try_from(digits.len()).unwrap_or(0) - 1;
-    let (sign, places) = (if number < 0.0 { "-" } else { "" }, scale.unsigned_abs() as usize);
+    let sign = if number < 0.0 { "-" } else { "" };
+    let places = scale.unsigned_abs() as usize;
     if (0..8).contains(&scale) {
         format!("{sign}{digits}{}", "0".repeat(places))
     } else if scale < 0 && (places < 7 || exponent.abs() < 4) {

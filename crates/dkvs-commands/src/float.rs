@@ -83,7 +83,9 @@ fn print(number: X87DoubleExtended) -> String {
 /// `number / 2^shift`, rounded half to even. `number` is below 2^126, and `shift` is not 0.
 fn shift_rounding(number: u128, shift: u32) -> u128 {
     let shift = shift.min(127);
-    let (quotient, rest, half) = (number >> shift, number & ((1 << shift) - 1), 1 << (shift - 1));
+    let quotient = number >> shift;
+    let rest = number & ((1 << shift) - 1);
+    let half = 1 << (shift - 1);
     quotient + u128::from(rest > half || (rest == half && quotient % 2 == 1))
 }
 
@@ -92,10 +94,12 @@ fn print_integer(significand: u128, mut exponent: u32) -> String {
     // Limbs of 17 digits, the lowest first.
     let mut limbs = vec![significand % DECIMALS_SCALE, significand / DECIMALS_SCALE];
     while exponent > 0 {
-        let (shift, mut carry) = (exponent.min(56), 0);
+        let shift = exponent.min(56);
+        let mut carry = 0;
         for limb in &mut limbs {
             let shifted = (*limb << shift) + carry;
-            (*limb, carry) = (shifted % DECIMALS_SCALE, shifted / DECIMALS_SCALE);
+            *limb = shifted % DECIMALS_SCALE;
+            carry = shifted / DECIMALS_SCALE;
         }
         limbs.push(carry);
         exponent -= shift;

@@ -13,7 +13,8 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 
 /// Like [`matches()`], but takes a step for each byte of the pattern that it reads. `None` when none are left.
 pub fn matches_within(pattern: &[u8], text: &[u8], steps: &mut usize) -> Option<bool> {
-    let (mut rest, mut tail) = (pattern, text);
+    let mut rest = pattern;
+    let mut tail = text;
     let mut last_star: Option<(&[u8], &[u8])> = None;
     while !tail.is_empty() {
         let (is_match, after) = match_one(rest, tail[0]);
@@ -22,10 +23,12 @@ pub fn matches_within(pattern: &[u8], text: &[u8], steps: &mut usize) -> Option<
             last_star = Some((after, tail));
             rest = after;
         } else if is_match {
-            (rest, tail) = (after, &tail[1..]);
+            rest = after;
+            tail = &tail[1..];
         } else {
             let Some((after, from)) = last_star else { return Some(false) };
-            (rest, tail) = (after, &from[1..]);
+            rest = after;
+            tail = &from[1..];
             last_star = Some((after, tail));
         }
     }

@@ -41,8 +41,10 @@ pub(crate) fn digits(number: f64) -> (String, i32) {
     };
     // Everything between `lower` and `upper` reads back as the number.
     let shift = significand.leading_zeros() - 64;
-    let (value, half) = (significand << shift, 1 << (shift - 1));
-    let (lower, upper) = (value - if significand == HIDDEN_BIT { half / 2 } else { half }, value + half);
+    let value = significand << shift;
+    let half = 1 << (shift - 1);
+    let lower = value - if significand == HIDDEN_BIT { half / 2 } else { half };
+    let upper = value + half;
 
     let exponent = exponent - shift.cast_signed();
     let (power, decimal) = power_for(exponent);
@@ -68,21 +70,29 @@ fn power_for(exponent: i32) -> (Wide, i32) {
 /// Cuts `upper` to the fewest digits that stay above `lower`, and moves the last one towards `value`.
 /// All three have `point` bits after the point.
 fn generate(lower: u128, value: u128, upper: u128, point: u32) -> (u128, i32) {
-    let (mut rest, mut slack, mut distance) = (upper, upper - lower, upper - value);
-    let (mut digits, mut scale, mut unit) = (0, 9, 1_000_000_000 << point);
+    let mut rest = upper;
+    let mut slack = upper - lower;
+    let mut distance = upper - value;
+    let mut digits = 0;
+    let mut scale = 9;
+    let mut unit = 1_000_000_000 << point;
     loop {
-        (digits, rest) = (digits * 10 + rest / unit, rest % unit);
+        digits = digits * 10 + rest / unit;
+        rest = rest % unit;
         if rest < slack || (rest == slack && scale >= 0) {
             break;
         } else if scale > 0 {
             unit /= 10;
         } else {
-            (rest, slack, distance) = (rest * 10, slack * 10, distance * 10);
+            rest = rest * 10;
+            slack = slack * 10;
+            distance = distance * 10;
         }
         scale -= 1;
     }
     while rest < distance && slack - rest >= unit && (rest + unit).abs_diff(distance) < distance - rest {
-        (digits, rest) = (digits - 1, rest + unit);
+        digits = digits - 1;
+        rest = rest + unit;
     }
     (digits, scale)
 }

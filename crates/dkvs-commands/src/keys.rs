@@ -60,7 +60,9 @@ impl KeyCommand {
     }
 
     pub(crate) fn run(self, slot: &mut Slot) -> Result<Reply, CommandError> {
-        let (exists, end, now) = (slot.value.is_some(), slot.expires().map(signed), signed(slot.now));
+        let exists = slot.value.is_some();
+        let end = slot.expires().map(signed);
+        let now = signed(slot.now);
         let number = match self {
             Self::Type => return Ok(Reply::Kind(slot.value.as_ref().map(|value| value.kind))),
             Self::Exists => exists.into(),

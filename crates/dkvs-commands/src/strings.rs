@@ -186,7 +186,8 @@ impl StringCommand {
 impl<'a> Options<'a> {
     fn parse(arguments: &'a [Bytes], command: TimedCommand) -> Result<Self, ParseError> {
         let is_set = command == TimedCommand::Set;
-        let (mut read, mut words) = (Self::default(), arguments.iter());
+        let mut read = Self::default();
+        let mut words = arguments.iter();
         while let Some(word) = words.next() {
             // An option may be repeated, but not contradicted.
             let is_contradicted = match () {
@@ -281,7 +282,8 @@ fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
     let len = i64::try_from(value.len()).unwrap_or(i64::MAX);
     let place = |place: i64| if place < 0 { place.saturating_add(len).max(0) } else { place };
     let is_reversed = start < 0 && end < 0 && start > end;
-    let (from, to) = (place(start), place(end).min(len - 1));
+    let from = place(start);
+    let to = place(end).min(len - 1);
     match (usize::try_from(from), usize::try_from(to)) {
         (Ok(from), Ok(to)) if from <= to && !is_reversed => {
             let part = value.slice(from..=to);

@@ -126,7 +126,8 @@ impl Watches {
     /// `message_life` comes from [`message_life`], and `given` has the keys of the server's initial pairs.
     #[must_use]
     pub fn new(message_life: Duration, given: BTreeSet<Bytes>) -> Self {
-        let (under_way, rounds) = (BTreeMap::new(), BTreeMap::new());
+        let under_way = BTreeMap::new();
+        let rounds = BTreeMap::new();
         Self {
             message_life,
             given,

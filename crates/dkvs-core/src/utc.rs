@@ -12,14 +12,17 @@ const EPOCH_DAYS: u64 = 719_468;
 pub fn format(time: WallMs) -> String {
     let s = time / 1_000;
     let days = s / 86_400 + EPOCH_DAYS;
-    let (era, day) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let day = days % 146_097;
     let year_of_era = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month_from_march = (5 * day + 2) / 153;
     let day = day - (153 * month_from_march + 2) / 5 + 1;
     let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
     let year = era * 400 + year_of_era + u64::from(month <= 2);
-    let (h, m, s) = (s / 3_600 % 24, s / 60 % 60, s % 60);
+    let h = s / 3_600 % 24;
+    let m = s / 60 % 60;
+    let s = s % 60;
     format!("{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}Z")
 }
 

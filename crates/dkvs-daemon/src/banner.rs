@@ -43,7 +43,9 @@ impl Banner {
     /// Prints the banner and logs each server. A closed stdout is not an error.
     pub(crate) fn print(&self) {
         for row in &self.servers {
-            let (name, listen, start) = (&row.name, row.listen, row.start);
+            let name = &row.name;
+            let listen = row.listen;
+            let start = row.start;
             let data_dir = row.data_dir.as_ref().map(|path| path.display().to_string());
             tracing::info!(%name, %listen, data_dir, ?start, "serving");
         }
@@ -98,7 +100,9 @@ impl Display for Banner {
         for row in &self.servers {
             writeln!(f, "  {:width$}  {}", row.to_string(), row.data())?;
         }
-        let (n, r, w) = (self.quorum.n(), self.quorum.r(), self.quorum.w());
+        let n = self.quorum.n();
+        let r = self.quorum.r();
+        let w = self.quorum.w();
         writeln!(f)?;
         writeln!(f, "  data    {}", self.promise())?;
         let has_datacenters = self.servers.iter().any(|row| row.datacenter.is_some());
@@ -137,7 +141,8 @@ impl Display for Banner {
 /// Shows the server's name, and its address if that differs.
 impl Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, listen) = (self.name.to_string(), self.listen.to_string());
+        let name = self.name.to_string();
+        let listen = self.listen.to_string();
         self.datacenter.iter().try_for_each(|datacenter| write!(f, "{datacenter}  "))?;
         f.write_str(&name)?;
         if name != listen { write!(f, " (listening on {listen})") } else { Ok(()) }

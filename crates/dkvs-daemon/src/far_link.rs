@@ -51,14 +51,16 @@ impl FarLink {
 
     /// The banner's line.
     pub(crate) fn hint() -> String {
-        let (ms, process) = (ROUND_TRIP.as_millis(), std::process::id());
+        let ms = ROUND_TRIP.as_millis();
+        let process = std::process::id();
         format!("link    {ms} ms round trip; cut it: kill -USR1 {process}; restore it: kill -USR2 {process}")
     }
 }
 
 fn open(servers: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
     let (switch, is_whole) = watch::channel(true);
-    let (mut cut, mut restore) = (signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?);
+    let mut cut = signal(SignalKind::user_defined1())?;
+    let mut restore = signal(SignalKind::user_defined2())?;
     tokio::spawn(async move {
         loop {
             let is_whole = tokio::select! {
@@ -100,7 +102,8 @@ impl Proxy {
 
     fn send_late(&self, port: &Arc<Port>, to: SocketAddr, datagram: &[u8]) {
         if *self.is_whole.borrow() && !datagram.is_empty() {
-            let (port, datagram) = (port.clone(), datagram.to_vec());
+            let port = port.clone();
+            let datagram = datagram.to_vec();
             tokio::spawn(async move {
                 sleep(ROUND_TRIP / 2).await;
                 port.send(to, &datagram, datagram.len())

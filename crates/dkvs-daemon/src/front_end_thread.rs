@@ -14,7 +14,8 @@ pub(crate) struct FrontEndThread {
 
 impl FrontEndThread {
     pub(crate) async fn start(name: &str) -> io::Result<Self> {
-        let ((stop, stopped), (ready, is_ready)) = (oneshot::channel(), oneshot::channel());
+        let (stop, stopped) = oneshot::channel();
+        let (ready, is_ready) = oneshot::channel();
         let run = move || match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
                 drop(ready.send(Ok(runtime.handle().clone())));

@@ -158,7 +158,9 @@ impl Setup {
     }
 
     fn hint(&self, protocol: Protocol, address: SocketAddr) -> String {
-        let (ip, port, is_encrypted) = (address.ip(), address.port(), self.tls.is_some());
+        let ip = address.ip();
+        let port = address.port();
+        let is_encrypted = self.tls.is_some();
         match protocol {
             Protocol::Redis => {
                 let (scheme, tls) =
@@ -279,8 +281,10 @@ impl FrontEnd {
         thread_count: usize,
         setup: Setup,
     ) -> anyhow::Result<Self> {
-        let (hint, stop) = (setup.hint(protocol, listener.local_addr()?), CancellationToken::new());
-        let (mut threads, mut clients) = (Vec::new(), Vec::new());
+        let hint = setup.hint(protocol, listener.local_addr()?);
+        let stop = CancellationToken::new();
+        let mut threads = Vec::new();
+        let mut clients = Vec::new();
         for _ in 0..thread_count {
             let thread = FrontEndThread::start(protocol.name()).await?;
             clients.push((thread.runtime.clone(), thread.runtime.spawn(setup.clone().client()).await??));

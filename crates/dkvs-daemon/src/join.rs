@@ -64,7 +64,8 @@ pub(crate) async fn join(
         if new.is_empty() {
             return Ok((0, view));
         }
-        let (mut goal, zone) = (present.clone(), settings.zone.as_ref());
+        let mut goal = present.clone();
+        let zone = settings.zone.as_ref();
         check_datacenter(&present, zone).with_context(refused)?;
         for name in &new {
             goal = if settings.config.servers_per_machine > 1 {

@@ -51,7 +51,9 @@ pub(crate) async fn start(
     plan: &LocalPlan,
     sites: &[Settings],
 ) -> anyhow::Result<(Vec<Running>, Banner, Option<FarLink>)> {
-    let (ports, settings, site_len) = (bind(plan)?, &sites[0], usize::from(plan.servers) / sites.len());
+    let ports = bind(plan)?;
+    let settings = &sites[0];
+    let site_len = usize::from(plan.servers) / sites.len();
     let datacenter = |place: usize| plan.has_datacenters.then(|| DATACENTERS[place / site_len]);
     let addresses: Vec<SocketAddr> = ports.iter().map(Bound::local_addr).collect();
     let zoned = |(place, &address)| {
@@ -97,7 +99,8 @@ pub(crate) async fn start(
         }
         if place % site_len > 0 {
             // The servers share one Redis front end, which must get each message once, and be counted once.
-            (config.refused_commands, config.front_end) = (Arc::new(Vec::new), None);
+            config.refused_commands = Arc::new(Vec::new);
+            config.front_end = None;
         }
         let server = Running::start(port, data, Vec::new(), config).await?;
         rows.push(Row {

@@ -61,7 +61,8 @@ async fn settings_of(machine: &Settings, name: &ServerName, number: u16) -> anyh
     let config = &mut settings.config;
     let count = config.servers_per_machine;
     if let Some(root) = &mut config.data_dir {
-        let (own, shown) = (root.join(directory_name(name)), root.display());
+        let own = root.join(directory_name(name));
+        let shown = root.display();
         ensure!(
             count == 1 || !root.join(OWNER_FILE).exists(),
             "{shown} is the data directory of one server, and servers_per_machine is {count}: set it to 1, or move \

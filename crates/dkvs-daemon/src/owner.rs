@@ -14,7 +14,8 @@ pub(crate) fn create_files_as_owner_of(directory: &Path) {
     use rustix::thread::{capabilities, set_capabilities, set_thread_res_gid, set_thread_res_uid};
 
     let Ok(found) = rustix::fs::stat(directory) else { return };
-    let (user, group) = (Uid::from_raw(found.st_uid), Gid::from_raw(found.st_gid));
+    let user = Uid::from_raw(found.st_uid);
+    let group = Gid::from_raw(found.st_gid);
     if !geteuid().is_root() || user.is_root() {
         return;
     }

@@ -64,7 +64,8 @@ impl Reload {
         let (Some((secrets, revoked)), Some(path)) = (accepted(&config)?, &config.cluster_key) else {
             return Ok(false);
         };
-        let (keys, numbers) = (self.settings.keys(), secrets.numbers().collect::<Vec<_>>());
+        let keys = self.settings.keys();
+        let numbers = secrets.numbers().collect::<Vec<_>>();
         keys.replace(secrets, revoked.clone());
         tracing::warn!(
             path = %path.display(),

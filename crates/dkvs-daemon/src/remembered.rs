@@ -76,10 +76,12 @@ pub(crate) fn difference(before: &ServerList, now: &ServerList) -> Option<String
             return Some(format!("the COUNT of {name} is {nodes} and was {nodes_before}"));
         }
         let or_none = |zone: &Option<Zone>| zone.as_ref().map_or("none".to_owned(), Zone::to_string);
-        let (is, was) = (or_none(zone), or_none(zone_before));
+        let is = or_none(zone);
+        let was = or_none(zone_before);
         (zone != zone_before).then(|| format!("the ZONE of {name} is {is} and was {was}"))
     });
-    let (added, removed) = (missing_in(now, before), missing_in(before, now));
+    let added = missing_in(now, before);
+    let removed = missing_in(before, now);
     let is_alone = before.len() == 1 && now.len() == 1;
     // One server owns all keys, whatever its COUNT and ZONE are.
     let changed = if is_alone { None } else { listed(changed) };

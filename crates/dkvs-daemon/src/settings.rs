@@ -170,7 +170,8 @@ impl Settings {
 
     /// The default quorum under `view`. Falls back to majorities if the configured R or W no longer fit N.
     pub(crate) fn quorum_in(&self, view: &View) -> anyhow::Result<Quorum> {
-        let (copies, Config { n, r, w, .. }) = (view.goal().copies, &self.config);
+        let copies = view.goal().copies;
+        let Config { n, r, w, .. } = &self.config;
         if n.is_some_and(|n| n != copies) {
             tracing::warn!(
                 copies,
@@ -192,8 +193,9 @@ impl Settings {
         let Config { n, r, w, .. } = self.config;
         // Messages show an absolute path, because operators may not know the working directory.
         let data_dir = data_dir.map(|path| std::path::absolute(path).unwrap_or(path.clone()));
-        let (tls, redis_metrics, inbox) =
-            (self.tls.clone(), self.redis_metrics.clone(), self.redis_inbox.clone());
+        let tls = self.tls.clone();
+        let redis_metrics = self.redis_metrics.clone();
+        let inbox = self.redis_inbox.clone();
         Ok(ServerConfig {
             quorum: Quorum::with_defaults(Layout::new(ring.servers().clone()).copies_max(), n, r, w)
                 .map_err(|error| anyhow!("the default quorum is impossible: {error}"))?,
@@ -274,7 +276,8 @@ fn check_host(name: &str) -> anyhow::Result<()> {
 }
 
 fn within<T: PartialOrd + Display>(name: &str, value: T, allowed: RangeInclusive<T>) -> anyhow::Result<()> {
-    let (min, max) = (allowed.start(), allowed.end());
+    let min = allowed.start();
+    let max = allowed.end();
     ensure!(allowed.contains(&value), "{name} is {value}; it must be from {min} to {max}");
     Ok(())
 }

@@ -69,7 +69,8 @@ pub(crate) async fn start(
         if !data_dir.as_ref().is_some_and(|path| path.is_dir()) {
             return Err(unlisted);
         }
-        (ring, source) = (alone(&name)?, Source::Unlisted(unlisted.to_string()));
+        ring = alone(&name)?;
+        source = Source::Unlisted(unlisted.to_string());
     }
     let me = find(&name, &ring, &source)?;
     check_values(&plan.pairs, config.value_len_max)?;
@@ -139,7 +140,8 @@ pub(crate) async fn start(
     server_config.is_joining = seeds.is_some() && ring.servers().len() == 1;
     if machine.first() != Some(&name) {
         // The servers share one Redis front end, which must get each message once, and be counted once.
-        (server_config.refused_commands, server_config.front_end) = (Arc::new(Vec::new), None);
+        server_config.refused_commands = Arc::new(Vec::new);
+        server_config.front_end = None;
     }
     let banner = Banner {
         what: format!("server {name}, {source}"),
@@ -200,7 +202,8 @@ impl std::fmt::Display for Source {
             Self::Alone => write!(f, "alone on its ring (there is no {RING_FILE_DEFAULT} here)"),
             Self::Joining | Self::Unlisted(_) => write!(f, "alone on its ring"),
             Self::Data(view) => {
-                let (epoch, servers) = (view.epoch, view.goal().servers.len());
+                let epoch = view.epoch;
+                let servers = view.goal().servers.len();
                 write!(f, "in a cluster of {servers} since epoch {epoch}")
             }
         }

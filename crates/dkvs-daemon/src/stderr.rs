@@ -64,7 +64,8 @@ pub(crate) fn flush() {
 
 /// Writes the process's final message after the queued lines, even if the queue is full.
 pub(crate) fn last_line(text: &str) {
-    let (line, mut queue) = (format!("{text}\n").into_bytes(), queue());
+    let line = format!("{text}\n").into_bytes();
+    let mut queue = queue();
     if queue.moved_at.is_some() {
         queue.push(line);
     } else {
@@ -87,7 +88,8 @@ fn write_lines() {
             tracing::warn!(lines, "log lines were dropped, because stderr was not read in time");
         }
         let mut queue = queue();
-        (queue.len, queue.moved_at) = (queue.len - line.len(), Some(Instant::now()));
+        queue.len = queue.len - line.len();
+        queue.moved_at = Some(Instant::now());
         if queue.len == 0 {
             DRAINED.notify_all();
         }

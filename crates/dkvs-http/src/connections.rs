@@ -151,7 +151,8 @@ async fn requests(
 ) -> Option<Body> {
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX).max_buf_size(HEAD_LEN_MAX);
-    let (router, endless) = (TowerToHyperService::new(router), Mutex::new(None));
+    let router = TowerToHyperService::new(router);
+    let endless = Mutex::new(None);
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(caller);
         request.extensions_mut().insert(progress.clone());

@@ -36,7 +36,8 @@ pub(crate) async fn send<F: Future<Output = ()>>(
     body: Body,
     stalled: impl Fn() -> F,
 ) -> io::Result<()> {
-    let (mut parts, mut ignored) = (body.into_data_stream(), [0; 64]);
+    let mut parts = body.into_data_stream();
+    let mut ignored = [0; 64];
     loop {
         let part = tokio::select! {
             part = parts.next() => part,

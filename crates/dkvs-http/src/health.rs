@@ -86,7 +86,8 @@ fn require(name: &ServerName, server: &dyn Source, passes: fn(HealthState) -> bo
 
 /// Checks that every key has a quorum. Other datacenters do not count: one that is cut off keeps its clients.
 fn has_quorum(front_end: &FrontEnd, status: &Status) -> Result<(), String> {
-    let (client, ring) = (front_end.client.in_scope(Scope::Local), front_end.client.ring());
+    let client = front_end.client.in_scope(Scope::Local);
+    let ring = front_end.client.ring();
     let quorum = client.quorum(None, None, None).map_err(|error| error.to_string())?;
     let home = client.datacenter().and_then(|name| ring.datacenter_named(&name));
     let is_near = |server: &ServerIndex| ring.datacenter_of(*server) == home;
@@ -98,7 +99,8 @@ fn has_quorum(front_end: &FrontEnd, status: &Status) -> Result<(), String> {
     if missing + quorum.r().max(quorum.w()) <= quorum.n() {
         return Ok(());
     }
-    let (down, servers) = (down.len(), ring.servers().indices().filter(is_near).count());
+    let down = down.len();
+    let servers = ring.servers().indices().filter(is_near).count();
     Err(format!("{down} of {servers} servers are down, so some keys have no quorum: start them"))
 }
 

@@ -100,7 +100,8 @@ fn ring_json(client: &Client) -> String {
     }
     let part = |count| (f64::from(count) / PARTITIONS * 1e4).round() / 1e4;
     let server = |(entry, (first, all)): (&dkvs::servers::ServerEntry, &(u32, u32))| {
-        let (name, nodes) = (entry.name.to_string(), entry.nodes);
+        let name = entry.name.to_string();
+        let nodes = entry.nodes;
         json!({ "server": name, "nodes": nodes, "share": part(*first), "owned": part(*all) })
     };
     let servers: Vec<Value> = ring.servers().iter().zip(&counts).map(server).collect();

@@ -15,7 +15,8 @@ const HTML: &str = include_str!("page.html");
 
 /// The page's Content Security Policy.
 pub(crate) fn policy() -> String {
-    let (script, style) = (hash("script"), hash("style"));
+    let script = hash("script");
+    let style = hash("style");
     format!(
         "default-src 'none'; script-src '{script}'; style-src '{style}'; img-src data:; connect-src 'self'; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -24,7 +25,8 @@ pub(crate) fn policy() -> String {
 
 /// The CSP hash of the page's only `element`. The browser rejects any other script or style.
 fn hash(element: &str) -> String {
-    let (start, end) = (format!("<{element}>"), format!("</{element}>"));
+    let start = format!("<{element}>");
+    let end = format!("</{element}>");
     let inside =
         HTML.split_once(&start).and_then(|(_, rest)| rest.split_once(&end)).map(|(inside, _)| inside);
     format!("sha256-{}", BASE64_STANDARD.encode(Sha256::digest(inside.unwrap_or_default())))

@@ -205,7 +205,8 @@ pub(crate) async fn put(
 ) -> Response {
     let answer = async {
         let (head, body) = request.into_parts();
-        let (writing, ttl) = (Writing::parse(&front_end, &head)?, request::ttl(settings(query)?.ttl)?);
+        let writing = Writing::parse(&front_end, &head)?;
+        let ttl = request::ttl(settings(query)?.ttl)?;
         let (len_max, limit) = (front_end.value_len_max, "value_len_max").min((VALUE_LEN_MAX, "a register"));
         let (value, _permit) = request::value(body, &front_end.memory, len_max, limit).await?;
         let changed = writing.send(writing.register.set(value), ttl).await?;
@@ -222,7 +223,8 @@ pub(crate) async fn post(
 ) -> Response {
     let answer = async {
         let (head, body) = request.into_parts();
-        let (writing, Adding { add, ttl }) = (Writing::parse(&front_end, &head)?, settings(query)?);
+        let writing = Writing::parse(&front_end, &head)?;
+        let Adding { add, ttl } = settings(query)?;
         check_empty(body).await?;
         let changed = writing.send(writing.register.add(add), request::ttl(ttl)?).await?;
         Ok(done(changed.result.to_string(), changed.version))
@@ -236,7 +238,8 @@ pub(crate) async fn delete(
     head: Parts,
 ) -> Response {
     let answer = async {
-        let (writing, NoSettings {}) = (Writing::parse(&front_end, &head)?, settings(query)?);
+        let writing = Writing::parse(&front_end, &head)?;
+        let NoSettings {} = settings(query)?;
         let had_value = writing.send(writing.register.delete(), None).await?.result;
         if had_value {
             Ok((Outcome::Ok, StatusCode::NO_CONTENT.into_response()))

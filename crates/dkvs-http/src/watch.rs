@@ -112,7 +112,8 @@ pub(crate) async fn long_poll<T: Event>(
     states: Watch<T>,
     time: Duration,
 ) -> Result<T, Early> {
-    let (mut waiter, start) = (Waiter::new(front_end, head, states)?, Instant::now());
+    let mut waiter = Waiter::new(front_end, head, states)?;
+    let start = Instant::now();
     while let Some(left) = time.checked_sub(start.elapsed()).filter(|left| !left.is_zero()) {
         if let Some(state) = waiter.next(left.min(HEARTBEAT)).await.before_status()? {
             return Ok(state);

@@ -62,7 +62,8 @@ impl ScriptCache {
 impl Generations {
     fn insert(&mut self, script: Arc<Script>) {
         if self.young_len >= GENERATION_LEN {
-            (self.old, self.young_len) = (std::mem::take(&mut self.young), 0);
+            self.old = std::mem::take(&mut self.young);
+            self.young_len = 0;
         }
         self.young_len += ENTRY_LEN + script.source_len();
         self.young.insert(script.sha().into(), script);

@@ -16,7 +16,8 @@ const STOCK_GLOBALS: &str = "_VERSION assert coroutine error getmetatable ipairs
 
 /// Builds the globals. Returns the table behind `_G`.
 pub(crate) fn build(lua: &Lua, state: &Rc<NativeState>) -> mlua::Result<Table> {
-    let (stock, globals) = (lua.globals(), lua.create_table()?);
+    let stock = lua.globals();
+    let globals = lua.create_table()?;
     for name in STOCK_GLOBALS.split(' ') {
         globals.raw_set(name, stock.raw_get::<Value>(name)?)?;
     }

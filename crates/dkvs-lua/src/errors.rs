@@ -84,7 +84,8 @@ impl Frame {
     /// `None` for a native function.
     fn at(lua: &Lua, level: usize) -> Option<Self> {
         lua.inspect_stack(level, |frame| {
-            let (line, source) = (frame.current_line()?, frame.source());
+            let line = frame.current_line()?;
+            let source = frame.source();
             Some(Self { source: source.source?.into(), short_source: source.short_src?.into(), line })
         })?
     }

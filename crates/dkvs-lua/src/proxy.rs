@@ -40,7 +40,8 @@ impl<'a> Protector<'a> {
     }
 
     pub(crate) fn proxy(&self, contents: &Table) -> mlua::Result<Table> {
-        let (proxy, metatable) = (self.lua.create_table()?, self.lua.create_table()?);
+        let proxy = self.lua.create_table()?;
+        let metatable = self.lua.create_table()?;
         metatable.raw_set("__index", contents)?;
         metatable.raw_set("__newindex", &self.refuse)?;
         metatable.raw_set("__metatable", false)?;

@@ -221,7 +221,8 @@ impl Requests {
         let report = |(operation, tally): (Operation, &Tally)| {
             let [ok, not_found, unknown, unavailable, refused] =
                 tally.outcomes.each_ref().map(|count| count.load(Ordering::Relaxed));
-            let (total_us, times) = (tally.times_us.sum(), tally.times_us.counts());
+            let total_us = tally.times_us.sum();
+            let times = tally.times_us.counts();
             RequestsReport { operation, ok, not_found, unknown, unavailable, refused, total_us, times }
         };
         let reports = Operation::ALL.into_iter().zip(&self.tallies).map(report);

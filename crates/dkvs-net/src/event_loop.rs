@@ -101,7 +101,9 @@ impl Shared {
     ) {
         let _closing = Closing(self);
         let mut timer = pin!(sleep_until(Instant::now() + TIMER_INTERVAL));
-        let (mut waited, mut has_work, mut was_idle) = (Instant::now(), false, false);
+        let mut waited = Instant::now();
+        let mut has_work = false;
+        let mut was_idle = false;
         loop {
             // A lone exchange, such as a ping, need not wake the thread again. A busy port keeps its timer, since
             // arming one costs a system call.
@@ -147,7 +149,8 @@ impl Shared {
     /// Waits for a datagram, a message to send, the port to close or, if calls are in flight, `timer`. Returns whether
     /// it had to wait.
     async fn something_to_do(&self, mut timer: Pin<&mut Sleep>) -> bool {
-        let (mut readable, mut has_waited) = (pin!(self.socket.readable()), false);
+        let mut readable = pin!(self.socket.readable());
+        let mut has_waited = false;
         std::future::poll_fn(|cx| {
             let ready = self.poll_work(cx, readable.as_mut(), timer.as_mut());
             has_waited |= ready.is_pending();

@@ -53,7 +53,8 @@ impl Scripted {
     /// A process with this session. It can call and be called.
     #[must_use]
     pub fn new(keys: Keys, session: u64) -> Self {
-        let (clock, random) = (ExpiryClock::new(session << 32), StdRng::seed_from_u64(session));
+        let clock = ExpiryClock::new(session << 32);
+        let random = StdRng::seed_from_u64(session);
         Self(Channels::new(keys, session, Some(clock), random, Instant::now()))
     }
 

@@ -84,7 +84,8 @@ pub fn has_expiry(bytes: &[u8]) -> bool {
     let mut reader = Reader(bytes);
     let mut skip_siblings = || {
         reader.u8()?;
-        let (entries, siblings) = (reader.u16()?, reader.u16()?);
+        let entries = reader.u16()?;
+        let siblings = reader.u16()?;
         reader.bytes(usize::from(entries) * DOT_LEN)?;
         for _ in 0..siblings {
             reader.bytes(DOT_LEN + 3 * size_of::<u64>())?;

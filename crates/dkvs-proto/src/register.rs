@@ -66,12 +66,16 @@ impl Head {
     #[must_use]
     pub fn trusted(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
-        let (_layout, flags, kind) = (reader.u8()?, reader.u8()?, reader.u8()?);
+        let _layout = reader.u8()?;
+        let flags = reader.u8()?;
+        let kind = reader.u8()?;
         let round = Round { number: reader.u64()?, random: reader.u64()? };
         let ballot = Ballot { round, step: reader.u64()? };
-        let (version, time, expires) = (reader.u64()?, reader.u64()?, reader.u64()?);
-        let (kind, expires) =
-            ((flags & HAS_VALUE != 0).then_some(Kind(kind)), (flags & EXPIRES != 0).then_some(expires));
+        let version = reader.u64()?;
+        let time = reader.u64()?;
+        let expires = reader.u64()?;
+        let kind = (flags & HAS_VALUE != 0).then_some(Kind(kind));
+        let expires = (flags & EXPIRES != 0).then_some(expires);
         let is_known = matches!(flags, 0 | HAS_VALUE | IS_CORRUPT) || flags == HAS_VALUE | EXPIRES;
         is_known.then_some(Self { ballot, version, time, kind, expires, is_damaged: flags == IS_CORRUPT })
     }
@@ -156,9 +160,11 @@ impl Accepted {
     /// Decodes the whole state.
     #[must_use]
     pub fn state(&self) -> State {
-        let (Head { version, time, .. }, mut reader) = (self.head(), Reader(self.body()));
+        let Head { version, time, .. } = self.head();
+        let mut reader = Reader(self.body());
         let mut decode = || {
-            let (forgotten, timekeeper) = (reader.u64()?, reader.u64()?);
+            let forgotten = reader.u64()?;
+            let timekeeper = reader.u64()?;
             let changes = (0..reader.u8()?).map(|_| read_change(&mut reader)).collect::<Option<_>>()?;
             Some(State { value: self.value(), version, time, timekeeper, changes, forgotten })
         };
@@ -198,7 +204,10 @@ fn value_in(body: &[u8]) -> Option<&[u8]> {
 
 fn read_change(reader: &mut Reader<'_>) -> Option<Change> {
     let op = OpId { client: reader.u64()?, sequence: reader.u64()? };
-    let (acknowledged, time, version, len) = (reader.u64()?, reader.u64()?, reader.u64()?, reader.u8()?);
+    let acknowledged = reader.u64()?;
+    let time = reader.u64()?;
+    let version = reader.u64()?;
+    let len = reader.u8()?;
     let reply = smallvec::SmallVec::from_slice(reader.bytes(len.into())?);
     Some(Change { op, acknowledged, time, answer: Answer { version, reply } })
 }

@@ -188,7 +188,8 @@ impl Client {
             name, library, library_version, command, db, version, request_len, queued, changed, ..
         } = &*about;
         let Self { id, address, local, since, .. } = self;
-        let (age, idle) = (since.elapsed().as_secs(), changed.elapsed().as_secs());
+        let age = since.elapsed().as_secs();
+        let idle = changed.elapsed().as_secs();
         let [sub, psub, ssub] = about.subscriptions;
         let flags = if about.is_subscriber() { "P" } else { "N" };
         let (flags, multi) = queued.map_or((flags, "-1".into()), |queued| ("x", queued.to_string()));

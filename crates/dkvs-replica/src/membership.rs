@@ -236,7 +236,9 @@ impl<T: Store> Views<T> {
         self.replica.done(commit).await?;
         let state = &mut *self.state.borrow_mut();
         if view.epoch > state.view.epoch {
-            (state.view, state.votes, state.accepted_ring) = (Rc::new(view), Votes::default(), None);
+            state.view = Rc::new(view);
+            state.votes = Votes::default();
+            state.accepted_ring = None;
             self.news.notify_one();
         }
         Ok(())

@@ -151,7 +151,8 @@ fn stage_hint(batch: &mut Batch, Pair { place, first, second }: Pair) {
         let mut both = hint.record.clone();
         both.merge(&older.record);
         if both.fits() {
-            (hint.record, hint.durability) = (both, hint.durability.max(older.durability));
+            hint.record = both;
+            hint.durability = hint.durability.max(older.durability);
         }
         hint
     };
@@ -171,7 +172,8 @@ fn pairs(
     first: impl Iterator<Item = Read>,
     second: impl Iterator<Item = Read>,
 ) -> impl Iterator<Item = Result<Pair, StoreError>> {
-    let (mut first, mut second) = (first.peekable(), second.peekable());
+    let mut first = first.peekable();
+    let mut second = second.peekable();
     std::iter::from_fn(move || {
         let order = match (first.peek(), second.peek()) {
             (Some(Err(error)), _) | (_, Some(Err(error))) => return Some(Err(error.clone())),

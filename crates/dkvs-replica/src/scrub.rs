@@ -191,7 +191,8 @@ async fn look<T: Store>(
 ) -> Result<Looked, StoreError> {
     let mut tries = 1;
     loop {
-        let (after, long_ago) = (after.map(Vec::from), clock.long_ago());
+        let after = after.map(Vec::from);
+        let long_ago = clock.long_ago();
         let looked =
             replica.read(move |contents| Looked::at(contents, keyspace, after.as_deref(), long_ago)).await;
         if looked.is_ok() || tries == TRIES_MAX {

@@ -8,7 +8,8 @@ use bytes::{Bytes, BytesMut};
 /// must end its word. Like in Redis, a zero byte ends the line.
 pub(crate) fn words(line: &[u8]) -> Option<Vec<Bytes>> {
     let end = line.iter().position(|byte| *byte == 0).unwrap_or(line.len());
-    let (mut rest, mut words) = (&line[..end], Vec::new());
+    let mut rest = &line[..end];
+    let mut words = Vec::new();
     loop {
         while let [first, after @ ..] = rest
             && is_space(*first)

@@ -55,7 +55,8 @@ impl DiskContents {
         });
         let on_disk = reader.after(keyspace, after).map(|entry| entry.map(|(key, value)| (key, Some(value))));
         let on_disk: Layer<'_, Value> = Box::new(on_disk);
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         // Do not read beyond the limit: the next entry may be corrupt.
         for entry in merge(in_memory.chain([on_disk]).collect()).take(limit.entries_max) {
             let (key, value) = entry?;

@@ -346,7 +346,8 @@ impl DataDir {
 
     /// Puts a committed new store in its place, if there is one.
     fn finish_swap(&self) -> Result<(), DataDirError> {
-        let (staging, store) = (self.path.join(STAGING), self.store_path());
+        let staging = self.path.join(STAGING);
+        let store = self.store_path();
         let swap = || {
             if !disk_store::has_manifest(&staging)? || disk_store::has_manifest(&store)? {
                 return Ok(());

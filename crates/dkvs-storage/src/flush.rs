@@ -40,7 +40,8 @@ pub(crate) struct Flusher<'a> {
 impl Flusher<'_> {
     /// Runs until the follower has ended. Segments that could not be flushed stay for the next start.
     pub(crate) fn run(mut self, segments: &mpsc::Receiver<Full>) {
-        let (mut wait, mut has_given_up) = (RETRY_PAUSE, false);
+        let mut wait = RETRY_PAUSE;
+        let mut has_given_up = false;
         loop {
             match segments.recv_timeout(wait) {
                 // Segments are flushed in their order, or not at all.
@@ -55,7 +56,8 @@ impl Flusher<'_> {
 
     /// Returns `false` if the store has failed, or closes while the flush has to wait.
     fn flush(&mut self, Full { segment, memtable, early_reads, flushed }: Full) -> bool {
-        let (condition, len) = (self.condition, segment.len());
+        let condition = self.condition;
+        let len = segment.len();
         condition.backpressure.flush_begins(len);
         while !self.may_flush(&segment) && condition.check().is_ok() {
             thread::sleep(POLL);

@@ -34,7 +34,8 @@ pub(crate) struct Throttle {
 impl Throttle {
     /// Also returns the work of the thread. It ends when all clones are dropped.
     pub(crate) fn new(condition: Arc<Condition>) -> (Self, impl FnOnce() + Send) {
-        let ((queue, answers), held) = (mpsc::channel(), Arc::default());
+        let (queue, answers) = mpsc::channel();
+        let held = Arc::default();
         let throttle = Self { condition: Arc::clone(&condition), queue, held: Arc::clone(&held) };
         (throttle, move || run(&answers, &held, &condition))
     }
@@ -53,7 +54,9 @@ impl Throttle {
 
 fn run(answers: &mpsc::Receiver<Held>, count: &AtomicUsize, condition: &Condition) {
     while let Ok(first) = answers.recv() {
-        let (since, mut len, mut held) = (Instant::now(), first.0.len, vec![first]);
+        let since = Instant::now();
+        let mut len = first.0.len;
+        let mut held = vec![first];
         while since.elapsed() < condition.backpressure.delay(len) && condition.check().is_ok() {
             match answers.recv_timeout(POLL) {
                 Ok(next) => {

@@ -123,7 +123,8 @@ impl Writer {
         if self.segment.len() >= self.segment_len_max {
             self.roll();
         }
-        let (start, len) = (self.segment.len(), batch.byte_len());
+        let start = self.segment.len();
+        let len = batch.byte_len();
         Arc::clone(&self.condition).guarded("a commit", || self.append(&batch))?;
         let end = self.segment.len();
         if durability == Durability::Fsync
@@ -198,7 +199,8 @@ impl Writer {
         if self.first_commit.is_none() {
             return;
         }
-        let (dir, first) = (&self.dir, self.segment.next());
+        let dir = &self.dir;
+        let first = self.segment.next();
         let create =
             || Segment::create(dir, first).map_err(|e| StoreError::io("create a file in", &dir.path, e));
         let created = self.condition.attempt_for_wal("a new log file", &mut self.is_told, create);
@@ -210,7 +212,9 @@ impl Writer {
         let _ = self.syncs.send(Sync::Next(Arc::clone(&segment)));
         let next = Step::Next { segment: Arc::clone(&segment), flushed: self.readings.clone() };
         self.waiting.push_back((self.begun, next));
-        (self.segment, self.first_commit, self.preallocated) = (segment, None, 0);
+        self.segment = segment;
+        self.first_commit = None;
+        self.preallocated = 0;
     }
 
     /// The caller of a commit knows that it is done: readers see it from now on.

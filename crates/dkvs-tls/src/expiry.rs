@@ -37,7 +37,8 @@ fn expect<'a>(bytes: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
 
 /// Takes the next element, and returns its tag and its contents.
 fn element<'a>(bytes: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
-    let (&tag, &first) = (bytes.split_off_first()?, bytes.split_off_first()?);
+    let &tag = bytes.split_off_first()?;
+    let &first = bytes.split_off_first()?;
     let len = if first < 0x80 {
         usize::from(first)
     } else {

@@ -52,7 +52,8 @@ impl<S: Socket> Client<S> {
     ) -> Result<Self, Error> {
         let addresses = addresses.into();
         if addresses.len() != ring.servers().len() {
-            let (given, servers) = (addresses.len(), ring.servers().len());
+            let given = addresses.len();
+            let servers = ring.servers().len();
             return Err(Error::Usage(format!("{given} addresses for a ring of {servers} servers")));
         }
         let snapshot = Snapshot::new(ring, addresses, defaults);

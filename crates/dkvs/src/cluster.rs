@@ -183,7 +183,8 @@ impl ClientCore {
         Box::pin(async move {
             loop {
                 self.refresh().await?;
-                let (snapshot, elsewhere) = (self.snapshot(), Mutex::default());
+                let snapshot = self.snapshot();
+                let elsewhere = Mutex::default();
                 let error = match self.cluster_on(&snapshot, &elsewhere).await {
                     Ok(status) => return Ok(status),
                     Err(error) => error,
@@ -271,7 +272,8 @@ impl ClientCore {
 
     /// Tries one server after another until one accepts the command.
     async fn give(&self, command: AdminRequest) -> Result<u64, Error> {
-        let (start, snapshot) = (Instant::now(), self.snapshot());
+        let start = Instant::now();
+        let snapshot = self.snapshot();
         let deadline = start + self.timeout().max(COMMAND_TIME_MIN);
         let mut in_vain = Vec::new();
         for server in members(&snapshot) {
@@ -443,7 +445,8 @@ fn find(layout: &Layout, server: &ServerName) -> Result<usize, Error> {
 }
 
 fn edit(layout: &Layout, server: &ServerName, edit: impl FnOnce(&mut ServerEntry)) -> Result<Layout, Error> {
-    let (place, mut entries) = (find(layout, server)?, entries(layout));
+    let place = find(layout, server)?;
+    let mut entries = entries(layout);
     edit(&mut entries[place]);
     with_entries(layout, entries)
 }
@@ -471,7 +474,8 @@ pub struct Moving {
 pub fn moving(view: &View) -> Result<Moving, Error> {
     let ring = Ring::of(view)?;
     let [old, .., new] = ring.layouts() else { return Ok(Moving { keys: 0.0, copies: 0.0 }) };
-    let (mut partitions, mut copies) = (0_u32, 0_u32);
+    let mut partitions = 0_u32;
+    let mut copies = 0_u32;
     for partition in Partition::all() {
         let before: Vec<ServerIndex> = old.owners(partition, old.copies()).collect();
         let joining = new.owners(partition, new.copies()).filter(|owner| !before.contains(owner));

@@ -267,7 +267,8 @@ impl QuorumReport {
 
 impl fmt::Display for QuorumReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (acked, needed) = (self.acked(), self.needed);
+        let acked = self.acked();
+        let needed = self.needed;
         match self.kind {
             // The count alone would contradict itself: the answers were enough, but from the wrong servers.
             QuorumKind::Write | QuorumKind::Read if acked >= needed => write!(

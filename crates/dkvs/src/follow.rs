@@ -70,7 +70,8 @@ impl ClientCore {
             let _asked = self.asked().lock().await;
             loop {
                 let snapshot = &self.snapshot();
-                let (stranger, foreign) = (&OnceLock::new(), &OnceLock::new());
+                let stranger = &OnceLock::new();
+                let foreign = &OnceLock::new();
                 // A server that has left may have started a new cluster, or know only an old ring.
                 let ask = |server| async move {
                     let report = self.ask_one_for_ring(snapshot, server, deadline).await?;
@@ -103,7 +104,8 @@ impl ClientCore {
     fn refresh_locally(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let asked = self.asked().lock().await;
-            let (snapshot, deadline) = (self.snapshot(), Instant::now() + self.timeout());
+            let snapshot = self.snapshot();
+            let deadline = Instant::now() + self.timeout();
             if let Some(&server) = self.local_servers(&snapshot).first()
                 && let Ok(report) = self.ask_one_for_ring(&snapshot, server, deadline).await
                 && matches!(self.take(&snapshot, &report), Outcome::Newer | Outcome::Same)
@@ -259,7 +261,8 @@ impl ClientCore {
         deadline: Instant,
     ) -> Result<Reported, OwnerReport> {
         let to = snapshot.address_of(server).map_err(|error| OwnerReport::Failed(error.to_string()))?;
-        let (has_datacenters, options) = (snapshot.ring.has_datacenters(), CallOptions::until(deadline));
+        let has_datacenters = snapshot.ring.has_datacenters();
+        let options = CallOptions::until(deadline);
         ring_in(admin::call(self.endpoint(), to, AdminRequest::Ring, has_datacenters, options).await)
     }
 

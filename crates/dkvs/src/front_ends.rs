@@ -18,7 +18,8 @@ impl<S: Socket> Client<S> {
     #[must_use]
     pub fn remote_servers(&self) -> (Vec<ServerName>, usize) {
         let snapshot = self.core.snapshot();
-        let (ring, local) = (&snapshot.ring, self.core.local_servers(&snapshot));
+        let ring = &snapshot.ring;
+        let local = self.core.local_servers(&snapshot);
         let counts = |server: &_| ring.layouts().iter().any(|layout| layout.has(*server));
         let remote = ring.servers().indices().filter(|server| counts(server) && !local.contains(server));
         (remote.map(|server| snapshot.name(server)).collect(), local.len())

@@ -97,7 +97,8 @@ impl<S: Socket> Client<S> {
             && let Ok(permit) = self.core.window(QuorumKind::Read).enter(start, timeout).await
         {
             let chosen = self.core.chosen(n, r, None);
-            let (start, deadline) = (permit.start, permit.start + timeout);
+            let start = permit.start;
+            let deadline = permit.start + timeout;
             let done = |index: usize, outcome| {
                 if let ReadOutcome::Agreed(got) = outcome {
                     found(indices[index], got);
@@ -230,7 +231,8 @@ impl GetCore {
     }
 
     fn send_after(self, context: Context, is_short_only: bool) -> BoxFuture<'static, Result<Got, Error>> {
-        let (watched, timeout) = (self.watched(), self.timeout);
+        let watched = self.watched();
+        let timeout = self.timeout;
         Box::pin(watched.get_after(context, Box::pin(self.send(is_short_only)), timeout))
     }
 
@@ -260,7 +262,8 @@ impl GetCore {
         check_key(&self.key)?;
         let chosen = self.client.chosen(self.n, self.r, None);
         let mut permit = self.client.window(QuorumKind::Read).enter(Instant::now(), self.timeout).await?;
-        let (start, deadline) = (permit.start, permit.start + self.timeout);
+        let start = permit.start;
+        let deadline = permit.start + self.timeout;
         let options = ReadOptions { chosen, start, deadline, is_short_only };
         let mut is_batched = !permit.is_only() && !is_short_only && self.key.len() <= BATCH_KEY_LEN_MAX;
         loop {

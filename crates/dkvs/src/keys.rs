@@ -196,7 +196,8 @@ impl ClientCore {
         request: impl Fn(ServerIndex) -> ClientRequest,
         deadline: Instant,
     ) -> Result<Vec<Listed>, Error> {
-        let (start, r) = (Instant::now(), count.quorum.r());
+        let start = Instant::now();
+        let r = count.quorum.r();
         let mut owners: Vec<_> = count.owners(&snapshot.ring, partition).collect();
         snapshot.nearest_first(&mut owners);
         snapshot.suspects_last(&mut owners);
@@ -206,7 +207,8 @@ impl ClientCore {
             |owner, has_alternative| self.list(snapshot, owner, request(owner), deadline, has_alternative);
         let mut under_way: FuturesUnordered<_> =
             owners.by_ref().take(r).map(|owner| ask(owner, has_alternative)).collect();
-        let (mut lists, mut reports) = (Vec::new(), Vec::new());
+        let mut lists = Vec::new();
+        let mut reports = Vec::new();
         while let Some((owner, answer)) = under_way.next().await {
             match answer? {
                 Ok(listed) => {

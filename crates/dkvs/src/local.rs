@@ -23,7 +23,9 @@ impl<S: Socket> Client<S> {
     ///
     /// Call it once, before the first operation. A server whose name does not resolve is left out.
     pub async fn link_locally(&self, servers: Vec<(ServerName, LocalServer)>) {
-        let (snapshot, mut names, mut links) = (self.core.snapshot(), Vec::new(), Vec::new());
+        let snapshot = self.core.snapshot();
+        let mut names = Vec::new();
+        let mut links = Vec::new();
         for (name, server) in servers {
             // A server that is about to join is not in the ring yet.
             let address = match (snapshot.ring.servers().position(&name), snapshot.addresses.own(&name)) {

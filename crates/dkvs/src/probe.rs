@@ -97,7 +97,9 @@ impl ClientCore {
         server: ServerIndex,
         expected: Duration,
     ) -> impl Future<Output = Option<Probed>> + use<> {
-        let (endpoint, timeout, to) = (self.endpoint().clone(), self.timeout(), snapshot.address_of(server));
+        let endpoint = self.endpoint().clone();
+        let timeout = self.timeout();
+        let to = snapshot.address_of(server);
         let probe =
             ReadMany { ring: snapshot.ring.id(), owner: server, keys: Vec::new(), with_values: false };
         async move { quickest(&endpoint, to.ok()?, probe, timeout, expected).await }

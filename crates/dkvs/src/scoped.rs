@@ -31,7 +31,8 @@ impl Snapshot {
 
     /// The quorum that counts the client's own datacenter in the latest layout.
     pub(crate) fn quorum_at_home(&self, chosen: Chosen) -> Result<Quorum, QuorumError> {
-        let (quorums, home) = (self.quorums(chosen)?, self.scoped(chosen).home_in(&self.ring));
+        let quorums = self.quorums(chosen)?;
+        let home = self.scoped(chosen).home_in(&self.ring);
         let is_home = |count: &Count| count.datacenter == self.ring.layouts()[count.layout].serving(home);
         let best = quorums.counts().iter().max_by_key(|count| (count.layout, is_home(count)));
         Ok(best.expect("a request has a count in each layout").quorum)
@@ -60,7 +61,8 @@ impl Snapshot {
         local: &[ServerIndex],
         overdue: &[SocketAddr],
     ) -> Vec<ServerIndex> {
-        let (ring, partition) = (&*self.ring, Partition::of_key(key));
+        let ring = &*self.ring;
+        let partition = Partition::of_key(key);
         let mut owners = self.owners_in_scope(partition, chosen);
         self.nearest_first(&mut owners);
         // A coordinator that leaves cannot finish its last puts.

@@ -140,8 +140,8 @@ impl Snapshot {
         let scoped = scoped.filter(|_| ring.has_datacenters());
         let plain = [ring.copies(), report.r.into(), report.w.into()];
         let [n, r, w] = scoped.map_or(plain, |scoped| scoped.quorum.map(usize::from));
-        let (defaults, scope) =
-            (Quorum::new(n, r, w).ok(), scoped.map_or_else(Scope::default, |scoped| scoped.scope));
+        let defaults = Quorum::new(n, r, w).ok();
+        let scope = scoped.map_or_else(Scope::default, |scoped| scoped.scope);
         let view = View::try_from(&report.view).ok();
         let untold = Self::new(ring, addresses, None);
         Self { epoch: report.view.epoch, view, defaults, scope, is_sloppy: report.sloppy, ..untold }
@@ -149,7 +149,8 @@ impl Snapshot {
 
     /// The snapshot for a newer view. Remaining servers keep their addresses and distances, and suspects stay suspects.
     pub(crate) fn next(&self, ring: Ring, report: &Reported) -> Self {
-        let (before, now) = (self.ring.servers(), ring.servers());
+        let before = self.ring.servers();
+        let now = ring.servers();
         let addresses = self.addresses.follow(before, now);
         let still =
             |(server, until): (&ServerIndex, &Instant)| Some((now.position(&before[*server].name)?, *until));
@@ -165,7 +166,8 @@ impl Snapshot {
 
     /// The same cluster with other addresses, which are in the ring's order.
     pub(crate) fn at(&self, addresses: Addresses) -> Self {
-        let (ring, view) = (self.ring.clone(), self.view.clone());
+        let ring = self.ring.clone();
+        let view = self.view.clone();
         let suspects_gauge = Gauge::new(ring.servers().len());
         Self {
             ring,
@@ -205,7 +207,8 @@ impl Snapshot {
         let servers = self.ring.layouts().last().map_or(0, Placed::servers);
         let n = self.copies(chosen);
         let defaults = self.defaults_for(n);
-        let (r, w) = (chosen.r.or(defaults.map(Quorum::r)), chosen.w.or(defaults.map(Quorum::w)));
+        let r = chosen.r.or(defaults.map(Quorum::r));
+        let w = chosen.w.or(defaults.map(Quorum::w));
         Quorum::with_defaults(servers, Some(n), r, w)
     }
 
@@ -312,7 +315,8 @@ impl Snapshot {
         let owners = n.min(candidates.len());
         self.distances.nearest_first(&mut candidates[..owners]);
         if ring.is_changing() {
-            let (owners, old) = (ring.owners(partition, n), ring.settled_owners(partition, n));
+            let owners = ring.owners(partition, n);
+            let old = ring.settled_owners(partition, n);
             candidates.sort_by_key(|server| (!owners.contains(server), !old.contains(server)));
         } else if let Some(at) = candidates.iter().take(n).position(|owner| local.contains(owner)) {
             candidates[..=at].rotate_right(1);

@@ -109,7 +109,8 @@ impl Window {
         if size == 0 {
             return Err(Error::Usage("operations_max is 0; it must be at least 1".into()));
         }
-        let (taken, waiting) = (Gauge::new(size), Gauge::new(usize::MAX));
+        let taken = Gauge::new(size);
+        let waiting = Gauge::new(usize::MAX);
         let size = f64::from(u32::try_from(size).unwrap_or(u32::MAX));
         let state = WindowState {
             size,
@@ -191,7 +192,8 @@ impl Window {
             return Entered::Refused;
         }
         let (admit, admitted) = oneshot::channel();
-        let (until, number) = (now + timeout / WAIT_SHARE, ahead.saturating_add(1));
+        let until = now + timeout / WAIT_SHARE;
+        let number = ahead.saturating_add(1);
         state.queue.push_back(QueuedOperation { since: now, until, number, admit });
         self.taken.was_full();
         self.measure(&state);

@@ -253,7 +253,8 @@ pub(super) fn split_names(
     };
     // The program's name, the operation and the command, as far as they have come.
     let mut path: Vec<String> = Vec::new();
-    let (mut split, mut is_value) = (Vec::new(), false);
+    let mut split = Vec::new();
+    let mut is_value = false;
     for word in words {
         let text = word.to_string_lossy().into_owned();
         let is_argument = !is_value && !text.starts_with('-');

@@ -35,7 +35,8 @@ impl RedisUrl {
             ConnectionAddr::TcpTls { .. } | ConnectionAddr::Unix(_) | _ => return Err(wrong()),
         };
         let settings = info.redis_settings();
-        let (user, password) = (settings.username().map(Into::into), settings.password().map(Into::into));
+        let user = settings.username().map(Into::into);
+        let password = settings.password().map(Into::into);
         if user.is_some() && password.is_none() || settings.db() < 0 {
             return Err(wrong());
         }
@@ -69,8 +70,8 @@ impl RedisUrl {
 /// The URL without the login.
 impl fmt::Display for RedisUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self { host, port, database, .. }, scheme) =
-            (self, if self.is_tls { "rediss" } else { "redis" });
+        let Self { host, port, database, .. } = self;
+        let scheme = if self.is_tls { "rediss" } else { "redis" };
         if host.contains(':') {
             write!(f, "{scheme}://[{host}]:{port}/{database}")
         } else {

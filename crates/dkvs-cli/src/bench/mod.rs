@@ -50,7 +50,8 @@ pub(crate) async fn run(op: &BenchOp, common: &Common, out: &mut Output<impl Wri
     let shared = Arc::new(Shared::new(op, common, threads));
     for thread in 0..threads {
         let count = (thread..op.clients).step_by(threads).len();
-        let (shared, sender) = (shared.clone(), sender.clone());
+        let shared = shared.clone();
+        let sender = sender.clone();
         clients.spawn_blocking(move || client::run(&shared, count, &sender));
     }
     tokio::spawn(stop_on_ctrl_c(shared.clone()));

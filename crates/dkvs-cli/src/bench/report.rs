@@ -58,7 +58,8 @@ impl Progress {
         };
         self.bar.resize(size);
         self.bar.update(done, || format!("{ops_per_s:.0} ops/s, p99 {p99}, {errors} errors"));
-        (self.sample, self.since) = (Sample::new(), Instant::now());
+        self.sample = Sample::new();
+        self.since = Instant::now();
     }
 }
 

@@ -81,7 +81,8 @@ async fn import(
     let mut window = Window::new();
     let mut under_way = FuturesUnordered::new();
     // Exports may be concatenated, so each start line needs an end line.
-    let (mut starts, mut ends) = (0_u64, 0_u64);
+    let mut starts = 0_u64;
+    let mut ends = 0_u64;
     let mut last_number = 0;
     let bad_line = 'file: loop {
         // Keep polling requests while the next block is read, which may take longer than their timeouts.
@@ -179,7 +180,8 @@ async fn note_hidden(cluster: &Cluster, modes: &[Db0]) {
             Db0::Atomic => ("registers of database 0", Db0::Quorum),
         };
         if has_db0(cluster, other).await {
-            let (needed, present) = (mode.name(), other.name());
+            let needed = mode.name();
+            let present = other.name();
             note(&format!(
                 "Redis clients will not see the file's {keys}: this cluster has --redis-db0 {present}, not {needed}"
             ));

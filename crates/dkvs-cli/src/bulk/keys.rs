@@ -28,7 +28,8 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let is_on_terminal = out.is_terminal() && !only_count;
     let mut progress = Progress::new(Some(PARTITIONS)).hidden_if(is_on_terminal);
-    let (mut found, mut done) = (0, 0);
+    let mut found = 0;
+    let mut done = 0;
     let mut pages = pages(cluster, db, ranges());
     while let Some(page) = pages.recv().await {
         let page = page?;

@@ -208,14 +208,17 @@ pub(super) fn of_key(key: &[u8], got: &Got) -> Option<Vec<u8>> {
         versions => FieldsJson { siblings: versions.iter().map(sibling).collect(), ..FieldsJson::default() },
     };
     let KeyText { key, key_base64 } = KeyText::of(key);
-    (fields.key, fields.key_base64) = (key.map(Cow::Borrowed), key_base64);
+    fields.key = key.map(Cow::Borrowed);
+    fields.key_base64 = key_base64;
     Some(line(&fields))
 }
 
 /// The line of a key of which only a value is known.
 pub(super) fn of_value(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let ((key, key_base64), (value, value_base64)) = (text_or_base64(key), text_or_base64(value));
-    let (key, value) = (key.map(Cow::Borrowed), value.map(Cow::Borrowed));
+    let (key, key_base64) = text_or_base64(key);
+    let (value, value_base64) = text_or_base64(value);
+    let key = key.map(Cow::Borrowed);
+    let value = value.map(Cow::Borrowed);
     line(&FieldsJson { key, key_base64, value, value_base64, ..FieldsJson::default() })
 }
 

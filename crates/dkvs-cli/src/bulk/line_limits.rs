@@ -19,7 +19,9 @@ pub(super) fn check(line: &[u8]) -> Result<(), String> {
     if line.len() <= MARKS_MAX {
         return Ok(());
     }
-    let (mut rest, mut marks, mut field) = (line, 0, &b""[..]);
+    let mut rest = line;
+    let mut marks = 0;
+    let mut field = &b""[..];
     while let Some((&byte, after)) = rest.split_first() {
         rest = after;
         if byte == b'"' {
@@ -28,9 +30,11 @@ pub(super) fn check(line: &[u8]) -> Result<(), String> {
                 return Err(format!("it has a string of {} bytes that is no \"value\"", string.len()));
             }
             let is_field = after.trim_ascii_start().starts_with(b":");
-            (rest, field) = (after, if is_field { string } else { b"" });
+            rest = after;
+            field = if is_field { string } else { b"" };
         } else if matches!(byte, b',' | b'[' | b'{') {
-            (marks, field) = (marks + 1, b"");
+            marks = marks + 1;
+            field = b"";
             if marks > MARKS_MAX {
                 return Err("it has more elements or siblings than any key can have".into());
             }

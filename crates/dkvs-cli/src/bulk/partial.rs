@@ -69,7 +69,8 @@ pub(super) fn place(file: &mut File, origin: &Origin) -> io::Result<Result<Resum
         Ok(Line::Start(_)) => return Ok(Err("it is from another cluster".into())),
         Ok(Line::Key { .. } | Line::End) | Err(_) => return Ok(Err("it is not from an export".into())),
     };
-    let (start, end) = (first.len() as u64, file.metadata()?.len());
+    let start = first.len() as u64;
+    let end = file.metadata()?.len();
     let mut tail_len = TAIL_LEN;
     loop {
         let tail_start = end.saturating_sub(tail_len).max(start);

@@ -73,7 +73,8 @@ impl Destination<'_> {
     /// Writes a value with its expiry. Returns false if the cluster has it already, with about the same expiry.
     pub(super) async fn write(self, entry: Entry) -> Result<bool, Box<dkvs::Error>> {
         let Entry { key, kind, value, expires } = entry;
-        let (cluster, timeout) = (self.cluster, self.cluster.timeout());
+        let cluster = self.cluster;
+        let timeout = self.cluster.timeout();
         let is_equal = |ours: Option<&Bytes>, until| ours == Some(&value) && is_same_time(expires, until);
         if let Some(db) = self.db {
             let register = cluster.client.register(db, key);

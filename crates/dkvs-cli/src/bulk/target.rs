@@ -167,7 +167,8 @@ fn behind_links(path: &Path) -> io::Result<PathBuf> {
 
 /// Opens and locks the unfinished file, and truncates it at the resume point.
 fn open_partial(path: &Path, origin: &Origin, is_gzip: bool) -> Result<(File, ResumePoint), Failure> {
-    let (shown, failed) = (path.display(), |error| Failure::File { path: path.into(), error });
+    let shown = path.display();
+    let failed = |error| Failure::File { path: path.into(), error };
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
     // The file holds all data of the cluster, so only its owner may read it.

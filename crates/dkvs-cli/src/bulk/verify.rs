@@ -64,7 +64,9 @@ pub(super) async fn run(path: &Path, out: &mut Output<impl Write>) -> Result<(),
 
 /// Reads a file of `size` bytes to its end.
 pub(super) async fn verify(mut contents: Contents, size: Option<u64>) -> Result<Summary, Failure> {
-    let (mut summary, mut last, mut progress) = (Summary::default(), None, Progress::new(size));
+    let mut summary = Summary::default();
+    let mut last = None;
+    let mut progress = Progress::new(size);
     while let Some((name, holds)) = contents.next().await? {
         summary.add(&name.key, &holds);
         if last.as_ref().is_some_and(|last| *last >= name) {
@@ -73,8 +75,9 @@ pub(super) async fn verify(mut contents: Contents, size: Option<u64>) -> Result<
         last = Some(name);
         progress.update(contents.file_bytes(), || format!("verifying: {} keys", grouped(summary.keys)));
     }
-    let (origin, has_checksum, file_bytes) =
-        (contents.origin(), contents.has_checksum(), contents.file_bytes());
+    let origin = contents.origin();
+    let has_checksum = contents.has_checksum();
+    let file_bytes = contents.file_bytes();
     Ok(Summary { origin, has_checksum, file_bytes, ..summary })
 }
 

@@ -63,7 +63,8 @@ pub(super) async fn run(
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     let status = client.cluster().await?;
-    let (Plan { step, lost, next }, view) = (plan(&status, command)?, status.view);
+    let Plan { step, lost, next } = plan(&status, command)?;
+    let view = status.view;
     let registers_may_go_back = client.has_registers() && !lost.is_empty() && has_lost_half(&next);
     if registers_may_go_back && out.format() != Format::Json {
         note(&format!("with half or more of their copies lost, {GO_BACK}"));
@@ -197,7 +198,8 @@ fn not_sure(lost: &BTreeSet<ServerName>, next: &View) -> String {
 }
 
 fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failure> {
-    let (view, latest) = (&status.view, status.view.goal());
+    let view = &status.view;
+    let latest = status.view.goal();
     let mut lost = BTreeSet::new();
     let goal = match command {
         ClusterCommand::Add { server, nodes, zone } => {

@@ -20,7 +20,8 @@ pub(super) fn add(
         let advice = "the servers are in no datacenter yet: name theirs with 'dkvs-client cluster name-datacenter NAME'";
         return Err(Error::Usage(advice.into()));
     } else if copies.unwrap_or(layout.copies) > servers.len() {
-        let (copies, servers) = (copies.unwrap_or(layout.copies), servers.len());
+        let copies = copies.unwrap_or(layout.copies);
+        let servers = servers.len();
         return Err(Error::Usage(format!(
             "{copies} copies need {copies} servers in {name}: name more, or add --copies {servers}"
         )));

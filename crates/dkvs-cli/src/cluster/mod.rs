@@ -71,7 +71,8 @@ fn sizes(old: &Layout, new: Option<&Layout>) -> String {
         let after = after.filter(|after| *after != before);
         after.map(|after| format!(", becoming {after}")).unwrap_or_default()
     };
-    let (servers, copies) = (old.servers.len(), old.all_copies());
+    let servers = old.servers.len();
+    let copies = old.all_copies();
     let spread = datacenters::copies_in_words(new.unwrap_or(old));
     let spread = if spread.is_empty() { spread } else { format!(" ({spread})") };
     format!(

@@ -302,7 +302,8 @@ fn status_json(status: &ClusterStatus) -> StatusJson {
         };
         match state {
             MemberState::Follows { is_done, left } => {
-                (row.done, row.partitions_left) = (*is_done, Some(*left));
+                row.done = *is_done;
+                row.partitions_left = Some(*left);
             }
             MemberState::Behind { epoch } => (row.state, row.epoch) = ("behind", Some(*epoch)),
             MemberState::OtherDisk => row.state = "other disk",

@@ -52,7 +52,8 @@ pub(super) async fn run(
     let failure = (!has_answer).then_some(Failure::NobodyAnswered);
     let votes: Vec<_> = acceptors.iter().map(vote).collect();
     let decided = is_decided(&votes, ring.is_changing());
-    let (position, partition) = (Position::of_key(key).to_string(), Partition::of_key(key).to_string());
+    let position = Position::of_key(key).to_string();
+    let partition = Partition::of_key(key).to_string();
     match out.format() {
         Format::Text | Format::Raw => {
             out.text(format_args!("database {db}, position {position}, partition {partition}\n"))?;

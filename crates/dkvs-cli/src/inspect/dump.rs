@@ -52,7 +52,8 @@ enum ValueTextJson<'a> {
 }
 
 pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
-    let (format, ring) = (out.format(), client.ring());
+    let format = out.format();
+    let ring = client.ring();
     match format {
         Format::Text | Format::Raw => {
             out.bytes(b"Ring nodes:\n")?;

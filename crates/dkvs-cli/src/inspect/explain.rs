@@ -40,7 +40,8 @@ pub(crate) async fn run(cluster: &Cluster, key: &Bytes, out: &mut Output<impl Wr
 
 fn write_owners(key: &Bytes, copies: &Copies, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let Copies { ring, owners, others, .. } = copies;
-    let (position, partition) = (Position::of_key(key), Partition::of_key(key));
+    let position = Position::of_key(key);
+    let partition = Partition::of_key(key);
     out.text(format_args!("position {position}, partition {partition}\n"))?;
     for (name, report) in owners {
         let name = with_datacenter(ring, name);

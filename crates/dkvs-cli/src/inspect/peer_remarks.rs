@@ -25,15 +25,18 @@ pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer
     let Some(other) = ring.servers().get(peer.server).map(|entry| &entry.name) else { return remarks };
     let mut note = |kind, text| remarks.push(Remark { kind, by: name, about: other, text });
     if peer.liveness != Liveness::Up {
-        let (liveness, since) = (liveness(peer.liveness), uptime(peer.since));
+        let liveness = liveness(peer.liveness);
+        let since = uptime(peer.since);
         note("liveness", format!("{name} sees {other} {liveness} for {since}: it {}", peer.reason));
     }
     if peer.hints > 0 {
-        let (hints, bytes) = (counted(peer.hints, "write"), peer.hint_bytes);
+        let hints = counted(peer.hints, "write");
+        let bytes = peer.hint_bytes;
         note("hints", format!("{name} keeps {hints} ({bytes} bytes) for {other}, which has missed them"));
     }
     if peer.differing_partitions > 0 {
-        let (partitions, moved) = (counted(peer.differing_partitions, "partition"), peer.records_moved);
+        let partitions = counted(peer.differing_partitions, "partition");
+        let moved = peer.records_moved;
         note(
             "differing",
             format!("{name} and {other} differ in {partitions}, and copy missing records: {moved} so far"),
@@ -46,7 +49,8 @@ pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer
         && let disagree = peer.agreed.unwrap_or(status.uptime).min(peer.since)
         && disagree > within
     {
-        let (disagree, within) = (uptime(disagree), uptime(within));
+        let disagree = uptime(disagree);
+        let within = uptime(within);
         note(
             "overdue",
             format!(
@@ -86,7 +90,8 @@ type Link<'r> = (&'static str, &'r str, &'r str);
 
 fn link<'r>(ring: &'r Ring, remark: &Remark<'_>) -> Option<Link<'r>> {
     let datacenter = |name| ring.servers()[ring.servers().position(name)?].datacenter();
-    let (one, other) = (datacenter(remark.by)?, datacenter(remark.about)?);
+    let one = datacenter(remark.by)?;
+    let other = datacenter(remark.about)?;
     (one != other).then(|| (remark.kind, one.min(other), one.max(other)))
 }
 

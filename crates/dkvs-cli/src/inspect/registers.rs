@@ -48,7 +48,8 @@ pub(super) fn write_table(
         return Ok(());
     }
     let mut table = vec![HEADING.map(str::to_owned).to_vec()];
-    let (mut voters, mut sums) = (0, [0; HEADING.len() - 2]);
+    let mut voters = 0;
+    let mut sums = [0; HEADING.len() - 2];
     for (entry, status) in ring.servers().iter().zip(statuses) {
         let mut row = vec![entry.name.to_string()];
         if let Some(status) = status {

@@ -68,7 +68,8 @@ pub(super) fn preference_list(
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     let ring = cluster.client.ring();
-    let (position, partition) = (Position::of_key(key), Partition::of_key(key));
+    let position = Position::of_key(key);
+    let partition = Partition::of_key(key);
     let preferred =
         ring.preference_list(partition).iter().enumerate().map(|(place, &server)| PreferredJson {
             server: ring.servers()[server].name.to_string(),
@@ -82,7 +83,8 @@ pub(super) fn preference_list(
             out.rows(&preference_list.iter().map(row).collect::<Vec<_>>())
         }
         Format::Json => {
-            let (position, partition) = (position.to_string(), partition.to_string());
+            let position = position.to_string();
+            let partition = partition.to_string();
             out.json(&KeyJson { ok: true, position, partition, preference_list })
         }
     }

@@ -179,7 +179,8 @@ fn write_servers(
 /// Lists all reasons why the cluster is unhealthy, in a few words each. The remarks have the details.
 /// `reports` are in the ring's order.
 pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
-    let (mut problems, mut cuts) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut cuts = Vec::new();
     for (name, report) in names(ring).zip(reports) {
         let Ok(Health { state, .. }) = &report.health else {
             problems.push(format!("{name} does not answer"));

@@ -152,7 +152,8 @@ pub(super) fn lower_operation(mut command: &Command, mut words: &mut [String]) {
         let name = words[place].to_ascii_lowercase();
         let Some(op) = command.find_subcommand(&name) else { return };
         words[place] = name;
-        (command, words) = (op, &mut words[place + 1..]);
+        command = op;
+        words = &mut words[place + 1..];
     }
 }
 
@@ -177,7 +178,9 @@ fn options(command: &Command) -> Vec<String> {
 
 /// The number of positional arguments.
 fn positional_count(op: &Command, words: &[String]) -> usize {
-    let (mut count, mut is_value, mut only_positional) = (0, false, false);
+    let mut count = 0;
+    let mut is_value = false;
+    let mut only_positional = false;
     for word in words {
         if only_positional || !is_value && !word.starts_with('-') {
             count += 1;

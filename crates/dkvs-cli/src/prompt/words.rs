@@ -20,7 +20,9 @@ pub(super) struct Line {
 
 impl Line {
     pub(super) fn read(line: &str) -> Self {
-        let (mut words, mut word, mut quote) = (Vec::new(), None::<Word>, None);
+        let mut words = Vec::new();
+        let mut word = None::<Word>;
+        let mut quote = None;
         let mut characters = line.char_indices().peekable();
         while let Some((start, c)) = characters.next() {
             if quote.is_none() && c.is_whitespace() {

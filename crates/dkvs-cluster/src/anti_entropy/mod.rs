@@ -148,9 +148,11 @@ pub(crate) async fn run(
     let news =
         if registers.is_some() { &peers.work(server).compare_registers } else { &peers.work(server).compare };
     let unwanted = RefCell::new(Unwanted::default());
-    let (turns, datacenter) = (Turns::default(), peers.far_datacenter(server).filter(|_| pair.is_far));
+    let turns = Turns::default();
+    let datacenter = peers.far_datacenter(server).filter(|_| pair.is_far);
     let is_unsure = || datacenter.is_some_and(|datacenter| owners.lags.is_unsure(datacenter));
-    let (mut has_reason, mut has_failed) = (is_changing || !news.is_done.get() || is_unsure(), false);
+    let mut has_reason = is_changing || !news.is_done.get() || is_unsure();
+    let mut has_failed = false;
     let until_turn = || peers.until_turn(server, anti_entropy.interval.max(RETRY / 10));
     if !is_changing && peers.is_large() {
         let pause = if has_reason { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_turn() };
@@ -176,7 +178,8 @@ pub(crate) async fn run(
                 is_ahead: Cell::new(None),
             };
             // Boxed, because each peer has such a task, and most of them sleep.
-            let (began, ended) = (Instant::now(), Box::pin(round.run()).await);
+            let began = Instant::now();
+            let ended = Box::pin(round.run()).await;
             has_failed = ended.is_err();
             if let (Some(datacenter), Ok(Ended::Agreed | Ended::Repaired(_))) = (datacenter, &ended) {
                 turns.has_led.set(false);
@@ -191,17 +194,20 @@ pub(crate) async fn run(
             match ended {
                 Ok(Ended::Agreed | Ended::Repaired(0)) => has_reason = false,
                 Ok(Ended::Repaired(_)) => {
-                    (has_reason, pause) = (true, if pair.is_far { RETRY } else { AFTER_REPAIR });
+                    has_reason = true;
+                    pause = if pair.is_far { RETRY } else { AFTER_REPAIR };
                 }
                 Ok(Ended::Later) => (has_reason, pause) = (true, RETRY),
                 Err(halt) => {
                     tracing::debug!(?server, %halt, "an anti-entropy round could not be finished");
-                    (has_reason, pause) = (true, RETRY);
+                    has_reason = true;
+                    pause = RETRY;
                 }
             }
         }
         if is_changing && !pair.is_settled.get() {
-            (has_reason, pause) = (true, pause.min(RETRY));
+            has_reason = true;
+            pause = pause.min(RETRY);
         }
         has_reason |= is_unsure();
         news.is_done.set(!has_reason);
@@ -301,7 +307,8 @@ impl Round<'_> {
 
     /// The most equal partitions between two that differ in one run.
     fn gap_max(&self) -> u16 {
-        let (ring, totals) = (&self.owners.peers.ring, self.owners.replica.totals());
+        let ring = &self.owners.peers.ring;
+        let totals = self.owners.replica.totals();
         let owned = (PARTITIONS * ring.copies() / ring.servers().len()) as u64;
         let gap =
             u16::try_from(FAR_GAP_KEYS * owned / (totals.keys + totals.tombstones + 1)).unwrap_or(u16::MAX);
@@ -366,7 +373,8 @@ impl Round<'_> {
 
     /// Finds and repairs the differing keys in a range of partitions.
     async fn compare_keys(&self, first: Partition, until: Partition) -> Result<(), Halt> {
-        let (mut after, mut has_pushed) = (start_of(first), false);
+        let mut after = start_of(first);
+        let mut has_pushed = false;
         loop {
             if self.records.places.is_closed() {
                 return Err(Halt::Over);
@@ -408,7 +416,8 @@ impl Round<'_> {
                 let refusal = Refusal::Invalid("nothing compared".into());
                 return Err(Halt::NotAnswered(OwnerAnswer::Refused(refusal)));
             }
-            (after, has_pushed) = (last, false);
+            after = last;
+            has_pushed = false;
         }
     }
 

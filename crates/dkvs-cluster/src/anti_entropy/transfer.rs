@@ -73,7 +73,8 @@ impl Round<'_> {
             theirs.extend(read_record(record).map(|record| (key.clone(), EntryHash::of(key, &record))));
         };
         self.bring_and_note(&keys, note).await?;
-        let (mut newer, pulled) = (Vec::new(), keys.len());
+        let mut newer = Vec::new();
+        let pulled = keys.len();
         for key in keys {
             if theirs.get(&key) != Some(&self.owners.replica.fetch(&key).await?.fingerprint()) {
                 newer.push(key);
@@ -96,7 +97,8 @@ impl Round<'_> {
             self.note_lengths(&entries);
             self.anti_entropy.pace.spend(cost(&entries)).await;
             let moved = entries.len() as u64;
-            let (terms, forever) = (self.owners.catch_up(), Lease::unlimited());
+            let terms = self.owners.catch_up();
+            let forever = Lease::unlimited();
             entries.iter().for_each(&mut note);
             if self.pair.is_far {
                 self.spread(&entries).await;
@@ -128,7 +130,8 @@ impl Round<'_> {
 
     /// Passes records from another datacenter on to the near owners. One that misses them finds that in its own rounds.
     async fn spread(&self, entries: &[Entry]) {
-        let (owners, deadline) = (self.owners, Instant::now() + self.owners.call_max);
+        let owners = self.owners;
+        let deadline = Instant::now() + self.owners.call_max;
         let shares =
             owners.near_shares(entries, 0).into_iter().filter(|(owner, _)| owners.peers.is_up(*owner));
         join_all(shares.map(|(owner, share)| owners.merge_many(owner, share, owners.catch_up(), deadline)))
@@ -172,8 +175,9 @@ impl Round<'_> {
         let _in_use = replica.in_use().begin(&key);
         // A record that is incomplete after corruption is never sent, but it still takes the peer's values.
         let ours = replica.fetch(&key).await?;
-        let (is_incomplete, fingerprint, ours) =
-            (ours.is_incomplete(), ours.fingerprint(), ours.entry().record);
+        let is_incomplete = ours.is_incomplete();
+        let fingerprint = ours.fingerprint();
+        let ours = ours.entry().record;
         let Some(theirs) = self.patiently(|| self.fetch(&key, (fingerprint, &ours))).await? else {
             return Ok(());
         };

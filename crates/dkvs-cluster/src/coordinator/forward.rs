@@ -96,7 +96,8 @@ impl Coordinator {
                     (RouteReply::Nonsense, maybe_done_before, OwnerAnswer::TimedOut)
                 }
                 Err(error) => {
-                    let (maybe_done, may_begin) = (!error.nothing_was_done(), error.may_begin_later());
+                    let maybe_done = !error.nothing_was_done();
+                    let may_begin = error.may_begin_later();
                     (RouteReply::Unanswered { maybe_done, may_begin }, false, no_answer(&error))
                 }
             };

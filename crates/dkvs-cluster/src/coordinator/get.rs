@@ -80,7 +80,8 @@ impl Coordinator {
     ) -> Result<ClientAnswer, Failure> {
         let quorums = self.quorums([get.n, get.r, 1], scoped).map_err(Failure::Refused)?;
         let slots = self.slots(&get.key, &quorums, get.sloppy);
-        let (owns, needed) = (slots.has(self.owners.peers.me), Needed::in_counts(&quorums, Quorum::r));
+        let owns = slots.has(self.owners.peers.me);
+        let needed = Needed::in_counts(&quorums, Quorum::r);
         let me = self.owners.peers.me;
         let _in_use = self.owners.replica.in_use().begin(&get.key);
         let mut read = Read::new(slots, needed, me);
@@ -195,7 +196,9 @@ impl Coordinator {
         known: &Rc<(EntryHash, Record)>,
         deadline: CallDeadline,
     ) -> LocalBoxFuture<'static, Event> {
-        let (coordinator, key, known) = (self.clone(), key.clone(), known.clone());
+        let coordinator = self.clone();
+        let key = key.clone();
+        let known = known.clone();
         Box::pin(async move {
             let known = (known.0, &known.1);
             let fetch = || coordinator.owners.fetch(server, key.clone(), known, deadline);
@@ -215,7 +218,8 @@ impl Coordinator {
         server: ServerIndex,
         deadline: CallDeadline,
     ) -> LocalBoxFuture<'static, Event> {
-        let (coordinator, key) = (self.clone(), key.clone());
+        let coordinator = self.clone();
+        let key = key.clone();
         Box::pin(async move {
             let fetch = || coordinator.owners.fetch_hints(server, key.clone(), deadline);
             let hints = on_one_ring(deadline.at, fetch).await;
@@ -231,10 +235,12 @@ impl Coordinator {
         terms: Terms,
         deadline: CallDeadline,
     ) -> LocalBoxFuture<'static, Event> {
-        let (coordinator, key) = (self.clone(), key.clone());
+        let coordinator = self.clone();
+        let key = key.clone();
         Box::pin(async move {
             let merge = || {
-                let (key, record) = (key.clone(), record.clone());
+                let key = key.clone();
+                let record = record.clone();
                 coordinator.owners.merge(server, key, record, terms, deadline)
             };
             Event::Repaired(server, on_one_ring(deadline.at, merge).await.map(drop))

@@ -73,7 +73,8 @@ impl Coordinator {
         Missed { key, record, terms, since }: &Missed,
         owner: ServerIndex,
     ) -> Result<(), ReplicaError> {
-        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
+        let peers = &self.owners.peers;
+        let replica = &self.owners.replica;
         let target = peers.target(owner);
         replica.load_hints(Some(target), key).await?;
         let (commit, has_to_compare) =

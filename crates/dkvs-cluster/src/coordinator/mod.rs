@@ -189,7 +189,8 @@ impl Coordinator {
 
     /// The owners of a key in a request's scope, plus the candidate stand-ins if the request is sloppy.
     fn slots(&self, key: &[u8], quorums: &Quorums, is_sloppy: bool) -> Slots {
-        let (ring, me) = (&self.owners.peers.ring, self.owners.peers.me);
+        let ring = &self.owners.peers.ring;
+        let me = self.owners.peers.me;
         Slots::of(ring, Partition::of_key(key), quorums, is_sloppy.then_some(me))
             .relayed_from(ring.datacenter_of(me))
     }

@@ -60,7 +60,8 @@ impl Outbox {
 impl Coordinator {
     /// Queues a record for one owner in each datacenter.
     pub(crate) fn send_outside(self: &Rc<Self>, missed: &Missed, receivers: &[ServerIndex], held: Held) {
-        let (waiting, held) = (&mut *self.outbox.waiting.borrow_mut(), Rc::new(held));
+        let waiting = &mut *self.outbox.waiting.borrow_mut();
+        let held = Rc::new(held);
         if waiting.is_empty() {
             // Not cancelled at shutdown, because it must store hints first.
             drop(self.tasks.spawn_local(self.clone().empty_outbox()));
@@ -106,14 +107,16 @@ impl Coordinator {
         let mut packer = Packer::default();
         for leaving in self.outbox.waiting.take() {
             let Missed { key, record, terms, .. } = &leaving.missed;
-            let (message, len) = ((leaving.receiver, *terms), ENTRY_LEN + key.len() + record.len());
+            let message = (leaving.receiver, *terms);
+            let len = ENTRY_LEN + key.len() + record.len();
             packer.add(message, leaving, len, Capacity { long_bytes: LONG_RECORDS_LEN_MAX, ..capacity });
         }
         join_all(packer.into_iter().map(|message| self.send_or_keep(message))).await;
     }
 
     async fn send_or_keep(self: &Rc<Self>, message: Packed<(ServerIndex, Terms), Leaving>) {
-        let (Packed { key: (receiver, terms), items, bytes: len, .. }, peers) = (message, &self.owners.peers);
+        let Packed { key: (receiver, terms), items, bytes: len, .. } = message;
+        let peers = &self.owners.peers;
         let entry = |Leaving { missed, .. }: &Leaving| Entry {
             key: missed.key.clone(),
             record: missed.record.clone(),

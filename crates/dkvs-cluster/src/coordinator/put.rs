@@ -117,7 +117,8 @@ impl Coordinator {
         let quorums = self.quorums([put.n, 1, put.w], scoped).map_err(Failure::Refused)?;
         let me = self.owners.peers.me;
         let mut slots = self.slots(&put.key, &quorums, put.sloppy);
-        let (mut hint_for, mut in_vain) = (None, None);
+        let mut hint_for = None;
+        let mut in_vain = None;
         if !slots.has(me) {
             let owners: Vec<ServerIndex> = slots.owners().collect();
             let w = number(quorums.total(Quorum::w));
@@ -192,7 +193,8 @@ impl Coordinator {
         }
         let (body, cause) = match put.body {
             PutBody::Value(value) if value.len() > self.value_len_max => {
-                let (len, len_max) = (value.len() as u64, self.value_len_max as u64);
+                let len = value.len() as u64;
+                let len_max = self.value_len_max as u64;
                 return Err(Refusal::TooLong { what: "value".into(), len, len_max });
             }
             PutBody::Value(value) => (Body::Value(value), Cause::Put),
@@ -203,9 +205,12 @@ impl Coordinator {
         let context = seen.map_err(|_| Refusal::BadContext)?;
         let write = ClientWrite { op: put.op, body, context, expires: put.expires, written: put.written };
         let peers = &self.owners.peers;
-        let (w, copies) = (number(quorums.total(Quorum::w)), quorums.extra());
+        let w = number(quorums.total(Quorum::w));
+        let copies = quorums.extra();
         let terms = Terms { durability: put.durability, cause, copies };
-        let (asked, is_sloppy, ring) = ((put.n, put.w), put.sloppy, peers.ring.clone());
+        let asked = (put.n, put.w);
+        let is_sloppy = put.sloppy;
+        let ring = peers.ring.clone();
         Ok(Coordinated { key: put.key, write, asked, scoped, w, is_sloppy, terms, hint_for, lease, ring })
     }
 
@@ -236,11 +241,13 @@ impl Coordinator {
 
     /// For each datacenter with owners outside the put's scope, the one of them that gets the record.
     pub(super) fn receivers_outside(&self, Sent { put, write, .. }: &Sent) -> Vec<ServerIndex> {
-        let (peers, ring) = (&self.owners.peers, &self.owners.peers.ring);
+        let peers = &self.owners.peers;
+        let ring = &self.owners.peers.ring;
         if ring.datacenters().len() < 2 {
             return Vec::new();
         }
-        let (partition, n) = (Partition::of_key(&put.key), Some(usize::from(put.asked.0)).filter(|&n| n > 0));
+        let partition = Partition::of_key(&put.key);
+        let n = Some(usize::from(put.asked.0)).filter(|&n| n > 0);
         let holders = ring.layouts().iter().flat_map(|layout| layout.holders(partition, n));
         let mut outside: Vec<_> = holders.filter(|&holder| !write.has_owner(holder)).collect();
         outside.sort_by_key(|&owner| ring.datacenter_of(owner));

@@ -107,7 +107,9 @@ impl Coordinator {
     /// Admits a strict put for a cached key that this server owns, if it waits for no other datacenter. Other puts load
     /// their key first, or run alone.
     fn begin(self: &Rc<Self>, arrived: Arrived) -> Option<Box<Sent>> {
-        let (replica, me, put) = (&self.owners.replica, self.owners.peers.me, &arrived.put);
+        let replica = &self.owners.replica;
+        let me = self.owners.peers.me;
+        let put = &arrived.put;
         let quorums = self.quorums([put.n, 1, put.w], arrived.scoped).ok().filter(|_| !put.sloppy);
         let planned = quorums.map(|quorums| (self.slots(&put.key, &quorums, false), quorums));
         let planned = planned.filter(|(slots, _)| slots.has(me) && !slots.has_far());

@@ -64,8 +64,8 @@ impl Coordinator {
             }
             let quorums = coordinator.quorums_again(put.asked, put.scoped.moved(&put.ring, ring));
             put.terms.copies = quorums.extra();
-            let (slots, me) =
-                (coordinator.slots(&put.key, &quorums, put.is_sloppy), coordinator.owners.peers.me);
+            let slots = coordinator.slots(&put.key, &quorums, put.is_sloppy);
+            let me = coordinator.owners.peers.me;
             // The event may be in a hint, and this server may own the key now.
             own_copy =
                 if slots.has(me) { coordinator.merge(put, made, me, *times) } else { Box::pin(pending()) };
@@ -93,7 +93,8 @@ impl Coordinator {
         }
         let mut hints = FuturesUnordered::new();
         let mut time = Box::pin(sleep_until(times.impatient));
-        let (mut is_patient, mut is_over) = (true, false);
+        let mut is_patient = true;
+        let mut is_over = false;
         let spread = loop {
             let next = decided.take().unwrap_or_else(|| sent.write.next(|server| peers.is_up(server)));
             let Sent { put, made, write, .. } = &mut *sent;
@@ -208,8 +209,10 @@ impl Coordinator {
         owner: ServerIndex,
         times: Times,
     ) -> LocalBoxFuture<'static, Event> {
-        let (owners, key, record, terms) =
-            (self.owners.clone(), put.key.clone(), made.record.clone(), put.terms);
+        let owners = self.owners.clone();
+        let key = put.key.clone();
+        let record = made.record.clone();
+        let terms = put.terms;
         let deadline = times.deadline.of_call(&put.lease);
         Box::pin(async move {
             let merge = || owners.merge(owner, key.clone(), record.clone(), terms, deadline);
@@ -224,7 +227,8 @@ impl Coordinator {
         owner: ServerIndex,
         times: Times,
     ) -> LocalBoxFuture<'static, Event> {
-        let (owners, terms) = (self.owners.clone(), put.terms);
+        let owners = self.owners.clone();
+        let terms = put.terms;
         let entry = Entry { key: put.key.clone(), record: made.record.clone() };
         let deadline = times.deadline.of_call(&put.lease);
         Box::pin(async move {
@@ -242,8 +246,10 @@ impl Coordinator {
         server: ServerIndex,
         times: Times,
     ) -> LocalBoxFuture<'static, Event> {
-        let (owners, key, record, terms) =
-            (self.owners.clone(), put.key.clone(), made.record.clone(), put.terms);
+        let owners = self.owners.clone();
+        let key = put.key.clone();
+        let record = made.record.clone();
+        let terms = put.terms;
         let deadline = times.deadline.of_call(&put.lease);
         Box::pin(async move {
             let stand_in = || owners.stand_in(server, owner, key.clone(), record.clone(), terms, deadline);

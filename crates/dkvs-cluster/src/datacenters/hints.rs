@@ -80,7 +80,8 @@ impl FarPass<'_> {
         let _in_use: Vec<_> = page.iter().map(|(key, _)| replica.in_use().begin(key)).collect();
         let routes = try_join_all(page.iter().map(|(key, hint)| self.route(key, hint.as_ref()))).await?;
         let capacity = Capacity { bytes: peers.window(self.server).message_len(), ..Capacity::UNLIMITED };
-        let (mut packer, mut alone) = (Packer::default(), Vec::new());
+        let mut packer = Packer::default();
+        let mut alone = Vec::new();
         for ((key, hint), route) in page.into_iter().zip(routes) {
             match (route, hint) {
                 (Some(route), Some(Hint { record, .. })) => {
@@ -127,8 +128,8 @@ impl FarPass<'_> {
         };
         let terms = Terms { durability: *durability, copies, ..self.owners.catch_up() };
         if relay != self.server || peers.ring.is_changing() {
-            let (record, terms) =
-                (record::to_vec(record).into(), Terms { durability: *durability, ..Terms::BACKGROUND });
+            let record = record::to_vec(record).into();
+            let terms = Terms { durability: *durability, ..Terms::BACKGROUND };
             let kept = self.owners.merge(
                 peers.me,
                 key.clone(),
@@ -144,7 +145,8 @@ impl FarPass<'_> {
     }
 
     async fn send(&self, message: Packed<(ServerIndex, Terms), Carried>) -> Result<Delivery, ReplicaError> {
-        let (Packed { key: (relay, terms), items, .. }, replica) = (message, &self.owners.replica);
+        let Packed { key: (relay, terms), items, .. } = message;
+        let replica = &self.owners.replica;
         let entries = items.iter().map(|carried| carried.entry.clone()).collect();
         match self.owners.deliver(relay, entries, terms, self.owners.call_max).await {
             Ok(()) => items.iter().for_each(|sent| self.owners.peers.far.caught_up(sent.entry.record.len())),

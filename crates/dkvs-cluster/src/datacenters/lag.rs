@@ -76,7 +76,8 @@ impl Lags {
 
     /// Follows the other datacenters of a ring.
     pub(crate) fn enter(&self, datacenters: &BTreeSet<&str>, is_changing: bool) {
-        let (by_name, now) = (&mut *self.by_name.borrow_mut(), self.ms(Instant::now()));
+        let by_name = &mut *self.by_name.borrow_mut();
+        let now = self.ms(Instant::now());
         by_name.retain(|name, _| datacenters.contains(name.as_str()));
         for &name in datacenters {
             by_name.entry(name.into()).or_insert_with(|| {
@@ -124,10 +125,12 @@ impl Lags {
 
     /// Notes a write that only anti-entropy can bring to a datacenter.
     pub(crate) fn dropped(&self, datacenter: &str, since: Instant) {
-        let (since, noted) = (self.ms(since), self.ms(Instant::now()));
+        let since = self.ms(since);
+        let noted = self.ms(Instant::now());
         self.with(datacenter, |lag| match &mut lag.unsure {
             Some(unsure) if unsure.compared.is_empty() => {
-                (unsure.oldest, unsure.noted) = (unsure.oldest.min(since), noted);
+                unsure.oldest = unsure.oldest.min(since);
+                unsure.noted = noted;
             }
             unsure => {
                 let oldest = unsure.as_ref().map_or(since, |unsure| unsure.oldest.min(since));

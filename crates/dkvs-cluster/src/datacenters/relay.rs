@@ -36,7 +36,8 @@ impl Coordinator {
         lease: Lease,
         reply: impl FnOnce(Result<ReplicaAnswer, Refusal>),
     ) {
-        let (owners, replica) = (&self.owners, &self.owners.replica);
+        let owners = &self.owners;
+        let replica = &self.owners.replica;
         let _in_use: Vec<_> =
             entries.iter().map(|entry| replica.in_use().begin_passing_on(&entry.key)).collect();
         let shares = owners.near_shares(&entries, terms.copies);

@@ -48,7 +48,8 @@ pub(crate) struct Turns {
 
 impl Turns {
     pub(crate) async fn next(&self, peers: &Peers, far: ServerIndex) -> Result<Turn, OwnerAnswer> {
-        let (ring, me) = (&peers.ring, peers.me);
+        let ring = &peers.ring;
+        let me = peers.me;
         let may_lead = me < far && !self.has_led.get();
         if may_lead && (is_in_new_datacenter(ring, me) || is_in_new_datacenter(ring, far)) {
             return Ok(Turn::Led(led_partitions(ring, me, far)));

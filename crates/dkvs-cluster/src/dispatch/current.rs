@@ -72,7 +72,8 @@ impl Service for CurrentDispatcher {
         if let Some(view) = ring_of(&arrived).and_then(|ring| dispatcher.membership.views.accepted_as(ring))
             && dispatcher.owners.peers.check().is_ok()
         {
-            let (current, old) = (self.clone(), dispatcher.clone());
+            let current = self.clone();
+            let old = dispatcher.clone();
             return dispatcher.spawn(async move {
                 if old.membership.views.learn(view).await.is_ok() {
                     old.owners.peers.over.cancelled().await;

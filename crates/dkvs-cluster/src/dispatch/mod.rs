@@ -452,7 +452,8 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), Refusal> {
         return Err(Refusal::Invalid("the key is empty; it must have at least 1 byte".into()));
     }
     if key.len() > KEY_LEN_MAX {
-        let (len, len_max) = (key.len() as u64, KEY_LEN_MAX as u64);
+        let len = key.len() as u64;
+        let len_max = KEY_LEN_MAX as u64;
         return Err(Refusal::TooLong { what: "key".into(), len, len_max });
     }
     Ok(())

@@ -174,7 +174,9 @@ fn check_space(view: &View, next: &View, standings: &Standings) -> Result<(), St
         let part = Partition::all().filter(owns).count();
         let coming = u128::from(all) * part as u128 / PARTITIONS as u128;
         if coming > free.into() {
-            let (name, free, coming) = (&entry.name, free >> 20, coming >> 20);
+            let name = &entry.name;
+            let free = free >> 20;
+            let coming = coming >> 20;
             return Err(format!("{name} has room for {free} MiB, and {coming} MiB would come"));
         }
     }

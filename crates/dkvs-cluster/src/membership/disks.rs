@@ -48,7 +48,8 @@ impl Membership {
     }
 
     async fn try_replace(&self, server: ServerIndex) -> Result<(), String> {
-        let (peers, view) = (&self.owners.peers, self.views.view());
+        let peers = &self.owners.peers;
+        let view = self.views.view();
         let name = peers.name(server);
         let is_ready = |other: ServerIndex, standing: Standing| {
             let is_known = view.disks.get(peers.name(other)) == Some(&standing.disk);
@@ -80,15 +81,18 @@ impl Membership {
         mut next: View,
         lost: &BTreeSet<ServerName>,
     ) -> Result<(View, Standings), String> {
-        let (ring, peers) = (Ring::of(&next).map_err(|error| error.to_string())?, &self.owners.peers);
+        let ring = Ring::of(&next).map_err(|error| error.to_string())?;
+        let peers = &self.owners.peers;
         let addresses = peers.addresses.follow(peers.ring.servers(), ring.servers());
         let counts = |server: &ServerIndex| ring.layouts().iter().any(|layout| layout.has(*server));
         let ask = |server: ServerIndex| {
-            let (name, addresses) = (ring.servers()[server].name.clone(), &addresses);
+            let name = ring.servers()[server].name.clone();
+            let addresses = &addresses;
             async move {
                 let mut tries = LOOKUP_TRIES;
                 while addresses.current(server).is_err() && tries > 0 {
-                    (tries, ()) = (tries - 1, sleep(LOOKUP_PAUSE).await);
+                    tries = tries - 1;
+                    () = sleep(LOOKUP_PAUSE).await;
                 }
                 let standing = match addresses.current(server) {
                     _ if name == self.views.name => self.standing().await.ok(),
@@ -115,7 +119,8 @@ impl Membership {
     /// Asks a server that need not be on the ring.
     async fn standing_at(&self, address: std::net::SocketAddr) -> Option<Standing> {
         let peers = &self.owners.peers;
-        let (ring, me) = (peers.ring.id(), peers.me);
+        let ring = peers.ring.id();
+        let me = peers.me;
         let request = Request::Replica(ReplicaRequest { ring, from: me, to: me, ask: self.question() });
         match peers.endpoint.call(address, &request, CallOptions::until(Instant::now() + ANSWER_MAX)).await {
             Ok(Answer::Replica(ReplicaAnswer::View(standing))) => Some(*standing),
@@ -138,8 +143,8 @@ fn disk_of(
     let is_filling = !is_settled && view.goal().has(name);
     let has_known_disk = standing.is_none_or(|standing| known == Some(&standing.disk));
     let stays = if is_lost { is_filling && has_known_disk } else { is_settled || is_filling };
-    let (used, spoken) =
-        (view.features().protocol(), standing.map(|standing| Wish::from_bits(standing.protocol)));
+    let used = view.features().protocol();
+    let spoken = standing.map(|standing| Wish::from_bits(standing.protocol));
     if let Some(Wish { protocol, .. }) = spoken.filter(|spoken| spoken.protocol < used) {
         return Err(format!(
             "{name} speaks only protocol {protocol}, and the cluster uses {used}: install the release of the \

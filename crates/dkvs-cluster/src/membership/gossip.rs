@@ -86,7 +86,8 @@ impl Membership {
         let peers = &self.owners.peers;
         let standing = self.standing_of(server).await?;
         let theirs = View::try_from(&standing.view).ok()?;
-        let (ours, name) = (self.views.view(), peers.name(server));
+        let ours = self.views.view();
+        let name = peers.name(server);
         let known = ours.disks.get(name);
         // Another cluster may have taken over the address.
         let is_other_disk = known.is_some_and(|disk| *disk != standing.disk);
@@ -106,7 +107,8 @@ impl Membership {
         let met = if theirs.epoch > ours.epoch && !is_other_disk && !is_other_list {
             self.views.learn(theirs).await.map_err(|error| error.to_string())
         } else if theirs.epoch < ours.epoch && (is_new || is_other_disk || theirs.is_alone()) {
-            let (began, join) = (peers.begin(), Ask::Join(Box::new(ViewReport::from(&*ours))));
+            let began = peers.begin();
+            let join = Ask::Join(Box::new(ViewReport::from(&*ours)));
             let joined = peers.ask(server, join, Instant::now() + ANSWER_MAX).await;
             if joined.is_ok() && !is_other_disk {
                 peers.learn(server, began, None);
@@ -133,7 +135,8 @@ impl Membership {
 
     /// Answers a request for the view. Schedules gossip if the caller's view is newer, or its disk may be empty.
     pub(crate) async fn answer(&self, epoch: u64, name: &str) -> Result<ReplicaAnswer, ReplicaError> {
-        let (peers, own) = (&self.owners.peers, self.views.view().epoch);
+        let peers = &self.owners.peers;
+        let own = self.views.view().epoch;
         if (epoch > own || epoch == 0 && own > 0)
             && let Ok(name) = name.parse::<ServerName>()
             && let Some(server) = peers.ring.servers().position(&name).filter(|server| *server != peers.me)
@@ -147,10 +150,12 @@ impl Membership {
     pub(super) async fn standing(&self) -> Result<Standing, ReplicaError> {
         let disk = self.views.disk().await?;
         let (is_done, left) = self.progress();
-        let (view, replica) = (ViewReport::from(&*self.views.view()), &self.owners.replica);
-        let (bytes, free) =
-            (replica.totals().bytes + replica.register_totals().bytes, replica.usable_bytes());
-        let (entries, protocol) = (self.entries(), self.wish.bits());
+        let view = ViewReport::from(&*self.views.view());
+        let replica = &self.owners.replica;
+        let bytes = replica.totals().bytes + replica.register_totals().bytes;
+        let free = replica.usable_bytes();
+        let entries = self.entries();
+        let protocol = self.wish.bits();
         Ok(Standing { view, disk, entries, is_done, left, protocol, bytes, free })
     }
 
@@ -158,7 +163,8 @@ impl Membership {
     /// nothing.
     pub(crate) fn entries(&self) -> u64 {
         let replica = &self.owners.replica;
-        let (totals, targets) = (replica.totals(), replica.hint_targets());
+        let totals = replica.totals();
+        let targets = replica.hint_targets();
         let hints: u64 = targets.into_iter().map(|target| replica.hints_for(target).hints).sum();
         let registers = replica.register_totals();
         (totals.keys + totals.tombstones).saturating_sub(self.given)
@@ -171,8 +177,11 @@ impl Membership {
     pub(crate) async fn join(&self, view: &ViewReport) -> Result<ReplicaAnswer, ReplicaError> {
         let invalid = |reason: &str| ReplicaError::Refused(Refusal::Invalid(reason.into()));
         let view = View::try_from(view).map_err(|reason| invalid(&reason))?;
-        let (disk, name, peers) = (self.views.disk().await?, &self.views.name, &self.owners.peers);
-        let (ours, is_empty) = (self.views.view(), self.entries() == 0);
+        let disk = self.views.disk().await?;
+        let name = &self.views.name;
+        let peers = &self.owners.peers;
+        let ours = self.views.view();
+        let is_empty = self.entries() == 0;
         if view.epoch <= ours.epoch {
             return Ok(ReplicaAnswer::Alive);
         }

@@ -33,7 +33,8 @@ pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
     if !peers.ring.is_changing() || !peers.ring.layouts()[0].has(peers.me) {
         return;
     }
-    let (ring, deadline) = (&peers.ring, || Instant::now() + answer_max);
+    let ring = &peers.ring;
+    let deadline = || Instant::now() + answer_max;
     for server in peers.others().filter(|&server| !ring.layouts()[0].has(server)) {
         until_done(|| peers.ask(server, Ask::Counts(views.counts()), deadline())).await;
     }
@@ -67,7 +68,8 @@ pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
     };
     // The scan sees the previous ring's writes only once they are committed.
     until_done(|| replica.all_done(false)).await;
-    let (others, mut next) = (placement::partitions_of_others(ring, peers.me), Some(Bytes::new()));
+    let others = placement::partitions_of_others(ring, peers.me);
+    let mut next = Some(Bytes::new());
     while let Some(after) = next {
         let page = until_done(|| replica.keys_in(Keyspace::Records, &others, &after)).await;
         stream::iter(page.keys).for_each_concurrent(KEYS_AT_ONCE, &spread).await;

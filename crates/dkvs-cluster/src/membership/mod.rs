@@ -182,7 +182,8 @@ impl Membership {
 
     /// Whether this server confirms the change, and how many partitions it must still sync with new owners.
     fn progress(&self) -> (bool, u32) {
-        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
+        let peers = &self.owners.peers;
+        let replica = &self.owners.replica;
         let [old, new] = peers.ring.layouts() else { return (true, 0) };
         let has_registers = peers.ring.features().has_registers() && !self.is_left_out();
         let lacks_vote = has_registers && replica.voting() != Voting::Yes;
@@ -205,7 +206,8 @@ impl Membership {
     /// Ends the change, if it is this server's job and all servers have confirmed. While some are `awaited`, only a few
     /// of those are asked.
     async fn try_finish(&self, awaited: &mut Vec<ServerIndex>) {
-        let (peers, view) = (&self.owners.peers, self.views.view());
+        let peers = &self.owners.peers;
+        let view = self.views.view();
         let Some(next) = view.finished() else { return };
         if !self.is_first() || !self.progress().0 {
             return;
@@ -279,13 +281,17 @@ impl Membership {
         let peers = &self.owners.peers;
         let old = &peers.ring.layouts()[0];
         let voters: Vec<_> = peers.ring.servers().indices().filter(|&server| old.has(server)).collect();
-        let (mut ballot, mut agreed, present) = (self.views.next_ballot(), 0, self.views.view());
+        let mut ballot = self.views.next_ballot();
+        let mut agreed = 0;
+        let present = self.views.view();
         // A view that was accepted before needs only a majority. Its proposer may be lost.
         let is_taken_up = self.views.accepted().as_ref() == Some(&own);
         let is_enough = |votes| present.is_decided_by(votes, &own) || is_taken_up && old.is_decided_by(votes);
-        let (deadline, mut pause_ms) = (Instant::now() + DECIDE_MAX, DECIDE_PAUSE_MS);
+        let deadline = Instant::now() + DECIDE_MAX;
+        let mut pause_ms = DECIDE_PAUSE_MS;
         while Instant::now() < deadline && self.views.view().epoch < own.epoch {
-            let (mut promises, mut later) = (Vec::new(), Ballot::default());
+            let mut promises = Vec::new();
+            let mut later = Ballot::default();
             for answer in self.ask_voters(&voters, ballot, None, is_enough).await {
                 match answer {
                     VoteAnswer::Promised(accepted) => promises.push(accepted),
@@ -341,7 +347,8 @@ impl Membership {
             }
         };
         let mut asked: FuturesUnordered<_> = voters.iter().map(ask).collect();
-        let (mut answers, mut agreed) = (Vec::new(), 0);
+        let mut answers = Vec::new();
+        let mut agreed = 0;
         while !is_enough(agreed)
             && let Some(answer) = asked.next().await
         {
@@ -370,7 +377,8 @@ impl Membership {
 
     /// The progress of a change, for `cluster status`.
     pub(crate) async fn report(&self) -> ClusterReport {
-        let (servers, view) = (self.owners.peers.ring.servers(), self.views.view());
+        let servers = self.owners.peers.ring.servers();
+        let view = self.views.view();
         let members = join_all(servers.indices().map(|server| self.state_of(server, &view))).await;
         ClusterReport { view: ViewReport::from(&*view), members }
     }

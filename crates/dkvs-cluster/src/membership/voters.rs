@@ -26,7 +26,8 @@ impl Membership {
 
     /// During a change, keeps track of whether the others can do without this server's vote.
     pub(super) async fn watch_voters(&self) {
-        let (peers, mut has_warned) = (&self.owners.peers, false);
+        let peers = &self.owners.peers;
+        let mut has_warned = false;
         while peers.ring.is_changing() && peers.ring.features().has_registers() {
             if self.owners.replica.voting() == Voting::No {
                 let all = join_all(peers.ring.servers().indices().map(|server| self.voting_of(server))).await;
@@ -72,8 +73,8 @@ impl Membership {
         if server == peers.me {
             return Some(self.owners.replica.voting());
         }
-        let (address, request) =
-            (peers.addresses.current(server).ok()?, Request::Admin(AdminRequest::Registers));
+        let address = peers.addresses.current(server).ok()?;
+        let request = Request::Admin(AdminRequest::Registers);
         match peers.endpoint.call(address, &request, CallOptions::until(Instant::now() + ANSWER_MAX)).await {
             Ok(Answer::Admin(AdminAnswer::Registers(report))) => Some(report.voting),
             Ok(_) | Err(_) => None,

@@ -83,7 +83,8 @@ impl Peers {
                 self.work(server).compare.request();
                 self.work(server).compare_registers.request();
                 if let Some(away) = away.filter(|_| self.is_neighbor(server)) {
-                    let (server, away_s) = (self.name(server), away.as_secs());
+                    let server = self.name(server);
+                    let away_s = away.as_secs();
                     // Same level as "is down" below, so that a log has both messages or neither.
                     tracing::warn!(%server, away_s, "another server is up again");
                 }

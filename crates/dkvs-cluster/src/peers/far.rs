@@ -53,7 +53,8 @@ impl Far {
 
     /// Counts a record that a hint or anti-entropy has brought, or that a hint has taken across.
     pub(crate) fn caught_up(&self, len: usize) {
-        let (now, window) = (Instant::now(), self.window.get());
+        let now = Instant::now();
+        let window = self.window.get();
         let (start, records, bytes) = if now < window.0 + CATCH_UP_WINDOW { window } else { (now, 0, 0) };
         self.window.set((start, records + 1, bytes + len));
         if records + 1 >= CATCH_UP_RECORDS || bytes + len >= CATCH_UP_BYTES {

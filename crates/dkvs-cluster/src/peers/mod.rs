@@ -155,7 +155,8 @@ impl Peers {
         let next = Self::new(ring, me, self.endpoint.clone(), addresses, self.ping_interval, self.lease_max);
         for server in next.others().filter(|_| next.is_large()) {
             let Some(earlier) = before.position(next.name(server)) else { continue };
-            let (work, earlier) = (next.work(server), self.work(earlier));
+            let work = next.work(server);
+            let earlier = self.work(earlier);
             work.compare.is_done.set(earlier.compare.is_done.get());
             work.compare_registers.is_done.set(earlier.compare_registers.is_done.get());
         }
@@ -255,12 +256,14 @@ impl Peers {
             timeout_at(deadline, self.far.confirmed.cancelled()).await.map_err(|_| OwnerAnswer::TimedOut)?;
         }
         let began = self.now();
-        let (is_ping, is_for_any_ring) = (ask == Ask::Ping, ask.is_for_any_ring());
+        let is_ping = ask == Ask::Ping;
+        let is_for_any_ring = ask.is_for_any_ring();
         if !is_for_any_ring {
             self.expect_answer(to, began);
         }
         // The time of a far server's answer shows its distance, not its load.
-        let (is_quick, is_relay) = (is_quick(&ask) && !self.is_far(to), matches!(ask, Ask::Relay { .. }));
+        let is_quick = is_quick(&ask) && !self.is_far(to);
+        let is_relay = matches!(ask, Ask::Relay { .. });
         let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
         let address = self.addresses.current(to).ok();
         let answer = match address {

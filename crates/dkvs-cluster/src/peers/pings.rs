@@ -92,7 +92,8 @@ impl Peers {
     async fn tell_suspects(&self, neighbor: ServerIndex) {
         let mut told = Vec::new();
         while self.has_distant_peers() && self.ring.features().speaks(NEIGHBORS_PROTOCOL) {
-            let (suspects, next) = (self.suspects(), Instant::now() + self.ping_interval);
+            let suspects = self.suspects();
+            let next = Instant::now() + self.ping_interval;
             if suspects == told || !self.is_up(neighbor) {
                 self.pings(neighbor).news.notified().await;
             } else if self.ask(neighbor, Ask::Suspects(suspects.clone()), next).await.is_ok() {
@@ -119,7 +120,8 @@ impl Peers {
     }
 
     async fn ping_on_demand(&self, server: ServerIndex) {
-        let (pings, mut next) = (self.pings(server), Instant::now());
+        let pings = self.pings(server);
+        let mut next = Instant::now();
         loop {
             tokio::select! {
                 biased;

@@ -50,7 +50,8 @@ impl Registers {
         if votes.len() > VOTES_MAX {
             return answer(Err(Refusal::Invalid("too many votes in one message".into())));
         }
-        let (registers, len) = (self.clone(), Cell::new(0));
+        let registers = self.clone();
+        let len = Cell::new(0);
         if replica.load_registers_now(votes.iter().map(|vote| &vote.name)) {
             return self.tell(votes.iter().map(|vote| self.vote(vote, &len)).collect(), answer);
         }
@@ -102,7 +103,8 @@ impl Registers {
     ) {
         let commit = cast.iter().map(|(_, commit)| *commit).max().unwrap_or(0);
         // Weak, because the replica keeps this closure.
-        let (replica, disk) = (Rc::downgrade(&self.owners.replica), self.disk());
+        let replica = Rc::downgrade(&self.owners.replica);
+        let disk = self.disk();
         self.owners.replica.after(commit, move |done| {
             let count =
                 VoteCount { disk, count: replica.upgrade().map_or(0, |replica| replica.vote_counter()) };
@@ -131,7 +133,8 @@ impl Registers {
             Reach::Link => LONG_COPY_LEN_MAX,
             Reach::Process => STATES_LEN_MAX,
         };
-        let (registers, len) = (self.clone(), Cell::new(0));
+        let registers = self.clone();
+        let len = Cell::new(0);
         let now = self.confirmed_time().map(|time| time.now);
         if replica.load_registers_now(&names) {
             let held = names.iter().map(|name| self.show(name, command.as_ref(), now));
@@ -169,7 +172,8 @@ impl Registers {
 
     /// Tombstone GC: removes this server's copies of registers that it does not own.
     pub(crate) async fn erase(&self, names: &[Bytes]) -> Answered<()> {
-        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
+        let peers = &self.owners.peers;
+        let replica = &self.owners.replica;
         let erase = |name: &Bytes| {
             check_name(name).and_then(|()| replica.check_voting())?;
             if peers.ring.is_changing() || self.group(name).owners.contains(&peers.me) {

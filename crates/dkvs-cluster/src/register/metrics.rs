@@ -35,7 +35,8 @@ pub(crate) struct RegisterMetrics {
 impl RegisterMetrics {
     pub(crate) fn new() -> Self {
         let [registers, tombstones, done, not_done, unknown, conflicts, refused_rounds] = Default::default();
-        let (waiting, vote_bytes) = (Gauge::new(WAITING_MAX), Gauge::new(BYTES_MAX));
+        let waiting = Gauge::new(WAITING_MAX);
+        let vote_bytes = Gauge::new(BYTES_MAX);
         Self {
             registers,
             tombstones,
@@ -132,7 +133,8 @@ impl Registers {
     }
 
     pub(crate) fn report(&self) -> RegistersReport {
-        let (metrics, replica) = (&self.metrics, &self.owners.replica);
+        let metrics = &self.metrics;
+        let replica = &self.owners.replica;
         let Totals { keys, tombstones, bytes } = replica.register_totals();
         let refused = (self.config.refused_commands)().into_iter();
         RegistersReport {

@@ -154,7 +154,8 @@ impl Registers {
             answer: Cell::new(Some(Box::new(answer))),
             _end,
         });
-        let (is_batch, mut waits) = (commands.len() > 1, false);
+        let is_batch = commands.len() > 1;
+        let mut waits = false;
         for (index, Order { name, action }) in commands.into_iter().enumerate() {
             match self.admit(&name, action) {
                 Ok(job) => {
@@ -168,7 +169,8 @@ impl Registers {
         }
         if is_batch && waits {
             // A command behind a long queue must not make the others miss their deadline.
-            let (lease, request) = (request.lease.clone(), Rc::downgrade(&request));
+            let lease = request.lease.clone();
+            let request = Rc::downgrade(&request);
             self.spawn(async move {
                 if deadline.run(&lease, ended).await.is_none() {
                     request.upgrade().inspect(|request| request.answer());

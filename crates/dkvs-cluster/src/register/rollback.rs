@@ -147,7 +147,8 @@ impl Registers {
 
     /// Asks all other servers until they have confirmed the disk, or one has shown that it lacks votes.
     async fn hear_witnesses(&self) {
-        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
+        let peers = &self.owners.peers;
+        let replica = &self.owners.replica;
         let testimonies = &self.disk_check.testimonies;
         let first_round = &Semaphore::new(WITNESSES_AT_ONCE);
         let attempts = |server: ServerIndex| {
@@ -196,7 +197,8 @@ impl Registers {
     }
 
     async fn hear_witness(&self, server: ServerIndex) -> Result<(), Testimony> {
-        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
+        let peers = &self.owners.peers;
+        let replica = &self.owners.replica;
         let ask = async |ask| match peers.ask(server, ask, Instant::now() + ANSWER_MAX).await {
             Ok(answer) => Ok(answer),
             Err(OwnerAnswer::Refused(Refusal::Overloaded)) => Err(Testimony::Awaited),
@@ -235,7 +237,8 @@ impl Registers {
 
     /// Those on this machine may share its rollback, and count only if there is no other machine.
     fn has_close_one_confirmed(&self) -> bool {
-        let (peers, close) = (&self.owners.peers, self.close_witnesses());
+        let peers = &self.owners.peers;
+        let close = self.close_witnesses();
         let has_one_host = close.iter().all(|&server| peers.shares_host(server));
         let counts = |server| has_one_host || !peers.shares_host(server);
         close.len() == peers.others().count()

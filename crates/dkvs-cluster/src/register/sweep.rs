@@ -38,7 +38,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 impl Registers {
     /// Has corrupt states replaced, until dropped.
     pub(super) async fn repair_corrupt(self: &Rc<Self>) {
-        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
+        let peers = &self.owners.peers;
+        let replica = &self.owners.replica;
         let is_own = |name: &Bytes| self.group(name).owners.contains(&peers.me);
         let mut pause = REPAIR_PAUSE;
         loop {
@@ -62,7 +63,8 @@ impl Registers {
 
     /// Expires values and collects tombstones, until dropped.
     pub(super) async fn sweep(self: &Rc<Self>) {
-        let (peers, interval) = (&self.owners.peers, self.config.reap_interval);
+        let peers = &self.owners.peers;
+        let interval = self.config.reap_interval;
         for count in (0..peers.turns()).cycle() {
             sleep(if interval.is_zero() { SWEEP_PAUSE } else { interval }).await;
             if self.owners.replica.register_totals() == Totals::default() {
@@ -95,7 +97,8 @@ impl Registers {
         is_wanted: impl Fn(&Bytes) -> bool,
         work: impl AsyncFn(Vec<Bytes>) -> bool,
     ) -> bool {
-        let (mut after, mut has_any) = (None, false);
+        let mut after = None;
+        let mut has_any = false;
         loop {
             let (names, next) = match self.owners.replica.due_registers((due, until), after, &is_wanted).await
             {

@@ -125,7 +125,8 @@ impl ServerCore {
         // A separate generator, so that views do not shift the random sequence of everything else.
         let views_random = StdRng::seed_from_u64(!config.seed);
         let is_first = view.epoch == 0;
-        let (theirs, ours) = (view.features().protocol(), config.protocol);
+        let theirs = view.features().protocol();
+        let ours = config.protocol;
         if theirs > ours {
             return Err(ReplicaError::Refused(Refusal::Invalid(format!(
                 "the cluster has been upgraded: its servers speak protocol {theirs}, and this release only {ours}. \
@@ -219,7 +220,8 @@ impl ServerCore {
     }
 
     pub(super) fn standing(&self) -> (View, bool) {
-        let (view, dispatcher) = (self.parts.views.view(), self.net.service().dispatcher());
+        let view = self.parts.views.view();
+        let dispatcher = self.net.service().dispatcher();
         let peers = &dispatcher.owners.peers;
         ((*view).clone(), peers.check().is_ok() && peers.ring.epoch() == view.epoch)
     }

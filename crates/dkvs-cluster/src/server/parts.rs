@@ -64,7 +64,8 @@ impl Parts {
     /// Builds the dispatcher of a ring. `before` is the previous ring's coordinator.
     pub(super) fn dispatcher(&self, peers: Peers, before: Option<&Coordinator>) -> Rc<Dispatcher> {
         let Self { config, replica, clock, views, scrubs, start, .. } = self;
-        let (interval, pace) = (config.repair_interval, config.repair_bytes_per_s_max);
+        let interval = config.repair_interval;
+        let pace = config.repair_bytes_per_s_max;
         let [anti_entropy, register_anti_entropy] = [Keyspace::Records, Keyspace::Registers]
             .map(|keyspace| Rc::new(AntiEntropy::new(keyspace, &peers.ring, peers.me, interval, pace)));
         replica.enter_view(&views.view());
@@ -78,7 +79,8 @@ impl Parts {
         let far =
             peers.others().filter_map(|server| peers.far_datacenter(server)).filter(|_| knows_lags).collect();
         self.lags.enter(&far, peers.ring.is_changing());
-        let (lags, call_max) = (self.lags.clone(), config.timeout_max.clamp(CALL_MIN, CALL_MAX));
+        let lags = self.lags.clone();
+        let call_max = config.timeout_max.clamp(CALL_MIN, CALL_MAX);
         let owners =
             Rc::new(Owners { peers, replica: replica.clone(), clock: clock.clone(), lags, call_max });
         let membership = Rc::new(Membership {
@@ -117,7 +119,8 @@ impl Parts {
             start: *start,
             metrics: metrics.clone(),
         };
-        let (coordinator, metrics) = (Rc::new(coordinator), metrics.clone());
+        let coordinator = Rc::new(coordinator);
+        let metrics = metrics.clone();
         let watches = Watches::new(owners.clone(), registers.clone(), metrics.clone());
         Rc::new(Dispatcher {
             owners,
@@ -133,11 +136,14 @@ impl Parts {
 
     fn background(&self, dispatcher: &Dispatcher) -> JoinSet<()> {
         let Self { config, replica, clock, views, scrubs, .. } = self;
-        let (owners, anti_entropy) = (&dispatcher.owners, &dispatcher.anti_entropy);
-        let (ring, me) = (&owners.peers.ring, owners.peers.me);
+        let owners = &dispatcher.owners;
+        let anti_entropy = &dispatcher.anti_entropy;
+        let ring = &owners.peers.ring;
+        let me = owners.peers.me;
         let number = self.random.borrow_mut().next_u64();
         let message_life = message_life(config.timeout_max);
-        let (scrub_rate, scrub_pause) = (config.scrub_bytes_per_s, config.scrub_pause);
+        let scrub_rate = config.scrub_bytes_per_s;
+        let scrub_pause = config.scrub_pause;
         let mut background = JoinSet::new();
         if owners.peers.check().is_err() {
             // A rolled-back disk must send nothing, on any ring.
@@ -197,7 +203,8 @@ impl Parts {
             let [near, far] = [(); 2].map(|()| Rc::new(Mutex::new(())));
             for server in owners.peers.others() {
                 let outgoing = if owners.peers.is_far(server) { &far } else { &near };
-                let (compared, outgoing) = (compared.clone(), outgoing.clone());
+                let compared = compared.clone();
+                let outgoing = outgoing.clone();
                 background.spawn_local(anti_entropy::run(owners.clone(), compared, outgoing, server));
             }
         }
@@ -264,7 +271,8 @@ impl Parts {
 
     /// Switches to the newest known view. `is_proven` says whether background tasks may start.
     fn enter(&self, current: &CurrentDispatcher, background: &Background, is_proven: bool) {
-        let (view, dispatcher) = (self.views.view(), current.dispatcher());
+        let view = self.views.view();
+        let dispatcher = current.dispatcher();
         let before = &dispatcher.owners.peers;
         if view.epoch == before.ring.epoch() {
             return;
@@ -283,7 +291,8 @@ impl Parts {
         if is_copy || entered.is_alone() {
             self.replica.check_disk_anew(is_copy);
         }
-        let (epoch, servers) = (view.epoch, ring.servers().len());
+        let epoch = view.epoch;
+        let servers = ring.servers().len();
         let addresses = before.addresses.follow(before.ring.servers(), ring.servers());
         let next =
             self.dispatcher(before.follow(Arc::new(ring), me, addresses), Some(&dispatcher.coordinator));

@@ -125,7 +125,8 @@ impl Watches {
     }
 
     async fn await_notices(&self, session: &RefCell<Session>) -> Vec<(u64, Notice)> {
-        let (marks, deadline) = (session.borrow().marks.clone(), session.borrow().deadline);
+        let marks = session.borrow().marks.clone();
+        let deadline = session.borrow().deadline;
         loop {
             let notices = self.notices(session).await;
             let pause = session.borrow_mut().mark_due(|clock| self.copies.now(clock));

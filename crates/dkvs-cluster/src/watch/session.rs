@@ -87,7 +87,8 @@ impl Session {
         if !is_new {
             return Arrival::Repeated;
         }
-        (self.sequence, self.revision) = (watch.sequence, watch.revision);
+        self.sequence = watch.sequence;
+        self.revision = watch.revision;
         self.deadline = Instant::now() + if is_edit { Duration::ZERO } else { PARKED_MAX };
         watch.remove.iter().for_each(|id| self.remove(*id));
         self.refused = added

@@ -91,7 +91,8 @@ impl Combination {
         // Copies of no value combine to nothing, however many there are.
         let copies = if slot.value.is_some() { copies } else { 1 };
         let (members, _) = self.members(std::iter::repeat_n(slot.value.as_ref(), copies))?;
-        let (kind, reply) = (self.kinds()[0], Reply::length(members.len()));
+        let kind = self.kinds()[0];
+        let reply = Reply::length(members.len());
         let value = Edit::build(kind, members)?.map(|bytes| Value { kind, bytes, expires: None });
         slot.replace_if_different(value);
         Ok(reply)
@@ -107,7 +108,8 @@ impl Combination {
         &self,
         values: impl Iterator<Item = Option<&'a Value>>,
     ) -> Result<(Vec<Entry<'a>>, &Options), CommandError> {
-        let (mut tables, mut len) = (Vec::new(), 0);
+        let mut tables = Vec::new();
+        let mut len = 0;
         for value in values {
             // Opening a source is work too, however short it is.
             len += value.map_or(0, |value| value.bytes.len() + size_of::<Table<'_>>());
@@ -140,7 +142,8 @@ impl Combination {
 
 impl Options {
     fn parse(name: &str, sources: usize, mut words: &[Bytes]) -> Result<Self, CommandError> {
-        let (counts, stores) = (name.ends_with("card"), name.ends_with("store"));
+        let counts = name.ends_with("card");
+        let stores = name.ends_with("store");
         let weighs = !counts && !name.contains("diff");
         let mut options = Self { counts: counts.then_some(0), ..Self::default() };
         while let [word, rest @ ..] = words {

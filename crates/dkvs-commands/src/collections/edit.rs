@@ -72,7 +72,8 @@ impl<'a> Edit<'a> {
         self.removed.sort_unstable_by_key(|removed| removed.start);
         self.added.sort_by_key(|(position, _)| *position);
         let mut parts = Vec::with_capacity(2 * self.added.len() + self.removed.len() + 1);
-        let (mut added, mut next) = (self.added.into_iter().peekable(), 0);
+        let mut added = self.added.into_iter().peekable();
+        let mut next = 0;
         for removed in self.removed.into_iter().chain(std::iter::once(len..len)) {
             let mut keep_until = |end: usize, parts: &mut Vec<_>| {
                 if next < end.min(len) {
@@ -92,7 +93,8 @@ impl<'a> Edit<'a> {
 }
 
 fn write_ends(old: Table<'_>, parts: &[Part<'_>], ends: &mut [Number]) {
-    let (mut position, mut offset) = (0, 0);
+    let mut position = 0;
+    let mut offset = 0;
     for part in parts {
         match part {
             Part::Kept(kept) => {
@@ -100,7 +102,8 @@ fn write_ends(old: Table<'_>, parts: &[Part<'_>], ends: &mut [Number]) {
                 for (new, end) in ends[position..].iter_mut().zip(&old.ends[kept.clone()]) {
                     *new = number(read(end) - start + offset);
                 }
-                (position, offset) = (position + kept.len(), offset + old.start(kept.end) - start);
+                position = position + kept.len();
+                offset = offset + old.start(kept.end) - start;
             }
             Part::Added(entry) => {
                 offset += entry.stored_len(old.kind);
@@ -114,7 +117,9 @@ fn write_ends(old: Table<'_>, parts: &[Part<'_>], ends: &mut [Number]) {
 /// Merges the added names into the old index, without comparing the old ones. `None` if that index is junk.
 fn write_index(old: Table<'_>, parts: &[Part<'_>], index: &mut [Number]) -> Option<()> {
     const REMOVED: Number = [u8::MAX; 4];
-    let (mut moved, mut added, mut position) = (vec![REMOVED; old.len()], Vec::new(), 0);
+    let mut moved = vec![REMOVED; old.len()];
+    let mut added = Vec::new();
+    let mut position = 0;
     for part in parts {
         match part {
             Part::Kept(kept) => {
@@ -129,7 +134,8 @@ fn write_index(old: Table<'_>, parts: &[Part<'_>], index: &mut [Number]) -> Opti
     }
     added.sort_unstable();
 
-    let (mut free, mut copied) = (index.iter_mut(), 0);
+    let mut free = index.iter_mut();
+    let mut copied = 0;
     let added = added.into_iter().map(|(place, _, position)| (place, Some(position)));
     for (place, position) in added.chain([(old.len(), None)]) {
         for before in &old.index[copied..place] {

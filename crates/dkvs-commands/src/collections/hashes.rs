@@ -143,7 +143,9 @@ impl HashCommand {
 
 /// Returns the number of new fields.
 fn set(draft: &mut Draft<'_>, pairs: &Items) -> Result<usize, CommandError> {
-    let (hash, mut words, mut edit) = (draft.table, pairs.words(), Edit::default());
+    let hash = draft.table;
+    let mut words = pairs.words();
+    let mut edit = Edit::default();
     for entry in merged(std::iter::from_fn(|| Some(Entry::field(words.next()?, words.next()?)))) {
         let position = hash.position(entry.name);
         edit.removed.extend(position.map(one));

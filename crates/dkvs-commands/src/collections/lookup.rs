@@ -55,7 +55,8 @@ impl<'a> Table<'a> {
 
     /// The number of entries that are before something, by binary search.
     pub(super) fn partition_point(self, is_before: impl Fn(Entry<'a>) -> bool) -> usize {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low.midpoint(high);
             (low, high) = if is_before(self.entry(middle)) { (middle + 1, high) } else { (low, middle) };

@@ -81,7 +81,8 @@ impl Collection {
 
 /// The last entry of each name, at the place of the first.
 pub(super) fn merged<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<Entry<'a>> {
-    let (mut merged, mut places) = (Vec::new(), BTreeMap::new());
+    let mut merged = Vec::new();
+    let mut places = BTreeMap::new();
     for entry in entries {
         let place = *places.entry(entry.name).or_insert(merged.len());
         match merged.get_mut(place) {

@@ -46,7 +46,8 @@ impl Sample {
     }
 
     pub(super) fn run(self, table: Table<'_>, pairs: Shown, seed: u64) -> Result<Reply, CommandError> {
-        let (shown, mut generator) = (if self.has_pairs { pairs } else { Shown::Names }, Generator(seed));
+        let shown = if self.has_pairs { pairs } else { Shown::Names };
+        let mut generator = Generator(seed);
         let entry = |position| table.entry(position);
         let mut any = std::iter::from_fn(|| (!table.is_empty()).then(|| entry(generator.below(table.len()))));
         match self.count {

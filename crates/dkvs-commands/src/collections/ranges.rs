@@ -59,13 +59,16 @@ impl Selection {
         form: Option<(By, bool)>,
         takes_scores: bool,
     ) -> Result<Self, ParseError> {
-        let ((mut by, mut is_reversed), mut limit, mut with_scores) = (form.unzip(), (0, -1), false);
+        let (mut by, mut is_reversed) = form.unzip();
+        let mut limit = (0, -1);
+        let mut with_scores = false;
         while let [word, rest @ ..] = options {
             options = rest;
             match rest {
                 _ if takes_scores && is(word, "WITHSCORES") => with_scores = true,
                 [offset, count, rest @ ..] if is(word, "LIMIT") => {
-                    (limit, options) = ((number(offset)?, number(count)?), rest);
+                    limit = (number(offset)?, number(count)?);
+                    options = rest;
                 }
                 _ if is_reversed.is_none() && is(word, "REV") => is_reversed = Some(true),
                 _ if by.is_none() && is(word, "BYSCORE") => by = Some(By::Score),
@@ -73,7 +76,8 @@ impl Selection {
                 _ => return Err(ParseError::Syntax),
             }
         }
-        let ((offset, count), is_reversed) = (limit, is_reversed == Some(true));
+        let (offset, count) = limit;
+        let is_reversed = is_reversed == Some(true);
         let (min, max) = if is_reversed { (to, from) } else { (from, to) };
         let cuts = |cut: fn(&Bytes, bool) -> Option<Cut>, error| {
             let (min, max) = cut(min, false).zip(cut(max, true)).ok_or(ParseError::Other(error))?;

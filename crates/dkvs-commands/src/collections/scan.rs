@@ -42,7 +42,8 @@ impl Scan {
             return Ok(Reply::Items(Shape::Page, Items::default()));
         }
         let Options { pattern, has_only_names } = self.0.as_ref().map_err(|error| *error)?;
-        let (mut steps, mut has_given_up) = (MATCH_STEPS_MAX, false);
+        let mut steps = MATCH_STEPS_MAX;
+        let mut has_given_up = false;
         let found = table.all().filter(|entry| {
             let Some(pattern) = pattern else { return true };
             let is_match = glob::matches_within(pattern, entry.name, &mut steps);

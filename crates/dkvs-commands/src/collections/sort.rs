@@ -32,10 +32,12 @@ impl Sort {
                 _ if is(word, "ALPHA") => sort.is_textual = true,
                 [offset, count, rest @ ..] if is(word, "LIMIT") => {
                     sort.offset = usize::try_from(number(offset)?).unwrap_or(0);
-                    (sort.count, options) = (usize::try_from(number(count)?).ok(), rest);
+                    sort.count = usize::try_from(number(count)?).ok();
+                    options = rest;
                 }
                 [pattern, rest @ ..] if is(word, "BY") && !pattern.contains(&b'*') => {
-                    (sort.keeps_order, options) = (true, rest);
+                    sort.keeps_order = true;
+                    options = rest;
                 }
                 [_, ..] if is(word, "BY") || is(word, "GET") || (is(word, "STORE") && name == "sort") => {
                     return Err(ParseError::Other(

@@ -179,7 +179,8 @@ fn parse_add(mut arguments: &[Bytes], incr: bool) -> Result<SortedSetCommand, Pa
         let Flags { nx, xx, gt, lt, ch, incr } = &mut flags;
         let known = [("NX", nx), ("XX", xx), ("GT", gt), ("LT", lt), ("CH", ch), ("INCR", incr)];
         let Some((_, flag)) = known.into_iter().find(|(name, _)| is(word, name)) else { break };
-        (*flag, arguments) = (true, rest);
+        *flag = true;
+        arguments = rest;
     }
     let (pairs @ [_, ..], []) = arguments.as_chunks() else { return Err(ParseError::Syntax) };
     if flags.nx && flags.xx {
@@ -197,7 +198,10 @@ fn parse_add(mut arguments: &[Bytes], incr: bool) -> Result<SortedSetCommand, Pa
 
 fn add(draft: &mut Draft<'_>, pairs: &Items, flags: Flags) -> Result<Reply, CommandError> {
     // A member may be named twice, and then its second score meets its first.
-    let (set, mut scores, mut counted, mut last) = (draft.table, BTreeMap::new(), 0, None);
+    let set = draft.table;
+    let mut scores = BTreeMap::new();
+    let mut counted = 0;
+    let mut last = None;
     for (score, member) in pairs.doubles().zip(pairs.words()) {
         let old = scores.get(member).copied().or_else(|| set.find(member).map(|entry| entry.score));
         if if old.is_some() { flags.nx } else { flags.xx } {

@@ -154,7 +154,8 @@ impl View {
     }
 
     fn answered(&mut self, now: Duration) {
-        (self.heard, self.learned) = (now, now);
+        self.heard = now;
+        self.learned = now;
         self.transition(Liveness::Up, Reason::Answered, now);
     }
 
@@ -165,7 +166,8 @@ impl View {
             Reason::NotAsked | Reason::Answered | Reason::NoStream(_) => 1,
         };
         // A peer that times out has probably stopped, so the earlier failed connect was no sign of a firewall.
-        (self.learned, self.no_stream) = (now, None);
+        self.learned = now;
+        self.no_stream = None;
         let liveness = if times < DOWN_CALLS { Liveness::Suspect } else { Liveness::Down };
         self.transition(liveness, Reason::TimedOut(times), now);
     }
@@ -174,7 +176,8 @@ impl View {
         if self.liveness != liveness {
             self.since = now;
         }
-        (self.liveness, self.reason) = (liveness, reason);
+        self.liveness = liveness;
+        self.reason = reason;
     }
 }
 

@@ -166,7 +166,9 @@ impl View {
     /// The view of epoch 0.
     #[must_use]
     pub fn first(layout: Layout) -> Self {
-        let (disks, lost, protocol) = (BTreeMap::new(), BTreeSet::new(), FIRST_PROTOCOL);
+        let disks = BTreeMap::new();
+        let lost = BTreeSet::new();
+        let protocol = FIRST_PROTOCOL;
         Self { epoch: 0, old: layout, new: None, disks, lost, protocol }
     }
 
@@ -256,7 +258,8 @@ impl View {
     /// - If a majority needs every voter, the others alone may decide that one has a new disk. Every majority has them.
     #[must_use]
     pub fn is_decided_by(&self, votes: usize, proposed: &Self) -> bool {
-        let (servers, lost) = (self.old.servers.len(), self.lost.len());
+        let servers = self.old.servers.len();
+        let lost = self.lost.len();
         let others = servers.saturating_sub(lost + 1);
         let has_new_disk = |name: &ServerName| proposed.goal().has(name) && !self.lost.contains(name);
         if !is_enough(others, servers, lost) && proposed.lost.iter().any(has_new_disk) {
@@ -276,7 +279,8 @@ impl View {
         lost: &BTreeSet<ServerName>,
         disks: BTreeMap<ServerName, DiskId>,
     ) -> Result<Self, ChangeError> {
-        let (servers, copies) = (goal.servers.len(), goal.copies);
+        let servers = goal.servers.len();
+        let copies = goal.copies;
         if copies == 0 {
             return Err(ChangeError::NoCopies);
         }
@@ -300,7 +304,8 @@ impl View {
         if lost.len() == self.old.servers.len() {
             return Err(ChangeError::AllLost);
         }
-        let (epoch, old) = (self.epoch + 1, self.old.clone());
+        let epoch = self.epoch + 1;
+        let old = self.old.clone();
         let protocol = ClusterSettings { has_first_layout: false, ..self.settings() }.encode();
         let next = Self { epoch, old, new: Some(goal), disks, lost, protocol };
         next.servers()?;
@@ -334,7 +339,8 @@ impl View {
         let without = |layout: &Layout| -> Vec<ServerEntry> {
             layout.servers.iter().filter(|entry| !lost.contains(&entry.name)).cloned().collect()
         };
-        let (servers, mut left) = (self.old.servers.len(), without(&self.old));
+        let servers = self.old.servers.len();
+        let mut left = without(&self.old);
         // A disk declared lost earlier in this change has no vote, even if its server has a new one.
         left.retain(|entry| !self.lost.contains(&entry.name));
         if left.is_empty() {
@@ -407,7 +413,9 @@ impl View {
     fn alone(&self, layout: Layout) -> Self {
         let disks = self.disks.iter().filter(|(name, _)| layout.has(name));
         let disks = disks.map(|(name, disk)| (name.clone(), *disk)).collect();
-        let (epoch, lost, protocol) = (self.epoch + 1, BTreeSet::new(), self.protocol);
+        let epoch = self.epoch + 1;
+        let lost = BTreeSet::new();
+        let protocol = self.protocol;
         Self { epoch, old: layout, new: None, disks, lost, protocol }
     }
 }

@@ -108,7 +108,8 @@ impl PartitionSet {
 
 /// The words of a [`PartitionSet`] that a run of partitions touches, each with the bits of the run.
 pub(super) fn words_of(run: &RangeInclusive<u16>) -> impl Iterator<Item = (usize, u64)> + use<> {
-    let (first, last) = (usize::from(*run.start()), usize::from(*run.end()));
+    let first = usize::from(*run.start());
+    let last = usize::from(*run.end());
     (first / 64..last / 64 + 1).map(move |word| {
         let from = u64::MAX << first.saturating_sub(word * 64);
         let to = u64::MAX >> (word * 64 + 63).saturating_sub(last);

@@ -141,7 +141,8 @@ impl Slots {
     #[must_use]
     pub fn of(ring: &Ring, partition: Partition, quorums: &Quorums, sloppy: Option<ServerIndex>) -> Self {
         let stand_in = if sloppy.is_some() { StandIn::Possible } else { StandIn::Nobody };
-        let (mut slots, mut in_layouts) = (SmallVec::<[Slot; 3]>::new(), [0; 2]);
+        let mut slots = SmallVec::<[Slot; 3]>::new();
+        let mut in_layouts = [0; 2];
         for (index, count) in quorums.counts().iter().enumerate() {
             in_layouts[count.layout] |= 1 << index;
             for owner in count.owners(ring, partition) {
@@ -298,7 +299,8 @@ impl Slots {
 
     /// The slots of a count that are filled, and those that may still be.
     fn tally<E>(&self, count: u16, answer: impl Fn(ServerIndex) -> Answer<E>) -> (usize, usize) {
-        let (mut filled, mut may_come) = (0, 0);
+        let mut filled = 0;
+        let mut may_come = 0;
         for slot in self.slots.iter().filter(|slot| slot.counts & count != 0) {
             match (answer(slot.owner), slot.stand_in) {
                 (Answer::Ok, _) | (_, StandIn::Done(_)) => filled += 1,

@@ -201,7 +201,8 @@ impl<E> Write<E> {
         self.owners = Self::nobody_asked(&self.slots, self.coordinator);
         self.missed = VersionVector::new();
         self.second_event = SecondEvent::Over;
-        (self.own_failure, self.is_own_copy_over) = (None, false);
+        self.own_failure = None;
+        self.is_own_copy_over = false;
     }
 
     /// Restarts replication after a membership change. All owners are asked and counted again, and the caller must
@@ -211,10 +212,12 @@ impl<E> Write<E> {
     pub fn moved(&mut self, mut slots: Slots, needed: impl Into<Needed>, coordinator: ServerIndex) {
         // The coordinator's own copy is no hint for any of the new owners.
         slots.leave_out(coordinator);
-        (self.needed, self.coordinator) = (needed.into(), coordinator);
+        self.needed = needed.into();
+        self.coordinator = coordinator;
         self.is_impatient |= slots.stands_in_for(coordinator).is_some();
         self.owners = Self::nobody_asked(&slots, coordinator);
-        (self.slots_at_start, self.slots) = (slots.clone(), slots);
+        self.slots_at_start = slots.clone();
+        self.slots = slots;
         self.missed = VersionVector::new();
         if self.second_event == SecondEvent::UnderWay {
             self.second_event = SecondEvent::Possible;
@@ -281,7 +284,8 @@ impl<E> Write<E> {
             return Some(WriteStep::Merge(*server));
         };
         for (server, owner) in self.owners.iter_mut().filter(|(server, _)| far.contains(server)) {
-            (owner.is_asked, owner.behind) = (true, Some(relay).filter(|relay| relay != server));
+            owner.is_asked = true;
+            owner.behind = Some(relay).filter(|relay| relay != server);
         }
         Some(WriteStep::Relay(relay))
     }

@@ -212,7 +212,8 @@ impl Proposal {
         condition: Condition,
         run: impl FnOnce(Option<Value>) -> Ran,
     ) -> Applied {
-        let (Stamp { op, sent_ms, is_repeated, .. }, state) = (stamp, &self.state);
+        let Stamp { op, sent_ms, is_repeated, .. } = stamp;
+        let state = &self.state;
         if let Some(change) = state.changes.iter().find(|change| change.op == op) {
             return Applied::Answered(change.answer.clone());
         }
@@ -233,7 +234,8 @@ impl Proposal {
             self.state.timekeeper = timekeeper;
         }
         let version = self.tick(sent_ms);
-        (self.state.value, self.state.version) = (value, version);
+        self.state.value = value;
+        self.state.version = version;
         self.list(stamp, Answer { version, reply })
     }
 

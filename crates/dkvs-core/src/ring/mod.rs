@@ -134,7 +134,8 @@ impl Placed {
     /// `nodes` are in ring order. Their indices refer to `all`.
     fn new(layout: &Layout, nodes: Vec<Node>, all: &ServerList, lost: Vec<ServerIndex>) -> Self {
         let is_member = |server| layout.has(&all[server].name) && !lost.contains(&server);
-        let (members, datacenters) = (all.indices().map(is_member).collect(), layout.datacenters());
+        let members = all.indices().map(is_member).collect();
+        let datacenters = layout.datacenters();
         let table = Table::new(nodes, &layout.servers, all, &datacenters);
         let listed = (!datacenters.is_empty()).then(|| layout.servers.clone());
         Self { copies: layout.all_copies(), datacenters, listed, table, lost, members }
@@ -253,7 +254,9 @@ impl Ring {
     fn of_layouts(id: RingId, servers: ServerList, layouts: Vec<Placed>) -> Self {
         let all = layouts.iter().flat_map(|layout| &layout.datacenters);
         let datacenters = Vec::from_iter(all.map(|it| it.name.clone()).collect::<BTreeSet<_>>());
-        let (features, groups, datacenter_of) = (Features(FIRST_PROTOCOL), OnceLock::new(), Vec::new());
+        let features = Features(FIRST_PROTOCOL);
+        let groups = OnceLock::new();
+        let datacenter_of = Vec::new();
         let ring = Self { id, epoch: 0, servers, layouts, datacenters, datacenter_of, features, groups };
         let servers = ring.servers.iter().filter(|_| ring.has_datacenters());
         let datacenter_of = servers.map(|entry| ring.datacenter_named(entry.datacenter()?)).collect();
@@ -266,7 +269,8 @@ impl Ring {
         for placed in &mut self.layouts {
             placed.copies = copies;
             if let Some(servers) = placed.listed.take() {
-                let (nodes, lost) = (placed.table.nodes.to_vec(), placed.lost.clone());
+                let nodes = placed.table.nodes.to_vec();
+                let lost = placed.lost.clone();
                 *placed = Placed::new(&Layout { copies, servers }, nodes, &self.servers, lost);
             }
         }
@@ -426,7 +430,8 @@ impl Ring {
 /// Without the table, which has tens of thousands of rows.
 impl fmt::Debug for Ring {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (servers, nodes) = (self.servers.len(), self.nodes().len());
+        let servers = self.servers.len();
+        let nodes = self.nodes().len();
         write!(f, "Ring {{ id: {}, servers: {servers}, nodes: {nodes} }}", self.id)
     }
 }

@@ -87,7 +87,8 @@ pub fn shared_partitions(ring: &Ring, me: ServerIndex) -> Vec<PartitionSet> {
 /// datacenters begins with such pairs, so that a record crosses once. A new datacenter is filled from the substitute.
 #[must_use]
 pub fn led_partitions(ring: &Ring, me: ServerIndex, far: ServerIndex) -> PartitionSet {
-    let (old, mut led) = (&ring.layouts()[0], PartitionSet::empty());
+    let old = &ring.layouts()[0];
+    let mut led = PartitionSet::empty();
     let source = |server: ServerIndex| old.serving(ring.servers()[server].datacenter());
     if (is_in_new_datacenter(ring, me) || is_in_new_datacenter(ring, far)) && source(me) != source(far) {
         return led;

@@ -151,7 +151,8 @@ impl Zones {
         }
         let mut spread = Vec::with_capacity(walk.len());
         self.spread(walk, walk.len(), &mut spread);
-        let (start, mut met) = (lists.len(), [0; DATACENTERS_MAX]);
+        let start = lists.len();
+        let mut met = [0; DATACENTERS_MAX];
         spread.retain(|&server| {
             let datacenter = self.datacenters[server.as_usize()];
             met[datacenter] += 1;

@@ -67,7 +67,8 @@ fn address(host: &Host, port: u16) -> String {
 fn settings(host: &Host, count: u16, wildcard: IpAddr) -> String {
     let [native, redis, http] =
         [NATIVE_PORT, REDIS_PORT, HTTP_PORT].map(|port| SocketAddr::new(wildcard, port));
-    let (advertise, announce) = (address(host, NATIVE_PORT), address(host, REDIS_PORT));
+    let advertise = address(host, NATIVE_PORT);
+    let announce = address(host, REDIS_PORT);
     let several = if count > 1 { format!("servers_per_machine = {count}\n") } else { String::new() };
     format!(
         r#"# The server on {host}. `dkvs-server settings` explains all settings.

@@ -99,7 +99,8 @@ fn write(
     let servers =
         ring::servers(&hosts, count, nodes, &servers::parse_copies(copies.iter().map(String::as_str))?)?;
     let secrets = cluster_key(directory)?;
-    let (mut written, mut differing) = (0, String::new());
+    let mut written = 0;
+    let mut differing = String::new();
     for (name, text) in files::all(&servers, count, allow, &secrets) {
         let path = directory.join(name);
         match fs::read(&path) {
@@ -141,7 +142,8 @@ fn earlier_sizes(directory: &Path) -> Option<(u16, u32)> {
 
 /// Whether `directory` differs from `host` only in its digits, or has a zone or the same domain.
 fn is_host_like(directory: &Path, host: &str) -> bool {
-    let (given, host) = (directory.to_string_lossy(), host.split('=').next().unwrap_or(host));
+    let given = directory.to_string_lossy();
+    let host = host.split('=').next().unwrap_or(host);
     let stem = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "");
     let has_same_domain = given.split_once('.').zip(host.split_once('.')).is_some_and(|(a, b)| a.1 == b.1);
     let is_numbered = stem(&given) != given && stem(&given) == stem(host);
@@ -184,7 +186,9 @@ fn next_steps(directory: &Path, count: u16, has_firewall: bool) -> String {
     let firewall = if has_firewall {
         "Load the firewall rules on each machine: nft -f /etc/dkvs/firewall.nft".into()
     } else {
-        let (native, redis, http) = (files::native_ports(count), files::REDIS_PORT, files::HTTP_PORT);
+        let native = files::native_ports(count);
+        let redis = files::REDIS_PORT;
+        let http = files::HTTP_PORT;
         format!(
             "Open the ports {native} (UDP and TCP), {redis} and {http}, or get nftables rules with --allow."
         )

@@ -59,7 +59,8 @@ pub(super) fn servers(
         let list = with(more)?;
         let found = imbalance(&list);
         if found < lowest {
-            (best, lowest) = (list, found);
+            best = list;
+            lowest = found;
         }
     }
     Ok(best)

@@ -92,7 +92,8 @@ fn setmetatable(call: &Call<'_>) -> Outcome {
 /// Lua's own overflows an `int` when it computes the length of the range (CVE-2025-46817).
 fn unpack(call: &Call<'_>) -> Outcome {
     let table = call.table(1)?;
-    let (first, last) = (call.integer_or(2, 1)?, call.integer_or(3, super::table::len(table))?);
+    let first = call.integer_or(2, 1)?;
+    let last = call.integer_or(3, super::table::len(table))?;
     let count = usize::try_from(last.saturating_sub(first).saturating_add(1).max(0)).unwrap_or(usize::MAX);
     if count > VALUES_MAX - call.len().min(VALUES_MAX) {
         return Err(Failure::message("too many results to unpack"));

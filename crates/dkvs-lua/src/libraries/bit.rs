@@ -37,7 +37,8 @@ fn shift(call: &Call<'_>, shift: fn(i32, u32) -> i32) -> Outcome {
 
 /// A negative number of digits asks for upper case.
 fn tohex(call: &Call<'_>) -> Outcome {
-    let (value, digits) = (bits(call, 1)?, if call.len() < 2 { 8 } else { bits(call, 2)? });
+    let value = bits(call, 1)?;
+    let digits = if call.len() < 2 { 8 } else { bits(call, 2)? };
     let text = if digits < 0 { format!("{value:08X}") } else { format!("{value:08x}") };
     call.returns(&text[8 - digits.unsigned_abs().min(8) as usize..])
 }

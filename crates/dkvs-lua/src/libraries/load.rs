@@ -50,7 +50,8 @@ fn loadstring(call: &Call<'_>) -> Outcome {
 /// Reads all of the source first, so that no script runs inside the parser.
 fn load(call: &Call<'_>) -> Outcome {
     let name = if call.get(2).is_nil() { call.lua.create_string("=(load)")? } else { call.string(2)? };
-    let (reader, mut source) = (call.function(1)?, Buffer::new(call.meter));
+    let reader = call.function(1)?;
+    let mut source = Buffer::new(call.meter);
     loop {
         let piece = match call.invoke(reader, ()) {
             Err(Failure::Value(error)) => return call.returns((Value::Nil, error)),

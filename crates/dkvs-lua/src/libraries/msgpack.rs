@@ -53,8 +53,9 @@ fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Outcome {
     let Some(rest) = input.get(start..) else {
         return Err(Failure::Message(format!("Start offset {offset} greater than input length {len}.")));
     };
-    let (mut unpacker, mut values, wants_all) =
-        (Unpacker { call, rest }, MultiValue::new(), limit == 0 && start == 0);
+    let mut unpacker = Unpacker { call, rest };
+    let mut values = MultiValue::new();
+    let wants_all = limit == 0 && start == 0;
     while !unpacker.rest.is_empty() && (wants_all || values.len() < limit) {
         if values.len() == VALUES_MAX {
             return Err(Failure::message("stack overflow (too many return values at once)"));

@@ -30,7 +30,8 @@ struct Found<'a> {
 
 /// One round of `gmatch`. Returns the offset for the next round, and the captures.
 pub(super) fn match_from(call: &Call<'_>) -> Outcome {
-    let (subject, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
+    let subject = call.string(1)?.as_bytes();
+    let pattern = call.string(2)?.as_bytes();
     let start = usize::try_from(call.integer(3)?).unwrap_or(0);
     let mut matcher = Matcher::new(call.meter, &subject, &pattern)?;
     let Some(range) = matcher.find(start..=subject.len())? else { return call.returns(subject.len() + 1) };
@@ -46,7 +47,8 @@ fn gmatch(call: &Call<'_>) -> Outcome {
 }
 
 fn find(call: &Call<'_>) -> Outcome {
-    let (subject, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
+    let subject = call.string(1)?.as_bytes();
+    let pattern = call.string(2)?.as_bytes();
     call.meter.charge_bytes(pattern.len())?;
     let is_plain = !matches!(call.get(4), Value::Nil | Value::Boolean(false));
     if !is_plain && until_nul(&pattern).iter().any(|byte| b"^$*+?.([%-".contains(byte)) {
@@ -63,7 +65,8 @@ fn find(call: &Call<'_>) -> Outcome {
 
 /// Returns the captures of the first match, after its bounds if those are wanted.
 fn search(call: &Call<'_>, wants_bounds: bool) -> Outcome {
-    let (subject, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
+    let subject = call.string(1)?.as_bytes();
+    let pattern = call.string(2)?.as_bytes();
     let mut matcher = Matcher::new(call.meter, &subject, &pattern)?;
     let first = start(call, subject.len())?;
     let last = if matcher.take_anchor() { first } else { subject.len() };
@@ -84,7 +87,8 @@ fn start(call: &Call<'_>, len: usize) -> Outcome<usize> {
 }
 
 fn gsub(call: &Call<'_>) -> Outcome {
-    let (subject, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
+    let subject = call.string(1)?.as_bytes();
+    let pattern = call.string(2)?.as_bytes();
     let count_max = call.integer_or(4, i64::MAX)?;
     let template = call.to_string(call.get(3))?.map(|template| template.as_bytes());
     if template.is_none() && !call.get(3).is_table() && !call.get(3).is_function() {
@@ -92,12 +96,17 @@ fn gsub(call: &Call<'_>) -> Outcome {
     }
     let mut matcher = Matcher::new(call.meter, &subject, &pattern)?;
     let last = if matcher.take_anchor() { 0 } else { subject.len() };
-    let (mut out, mut copied, mut next, mut count) = (Buffer::new(call.meter), 0, 0, 0);
+    let mut out = Buffer::new(call.meter);
+    let mut copied = 0;
+    let mut next = 0;
+    let mut count = 0;
     while count < count_max
         && let Some(range) = matcher.find(next..=last)?
     {
         out.put(&subject[copied..range.start])?;
-        (copied, next, count) = (range.end, range.end + usize::from(range.is_empty()), count + 1);
+        copied = range.end;
+        next = range.end + usize::from(range.is_empty());
+        count = count + 1;
         let found = Found { call, subject: &subject, range, captures: &matcher.captures };
         match &template {
             Some(template) => found.expand(template, &mut out)?,
@@ -109,7 +118,8 @@ fn gsub(call: &Call<'_>) -> Outcome {
 }
 
 fn rep(call: &Call<'_>) -> Outcome {
-    let (text, count) = (call.string(1)?.as_bytes(), usize::try_from(call.integer(2)?).unwrap_or(0));
+    let text = call.string(1)?.as_bytes();
+    let count = usize::try_from(call.integer(2)?).unwrap_or(0);
     call.meter.charge_bytes(text.len().saturating_mul(count))?;
     call.returns(call.lua.create_string(text.repeat(count))?)
 }

@@ -41,7 +41,9 @@ enum Kind {
 
 fn pack(call: &Call<'_>) -> Outcome {
     let text = call.string(1)?.as_bytes();
-    let (mut format, mut out, mut index) = (Format::new(call.meter, &text)?, Buffer::new(call.meter), 2);
+    let mut format = Format::new(call.meter, &text)?;
+    let mut out = Buffer::new(call.meter);
+    let mut index = 2;
     while let Some(Field { kind, padding, size }) = format.next(out.bytes().len())? {
         out.put(&[0; INTEGER_SIZE_MAX][..padding])?;
         let mut bytes = [0; INTEGER_SIZE_MAX];
@@ -74,11 +76,13 @@ fn pack(call: &Call<'_>) -> Outcome {
 
 /// The last result is the position after the fields.
 fn unpack(call: &Call<'_>) -> Outcome {
-    let (text, data) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
+    let text = call.string(1)?.as_bytes();
+    let data = call.string(2)?.as_bytes();
     let position = usize::try_from(call.integer_or(3, 1)?).unwrap_or(usize::MAX);
     let mut at =
         position.checked_sub(1).ok_or_else(|| Failure::argument(3, "offset must be 1 or greater"))?;
-    let (mut format, mut values) = (Format::new(call.meter, &text)?, MultiValue::new());
+    let mut format = Format::new(call.meter, &text)?;
+    let mut values = MultiValue::new();
     let too_short = || Failure::argument(2, "data string too short");
     while let Some(Field { kind, padding, mut size }) = format.next(at)? {
         if values.len() == VALUES_MAX {
@@ -111,7 +115,8 @@ fn unpack(call: &Call<'_>) -> Outcome {
 
 fn size(call: &Call<'_>) -> Outcome {
     let text = call.string(1)?.as_bytes();
-    let (mut format, mut total) = (Format::new(call.meter, &text)?, 0);
+    let mut format = Format::new(call.meter, &text)?;
+    let mut total = 0;
     while let Some(Field { kind, padding, size }) = format.next(total)? {
         if kind == Kind::String || (kind == Kind::Characters && size == 0) {
             let option = if kind == Kind::String { "s" } else { "c0" };

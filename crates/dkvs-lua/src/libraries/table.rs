@@ -24,19 +24,24 @@ pub(super) fn len(table: &Table) -> i64 {
 
 /// If all keys are array indexes, their count and the highest.
 pub(super) fn indexes(call: &Call<'_>, table: &Table) -> Outcome<Option<(i64, i64)>> {
-    let (mut count, mut highest) = (0, 0);
+    let mut count = 0;
+    let mut highest = 0;
     for pair in table.pairs::<Value, Value>() {
         call.meter.charge(VALUE_STEPS)?;
         let (Value::Integer(index @ 1..=0x7fff_ffff), _) = pair? else { return Ok(None) };
-        (count, highest) = (count + 1, highest.max(index));
+        count = count + 1;
+        highest = highest.max(index);
     }
     Ok(Some((count, highest)))
 }
 
 fn concat(call: &Call<'_>) -> Outcome {
     let separator = if call.get(2).is_nil() { call.lua.create_string("")? } else { call.string(2)? };
-    let (table, separator, mut out) = (call.table(1)?, separator.as_bytes(), Buffer::new(call.meter));
-    let (first, last) = (call.integer_or(3, 1)?, call.integer_or(4, len(table))?);
+    let table = call.table(1)?;
+    let separator = separator.as_bytes();
+    let mut out = Buffer::new(call.meter);
+    let first = call.integer_or(3, 1)?;
+    let last = call.integer_or(4, len(table))?;
     for index in first..=last {
         call.meter.charge(VALUE_STEPS)?;
         let item = table.raw_get(index)?;

@@ -83,7 +83,8 @@ impl HostName {
         if state.is_looked_up || now < state.again_at {
             return None;
         }
-        (state.is_looked_up, state.again_at) = (true, now + PAUSE);
+        state.is_looked_up = true;
+        state.again_at = now + PAUSE;
         drop(state);
         let (ending, ended) = oneshot::channel();
         let in_thread = self.clone();

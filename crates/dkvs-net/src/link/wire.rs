@@ -116,7 +116,9 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
         let tag = self.keys.seal.seal(self.sealed, length, text);
         output.extend_from_slice(&tag);
         self.carried += output.len() as u64;
-        (self.output, self.sent, self.sealed) = (output, 0, self.sealed + 1);
+        self.output = output;
+        self.sent = 0;
+        self.sealed = self.sealed + 1;
     }
 
     /// Writes out the sealed record, if there is one.
@@ -157,7 +159,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
                 .ok_or_else(|| malformed("a corrupt record"))?;
             let (oldest, frames) = read_contents(text).map_err(|error| malformed(&error.to_string()))?;
             each(oldest, &frames)?;
-            (start, self.opened) = (start + len, self.opened + 1);
+            start = start + len;
+            self.opened = self.opened + 1;
         }
         self.carried += start as u64;
         self.opened_len += start as u64;

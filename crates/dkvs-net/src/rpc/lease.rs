@@ -117,7 +117,8 @@ impl Lease {
     /// A lease that expires after `duration`.
     #[must_use]
     pub fn lasting(duration: Duration) -> Self {
-        let (clock, now) = (ExpiryClock::new(0), Instant::now());
+        let clock = ExpiryClock::new(0);
+        let now = Instant::now();
         clock.lease(clock.reading(now).saturating_add(micros(duration)), now)
     }
 

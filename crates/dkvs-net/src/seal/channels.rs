@@ -145,7 +145,9 @@ enum Need {
 impl HandshakeRate {
     fn take(&mut self, need: Need, now: Instant) -> bool {
         if now - self.second >= Duration::from_secs(1) {
-            (self.second, self.in_second, self.needless) = (now, 0, 0);
+            self.second = now;
+            self.in_second = 0;
+            self.needless = 0;
         }
         let kept = if need == Need::First { HELLOS_PER_SECOND_KEPT } else { 0 };
         let has_capacity = self.in_tick < HELLOS_PER_TICK_MAX
@@ -313,7 +315,8 @@ impl Channels {
         let (clear, sealed) = datagram.split_at_mut(HEADER_LEN);
         let contents = key.open(header.counter, clear, sealed).ok_or(Junk::Forged)?;
         window.take(header.counter);
-        let (sender, opened) = (*sender, half_open.take());
+        let sender = *sender;
+        let opened = half_open.take();
         let is_new_way = opened.is_some_and(|opened| {
             self.half_open.retain(|answered| answered.index != header.receiver);
             self.half_open_gauge.set(self.half_open.len());
@@ -352,7 +355,8 @@ impl Channels {
             self.channels_gauge.was_full();
             return Err(Junk::Busy);
         }
-        let (me, peer) = (self.introduction(now), heard.peer);
+        let me = self.introduction(now);
+        let peer = heard.peer;
         let (answer, keys) = heard.answer(me).ok_or(Junk::Stranger)?;
         let (mut incoming, outgoing) = directions(from, credential, peer, keys, now, now);
         incoming.half_open = Some(outgoing);
@@ -416,7 +420,8 @@ impl Channels {
         let asked = self.asked.get_mut(&from).filter(|asked| asked.index == index);
         let asked = asked.ok_or(Junk::NoChannel)?;
         let (peer, keys) = asked.hello.answered(answer).ok_or(Junk::Forged)?;
-        let (made, credential) = (asked.made, asked.credential.clone());
+        let made = asked.made;
+        let credential = asked.credential.clone();
         self.asked.remove(&from);
         if peer.session == self.session {
             return Err(Junk::Reflected);

@@ -190,7 +190,8 @@ fn read(noise: &mut HandshakeState, message: &[u8]) -> Option<Introduction> {
 /// The initiator's and the responder's sending key, in that order.
 fn split(noise: &mut HandshakeState) -> (SealKey, SealKey) {
     let (first, second) = noise.dangerously_get_raw_split();
-    let (first, second) = (Zeroizing::new(first), Zeroizing::new(second));
+    let first = Zeroizing::new(first);
+    let second = Zeroizing::new(second);
     (SealKey::new(&first), SealKey::new(&second))
 }
 

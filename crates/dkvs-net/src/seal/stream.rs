@@ -134,7 +134,9 @@ impl<T: AsyncRead + Unpin> SealedStream<T> {
             let (length, sealed) = chunk.split_at_mut(LENGTH_LEN);
             let opened = keys.open.open(*counter, length, sealed).map(|text| text.len());
             let text_len = opened.filter(|&len| len > 0).ok_or_else(|| malformed("a corrupt chunk"))?;
-            (*text, *len, *counter) = (LENGTH_LEN..LENGTH_LEN + text_len, 0, *counter + 1);
+            *text = LENGTH_LEN..LENGTH_LEN + text_len;
+            *len = 0;
+            *counter = *counter + 1;
         }
         Poll::Ready(Ok(()))
     }
@@ -153,7 +155,8 @@ impl<T: AsyncRead + Unpin> AsyncRead for SealedStream<T> {
         text.start += read;
         if text.start == text.end {
             // Free the buffer: there may be many connections, and most are idle.
-            (*chunk, *text) = (Vec::new(), 0..0);
+            *chunk = Vec::new();
+            *text = 0..0;
         }
         Poll::Ready(Ok(()))
     }
@@ -167,7 +170,8 @@ impl<T: AsyncWrite + Unpin> SealedStream<T> {
         length.copy_from_slice(&sealed_len.to_be_bytes());
         let tag = self.keys.seal.seal(*counter, length, text);
         chunk.extend(tag);
-        (*sent, *counter) = (Some(0), *counter + 1);
+        *sent = Some(0);
+        *counter = *counter + 1;
     }
 
     /// Writes out the sealed chunk, if there is one.
@@ -175,7 +179,8 @@ impl<T: AsyncWrite + Unpin> SealedStream<T> {
         let Outgoing { chunk, sent, .. } = &mut self.outgoing;
         while let Some(done) = sent {
             if *done == chunk.len() {
-                (*chunk, *sent) = (Vec::new(), None);
+                *chunk = Vec::new();
+                *sent = None;
                 break;
             }
             match ready!(Pin::new(&mut self.inner).poll_write(cx, &chunk[*done..]))? {

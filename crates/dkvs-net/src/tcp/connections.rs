@@ -72,7 +72,8 @@ impl StreamPlaces {
         }
         let mut served = self.served.borrow_mut();
         served.accepted += 1;
-        let (number, closed) = (served.accepted, CancellationToken::new());
+        let number = served.accepted;
+        let closed = CancellationToken::new();
         served
             .connections
             .insert(number, Connection { silent: None, shielded_until: None, closed: closed.clone() });

@@ -186,7 +186,8 @@ impl Outbox {
             return Pushed::Lost;
         }
         let run = self.run(to);
-        let (start, datagram_len) = (run.bytes.len(), run.datagram_len);
+        let start = run.bytes.len();
+        let datagram_len = run.datagram_len;
         let is_written = write(&mut run.bytes);
         let frame_len = run.bytes.len() - start;
         if !is_written || ENVELOPE_LEN + frame_len > datagram_len {

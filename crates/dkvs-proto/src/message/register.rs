@@ -419,7 +419,8 @@ impl RegisterReport {
     pub fn new(voting: Voting, promise: Round, accepted: Option<&crate::register::Accepted>) -> Self {
         let is_damaged = accepted.is_some_and(|accepted| accepted.head().is_damaged);
         let state = accepted.filter(|_| !is_damaged).map(|accepted| {
-            let (head, state) = (accepted.head(), accepted.state());
+            let head = accepted.head();
+            let state = accepted.state();
             StateReport {
                 ballot: head.ballot,
                 version: head.version,

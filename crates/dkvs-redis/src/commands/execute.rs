@@ -141,8 +141,10 @@ fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, F
             write_all(caller.clone(), keyspace, plan)
         };
     }
-    let (Step { key, command, count }, finish) = (plan.steps.remove(0), plan.finish);
-    let (step, front_end) = (run_step(caller, keyspace, key, command), caller.front_end.clone());
+    let Step { key, command, count } = plan.steps.remove(0);
+    let finish = plan.finish;
+    let step = run_step(caller, keyspace, key, command);
+    let front_end = caller.front_end.clone();
     let mut reply_values = (count > 1).then(|| ReplyValues::new(&front_end.budget));
     let step = async move {
         let (reply, charge) = step.await?;
@@ -160,8 +162,8 @@ fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, F
 
 fn read_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Running {
     start_steps(caller.front_end.clone(), finish, async move {
-        let (mut reply_values, mut replies) =
-            (ReplyValues::new(&caller.front_end.budget), Vec::with_capacity(steps.len()));
+        let mut reply_values = ReplyValues::new(&caller.front_end.budget);
+        let mut replies = Vec::with_capacity(steps.len());
         let counts: Vec<usize> = steps.iter().map(|step| step.count).collect();
         let read = |Step { key, command, .. }| run_step(&caller, keyspace, key, command);
         let mut reads = stream::iter(steps).map(read).buffered(BESIDE_MAX);

@@ -15,7 +15,8 @@ pub(crate) fn checked(arguments: &[Bytes]) -> Result<&'static Spec, (Option<&'st
             name.eq_ignore_ascii_case(found.as_bytes())
         };
         spec = spec.subcommands.iter().find(is_it).ok_or_else(|| {
-            let (name, command) = (shown(name, QUOTED_LEN_MAX), spec.name.to_uppercase());
+            let name = shown(name, QUOTED_LEN_MAX);
+            let command = spec.name.to_uppercase();
             (None, Failure::other(format_args!("unknown subcommand '{name}'. Try {command} HELP.")))
         })?;
     }

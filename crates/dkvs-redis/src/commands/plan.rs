@@ -70,7 +70,9 @@ impl Plan {
 
 impl Distinct {
     pub(crate) fn of(keys: &[Bytes]) -> Self {
-        let (mut names, mut counts, mut known) = (Vec::new(), Vec::new(), HashMap::with_capacity(keys.len()));
+        let mut names = Vec::new();
+        let mut counts = Vec::new();
+        let mut known = HashMap::with_capacity(keys.len());
         let place = |key| {
             let place = *known.entry(key).or_insert_with(|| {
                 names.push(Bytes::clone(key));

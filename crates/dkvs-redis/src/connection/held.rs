@@ -20,7 +20,8 @@ impl Connection {
     /// Starts the held commands that are free once the present wave has ended.
     pub(super) async fn next_wave(&mut self) {
         self.end_wave().await;
-        let (commands, caller) = (self.under_way.make_contiguous(), &self.session.caller);
+        let commands = self.under_way.make_contiguous();
+        let caller = &self.session.caller;
         for place in 0..commands.len() {
             let (earlier, [command, later @ ..]) = commands.split_at_mut(place) else { continue };
             let Stage::Held(held) = &command.stage else { continue };

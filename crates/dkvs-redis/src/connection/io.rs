@@ -139,7 +139,8 @@ impl Connection {
         loop {
             // One client's backlog may take at most half of the shared budget.
             let wants_more = is_reading && backlog.len() < budget.limit() / 2;
-            let (is_exhausted, unsent) = (budget.is_overdrawn(), output.len());
+            let is_exhausted = budget.is_overdrawn();
+            let unsent = output.len();
             let progress = poll_fn(|cx| {
                 if let Poll::Ready(sent) = output.poll_send(stream, cx) {
                     return Poll::Ready(sent.map(|()| Progress::Sent));

@@ -186,7 +186,8 @@ impl Connection {
         watched: Option<u64>,
         is_whole: bool,
     ) -> Result<(), End> {
-        let (front_end, begun) = (self.session.caller.front_end.clone(), Instant::now());
+        let front_end = self.session.caller.front_end.clone();
+        let begun = Instant::now();
         let count = |queued: &Queued, answer: &Answer| {
             if let Some(operation) = queued.spec.operation() {
                 front_end.config.metrics.answered(operation, outcome(answer), begun.elapsed());

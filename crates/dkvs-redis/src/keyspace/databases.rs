@@ -51,7 +51,8 @@ pub(crate) struct Databases {
 pub(crate) fn parse(text: &[u8]) -> Result<u8, Failure> {
     let number = integer(text).ok_or(Failure::NO_INTEGER)?;
     if i32::try_from(number).is_err() {
-        let (min, max) = (i32::MIN, i32::MAX);
+        let min = i32::MIN;
+        let max = i32::MAX;
         return Err(Failure::other(format_args!(
             "value is out of range, value must between {min} and {max}"
         )));
@@ -119,7 +120,8 @@ impl Databases {
 
     fn contradiction(&self) -> Failure {
         let mode = self.cluster.redis_db0();
-        let (theirs, ours) = (mode.name(), self.setting.unwrap_or(mode).name());
+        let theirs = mode.name();
+        let ours = self.setting.unwrap_or(mode).name();
         Failure::other(format_args!(
             "database 0 is in the mode {theirs} in this cluster, but this server is set to {ours}: start all servers with \
              --redis-db0 {ours}, or this one without that setting (redis_db0)"

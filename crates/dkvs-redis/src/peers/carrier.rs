@@ -34,7 +34,8 @@ pub(super) fn ways<'a>(there: &'a [Arc<Outbox>], topic: &Topic, now: Instant) ->
 
 /// Delivers messages in this datacenter. The result is the number of receivers of each.
 pub(super) fn spread(peers: &Arc<Peers>, messages: Vec<Published>) -> impl Future<Output = Vec<u32>> + use<> {
-    let (by_distance, now) = (peers.by_distance(), Instant::now());
+    let by_distance = peers.by_distance();
+    let now = Instant::now();
     join_all(messages.into_iter().map(|message| {
         let near = by_distance.near.iter().filter(|outbox| outbox.interest().may_want(&message.topic, now));
         let elsewhere =

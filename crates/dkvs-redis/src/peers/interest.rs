@@ -58,7 +58,8 @@ impl Interest {
     pub(super) fn begin_asking(&mut self, now: Instant) -> bool {
         let is_due = self.ask_after.is_none_or(|after| now >= after);
         if is_due {
-            (self.asked, self.ask_after) = (Some(now), Some(now + ASK_PAUSE));
+            self.asked = Some(now);
+            self.ask_after = Some(now + ASK_PAUSE);
         }
         is_due
     }

@@ -117,7 +117,8 @@ impl Peers {
             if self.cluster.has_registers() { self.cluster.remote_servers().0 } else { Vec::new() };
         let own = self.cluster.own_servers();
         remote.sort_by_key(|name| Some(name) < own.first());
-        let (mut left, count) = (std::mem::take(&mut outboxes.by_name), remote.len() + 1);
+        let mut left = std::mem::take(&mut outboxes.by_name);
+        let count = remote.len() + 1;
         let keep_or_open = |(place, name): (usize, ServerName)| {
             let (outbox, guard) = left.remove(&name).unwrap_or_else(|| self.open(&name));
             outbox.is_neighbor.store(are_neighbors(0, place, count), Ordering::Relaxed);
@@ -129,7 +130,8 @@ impl Peers {
             in_order.iter().for_each(|outbox| outbox.tell_anew());
         }
         outboxes.by_distance = Arc::new(self.sort_by_distance(&ring, &in_order));
-        (outboxes.ring, outboxes.in_order) = (Some(ring), in_order.clone());
+        outboxes.ring = Some(ring);
+        outboxes.in_order = in_order.clone();
         drop(outboxes);
         if is_first {
             probes::of_interval(&in_order, 0, false);
@@ -169,8 +171,8 @@ impl Peers {
     }
 
     fn open(self: &Arc<Self>, server: &ServerName) -> (Arc<Outbox>, DropGuard) {
-        let (outbox, closed) =
-            (Arc::new(Outbox::new(server.clone(), self.pacer.clone())), CancellationToken::new());
+        let outbox = Arc::new(Outbox::new(server.clone(), self.pacer.clone()));
+        let closed = CancellationToken::new();
         let calling = outbox.clone().run(self.cluster.clone(), Arc::downgrade(self));
         self.runtime.spawn(closed.clone().run_until_cancelled_owned(calling));
         (outbox, closed.drop_guard())
@@ -195,7 +197,8 @@ impl Peers {
 
     /// Waits until the other front ends send the messages for all present subscriptions.
     pub(crate) async fn announce(self: &Arc<Self>) {
-        let (outboxes, version) = (self.follow_ring(), self.subscriptions.version());
+        let outboxes = self.follow_ring();
+        let version = self.subscriptions.version();
         let _ = timeout(ANNOUNCE_MAX, join_all(outboxes.iter().map(|outbox| outbox.announce(version)))).await;
     }
 
@@ -233,7 +236,8 @@ impl Peers {
         self: &Arc<Self>,
         message: &Published,
     ) -> Result<impl Future<Output = usize> + use<>, Failure> {
-        let (all, now) = (self.by_distance(), Instant::now());
+        let all = self.by_distance();
+        let now = Instant::now();
         let near = all.near.iter().filter(|outbox| outbox.interest().may_want(&message.topic, now));
         let far = all.far.values().flat_map(|there| carrier::ways(there, &message.topic, now));
         let ways: Vec<_> = near.map(|outbox| (outbox, Way::Direct)).chain(far).collect();

@@ -217,7 +217,8 @@ impl Outbox {
 
     /// Does all calls to the server, while the front end lives.
     pub(super) async fn run(self: Arc<Self>, cluster: Client, peers: Weak<Peers>) {
-        let (cluster, peers) = (&cluster, &peers);
+        let cluster = &cluster;
+        let peers = &peers;
         let follow_doubts = async {
             loop {
                 self.may_lack_interest.notified().await;
@@ -245,7 +246,8 @@ impl Outbox {
 
     async fn tell_news(&self, cluster: &Client, peers: &Weak<Peers>) -> Option<()> {
         loop {
-            let (before, version) = (*self.told(), peers.upgrade()?.subscriptions.version());
+            let before = *self.told();
+            let version = peers.upgrade()?.subscriptions.version();
             if !before.is_before(version, Instant::now()) {
                 self.has_told.notify_waiters();
                 self.has_news.notified().await;
@@ -392,7 +394,8 @@ impl Outbox {
         let mut state = lock(&self.state);
         state.peer.reach = reach;
         if !state.peer.is_up() {
-            (state.waiting, state.waiting_len) = (VecDeque::new(), 0);
+            state.waiting = VecDeque::new();
+            state.waiting_len = 0;
             // Its news may not have come through.
             self.interest().forget();
             self.has_told.notify_waiters();

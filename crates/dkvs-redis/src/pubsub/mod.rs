@@ -79,7 +79,8 @@ impl Subscriptions {
 
     /// All topics, unless they are too many to tell other front ends.
     pub(crate) fn all_topics(&self) -> Option<Vec<Topic>> {
-        let (tables, mut len) = (lock(&self.tables), 0);
+        let tables = lock(&self.tables);
+        let mut len = 0;
         let kinds = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard].into_iter();
         let topics = kinds.flat_map(|kind| {
             tables[kind as usize].keys().map(move |name| Topic { kind, name: name.clone() })

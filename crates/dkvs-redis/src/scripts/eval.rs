@@ -24,7 +24,8 @@ pub(crate) async fn parse_eval(
     arguments: &[Bytes],
 ) -> Result<Arc<Invocation>, Failure> {
     const NO_SCRIPT: Failure = Failure::fixed("NOSCRIPT No matching script. Please use EVAL.");
-    let (front_end, is_by_sha) = (&session.caller.front_end, spec.name.starts_with("evalsha"));
+    let front_end = &session.caller.front_end;
+    let is_by_sha = spec.name.starts_with("evalsha");
     if is_by_sha && arguments[1].len() != SHA_LEN {
         return Err(NO_SCRIPT);
     }
@@ -60,7 +61,8 @@ pub(crate) fn eval(
     }
     let caller = caller.clone();
     start(async move {
-        let (front_end, first) = (&caller.front_end, invocation.clone());
+        let front_end = &caller.front_end;
+        let first = invocation.clone();
         match (front_end.workers.run(move || first.run_keyless()).await??, keyspace) {
             (Keyless::Returned(returned), _) => finish_script(front_end, returned).await,
             (Keyless::Touched(_), Keyspace::Quorum) => Err(front_end.refuse("EVAL")),

@@ -163,7 +163,8 @@ impl fmt::Display for Finding {
                 write!(f, "part of the list of values that expire cannot be read: {reason}")
             }
             Self::DamagedRegister { name } => {
-                let (db, key) = (name.first().unwrap_or(&0), name.slice(name.len().min(1)..));
+                let db = name.first().unwrap_or(&0);
+                let key = name.slice(name.len().min(1)..);
                 write!(f, "database {db}, register {}: corrupt", text(&key))
             }
             Self::RegistersUnreadable { keyspace, reason } => {

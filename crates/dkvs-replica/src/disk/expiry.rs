@@ -41,7 +41,8 @@ pub(crate) fn start_of(time: WallMs) -> Bytes {
 
 /// Updates the index when `after` replaces `before`. Returns the next expiry of `after`.
 pub(crate) fn stage(batch: &mut Batch, place: &[u8], before: &Stored, after: &Stored) -> Option<WallMs> {
-    let (was, is) = (before.next_expiry(), after.next_expiry());
+    let was = before.next_expiry();
+    let is = after.next_expiry();
     if let Some(was) = was.filter(|&was| Some(was) != is) {
         batch.delete(Keyspace::Expiries, indexed(was, place));
     }

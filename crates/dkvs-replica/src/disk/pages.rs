@@ -105,7 +105,8 @@ fn from_heads(
     shorten: fn(&[u8]) -> Option<Bytes>,
 ) -> Result<Page, StoreError> {
     let Page { entries: heads, corruption } = heads(contents, keyspace, after, limit)?;
-    let (mut entries, mut len) = (Vec::with_capacity(heads.len()), 0);
+    let mut entries = Vec::with_capacity(heads.len());
+    let mut len = 0;
     for (place, head) in heads {
         if len > 0 && len >= limit.bytes_max {
             return Ok(Page { entries, corruption: None });

@@ -109,7 +109,8 @@ impl<T: Store> Replica<T> {
         keys: &[Bytes],
     ) -> Result<(Vec<replica::Entry>, usize), ReplicaError> {
         let fetch = |key: &Bytes| {
-            let (replica, key) = (self.clone(), key.clone());
+            let replica = self.clone();
+            let key = key.clone();
             async move {
                 // This way a transfer evicts few of the clients' keys.
                 match replica.committed_now(&key) {
@@ -119,7 +120,9 @@ impl<T: Store> Replica<T> {
             }
         };
         let mut fetched = stream::iter(keys.iter().take(RECORDS_MAX).map(fetch)).buffered(AT_ONCE);
-        let (mut entries, mut len, mut read) = (Vec::new(), 0, 0);
+        let mut entries = Vec::new();
+        let mut len = 0;
+        let mut read = 0;
         let piece = async {
             while len < RECORDS_LEN_MAX
                 && let Some((key, stored)) = fetched.try_next().await?

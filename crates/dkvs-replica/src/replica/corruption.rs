@@ -116,7 +116,8 @@ pub(crate) struct Findings {
 impl CorruptRecords {
     /// Counts the pending repairs that an earlier run left.
     pub(crate) fn count(contents: &dyn Contents) -> Result<u64, StoreError> {
-        let (mut waiting, mut after) = (0, None);
+        let mut waiting = 0;
+        let mut after = None;
         loop {
             let places = page(contents, after.as_ref())?;
             let Some(last) = places.last() else { return Ok(waiting) };

@@ -113,7 +113,8 @@ impl Found {
         records_max: usize,
         now: WallMs,
     ) -> Result<(Self, Option<Bytes>), StoreError> {
-        let (mut found, mut read_len) = (Self::default(), 0);
+        let mut found = Self::default();
+        let mut read_len = 0;
         while found.looked_at < records_max && found.keys_len < KEYS_LEN_MAX && read_len < READ_LEN_MAX {
             let entries_max = AT_ONCE_MAX.min(records_max - found.looked_at);
             let limit = ScanLimit { entries_max, bytes_max: AT_ONCE_LEN_MAX };

@@ -115,7 +115,8 @@ impl<T: Store> Replica<T> {
         });
         let wanted = page.entries.iter().filter(|(place, _)| is_wanted(partition_at(place)));
         let keys: Vec<Bytes> = wanted.filter_map(|(place, _)| key_at(place)).collect();
-        let (mut deleted, long_ago) = (Vec::with_capacity(keys.len()), self.clock.long_ago());
+        let mut deleted = Vec::with_capacity(keys.len());
+        let long_ago = self.clock.long_ago();
         let began = Instant::now();
         for keys in keys.chunks(PIECE_LEN) {
             let slice = async {
@@ -144,8 +145,9 @@ impl<T: Store> Replica<T> {
         keys: &[ReapKey],
         check: impl Fn() -> Result<(), ReplicaError>,
     ) -> Result<Vec<u32>, ReplicaError> {
-        let (mut passed, mut indices, long_ago) =
-            (Vec::with_capacity(keys.len()), 0.., self.clock.long_ago());
+        let mut passed = Vec::with_capacity(keys.len());
+        let mut indices = 0..;
+        let long_ago = self.clock.long_ago();
         let began = Instant::now();
         for keys in keys.chunks(PIECE_LEN) {
             let slice = async {

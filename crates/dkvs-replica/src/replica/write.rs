@@ -169,7 +169,8 @@ impl<T: Store> Replica<T> {
         self.admit(valid, terms.cause)?;
         let state = &mut *self.state.borrow_mut();
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
-        let (siblings, own) = (entry.record.siblings().len(), entry.own);
+        let siblings = entry.record.siblings().len();
+        let own = entry.own;
         let event = self.event(state, key, &mut entry, write)?;
         self.siblings.look(self.config.siblings, key, siblings, entry.record.siblings().len());
         if entry.ask_copies(terms.copies) || entry.own != own {
@@ -243,7 +244,8 @@ impl<T: Store> Replica<T> {
         self.admit(valid, terms.cause)?;
         let state = &mut *self.state.borrow_mut();
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
-        let (siblings, missed) = (entry.record.siblings().len(), entry.record.missed_by(theirs));
+        let siblings = entry.record.siblings().len();
+        let missed = entry.record.missed_by(theirs);
         let is_news = entry.merge(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
         if entry.ask_copies(terms.copies) || is_news {
             self.siblings.look(self.config.siblings, key, siblings, entry.record.siblings().len());
@@ -349,7 +351,8 @@ impl<T: Store> Replica<T> {
             return Err(ReplicaError::Storage(error.for_later_writes()));
         }
         state.notes.put(Keyspace::Meta, Bytes::from_static(name), note::encode(note));
-        let (newest, durability) = (state.commits.next(), message::Durability::Fsync);
+        let newest = state.commits.next();
+        let durability = message::Durability::Fsync;
         self.changed();
         Ok(self.needed(state, newest, Terms { durability, ..Terms::BACKGROUND }))
     }

@@ -113,7 +113,8 @@ impl BlobReader {
     /// The directory of the file, which has `len` bytes.
     pub(crate) fn list(&self, len: u64) -> Result<Vec<Listed>, StoreError> {
         let corrupt = || StoreError::corrupt("reading", &self.path, "its directory is not what was written");
-        let (mut start, end) = ([0; 8], len.checked_sub(8).ok_or_else(corrupt)?);
+        let mut start = [0; 8];
+        let end = len.checked_sub(8).ok_or_else(corrupt)?;
         self.read_at(end, &mut start)?;
         let start = u64::from_le_bytes(start);
         let len = end.checked_sub(start).and_then(|len| usize::try_from(len).ok()).ok_or_else(corrupt)?;
@@ -130,7 +131,8 @@ impl BlobReader {
 fn decode_directory(mut bytes: &[u8]) -> Option<Vec<Listed>> {
     let mut listed = Vec::new();
     while let Ok(tree) = bytes.try_get_u8() {
-        let (offset, key_len) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u16_le().ok()?);
+        let offset = bytes.try_get_u64_le().ok()?;
+        let key_len = bytes.try_get_u16_le().ok()?;
         let key = Bytes::copy_from_slice(bytes.split_off(..usize::from(key_len))?);
         listed.push(Listed { tree: tree.into(), offset, key });
     }

@@ -87,7 +87,8 @@ fn choose(files: &BTreeMap<u64, BlobFile>, gc: &BlobGc, budget: GarbageBudget) -
     let mut files: Vec<_> = files.map(|(&id, &file)| (id, file)).collect();
     files.retain(|(_, file)| file.live <= garbage(file) * copies_max);
     files.sort_by_key(|(_, file)| (file.live << 10) / (file.len + FILE_COST));
-    let (mut chosen, mut copied) = (Vec::new(), 0);
+    let mut chosen = Vec::new();
+    let mut copied = 0;
     for (id, file) in files.into_iter().take(STEP_FILES_MAX) {
         copied += file.live;
         if copied > budget.free_bytes || copied > STEP_BYTES && !chosen.is_empty() {

@@ -66,12 +66,14 @@ fn listed_tables(version: &[u8]) -> Option<Vec<u64>> {
     let mut trailer = at((version.len() as u64).checked_sub(TRAILER_LEN)?)?.get(22..)?;
     let mut list = at(trailer.try_get_u64_le().ok()?)?.strip_prefix(LIST_MAGIC)?;
     for _ in 0..list.try_get_u32_le().ok()? {
-        let (start, _len) = (list.try_get_u64_le().ok()?, list.try_get_u64_le().ok()?);
+        let start = list.try_get_u64_le().ok()?;
+        let _len = list.try_get_u64_le().ok()?;
         let name_len = usize::from(list.try_get_u16_le().ok()?);
         if list.split_off(..name_len)? != b"tables" {
             continue;
         }
-        let (mut section, mut tables) = (at(start)?, Vec::new());
+        let mut section = at(start)?;
+        let mut tables = Vec::new();
         for _level in 0..section.try_get_u8().ok()? {
             for _run in 0..section.try_get_u8().ok()? {
                 for _table in 0..section.try_get_u32_le().ok()? {

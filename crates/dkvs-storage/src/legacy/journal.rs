@@ -35,7 +35,8 @@ pub(super) fn check(dir: &Path, is_stopped: bool) -> Result<(), StoreError> {
         let mut rest = &bytes[..];
         // No checksum covers the sequence number, and a wrong one would reorder writes.
         while let Some((sequence, behind)) = batch(rest).filter(|(sequence, _)| Some(*sequence) > before) {
-            (before, rest) = (Some(sequence), behind);
+            before = Some(sequence);
+            rest = behind;
         }
         let end = bytes.len() - rest.len();
         // A server's first start writes a batch.
@@ -57,12 +58,14 @@ pub(super) fn check(dir: &Path, is_stopped: bool) -> Result<(), StoreError> {
 /// The sequence number of the whole batch at the start of `bytes`, and the bytes behind it.
 fn batch(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut bytes = bytes.strip_prefix(&[START])?;
-    let (count, sequence) = (bytes.try_get_u32_le().ok()?, bytes.try_get_u64_le().ok()?);
+    let count = bytes.try_get_u32_le().ok()?;
+    let sequence = bytes.try_get_u64_le().ok()?;
     let items = bytes;
     for _ in 0..count {
         bytes = bytes.strip_prefix(&[ITEM])?.get(1 + 1 + 8..)?;
         let key_len = usize::from(bytes.try_get_u16_le().ok()?);
-        let (_value_len, stored_len) = (bytes.try_get_u32_le().ok()?, bytes.try_get_u32_le().ok()?);
+        let _value_len = bytes.try_get_u32_le().ok()?;
+        let stored_len = bytes.try_get_u32_le().ok()?;
         bytes = bytes.get(key_len..)?.get(usize::try_from(stored_len).ok()?..)?;
     }
     let checksum = xxh3_64(&items[..items.len() - bytes.len()]);

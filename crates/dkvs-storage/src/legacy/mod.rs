@@ -66,7 +66,8 @@ impl LegacyStore {
                 format!("it holds {name:?}, which no store of format 1 has; move that away if it is yours");
             return Err(StoreError::corrupt("opening", dir, detail));
         }
-        let (engine, log) = (dir.join("engine"), dir.join("log"));
+        let engine = dir.join("engine");
+        let log = dir.join("log");
         let has_second = engine.exists() || wal::has_commits(&log)?;
         let open_first = || {
             // With both layouts, the clean stop was that of the later release.
@@ -93,7 +94,8 @@ impl LegacyStore {
 
 impl LegacyLayout {
     fn open(dir: &Path, memtable: Memtable, required: &[Keyspace]) -> Result<Self, StoreError> {
-        let (version, lock) = (dir.join("version"), dir.join("lock"));
+        let version = dir.join("version");
+        let lock = dir.join("lock");
         if !fs::read(&version).map_err(unreadable(&version))?.starts_with(MAGIC) {
             return Err(StoreError::corrupt("opening", version, "it names another format than the engine's"));
         }

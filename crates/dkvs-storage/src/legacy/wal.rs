@@ -30,7 +30,8 @@ pub(super) fn read(dir: &Path, is_stopped: bool) -> Result<Memtable, StoreError>
     let Some(&(last, _)) = segments.last() else {
         return Err(StoreError::corrupt("opening", dir, "it has no logs"));
     };
-    let (mut memtable, mut next) = (Memtable::default(), None);
+    let mut memtable = Memtable::default();
+    let mut next = None;
     for (first, path) in segments {
         if next.is_some_and(|next| next != first) {
             return Err(StoreError::corrupt("opening", path, "the commits before it are gone"));

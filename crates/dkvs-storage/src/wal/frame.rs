@@ -90,7 +90,9 @@ pub(crate) fn decode(bytes: &Bytes, at: usize) -> Option<(Batch, usize)> {
     if head[0] != BEGIN || xxh3_64(&head[..HEAD_SUM]).to_le_bytes() != head[HEAD_SUM..] {
         return None;
     }
-    let (_begin, body_len, body_sum) = (head.get_u8(), head.get_u32_le(), head.get_u64_le());
+    let _begin = head.get_u8();
+    let body_len = head.get_u32_le();
+    let body_sum = head.get_u64_le();
     let end = (at + HEAD_LEN).checked_add(usize::try_from(body_len).ok()?)?;
     let body = bytes.get(at + HEAD_LEN..end).filter(|body| xxh3_64(body) == body_sum)?;
     Some((decode_body(bytes.slice_ref(body))?, end))
@@ -106,7 +108,8 @@ fn decode_body(mut body: Bytes) -> Option<Batch> {
             return None;
         }
         let keyspace = *Keyspace::ALL.get(usize::from(kind / 2))?;
-        let (key, value) = (body.split_to(key_len), body.split_to(value_len));
+        let key = body.split_to(key_len);
+        let value = body.split_to(value_len);
         if kind % 2 == 1 {
             batch.put(keyspace, key, value);
         } else {

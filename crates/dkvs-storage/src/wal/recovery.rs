@@ -50,7 +50,9 @@ struct Prefix {
 
 /// Recovers the commits from number `first` on. The engine has the earlier ones.
 pub(crate) fn recover(dir: &Dir, first: u64, mark: &SyncMark) -> Result<Wal, StoreError> {
-    let (mut kept, mut dropped, mut next) = (Vec::<Prefix>::new(), Vec::new(), first);
+    let mut kept = Vec::<Prefix>::new();
+    let mut dropped = Vec::new();
+    let mut next = first;
     for (number, path) in segments(dir)? {
         if number == next {
             let prefix = Prefix::read(&*dir.fs, path, number)?;
@@ -118,7 +120,8 @@ impl Prefix {
         let has_header = bytes.starts_with(HEADER);
         let (batches, end) =
             if has_header { frame::decode_all(&bytes, HEADER.len()) } else { (Vec::new(), 0) };
-        let (next, memtable) = (first + batches.len() as u64, batches.into_iter().collect());
+        let next = first + batches.len() as u64;
+        let memtable = batches.into_iter().collect();
         let torn_len = len_without_zeros(&bytes[end..]);
         Ok(Self { path, bytes: bytes.slice(..end), memtable, next, torn_len })
     }

@@ -48,7 +48,8 @@ impl<T: PartialEq, W> Coalescer<T, W> {
         let is_first = open.is_empty();
         let fits = |batch: &Batch<T, W>| batch.terms == terms && batch.keys.len() < BATCH_KEYS_MAX;
         let found = open.iter().rposition(fits).unwrap_or_else(|| {
-            let (keys, waiters) = (Vec::with_capacity(16), Vec::with_capacity(16));
+            let keys = Vec::with_capacity(16);
+            let waiters = Vec::with_capacity(16);
             open.push(Batch { terms, keys, waiters, indices: HashMap::with_capacity(BATCH_KEYS_MAX) });
             open.len() - 1
         });

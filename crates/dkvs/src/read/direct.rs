@@ -127,7 +127,8 @@ impl DirectRead<'_> {
         }
         let mut left = reads.iter().flatten().count();
         client.hedges().earn(left);
-        let (mut under_way, mut has_hedged) = (FuturesUnordered::new(), false);
+        let mut under_way = FuturesUnordered::new();
+        let mut has_hedged = false;
         let watch = |call, message: Packed<Question, usize>, began, may_be_late| {
             next_event(call, may_be_late).map(move |event| (message, began, event))
         };

@@ -47,7 +47,8 @@ impl ClientCore {
         snapshot: &Snapshot,
         calls: impl Stream<Item = (ServerIndex, Instant, Event)> + Send + 'static,
     ) {
-        let (client, ring) = (self.clone(), snapshot.ring.id());
+        let client = self.clone();
+        let ring = snapshot.ring.id();
         self.window(QuorumKind::Read).runtime.spawn(calls.for_each_concurrent(
             None,
             move |(owner, began, event)| {

@@ -34,8 +34,8 @@ impl OwnerOrder {
         let [count] = quorums.counts() else {
             return snapshot.readers(key, quorums, &self.overdue).map(|all| (all[..].into(), all.len()));
         };
-        let (quorum, mut owners) =
-            (count.quorum, Owners::from_iter(count.owners(&snapshot.ring, Partition::of_key(key))));
+        let quorum = count.quorum;
+        let mut owners = Owners::from_iter(count.owners(&snapshot.ring, Partition::of_key(key)));
         snapshot.nearest_first(&mut owners);
         // With R = 1 nothing shows that a copy is stale, so the owner that coordinates this client's puts comes first.
         let kept = usize::from(quorum.r() == 1 || !is_batch && self.local.is_empty());

@@ -142,7 +142,8 @@ impl Rules for QuorumRules<'_> {
             return None;
         }
         let owner = read.spare.pop()?;
-        (read.has_hedged, read.twins) = (true, Some([late.owner, owner]));
+        read.has_hedged = true;
+        read.twins = Some([late.owner, owner]);
         Some(Question { owner, has_failover: true, ..late })
     }
 

@@ -111,7 +111,8 @@ impl RegisterCore {
         id: Option<OperationId>,
         above: u64,
     ) -> Result<Decided, Error> {
-        let (client, start) = (&self.client, Instant::now());
+        let client = &self.client;
+        let start = Instant::now();
         self.check()?;
         let mut permit = client.window(QuorumKind::Write).enter(start, self.timeout).await?;
         let (stamp, _waiting) = client.stamp(&self.name, id);

@@ -65,7 +65,8 @@ impl RegisterCore {
         let client = &self.client;
         self.check()?;
         let mut permit = client.window(QuorumKind::Read).enter(Instant::now(), self.timeout).await?;
-        let (start, deadline) = (permit.start, permit.start + self.timeout);
+        let start = permit.start;
+        let deadline = permit.start + self.timeout;
         let snapshot = client.with_registers(client.allow_for_start(deadline)).await;
         let snapshot = snapshot.inspect_err(|error| permit.failed(error))?;
         let mut direct = Err(None);
@@ -152,7 +153,8 @@ impl<'a> Rules for RegisterRules<'a> {
             (*self.command == *FETCH_TIMED).then(|| likely_proposer(self.snapshot, group)).flatten();
         let others =
             self.servers.iter().filter(|&&server| group.owners.contains(&server) && Some(server) != proposer);
-        let (mut owners, mut asked) = (proposer.iter().chain(others), SmallVec::<[ServerIndex; 8]>::new());
+        let mut owners = proposer.iter().chain(others);
+        let mut asked = SmallVec::<[ServerIndex; 8]>::new();
         for &owner in &mut owners {
             ask(Question { owner, with_values: asked.is_empty(), has_failover: true });
             asked.push(owner);

@@ -25,8 +25,8 @@ impl<S: Socket> Register<S> {
             if before.is_some_and(|value| value.kind != Kind::STRING) {
                 return Err(CommandError::WrongType);
             }
-            let (after, expires) =
-                (change(before.map(|value| &value.bytes)), before.and_then(|value| value.expires));
+            let after = change(before.map(|value| &value.bytes));
+            let expires = before.and_then(|value| value.expires);
             if after.as_ref().is_some_and(|after| after.len() > VALUE_LEN_MAX) {
                 return Err(CommandError::TooLong);
             }

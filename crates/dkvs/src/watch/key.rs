@@ -80,7 +80,8 @@ impl WatchedKey {
         get: impl Future<Output = Result<Got, Error>>,
         time: Duration,
     ) -> Result<Got, Error> {
-        let (seen, start) = (Seen::of(&context.into())?, Instant::now());
+        let seen = Seen::of(&context.into())?;
+        let start = Instant::now();
         let got = get.await?;
         if seen.is_reached_by(&got) {
             return Ok(got);
@@ -138,7 +139,8 @@ impl WatchedKey {
 
     /// Only servers can tell a context of another key from one whose events were collected.
     async fn check(&self, context: &Context) -> Result<(), Error> {
-        let (snapshot, start) = (&self.client.snapshot(), Instant::now());
+        let snapshot = &self.client.snapshot();
+        let start = Instant::now();
         if !snapshot.ring.features().speaks(WATCH_PROTOCOL) {
             return Ok(());
         }

@@ -140,7 +140,8 @@ impl Session {
                 Ok(notices) => notices,
                 Err(end) => return end,
             };
-            (last.heard, self.pause) = (number, PAUSE_MIN);
+            last.heard = number;
+            self.pause = PAUSE_MIN;
             self.with_keys(|keys| {
                 for (id, notice) in notices {
                     keys.feeds.get(&id).inspect(|feed| feed.hear(owner, Some(notice)));
@@ -181,7 +182,9 @@ impl Session {
     }
 
     async fn ask(&self, request: Watch, is_edit: bool) -> Result<Notices, End> {
-        let (client, snapshot, server) = (&self.client, self.client.snapshot(), self.owner.1);
+        let client = &self.client;
+        let snapshot = self.client.snapshot();
+        let server = self.owner.1;
         if snapshot.ring.id() != request.ring {
             return Err(End::Lost);
         }

@@ -101,7 +101,8 @@ pub(super) async fn measure(
 
 async fn types(redis: &Redis, keys: Vec<Bytes>) -> Result<Vec<Measured>, Failure> {
     let commands: Vec<_> = keys.iter().map(|key| vec![&b"TYPE"[..], key]).collect();
-    let (replies, mut measured) = (redis.ask_all(&commands).await?, Vec::with_capacity(keys.len()));
+    let replies = redis.ask_all(&commands).await?;
+    let mut measured = Vec::with_capacity(keys.len());
     for (key, reply) in keys.into_iter().zip(replies) {
         let Reply::SimpleString(name) = reply else { return Err(redis.unreadable(&key, &[reply])) };
         if name != "none" {
@@ -163,7 +164,9 @@ async fn settle_by_memory<'a>(
 async fn probe(redis: &Redis, found: &mut Measured, kind: Kind) -> Result<(), Failure> {
     // By name, because a scan may return an element twice. Those of a list are told apart by their places.
     let mut elements = BTreeMap::new();
-    let (mut cursor, mut count, mut len) = (0, PIECE_FIRST, 0);
+    let mut cursor = 0;
+    let mut count = PIECE_FIRST;
+    let mut len = 0;
     let width = if matches!(kind, Kind::HASH | Kind::SORTED_SET) { 2 } else { 1 };
     loop {
         // If its type has changed, the read of its value will tell.
@@ -176,13 +179,15 @@ async fn probe(redis: &Redis, found: &mut Measured, kind: Kind) -> Result<(), Fa
             }
         }
         if len > VALUE_LEN_MAX {
-            (found.len, found.is_too_long) = (found.len.max(len), true);
+            found.len = found.len.max(len);
+            found.is_too_long = true;
             return Ok(());
         }
         if next == 0 {
             break;
         }
-        (cursor, count) = (next, PIECE_MAX.min(2 * count));
+        cursor = next;
+        count = PIECE_MAX.min(2 * count);
     }
     let words = elements.into_iter().flat_map(|((_, first), second)| [first].into_iter().chain(second));
     match collection(kind, words.collect()).ok_or_else(|| redis.nonsense())?.encode() {

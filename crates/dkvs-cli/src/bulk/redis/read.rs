@@ -27,7 +27,8 @@ pub(super) async fn read(
         [vec![&b"MULTI"[..]], whole_value(key, *kind), vec![b"PTTL", key], vec![b"EXEC"]]
     });
     let mut replies = redis.ask_all(&commands.collect::<Vec<_>>()).await?.into_iter();
-    let (now_ms, mut entries) = (now_ms(), Vec::with_capacity(keys.len()));
+    let now_ms = now_ms();
+    let mut entries = Vec::with_capacity(keys.len());
     for (key, kind) in keys {
         let (value, ttl_ms) = results(redis, key, replies.by_ref().take(4).collect(), into)?;
         if ttl_ms == GONE || value == Reply::Nil {

@@ -94,7 +94,8 @@ impl Visit<'_> {
     }
 
     async fn register(&mut self, db: u8, saved: Option<RegisterLine>) -> Result<Effect, dkvs::Error> {
-        let (cluster, timeout) = (self.cluster, self.cluster.timeout());
+        let cluster = self.cluster;
+        let timeout = self.cluster.timeout();
         let register = cluster.client.register(db, self.key.clone());
         let found = if self.is_listed {
             persist(timeout, async || register.get().await.map_err(plain)).await?

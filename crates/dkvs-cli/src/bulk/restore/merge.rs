@@ -39,7 +39,8 @@ struct Listing<'a> {
 impl<'a> Merge<'a> {
     /// Lists only `databases`, which must be sorted.
     pub(super) fn new(contents: Contents, cluster: &'a Cluster, databases: Vec<Option<u8>>) -> Self {
-        let (databases, keys) = (databases.into_iter(), Vec::new().into_iter());
+        let databases = databases.into_iter();
+        let keys = Vec::new().into_iter();
         let listing = Listing { cluster, databases, db: None, pages: None, keys };
         Self { contents, listing, saved: None, listed: None, is_file_read: false }
     }
@@ -58,7 +59,8 @@ impl<'a> Merge<'a> {
             (Some(_), None) => Ordering::Less,
             (None, _) => Ordering::Greater,
         };
-        let (saved, listed) = (self.saved.take_if(|_| order.is_le()), self.listed.take_if(|_| order.is_ge()));
+        let saved = self.saved.take_if(|_| order.is_le());
+        let listed = self.listed.take_if(|_| order.is_ge());
         Ok(match saved {
             Some((name, holds)) => Some(Pair { name, saved: Some(holds), is_listed: listed.is_some() }),
             None => listed.map(|name| Pair { name, saved: None, is_listed: true }),
@@ -85,7 +87,8 @@ impl Listing<'_> {
             }
             let Some(db) = self.databases.next() else { return Ok(None) };
             let all = Partition::new(0)..=Partition::new(u16::MAX);
-            (self.db, self.pages) = (db, Some(pages(self.cluster, db, vec![all])));
+            self.db = db;
+            self.pages = Some(pages(self.cluster, db, vec![all]));
         }
     }
 }

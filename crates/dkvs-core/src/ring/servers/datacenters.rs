@@ -60,7 +60,8 @@ impl ServerList {
     /// # Errors
     /// As [`ServerList::new`] and [`ServerList::with_own_copies`].
     pub fn edited(&self, entries: Vec<ServerEntry>) -> Result<Self, ServersError> {
-        let (list, mut copies) = (Self::new(entries)?, self.copies.clone());
+        let list = Self::new(entries)?;
+        let mut copies = self.copies.clone();
         copies.retain(|name, _| list.check_datacenter(name).is_ok());
         list.with_own_copies(copies).map_err(|fault| ServersError {
             file: super::LIST.into(),

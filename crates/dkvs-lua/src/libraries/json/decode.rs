@@ -58,7 +58,9 @@ impl Decoder<'_> {
             )));
         }
         self.call.meter.charge(4 * VALUE_STEPS)?;
-        let (table, mut token, mut index) = (self.call.lua.create_table()?, self.token()?, 0);
+        let table = self.call.lua.create_table()?;
+        let mut token = self.token()?;
+        let mut index = 0;
         if token.is(close) {
             return Ok(Value::Table(table));
         }
@@ -156,7 +158,8 @@ impl Decoder<'_> {
     }
 
     fn expected(&self, expected: &str, token: &Token) -> Failure {
-        let (found, position) = (token.name(), self.token_at + 1);
+        let found = token.name();
+        let position = self.token_at + 1;
         Failure::Message(format!("Expected {expected} but found {found} at character {position}"))
     }
 }

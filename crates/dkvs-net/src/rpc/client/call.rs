@@ -137,7 +137,8 @@ impl Call {
     /// The end of the lease for a transmission that leaves now.
     pub(super) fn next_lease(&mut self) -> Instant {
         let until = self.until(self.sign_of_life);
-        (self.short_lease, self.needs_lease) = ((until < self.deadline).then_some(until), false);
+        self.short_lease = (until < self.deadline).then_some(until);
+        self.needs_lease = false;
         until
     }
 
@@ -223,7 +224,8 @@ impl Call {
         let heard = match &said {
             Said::Encoded(Kind::Busy, _) => return self.is_busy = true,
             Said::Encoded(Kind::Expired, _) if is_by_link && self.lane == Lane::Link => {
-                (self.times_sent, self.has_expired) = (0, true);
+                self.times_sent = 0;
+                self.has_expired = true;
                 return;
             }
             Said::Encoded(Kind::Expired | Kind::Working, _) => return,

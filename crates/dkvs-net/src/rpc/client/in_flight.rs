@@ -139,11 +139,13 @@ impl Peers {
         if self.is_full(to) {
             return None;
         }
-        let (now, id) = (Instant::now(), self.next_id);
+        let now = Instant::now();
+        let id = self.next_id;
         self.next_id += 1;
         self.in_flight += 1;
         let CallOptions { deadline, silence, ref within, is_short_only, .. } = question.options;
-        let (peer, way) = (self.peers.entry(to).or_default(), channels.info(to, now));
+        let peer = self.peers.entry(to).or_default();
+        let way = channels.info(to, now);
         // A server that has never answered is probably no nearer than all that have.
         let distance = peer.distance.map_or(self.nearest, Distance::round_trip);
         let silent_at = silence.map_or(deadline, |silence| deadline.min(now + allowed(silence, distance)));
@@ -313,7 +315,8 @@ impl Peers {
         channels: &Channels,
         outbox: &mut Outbox,
     ) -> Option<Instant> {
-        let (now, peer) = (Instant::now(), self.peers.get_mut(&to)?);
+        let now = Instant::now();
+        let peer = self.peers.get_mut(&to)?;
         let call = peer.calls.get_mut(&id)?;
         call.allow_for_pause(now, LATE_MAX);
         if now >= call.deadline {
@@ -321,7 +324,8 @@ impl Peers {
         }
         if now >= call.repeat_at {
             call.pause = (call.pause * 2).min(self.pause_max);
-            (call.lane, call.repeat_at) = (Lane::Announced, now + call.pause);
+            call.lane = Lane::Announced;
+            call.repeat_at = now + call.pause;
             call.send(now, (to, id), channels.info(to, now), false, outbox);
             peer.unheard.get_or_insert(now);
         }
@@ -381,7 +385,9 @@ impl Peers {
     pub(crate) fn joined(&mut self, now: Instant, to: SocketAddr, way: ChannelInfo, outbox: &mut Outbox) {
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let is_another_process = peer.session != 0 && peer.session != way.session;
-        (peer.session, peer.unheard, peer.silence) = (way.session, None, Duration::ZERO);
+        peer.session = way.session;
+        peer.unheard = None;
+        peer.silence = Duration::ZERO;
         let silence_min = allowed(Duration::ZERO, peer.distance());
         for (&id, call) in &mut peer.calls {
             if call.times_sent == 0 && call.is_waiting() && call.lane != Lane::Link {
@@ -433,7 +439,8 @@ impl Peers {
                 continue;
             }
             let before = repeated;
-            let (way, mut has_probed) = (channels.info(to, now), false);
+            let way = channels.info(to, now);
+            let mut has_probed = false;
             // Retransmissions add to a busy server's backlog, so delay them, except after a sign of life: then they
             // extend the lease.
             let delay = if peer.is_busy(now) { *pause_max / 2 } else { Duration::ZERO };
@@ -497,7 +504,8 @@ impl Peer {
         is_by_link: bool,
         woken: &mut Woken,
     ) -> bool {
-        (self.unheard, self.silence) = (None, Duration::ZERO);
+        self.unheard = None;
+        self.silence = Duration::ZERO;
         if matches!(said, Said::Encoded(Kind::Busy, _)) {
             self.busy_until = Some(now + BUSY_MEMORY);
         }

@@ -93,7 +93,8 @@ impl LinkState {
         if let Some(link @ Link { session: Some(_), is_open: true, unanswered_since: None, .. }) =
             &mut self.link
         {
-            (link.wants_ping, link.unanswered_since) = (true, Some(now));
+            link.wants_ping = true;
+            link.unanswered_since = Some(now);
             woken.extend(link.task.take());
         }
     }
@@ -113,7 +114,8 @@ impl LinkState {
 
     pub(super) fn begin(&mut self, to: SocketAddr, session: Option<u64>) -> LinkId {
         static LINKS: AtomicU64 = AtomicU64::new(0);
-        let (number, is_local) = (LINKS.fetch_add(1, Ordering::Relaxed), session.is_none());
+        let number = LINKS.fetch_add(1, Ordering::Relaxed);
+        let is_local = session.is_none();
         self.link = Some(Link {
             number,
             session,

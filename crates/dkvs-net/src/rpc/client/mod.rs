@@ -176,7 +176,8 @@ impl<S: Socket> Endpoint<S> {
 
 impl Shared {
     fn question(&self, to: SocketAddr, request: Cow<'_, Request>, options: CallOptions) -> Question {
-        let (kind, is_idempotent) = (request.kind(), request.is_idempotent());
+        let kind = request.kind();
+        let is_idempotent = request.is_idempotent();
         let is_local = self.local.get().is_some_and(|local| local.contains(&to));
         let mut short = Vec::with_capacity(if is_local { 0 } else { USUAL_LEN });
         let body = if !is_local && request.encode_within(&mut short, self.config.datagram_len_max) {

@@ -63,7 +63,9 @@ impl InFlight {
         copies: &mut Copies,
     ) -> Result<OnStream, CallError> {
         let id = self.id.expect("the server has asked for a stream for this call");
-        let (shared, to, mut left) = (self.shared.clone(), self.to, copies.clone());
+        let shared = self.shared.clone();
+        let to = self.to;
+        let mut left = copies.clone();
         let runtime = shared.runtime.clone();
         let asking = runtime.spawn(async move {
             let Question { kind, is_idempotent, failover_after, .. } = question;
@@ -134,7 +136,8 @@ impl Shared {
     ) -> Result<OnStream, CallError> {
         let of_client = if copies.was_executed { Purpose::LongAnswer } else { Purpose::LongRequest };
         let purpose = if frame.kind == Kind::ClientRequest { of_client } else { Purpose::Other };
-        let (start, permits) = (Instant::now(), self.stream_permits.of(to, purpose, &self.config));
+        let start = Instant::now();
+        let permits = self.stream_permits.of(to, purpose, &self.config);
         let total = &self.stream_permits.total;
         let both = async { (permits.take(1).await, total.take(1).await) };
         let latest = extension.map_or(options.deadline, |extension| extension.limit.max(options.deadline));
@@ -214,7 +217,8 @@ impl Shared {
 
     /// Closes a new connection if it is idle when its keys get too old.
     fn close_when_old(self: &Arc<Self>, to: SocketAddr) {
-        let (shared, limits) = (Arc::downgrade(self), self.config.stream_key_limits);
+        let shared = Arc::downgrade(self);
+        let limits = self.config.stream_key_limits;
         self.runtime.spawn(async move {
             sleep(limits.age_max).await;
             if let Some(shared) = shared.upgrade() {

@@ -324,7 +324,8 @@ impl Serving {
     fn take<V: Service>(self: &Rc<Self>, now: Instant, taken: Taken, mut caller: Caller, service: &Rc<V>) {
         let Taken { from, sender: Sender { session, role }, id, expires, request, len } = taken;
         // A local link never repeats a request, so its answers need not be kept.
-        let (is_put, is_known) = (!request.is_idempotent() && !caller.is_local(), request.takes_time());
+        let is_put = !request.is_idempotent() && !caller.is_local();
+        let is_known = request.takes_time();
         let lease = if is_known {
             let lease = self.clock.extensible_lease(expires, now);
             let admission =

@@ -208,7 +208,8 @@ impl Serving {
 
     /// Sends a long answer to a datagram on the caller's link. If there is no capacity now, the caller retransmits.
     fn answer_long(&self, id: u64, answer: Cow<'_, Answer>, to: SocketAddr, link: Option<Rc<Inbound>>) {
-        let (len, caller) = (answer.encoded_len(), Caller::Datagram(to, None));
+        let len = answer.encoded_len();
+        let caller = Caller::Datagram(to, None);
         let Some(link) = link.filter(|link| !link.is_closed() && len <= LINK_BODY_LEN_MAX) else {
             return self.use_stream(id, caller);
         };
@@ -240,7 +241,8 @@ impl Answering for Serving {
                 if len > if on.is_short_only { COPIES_LEN_MAX } else { LINK_BODY_LEN_MAX } {
                     return self.use_stream(id, Caller::Link(on));
                 }
-                let (budget, is_long) = (&self.clients.stream_bytes, len > COPIES_LEN_MAX);
+                let budget = &self.clients.stream_bytes;
+                let is_long = len > COPIES_LEN_MAX;
                 let charged =
                     if is_long && answer.kind() == Kind::ClientAnswer { len.min(budget.limit()) } else { 0 };
                 let Some(permit) = budget.try_take(charged) else {

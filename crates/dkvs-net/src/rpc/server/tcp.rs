@@ -54,7 +54,9 @@ pub(super) async fn accept<V: Service>(serving: Rc<Serving>, service: Rc<V>) {
             Counters::count(&serving.shared.counters.overloaded);
             continue;
         };
-        let (serving, service, closed) = (serving.clone(), service.clone(), closed.clone());
+        let serving = serving.clone();
+        let service = service.clone();
+        let closed = closed.clone();
         tokio::task::spawn_local(async move {
             let served = tokio::select! {
                 biased;
@@ -171,7 +173,8 @@ impl Serving {
         permit: &mut Permit,
     ) -> io::Result<Option<Vec<u8>>> {
         let mut body = Vec::new();
-        let (mut left, mut has_capacity) = (head.frame.body_len, true);
+        let mut left = head.frame.body_len;
+        let mut has_capacity = true;
         while left > 0 {
             let step = left.min(STEP_LEN);
             if has_capacity && !self.take_capacity(permit, step) {

@@ -187,7 +187,8 @@ pub(crate) fn setname(session: &mut Session, arguments: &[Bytes]) -> Answer {
 
 /// `CLIENT SETINFO (LIB-NAME | LIB-VER) value`
 pub(crate) fn setinfo(session: &mut Session, arguments: &[Bytes]) -> Answer {
-    let (option, value) = (&arguments[2], &arguments[3]);
+    let option = &arguments[2];
+    let value = &arguments[3];
     let shown = String::from_utf8_lossy(option);
     let mut about = session.client.about();
     let field = match () {

@@ -15,7 +15,8 @@ use crate::session::Caller;
 /// `COPY source destination [DB number] [REPLACE]`
 pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
     let [from, mut to] = [1, 2].map(|place| RegisterName { db, key: arguments[place].clone() });
-    let (mut replaces, mut options) = (false, arguments[3..].iter());
+    let mut replaces = false;
+    let mut options = arguments[3..].iter();
     while let Some(option) = options.next() {
         if is(option, "REPLACE") {
             replaces = true;

@@ -117,7 +117,9 @@ async fn quorum_keys(caller: &Caller) -> u64 {
         None if datacenters.is_empty() => caller.quorum_choice.quorum(cluster).map_or(1, Quorum::n),
         None => ring.copies(),
     };
-    let (mut servers, mut answered, mut held) = (0, 0, 0);
+    let mut servers = 0;
+    let mut answered = 0;
+    let mut held = 0;
     for (entry, status) in ring.servers().iter().zip(statuses) {
         if home.is_none_or(|home| entry.datacenter() == Some(&home.name)) {
             servers += 1;
@@ -144,7 +146,8 @@ async fn update_registers(caller: &Caller) {
 
 /// Samples each database. One such task runs at a time, and goes on if its caller stops waiting.
 async fn sample_registers(caller: &Caller) {
-    let (caller, counting) = (caller.clone(), caller.front_end.counting.clone());
+    let counting = caller.front_end.counting.clone();
+    let caller = caller.clone();
     if let Ok(guard) = counting.clone().try_lock_owned() {
         tokio::spawn(async move {
             let (caller, first) = (&caller, u8::from(caller.front_end.cluster.redis_db0() == Db0::Quorum));

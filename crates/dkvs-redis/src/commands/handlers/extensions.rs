@@ -70,7 +70,9 @@ pub(crate) fn quorum(session: &mut Session, arguments: &[Bytes]) -> Answer {
             let number = integer(text).and_then(|number| usize::try_from(number).ok());
             number.map(|number| Some(number).filter(|number| *number > 0)).ok_or(Failure::NO_INTEGER)
         };
-        (choice.n, choice.r, choice.w) = (number(n)?, number(r)?, number(w)?);
+        choice.n = number(n)?;
+        choice.r = number(r)?;
+        choice.w = number(w)?;
     }
     if let Some(scope) = scope {
         choice.scope = Some(

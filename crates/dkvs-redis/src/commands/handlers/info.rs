@@ -17,7 +17,8 @@ use crate::session::Caller;
 
 /// `INFO [section …]`
 pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (caller, wanted) = (caller.clone(), arguments[1..].to_vec());
+    let caller = caller.clone();
+    let wanted = arguments[1..].to_vec();
     start(async move {
         let all = ["all", "default", "everything"];
         let wants = |section: &str| {
@@ -53,8 +54,9 @@ fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
     let uptime = front_end.started.elapsed().as_secs();
     let topics = |kind| front_end.subscriptions.count(kind);
     let blocked = front_end.config.metrics.blocked.taken();
-    let (memory, clients, clients_max) =
-        (resident(), front_end.clients.len(), front_end.config.connections_max);
+    let memory = resident();
+    let clients = front_end.clients.len();
+    let clients_max = front_end.config.connections_max;
     [
         (
             "Server",
@@ -116,7 +118,8 @@ fn cpu_times() -> String {
     // In hundredths of a second on all common systems.
     let mut times = fields.skip(11).map(|time| time.parse::<u32>().unwrap_or(0));
     let mut next = || f64::from(times.next().unwrap_or(0)) / 100.0;
-    let (user, system) = (next(), next());
+    let user = next();
+    let system = next();
     format!("used_cpu_sys:{system:.6} used_cpu_user:{user:.6}")
 }
 

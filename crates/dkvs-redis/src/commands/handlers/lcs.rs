@@ -26,7 +26,8 @@ pub(crate) fn lcs(arguments: &[Bytes]) -> Result<Plan, Failure> {
     // Redis checks the kinds of the values before the options.
     let options = Options::parse(&arguments[3..]);
     Ok(Plan::each(&arguments[1..3], &Command::Fetch, |replies| {
-        let (a, b) = (string(replies[0])?, string(replies[1])?);
+        let a = string(replies[0])?;
+        let b = string(replies[1])?;
         let options = options?;
         if (a.len() + 1).saturating_mul(b.len() + 1) > CELLS_MAX {
             return Err(Failure::fixed(
@@ -57,13 +58,16 @@ fn matches(a: &[u8], b: &[u8]) -> Vec<[Range<usize>; 2]> {
             };
         }
     }
-    let (mut runs, mut i, mut j) = (Vec::new(), a.len(), b.len());
+    let mut runs = Vec::new();
+    let mut i = a.len();
+    let mut j = b.len();
     while i > 0 && j > 0 {
         let len =
             a[..i].iter().rev().zip(b[..j].iter().rev()).take_while(|(left, right)| left == right).count();
         if len > 0 {
             runs.push([i - len..i, j - len..j]);
-            (i, j) = (i - len, j - len);
+            i = i - len;
+            j = j - len;
         } else if table[cell(i - 1, j)] > table[cell(i, j - 1)] {
             i -= 1;
         } else {
@@ -75,7 +79,8 @@ fn matches(a: &[u8], b: &[u8]) -> Vec<[Range<usize>; 2]> {
 
 impl Options {
     fn parse(arguments: &[Bytes]) -> Result<Self, Failure> {
-        let (mut options, mut words) = (Self::default(), arguments.iter());
+        let mut options = Self::default();
+        let mut words = arguments.iter();
         while let Some(word) = words.next() {
             match () {
                 () if is(word, "LEN") => options.len = true,

@@ -36,7 +36,9 @@ const KEYS_MAX: usize = 100_000;
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(crate) fn scan(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
     let cursor = cursor(&arguments[1]).ok_or(Failure::fixed("ERR invalid cursor"))?;
-    let (mut count, mut pattern, mut kind) = (COUNT_DEFAULT, None, None);
+    let mut count = COUNT_DEFAULT;
+    let mut pattern = None;
+    let mut kind = None;
     for option in arguments[2..].chunks(2) {
         match option {
             [name, number] if is(name, "COUNT") => {
@@ -91,7 +93,8 @@ async fn of_kind(
 
 /// `KEYS pattern`
 pub(crate) fn keys(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (caller, pattern) = (caller.clone(), arguments[1].clone());
+    let caller = caller.clone();
+    let pattern = arguments[1].clone();
     start(async move {
         if glob::is_plain(&pattern) {
             let exists = (keyspace != Keyspace::Quorum || !pattern.is_empty())

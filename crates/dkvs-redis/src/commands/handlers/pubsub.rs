@@ -36,7 +36,8 @@ pub(crate) fn message(arguments: &[Bytes]) -> Result<Published, Failure> {
 
 /// `PUBSUB NUMSUB [channel …]` and `PUBSUB SHARDNUMSUB [channel …]`
 pub(crate) fn numsub(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (front_end, kind) = (caller.front_end.clone(), kind(&arguments[1]));
+    let front_end = caller.front_end.clone();
+    let kind = kind(&arguments[1]);
     let topics: Vec<_> = arguments[2..].iter().map(|name| Topic { kind, name: name.clone() }).collect();
     if topics.len() > LIST_LEN_MAX || arguments.iter().map(Bytes::len).sum::<usize>() > MESSAGE_LEN_MAX {
         return Err(Failure::fixed("ERR too many channels: ask for fewer at once"));

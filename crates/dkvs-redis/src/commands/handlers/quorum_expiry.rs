@@ -61,7 +61,8 @@ pub(crate) fn getex(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fai
 /// it on its own clock.
 pub(crate) fn expiry(asked: Time) -> Result<Option<Expiry>, CommandError> {
     let now = time::now();
-    let (time, number) = (asked.at(now)?, asked.number.unsigned_abs());
+    let time = asked.at(now)?;
+    let number = asked.number.unsigned_abs();
     Ok((time > now).then(|| match asked.unit {
         Unit::Seconds => Expiry::After(Duration::from_secs(number)),
         Unit::Milliseconds => Expiry::After(Duration::from_millis(number)),

@@ -31,10 +31,11 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
 
 /// `MGET key [key …]`
 pub(crate) fn mget(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (caller, Distinct { names, counts, places }) = (caller.clone(), Distinct::of(&arguments[1..]));
+    let caller = caller.clone();
+    let Distinct { names, counts, places } = Distinct::of(&arguments[1..]);
     start_holding(async move {
-        let (mut reply_values, mut values) =
-            (ReplyValues::new(&caller.front_end.budget), Vec::with_capacity(names.len()));
+        let mut reply_values = ReplyValues::new(&caller.front_end.budget);
+        let mut values = Vec::with_capacity(names.len());
         let mut reads =
             stream::iter(names).map(|name| caller.get(&name)).buffered(crate::commands::tasks::BESIDE_MAX);
         while let Some(got) = reads.next().await {

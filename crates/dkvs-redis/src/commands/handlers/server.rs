@@ -46,7 +46,8 @@ pub(crate) fn too_many(command: &str, subcommand: &[u8]) -> Failure {
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
 pub(crate) fn function_list(_: &mut Session, arguments: &[Bytes]) -> Answer {
-    let (mut has_pattern, mut has_code) = (false, false);
+    let mut has_pattern = false;
+    let mut has_code = false;
     let mut rest = &arguments[2..];
     while let [option, after @ ..] = rest {
         rest = match after {

@@ -73,7 +73,8 @@ impl Registers {
         backpressure: Arc<Backpressure>,
         workers: Arc<Workers>,
     ) -> Arc<Self> {
-        let (arrivals, forecasts) = (self.arrivals.clone(), self.forecasts.clone());
+        let arrivals = self.arrivals.clone();
+        let forecasts = self.forecasts.clone();
         Arc::new(Self {
             arrivals,
             forecasts,

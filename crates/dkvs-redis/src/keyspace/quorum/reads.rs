@@ -80,7 +80,8 @@ impl Reads {
         };
         self.backpressure.get_many(keys.clone(), choice, found).await;
         for (key, readers) in keys.into_iter().zip(waiters).filter(|(_, readers)| !readers.is_empty()) {
-            let (reads, getting) = (self.clone(), self.backpressure.clone().get(key, choice));
+            let reads = self.clone();
+            let getting = self.backpressure.clone().get(key, choice);
             tokio::spawn(async move { tell(readers, getting.await.map(|got| reads.fetched(got))) });
         }
     }

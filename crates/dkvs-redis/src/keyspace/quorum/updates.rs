@@ -94,7 +94,8 @@ pub(super) async fn run_some(
 
 /// Applies a prefix of `updates`. Returns the state that each saw with its edit, and the net edit.
 fn fold(mut state: Presence, updates: &VecDeque<Update>) -> (Vec<(Presence, Edit)>, Edit) {
-    let (mut steps, mut last) = (Vec::with_capacity(updates.len()), Edit::Keep);
+    let mut steps = Vec::with_capacity(updates.len());
+    let mut last = Edit::Keep;
     for update in updates {
         let edit = state.edit(update);
         let next = match edit {

@@ -221,7 +221,8 @@ impl Cache {
         if cell.is_settled() && found.is_some() {
             self.len -= cell.len(key);
         }
-        (cell.commit, cell.is_used) = (commit, true);
+        cell.commit = commit;
+        cell.is_used = true;
         if cell.staged.replace(entry).is_none() {
             self.staged.push(row);
         }
@@ -260,11 +261,13 @@ impl Cache {
 
     /// Rolls back all uncommitted versions after a failed commit.
     pub(crate) fn forget_newer(&mut self) {
-        let (under_way, staged) = (std::mem::take(&mut self.under_way), std::mem::take(&mut self.staged));
+        let under_way = std::mem::take(&mut self.under_way);
+        let staged = std::mem::take(&mut self.staged);
         for row in under_way.into_iter().chain(staged) {
             let (_, cell) = &mut self.cache[row];
             if !cell.is_settled() {
-                (cell.under_way, cell.staged) = (None, None);
+                cell.under_way = None;
+                cell.staged = None;
                 self.settled(row);
             }
         }

@@ -77,10 +77,13 @@ impl<T: Store> Replica<T> {
         }
         let durability = state.commits.begin()?;
         let changes = state.records.take_staged();
-        let (mut batch, leaves) = (Batch::new(), Vec::with_capacity(changes.len()));
+        let mut batch = Batch::new();
+        let leaves = Vec::with_capacity(changes.len());
         let mut under_way = UnderWay { totals: state.totals, leaves, ..UnderWay::default() };
         for Change { key, before, after } in changes {
-            let (place, before, after) = (place_of(&key), Stored::trusted(before), Stored::trusted(after));
+            let place = place_of(&key);
+            let before = Stored::trusted(before);
+            let after = Stored::trusted(after);
             under_way.totals.replace(Totals::of(&place, &before), Totals::of(&place, &after));
             let is_fresh = state.corruption.is_fresh(&place);
             let change = (!is_fresh).then(|| before.fingerprint() ^ after.fingerprint());

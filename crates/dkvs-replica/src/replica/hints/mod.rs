@@ -135,7 +135,8 @@ impl Hints {
     /// Merges all intact hints for a key; they must be cached. Also returns this server's last event in the hint for
     /// `target`.
     pub(crate) fn merged(&mut self, target: Target, key: &[u8]) -> (Record, Option<Dot>) {
-        let (mut all, mut own) = (Record::new(), None);
+        let mut all = Record::new();
+        let mut own = None;
         let this = place_of(target, key);
         for place in self.places(key) {
             let value = self.cache.newest(&place);

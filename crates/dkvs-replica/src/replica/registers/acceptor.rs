@@ -105,7 +105,8 @@ impl<T: Store> Replica<T> {
         // Even without a state it promises, so that its own proposer never begins a round twice.
         let ballot = held.as_ref().ok().and_then(Option::as_ref).map(|held| held.head().ballot);
         self.change_promises(state, |promises| promises.prepare(group, round, ballot)).map_err(too_late)?;
-        let (held, registers) = (held.map_err(Voted::Refused)?, &state.registers);
+        let held = held.map_err(Voted::Refused)?;
+        let registers = &state.registers;
         let commit = registers.note_commit.max(registers.cache.commit_of(name));
         Ok(Promised { held, floor: registers.promises.highest().floor, commit })
     }
@@ -131,7 +132,8 @@ impl<T: Store> Replica<T> {
     ) -> Result<u64, Voted> {
         self.check_voting().map_err(Voted::Refused)?;
         let held = Accepted::trusted(self.state.borrow_mut().registers.cache.newest(name));
-        let (held, head) = (held.map(|held| held.head()).filter(|held| !held.is_damaged), proposed.head());
+        let held = held.map(|held| held.head()).filter(|held| !held.is_damaged);
+        let head = proposed.head();
         let is_new_value = head.kind.is_some() && held.is_none_or(|held| held.version != head.version);
         let cause = if is_new_value && purpose.is_none() { Cause::Put } else { Cause::Background };
         match self.admit(&Lease::unlimited(), cause) {
@@ -139,7 +141,8 @@ impl<T: Store> Replica<T> {
                 if purpose == Some(Purpose::Read) && self.has_space_for_read(proposed) => {}
             admitted => admitted.map_err(|error| Voted::Refused(error.refusal()))?,
         }
-        let (state, held) = (&mut *self.state.borrow_mut(), held.map(|held| held.ballot));
+        let state = &mut *self.state.borrow_mut();
+        let held = held.map(|held| held.ballot);
         self.change_promises(state, |promises| promises.accept(group, head.ballot, held))
             .map_err(too_late)?;
         if held != Some(head.ballot) {

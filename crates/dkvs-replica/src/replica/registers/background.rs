@@ -31,7 +31,8 @@ impl<T: Store> Replica<T> {
         after: Option<Bytes>,
         is_wanted: impl Fn(&Bytes) -> bool,
     ) -> Result<(Vec<Bytes>, Option<Bytes>), ReplicaError> {
-        let (after, end) = (after.unwrap_or_else(|| due.indexed(0, &[])), due.indexed(until, &[]));
+        let after = after.unwrap_or_else(|| due.indexed(0, &[]));
+        let end = due.indexed(until, &[]);
         let page =
             self.read(move |contents| pages::page(contents, Keyspace::RegistersDue, Some(&after), DUE_PAGE));
         let page = self.pieces.next(page).await?;
@@ -56,7 +57,8 @@ impl<T: Store> Replica<T> {
     async fn if_due(self: &Rc<Self>, name: &Bytes, entry: &Bytes) -> Result<Option<Bytes>, ReplicaError> {
         self.reload_register(name, entry).await?;
         let state = &mut *self.state.borrow_mut();
-        let (place, cache) = (place_of(name), &mut state.registers.cache);
+        let place = place_of(name);
+        let cache = &mut state.registers.cache;
         let is_current = |bytes: Bytes| indexed(&place, Head::trusted(&bytes)).as_ref() == Some(entry);
         if is_current(cache.newest(name)) {
             return Ok(Some(name.clone()));

@@ -135,7 +135,8 @@ impl Census {
             Some(_) => beyond(Some(page.last().unwrap_or(&start))),
             None => page.last().cloned(),
         };
-        let (mut empty, mut next_slot) = (Vec::new(), slot_after(&start));
+        let mut empty = Vec::new();
+        let mut next_slot = slot_after(&start);
         for (place, bytes) in &page.entries {
             self.count(place, Head::read(bytes).ok().is_none_or(is_counted).into());
             empty.push(next_slot..slot_at(place));

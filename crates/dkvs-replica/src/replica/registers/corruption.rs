@@ -67,7 +67,8 @@ impl<T: Store> Replica<T> {
         if listed.is_some() {
             return;
         }
-        let (db, key) = (name.first(), String::from_utf8_lossy(name.get(1..).unwrap_or_default()));
+        let db = name.first();
+        let key = String::from_utf8_lossy(name.get(1..).unwrap_or_default());
         tracing::error!(
             db,
             ?key,

@@ -128,8 +128,8 @@ impl Registers {
             (_, Start::New) => Voting::Yes,
             (_, Start::Clean | Start::Unclean) => Voting::Checking,
         };
-        let (tree_start, [keys, tombstones, bytes]) =
-            (if left.has_states { start } else { Start::New }, note.totals);
+        let tree_start = if left.has_states { start } else { Start::New };
+        let [keys, tombstones, bytes] = note.totals;
         let census = left.census.filter(|saved| tree_start == Start::Clean && saved.counter == note.counter);
         Self {
             cache: Cache::new(config.table_bytes_max / 2, !left.has_states),
@@ -180,7 +180,9 @@ impl Registers {
             under_way.add(change, is_rewritten, batch);
         }
         self.note(under_way.counter, under_way.totals).stage(batch);
-        (self.is_note_staged, self.has_heard, self.must_store_heard) = (false, false, false);
+        self.is_note_staged = false;
+        self.has_heard = false;
+        self.must_store_heard = false;
         self.under_way = Some(under_way);
     }
 
@@ -194,7 +196,8 @@ impl Registers {
         leaves.iter().for_each(|leaf| self.census.occupancy.committed(&leaf.place));
         counts.iter().for_each(|(place, change)| self.census.count(place, *change));
         self.tree.committed(leaves);
-        (self.totals, self.counter) = (totals, counter);
+        self.totals = totals;
+        self.counter = counter;
     }
 
     pub(super) fn failed(&mut self) {
@@ -226,7 +229,9 @@ impl Registers {
 
 impl UnderWay {
     fn add(&mut self, Change { key, before, after }: Change, is_rewritten: bool, batch: &mut Batch) {
-        let (place, was, is) = (place_of(&key), Head::trusted(&before), Head::trusted(&after));
+        let place = place_of(&key);
+        let was = Head::trusted(&before);
+        let is = Head::trusted(&after);
         // A mark says nothing about the bytes on the disk.
         let is_rewritten = is_rewritten || was.is_some_and(|head| head.is_damaged);
         let share = |head: Option<Head>, bytes: &Bytes| {
@@ -238,7 +243,8 @@ impl UnderWay {
         self.counts.extend((gain != 0).then(|| (place.clone(), gain)));
         let change = (!is_rewritten).then(|| digest(&place, was) ^ digest(&place, is));
         self.leaves.push(LeafChange { place: place.clone(), change });
-        let (was_due, is_due) = (indexed(&place, was), indexed(&place, is));
+        let was_due = indexed(&place, was);
+        let is_due = indexed(&place, is);
         if was_due != is_due || is_rewritten {
             was_due.into_iter().for_each(|entry| batch.delete(Keyspace::RegistersDue, entry));
             is_due.into_iter().for_each(|entry| batch.put(Keyspace::RegistersDue, entry, Bytes::new()));

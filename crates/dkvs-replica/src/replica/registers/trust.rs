@@ -21,7 +21,8 @@ impl<T: Store> Replica<T> {
     /// Enters a view: groups the registers anew, and follows a recovery.
     pub fn enter_view(&self, view: &View) {
         let state = &mut *self.state.borrow_mut();
-        let (registers, recoveries) = (&mut state.registers, view.features().recoveries());
+        let registers = &mut state.registers;
+        let recoveries = view.features().recoveries();
         if registers.epoch.replace(view.epoch) != Some(view.epoch) {
             registers.promises.regroup();
         }
@@ -29,7 +30,8 @@ impl<T: Store> Replica<T> {
         match registers.recoveries.replace(recoveries) {
             Some(before) if before == recoveries => return,
             Some(_) if registers.trust == Trust::Lost => {
-                (registers.trust, registers.voting) = (Trust::Unproven, Voting::Checking);
+                registers.trust = Trust::Unproven;
+                registers.voting = Voting::Checking;
             }
             Some(_) | None => {}
         }

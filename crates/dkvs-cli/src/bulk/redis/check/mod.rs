@@ -111,7 +111,8 @@ impl Survey {
     /// Adds the keys of the selected database.
     async fn add_keys(&mut self, redis: &Redis, quorum: Keyspace) -> Result<(), Failure> {
         let mut progress = Progress::new(Some(redis.ask(&[b"DBSIZE"]).await?));
-        let (mut seen, mut cursor) = (0, 0);
+        let mut seen = 0;
+        let mut cursor = 0;
         loop {
             let (next, keys) = redis.scan(cursor).await?;
             seen += keys.len() as u64;

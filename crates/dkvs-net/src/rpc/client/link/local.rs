@@ -30,8 +30,8 @@ impl Shared {
             return;
         }
         for (to, LocalServer(server)) in servers {
-            let ((requests, their_requests), (their_replies, mut replies)) =
-                (unbounded_channel(), unbounded_channel());
+            let (requests, their_requests) = unbounded_channel();
+            let (their_replies, mut replies) = unbounded_channel();
             let (id, sender) = self.with(|Datagrams { peers, channels, .. }| {
                 (peers.peers.entry(to).or_default().link.begin(to, None), channels.me())
             });

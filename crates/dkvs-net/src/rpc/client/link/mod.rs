@@ -59,7 +59,9 @@ impl Peers {
             link.queue.take_record(|id| {
                 if let Some(call) = calls.get_mut(&id).filter(|call| call.is_waiting()) {
                     call.times_sent += 1;
-                    let (kind, until, body) = (call.kind, call.next_lease(), call.body.clone());
+                    let kind = call.kind;
+                    let until = call.next_lease();
+                    let body = call.body.clone();
                     leaving.push(Leaving { kind, id, until, is_short_only: call.is_short_only, body });
                 }
             });
@@ -69,9 +71,11 @@ impl Peers {
 
     /// Handles what has come on a link. `is_whole` says whether that included the end of a record.
     fn heard_on_link(&mut self, id: LinkId, replies: Vec<Reply>, is_whole: bool) -> Result<(), Gone> {
-        let ((peer, woken), now) = (self.linked(id)?, Instant::now());
+        let (peer, woken) = self.linked(id)?;
+        let now = Instant::now();
         if let Some(link) = &mut peer.link.link {
-            (link.is_open, link.unanswered_since) = (link.is_open || is_whole, None);
+            link.is_open = link.is_open || is_whole;
+            link.unanswered_since = None;
         }
         for Reply { id, is_busy, said } in replies {
             if is_busy {

@@ -59,7 +59,8 @@ impl Shared {
         };
         let begun = self.with(|Datagrams { peers, channels, .. }| {
             let now = Instant::now();
-            let (way, state) = (channels.info(to, now)?, &mut peers.peers.get_mut(&to)?.link);
+            let way = channels.info(to, now)?;
+            let state = &mut peers.peers.get_mut(&to)?.link;
             state.is_due(now).then(|| (state.begin(to, Some(way.session)), way))
         });
         let Some((id, way)) = begun else { return };
@@ -119,7 +120,8 @@ impl Task<'_> {
 
     /// Carries only the calls that are under way, until they have ended.
     async fn retire(&mut self) -> io::Result<()> {
-        let (shared, id) = (self.shared, self.id);
+        let shared = self.shared;
+        let id = self.id;
         let last = shared.with(|Datagrams { peers, .. }| peers.retire(id))?;
         while Some(shared.with(|Datagrams { peers, .. }| peers.oldest(id.to))) <= last {
             timeout(RETIRED_LOOK, self.carry(u64::MAX)).await.unwrap_or(Ok(()))?;
@@ -141,7 +143,8 @@ impl Task<'_> {
             });
             let Some(leaving) = leaving? else { break };
             self.clock = way.filter(|way| way.session == self.session).map_or(self.clock, |way| way.clock);
-            let (clock, now) = (self.clock, Instant::now());
+            let clock = self.clock;
+            let now = Instant::now();
             self.wire.seal(oldest, |into| {
                 for Leaving { kind, id, until, body, .. } in leaving {
                     write_head_of(kind, id, expires(clock, until, now), body.len(), into);
@@ -153,7 +156,9 @@ impl Task<'_> {
     }
 
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let (mut replies, mut is_whole, mut reading) = (Vec::new(), false, None);
+        let mut replies = Vec::new();
+        let mut is_whole = false;
+        let mut reading = None;
         let received = self.wire.poll_receive(cx, |_, frames| {
             is_whole = true;
             for frame in frames {

@@ -30,8 +30,8 @@ pub(in crate::rpc::server) async fn accept<V: Service>(
 
 async fn serve<V: Service>(caller: LocalCaller, serving: Rc<Serving>, service: Rc<V>) {
     let LocalCaller { sender, mut requests, replies } = caller;
-    let (served, from) =
-        (Served::new(sender, true, &serving.links, &*serving), serving.shared.socket.local_addr());
+    let served = Served::new(sender, true, &serving.links, &*serving);
+    let from = serving.shared.socket.local_addr();
     poll_fn(|cx| {
         loop {
             while let leaving = served.take_record(cx)
@@ -43,7 +43,8 @@ async fn serve<V: Service>(caller: LocalCaller, serving: Rc<Serving>, service: R
             let Some(arrived) = ready!(requests.poll_recv(cx)) else { return Poll::Ready(()) };
             let now = Instant::now();
             for LocalRequest { id, until, is_short_only, request, len } in arrived {
-                let (expires, request) = (serving.clock.expiry(until, now), Arc::unwrap_or_clone(request));
+                let expires = serving.clock.expiry(until, now);
+                let request = Arc::unwrap_or_clone(request);
                 // Long values of other callers must not crowd out what would be a datagram on a network.
                 let len = if request.is_idempotent() || len <= DATAGRAM_LEN_DEFAULT { 0 } else { len };
                 let caller = Caller::Link(OnLink::new(&served.link, is_short_only));

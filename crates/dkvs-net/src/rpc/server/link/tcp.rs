@@ -99,7 +99,8 @@ impl<V: Service> Task<'_, V> {
             }
         } else if self.wire.is_flushed() && self.heartbeat.as_mut().poll(cx).is_ready() {
             self.heartbeat.as_mut().reset(Instant::now() + HEARTBEAT);
-            (self.is_pinged, has_moved) = (true, true);
+            self.is_pinged = true;
+            has_moved = true;
         }
         if has_moved { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
@@ -111,7 +112,8 @@ impl<V: Service> Task<'_, V> {
     }
 
     fn has_capacity(&self) -> bool {
-        let (link, budget) = (&self.served.link, &self.serving.budgets(self.kind).stream_bytes);
+        let link = &self.served.link;
+        let budget = &self.serving.budgets(self.kind).stream_bytes;
         // Clients' requests wait for those of servers. So a link that has brought one of the latter is not held up by
         // the budget of the former.
         let is_tight = budget.taken() > budget.limit() / 2 && link.in_progress.get() > 0;
