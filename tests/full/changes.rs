@@ -76,14 +76,14 @@ async fn servers_come_and_go_while_clients_read_and_write() {
 /// The work of an operator between the commands of docs/guides/operations.md.
 fn before(command: &str, old: &mut Fleet, new: &mut [Fleet; 3]) {
     match command {
-        "cluster replace --lost 10.0.0.3 4000 10.0.0.3 4000" => {
+        "cluster replace --lost 10.0.0.3 1234 10.0.0.3 1234" => {
             old.kill(&[2]);
             std::fs::remove_dir_all(old.data(2)).unwrap();
             old.start(&[2]);
         }
-        "cluster replace --lost 10.0.0.3 4000 10.0.0.5 4000" => old.kill(&[2]),
-        "cluster remove --lost 10.0.0.2 4000" => old.kill(&[1]),
-        recover if recover.contains("cluster recover --lost 10.0.0.4 4000 --lost 10.0.0.5 4000") => {
+        "cluster replace --lost 10.0.0.3 1234 10.0.0.5 1234" => old.kill(&[2]),
+        "cluster remove --lost 10.0.0.2 1234" => old.kill(&[1]),
+        recover if recover.contains("cluster recover --lost 10.0.0.4 1234 --lost 10.0.0.5 1234") => {
             new[..2].iter_mut().for_each(|lost| lost.kill(&[0]));
         }
         _ => {}
@@ -105,7 +105,7 @@ async fn the_commands_of_the_operations_page_work_in_their_order() {
     let mut new = ["4", "5", "6"].map(|name| alone(directory.path(), name));
     let mut addresses: Vec<_> = old.all().into_iter().map(|server| old.address(server)).collect();
     addresses.extend(new.iter().map(|server| server.address(0)));
-    let on_machine = |number: usize| format!("10.0.0.{number} 4000");
+    let on_machine = |number: usize| format!("10.0.0.{number} 1234");
     let run = |command: &str| {
         let mut line = command.to_owned();
         for (number, address) in (1..).zip(&addresses) {
@@ -131,7 +131,7 @@ async fn the_commands_of_the_operations_page_work_in_their_order() {
             let command = command.strip_prefix("dkvs-client ").unwrap();
             if command.contains("remove --lost") {
                 // Three copies need three servers.
-                run("cluster add 10.0.0.6 4000");
+                run("cluster add 10.0.0.6 1234");
                 run("cluster status --wait");
             }
             before(command, &mut old, &mut new);
@@ -146,7 +146,7 @@ async fn the_commands_of_the_operations_page_work_in_their_order() {
         }
     }
     assert!(commands >= 8, "{commands} commands");
-    run("--connect 10.0.0.6:4000 cluster status --wait");
+    run("--connect 10.0.0.6:1234 cluster status --wait");
     let client = Client::connect(&new[2].address(0).to_string()).await.unwrap();
     for number in 0..100 {
         let got = client.get(format!("{number}")).await.unwrap();
