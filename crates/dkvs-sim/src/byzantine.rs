@@ -367,9 +367,12 @@ impl Byzantine {
             written: None,
         };
         if let Some(answer) = self.ask(to, Request::Client(ClientRequest::put(put, scoped))).await {
+            // A server that serves nobody says so before it looks at the ring.
             let is_refused = matches!(
                 answer,
-                Answer::Client(ClientAnswer::Failed(Failure::Refused(Refusal::WrongRing { .. })))
+                Answer::Client(ClientAnswer::Failed(Failure::Refused(
+                    Refusal::WrongRing { .. } | Refusal::Storage(_)
+                )))
             );
             assert!(is_refused, "a put for another ring was answered {answer:?}");
         }

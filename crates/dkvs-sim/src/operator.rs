@@ -139,6 +139,13 @@ impl News {
     }
 }
 
+/// Whether `server` is the only one of the first `servers.txt` that is still a member. If it starts on an empty disk
+/// with that file, it takes the members for another cluster.
+fn is_first_list_outdated(shared: &Shared, view: &View, server: &ServerName) -> bool {
+    let first = shared.first.servers().iter().map(|entry| &entry.name);
+    first.filter(|name| view.lists(name)).eq([server])
+}
+
 /// Changes the servers until the run ends, and waits for the end of the last change.
 pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> turmoil::Result {
     let operator = Recorded::start(shared.clone(), host, 1).await?;
@@ -184,8 +191,9 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> turmoil::Result {
         let is_chaos = shared.is_chaos(Duration::from_micros(now()));
         let mut on_other_disks =
             status.members.iter().filter(|member| member.state == MemberState::OtherDisk);
-        // The servers replace a single empty disk by themselves.
-        let is_needed = on_other_disks.clone().count() + view.lost.len() > 1;
+        // The servers replace a single empty disk by themselves, unless it has started with a list of strangers.
+        let is_needed = on_other_disks.clone().count() + view.lost.len() > 1
+            || on_other_disks.clone().any(|member| is_first_list_outdated(&shared, &view, &member.server));
         if shared.plan.swaps_disks
             && (is_needed || is_chaos && loss_random.random_bool(REPLACED_BY_HAND))
             && let Some(member) = on_other_disks.nth(loss_random.random_range(0..2))
