@@ -12,11 +12,12 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, OwnerAns
 use dkvs_proto::message::{Answer, Refusal, Request};
 use tokio::time::Instant;
 
-use super::{Coordinator, Times, missed};
+use super::timer::Times;
+use super::{Coordinator, missed};
 use crate::peers::no_answer;
 
 /// The outcome of a put that no owner coordinated.
-pub(super) struct InVain {
+pub(super) struct NotCoordinated {
     pub(super) failure: Failure,
     pub(super) end: End,
 }
@@ -31,9 +32,9 @@ impl Coordinator {
         owners: &[ServerIndex],
         times: Times,
         lease: &Lease,
-    ) -> Result<ClientAnswer, InVain> {
+    ) -> Result<ClientAnswer, NotCoordinated> {
         if put.forwarded {
-            return Err(InVain { failure: Failure::Refused(Refusal::NotOwner), end: End::NotDone });
+            return Err(NotCoordinated { failure: Failure::Refused(Refusal::NotOwner), end: End::NotDone });
         }
         let peers = &self.owners.peers;
         let silence = Some(times.impatient - times.start);
@@ -105,6 +106,6 @@ impl Coordinator {
             tried.push((owner, part));
         }
         let parts = tried.iter().map(|(owner, part)| (*owner, Part::Failed(part)));
-        Err(InVain { failure: missed(w, parts, Vec::new(), times), end: route.end() })
+        Err(NotCoordinated { failure: missed(w, parts, Vec::new(), times), end: route.end() })
     }
 }

@@ -5,6 +5,7 @@
 //! to stale owners. Unlike Dynamo, it replies only once R owners hold that result. [`dkvs_core::quorum::read`] decides
 //! the steps.
 
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::read::{Read, ReadStep};
-use dkvs_core::quorum::scope::Scoped;
+use dkvs_core::quorum::scope::{Quorums, Scoped};
 use dkvs_core::quorum::slots::Needed;
 use dkvs_core::quorum::{Answer, Progress, Quorum};
 use dkvs_core::ring::servers::ServerIndex;
@@ -27,52 +28,63 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::{Coordinator, READ_BYTES_MAX, Times, missed, number, on_one_ring, stand_ins};
-use crate::deadline::CallDeadline;
-use crate::owners::{Copy, told};
+use super::timer::{Alarm, Timer, Times};
+use super::{Coordinator, READ_BYTES_MAX, missed, number, on_one_ring, stand_ins};
+use crate::owners::{Copy, Owners, told};
 
 /// Delay before retrying a get that hit a corrupt copy.
 const REPAIR_PAUSE: Duration = Duration::from_millis(10);
 
-enum Event {
+/// One attempt at a get.
+struct ActiveGet<'a> {
+    owners: &'a Rc<Owners>,
+    key: &'a Bytes,
+    /// The state machine that decides its steps.
+    read: Read<OwnerAnswer>,
+    /// The terms of its repairs.
+    terms: Terms,
+    times: Times,
+    lease: &'a Lease,
+    /// An owner whose record has the same digest need not send it.
+    own_copy: Rc<OwnCopy>,
+    under_way: FuturesUnordered<LocalBoxFuture<'static, Reply>>,
+}
+
+/// The coordinator's record of the key. It is empty if the coordinator is no owner, or could not read it.
+struct OwnCopy {
+    digest: EntryHash,
+    record: Record,
+}
+
+enum Reply {
     Fetched(ServerIndex, Result<Record, OwnerAnswer>),
     HintsFetched { owner: ServerIndex, server: ServerIndex, hints: Result<Record, OwnerAnswer> },
     Repaired(ServerIndex, Result<(), OwnerAnswer>),
 }
 
 impl Coordinator {
-    /// Retries briefly if a corrupt copy breaks the quorum, as corruption repair usually takes milliseconds.
-    pub(crate) async fn get(
-        self: &Rc<Self>,
-        get: Get,
-        scoped: Scoped,
-        lease: &Lease,
-    ) -> Result<ClientAnswer, Failure> {
-        let times = self.times(get.timeout_ms, lease);
-        let needs_repair = |failure: &Failure| match failure {
-            Failure::Quorum(missed) => {
-                missed.owners.iter().any(|(_, part)| *part == OwnerAnswer::Refused(Refusal::Damaged))
-            }
-            Failure::Refused(_) => false,
-        };
+    /// Retries briefly if a corrupt copy breaks the quorum, because its repair usually takes milliseconds.
+    pub(crate) async fn get(&self, get: Get, scoped: Scoped, lease: &Lease) -> Result<ClientAnswer, Failure> {
+        let times = Times::new(get.timeout_ms, self.timeout_max, lease);
         let peers = &self.owners.peers;
         loop {
-            let done = tokio::select! {
+            let result = tokio::select! {
                 biased;
-                done = self.try_get(&get, scoped, times, lease) => done,
-                () = peers.over.cancelled() => Err(peers.check().err().map_or_else(stopping, Failure::Refused)),
+                result = self.try_get(&get, scoped, times, lease) => result,
+                // The ring has changed. The client asks again, on the new one.
+                () = peers.over.cancelled() => Err(Failure::Refused(peers.check().err().unwrap_or(Refusal::Stopping))),
             };
-            match done {
-                Err(failure) if needs_repair(&failure) && Instant::now() < times.impatient => {
+            match result {
+                Err(failure) if has_met_corruption(&failure) && Instant::now() < times.impatient => {
                     sleep(REPAIR_PAUSE).await;
                 }
-                done => return done,
+                result => return result,
             }
         }
     }
 
     async fn try_get(
-        self: &Rc<Self>,
+        &self,
         get: &Get,
         scoped: Scoped,
         times: Times,
@@ -80,174 +92,152 @@ impl Coordinator {
     ) -> Result<ClientAnswer, Failure> {
         let quorums = self.quorums([get.n, get.r, 1], scoped).map_err(Failure::Refused)?;
         let slots = self.slots(&get.key, &quorums, get.sloppy);
-        let owns = slots.has(self.owners.peers.me);
-        let needed = Needed::in_counts(&quorums, Quorum::r);
         let me = self.owners.peers.me;
+        let is_owner = slots.has(me);
+        // Keeps tombstone GC away from the key, since a repair could bring back what it has collected.
         let _in_use = self.owners.replica.in_use().begin(&get.key);
-        let mut read = Read::new(slots, needed, me);
-        let mut known = (EntryHash::ZERO, Record::new());
-        let mut is_slow = false;
-        if owns {
-            match timeout_at(times.impatient, self.owners.replica.fetch(&get.key)).await {
-                Ok(Ok(stored)) if stored.is_incomplete() => {
-                    read.failed(me, OwnerAnswer::Refused(Refusal::Damaged));
+        let mut active = ActiveGet {
+            owners: &self.owners,
+            key: &get.key,
+            read: Read::new(slots, Needed::in_counts(&quorums, Quorum::r), me),
+            terms: Terms { copies: quorums.extra(), ..Terms::BACKGROUND },
+            times,
+            lease,
+            own_copy: Rc::new(OwnCopy { digest: EntryHash::ZERO, record: Record::new() }),
+            under_way: FuturesUnordered::new(),
+        };
+        if is_owner {
+            active.read_own_copy().await;
+        }
+        // The own copy is the best guess at the length of the others.
+        let len = active.own_copy.record.value_len().min(READ_BYTES_MAX);
+        let _permit = self.read_bytes.try_take(len).ok_or(Failure::Refused(Refusal::Overloaded))?;
+        active.run().await;
+        active.outcome(&quorums)
+    }
+}
+
+impl ActiveGet<'_> {
+    async fn read_own_copy(&mut self) {
+        let me = self.owners.peers.me;
+        match timeout_at(self.times.impatient, self.owners.replica.fetch(self.key)).await {
+            Ok(Ok(stored)) if stored.is_incomplete() => {
+                self.read.failed(me, OwnerAnswer::Refused(Refusal::Damaged))
+            }
+            Ok(Ok(stored)) => {
+                let record = stored.entry().record;
+                self.read.replied(me, record.clone());
+                self.own_copy = Rc::new(OwnCopy { digest: stored.fingerprint(), record });
+            }
+            Ok(Err(error)) => self.read.failed(me, told(error)),
+            // The disk is slow. It goes on beside the other owners, which may answer first.
+            Err(_) => self.fetch(me),
+        }
+    }
+
+    /// Runs the steps of the state machine until the get can be answered.
+    async fn run(&mut self) {
+        let mut timer = Timer::new(self.times);
+        let mut due = pin!(sleep_until(timer.due));
+        loop {
+            match self.read.next(|server| self.owners.peers.is_up(server)) {
+                ReadStep::Fetch(server) => self.fetch(server),
+                ReadStep::FetchHints { owner, server } => self.fetch_hints(owner, server),
+                ReadStep::Repair(server) => {
+                    // No owner could store a merge that is too large to encode. The get is then refused.
+                    let Some(merged) = self.read.target().filter(|merged| merged.fits()) else { return };
+                    self.repair(server, record::to_vec(merged).into());
                 }
-                Ok(Ok(stored)) => {
-                    known = (stored.fingerprint(), stored.entry().record);
-                    read.replied(me, known.1.clone());
-                }
-                Ok(Err(error)) => read.failed(me, told(error)),
-                Err(_) => is_slow = true,
+                ReadStep::Answer => return,
+                ReadStep::Wait => tokio::select! {
+                    biased;
+                    Some(reply) = self.under_way.next() => self.report(reply),
+                    () = &mut due => {
+                        match timer.fire(self.times, self.lease) {
+                            Some(Alarm::Impatient) => self.read.impatient(),
+                            Some(Alarm::TimeIsUp) => self.read.time_is_up(),
+                            None => {}
+                        }
+                        due.as_mut().reset(timer.due);
+                    }
+                },
             }
         }
-        let len = known.1.value_len().min(READ_BYTES_MAX);
-        let _permit = self.read_bytes.try_take(len).ok_or(Failure::Refused(Refusal::Overloaded))?;
-        let terms = Terms { copies: quorums.extra(), ..Terms::BACKGROUND };
-        self.agree(&get.key, terms, &mut read, &Rc::new(known), is_slow, (times, lease)).await;
+    }
 
+    fn fetch(&mut self, server: ServerIndex) {
+        let owners = self.owners.clone();
+        let key = self.key.clone();
+        let own = self.own_copy.clone();
+        let deadline = self.times.deadline.of_call(self.lease);
+        self.under_way.push(Box::pin(async move {
+            let fetch = || owners.fetch(server, key.clone(), (own.digest, &own.record), deadline);
+            let record = on_one_ring(deadline.at, fetch).await.and_then(|copy| match copy {
+                Copy::Whole(record) => Ok(record),
+                Copy::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
+            });
+            Reply::Fetched(server, record)
+        }));
+    }
+
+    /// Asks `server`, which may have stood in for `owner`.
+    fn fetch_hints(&mut self, owner: ServerIndex, server: ServerIndex) {
+        let owners = self.owners.clone();
+        let key = self.key.clone();
+        let deadline = self.times.deadline.of_call(self.lease);
+        self.under_way.push(Box::pin(async move {
+            let fetch = || owners.fetch_hints(server, key.clone(), deadline);
+            Reply::HintsFetched { owner, server, hints: on_one_ring(deadline.at, fetch).await }
+        }));
+    }
+
+    fn repair(&mut self, server: ServerIndex, merged: Bytes) {
+        let owners = self.owners.clone();
+        let key = self.key.clone();
+        let terms = self.terms;
+        let deadline = self.times.deadline.of_call(self.lease);
+        self.under_way.push(Box::pin(async move {
+            let merge = || owners.merge(server, key.clone(), merged.clone(), terms, deadline);
+            Reply::Repaired(server, on_one_ring(deadline.at, merge).await.map(drop))
+        }));
+    }
+
+    /// Passes a reply to the state machine.
+    fn report(&mut self, reply: Reply) {
+        match reply {
+            Reply::Fetched(owner, Ok(record)) => self.read.replied(owner, record),
+            Reply::Repaired(owner, Ok(())) => self.read.repaired(owner),
+            Reply::Fetched(owner, Err(reason)) | Reply::Repaired(owner, Err(reason)) => {
+                self.read.failed(owner, reason)
+            }
+            Reply::HintsFetched { owner, server, hints: Ok(record) } => {
+                self.read.stood_in(owner, server, record)
+            }
+            Reply::HintsFetched { owner, server, hints: Err(_) } => self.read.stand_in_failed(owner, server),
+        }
+    }
+
+    /// What the client is told: the values of the merged record, and their context.
+    fn outcome(&self, quorums: &Quorums) -> Result<ClientAnswer, Failure> {
+        let read = &self.read;
         let stand_ins = stand_ins(read.stand_ins());
-        let (Progress::Reached, Some(target)) = (read.progress(), read.target()) else {
-            return Err(missed(number(quorums.total(Quorum::r)), read.answers(), stand_ins, times));
+        let Some(merged) = read.target().filter(|_| read.progress() == Progress::Reached) else {
+            return Err(missed(number(quorums.total(Quorum::r)), read.answers(), stand_ins, self.times));
         };
-        if !target.fits() {
+        if !merged.fits() {
             return Err(Failure::Refused(Refusal::Invalid(TOO_MANY_VERSIONS.into())));
         }
         let answered = read.answers().filter(|(_, answer)| matches!(answer, Answer::Ok));
         Ok(ClientAnswer::Get(GetDone {
-            values: values(target, self.owners.clock.now()),
-            context: seen(&self.owners.peers.endpoint.keys().contexts(), &get.key, target.vv()),
+            values: values(merged, self.owners.clock.now()),
+            context: seen(&self.owners.peers.endpoint.keys().contexts(), self.key, merged.vv()),
             answered: answered.map(|(server, _)| server).collect(),
             stand_ins,
         }))
     }
-
-    /// Drives the state machine until the get can be answered.
-    async fn agree(
-        self: &Rc<Self>,
-        key: &Bytes,
-        terms: Terms,
-        read: &mut Read<OwnerAnswer>,
-        known: &Rc<(EntryHash, Record)>,
-        is_slow: bool,
-        (times, lease): (Times, &Lease),
-    ) {
-        let deadline = || times.deadline.of_call(lease);
-        let mut under_way = FuturesUnordered::new();
-        if is_slow {
-            // The other owners may answer before this server's disk.
-            under_way.push(self.fetch(key, self.owners.peers.me, known, deadline()));
-        }
-        let mut time = Box::pin(sleep_until(times.impatient));
-        let mut is_patient = true;
-        loop {
-            match read.next(|server| self.owners.peers.is_up(server)) {
-                ReadStep::Answer => return,
-                ReadStep::Fetch(server) => under_way.push(self.fetch(key, server, known, deadline())),
-                ReadStep::FetchHints { owner, server } => {
-                    under_way.push(self.fetch_hints(key, owner, server, deadline()));
-                }
-                ReadStep::Repair(server) => match read.target().filter(|target| target.fits()) {
-                    Some(target) => {
-                        under_way.push(self.repair(
-                            key,
-                            server,
-                            record::to_vec(target).into(),
-                            terms,
-                            deadline(),
-                        ));
-                    }
-                    // The merged record is too large to encode, so no owner could store it. The get is refused.
-                    None => return,
-                },
-                ReadStep::Wait => tokio::select! {
-                    biased;
-                    Some(event) = under_way.next() => match event {
-                        Event::Fetched(owner, Ok(record)) => read.replied(owner, record),
-                        Event::Repaired(owner, Ok(())) => read.repaired(owner),
-                        Event::Fetched(owner, Err(reason)) | Event::Repaired(owner, Err(reason)) => {
-                            read.failed(owner, reason);
-                        }
-                        Event::HintsFetched { owner, server, hints: Ok(record) } => {
-                            read.stood_in(owner, server, record);
-                        }
-                        Event::HintsFetched { owner, server, hints: Err(_) } => {
-                            read.stand_in_failed(owner, server);
-                        }
-                    },
-                    () = &mut time => {
-                        if std::mem::take(&mut is_patient) {
-                            read.impatient();
-                            time.as_mut().reset(times.deadline.regular);
-                        } else if let Some(later) = times.deadline.renewed(lease, time.deadline()) {
-                            time.as_mut().reset(later);
-                        } else {
-                            read.time_is_up();
-                        }
-                    }
-                },
-            }
-        }
-    }
-
-    fn fetch(
-        self: &Rc<Self>,
-        key: &Bytes,
-        server: ServerIndex,
-        known: &Rc<(EntryHash, Record)>,
-        deadline: CallDeadline,
-    ) -> LocalBoxFuture<'static, Event> {
-        let coordinator = self.clone();
-        let key = key.clone();
-        let known = known.clone();
-        Box::pin(async move {
-            let known = (known.0, &known.1);
-            let fetch = || coordinator.owners.fetch(server, key.clone(), known, deadline);
-            let copy = on_one_ring(deadline.at, fetch).await;
-            let record = copy.and_then(|copy| match copy {
-                Copy::Whole(record) => Ok(record),
-                Copy::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
-            });
-            Event::Fetched(server, record)
-        })
-    }
-
-    fn fetch_hints(
-        self: &Rc<Self>,
-        key: &Bytes,
-        owner: ServerIndex,
-        server: ServerIndex,
-        deadline: CallDeadline,
-    ) -> LocalBoxFuture<'static, Event> {
-        let coordinator = self.clone();
-        let key = key.clone();
-        Box::pin(async move {
-            let fetch = || coordinator.owners.fetch_hints(server, key.clone(), deadline);
-            let hints = on_one_ring(deadline.at, fetch).await;
-            Event::HintsFetched { owner, server, hints }
-        })
-    }
-
-    fn repair(
-        self: &Rc<Self>,
-        key: &Bytes,
-        server: ServerIndex,
-        record: Bytes,
-        terms: Terms,
-        deadline: CallDeadline,
-    ) -> LocalBoxFuture<'static, Event> {
-        let coordinator = self.clone();
-        let key = key.clone();
-        Box::pin(async move {
-            let merge = || {
-                let key = key.clone();
-                let record = record.clone();
-                coordinator.owners.merge(server, key, record, terms, deadline)
-            };
-            Event::Repaired(server, on_one_ring(deadline.at, merge).await.map(drop))
-        })
-    }
 }
 
-fn stopping() -> Failure {
-    Failure::Refused(Refusal::Stopping)
+fn has_met_corruption(failure: &Failure) -> bool {
+    let Failure::Quorum(missed) = failure else { return false };
+    missed.owners.iter().any(|(_, answer)| *answer == OwnerAnswer::Refused(Refusal::Damaged))
 }

@@ -5,8 +5,8 @@
 //! for availability: a stand-in may count in place of an unreachable owner (§4.6).
 //!
 //! The state machines in [`dkvs_core::quorum`] decide each step. The tasks here send the messages and run the timers:
-//! - [`put`] assigns the write its dot, and [`replicate`] sends the record to the owners;
-//! - [`put_batch`] does both for all puts of one tick at once, and is the usual path;
+//! - [`put`] admits a write and gives it its dot, [`replicate`] sends the record to the owners, and [`put_answer`] tells
+//!   the client;
 //! - [`get`] collects the owners' records, and does read repair;
 //! - [`forward`] sends a put to an owner when this server is not one;
 //! - [`hints`] stores the record for owners that missed it.
@@ -20,9 +20,11 @@
 
 pub(crate) mod put;
 
+mod active_put;
+
 mod replicate;
 
-mod put_batch;
+mod put_answer;
 
 pub(crate) mod get;
 
@@ -31,6 +33,8 @@ pub(crate) mod forward;
 pub(crate) mod hints;
 
 pub(crate) mod outbox;
+
+mod timer;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -43,7 +47,6 @@ use dkvs_core::ring::placement;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Budget;
-use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{Failure, OwnerAnswer, QuorumMissed, StandIn};
 use tokio::time::{Instant, sleep};
@@ -51,14 +54,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::outbox::Outbox;
-use self::put_batch::Arrived;
+use self::put::ArrivedPut;
+use self::timer::Times;
 use crate::config::ServerConfig;
-use crate::deadline::Deadline;
 use crate::owners::Owners;
-
-/// An owner may be silent for a quarter of the time. Then a stand-in may replace it, or a forwarded put fails over.
-const SILENCE_SHARE: u32 = 4;
-const SILENCE_MAX: Duration = Duration::from_millis(250);
 
 const RING_PAUSE: Duration = Duration::from_millis(10);
 
@@ -90,18 +89,10 @@ pub(crate) struct Coordinator {
     /// Cancelled at shutdown. Puts then stop waiting for owners, and store hints.
     pub(crate) stopping: CancellationToken,
     /// The puts of the current tick.
-    arrived: RefCell<Vec<Arrived>>,
+    arrived: RefCell<Vec<ArrivedPut>>,
     pub(crate) outbox: Outbox,
     /// The coordinator of the next ring, once there is one.
     next: RefCell<Option<Rc<Self>>>,
-}
-
-/// A request's timers. At `impatient` it stops relying on silent owners.
-#[derive(Clone, Copy, Debug)]
-struct Times {
-    start: Instant,
-    impatient: Instant,
-    deadline: Deadline,
 }
 
 impl Coordinator {
@@ -144,10 +135,9 @@ impl Coordinator {
         self.owners.peers.end(next.owners.peers.ring.id());
     }
 
-    fn times(&self, timeout_ms: u32, lease: &Lease) -> Times {
-        let start = Instant::now();
-        let deadline = Deadline::new(start, timeout_ms, self.timeout_max, lease);
-        Times { start, impatient: start + (deadline.span() / SILENCE_SHARE).min(SILENCE_MAX), deadline }
+    /// Runs a part of a put. Shutdown waits for it instead of cancelling it, because it has to store its hints first.
+    fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        drop(self.tasks.spawn_local(task));
     }
 
     /// The quorums of a request in all active layouts. 0 selects the layout's default.
@@ -181,7 +171,7 @@ impl Coordinator {
     }
 
     /// The quorums of a put that continues on a new ring. Falls back to the defaults if N or W no longer fit.
-    fn quorums_again(&self, (n, w): (u16, u16), scoped: Scoped) -> Quorums {
+    fn quorums_again(&self, n: u16, w: u16, scoped: Scoped) -> Quorums {
         let number = |number: u16| (number > 0).then_some(usize::from(number));
         let own = || self.quorums_of(Numbers::default(), scoped).expect("a ring allows its own numbers");
         self.quorums_of(Numbers { n: number(n), r: Some(1), w: number(w) }, scoped).unwrap_or_else(|_| own())

@@ -63,8 +63,7 @@ impl Coordinator {
         let waiting = &mut *self.outbox.waiting.borrow_mut();
         let held = Rc::new(held);
         if waiting.is_empty() {
-            // Not cancelled at shutdown, because it must store hints first.
-            drop(self.tasks.spawn_local(self.clone().empty_outbox()));
+            self.spawn(self.clone().empty_outbox());
         }
         waiting.extend(receivers.iter().map(|&receiver| Leaving {
             missed: missed.clone(),

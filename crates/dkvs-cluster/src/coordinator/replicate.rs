@@ -1,11 +1,21 @@
-//! The fan-out of a [put](super::put): runs the steps of [`dkvs_core::quorum::write`] through `FuturesUnordered`.
+//! The fan-out of puts: sends their records to the owners through `FuturesUnordered`, and collects the replies.
 //!
+//! Each put has a [`Write`](dkvs_core::quorum::write::Write), which decides its steps. [`Replication`] carries them out,
+//! for one put or for a batch whose records share messages.
+//!
+//! ```text
+//!   event ──┬──> local commit ───────────────┬──> W copies are durable ──┬──> answer ──> hints for silent owners
+//!           └──> merge at the other owners ──┘                           └──> second event, replicated likewise
+//! ```
 //! Replication overlaps the local commit, so the disks write in parallel. This is safe because no server acknowledges
 //! before its own commit, and a server that loses a commit never reuses the dot.
 //!
-//! The task outlives the reply, until every owner has the record or a hint is stored for it.
+//! A put must not hold up the others of its batch. So it *splits off* into a replication of its own if a step has to
+//! wait, or if a shared message has failed.
 
-use std::future::pending;
+use std::collections::VecDeque;
+use std::mem::take;
+use std::pin::pin;
 use std::rc::Rc;
 
 use dkvs_core::causal::version::{Dot, VersionVector};
@@ -13,173 +23,417 @@ use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::slots::Needed;
 use dkvs_core::quorum::write::WriteStep;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Capacity, Packed, Packer};
 use dkvs_proto::message::client::{ClientAnswer, OwnerAnswer};
 use dkvs_proto::message::replica::Entry;
 use dkvs_replica::{Made, ReplicaError};
 use dkvs_storage::StoreError;
 use futures::StreamExt;
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, join_all};
 use futures::stream::FuturesUnordered;
-use tokio::time::sleep_until;
+use tokio::time::{Instant, sleep_until};
 
-use super::put::{Coordinated, Sent, answer};
-use super::{Coordinator, Times, on_one_ring};
+use super::active_put::ActivePut;
+use super::timer::{Alarm, Timer};
+use super::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX, on_one_ring};
 use crate::owners::{Owners, Relayed, read_record, told};
 
-enum Event {
-    OwnCopy(Result<(), StoreError>),
-    Merged(ServerIndex, Result<Vec<Dot>, OwnerAnswer>),
-    Relayed(ServerIndex, Result<Relayed, OwnerAnswer>),
-    StoodIn { owner: ServerIndex, server: ServerIndex, merged: Result<Vec<Dot>, OwnerAnswer> },
+/// The position of a put in [`Replication::puts`].
+type PutIndex = usize;
+
+/// The dots of the values that an owner holds, and that the record which it has merged did not cover.
+type MissedDots = Vec<Dot>;
+
+/// Puts with equal terms, on one ring.
+pub(super) struct Replication {
+    coordinator: Rc<Coordinator>,
+    /// A put becomes `None` when it is done or has split off, so that the others keep their indices.
+    puts: Vec<Option<Box<ActivePut>>>,
+    /// The puts that have had news, and may have further steps.
+    ready: VecDeque<PutIndex>,
+    /// The step for which a put has split off. Its state machine does not tell it twice.
+    first_step: Option<WriteStep>,
+    /// The records that wait to be sent, packed into messages by owner.
+    merges: Packer<ServerIndex, PutIndex>,
+    message_capacity: Capacity,
+    under_way: FuturesUnordered<LocalBoxFuture<'static, Reply>>,
 }
 
-/// How replication on one ring ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Spread {
-    /// Every owner has the record, or a hint.
-    Done,
-    /// The ring has changed, so the key may have other owners.
-    Moved,
+enum Reply {
+    /// The local commit of all puts has ended.
+    OwnCopies(Result<(), StoreError>),
+    Merged {
+        put: PutIndex,
+        owner: ServerIndex,
+        merged: Result<MissedDots, OwnerAnswer>,
+    },
+    MergedMany {
+        puts: Vec<PutIndex>,
+        owner: ServerIndex,
+        merged: Result<MissedDots, OwnerAnswer>,
+    },
+    Relayed {
+        put: PutIndex,
+        owner: ServerIndex,
+        relayed: Result<Relayed, OwnerAnswer>,
+    },
+    StoodIn {
+        put: PutIndex,
+        owner: ServerIndex,
+        server: ServerIndex,
+        merged: Result<MissedDots, OwnerAnswer>,
+    },
+}
+
+impl Replication {
+    /// The replication of puts whose local commits are under way.
+    pub(super) fn new(coordinator: Rc<Coordinator>, puts: Vec<Box<ActivePut>>) -> Self {
+        let last_commit = puts.iter().map(|put| put.made.commit).max().unwrap_or_default();
+        let mut replication = Self::empty(coordinator);
+        replication.await_own_copies(last_commit);
+        replication.with(puts)
+    }
+
+    fn empty(coordinator: Rc<Coordinator>) -> Self {
+        let capacity = coordinator.owners.peers.endpoint.batch_capacity();
+        Self {
+            coordinator,
+            puts: Vec::new(),
+            ready: VecDeque::new(),
+            first_step: None,
+            merges: Packer::default(),
+            message_capacity: Capacity { long_bytes: LONG_RECORDS_LEN_MAX, ..capacity },
+            under_way: FuturesUnordered::new(),
+        }
+    }
+
+    fn with(self, puts: Vec<Box<ActivePut>>) -> Self {
+        Self { ready: (0..puts.len()).collect(), puts: puts.into_iter().map(Some).collect(), ..self }
+    }
+
+    /// Returns when every put is done, or goes on in another task.
+    pub(super) async fn run(mut self) {
+        let coordinator = self.coordinator.clone();
+        let mut ring_change = pin!(coordinator.owners.peers.over.cancelled());
+        let mut shutdown = pin!(coordinator.stopping.cancelled());
+        let mut timer = pin!(sleep_until(self.next_due()));
+        loop {
+            while let Some(index) = self.ready.pop_front() {
+                self.run_steps(index).await;
+            }
+            if self.puts.iter().all(Option::is_none) {
+                return;
+            }
+            self.send_merges();
+            tokio::select! {
+                biased;
+                () = &mut ring_change => return self.follow_ring_change(),
+                Some(reply) = self.under_way.next() => self.report(reply),
+                // A put whose time is up ends without waiting for any reply.
+                () = &mut shutdown => self.tell_all(|put| put.write.time_is_up()),
+                () = &mut timer => {
+                    self.fire_timers();
+                    timer.as_mut().reset(self.next_due());
+                }
+            }
+        }
+    }
+
+    // -------------------------------------------------------------------------------------------------- steps
+
+    /// Runs the steps of one put until it has to wait for a reply or a timer.
+    async fn run_steps(&mut self, index: PutIndex) {
+        let Some(mut put) = self.puts[index].take() else { return };
+        let is_in_batch = self.puts.len() > 1;
+        loop {
+            let peers = &self.coordinator.owners.peers;
+            let step = self.first_step.take().unwrap_or_else(|| put.write.next(|server| peers.is_up(server)));
+            match step {
+                WriteStep::Merge(owner) => self.queue_merge(index, &put, owner),
+                WriteStep::Relay(owner) => self.send_to_relay(index, &put, owner),
+                WriteStep::StandIn { owner, server } => self.send_to_stand_in(index, &put, owner, server),
+                WriteStep::Answer if self.coordinator.try_answer(&mut put) => {}
+                WriteStep::Answer | WriteStep::SecondEvent(_) if is_in_batch => {
+                    return self.split_off(put, Some(step));
+                }
+                // These two are boxed, so that rare steps do not enlarge the task of every put.
+                WriteStep::Answer => Box::pin(self.coordinator.answer_after_hints(&mut put)).await,
+                WriteStep::SecondEvent(missed) => {
+                    match Box::pin(self.coordinator.make_second_event(&put, &missed)).await {
+                        Ok(second) => self.begin_second_round(index, &mut put, second),
+                        Err(_) if peers.check().is_err() => return self.move_to_next_ring(put),
+                        Err(error) => put.write.second_event_failed(told(error)),
+                    }
+                }
+                WriteStep::Hint(owner) => put.hints.push(self.coordinator.clone().keep(put.missed(), owner)),
+                WriteStep::Done => return self.store_hints(put),
+                WriteStep::Wait => break,
+            }
+        }
+        self.puts[index] = Some(put);
+    }
+
+    /// Replicates the record of the second event. Replies about the first one no longer count.
+    fn begin_second_round(&mut self, index: PutIndex, put: &mut ActivePut, second: Made) {
+        self.under_way.clear();
+        self.merges = Packer::default();
+        put.made = second;
+        put.write.second_event_made();
+        let me = self.coordinator.owners.peers.me;
+        if put.hint_for.is_some() && put.write.has_owner(me) {
+            // The event is in a hint, but a ring change has made this server an owner.
+            self.queue_merge(index, put, me);
+        } else {
+            self.await_own_copies(put.made.commit);
+        }
+    }
+
+    /// The last step of a put. Until its hints are durable, it keeps its key in use and its budget.
+    fn store_hints(&self, mut put: Box<ActivePut>) {
+        if !put.hints.is_empty() {
+            self.coordinator.spawn(async move {
+                join_all(take(&mut put.hints)).await;
+                drop(put);
+            });
+        }
+    }
+
+    /// Lets a put go on alone. The replies to shared messages stay here, so it asks those owners again.
+    fn split_off(&self, put: Box<ActivePut>, first_step: Option<WriteStep>) {
+        let mut alone = Self::empty(self.coordinator.clone());
+        alone.first_step = first_step;
+        alone.await_own_copies(put.made.commit);
+        for owner in put.write.awaited() {
+            alone.queue_merge(0, &put, owner);
+        }
+        self.coordinator.spawn(alone.with(vec![put]).run());
+    }
+
+    // -------------------------------------------------------------------------------------------------- calls
+
+    fn await_own_copies(&mut self, commit: u64) {
+        let replica = self.coordinator.owners.replica.clone();
+        self.under_way.push(Box::pin(async move { Reply::OwnCopies(replica.done(commit).await) }));
+    }
+
+    fn queue_merge(&mut self, index: PutIndex, put: &ActivePut, owner: ServerIndex) {
+        let len = ENTRY_LEN + put.key.len() + put.made.record.len();
+        self.merges.add(owner, index, len, self.message_capacity);
+    }
+
+    fn send_merges(&mut self) {
+        for Packed { key: owner, items: mut puts, .. } in take(&mut self.merges) {
+            puts.retain(|index| self.puts[*index].is_some());
+            let call = match puts[..] {
+                [only] => self.merge(only, owner),
+                _ => self.merge_many(puts.into_vec(), owner),
+            };
+            self.under_way.extend(call);
+        }
+    }
+
+    fn merge(&self, index: PutIndex, owner: ServerIndex) -> Option<LocalBoxFuture<'static, Reply>> {
+        let put = self.puts[index].as_deref()?;
+        let owners = self.coordinator.owners.clone();
+        let Entry { key, record } = put.entry();
+        let terms = put.terms;
+        let deadline = put.call_deadline();
+        Some(Box::pin(async move {
+            let merge = || owners.merge(owner, key.clone(), record.clone(), terms, deadline);
+            Reply::Merged { put: index, owner, merged: on_one_ring(deadline.at, merge).await }
+        }))
+    }
+
+    fn merge_many(&self, puts: Vec<PutIndex>, owner: ServerIndex) -> Option<LocalBoxFuture<'static, Reply>> {
+        let in_message = || puts.iter().filter_map(|&index| self.puts[index].as_deref());
+        let most_urgent = in_message().min_by_key(|put| put.times.deadline.regular)?;
+        let terms = most_urgent.terms;
+        let deadline = most_urgent.call_deadline();
+        let mut entries = Vec::with_capacity(puts.len());
+        entries.extend(in_message().map(ActivePut::entry));
+        let owners = self.coordinator.owners.clone();
+        Some(Box::pin(async move {
+            Reply::MergedMany {
+                puts,
+                owner,
+                merged: owners.merge_many(owner, entries, terms, deadline).await,
+            }
+        }))
+    }
+
+    fn send_to_relay(&mut self, index: PutIndex, put: &ActivePut, owner: ServerIndex) {
+        let owners = self.coordinator.owners.clone();
+        let entry = put.entry();
+        let terms = put.terms;
+        let deadline = put.call_deadline();
+        let start = put.times.start;
+        self.under_way.push(Box::pin(async move {
+            let _counts_as_lag = owners.crossing(owner, start);
+            let relay = || owners.relay(owner, vec![entry.clone()], terms, deadline);
+            Reply::Relayed { put: index, owner, relayed: on_one_ring(deadline.at, relay).await }
+        }));
+    }
+
+    fn send_to_stand_in(
+        &mut self,
+        index: PutIndex,
+        put: &ActivePut,
+        owner: ServerIndex,
+        server: ServerIndex,
+    ) {
+        let owners = self.coordinator.owners.clone();
+        let Entry { key, record } = put.entry();
+        let terms = put.terms;
+        let deadline = put.call_deadline();
+        self.under_way.push(Box::pin(async move {
+            let stand_in = || owners.stand_in(server, owner, key.clone(), record.clone(), terms, deadline);
+            Reply::StoodIn { put: index, owner, server, merged: on_one_ring(deadline.at, stand_in).await }
+        }));
+    }
+
+    // ------------------------------------------------------------------------------------------------ replies
+
+    /// Passes a reply to the state machines of its puts.
+    fn report(&mut self, reply: Reply) {
+        match reply {
+            Reply::OwnCopies(done) => {
+                self.tell_all(|put| put.write.own_copy(done.clone().map_err(|error| told(error.into()))));
+            }
+            Reply::Merged { put, owner, merged } => self.tell(put, |put| match merged {
+                Ok(missed) => put.write.acked(owner, &missed),
+                Err(reason) => put.write.failed(owner, reason),
+            }),
+            Reply::MergedMany { puts, owner, merged: Ok(missed) } if missed.is_empty() => {
+                for index in puts {
+                    self.tell(index, |put| put.write.acked(owner, &[]));
+                }
+            }
+            // The reply does not say which record was refused, or has missed a value. So each put asks again.
+            Reply::MergedMany { puts, owner, merged } => {
+                for index in puts {
+                    let Some(mut put) = self.puts[index].take() else { continue };
+                    if merged == Err(OwnerAnswer::TimedOut) {
+                        self.give_up_on_silent(owner, &mut put);
+                    }
+                    self.split_off(put, None);
+                }
+            }
+            Reply::Relayed { put, owner, relayed } => self.tell(put, |put| match relayed {
+                Ok(Relayed { holders, missed }) => put.write.relayed(&holders, &missed),
+                Err(reason) => put.write.failed(owner, reason),
+            }),
+            Reply::StoodIn { put, owner, server, merged } => self.tell(put, |put| match merged {
+                Ok(missed) => put.write.stood_in(owner, server, &missed),
+                Err(_) => put.write.stand_in_failed(owner, server),
+            }),
+        }
+    }
+
+    /// Gives news to a put, if it is still here. Its steps run next.
+    fn tell(&mut self, index: PutIndex, news: impl FnOnce(&mut ActivePut)) {
+        if let Some(put) = &mut self.puts[index] {
+            news(put);
+            self.ready.push_back(index);
+        }
+    }
+
+    fn tell_all(&mut self, news: impl Fn(&mut ActivePut)) {
+        for index in 0..self.puts.len() {
+            self.tell(index, &news);
+        }
+    }
+
+    // ------------------------------------------------------------------------------------------------- timers
+
+    fn next_due(&self) -> Instant {
+        self.puts.iter().flatten().map(|put| put.timer.due).min().unwrap_or_else(Instant::now)
+    }
+
+    fn fire_timers(&mut self) {
+        let now = Instant::now();
+        self.tell_all(|put| {
+            if put.timer.due <= now {
+                match put.timer.fire(put.times, &put.lease) {
+                    Some(Alarm::Impatient) => put.write.impatient(),
+                    Some(Alarm::TimeIsUp) => put.write.time_is_up(),
+                    None => {}
+                }
+            }
+        });
+    }
+
+    /// Keeps a put from spending overtime on the owner that has `timed_out`, and on others that are as silent.
+    fn give_up_on_silent(&self, timed_out: ServerIndex, put: &mut ActivePut) {
+        let deadline = put.times.deadline;
+        let has_overtime = put.call_deadline().at > deadline.regular;
+        if has_overtime {
+            let peers = &self.coordinator.owners.peers;
+            let is_silent =
+                |&owner: &ServerIndex| owner == timed_out || !peers.shows_life(owner, deadline.silence_max());
+            let silent: Vec<_> = put.write.awaited().filter(is_silent).collect();
+            for owner in silent {
+                put.write.failed(owner, OwnerAnswer::TimedOut);
+            }
+        }
+    }
+
+    // ---------------------------------------------------------------------------------------- a change of ring
+
+    fn follow_ring_change(mut self) {
+        for put in take(&mut self.puts).into_iter().flatten() {
+            self.move_to_next_ring(put);
+        }
+    }
+
+    /// A put that is written here cannot be refused any more. So it goes on with the owners of the next ring.
+    fn move_to_next_ring(&self, mut put: Box<ActivePut>) {
+        let old = self.coordinator.clone();
+        self.coordinator.spawn(async move {
+            join_all(take(&mut put.hints)).await;
+            let next = old.next.borrow().clone();
+            match next {
+                Some(next) => Self::on_new_ring(next, put).run().await,
+                // This server has left the ring, or serves nobody.
+                None => put.answer(ClientAnswer::Failed(old.too_late(put.w, put.times))),
+            }
+        });
+    }
+
+    /// Counts the put's quorum anew, since its key may have other owners.
+    fn on_new_ring(coordinator: Rc<Coordinator>, mut put: Box<ActivePut>) -> Self {
+        let ring = &coordinator.owners.peers.ring;
+        let me = coordinator.owners.peers.me;
+        // Without datacenters, a client spells out the cluster's N. With them, that would ask each datacenter for so
+        // many copies.
+        let gets_datacenters = ring.has_datacenters() && !put.clients_ring.has_datacenters();
+        if gets_datacenters && usize::from(put.asked_n) == put.clients_ring.copies() {
+            put.asked_n = 0;
+        }
+        let quorums =
+            coordinator.quorums_again(put.asked_n, put.asked_w, put.scoped.moved(&put.clients_ring, ring));
+        let slots = coordinator.slots(&put.key, &quorums, put.is_sloppy);
+        let is_owner = slots.has(me);
+        put.terms.copies = quorums.extra();
+        put.write.moved(slots, Needed::in_counts(&quorums, Quorum::w), me);
+        put.timer = Timer::new(put.times);
+
+        let mut alone = Self::empty(coordinator);
+        if is_owner {
+            // The event may be only in a hint, so the own copy is merged like any other.
+            alone.queue_merge(0, &put, me);
+        }
+        alone.with(vec![put])
+    }
 }
 
 impl Coordinator {
-    /// Replicates until every owner has the record or a hint, across ring changes. `next` is a step that was decided
-    /// but not yet run. Merges that are still unacknowledged are sent again.
-    pub(super) async fn finish(self: Rc<Self>, mut sent: Sent, mut next: Option<WriteStep>) {
-        let mut coordinator = self;
-        let mut own_copy = coordinator.own_copy(sent.made.commit);
-        while coordinator.spread(&mut sent, own_copy, next.take()).await == Spread::Moved {
-            let next = coordinator.next.borrow().clone();
-            let Some(next) = next else { break };
-            coordinator = next;
-            let Sent { put, made, write, times, .. } = &mut sent;
-            let ring = &coordinator.owners.peers.ring;
-            if ring.has_datacenters()
-                && !put.ring.has_datacenters()
-                && usize::from(put.asked.0) == put.ring.copies()
-            {
-                // Without datacenters a client spells the cluster's N out. A smaller datacenter is to get no extra
-                // copy.
-                put.asked.0 = 0;
-            }
-            let quorums = coordinator.quorums_again(put.asked, put.scoped.moved(&put.ring, ring));
-            put.terms.copies = quorums.extra();
-            let slots = coordinator.slots(&put.key, &quorums, put.is_sloppy);
-            let me = coordinator.owners.peers.me;
-            // The event may be in a hint, and this server may own the key now.
-            own_copy =
-                if slots.has(me) { coordinator.merge(put, made, me, *times) } else { Box::pin(pending()) };
-            write.moved(slots, Needed::in_counts(&quorums, Quorum::w), me);
-        }
-        if sent.client.is_some() {
-            let failure = coordinator.too_late(sent.put.w, sent.times);
-            answer(&mut sent.client, ClientAnswer::Failed(failure));
-        }
-    }
-
-    /// Drives the state machine on one ring.
-    async fn spread(
-        self: &Rc<Self>,
-        sent: &mut Sent,
-        own_copy: LocalBoxFuture<'static, Event>,
-        mut decided: Option<WriteStep>,
-    ) -> Spread {
-        let peers = &self.owners.peers;
-        let times = sent.times;
-        let mut under_way = FuturesUnordered::new();
-        under_way.push(own_copy);
-        for owner in sent.write.awaited() {
-            under_way.push(self.merge(&sent.put, &sent.made, owner, times));
-        }
-        let mut hints = FuturesUnordered::new();
-        let mut time = Box::pin(sleep_until(times.impatient));
-        let mut is_patient = true;
-        let mut is_over = false;
-        let spread = loop {
-            let next = decided.take().unwrap_or_else(|| sent.write.next(|server| peers.is_up(server)));
-            let Sent { put, made, write, .. } = &mut *sent;
-            match next {
-                WriteStep::Merge(owner) => under_way.push(self.merge(put, made, owner, times)),
-                WriteStep::Relay(owner) => under_way.push(self.send_to_relay(put, made, owner, times)),
-                WriteStep::StandIn { owner, server } => {
-                    under_way.push(self.stand_in(put, made, owner, server, times));
-                }
-                WriteStep::SecondEvent(missed) => match self.supersede(put, made, &missed, times).await {
-                    Ok(second) => {
-                        *made = second;
-                        under_way = FuturesUnordered::new();
-                        // After a ring change, the events may be in a hint although this server owns the key.
-                        under_way.push(if put.hint_for.is_some() && write.has_owner(peers.me) {
-                            self.merge(put, made, peers.me, times)
-                        } else {
-                            self.own_copy(made.commit)
-                        });
-                        write.second_event_made();
-                    }
-                    Err(_) if peers.check().is_err() => break Spread::Moved,
-                    Err(error) => write.second_event_failed(told(error)),
-                },
-                WriteStep::Answer => {
-                    if !self.try_answer(sent) {
-                        // Backpressure: the background budget is spent, so the client waits for the hints.
-                        let done = self.done(sent);
-                        let missed = sent.missed();
-                        sent.write.time_is_up();
-                        while let WriteStep::Hint(owner) = sent.write.next(|_| false) {
-                            self.keep_now(&missed, owner).await;
-                        }
-                        self.keep_for_outside(&missed, &self.receivers_outside(sent)).await;
-                        answer(&mut sent.client, done);
-                    }
-                }
-                WriteStep::Hint(owner) => hints.push(self.clone().keep(sent.missed(), owner)),
-                WriteStep::Done => break Spread::Done,
-                WriteStep::Wait => tokio::select! {
-                    biased;
-                    () = peers.over.cancelled() => break Spread::Moved,
-                    Some(event) = under_way.next() => match event {
-                        Event::OwnCopy(done) => write.own_copy(done.map_err(|error| told(error.into()))),
-                        Event::Merged(owner, Ok(missed)) => write.acked(owner, &missed),
-                        Event::Relayed(_, Ok(Relayed { holders, missed })) => write.relayed(&holders, &missed),
-                        Event::Merged(owner, Err(reason)) | Event::Relayed(owner, Err(reason)) => {
-                            write.failed(owner, reason);
-                        }
-                        Event::StoodIn { owner, server, merged: Ok(missed) } => {
-                            write.stood_in(owner, server, &missed);
-                        }
-                        Event::StoodIn { owner, server, merged: Err(_) } => write.stand_in_failed(owner, server),
-                    },
-                    () = self.stopping.cancelled(), if !is_over => {
-                        is_over = true;
-                        write.time_is_up();
-                    }
-                    () = &mut time, if !is_over => {
-                        if std::mem::take(&mut is_patient) {
-                            write.impatient();
-                            time.as_mut().reset(times.deadline.regular);
-                        } else if let Some(later) = times.deadline.renewed(&put.lease, time.deadline()) {
-                            time.as_mut().reset(later);
-                        } else {
-                            is_over = true;
-                            write.time_is_up();
-                        }
-                    }
-                },
-            }
-        };
-        while hints.next().await.is_some() {}
-        spread
-    }
-
-    async fn supersede(
-        &self,
-        Coordinated { key, terms, hint_for, lease, .. }: &Coordinated,
-        first: &Made,
-        missed: &VersionVector,
-        times: Times,
-    ) -> Result<Made, ReplicaError> {
+    /// A put without a context replaces all earlier values. If owners hold some that the first event has `missed`, a
+    /// second event replaces those too.
+    async fn make_second_event(&self, put: &ActivePut, missed: &VersionVector) -> Result<Made, ReplicaError> {
+        let ActivePut { key, made: first, terms, hint_for, lease, times, .. } = put;
         let Owners { peers, replica, .. } = &*self.owners;
-        // The first event is stored, so a refusal would leave the client with an unknown outcome.
+        // The replica refuses a write whose lease has lapsed. That would leave the outcome unknown, because the first
+        // event is stored. So give the client time to renew it.
         tokio::select! {
             biased;
             () = times.deadline.await_lease(lease) => {}
@@ -195,66 +449,5 @@ impl Coordinator {
                 replica.supersede_in_hint(*target, key, (&first.event, &record), missed, *terms, lease)
             }
         }
-    }
-
-    fn own_copy(&self, commit: u64) -> LocalBoxFuture<'static, Event> {
-        let replica = self.owners.replica.clone();
-        Box::pin(async move { Event::OwnCopy(replica.done(commit).await) })
-    }
-
-    fn merge(
-        &self,
-        put: &Coordinated,
-        made: &Made,
-        owner: ServerIndex,
-        times: Times,
-    ) -> LocalBoxFuture<'static, Event> {
-        let owners = self.owners.clone();
-        let key = put.key.clone();
-        let record = made.record.clone();
-        let terms = put.terms;
-        let deadline = times.deadline.of_call(&put.lease);
-        Box::pin(async move {
-            let merge = || owners.merge(owner, key.clone(), record.clone(), terms, deadline);
-            Event::Merged(owner, on_one_ring(deadline.at, merge).await)
-        })
-    }
-
-    fn send_to_relay(
-        &self,
-        put: &Coordinated,
-        made: &Made,
-        owner: ServerIndex,
-        times: Times,
-    ) -> LocalBoxFuture<'static, Event> {
-        let owners = self.owners.clone();
-        let terms = put.terms;
-        let entry = Entry { key: put.key.clone(), record: made.record.clone() };
-        let deadline = times.deadline.of_call(&put.lease);
-        Box::pin(async move {
-            let _crossing = owners.crossing(owner, times.start);
-            let relay = || owners.relay(owner, vec![entry.clone()], terms, deadline);
-            Event::Relayed(owner, on_one_ring(deadline.at, relay).await)
-        })
-    }
-
-    fn stand_in(
-        &self,
-        put: &Coordinated,
-        made: &Made,
-        owner: ServerIndex,
-        server: ServerIndex,
-        times: Times,
-    ) -> LocalBoxFuture<'static, Event> {
-        let owners = self.owners.clone();
-        let key = put.key.clone();
-        let record = made.record.clone();
-        let terms = put.terms;
-        let deadline = times.deadline.of_call(&put.lease);
-        Box::pin(async move {
-            let stand_in = || owners.stand_in(server, owner, key.clone(), record.clone(), terms, deadline);
-            let merged = on_one_ring(deadline.at, stand_in).await;
-            Event::StoodIn { owner, server, merged }
-        })
     }
 }

@@ -1,0 +1,89 @@
+//! The state of a put between its local write and its end.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_core::quorum::scope::Scoped;
+use dkvs_core::quorum::write::Write;
+use dkvs_core::ring::Ring;
+use dkvs_metrics::Permit;
+use dkvs_net::Lease;
+use dkvs_proto::message::client::{ClientAnswer, OwnerAnswer};
+use dkvs_proto::message::replica::Entry;
+use dkvs_replica::{Made, Target, Terms, UnderWay};
+use futures::future::LocalBoxFuture;
+
+use super::hints::Missed;
+use super::timer::{Timer, Times};
+use crate::deadline::CallDeadline;
+use crate::metrics::ClientReply;
+
+/// A put that the coordinator has written, and is replicating.
+pub(super) struct ActivePut {
+    pub(super) key: Bytes,
+    /// Its latest event, and the record with that event.
+    pub(super) made: Made,
+    /// The state machine that decides its steps.
+    pub(super) write: Write<OwnerAnswer>,
+    pub(super) terms: Terms,
+    /// Set if this server is a stand-in. The events then go into the hint for this owner.
+    pub(super) hint_for: Option<Target>,
+
+    /// N and W as the client has sent them. 0 stands for the cluster's own number.
+    pub(super) asked_n: u16,
+    pub(super) asked_w: u16,
+    /// The W in effect.
+    pub(super) w: u16,
+    pub(super) scoped: Scoped,
+    pub(super) is_sloppy: bool,
+    /// `scoped` and the answer name servers and datacenters by their indices in this ring.
+    pub(super) clients_ring: Arc<Ring>,
+
+    pub(super) lease: Lease,
+    pub(super) times: Times,
+    pub(super) timer: Timer,
+    /// `None` once the client has its answer.
+    pub(super) client: Option<ClientReply>,
+    /// Each stores a hint for an owner that has missed the put. They run when the other owners have answered.
+    pub(super) hints: Vec<LocalBoxFuture<'static, ()>>,
+
+    /// The budget for the replication that was still pending when the client got its answer.
+    pub(super) background_bytes: Option<Permit>,
+    /// Keeps tombstone GC away from the key. It moves to `shared_in_use` if the outbox needs it too.
+    pub(super) in_use: Option<UnderWay>,
+    pub(super) shared_in_use: Option<Rc<Option<UnderWay>>>,
+}
+
+impl ActivePut {
+    pub(super) fn with_client(mut self: Box<Self>, client: ClientReply) -> Box<Self> {
+        self.client = Some(client);
+        self
+    }
+
+    /// Only the first answer reaches the client.
+    pub(super) fn answer(&mut self, answer: ClientAnswer) {
+        if let Some(client) = self.client.take() {
+            client.send(answer);
+        }
+    }
+
+    pub(super) fn entry(&self) -> Entry {
+        Entry { key: self.key.clone(), record: self.made.record.clone() }
+    }
+
+    pub(super) fn missed(&self) -> Missed {
+        let Entry { key, record } = self.entry();
+        Missed { key, record, terms: self.terms, since: self.times.start }
+    }
+
+    /// The deadline for a call to another server that begins now.
+    pub(super) fn call_deadline(&self) -> CallDeadline {
+        self.times.deadline.of_call(&self.lease)
+    }
+
+    /// Keeps the key in use beyond the end of this put.
+    pub(super) fn share_in_use(&mut self) -> Rc<Option<UnderWay>> {
+        self.shared_in_use.get_or_insert_with(|| Rc::new(self.in_use.take())).clone()
+    }
+}

@@ -1,0 +1,104 @@
+//! The answer to a put.
+//!
+//! The client is answered once W owners have the record, and the other owners get it afterwards. That later work needs
+//! memory, so it has a budget. Without budget the client waits until their hints are stored, which slows it down.
+
+use std::rc::Rc;
+
+use dkvs_core::membership::features::WATCH_PROTOCOL;
+use dkvs_core::quorum::write::WriteStep;
+use dkvs_core::quorum::{Answer, Progress};
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::message::client::{ClientAnswer, Failure, PutDone, Token};
+
+use super::active_put::ActivePut;
+use super::outbox::Held;
+use super::timer::Times;
+use super::{CALL_LEN, Coordinator, missed, stand_ins};
+
+impl Coordinator {
+    /// Answers the client. Returns false, and does not, if the budget cannot cover the pending replication.
+    pub(super) fn try_answer(self: &Rc<Self>, put: &mut ActivePut) -> bool {
+        let call_len = CALL_LEN + put.key.len() + 2 * put.made.record.len();
+        put.background_bytes = self.background_bytes.try_take(put.write.awaited().count() * call_len);
+        if put.background_bytes.is_none() {
+            return false;
+        }
+        // Other datacenters get the record only now, when no second event can follow it.
+        let receivers = self.receivers_outside(put);
+        if !receivers.is_empty() {
+            let Some(bytes) = self.background_bytes.try_take(receivers.len() * call_len) else {
+                return false;
+            };
+            let held = Held { _in_use: put.share_in_use(), _bytes: bytes };
+            self.send_outside(&put.missed(), &receivers, held);
+        }
+        put.answer(self.outcome(put));
+        true
+    }
+
+    /// Backpressure: gives up the owners that have not answered, and stores their hints before it answers.
+    pub(super) async fn answer_after_hints(self: &Rc<Self>, put: &mut ActivePut) {
+        let outcome = self.outcome(put);
+        let missed = put.missed();
+        put.write.time_is_up();
+        while let WriteStep::Hint(owner) = put.write.next(|_| false) {
+            self.keep_now(&missed, owner).await;
+        }
+        self.keep_for_outside(&missed, &self.receivers_outside(put)).await;
+        put.answer(outcome);
+    }
+
+    /// The failure of a put that has run out of time at this server. Its outcome is unknown.
+    pub(super) fn too_late(&self, w: u16, times: Times) -> Failure {
+        missed(w, std::iter::once((self.owners.peers.me, Answer::Waiting)), Vec::new(), times)
+    }
+
+    /// What the client is told: who has the record, and the context for its next put.
+    fn outcome(&self, put: &ActivePut) -> ClientAnswer {
+        let ActivePut { key, made, write, clients_ring, .. } = put;
+        let ring = &self.owners.peers.ring;
+        let has_moved = clients_ring.id() != ring.id();
+        let for_client = |server: ServerIndex| {
+            if has_moved {
+                clients_ring.servers().position(&ring.servers()[server].name)
+            } else {
+                Some(server)
+            }
+        };
+        let pair_for_client = |(owner, server)| Some((for_client(owner)?, for_client(server)?));
+        let stand_ins = stand_ins(write.stand_ins().filter_map(pair_for_client));
+        let answers = write.answers().filter_map(|(server, answer)| Some((for_client(server)?, answer)));
+        if write.progress() != Progress::Reached {
+            return ClientAnswer::Failed(missed(put.w, answers, stand_ins, put.times));
+        }
+        let acked: Vec<_> =
+            answers.filter(|(_, answer)| matches!(answer, Answer::Ok)).map(|(server, _)| server).collect();
+        let contexts = self.owners.peers.endpoint.keys().contexts();
+        let context = if clients_ring.features().speaks(WATCH_PROTOCOL) {
+            let is_only_in_hints = acked.is_empty();
+            contexts.encode_put(key, &made.event.seen, made.event.dot, is_only_in_hints)
+        } else {
+            contexts.encode(key, &made.event.seen)
+        };
+        ClientAnswer::Put(PutDone { acked, context: Token(context), stand_ins })
+    }
+
+    /// For each datacenter with owners outside the put's scope, the one of them that gets the record.
+    fn receivers_outside(&self, put: &ActivePut) -> Vec<ServerIndex> {
+        let peers = &self.owners.peers;
+        let ring = &peers.ring;
+        if ring.datacenters().len() < 2 {
+            return Vec::new();
+        }
+        let partition = Partition::of_key(&put.key);
+        let n = Some(usize::from(put.asked_n)).filter(|&n| n > 0);
+        let holders = ring.layouts().iter().flat_map(|layout| layout.holders(partition, n));
+        let mut outside: Vec<_> = holders.filter(|&holder| !put.write.has_owner(holder)).collect();
+        outside.sort_by_key(|&owner| ring.datacenter_of(owner));
+        let by_datacenter =
+            outside.chunk_by(|&one, &other| ring.datacenter_of(one) == ring.datacenter_of(other));
+        by_datacenter.filter_map(|owners| peers.best_relay(owners)).collect()
+    }
+}
