@@ -23,6 +23,7 @@ use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_storage::{Keyspace, Store};
 use tokio::time::Instant;
 
+use crate::kind::Kind;
 use crate::throttle::Pace;
 use crate::{HashPage, Replica, ReplicaError, key_at, partition_at};
 
@@ -92,7 +93,7 @@ impl AntiEntropy {
     ) -> Self {
         let pair = |(server, shared)| Pair {
             shared,
-            is_far: keyspace == Keyspace::Records && ring.is_far(me, server),
+            is_far: Kind::of(keyspace).schema().is_relayed() && ring.is_far(me, server),
             agreed: Cell::default(),
             differing: Cell::default(),
             moved: Cell::default(),
@@ -183,8 +184,9 @@ impl AntiEntropy {
                         theirs.extend(key_at(&place));
                     }
                 }
-                let places = (0..).zip(&entries);
-                let yours = places.filter(|(_, hash)| !held.contains(hash)).map(|(place, _)| place).collect();
+                let numbered = (0..).zip(&entries);
+                let yours =
+                    numbered.filter(|(_, hash)| !held.contains(hash)).map(|(index, _)| index).collect();
                 Ok(RepairAnswer::Keys { theirs, yours, last })
             }
             Compare::Done => {

@@ -11,10 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::ring::{Ring, placement};
-use dkvs_storage::{Keyspace, Store};
+use dkvs_storage::Store;
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
+use crate::kind::Kind;
 use crate::replica::{Replica, ReplicaError};
 
 /// Leaves the disk to requests between pages.
@@ -25,27 +26,23 @@ const RETRY: Duration = Duration::from_secs(5);
 /// Makes one pass over the partitions that `me` does not own. The ring must have a single layout.
 pub async fn run<T: Store>(replica: Rc<Replica<T>>, ring: Arc<Ring>, me: ServerIndex) {
     let others = placement::partitions_of_others(&ring, me);
-    let leave = async |keyspace, key: &Bytes| {
-        if keyspace == Keyspace::Registers {
-            replica.load_register(key).await?;
-            return replica.erase_register(key).map(drop);
-        }
-        replica.load(key).await?;
-        replica.leave(key, |copies| ring.holders(key, copies.into()).any(|holder| holder == me))
+    let remove = async |kind, key: &Bytes| {
+        let is_holder = |copies: u16| ring.holders(key, copies.into()).any(|holder| holder == me);
+        replica.remove_copy(kind, key, is_holder).await
     };
-    let one_page = async |keyspace, after: &Bytes| {
+    let one_page = async |kind: Kind, after: &Bytes| {
         if after.is_empty() {
             // The scan sees the previous ring's writes only once they are committed.
             replica.all_done(false).await?;
         }
-        let page = replica.keys_in(keyspace, &others, after).await?;
-        try_join_all(page.keys.iter().map(|(key, _)| leave(keyspace, key))).await?;
+        let page = replica.keys_in(kind.keyspace(), &others, after).await?;
+        try_join_all(page.keys.iter().map(|(key, _)| remove(kind, key))).await?;
         Ok::<_, ReplicaError>(page.end)
     };
-    for keyspace in [Keyspace::Records, Keyspace::Registers] {
+    for kind in Kind::ALL {
         let mut next = Some(Bytes::new());
         while let Some(after) = &next {
-            match one_page(keyspace, after).await {
+            match one_page(kind, after).await {
                 Ok(end) => next = end,
                 Err(error) => {
                     tracing::debug!(%error, "cannot remove copies of other owners now");

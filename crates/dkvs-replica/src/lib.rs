@@ -4,10 +4,11 @@
 //! wait for the disk. Writes change the cache at once and reach the store by group commit.
 //!
 //! ```text
-//!   anti_entropy, background tasks, membership ──> replica ──> disk <── check, migration
+//!   anti_entropy, background tasks, membership ──> replica ──> kind ──> disk <── check, migration
 //! ```
 //! - `replica`: the cache, group commit, hints, the Merkle tree and corruption handling.
-//! - `disk`: the on-disk formats. A record's storage key, its *place*, is its partition and then its key.
+//! - `kind`: what differs between quorum keys and registers, for the code that serves both.
+//! - `disk`: the on-disk formats. A record's *storage key* is its partition and then its key.
 //! - [`anti_entropy`] answers a peer's Merkle exchange; [`merkle_rebuild`] recomputes unknown leaves.
 //! - [`registers`] has the types of the acceptor, which keeps votes and states in the same cache and commits.
 //! - [`scrub`] scans all records for corruption.
@@ -23,6 +24,8 @@
 //! This crate sends no messages. It stores hints, but does not deliver them.
 
 mod replica;
+
+mod kind;
 
 mod disk;
 

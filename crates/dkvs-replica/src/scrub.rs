@@ -16,16 +16,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::position::Partition;
-use dkvs_proto::register::Accepted;
-use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
+use dkvs_storage::{Contents, ScanLimit, Store, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::clock::Clock;
-use crate::disk::entry::Stored;
 use crate::disk::note::{self, read_note};
-use crate::disk::pages::{self, Corrupt, beyond, or_corrupt};
-use crate::disk::{key_at, partition_at, register, start_of};
+use crate::disk::pages::{self, Corrupt, beyond};
+use crate::disk::{key_at, partition_at, start_of};
+use crate::kind::{Kind, Scrubbed};
 use crate::replica::Replica;
 use crate::throttle::Pace;
 
@@ -50,67 +49,51 @@ const NOTE: &[u8] = b"scrub";
 /// How far the present pass has come.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Position {
-    /// Registers follow the records.
-    is_in_registers: bool,
+    /// An index into [`Kind::ALL`].
+    kind: u8,
     /// The last storage key that was checked.
     after: Option<Vec<u8>>,
 }
 
 /// The findings on one page.
-struct Looked {
+struct ScrubbedPage {
     last: Option<Bytes>,
     entries: usize,
     bytes: usize,
     /// Why the page ends early, and the partitions that cannot be read.
     corruption: Option<(Corrupt, RangeInclusive<u16>)>,
-    /// Corrupt entries, and registers that are missing from their index.
+    /// The storage keys of the entries with [`Scrubbed::Repair`].
     corrupt: Vec<Bytes>,
-    /// Records with expired bytes to drop, and tombstones that are missing from their index.
+    /// Those with [`Scrubbed::Reclaim`].
     reclaimable: Vec<Bytes>,
 }
 
-impl Looked {
-    fn at(
+impl ScrubbedPage {
+    fn read(
         contents: &dyn Contents,
-        keyspace: Keyspace,
+        kind: Kind,
         after: Option<&[u8]>,
         long_ago: WallMs,
     ) -> Result<Self, StoreError> {
-        let page = pages::page(contents, keyspace, after, PAGE)?;
-        let bytes = page.byte_len();
-        let last = page.last().cloned();
-        let corruption =
-            page.corruption.clone().zip(page.gap(contents, keyspace, after.unwrap_or_default())?);
-        let mut looked = Self {
-            last,
+        let page = pages::page(contents, kind.keyspace(), after, PAGE)?;
+        let gap = page.gap(contents, kind.keyspace(), after.unwrap_or_default())?;
+        let mut scrubbed = Self {
+            last: page.last().cloned(),
             entries: page.entries.len(),
-            bytes,
-            corruption,
+            bytes: page.byte_len(),
+            corruption: page.corruption.zip(gap),
             corrupt: Vec::new(),
             reclaimable: Vec::new(),
         };
-        for (place, bytes) in page.entries {
-            if keyspace == Keyspace::Registers {
-                looked.corrupt.extend((!is_sound_register(contents, &place, bytes)?).then_some(place));
-                continue;
-            }
-            let Ok(stored) = Stored::read(bytes) else {
-                looked.corrupt.push(place);
-                continue;
-            };
-            let is_known = || or_corrupt(contents.get(Keyspace::Tombstones, &place)).map(|at| at != Ok(None));
-            if stored.entry().record.drop_expired(long_ago) || stored.is_deleted() && !is_known()? {
-                looked.reclaimable.push(place);
+        for (place, entry) in page.entries {
+            match kind.schema().scrub(contents, &place, entry, long_ago)? {
+                Scrubbed::Nothing => {}
+                Scrubbed::Repair => scrubbed.corrupt.push(place),
+                Scrubbed::Reclaim => scrubbed.reclaimable.push(place),
             }
         }
-        Ok(looked)
+        Ok(scrubbed)
     }
-}
-
-fn is_sound_register(contents: &dyn Contents, place: &[u8], bytes: Bytes) -> Result<bool, StoreError> {
-    let Ok(accepted) = Accepted::read(bytes) else { return Ok(false) };
-    let Some(indexed) = register::indexed(place, Some(accepted.head())) else { return Ok(true) };
-    Ok(or_corrupt(contents.get(Keyspace::RegistersDue, &indexed))? != Ok(None))
 }
 
 /// Scans all entries at `bytes_per_s` (0 disables it), counts the pass in `passes`, and repeats after `pause`.
@@ -128,9 +111,10 @@ pub async fn run<T: Store>(
     let saved = replica.read(|contents| read_note(contents, NOTE, Some)).await;
     let mut position: Position = saved.ok().flatten().unwrap_or_default();
     loop {
-        let is_last = position.is_in_registers;
+        let next_kind = position.kind.saturating_add(1);
+        let is_last = usize::from(next_kind) >= Kind::ALL.len();
         pass(&replica, position, &clock, bytes_per_s).await;
-        position = Position { is_in_registers: !is_last, after: None };
+        position = Position { kind: if is_last { 0 } else { next_kind }, after: None };
         replica.note_at_close(NOTE, note::encode(&position));
         if is_last {
             passes.set(passes.get() + 1);
@@ -139,38 +123,41 @@ pub async fn run<T: Store>(
     }
 }
 
-/// Scans the rest of the records, or of the registers.
+/// Scans the remaining entries of one kind.
 async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock: &Clock, bytes_per_s: u64) {
-    let keyspace = if position.is_in_registers { Keyspace::Registers } else { Keyspace::Records };
+    let Some(&kind) = Kind::ALL.get(usize::from(position.kind)) else { return };
     let pace = Pace::new(bytes_per_s);
     let entry_len_min =
         usize::try_from(bytes_per_s / ENTRIES_PER_S_MIN).unwrap_or(usize::MAX).min(ENTRY_LEN_MIN);
     let mut saved_at = Instant::now();
-    let mut is_told = false;
+    // A run of unreadable partitions is logged once.
+    let mut is_logged = false;
     loop {
         replica.note_at_close(NOTE, note::encode(&position));
         if saved_at.elapsed() >= SAVE_INTERVAL && replica.note(NOTE, &position).is_ok() {
             saved_at = Instant::now();
         }
         let after = &mut position.after;
-        let reason = match look(replica, keyspace, after.as_deref(), clock).await {
-            Ok(Looked { last: None, corruption: None, .. }) => break,
-            Ok(Looked { last, entries, bytes, corruption, corrupt, reclaimable }) => {
-                is_told &= last.is_none();
+        let reason = match read_page(replica, kind, after.as_deref(), clock).await {
+            Ok(ScrubbedPage { last: None, corruption: None, .. }) => break,
+            Ok(ScrubbedPage { last, entries, bytes, corruption, corrupt, reclaimable }) => {
+                is_logged &= last.is_none();
                 *after = last.map(Vec::from).or(after.take());
-                corrupt.iter().for_each(|place| replica.check_for_corruption_in(keyspace, place));
+                for place in &corrupt {
+                    replica.check_for_corruption(kind, place);
+                }
                 for key in reclaimable.iter().filter_map(key_at) {
                     reclaim(replica, &key).await;
                 }
                 pace.spend(bytes.max(entries * entry_len_min)).await;
                 let Some((Corrupt(reason), gap)) = corruption else { continue };
                 *after = Some(start_of(Partition::new(*gap.end())).into());
-                gap.for_each(|partition| replica.invalidate(keyspace, Partition::new(partition)));
+                gap.for_each(|partition| replica.invalidate(kind, Partition::new(partition)));
                 reason
             }
             Err(error) => error.to_string(),
         };
-        if !std::mem::replace(&mut is_told, true) {
+        if !std::mem::replace(&mut is_logged, true) {
             let partition = partition_at(after.as_deref().unwrap_or_default()).number();
             tracing::error!(reason, partition, "the scrub skips records that cannot be read");
         }
@@ -183,20 +170,21 @@ async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock:
 }
 
 /// Reads a page, and waits for a disk whose reads fail.
-async fn look<T: Store>(
+async fn read_page<T: Store>(
     replica: &Replica<T>,
-    keyspace: Keyspace,
+    kind: Kind,
     after: Option<&[u8]>,
     clock: &Clock,
-) -> Result<Looked, StoreError> {
+) -> Result<ScrubbedPage, StoreError> {
     let mut tries = 1;
     loop {
         let after = after.map(Vec::from);
         let long_ago = clock.long_ago();
-        let looked =
-            replica.read(move |contents| Looked::at(contents, keyspace, after.as_deref(), long_ago)).await;
-        if looked.is_ok() || tries == TRIES_MAX {
-            return looked;
+        let page = replica
+            .read(move |contents| ScrubbedPage::read(contents, kind, after.as_deref(), long_ago))
+            .await;
+        if page.is_ok() || tries == TRIES_MAX {
+            return page;
         }
         tries += 1;
         sleep(ERROR_PAUSE).await;
@@ -204,7 +192,7 @@ async fn look<T: Store>(
 }
 
 async fn reclaim<T: Store>(replica: &Rc<Replica<T>>, key: &Bytes) {
-    if let Err(error) = async { replica.load(key).await.and_then(|()| replica.reclaim(key)) }.await {
+    if let Err(error) = replica.load(key).await.and_then(|()| replica.reclaim(key)) {
         tracing::debug!(%error, "cannot free the space of an expired value now");
     }
 }

@@ -15,6 +15,7 @@ use crate::disk::hint::{Kept, decode_kept};
 use crate::disk::pages::{self, Corrupt, or_corrupt};
 use crate::disk::register::VoteNote;
 use crate::disk::{key_at, place_of};
+use crate::kind::Kind;
 use crate::replica::corruption;
 use crate::replica::metadata::identity;
 
@@ -243,8 +244,9 @@ fn read_all(
         {
             met(Read::Gap { first, last: after.as_ref().map_or(0, partition_of).saturating_sub(1), reason });
         }
-        // The entries of the other keyspaces have checksums of their own, so their findings name the key.
-        if !matches!(keyspace, Keyspace::Records | Keyspace::Registers | Keyspace::Hints)
+        // Entries with checksums of their own get findings that name the key. For the others, a scan has to tell.
+        let has_checksums = keyspace == Kind::of(keyspace).keyspace() || keyspace == Keyspace::Hints;
+        if !has_checksums
             && page.corruption.is_none()
             && let Err(Corrupt(reason)) = or_corrupt(contents.scan(keyspace, after.as_deref(), PAGE))?
         {

@@ -1,4 +1,4 @@
-//! The on-disk formats: each entry's storage key, called its *place*, and its value.
+//! The on-disk formats: each entry's storage key and its value.
 //!
 //! ```text
 //!   records/     partition, key          the record and its local metadata                 [entry]
@@ -26,12 +26,7 @@ pub(crate) mod pages;
 pub(crate) mod register;
 
 use bytes::Bytes;
-use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::position::Partition;
-use dkvs_proto::register::Head;
-use dkvs_storage::Keyspace;
-
-use self::entry::Stored;
 
 pub(crate) const PARTITION_LEN: usize = 2;
 
@@ -53,13 +48,4 @@ pub fn partition_at(place: &[u8]) -> Partition {
 /// The scan position before a partition's first record.
 pub fn start_of(partition: Partition) -> Bytes {
     Bytes::copy_from_slice(&partition.number().to_be_bytes())
-}
-
-/// The digest of a record or a register, from the bytes of its [outline](pages::outlines), and whether the entry is
-/// incomplete. `None` if it is corrupt.
-pub(crate) fn digest_at(keyspace: Keyspace, place: &[u8], bytes: &Bytes) -> Option<(EntryHash, bool)> {
-    if keyspace == Keyspace::Registers {
-        return Head::read(bytes).ok().map(|head| (register::digest(place, Some(head)), head.is_damaged));
-    }
-    Stored::read(bytes.clone()).ok().map(|stored| (stored.fingerprint(), stored.is_incomplete()))
 }

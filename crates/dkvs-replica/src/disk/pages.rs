@@ -9,7 +9,6 @@ use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Contents, Head, Keyspace, ScanLimit, StoreError};
 
-use super::entry::outline;
 use super::{partition_at, start_of};
 
 /// Corruption, with its reason.
@@ -74,35 +73,18 @@ pub(crate) fn page(
 ) -> Result<Page, StoreError> {
     match or_corrupt(contents.scan(keyspace, after, limit))? {
         Ok(entries) => Ok(Page { entries, corruption: None }),
-        Err(_) => from_heads(contents, keyspace, after, limit, |_| None),
+        Err(_) => shortened(contents, keyspace, after, limit, &|_| None),
     }
 }
 
-/// A [`page`] of records or registers that avoids reading long values where it can. A record is shortened to its
-/// [`outline`], and a register to a prefix that has its head.
-pub(crate) fn outlines(
-    contents: &dyn Contents,
-    keyspace: Keyspace,
-    after: &[u8],
-    limit: ScanLimit,
-) -> Result<Page, StoreError> {
-    let prefix = |head: &[u8]| Some(Bytes::copy_from_slice(head));
-    from_heads(
-        contents,
-        keyspace,
-        Some(after),
-        limit,
-        if keyspace == Keyspace::Registers { prefix } else { outline },
-    )
-}
-
-/// Reads heads, and falls back to the full entry where `shorten` needs more.
-fn from_heads(
+/// A [`page`] that avoids reading long values. `shorten` gets the first bytes of a long entry, and returns what stands
+/// for it. If it returns `None`, the whole entry is read.
+pub(crate) fn shortened(
     contents: &dyn Contents,
     keyspace: Keyspace,
     after: Option<&[u8]>,
     limit: ScanLimit,
-    shorten: fn(&[u8]) -> Option<Bytes>,
+    shorten: &dyn Fn(&[u8]) -> Option<Bytes>,
 ) -> Result<Page, StoreError> {
     let Page { entries: heads, corruption } = heads(contents, keyspace, after, limit)?;
     let mut entries = Vec::with_capacity(heads.len());

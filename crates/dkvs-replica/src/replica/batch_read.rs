@@ -10,9 +10,9 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::{Replica, ReplicaError};
-use crate::disk::entry::copies_in;
 use crate::disk::hint::{Hint, Target, place_of, read_place};
-use crate::disk::{digest_at, key_at, pages, partition_at, start_of};
+use crate::disk::{key_at, pages, partition_at, start_of};
+use crate::kind::Kind;
 use crate::throttle::PIECE_LEN;
 
 /// Digests per page, and entries per scan. A short scan wastes little beyond the last partition.
@@ -62,7 +62,8 @@ impl<T: Store> Replica<T> {
         let Some(first) = partitions.next_from(partition_at(after)) else { return Ok(KeyPage::default()) };
         let after = start_of(first).max(after.clone());
         let start = after.clone();
-        let page = self.read(move |contents| pages::outlines(contents, keyspace, &start, KEYS));
+        let kind = Kind::of(keyspace);
+        let page = self.read(move |contents| kind.outlines(contents, &start, KEYS));
         let page = self.pieces.next(page).await?;
         // The engine does not report where corruption ends.
         let end = page
@@ -70,7 +71,7 @@ impl<T: Store> Replica<T> {
             .cloned()
             .or_else(|| page.corruption.as_ref().and_then(|_| pages::beyond(Some(&after))));
         let wanted = page.entries.iter().filter(|(place, _)| partitions.contains(partition_at(place)));
-        let copies = |bytes| if keyspace == Keyspace::Records { copies_in(bytes) } else { 0 };
+        let copies = |outline| kind.schema().copies(outline);
         let keys = wanted.filter_map(|(place, bytes)| Some((key_at(place)?, copies(bytes)))).collect();
         Ok(KeyPage { keys, end })
     }
@@ -83,7 +84,8 @@ impl<T: Store> Replica<T> {
         after: Bytes,
         until: Partition,
     ) -> Result<HashPage, StoreError> {
-        self.pieces.next(self.read(move |contents| read_hashes(contents, keyspace, &after, until))).await
+        let kind = Kind::of(keyspace);
+        self.pieces.next(self.read(move |contents| read_hashes(contents, kind, &after, until))).await
     }
 
     /// A page of the hints for `target`, after `key`. A corrupt hint is `None`.
@@ -142,7 +144,7 @@ impl<T: Store> Replica<T> {
 
 fn read_hashes(
     contents: &dyn Contents,
-    keyspace: Keyspace,
+    kind: Kind,
     after: &Bytes,
     until: Partition,
 ) -> Result<HashPage, StoreError> {
@@ -153,7 +155,7 @@ fn read_hashes(
         && len < HASHED.bytes_max
         && let Some(after) = &read.end
     {
-        let page = pages::outlines(contents, keyspace, after, HASHED)?;
+        let page = kind.outlines(contents, after, HASHED)?;
         len += page.byte_len();
         let end = match &page.corruption {
             Some(_) => pages::beyond(Some(page.last().unwrap_or(after))),
@@ -161,8 +163,8 @@ fn read_hashes(
         };
         let wanted = page.entries.into_iter().filter(|(place, _)| is_wanted(place));
         read.hashes.extend(wanted.filter_map(|(place, bytes)| {
-            let (digest, is_incomplete) = digest_at(keyspace, &place, &bytes)?;
-            (!is_incomplete).then_some((place, digest))
+            let digest = kind.schema().digest(&place, &bytes)?;
+            (!digest.is_incomplete).then_some((place, digest.hash))
         }));
         read.end = end.filter(is_wanted);
     }

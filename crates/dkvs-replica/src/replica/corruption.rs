@@ -22,7 +22,7 @@ use dkvs_net::Lease;
 use dkvs_proto::message::replica::Cause;
 use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, Store, StoreError};
 
-use super::loading::LoadTarget;
+use super::cache::CacheKey;
 use super::merkle::LeafChange;
 use super::metadata::totals::Totals;
 use super::write::refusal;
@@ -30,6 +30,7 @@ use super::{Replica, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::pages::{Corrupt, or_corrupt};
 use crate::disk::{key_at, partition_at, place_of};
+use crate::kind::Kind;
 
 const PREFIX: &[u8] = b"damaged/";
 
@@ -43,7 +44,7 @@ const PAGE: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
 
 /// What is known about a corrupt record.
 #[derive(Debug)]
-pub(crate) struct Remains {
+pub(crate) struct CorruptRecord {
     reason: Corrupt,
     /// The length of the entry, if the store has delivered it.
     len: Option<usize>,
@@ -64,7 +65,7 @@ enum Listed {
     Unreadable,
 }
 
-impl Remains {
+impl CorruptRecord {
     /// Looks the record up in the tombstone index and the repair list. Fails on a transient read error, because the
     /// count of pending repairs would be wrong.
     pub(crate) fn find(
@@ -86,7 +87,7 @@ impl Remains {
 
 /// The repair list and its counters.
 #[derive(Debug, Default)]
-pub(crate) struct CorruptRecords {
+pub(crate) struct RepairList {
     /// Corrupt records and registers found since startup.
     pub(crate) found: u64,
     /// How often a record was found corrupt again before its repair.
@@ -97,23 +98,23 @@ pub(crate) struct CorruptRecords {
     pub(crate) registers_waiting: u64,
     /// The lengths of corrupt entries, which stay in the totals until the entries are replaced.
     lens: BTreeMap<Bytes, usize>,
-    next: Findings,
-    under_way: Findings,
+    next: CommitFindings,
+    under_way: CommitFindings,
     /// Changes of the list for the next commit.
     staged: Batch,
 }
 
 /// What one commit has to do with corruption.
 #[derive(Debug, Default)]
-pub(crate) struct Findings {
+pub(crate) struct CommitFindings {
     /// Records that it lists or replaces. They cannot be repaired yet, because peers' replies may predate the lost
     /// write. Their Merkle leaves may be wrong, and are rebuilt.
     pub(crate) fresh: BTreeSet<Bytes>,
     /// Placeholders that stay cached until it has listed them. Otherwise the next read would count them again.
-    pub(crate) held: Vec<LoadTarget>,
+    pub(crate) held: Vec<CacheKey>,
 }
 
-impl CorruptRecords {
+impl RepairList {
     /// Counts the pending repairs that an earlier run left.
     pub(crate) fn count(contents: &dyn Contents) -> Result<u64, StoreError> {
         let mut waiting = 0;
@@ -131,7 +132,7 @@ impl CorruptRecords {
     }
 
     /// Counts a new finding. Its placeholder must be pinned, and is released when the next commit has ended.
-    pub(crate) fn count_finding(&mut self, placeholder: LoadTarget) {
+    pub(crate) fn count_finding(&mut self, placeholder: CacheKey) {
         self.found += 1;
         self.next.held.push(placeholder);
     }
@@ -166,7 +167,7 @@ impl CorruptRecords {
     }
 
     /// Ends a commit.
-    pub(crate) fn committed(&mut self) -> Findings {
+    pub(crate) fn committed(&mut self) -> CommitFindings {
         std::mem::take(&mut self.under_way)
     }
 }
@@ -191,7 +192,11 @@ impl ReplicaState {
 
 impl<T: Store> Replica<T> {
     /// Caches a placeholder for a corrupt record, and lists the record for repair.
-    pub(super) fn put_aside(&self, key: &Bytes, Remains { reason, len, was_deleted, listed }: Remains) {
+    pub(super) fn lose_record(
+        &self,
+        key: &Bytes,
+        CorruptRecord { reason, len, was_deleted, listed }: CorruptRecord,
+    ) {
         let state = &mut *self.state.borrow_mut();
         state.records.insert(key, Stored::placeholder(key, !was_deleted, self.odd).bytes().clone());
         let place = place_of(key);
@@ -210,7 +215,7 @@ impl<T: Store> Replica<T> {
         state.records.hold(key);
         state.tree.committed([LeafChange { place: place.clone(), change: None }]);
         let list = &mut state.corruption;
-        list.count_finding((Keyspace::Records, key.clone()));
+        list.count_finding(CacheKey::new(Keyspace::Records, key));
         list.again += u64::from(listed != Listed::No);
         list.waiting += u64::from(listed != Listed::Replaced);
         list.staged.put(Keyspace::Meta, list_place(&place), Bytes::new());
@@ -219,7 +224,7 @@ impl<T: Store> Replica<T> {
     }
 
     /// Handles suspected corruption: rewrites the entry if it is cached, or else loads it, which lists it for repair.
-    pub(crate) fn check_for_corruption(self: &Rc<Self>, place: &Bytes) {
+    pub(super) fn rewrite_record(self: &Rc<Self>, place: &Bytes) {
         let Some(key) = key_at(place) else { return };
         if self.is_at_hand(&key) {
             return self.write_again(&key);
@@ -230,15 +235,6 @@ impl<T: Store> Replica<T> {
                 tracing::debug!(%error, "a record that seems corrupt cannot be read now");
             }
         });
-    }
-
-    /// [`Replica::check_for_corruption`] for a record or a register.
-    pub(crate) fn check_for_corruption_in(self: &Rc<Self>, keyspace: Keyspace, place: &Bytes) {
-        if keyspace == Keyspace::Registers {
-            self.rewrite_register(place);
-        } else {
-            self.check_for_corruption(place);
-        }
     }
 
     /// Writes a cached entry to the disk once more, and has its Merkle leaf rebuilt.
@@ -254,7 +250,7 @@ impl<T: Store> Replica<T> {
     /// Reads a record of the repair list from the disk again. Returns whether it is whole, and takes it off the list
     /// if so. The list must have been read after all earlier repairs were committed.
     pub async fn is_whole_again(self: &Rc<Self>, key: &Bytes) -> Result<bool, ReplicaError> {
-        self.reload_placeholder(Keyspace::Records, key).await?;
+        self.reload_placeholder(Kind::QuorumKey, key).await?;
         if Stored::trusted(self.state.borrow_mut().records.newest(key)).is_incomplete() {
             return Ok(false);
         }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::causal::record::{Body, Record, Sibling};
+use dkvs_core::causal::record::{Body, Record};
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::admin::{ScanEntry, ScanPage};
@@ -16,29 +16,84 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 
 use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
-use crate::disk::{key_at, pages, partition_at, place_of, start_of};
+use crate::disk::pages::{self, Page};
+use crate::disk::{key_at, partition_at, place_of, start_of};
+use crate::kind::{Kind, ListedAs, ListingTimes};
 
 /// Limits per request: records scanned, and bytes of keys returned.
-pub(super) const RECORDS_MAX: usize = 4_096;
-pub(super) const KEYS_LEN_MAX: usize = 256 * 1024;
+const RECORDS_MAX: usize = 4_096;
+const KEYS_LEN_MAX: usize = 256 * 1024;
 
 /// Bytes after which a request reads no more. Long values count only if their key has siblings.
 const READ_LEN_MAX: usize = 8 << 20;
 
 /// Limits per scan of the store.
 pub(super) const AT_ONCE_MAX: usize = 256;
-pub(super) const AT_ONCE_LEN_MAX: usize = 1 << 20;
+const AT_ONCE_LEN_MAX: usize = 1 << 20;
 
 /// Hard limits for a page of values.
 const PAGE_ENTRIES_MAX: usize = 4_096;
 const PAGE_LEN_MAX: usize = 1 << 20;
 
-#[derive(Default)]
-struct Found {
+/// One page of a listing, of any kind.
+pub(super) struct Listing {
+    kind: Kind,
+    times: ListingTimes,
+    /// The most entries to visit.
+    visits_max: usize,
+    /// Entries that were visited, also those that are not listed.
+    visits: usize,
     keys: Vec<ListedKey>,
     keys_len: usize,
-    looked_at: usize,
+    /// The storage keys of corrupt entries.
     corrupt: Vec<Bytes>,
+}
+
+impl Listing {
+    pub(super) fn new(kind: Kind, records_max: u32, times: ListingTimes) -> Self {
+        let visits_max = usize::try_from(records_max).unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
+        Self { kind, times, visits_max, visits: 0, keys: Vec::new(), keys_len: 0, corrupt: Vec::new() }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.visits >= self.visits_max || self.keys_len >= KEYS_LEN_MAX
+    }
+
+    /// Reads the outlines of the next entries, at most `entries_max`.
+    pub(super) fn scan(
+        &self,
+        contents: &dyn Contents,
+        after: &[u8],
+        entries_max: usize,
+    ) -> Result<Page, StoreError> {
+        let entries_max = entries_max.min(self.visits_max - self.visits);
+        self.kind.outlines(contents, after, ScanLimit { entries_max, bytes_max: AT_ONCE_LEN_MAX })
+    }
+
+    pub(super) fn visit(&mut self, place: &Bytes, outline: &Bytes) {
+        let Some(key) = key_at(place) else { return };
+        self.visits += 1;
+        // A digest of zero makes the client read the key.
+        let fingerprint = match self.kind.schema().listed(place, outline, self.times) {
+            ListedAs::Absent => return,
+            ListedAs::Digest(digest) => digest,
+            ListedAs::Uncertain => EntryHash::ZERO,
+            ListedAs::Corrupt => {
+                self.corrupt.push(place.clone());
+                EntryHash::ZERO
+            }
+        };
+        self.keys_len += key.len();
+        self.keys.push(ListedKey { key, fingerprint });
+    }
+
+    /// Returns the keys, and has the corrupt entries repaired.
+    pub(super) fn finish<T: Store>(self, replica: &Rc<Replica<T>>) -> Vec<ListedKey> {
+        for place in &self.corrupt {
+            replica.check_for_corruption(self.kind, place);
+        }
+        self.keys
+    }
 }
 
 impl<T: Store> Replica<T> {
@@ -50,19 +105,21 @@ impl<T: Store> Replica<T> {
         if let Some(db) = db {
             return self.list_registers(request, db, 0).await;
         }
-        let now = self.clock.now();
         let List { from, after, last, records_max, .. } = request;
         let after = if after.is_empty() { start_of(from) } else { place_of(&after) };
-        let records_max = usize::try_from(records_max).unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
-        let read = self.read(move |contents| Found::read(contents, after, last, records_max, now));
-        let (found, reached) = read.await?;
-        for place in &found.corrupt {
-            self.check_for_corruption(place);
-        }
-        if found.looked_at == 0 && reached.is_some() {
+        let times = ListingTimes { now: self.clock.now(), expired_before: 0 };
+        let mut listing = Listing::new(Kind::QuorumKey, records_max, times);
+        let read = self.read(move |contents| {
+            let reached = fill(&mut listing, contents, after, last)?;
+            Ok((listing, reached))
+        });
+        let (listing, reached) = read.await?;
+        let is_stuck = listing.visits == 0 && reached.is_some();
+        let keys = listing.finish(self);
+        if is_stuck {
             return Err(ReplicaError::Damaged);
         }
-        Ok(Listed { keys: found.keys, reached: reached.map(Token) })
+        Ok(Listed { keys, reached: reached.map(Token) })
     }
 
     /// A page of all keys, with the values that a get would show if this server were alone.
@@ -77,7 +134,9 @@ impl<T: Store> Replica<T> {
         });
         let page = page.await?;
         let next = page.last().cloned().map(Token);
-        if let (Some(corruption), true) = (&page.corruption, page.entries.is_empty()) {
+        if let Some(corruption) = &page.corruption
+            && page.entries.is_empty()
+        {
             return Err(StoreError::Corrupt {
                 what: "reading",
                 path: self.config.data_dir.clone().into(),
@@ -89,7 +148,7 @@ impl<T: Store> Replica<T> {
             Ok(stored) if stored.is_incomplete() => None,
             Ok(stored) => scan_entry(key_at(&place)?, &stored.entry().record, now),
             Err(_) => {
-                self.check_for_corruption(&place);
+                self.check_for_corruption(Kind::QuorumKey, &place);
                 None
             }
         };
@@ -104,76 +163,31 @@ fn scan_entry(key: Bytes, record: &Record, now: WallMs) -> Option<ScanEntry> {
     Some(ScanEntry { key, value, siblings })
 }
 
-impl Found {
-    /// Reads records after the storage key `after`. Also returns the last key, unless the range is done.
-    fn read(
-        contents: &dyn Contents,
-        mut after: Bytes,
-        last: Partition,
-        records_max: usize,
-        now: WallMs,
-    ) -> Result<(Self, Option<Bytes>), StoreError> {
-        let mut found = Self::default();
-        let mut read_len = 0;
-        while found.looked_at < records_max && found.keys_len < KEYS_LEN_MAX && read_len < READ_LEN_MAX {
-            let entries_max = AT_ONCE_MAX.min(records_max - found.looked_at);
-            let limit = ScanLimit { entries_max, bytes_max: AT_ONCE_LEN_MAX };
-            let page = pages::outlines(contents, Keyspace::Records, &after, limit)?;
-            read_len += page.byte_len();
-            if page.entries.is_empty() && page.corruption.is_none() {
-                return Ok((found, None));
-            }
-            for (place, bytes) in page.entries {
-                if partition_at(&place) > last {
-                    return Ok((found, None));
-                }
-                found.add(&place, bytes, now);
-                after = place;
-            }
-            if page.corruption.is_some() {
-                break;
-            }
+/// Visits the records after the storage key `after`, up to partition `last`. Returns the last key that it has reached,
+/// unless the range is done.
+fn fill(
+    listing: &mut Listing,
+    contents: &dyn Contents,
+    mut after: Bytes,
+    last: Partition,
+) -> Result<Option<Bytes>, StoreError> {
+    let mut read_len = 0;
+    while !listing.is_full() && read_len < READ_LEN_MAX {
+        let page = listing.scan(contents, &after, AT_ONCE_MAX)?;
+        read_len += page.byte_len();
+        if page.entries.is_empty() && page.corruption.is_none() {
+            return Ok(None);
         }
-        Ok((found, Some(key_at(&after).unwrap_or_default())))
-    }
-
-    fn add(&mut self, place: &Bytes, bytes: Bytes, now: WallMs) {
-        let Some(key) = key_at(place) else { return };
-        self.looked_at += 1;
-        let fingerprint = match Stored::read(bytes) {
-            Ok(stored) if stored.is_incomplete() => stored.fingerprint(),
-            Ok(stored) => match shown(&stored, now) {
-                Shown::Nothing => return,
-                // Only some clients see this key, so force a read.
-                Shown::OlderValue => EntryHash::ZERO,
-                Shown::Value => stored.fingerprint(),
-            },
-            Err(_) => {
-                self.corrupt.push(place.clone());
-                EntryHash::ZERO
+        for (place, outline) in page.entries {
+            if partition_at(&place) > last {
+                return Ok(None);
             }
-        };
-        self.keys_len += key.len();
-        self.keys.push(ListedKey { key, fingerprint });
+            listing.visit(&place, &outline);
+            after = place;
+        }
+        if page.corruption.is_some() {
+            break;
+        }
     }
-}
-
-/// The values of a key that readers see.
-enum Shown {
-    /// The last write is a value.
-    Value,
-    /// The last write is a deletion or has expired, and beside it there is an older value.
-    OlderValue,
-    Nothing,
-}
-
-fn shown(stored: &Stored, now: WallMs) -> Shown {
-    let record = stored.entry().record;
-    let mut latest_first = record.latest_first(now).into_iter();
-    let is_value = |sibling: &Sibling| !sibling.is_expired(now) && sibling.write.body.value().is_some();
-    match latest_first.next() {
-        Some(last) if is_value(last) => Shown::Value,
-        _ if latest_first.any(is_value) => Shown::OlderValue,
-        _ => Shown::Nothing,
-    }
+    Ok(Some(key_at(&after).unwrap_or_default()))
 }

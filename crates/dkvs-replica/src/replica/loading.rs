@@ -7,16 +7,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use dkvs_metrics::LenEstimate;
-use dkvs_proto::register::Accepted;
 use dkvs_storage::{Contents, Keyspace, StoreError};
 use tokio::sync::oneshot;
 
 use super::ReplicaError;
-use super::corruption::Remains;
-use super::registers::corruption::LostRegister;
-use crate::disk::entry::Stored;
-use crate::disk::pages::{Corrupt, or_corrupt};
-use crate::disk::{place_of, register};
+use super::cache::CacheKey;
+use super::kinds::CorruptEntry;
+use crate::disk::pages::or_corrupt;
+use crate::kind::Kind;
 
 /// The most entries in one read, and the most reads at once.
 const ENTRIES_MAX: usize = 256;
@@ -32,15 +30,12 @@ const BYTES_MAX: usize = 16 << 20;
 const QUICK_LEN_MAX: usize = 16 << 10;
 const QUICK_GETS_MIN: usize = 8;
 
-/// A record by its key, a register by its name, or a hint by its storage key.
-pub(super) type LoadTarget = (Keyspace, Bytes);
-
 type LoadWaiters = Vec<oneshot::Sender<Result<(), ReplicaError>>>;
 
 pub(super) struct Loading {
-    pub(super) waiting: BTreeMap<LoadTarget, LoadWaiters>,
+    pub(super) waiting: BTreeMap<CacheKey, LoadWaiters>,
     /// Entries that are read next.
-    pub(super) next: VecDeque<LoadTarget>,
+    pub(super) next: VecDeque<CacheKey>,
     /// Whether a task will begin their reads.
     pub(super) is_scheduled: bool,
     reads_under_way: usize,
@@ -62,11 +57,11 @@ impl Loading {
     }
 
     pub(super) fn has(&self, keyspace: Keyspace, key: &Bytes) -> bool {
-        !self.waiting.is_empty() && self.waiting.contains_key(&(keyspace, key.clone()))
+        !self.waiting.is_empty() && self.waiting.contains_key(&CacheKey::new(keyspace, key))
     }
 
     /// Takes the entries of the next read, if one may begin.
-    pub(super) fn begin_read(&mut self, gets_per_disk_read: usize) -> Option<Vec<LoadTarget>> {
+    pub(super) fn begin_read(&mut self, gets_per_disk_read: usize) -> Option<Vec<CacheKey>> {
         let expected_bytes = self.entries_under_way.saturating_mul(self.len.get());
         if self.next.is_empty() || self.reads_under_way >= READS_MAX || expected_bytes >= BYTES_MAX {
             return None;
@@ -89,27 +84,25 @@ impl Loading {
     }
 }
 
-pub(super) enum Found {
-    Record(Stored),
-    Corrupt(Remains),
-    Hint(Bytes),
-    Register(Bytes),
-    CorruptRegister(LostRegister),
+/// The result of reading one entry.
+pub(super) enum Loaded {
+    /// The bytes for the cache; empty if there is no entry.
+    Entry(Bytes),
+    Corrupt(CorruptEntry),
 }
 
-impl Found {
+impl Loaded {
     pub(super) fn len(&self) -> usize {
         match self {
-            Self::Record(stored) => stored.len(),
-            Self::Hint(bytes) | Self::Register(bytes) => bytes.len(),
-            Self::Corrupt(_) | Self::CorruptRegister(_) => 0,
+            Self::Entry(bytes) => bytes.len(),
+            Self::Corrupt(_) => 0,
         }
     }
 
     /// Looks up the first entry, and those that follow within [`READ_LEN_MAX`].
     pub(super) fn look_up_all(
         contents: &dyn Contents,
-        targets: &[LoadTarget],
+        targets: &[CacheKey],
     ) -> Vec<Result<Self, StoreError>> {
         let mut len = 0;
         let within_limit = |target| {
@@ -120,37 +113,23 @@ impl Found {
         targets.iter().map_while(within_limit).collect()
     }
 
-    pub(super) fn look_up(contents: &dyn Contents, (keyspace, key): &LoadTarget) -> Result<Self, StoreError> {
-        if *keyspace == Keyspace::Hints {
-            let read = or_corrupt(contents.get(Keyspace::Hints, key))?;
+    pub(super) fn look_up(contents: &dyn Contents, target: &CacheKey) -> Result<Self, StoreError> {
+        if target.keyspace == Keyspace::Hints {
+            let read = or_corrupt(contents.get(Keyspace::Hints, &target.key))?;
             // A single byte is never a valid hint, so it marks the hint as corrupt.
-            return Ok(Self::Hint(read.map_or(Bytes::from_static(&[0]), Option::unwrap_or_default)));
+            return Ok(Self::Entry(read.map_or(Bytes::from_static(&[0]), Option::unwrap_or_default)));
         }
-        if *keyspace == Keyspace::Registers {
-            let verified = |bytes: Bytes| {
-                Accepted::read(bytes.clone()).map(|_| bytes).map_err(|error| Corrupt(error.to_string()))
-            };
-            let place = register::place_of(key);
-            let read = or_corrupt(contents.get(Keyspace::Registers, &place))?;
-            return match read.and_then(|found| found.map_or(Ok(Bytes::new()), verified)) {
-                Ok(bytes) => Ok(Self::Register(bytes)),
-                Err(corruption) => {
-                    LostRegister::find(contents, &place, corruption).map(Self::CorruptRegister)
-                }
-            };
-        }
-        let place = place_of(key);
-        let read = or_corrupt(contents.get(Keyspace::Records, &place))?;
-        let len = read.as_ref().ok().and_then(Option::as_ref).map(Bytes::len);
-        let corruption = match read {
-            Ok(None) => return Ok(Self::Record(Stored::NOTHING)),
-            Ok(Some(bytes)) => match Stored::read(bytes) {
-                Ok(stored) => return Ok(Self::Record(stored)),
-                Err(error) => Corrupt(error.to_string()),
+        let kind = Kind::of(target.keyspace);
+        let place = kind.schema().storage_key(&target.key);
+        let corrupt = match or_corrupt(contents.get(target.keyspace, &place))? {
+            Ok(None) => return Ok(Self::Entry(Bytes::new())),
+            Ok(Some(bytes)) => match kind.schema().verify(&bytes) {
+                Ok(()) => return Ok(Self::Entry(bytes)),
+                Err(reason) => CorruptEntry::find(kind, contents, &place, reason, Some(bytes.len())),
             },
-            Err(corruption) => corruption,
+            Err(reason) => CorruptEntry::find(kind, contents, &place, reason, None),
         };
-        Remains::find(contents, &place, corruption, len).map(Self::Corrupt)
+        corrupt.map(Self::Corrupt)
     }
 }
 
@@ -165,7 +144,7 @@ mod tests {
             [(usize::MAX, 100, 4, 256), (32, 100, 32, 32), (1, 100, 64, 1), (usize::MAX, 1 << 20, 4, 4)];
         for (gets, len, count, size) in cases {
             let mut loading = Loading::new();
-            loading.next.resize(1_024, (Keyspace::Records, Bytes::new()));
+            loading.next.resize(1_024, CacheKey::new(Keyspace::Records, &Bytes::new()));
             loading.len.saw(len);
             let reads = std::iter::from_fn(|| loading.begin_read(gets)).map(|read| read.len());
             assert_eq!(reads.collect::<Vec<_>>(), vec![size; count]);

@@ -28,15 +28,16 @@ use dkvs_storage::{Batch, Keyspace, Start};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::disk::pages::Page;
-use crate::disk::{digest_at, partition_at, start_of};
+use crate::disk::{partition_at, start_of};
+use crate::kind::Kind;
 
 const LAYOUT_VERSION: u8 = 3;
 const PARTIAL_LAYOUT_VERSION: u8 = 4;
 const LEAF_LEN: usize = 18;
 
 /// The name of the saved leaves.
-pub(crate) fn key(keyspace: Keyspace) -> Bytes {
-    Bytes::from_static(if keyspace == Keyspace::Registers { b"register-leaves" } else { b"leaves" })
+pub(crate) fn key(kind: Kind) -> Bytes {
+    Bytes::from_static(kind.schema().leaves_note())
 }
 
 /// A commit's effect on one leaf.
@@ -49,13 +50,13 @@ pub(crate) struct LeafChange {
 
 #[derive(Debug)]
 pub(crate) struct MerkleTree {
-    keyspace: Keyspace,
+    kind: Kind,
     leaves: Leaves,
     reading: Option<Reading>,
     /// Changes committed during the page read in flight; `None` if there is no such read.
     meanwhile: Option<Vec<LeafChange>>,
     /// Whether the unreadable records have been logged.
-    is_told: bool,
+    is_logged: bool,
     /// Salts the hashes of unreadable partitions, so that they match no peer.
     odd: EntryHash,
     /// These partitions. They are read again after the next repair.
@@ -80,18 +81,18 @@ impl Reading {
 impl MerkleTree {
     /// Restores the `kept` leaves after a clean shutdown. The caller must delete them from the store, so that a later
     /// run cannot load stale ones. `odd` is a random number.
-    pub(crate) fn new(keyspace: Keyspace, kept: Option<&Bytes>, start: Start, odd: EntryHash) -> Self {
+    pub(crate) fn new(kind: Kind, kept: Option<&Bytes>, start: Start, odd: EntryHash) -> Self {
         let leaves = match start {
             Start::New => Leaves::empty(),
             Start::Clean => kept.and_then(decode).unwrap_or_else(Leaves::unknown),
             Start::Unclean => Leaves::unknown(),
         };
         Self {
-            keyspace,
+            kind,
             leaves,
             reading: None,
             meanwhile: None,
-            is_told: false,
+            is_logged: false,
             odd,
             unreadable: BTreeSet::new(),
         }
@@ -165,8 +166,8 @@ impl MerkleTree {
         let mut now = self.reading.take();
         for (place, bytes) in &page.entries {
             let Some(reading) = reach(&mut self.leaves, now.take(), Some(partition_at(place))) else { break };
-            let hash = match digest_at(self.keyspace, place, bytes) {
-                Some((digest, _)) => digest,
+            let hash = match self.kind.schema().digest(place, bytes) {
+                Some(digest) => digest.hash,
                 None => {
                     corrupt.push(place.clone());
                     self.odd_hash(partition_at(place), place)
@@ -177,7 +178,7 @@ impl MerkleTree {
         self.reading = match (&page.corruption, now) {
             (Some(corruption), Some(reading)) => {
                 let partition = reading.partition.number();
-                if !std::mem::replace(&mut self.is_told, true) {
+                if !std::mem::replace(&mut self.is_logged, true) {
                     let reason = &corruption.0;
                     tracing::error!(
                         partition,
@@ -189,7 +190,7 @@ impl MerkleTree {
                 None
             }
             (_, now) => {
-                self.is_told = false;
+                self.is_logged = false;
                 if page.entries.is_empty() { reach(&mut self.leaves, now, None) } else { now }
             }
         };
@@ -235,7 +236,7 @@ impl MerkleTree {
         let first = Partition::new(0);
         let end = self.leaves.next_unknown(first).into_iter().chain(self.unreadable.first().copied()).min();
         if end != Some(first) {
-            batch.put(Keyspace::Meta, key(self.keyspace), encode(&self.leaves, end));
+            batch.put(Keyspace::Meta, key(self.kind), encode(&self.leaves, end));
         }
     }
 }
@@ -344,7 +345,7 @@ mod tests {
     #[test]
     fn pages_add_up_whatever_is_committed_before_and_while_they_are_read() {
         let mut store = store();
-        let mut tree = MerkleTree::new(Keyspace::Records, None, Start::Unclean, ODD);
+        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, ODD);
         assert_eq!(tree.sum(Node::ROOT, &PartitionSet::of(|_| true)), None);
         let mut changing = keys().into_iter().step_by(7);
         let mut commit = |store: &mut Store, tree: &mut MerkleTree| {
@@ -388,7 +389,7 @@ mod tests {
         let truth = truth(&store);
         let held: Vec<Partition> = truth.iter().map(|(partition, _)| *partition).collect();
         let rotten = start_of(held[100])..start_of(held[120]);
-        let mut tree = MerkleTree::new(Keyspace::Records, None, Start::Unclean, ODD);
+        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, ODD);
         while let Some(after) = tree.begin_page() {
             let mut page = page(&store, &after);
             if let Some(end) = page.entries.iter().position(|(place, _)| rotten.contains(place)) {
@@ -414,7 +415,7 @@ mod tests {
     #[test]
     fn a_rebuild_goes_on_after_each_clean_stop() {
         let store = store();
-        let mut tree = MerkleTree::new(Keyspace::Records, None, Start::Unclean, ODD);
+        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, ODD);
         // Each run reads less than a third of the store.
         for _ in 0..4 {
             for _ in 0..3 {
@@ -424,23 +425,23 @@ mod tests {
             let mut batch = Batch::new();
             tree.stage(&mut batch);
             let kept = batch.writes().find_map(|(_, _, value)| value.cloned());
-            tree = MerkleTree::new(Keyspace::Records, kept.as_ref(), Start::Clean, ODD);
+            tree = MerkleTree::new(Kind::QuorumKey, kept.as_ref(), Start::Clean, ODD);
         }
         assert_eq!(tree.leaves.known(), Some(truth(&store)));
     }
 
     #[test]
     fn leaves_outlive_a_clean_stop_and_no_other_end() {
-        let mut tree = MerkleTree::new(Keyspace::Records, None, Start::New, ODD);
+        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::New, ODD);
         let place = place_of(b"k");
         assert_eq!(key_at(&place).as_deref(), Some(&b"k"[..]));
         tree.committed([LeafChange { place, change: Some(stored("k", "v").fingerprint()) }]);
         let mut batch = Batch::new();
         tree.stage(&mut batch);
         let kept = batch.writes().find_map(|(_, _, value)| value.cloned()).unwrap();
-        let again = MerkleTree::new(Keyspace::Records, Some(&kept), Start::Clean, ODD);
+        let again = MerkleTree::new(Kind::QuorumKey, Some(&kept), Start::Clean, ODD);
         assert_eq!(again.leaves.known(), tree.leaves.known());
-        let unclean = MerkleTree::new(Keyspace::Records, Some(&kept), Start::Unclean, ODD);
+        let unclean = MerkleTree::new(Kind::QuorumKey, Some(&kept), Start::Unclean, ODD);
         let mut batch = Batch::new();
         unclean.stage(&mut batch);
         assert!(unclean.leaves.known().is_none() && batch.is_empty(), "nothing is known yet");

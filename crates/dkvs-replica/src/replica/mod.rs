@@ -13,6 +13,7 @@
 //! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`] and [`listing`] scan the store.
 //! - [`mod@write`] applies puts, merges and the steps of [`tombstone_gc`].
 //! - [`registers`] is the acceptor. It has a cache and a Merkle tree of its own, and shares the commits.
+//! - [`kinds`] leads code that serves both records and registers to the one or the other.
 //! - [`hints`], [`merkle`], [`corruption`] and [`metadata`] hold the remaining state.
 
 pub(crate) mod cache;
@@ -41,6 +42,8 @@ mod loading;
 
 mod listing;
 
+mod kinds;
+
 mod free_space;
 
 mod tombstone_gc;
@@ -68,7 +71,7 @@ use rand::rngs::StdRng;
 use tokio::sync::Notify;
 
 use self::cache::Cache;
-use self::corruption::CorruptRecords;
+use self::corruption::RepairList;
 use self::free_space::Space;
 use self::group_commit::{CommitObserver, Commits};
 use self::hints::{Counted, Hints, Tally};
@@ -81,7 +84,8 @@ use self::registers::Registers;
 use crate::clock::Clock;
 use crate::commit_times::CommitTimes;
 use crate::disk::hint::Target;
-use crate::disk::pages::{self, or_corrupt};
+use crate::disk::pages::or_corrupt;
+use crate::kind::Kind;
 use crate::siblings::{SiblingLimits, SiblingWarnings};
 use crate::throttle::Pieces;
 
@@ -150,7 +154,7 @@ struct ReplicaState {
     registers: Registers,
     commits: Commits,
     identity: Identity,
-    corruption: CorruptRecords,
+    corruption: RepairList,
     tree: MerkleTree,
     totals: Totals,
     loading: Loading,
@@ -162,24 +166,10 @@ struct ReplicaState {
     change_bytes: usize,
     /// Records removed since startup, by tombstone GC or cleanup.
     reaped: u64,
-    under_way: UnderWay,
+    under_way: CommitEffects,
 }
 
 impl ReplicaState {
-    fn table(&mut self, keyspace: Keyspace) -> &mut Cache {
-        match keyspace {
-            Keyspace::Hints => &mut self.hints.cache,
-            Keyspace::Registers | Keyspace::RegistersDue => &mut self.registers.cache,
-            Keyspace::Records | Keyspace::Meta | Keyspace::Tombstones | Keyspace::Expiries => {
-                &mut self.records
-            }
-        }
-    }
-
-    fn tree(&mut self, keyspace: Keyspace) -> &mut MerkleTree {
-        if keyspace == Keyspace::Registers { &mut self.registers.tree } else { &mut self.tree }
-    }
-
     fn has_staged(&self) -> bool {
         let has_notes = !self.notes.is_empty() || self.registers.has_staged();
         self.records.has_staged()
@@ -189,13 +179,13 @@ impl ReplicaState {
     }
 
     /// Chooses the next page to read. Registers come first, because their listings are slow without the census.
-    fn begin_tree_page(&mut self) -> Option<(Keyspace, Bytes)> {
-        let begin = |keyspace| Some((keyspace, self.tree(keyspace).begin_page()?));
-        let rebuild = [Keyspace::Registers, Keyspace::Records].into_iter().find_map(begin);
+    fn begin_tree_page(&mut self) -> Option<(Kind, Bytes)> {
+        let begin = |kind| Some((kind, self.tree(kind).begin_page()?));
+        let rebuild = Kind::ALL.into_iter().rev().find_map(begin);
         let census = &mut self.registers.census;
-        let (keyspace, after) = rebuild.or_else(|| Some((Keyspace::Registers, census.position()?)))?;
-        census.begin_page(keyspace, &after);
-        Some((keyspace, after))
+        let (kind, after) = rebuild.or_else(|| Some((Kind::Register, census.position()?)))?;
+        census.begin_page(kind, &after);
+        Some((kind, after))
     }
 
     /// The commit that has all changes so far.
@@ -206,7 +196,7 @@ impl ReplicaState {
 
 /// Changes that take effect when the commit in flight is done.
 #[derive(Default)]
-struct UnderWay {
+struct CommitEffects {
     totals: Totals,
     leaves: Vec<LeafChange>,
     expiries: Vec<WallMs>,
@@ -247,17 +237,17 @@ pub struct Replica<T = DynStore> {
 }
 
 /// The metadata that an earlier run stored.
-struct Left {
+struct SavedMetadata {
     identity: Option<(u64, u32)>,
     totals: Totals,
     leaves: Option<Bytes>,
     corrupt: u64,
     hints: Counted,
     has_records: bool,
-    registers: registers::Left,
+    registers: registers::SavedRegisters,
 }
 
-impl Left {
+impl SavedMetadata {
     fn read(contents: &dyn Contents) -> Result<Self, StoreError> {
         let meta =
             |key: &[u8]| or_corrupt(contents.get(Keyspace::Meta, key)).map(|found| found.ok().flatten());
@@ -265,9 +255,9 @@ impl Left {
         Ok(Self {
             identity: identity::stored(contents)?,
             totals: meta(totals::KEY)?.as_deref().and_then(Totals::decode).unwrap_or_default(),
-            leaves: meta(&merkle::key(Keyspace::Records))?,
-            registers: registers::Left::read(contents)?,
-            corrupt: CorruptRecords::count(contents)?,
+            leaves: meta(&merkle::key(Kind::QuorumKey))?,
+            registers: registers::SavedRegisters::read(contents)?,
+            corrupt: RepairList::count(contents)?,
             hints: Hints::count(contents)?,
             has_records: or_corrupt(contents.scan_heads(Keyspace::Records, None, one))?
                 .map_or(true, |page| !page.is_empty()),
@@ -288,21 +278,21 @@ impl<T: Store> Replica<T> {
         clock: Rc<Clock>,
         mut random: StdRng,
     ) -> Result<Rc<Self>, StoreError> {
-        let left = store.read(Left::read).await?;
+        let saved = store.read(SavedMetadata::read).await?;
         let odd = EntryHash::from_bytes(random.random());
-        let tree = MerkleTree::new(Keyspace::Records, left.leaves.as_ref(), start, odd);
+        let tree = MerkleTree::new(Kind::QuorumKey, saved.leaves.as_ref(), start, odd);
         let mut batch = Batch::new();
-        let registers = Registers::open(left.registers, start, &config, odd, &mut batch);
-        let identity = Identity::new(left.identity, start, random);
+        let registers = Registers::open(saved.registers, start, &config, odd, &mut batch);
+        let identity = Identity::new(saved.identity, start, random);
         // The saved leaves go stale with the first write, so a later run must not load them.
-        batch.delete(Keyspace::Meta, merkle::key(Keyspace::Records));
+        batch.delete(Keyspace::Meta, merkle::key(Kind::QuorumKey));
         identity.stage(&mut batch);
         store.commit(batch, Durability::Fsync).await?;
 
-        let Totals { keys, tombstones, bytes } = left.totals;
+        let Totals { keys, tombstones, bytes } = saved.totals;
         let incarnation = format!("{:016x}", identity.incarnation());
         // The field has this name in logs that programs read.
-        let damaged = left.corrupt;
+        let damaged = saved.corrupt;
         match start {
             Start::New | Start::Clean => {
                 tracing::info!(?start, incarnation, keys, tombstones, bytes, damaged, "records opened");
@@ -313,20 +303,20 @@ impl<T: Store> Replica<T> {
             }
         }
         let state = ReplicaState {
-            records: Cache::new(config.table_bytes_max, !left.has_records),
-            hints: Hints::new(left.hints, config.others.clone(), config.hint_bytes_max),
+            records: Cache::new(config.table_bytes_max, !saved.has_records),
+            hints: Hints::new(saved.hints, config.others.clone(), config.hint_bytes_max),
             registers,
             commits: Commits::new(config.durability),
             identity,
-            corruption: CorruptRecords::new(damaged),
+            corruption: RepairList::new(damaged),
             tree,
-            totals: left.totals,
+            totals: saved.totals,
             loading: Loading::new(),
             notes: Batch::new(),
             closing_notes: BTreeMap::new(),
             change_bytes: 0,
             reaped: 0,
-            under_way: UnderWay::default(),
+            under_way: CommitEffects::default(),
         };
         let watches = Watches::new(config.message_life, config.given.clone());
         Ok(Rc::new(Self {
@@ -354,7 +344,7 @@ impl<T: Store> Replica<T> {
 
     /// The hash of a node over the partitions that two servers share; `None` when a leaf is not known.
     pub fn tree_sum(&self, keyspace: Keyspace, node: Node, shared: &PartitionSet) -> Option<EntryHash> {
-        self.state.borrow_mut().tree(keyspace).sum(node, shared)
+        self.state.borrow_mut().tree(Kind::of(keyspace)).sum(node, shared)
     }
 
     /// How many Merkle leaves await a rebuild.
@@ -364,32 +354,38 @@ impl<T: Store> Replica<T> {
 
     /// Runs one page of the Merkle rebuild and of the registers' census. Returns `false` if both were complete.
     pub(crate) async fn read_tree_page(self: &Rc<Self>) -> Result<bool, ReplicaError> {
-        let Some((keyspace, after)) = self.state.borrow_mut().begin_tree_page() else { return Ok(false) };
+        let Some((kind, after)) = self.state.borrow_mut().begin_tree_page() else { return Ok(false) };
         let read = self.store.read(move |contents| {
-            let page = pages::outlines(contents, keyspace, &after, TREE_PAGE)?;
-            Ok((page.gap(contents, keyspace, &after)?, page))
+            let page = kind.outlines(contents, &after, TREE_PAGE)?;
+            let gap = page.gap(contents, kind.keyspace(), &after)?;
+            Ok((page, gap))
         });
         let read = read.await;
-        self.state.borrow_mut().registers.census.end_page(read.as_ref().ok().map(|(_, page)| page));
-        if let (Keyspace::Registers, Ok((Some(gap), _))) = (keyspace, &read) {
-            self.state.borrow_mut().registers.census.skip(gap);
-        }
-        // A tree ignores a page that it has not begun.
-        let corrupt = match (&read, self.state.borrow_mut().tree(keyspace)) {
-            (Ok((Some(gap), page)), tree) => tree.end_page_at(page, gap.clone()),
-            (Ok((None, page)), tree) => tree.end_page(Some(page)),
-            (Err(_), tree) => tree.end_page(None),
+        let corrupt = {
+            let state = &mut *self.state.borrow_mut();
+            // The census and the tree ignore a page that they have not begun.
+            state.registers.census.end_page(read.as_ref().ok().map(|(page, _)| page));
+            match &read {
+                Ok((page, Some(gap))) => {
+                    state.registers.census.skip(kind, gap);
+                    state.tree(kind).end_page_at(page, gap.clone())
+                }
+                Ok((page, None)) => state.tree(kind).end_page(Some(page)),
+                Err(_) => state.tree(kind).end_page(None),
+            }
         };
-        corrupt.iter().for_each(|place| self.check_for_corruption_in(keyspace, place));
+        for place in &corrupt {
+            self.check_for_corruption(kind, place);
+        }
         read?;
         Ok(true)
     }
 
     /// Rebuilds the leaf of a partition with unreadable records, so that anti-entropy repairs it.
-    pub(crate) fn invalidate(&self, keyspace: Keyspace, partition: Partition) {
+    pub(crate) fn invalidate(&self, kind: Kind, partition: Partition) {
         let mut state = self.state.borrow_mut();
-        state.tree(keyspace).invalidate(partition);
-        if !state.tree(keyspace).is_known() {
+        state.tree(kind).invalidate(partition);
+        if !state.tree(kind).is_known() {
             self.tree_news.notify_one();
         }
     }
@@ -401,7 +397,7 @@ impl<T: Store> Replica<T> {
 
     /// Corruption counters: records found since startup, repeat findings before a repair, and pending repairs.
     pub fn damage(&self) -> [u64; 3] {
-        let CorruptRecords { found, again, waiting, .. } = &self.state.borrow().corruption;
+        let RepairList { found, again, waiting, .. } = &self.state.borrow().corruption;
         [*found, *again, *waiting]
     }
 
@@ -430,7 +426,7 @@ impl<T: Store> Replica<T> {
         self.state.borrow().reaped
     }
 
-    /// How often a change left a key with many siblings.
+    /// How often a change saved a key with many siblings.
     pub fn siblings_warned(&self) -> u64 {
         self.siblings.count()
     }

@@ -12,29 +12,30 @@ use dkvs_proto::message::Refusal;
 use dkvs_storage::{Contents, Keyspace, Store, StoreError};
 use tokio::sync::oneshot;
 
-use super::loading::{Found, LoadTarget};
-use super::registers::corruption::is_mark;
+use super::cache::CacheKey;
+use super::loading::Loaded;
 use super::{Replica, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint, Target};
+use crate::kind::Kind;
 
 /// Pins an entry, so that it is not evicted between its load and its use. The caller must use the entry right after
 /// dropping this, before any await.
 struct Hold<'a> {
     state: &'a RefCell<ReplicaState>,
-    place: LoadTarget,
+    held: CacheKey,
 }
 
 impl<'a> Hold<'a> {
-    fn new(state: &'a RefCell<ReplicaState>, place: LoadTarget) -> Self {
-        state.borrow_mut().table(place.0).hold(&place.1);
-        Self { state, place }
+    fn new(state: &'a RefCell<ReplicaState>, held: CacheKey) -> Self {
+        state.borrow_mut().cache(held.keyspace).hold(&held.key);
+        Self { state, held }
     }
 }
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
-        self.state.borrow_mut().table(self.place.0).release(&self.place.1);
+        self.state.borrow_mut().cache(self.held.keyspace).release(&self.held.key);
     }
 }
 
@@ -51,58 +52,51 @@ impl<T: Store> Replica<T> {
 
     /// Loads a key's entry into the cache. The caller must use it before its next await.
     pub async fn load(self: &Rc<Self>, key: &Bytes) -> Result<(), ReplicaError> {
-        self.load_from(Keyspace::Records, key).await
+        self.load_kind(Kind::QuorumKey, key).await
     }
 
     /// [`Replica::load`] for the register with this name.
     pub async fn load_register(self: &Rc<Self>, name: &Bytes) -> Result<(), ReplicaError> {
-        self.load_from(Keyspace::Registers, name).await
+        self.load_kind(Kind::Register, name).await
     }
 
-    async fn load_from(self: &Rc<Self>, keyspace: Keyspace, key: &Bytes) -> Result<(), ReplicaError> {
-        let is_at_hand = || self.state.borrow_mut().table(keyspace).has(key);
-        if self.load_all_now(keyspace, [key]) {
+    pub(super) async fn load_kind(self: &Rc<Self>, kind: Kind, key: &Bytes) -> Result<(), ReplicaError> {
+        if self.load_all_now(kind, [key]) {
             return Ok(());
         }
-        let _hold = Hold::new(&self.state, (keyspace, key.clone()));
+        let target = CacheKey::new(kind.keyspace(), key);
+        let is_at_hand = || self.state.borrow_mut().cache(target.keyspace).has(key);
+        let _hold = Hold::new(&self.state, target.clone());
         while !is_at_hand() {
-            self.read_once((keyspace, key.clone())).await?;
+            self.read_once(target.clone()).await?;
         }
         Ok(())
     }
 
-    /// Loads a record or a register. If the cache has a [placeholder](super::corruption) for it, the disk gets another
-    /// chance.
+    /// Loads an entry. If the cache has a [placeholder](super::corruption) for it, the disk gets another chance.
     pub(super) async fn reload_placeholder(
         self: &Rc<Self>,
-        keyspace: Keyspace,
+        kind: Kind,
         key: &Bytes,
     ) -> Result<(), ReplicaError> {
         let is_placeholder = || {
             let mut state = self.state.borrow_mut();
-            let cache = state.table(keyspace);
-            let bytes = cache.newest(key);
-            cache.is_clean(key)
-                && if keyspace == Keyspace::Registers {
-                    is_mark(&bytes)
-                } else {
-                    Stored::trusted(bytes).is_placeholder()
-                }
+            let cache = state.cache(kind.keyspace());
+            let newest = cache.newest(key);
+            cache.is_clean(key) && kind.schema().is_placeholder(&newest)
         };
-        let target = (keyspace, key.clone());
+        let target = CacheKey::new(kind.keyspace(), key);
         // While it is pinned, an entry that a write has replaced cannot turn into a placeholder again.
         let _hold = Hold::new(&self.state, target.clone());
-        self.load_from(keyspace, key).await?;
+        self.load_kind(kind, key).await?;
         if !is_placeholder() {
             return Ok(());
         }
-        let bytes = match self.store.read(move |contents| Found::look_up(contents, &target)).await? {
-            Found::Record(stored) => stored.bytes().clone(),
-            Found::Register(bytes) => bytes,
-            Found::Corrupt(_) | Found::CorruptRegister(_) | Found::Hint(_) => return Ok(()),
-        };
-        if is_placeholder() {
-            self.state.borrow_mut().table(keyspace).correct(key, bytes);
+        let loaded = self.store.read(move |contents| Loaded::look_up(contents, &target)).await?;
+        if let Loaded::Entry(bytes) = loaded
+            && is_placeholder()
+        {
+            self.state.borrow_mut().cache(kind.keyspace()).correct(key, bytes);
         }
         Ok(())
     }
@@ -118,14 +112,14 @@ impl<T: Store> Replica<T> {
                 places.into_iter().find(|place| !state.hints.cache.has(place))
             };
             let Some(place) = missing else { return Ok(()) };
-            holds.push(Hold::new(&self.state, (Keyspace::Hints, place.clone())));
-            self.read_once((Keyspace::Hints, place)).await?;
+            holds.push(Hold::new(&self.state, CacheKey::new(Keyspace::Hints, &place)));
+            self.read_once(CacheKey::new(Keyspace::Hints, &place)).await?;
         }
     }
 
     /// Loads a key's entry and all its hints.
     pub async fn load_with_hints(self: &Rc<Self>, key: &Bytes) -> Result<(), ReplicaError> {
-        let _hold = Hold::new(&self.state, (Keyspace::Records, key.clone()));
+        let _hold = Hold::new(&self.state, CacheKey::new(Keyspace::Records, key));
         loop {
             self.load(key).await?;
             self.load_hints(None, key).await?;
@@ -136,14 +130,14 @@ impl<T: Store> Replica<T> {
     }
 
     /// Reads an entry, or joins the read in flight for it.
-    async fn read_once(self: &Rc<Self>, place: LoadTarget) -> Result<(), ReplicaError> {
+    async fn read_once(self: &Rc<Self>, target: CacheKey) -> Result<(), ReplicaError> {
         let (done, read) = oneshot::channel();
         let must_begin = {
             let loading = &mut self.state.borrow_mut().loading;
-            let waiting = loading.waiting.entry(place.clone()).or_default();
+            let waiting = loading.waiting.entry(target.clone()).or_default();
             waiting.push(done);
             if waiting.len() == 1 {
-                loading.next.push_back(place);
+                loading.next.push_back(target);
             }
             !std::mem::replace(&mut loading.is_scheduled, true)
         };
@@ -159,27 +153,30 @@ impl<T: Store> Replica<T> {
     fn begin_reads(self: &Rc<Self>) {
         let loading = &mut self.state.borrow_mut().loading;
         loading.is_scheduled = false;
-        while let Some(places) = loading.begin_read(self.store.gets_per_disk_read()) {
-            tokio::task::spawn_local(self.clone().read_batch(places));
+        while let Some(targets) = loading.begin_read(self.store.gets_per_disk_read()) {
+            tokio::task::spawn_local(self.clone().read_batch(targets));
         }
     }
 
-    async fn read_batch(self: Rc<Self>, mut places: Vec<LoadTarget>) {
-        let looked_for = places.clone();
-        let found = match self.store.read(move |contents| Ok(Found::look_up_all(contents, &looked_for))).await
-        {
-            Ok(found) => found,
-            Err(error) => places.iter().map(|_| Err(error.clone())).collect(),
+    async fn read_batch(self: Rc<Self>, mut targets: Vec<CacheKey>) {
+        let looked_for = targets.clone();
+        let read = self.store.read(move |contents| Ok(Loaded::look_up_all(contents, &looked_for)));
+        let loaded = match read.await {
+            Ok(loaded) => loaded,
+            Err(error) => targets.iter().map(|_| Err(error.clone())).collect(),
         };
         {
             let loading = &mut self.state.borrow_mut().loading;
-            loading.end_read(places.len());
-            loading.len.saw(found.iter().flatten().map(Found::len).sum::<usize>() / found.len());
-            places.drain(found.len()..).rev().for_each(|place| loading.next.push_front(place));
+            loading.end_read(targets.len());
+            loading.len.saw(loaded.iter().flatten().map(Loaded::len).sum::<usize>() / loaded.len());
+            // A read of long values ends early. The entries that it has left out are the next.
+            for target in targets.drain(loaded.len()..).rev() {
+                loading.next.push_front(target);
+            }
         }
-        for (place, found) in places.into_iter().zip(found) {
-            let read = found.map(|found| self.arrived(&place, found)).map_err(ReplicaError::from);
-            let waiting = self.state.borrow_mut().loading.waiting.remove(&place);
+        for (target, loaded) in targets.into_iter().zip(loaded) {
+            let read = loaded.map(|loaded| self.cache_loaded(&target, loaded)).map_err(ReplicaError::from);
+            let waiting = self.state.borrow_mut().loading.waiting.remove(&target);
             for done in waiting.into_iter().flatten() {
                 // The caller may have stopped waiting.
                 let _ = done.send(read.clone());
@@ -188,13 +185,10 @@ impl<T: Store> Replica<T> {
         self.begin_reads();
     }
 
-    fn arrived(&self, (_, key): &LoadTarget, found: Found) {
-        match found {
-            Found::Record(stored) => self.state.borrow_mut().records.insert(key, stored.bytes().clone()),
-            Found::Corrupt(remains) => self.put_aside(key, remains),
-            Found::Hint(bytes) => self.state.borrow_mut().hints.cache.insert(key, bytes),
-            Found::Register(bytes) => self.state.borrow_mut().registers.cache.insert(key, bytes),
-            Found::CorruptRegister(lost) => self.lose_register(key, lost),
+    fn cache_loaded(&self, CacheKey { keyspace, key }: &CacheKey, loaded: Loaded) {
+        match loaded {
+            Loaded::Entry(bytes) => self.state.borrow_mut().cache(*keyspace).insert(key, bytes),
+            Loaded::Corrupt(corrupt) => self.list_for_repair(key, corrupt),
         }
         self.balance(&mut self.state.borrow_mut());
     }

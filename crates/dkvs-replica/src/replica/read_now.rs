@@ -4,30 +4,29 @@
 //! and so does one that finds corruption.
 
 use bytes::Bytes;
-use dkvs_proto::register::Accepted;
-use dkvs_storage::{Keyspace, Store};
+use dkvs_storage::Store;
 
 use super::Replica;
 use crate::disk::entry::Stored;
-use crate::disk::{place_of, register};
+use crate::kind::Kind;
 
 impl<T: Store> Replica<T> {
     /// Loads the entries of these keys, if that needs no wait. Returns whether all of them are cached now.
     pub fn load_now<'a>(&self, keys: impl IntoIterator<Item = &'a Bytes> + Clone) -> bool {
-        self.load_all_now(Keyspace::Records, keys)
+        self.load_all_now(Kind::QuorumKey, keys)
     }
 
     /// [`Replica::load_now`] for the registers with these names.
     pub fn load_registers_now<'a>(&self, names: impl IntoIterator<Item = &'a Bytes> + Clone) -> bool {
-        self.load_all_now(Keyspace::Registers, names)
+        self.load_all_now(Kind::Register, names)
     }
 
     /// The committed entry of a key, if that needs no wait. It need not be cached afterwards.
     pub fn committed_now(&self, key: &Bytes) -> Option<Stored> {
         self.committed_at_hand(key).or_else(|| {
-            let bytes = self.get_now(Keyspace::Records, key)?;
+            let bytes = self.get_now(Kind::QuorumKey, key)?;
             if self.state.borrow_mut().records.admits_read() {
-                self.add_to_cache(Keyspace::Records, key, bytes.clone());
+                self.add_to_cache(Kind::QuorumKey, key, bytes.clone());
             }
             Some(Stored::trusted(bytes))
         })
@@ -35,14 +34,14 @@ impl<T: Store> Replica<T> {
 
     pub(super) fn load_all_now<'a>(
         &self,
-        keyspace: Keyspace,
+        kind: Kind,
         keys: impl IntoIterator<Item = &'a Bytes> + Clone,
     ) -> bool {
-        let is_cached = |key: &Bytes| self.state.borrow_mut().table(keyspace).has(key);
+        let is_cached = |key: &Bytes| self.state.borrow_mut().cache(kind.keyspace()).has(key);
         let mut has_loaded = false;
         for key in keys.clone().into_iter().filter(|key| !is_cached(key)) {
-            let Some(bytes) = self.get_now(keyspace, key) else { return false };
-            self.add_to_cache(keyspace, key, bytes);
+            let Some(bytes) = self.get_now(kind, key) else { return false };
+            self.add_to_cache(kind, key, bytes);
             has_loaded = true;
         }
         // Each load may evict.
@@ -50,25 +49,19 @@ impl<T: Store> Replica<T> {
     }
 
     /// The verified bytes of a record or register that is not cached; empty if there is none.
-    fn get_now(&self, keyspace: Keyspace, key: &Bytes) -> Option<Bytes> {
+    fn get_now(&self, kind: Kind, key: &Bytes) -> Option<Bytes> {
         // A read in flight could return after a write and an eviction, and bring the old entry back.
-        if self.state.borrow().loading.has(keyspace, key) {
+        if self.state.borrow().loading.has(kind.keyspace(), key) {
             return None;
         }
-        let is_register = keyspace == Keyspace::Registers;
-        let place = if is_register { register::place_of(key) } else { place_of(key) };
-        let Some(bytes) = self.store.get_now(keyspace, &place)? else { return Some(Bytes::new()) };
-        let is_whole = if is_register {
-            Accepted::read(bytes.clone()).is_ok()
-        } else {
-            Stored::read(bytes.clone()).is_ok()
-        };
-        is_whole.then_some(bytes)
+        let place = kind.schema().storage_key(key);
+        let Some(bytes) = self.store.get_now(kind.keyspace(), &place)? else { return Some(Bytes::new()) };
+        kind.schema().verify(&bytes).is_ok().then_some(bytes)
     }
 
-    fn add_to_cache(&self, keyspace: Keyspace, key: &Bytes, bytes: Bytes) {
+    fn add_to_cache(&self, kind: Kind, key: &Bytes, bytes: Bytes) {
         let state = &mut *self.state.borrow_mut();
-        state.table(keyspace).insert(key, bytes);
+        state.cache(kind.keyspace()).insert(key, bytes);
         self.balance(state);
     }
 }

@@ -20,7 +20,8 @@ use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
-use super::loading::Found;
+use super::cache::CacheKey;
+use super::loading::Loaded;
 use super::{Replica, ReplicaError};
 use crate::disk::{key_at, pages, partition_at};
 use crate::throttle::PIECE_LEN;
@@ -203,18 +204,18 @@ impl<T: Store> Replica<T> {
         }
         let read = self.read(move |contents| {
             let short = |key| {
-                let place = (Keyspace::Records, key);
-                let Ok(Found::Record(stored)) = Found::look_up(contents, &place) else { return None };
-                (stored.len() <= PREFETCHED_LEN_MAX).then_some((place, stored))
+                let target = CacheKey { keyspace: Keyspace::Records, key };
+                let Ok(Loaded::Entry(bytes)) = Loaded::look_up(contents, &target) else { return None };
+                (bytes.len() <= PREFETCHED_LEN_MAX).then_some((target, bytes))
             };
             Ok(missing.into_iter().filter_map(short).collect::<Vec<_>>())
         });
         let found = read.await.unwrap_or_default();
         let state = &mut *self.state.borrow_mut();
-        for (place, stored) in found {
+        for (target, bytes) in found {
             // Another read in flight could finish after the key has been written and evicted.
-            if !state.loading.waiting.contains_key(&place) {
-                state.records.insert(&place.1, stored.bytes().clone());
+            if !state.loading.waiting.contains_key(&target) {
+                state.records.insert(&target.key, bytes);
             }
         }
         pinned

@@ -16,6 +16,7 @@ pub(super) mod table;
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use dkvs_storage::Keyspace;
 
 use super::cache::queue::Queue;
 use super::cache::table::{Key, Row, Table};
@@ -54,6 +55,20 @@ impl CacheEntry {
 
     fn len(&self, key: &[u8]) -> usize {
         CELL_LEN + key.len() + self.committed.len()
+    }
+}
+
+/// Names an entry among all caches of a replica.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CacheKey {
+    pub(crate) keyspace: Keyspace,
+    /// A record's key, a register's name, or a hint's storage key.
+    pub(crate) key: Bytes,
+}
+
+impl CacheKey {
+    pub(crate) fn new(keyspace: Keyspace, key: &Bytes) -> Self {
+        Self { keyspace, key: key.clone() }
     }
 }
 

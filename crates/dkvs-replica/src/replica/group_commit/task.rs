@@ -11,10 +11,10 @@ use tokio::task::yield_now;
 use super::{CommitObserver, Release};
 use crate::disk::entry::Stored;
 use crate::disk::{PARTITION_LEN, expiry, place_of};
-use crate::replica::cache::Change;
+use crate::replica::cache::{CacheKey, Change};
 use crate::replica::merkle::LeafChange;
 use crate::replica::metadata::totals::Totals;
-use crate::replica::{Replica, UnderWay};
+use crate::replica::{CommitEffects, Replica};
 
 impl<T: Store> Replica<T> {
     /// Calls `release` when `commit` is done or has failed, which may be at once.
@@ -79,7 +79,7 @@ impl<T: Store> Replica<T> {
         let changes = state.records.take_staged();
         let mut batch = Batch::new();
         let leaves = Vec::with_capacity(changes.len());
-        let mut under_way = UnderWay { totals: state.totals, leaves, ..UnderWay::default() };
+        let mut under_way = CommitEffects { totals: state.totals, leaves, ..CommitEffects::default() };
         for Change { key, before, after } in changes {
             let place = place_of(&key);
             let before = Stored::trusted(before);
@@ -146,7 +146,9 @@ impl<T: Store> Replica<T> {
                 }
             }
             let findings = state.corruption.committed();
-            findings.held.iter().for_each(|(keyspace, key)| state.table(*keyspace).release(key));
+            for CacheKey { keyspace, key } in &findings.held {
+                state.cache(*keyspace).release(key);
+            }
             let has_corruption = !findings.fresh.is_empty();
             (
                 state.commits.end(result),

@@ -20,6 +20,7 @@ use super::occupancy::{Bitmaps, Occupancy, SLOTS, WrittenSlots, slot_after, slot
 use crate::disk::note::{self, read_note};
 use crate::disk::pages::{Page, beyond, or_corrupt};
 use crate::disk::{PARTITION_LEN, partition_at, start_of};
+use crate::kind::Kind;
 use crate::replica::Replica;
 
 const NOTE: &[u8] = b"register-census";
@@ -109,15 +110,16 @@ impl Census {
     }
 
     /// Notes that a page is being read. Its snapshot must be taken before the next commit ends.
-    pub(in crate::replica) fn begin_page(&mut self, keyspace: Keyspace, after: &Bytes) {
-        let is_next = keyspace == Keyspace::Registers && self.position.as_ref() == Some(after);
+    pub(in crate::replica) fn begin_page(&mut self, kind: Kind, after: &Bytes) {
+        let is_next = kind == Kind::Register && self.position.as_ref() == Some(after);
         self.in_flight =
             is_next.then(|| PageInFlight { changes: Vec::new(), written: self.occupancy.watch() });
     }
 
     /// Moves the scan beyond these unreadable partitions, if it has run into them.
-    pub(in crate::replica) fn skip(&mut self, gap: &RangeInclusive<u16>) {
-        if self.has_gap
+    pub(in crate::replica) fn skip(&mut self, kind: Kind, gap: &RangeInclusive<u16>) {
+        if kind == Kind::Register
+            && self.has_gap
             && self.position.as_ref().is_some_and(|place| gap.contains(&partition_at(place).number()))
         {
             self.position = beyond(Some(&start_of(Partition::new(*gap.end()))));
@@ -126,10 +128,9 @@ impl Census {
 
     /// Counts a page, if it began at the scan position. `None` if the read failed.
     pub(in crate::replica) fn end_page(&mut self, page: Option<&Page>) {
-        let (Some(in_flight), Some(page), Some(start)) = (self.in_flight.take(), page, self.position.clone())
-        else {
-            return;
-        };
+        let Some(in_flight) = self.in_flight.take() else { return };
+        let Some(page) = page else { return };
+        let Some(start) = self.position.clone() else { return };
         self.has_gap |= page.corruption.is_some();
         self.position = match page.corruption {
             Some(_) => beyond(Some(page.last().unwrap_or(&start))),
@@ -189,7 +190,7 @@ mod tests {
         for turn in 0.. {
             let elsewhere = (turn == 4).then(|| start_of(Partition::new(1)));
             let Some(after) = elsewhere.or(census.position()) else { break };
-            census.begin_page(Keyspace::Registers, &after);
+            census.begin_page(Kind::Register, &after);
             let read = (turn != 2).then(|| page(&store, &after));
             commit(&mut store, &mut census);
             census.end_page(read.as_ref());
@@ -205,7 +206,7 @@ mod tests {
     fn an_unreadable_partition_stays_occupied_and_is_counted_at_the_next_start() {
         let mut census = Census::open(None, true, &mut Batch::new());
         for corruption in [Some(Corrupt("a wrong checksum".into())), None] {
-            census.begin_page(Keyspace::Registers, &census.position().unwrap());
+            census.begin_page(Kind::Register, &census.position().unwrap());
             census.end_page(Some(&Page { entries: Vec::new(), corruption }));
         }
         let mut batch = Batch::new();

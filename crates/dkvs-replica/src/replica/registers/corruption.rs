@@ -12,12 +12,14 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dkvs_core::register::acceptor::Promises;
 use dkvs_core::register::{Ballot, Round};
-use dkvs_proto::register::{Accepted, Head};
+use dkvs_proto::register::Accepted;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 
 use crate::disk::key_at;
 use crate::disk::pages::{self, Corrupt, or_corrupt};
 use crate::disk::register::{Due, place_of};
+use crate::kind::Kind;
+use crate::replica::cache::CacheKey;
 use crate::replica::merkle::LeafChange;
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
@@ -46,8 +48,8 @@ fn listed_as(place: &[u8]) -> Bytes {
     Due::Damaged.indexed(0, place)
 }
 
-pub(in crate::replica) fn is_mark(bytes: &Bytes) -> bool {
-    Head::trusted(bytes).is_some_and(|head| head.is_damaged)
+fn is_mark(bytes: &Bytes) -> bool {
+    Kind::Register.schema().is_placeholder(bytes)
 }
 
 impl<T: Store> Replica<T> {
@@ -79,7 +81,7 @@ impl<T: Store> Replica<T> {
         state.registers.cache.hold(name);
         state.registers.tree.committed([LeafChange { place: place_of(name), change: None }]);
         self.tree_news.notify_one();
-        state.corruption.count_finding((Keyspace::Registers, name.clone()));
+        state.corruption.count_finding(CacheKey::new(Keyspace::Registers, name));
         state.corruption.registers_waiting += 1;
         state.registers.listed.put(
             Keyspace::RegistersDue,
@@ -99,7 +101,7 @@ impl<T: Store> Replica<T> {
         if *entry != listed_as(&place_of(name)) {
             return self.load_register(name).await;
         }
-        self.reload_placeholder(Keyspace::Registers, name).await?;
+        self.reload_placeholder(Kind::Register, name).await?;
         let state = &mut *self.state.borrow_mut();
         if state.registers.cache.is_clean(name) && !is_mark(&state.registers.cache.newest(name)) {
             state.registers.listed.delete(Keyspace::RegistersDue, entry.clone());
@@ -109,8 +111,9 @@ impl<T: Store> Replica<T> {
     }
 
     /// Handles suspected corruption: loads the register, and writes it and its index entry again.
-    pub(crate) fn rewrite_register(self: &Rc<Self>, place: &Bytes) {
-        let (replica, Some(name)) = (self.clone(), key_at(place)) else { return };
+    pub(in crate::replica) fn rewrite_register(self: &Rc<Self>, place: &Bytes) {
+        let Some(name) = key_at(place) else { return };
+        let replica = self.clone();
         tokio::task::spawn_local(async move {
             match replica.load_register(&name).await {
                 Ok(()) => replica.write_register_again(&mut replica.state.borrow_mut(), &name),

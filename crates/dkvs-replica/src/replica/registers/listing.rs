@@ -8,15 +8,15 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::merkle::{EntryHash, PartitionSet};
+use dkvs_core::merkle::PartitionSet;
 use dkvs_core::ring::position::Partition;
-use dkvs_proto::message::client::{List, Listed, ListedKey, Token};
-use dkvs_proto::register::Head;
-use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
+use dkvs_proto::message::client::{List, Listed, Token};
+use dkvs_storage::{Contents, Store, StoreError};
 
 use super::occupancy::{SLOTS, Slot, slot_after, slot_at};
-use crate::disk::{PARTITION_LEN, key_at, pages, partition_at, register, start_of};
-use crate::replica::listing::{AT_ONCE_LEN_MAX, AT_ONCE_MAX, KEYS_LEN_MAX, RECORDS_MAX};
+use crate::disk::{PARTITION_LEN, key_at, partition_at, register, start_of};
+use crate::kind::{Kind, ListingTimes};
+use crate::replica::listing::{AT_ONCE_MAX, Listing};
 use crate::replica::{Replica, ReplicaError};
 
 /// Scans of the store for one request. Each begins with a seek, which may wait for the disk.
@@ -26,27 +26,18 @@ const SCANS_MAX: usize = 64;
 const AT_ONCE_MIN: usize = 8;
 const GROWTH: usize = 4;
 
-/// What a request asks for.
-struct Query {
+/// One request's walk through the partitions of a database.
+struct Walk {
     db: u8,
     /// Those in which the database may have registers.
     partitions: PartitionSet,
     last: Partition,
-    records_max: usize,
-    now: WallMs,
-    expired_before: WallMs,
-}
-
-#[derive(Default)]
-struct Findings {
-    keys: Vec<ListedKey>,
-    keys_len: usize,
-    /// Entries of the database, also those that are not listed.
-    looked_at: usize,
+    listing: Listing,
     /// The last storage key that was read, of any database.
     last_read: Option<Bytes>,
+    /// Whether the walk has passed partition `last`.
     is_done: bool,
-    corrupt: Vec<Bytes>,
+    /// Slots that turned out to have no register. Later listings skip them.
     empty: Vec<Range<Slot>>,
 }
 
@@ -63,47 +54,46 @@ impl<T: Store> Replica<T> {
         expired_before: WallMs,
     ) -> Result<Listed, ReplicaError> {
         let after = if after.is_empty() { start_of(from) } else { register::place_of(&after) };
-        let records_max = usize::try_from(records_max).unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
+        let times = ListingTimes { now: self.clock.now(), expired_before };
+        let listing = Listing::new(Kind::Register, records_max, times);
         let (partitions, written) = self.state.borrow_mut().registers.census.occupancy.begin_listing(db);
-        let query = Query { db, partitions, last, records_max, now: self.clock.now(), expired_before };
-        if query.position_from(&after).is_none() {
+        let walk = Walk { db, partitions, last, listing, last_read: None, is_done: false, empty: Vec::new() };
+        if walk.position_from(&after).is_none() {
             return Ok(Listed { keys: Vec::new(), reached: None });
         }
-        let found = self.read(move |contents| query.run(contents, &after)).await?;
-        self.state.borrow_mut().registers.census.occupancy.end_listing(&found.empty, &written);
-        found.corrupt.iter().for_each(|place| self.check_for_corruption_in(Keyspace::Registers, place));
-        let reached = match found.last_read {
-            _ if found.is_done => None,
+        let walk = self.read(move |contents| walk.run(contents, &after)).await?;
+        self.state.borrow_mut().registers.census.occupancy.end_listing(&walk.empty, &written);
+        let keys = walk.listing.finish(self);
+        let reached = match walk.last_read {
+            _ if walk.is_done => None,
             Some(place) => Some(Token(key_at(&place).unwrap_or_default())),
             None => return Err(ReplicaError::Damaged),
         };
-        Ok(Listed { keys: found.keys, reached })
+        Ok(Listed { keys, reached })
     }
 }
 
-impl Query {
-    fn run(&self, contents: &dyn Contents, after: &Bytes) -> Result<Findings, StoreError> {
-        let mut found = Findings::default();
+impl Walk {
+    fn run(mut self, contents: &dyn Contents, after: &Bytes) -> Result<Self, StoreError> {
         let mut at_once = AT_ONCE_MIN;
         for _ in 0..SCANS_MAX {
-            let Some(position) = self.position_from(found.last_read.as_ref().unwrap_or(after)) else {
-                return Ok(Findings { is_done: true, ..found });
+            let Some(position) = self.position_from(self.last_read.as_ref().unwrap_or(after)) else {
+                self.is_done = true;
+                break;
             };
-            let entries_max = at_once.min(self.records_max - found.looked_at);
-            let limit = ScanLimit { entries_max, bytes_max: AT_ONCE_LEN_MAX };
-            let page = pages::outlines(contents, Keyspace::Registers, &position, limit)?;
+            let page = self.listing.scan(contents, &position, at_once)?;
             if page.entries.is_empty() && page.corruption.is_none() {
-                found.empty.push(slot_after(&position)..SLOTS);
-                return Ok(Findings { is_done: true, ..found });
+                self.empty.push(slot_after(&position)..SLOTS);
+                self.is_done = true;
+                break;
             }
-            let useful = self.add_page(&mut found, position, page.entries);
+            let useful = self.add_page(position, page.entries);
             at_once = (GROWTH * useful).clamp(AT_ONCE_MIN, AT_ONCE_MAX);
-            let is_full = found.looked_at >= self.records_max || found.keys_len >= KEYS_LEN_MAX;
-            if found.is_done || is_full || page.corruption.is_some() {
+            if self.is_done || self.listing.is_full() || page.corruption.is_some() {
                 break;
             }
         }
-        Ok(found)
+        Ok(self)
     }
 
     /// The scan position before the next register that the database may have in the range.
@@ -117,44 +107,27 @@ impl Query {
     }
 
     /// Adds the entries that follow `position`. Returns how many were of the database, or have saved a seek.
-    fn add_page(&self, found: &mut Findings, mut position: Bytes, entries: Vec<(Bytes, Bytes)>) -> usize {
+    fn add_page(&mut self, mut position: Bytes, entries: Vec<(Bytes, Bytes)>) -> usize {
         let mut useful = 0;
         for (place, bytes) in entries {
             let skipped = slot_after(&position)..slot_at(&place);
-            found.empty.extend(Some(skipped).filter(|slots| !slots.is_empty()));
+            if !skipped.is_empty() {
+                self.empty.push(skipped);
+            }
             let partition = partition_at(&place);
             if partition > self.last {
-                found.is_done = true;
+                self.is_done = true;
                 break;
             }
             let is_wanted = place.get(PARTITION_LEN) == Some(&self.db);
             if is_wanted {
-                self.add(found, &place, &bytes);
+                self.listing.visit(&place, &bytes);
             }
             let saves_seek = partition != partition_at(&position) && self.partitions.contains(partition);
             useful += usize::from(is_wanted || saves_seek);
-            found.last_read = Some(place.clone());
+            self.last_read = Some(place.clone());
             position = place;
         }
         useful
-    }
-
-    fn add(&self, found: &mut Findings, place: &Bytes, bytes: &[u8]) {
-        found.looked_at += 1;
-        let fingerprint = match Head::read(bytes) {
-            Ok(Head { is_damaged: true, .. }) => EntryHash::ZERO,
-            Ok(Head { kind: None, .. }) => return,
-            Ok(Head { expires: Some(expires), .. }) if expires < self.expired_before => return,
-            // Only its proposer can tell whether it has expired.
-            Ok(Head { expires: Some(expires), .. }) if expires < self.now => EntryHash::ZERO,
-            Ok(head) => register::digest(place, Some(head)),
-            Err(_) => {
-                found.corrupt.push(place.clone());
-                EntryHash::ZERO
-            }
-        };
-        let key = place.slice(PARTITION_LEN..);
-        found.keys_len += key.len();
-        found.keys.push(ListedKey { key, fingerprint });
     }
 }

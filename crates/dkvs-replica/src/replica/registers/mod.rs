@@ -35,24 +35,23 @@ use super::merkle::{self, LeafChange, MerkleTree};
 use super::metadata::totals::Totals;
 use crate::disk::pages::{Corrupt, or_corrupt};
 use crate::disk::register::{Trust, VoteNote, digest, indexed, place_of};
+use crate::kind::Kind;
 
 /// What an earlier run stored.
-pub(super) struct Left {
+pub(super) struct SavedRegisters {
     note: Result<Option<VoteNote>, Corrupt>,
     leaves: Option<Bytes>,
     census: Option<SavedCensus>,
     has_states: bool,
 }
 
-impl Left {
+impl SavedRegisters {
     pub(super) fn read(contents: &dyn Contents) -> Result<Self, StoreError> {
         let one = ScanLimit { entries_max: 1, bytes_max: 1 };
         let first = or_corrupt(contents.scan_heads(Keyspace::Registers, None, one))?;
         Ok(Self {
             note: or_corrupt(VoteNote::read(contents))?,
-            leaves: or_corrupt(contents.get(Keyspace::Meta, &merkle::key(Keyspace::Registers)))?
-                .ok()
-                .flatten(),
+            leaves: or_corrupt(contents.get(Keyspace::Meta, &merkle::key(Kind::Register)))?.ok().flatten(),
             census: SavedCensus::read(contents)?,
             has_states: first.map_or(true, |page| !page.is_empty()),
         })
@@ -89,11 +88,11 @@ pub(super) struct Registers {
     rewritten: BTreeSet<Bytes>,
     /// Changes of the index for [corrupt](corruption) registers.
     listed: Batch,
-    under_way: Option<UnderWay>,
+    under_way: Option<VoteEffects>,
 }
 
 /// Changes that take effect when the commit in flight is done.
-struct UnderWay {
+struct VoteEffects {
     totals: Totals,
     leaves: Vec<LeafChange>,
     /// The storage keys that gain (1) or lose (-1) a value.
@@ -104,16 +103,16 @@ struct UnderWay {
 impl Registers {
     /// `batch` gets what must be on disk before the server runs.
     pub(super) fn open(
-        left: Left,
+        saved: SavedRegisters,
         start: Start,
         config: &ReplicaConfig,
         odd: EntryHash,
         batch: &mut Batch,
     ) -> Self {
         let lost = || VoteNote { trust: Trust::Lost, ..VoteNote::default() };
-        let mut note = match left.note {
+        let mut note = match saved.note {
             Ok(Some(note)) => note,
-            Ok(None) if !left.has_states => VoteNote { recoveries: Some(0), ..VoteNote::default() },
+            Ok(None) if !saved.has_states => VoteNote { recoveries: Some(0), ..VoteNote::default() },
             Ok(None) | Err(_) => lost(),
         };
         if start == Start::Unclean && !config.is_original && note.trust == Trust::Proven {
@@ -122,19 +121,20 @@ impl Registers {
         if note.trust != Trust::Proven {
             note.stage(batch);
         }
-        batch.delete(Keyspace::Meta, merkle::key(Keyspace::Registers));
+        batch.delete(Keyspace::Meta, merkle::key(Kind::Register));
         let voting = match (note.trust, start) {
             (Trust::Lost, _) => Voting::No,
             (_, Start::New) => Voting::Yes,
             (_, Start::Clean | Start::Unclean) => Voting::Checking,
         };
-        let tree_start = if left.has_states { start } else { Start::New };
+        let tree_start = if saved.has_states { start } else { Start::New };
         let [keys, tombstones, bytes] = note.totals;
-        let census = left.census.filter(|saved| tree_start == Start::Clean && saved.counter == note.counter);
+        let census =
+            saved.census.filter(|census| tree_start == Start::Clean && census.counter == note.counter);
         Self {
-            cache: Cache::new(config.table_bytes_max / 2, !left.has_states),
-            tree: MerkleTree::new(Keyspace::Registers, left.leaves.as_ref(), tree_start, odd),
-            census: Census::open(census, left.has_states, batch),
+            cache: Cache::new(config.table_bytes_max / 2, !saved.has_states),
+            tree: MerkleTree::new(Kind::Register, saved.leaves.as_ref(), tree_start, odd),
+            census: Census::open(census, saved.has_states, batch),
             promises: Promises::new(note.highest),
             epoch: None,
             voting,
@@ -172,7 +172,8 @@ impl Registers {
         // A counter that rose before it was confirmed could hide a rollback.
         let has_votes = self.has_votes() && self.voting == Voting::Yes;
         let counter = self.counter.max(self.counter_min) + u64::from(has_votes);
-        let mut under_way = UnderWay { totals: self.totals, leaves: Vec::new(), counts: Vec::new(), counter };
+        let mut under_way =
+            VoteEffects { totals: self.totals, leaves: Vec::new(), counts: Vec::new(), counter };
         // These come first, because a state that replaces a mark takes it off the list.
         batch.append(std::mem::take(&mut self.listed));
         for change in self.cache.take_staged() {
@@ -191,7 +192,7 @@ impl Registers {
     }
 
     pub(super) fn committed(&mut self) {
-        let Some(UnderWay { totals, leaves, counts, counter }) = self.under_way.take() else { return };
+        let Some(VoteEffects { totals, leaves, counts, counter }) = self.under_way.take() else { return };
         self.cache.committed_all();
         leaves.iter().for_each(|leaf| self.census.occupancy.committed(&leaf.place));
         counts.iter().for_each(|(place, change)| self.census.count(place, *change));
@@ -227,7 +228,7 @@ impl Registers {
     }
 }
 
-impl UnderWay {
+impl VoteEffects {
     fn add(&mut self, Change { key, before, after }: Change, is_rewritten: bool, batch: &mut Batch) {
         let place = place_of(&key);
         let was = Head::trusted(&before);

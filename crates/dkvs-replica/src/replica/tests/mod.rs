@@ -30,6 +30,7 @@ use tokio::time::sleep;
 
 use super::write::{ClientWrite, Made, Merged, Terms};
 use super::*;
+use crate::disk::pages;
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint};
 

@@ -1,0 +1,141 @@
+//! The kinds of records that servers replicate: quorum keys and registers.
+//!
+//! Anti-entropy, the Merkle tree, the scrub, cleanup, listings and the cache treat all kinds alike. What they need to
+//! know about one is in its [`Schema`]. A new kind needs:
+//!
+//! 1. a keyspace in `dkvs_storage`, a variant of [`Kind`], and a file here with its schema;
+//! 2. an arm in each `match` of `replica/kinds.rs`, which leads to the code that changes its entries;
+//! 3. that code, and its messages. How copies merge differs so much between kinds that no trait describes it.
+
+mod quorum_key;
+
+mod register;
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::merkle::EntryHash;
+use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
+
+use crate::disk::pages::{self, Corrupt, Page};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    QuorumKey,
+    Register,
+}
+
+/// How the entries of one kind are stored.
+///
+/// An *outline* is as much of an entry as tells its state. It leaves out a long value, so that scans need not read it.
+pub(crate) trait Schema: Sync {
+    fn keyspace(&self) -> Keyspace;
+
+    /// The name of the note in which a clean stop saves the Merkle leaves.
+    fn leaves_note(&self) -> &'static [u8];
+
+    /// Whether a copy crosses to another datacenter only once, and is relayed there. If not, anti-entropy treats far
+    /// peers like near ones.
+    fn is_relayed(&self) -> bool;
+
+    /// The key's partition, then the key.
+    fn storage_key(&self, key: &[u8]) -> Bytes;
+
+    /// Checks an entry that was read from the disk.
+    fn verify(&self, entry: &Bytes) -> Result<(), Corrupt>;
+
+    /// Whether a cached entry only stands for one that could not be read.
+    fn is_placeholder(&self, cached: &Bytes) -> bool;
+
+    /// Makes the outline from the first bytes of an entry; `None` if it needs the whole entry.
+    fn outline(&self, head: &[u8]) -> Option<Bytes>;
+
+    /// `None` if the entry is corrupt.
+    fn digest(&self, storage_key: &[u8], outline: &Bytes) -> Option<Digest>;
+
+    /// The number of copies that a request has asked for, if that is more than N; otherwise 0.
+    fn copies(&self, outline: &Bytes) -> u16;
+
+    /// What a listing says about the entry.
+    fn listed(&self, storage_key: &[u8], outline: &Bytes, times: ListingTimes) -> ListedAs;
+
+    /// Checks an entry, and that its index says when it is due: to expire, or to be collected. Values that expired
+    /// before `long_ago` have expired on every server.
+    fn scrub(
+        &self,
+        contents: &dyn Contents,
+        storage_key: &[u8],
+        entry: Bytes,
+        long_ago: WallMs,
+    ) -> Result<Scrubbed, StoreError>;
+}
+
+/// An entry's share of its Merkle leaf.
+pub(crate) struct Digest {
+    pub(crate) hash: EntryHash,
+    /// Corruption has lost part of the entry. Its hash then matches no peer's.
+    pub(crate) is_incomplete: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct ListingTimes {
+    pub(crate) now: WallMs,
+    /// No proposer would keep a register that expires before this time.
+    pub(crate) expired_before: WallMs,
+}
+
+pub(crate) enum ListedAs {
+    /// The key has no value, and is left out.
+    Absent,
+    /// A client takes the key as present if its owners list the same digest.
+    Digest(EntryHash),
+    /// Only a read of the key can tell whether it has a value.
+    Uncertain,
+    Corrupt,
+}
+
+/// What the scrub has to do about an entry.
+pub(crate) enum Scrubbed {
+    Nothing,
+    /// Write it again from the cache, or else have the other owners repair it.
+    Repair,
+    /// Drop its expired values, and enter its tombstones in their index.
+    Reclaim,
+}
+
+impl Kind {
+    /// In the order in which scans visit them. The scrub stores a position in this list, so new kinds go last.
+    pub(crate) const ALL: [Self; 2] = [Self::QuorumKey, Self::Register];
+
+    pub(crate) fn schema(self) -> &'static dyn Schema {
+        match self {
+            Self::QuorumKey => &quorum_key::QuorumKeySchema,
+            Self::Register => &register::RegisterSchema,
+        }
+    }
+
+    /// The kind whose entries, hints or index a keyspace holds.
+    pub(crate) fn of(keyspace: Keyspace) -> Self {
+        match keyspace {
+            Keyspace::Registers | Keyspace::RegistersDue => Self::Register,
+            Keyspace::Records
+            | Keyspace::Hints
+            | Keyspace::Tombstones
+            | Keyspace::Expiries
+            | Keyspace::Meta => Self::QuorumKey,
+        }
+    }
+
+    pub(crate) fn keyspace(self) -> Keyspace {
+        self.schema().keyspace()
+    }
+
+    /// Reads a page of outlines, in storage key order.
+    pub(crate) fn outlines(
+        self,
+        contents: &dyn Contents,
+        after: &[u8],
+        limit: ScanLimit,
+    ) -> Result<Page, StoreError> {
+        pages::shortened(contents, self.keyspace(), Some(after), limit, &|head| self.schema().outline(head))
+    }
+}

@@ -1,0 +1,86 @@
+//! The schema of quorum keys. [`crate::disk::entry`] has their bytes.
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::record::Sibling;
+use dkvs_storage::{Contents, Keyspace, StoreError};
+
+use super::{Digest, ListedAs, ListingTimes, Schema, Scrubbed};
+use crate::disk::entry::{self, Stored};
+use crate::disk::pages::{Corrupt, or_corrupt};
+use crate::disk::place_of;
+
+pub(super) struct QuorumKeySchema;
+
+impl Schema for QuorumKeySchema {
+    fn keyspace(&self) -> Keyspace {
+        Keyspace::Records
+    }
+
+    fn leaves_note(&self) -> &'static [u8] {
+        b"leaves"
+    }
+
+    fn is_relayed(&self) -> bool {
+        true
+    }
+
+    fn storage_key(&self, key: &[u8]) -> Bytes {
+        place_of(key)
+    }
+
+    fn verify(&self, entry: &Bytes) -> Result<(), Corrupt> {
+        Stored::read(entry.clone()).map(drop).map_err(|error| Corrupt(error.to_string()))
+    }
+
+    fn is_placeholder(&self, cached: &Bytes) -> bool {
+        Stored::trusted(cached.clone()).is_placeholder()
+    }
+
+    fn outline(&self, head: &[u8]) -> Option<Bytes> {
+        entry::outline(head)
+    }
+
+    fn digest(&self, _: &[u8], outline: &Bytes) -> Option<Digest> {
+        let stored = Stored::read(outline.clone()).ok()?;
+        Some(Digest { hash: stored.fingerprint(), is_incomplete: stored.is_incomplete() })
+    }
+
+    fn copies(&self, outline: &Bytes) -> u16 {
+        entry::copies_in(outline)
+    }
+
+    fn listed(&self, _: &[u8], outline: &Bytes, ListingTimes { now, .. }: ListingTimes) -> ListedAs {
+        let Ok(stored) = Stored::read(outline.clone()) else { return ListedAs::Corrupt };
+        if stored.is_incomplete() {
+            // Its digest matches no other owner's, so the client reads the key.
+            return ListedAs::Digest(stored.fingerprint());
+        }
+        let record = stored.entry().record;
+        let mut latest_first = record.latest_first(now).into_iter();
+        let is_value = |sibling: &Sibling| !sibling.is_expired(now) && sibling.write.body.value().is_some();
+        match latest_first.next() {
+            Some(last) if is_value(last) => ListedAs::Digest(stored.fingerprint()),
+            // The last write is a deletion or has expired. Only clients that read siblings see the older value.
+            _ if latest_first.any(is_value) => ListedAs::Uncertain,
+            _ => ListedAs::Absent,
+        }
+    }
+
+    fn scrub(
+        &self,
+        contents: &dyn Contents,
+        storage_key: &[u8],
+        entry: Bytes,
+        long_ago: WallMs,
+    ) -> Result<Scrubbed, StoreError> {
+        let Ok(stored) = Stored::read(entry) else { return Ok(Scrubbed::Repair) };
+        if stored.entry().record.drop_expired(long_ago) {
+            return Ok(Scrubbed::Reclaim);
+        }
+        if stored.is_deleted() && or_corrupt(contents.get(Keyspace::Tombstones, storage_key))? == Ok(None) {
+            return Ok(Scrubbed::Reclaim);
+        }
+        Ok(Scrubbed::Nothing)
+    }
+}

@@ -1,0 +1,83 @@
+//! The schema of registers. [`crate::disk::register`] has their bytes.
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_proto::register::{Accepted, Head};
+use dkvs_storage::{Contents, Keyspace, StoreError};
+
+use super::{Digest, ListedAs, ListingTimes, Schema, Scrubbed};
+use crate::disk::pages::{Corrupt, or_corrupt};
+use crate::disk::register;
+
+pub(super) struct RegisterSchema;
+
+impl Schema for RegisterSchema {
+    fn keyspace(&self) -> Keyspace {
+        Keyspace::Registers
+    }
+
+    fn leaves_note(&self) -> &'static [u8] {
+        b"register-leaves"
+    }
+
+    /// A proposer needs each owner's own vote.
+    fn is_relayed(&self) -> bool {
+        false
+    }
+
+    fn storage_key(&self, name: &[u8]) -> Bytes {
+        register::place_of(name)
+    }
+
+    fn verify(&self, entry: &Bytes) -> Result<(), Corrupt> {
+        Accepted::read(entry.clone()).map(drop).map_err(|error| Corrupt(error.to_string()))
+    }
+
+    fn is_placeholder(&self, cached: &Bytes) -> bool {
+        Head::trusted(cached).is_some_and(|head| head.is_damaged)
+    }
+
+    /// The first bytes of a state always hold its [`Head`].
+    fn outline(&self, head: &[u8]) -> Option<Bytes> {
+        Some(Bytes::copy_from_slice(head))
+    }
+
+    fn digest(&self, storage_key: &[u8], outline: &Bytes) -> Option<Digest> {
+        let head = Head::read(outline).ok()?;
+        Some(Digest { hash: register::digest(storage_key, Some(head)), is_incomplete: head.is_damaged })
+    }
+
+    /// A register has exactly N copies.
+    fn copies(&self, _: &Bytes) -> u16 {
+        0
+    }
+
+    fn listed(&self, storage_key: &[u8], outline: &Bytes, times: ListingTimes) -> ListedAs {
+        match Head::read(outline) {
+            Ok(Head { is_damaged: true, .. }) => ListedAs::Uncertain,
+            Ok(Head { kind: None, .. }) => ListedAs::Absent,
+            Ok(Head { expires: Some(expires), .. }) if expires < times.expired_before => ListedAs::Absent,
+            // Only its proposer can tell whether it has expired.
+            Ok(Head { expires: Some(expires), .. }) if expires < times.now => ListedAs::Uncertain,
+            Ok(head) => ListedAs::Digest(register::digest(storage_key, Some(head))),
+            Err(_) => ListedAs::Corrupt,
+        }
+    }
+
+    /// Writing a register again also restores its entry in the index.
+    fn scrub(
+        &self,
+        contents: &dyn Contents,
+        storage_key: &[u8],
+        entry: Bytes,
+        _: WallMs,
+    ) -> Result<Scrubbed, StoreError> {
+        let Ok(accepted) = Accepted::read(entry) else { return Ok(Scrubbed::Repair) };
+        if let Some(due) = register::indexed(storage_key, Some(accepted.head()))
+            && or_corrupt(contents.get(Keyspace::RegistersDue, &due))? == Ok(None)
+        {
+            return Ok(Scrubbed::Repair);
+        }
+        Ok(Scrubbed::Nothing)
+    }
+}

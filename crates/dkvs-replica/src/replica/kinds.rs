@@ -1,0 +1,92 @@
+//! Leads from a [`Kind`] to its state, and to the code that changes its entries.
+//!
+//! Shared code calls these functions, and never asks which kind it has.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_storage::{Contents, Keyspace, Store, StoreError};
+
+use super::cache::Cache;
+use super::corruption::CorruptRecord;
+use super::merkle::MerkleTree;
+use super::registers::corruption::LostRegister;
+use super::{Replica, ReplicaError, ReplicaState};
+use crate::disk::pages::Corrupt;
+use crate::kind::Kind;
+
+/// What is known about an entry that could not be read.
+pub(super) enum CorruptEntry {
+    QuorumKey(CorruptRecord),
+    Register(LostRegister),
+}
+
+impl CorruptEntry {
+    /// Looks up what the indexes say about the entry. `len` is its length, if the store has delivered it.
+    pub(super) fn find(
+        kind: Kind,
+        contents: &dyn Contents,
+        place: &Bytes,
+        reason: Corrupt,
+        len: Option<usize>,
+    ) -> Result<Self, StoreError> {
+        match kind {
+            Kind::QuorumKey => CorruptRecord::find(contents, place, reason, len).map(Self::QuorumKey),
+            Kind::Register => LostRegister::find(contents, place, reason).map(Self::Register),
+        }
+    }
+}
+
+impl ReplicaState {
+    /// Hints have a cache too, although they are no kind: no other server holds a copy of them.
+    pub(super) fn cache(&mut self, keyspace: Keyspace) -> &mut Cache {
+        if keyspace == Keyspace::Hints {
+            return &mut self.hints.cache;
+        }
+        match Kind::of(keyspace) {
+            Kind::QuorumKey => &mut self.records,
+            Kind::Register => &mut self.registers.cache,
+        }
+    }
+
+    pub(super) fn tree(&mut self, kind: Kind) -> &mut MerkleTree {
+        match kind {
+            Kind::QuorumKey => &mut self.tree,
+            Kind::Register => &mut self.registers.tree,
+        }
+    }
+}
+
+impl<T: Store> Replica<T> {
+    /// Caches a placeholder for a corrupt entry, and lists the entry for repair.
+    pub(super) fn list_for_repair(&self, key: &Bytes, corrupt: CorruptEntry) {
+        match corrupt {
+            CorruptEntry::QuorumKey(record) => self.lose_record(key, record),
+            CorruptEntry::Register(register) => self.lose_register(key, register),
+        }
+    }
+
+    /// Handles an entry that a scan has found corrupt. It is written again if the cache has it, and else listed for
+    /// repair.
+    pub(crate) fn check_for_corruption(self: &Rc<Self>, kind: Kind, place: &Bytes) {
+        match kind {
+            Kind::QuorumKey => self.rewrite_record(place),
+            Kind::Register => self.rewrite_register(place),
+        }
+    }
+
+    /// Removes the copy of a key that this server does not own. It stays if a request has asked for more copies than N,
+    /// and `is_holder` says that this server is among so many.
+    pub(crate) async fn remove_copy(
+        self: &Rc<Self>,
+        kind: Kind,
+        key: &Bytes,
+        is_holder: impl Fn(u16) -> bool,
+    ) -> Result<(), ReplicaError> {
+        self.load_kind(kind, key).await?;
+        match kind {
+            Kind::QuorumKey => self.leave(key, is_holder),
+            Kind::Register => self.erase_register(key).map(drop),
+        }
+    }
+}
