@@ -28,7 +28,7 @@ use crate::{elsewhere, input};
 
 /// How long a command waits for a lone server that has just started, between two questions, and for an answer.
 const LONE_START_MAX: Duration = Duration::from_secs(3);
-const LONE_START_LOOK: Duration = Duration::from_millis(20);
+const LONE_START_POLL: Duration = Duration::from_millis(20);
 const LONE_ANSWER_MAX: Duration = Duration::from_millis(250);
 
 #[derive(Serialize)]
@@ -82,7 +82,7 @@ pub(crate) async fn await_lone_server(client: &Client) {
     };
     let start = Instant::now();
     while start.elapsed() < LONE_START_MAX && is_checking().await {
-        sleep(LONE_START_LOOK).await;
+        sleep(LONE_START_POLL).await;
     }
 }
 

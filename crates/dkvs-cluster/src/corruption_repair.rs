@@ -55,9 +55,9 @@ async fn all(owners: &Rc<Owners>) -> Result<(), ReplicaError> {
     owners.replica.all_done(false).await?;
     let mut after = None;
     loop {
-        let places = owners.replica.damaged_places(after).await?;
-        let Some(last) = places.last().cloned() else { return Ok(()) };
-        for key in places.iter().filter_map(key_at) {
+        let storage_keys = owners.replica.damaged_places(after).await?;
+        let Some(last) = storage_keys.last().cloned() else { return Ok(()) };
+        for key in storage_keys.iter().filter_map(key_at) {
             if let Err(error) = one(owners, key).await {
                 tracing::warn!(%error, "cannot repair a corrupt record; trying again");
             }

@@ -24,7 +24,7 @@ const ROUNDING: Duration = Duration::from_millis(2);
 /// Overtime is granted in steps of this length. A client retransmits within one.
 const OVERTIME_STEP: Duration = Duration::from_millis(250);
 
-const LEASE_LOOK: Duration = Duration::from_millis(10);
+const LEASE_POLL: Duration = Duration::from_millis(10);
 
 /// The time that a request has.
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +98,7 @@ impl Deadline {
     pub(crate) async fn await_lease(self, lease: &Lease) {
         let renewed = async {
             while !lease.holds() {
-                sleep(LEASE_LOOK).await;
+                sleep(LEASE_POLL).await;
             }
         };
         self.run(lease, renewed).await;

@@ -42,7 +42,7 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::membership::Views;
-use dkvs_replica::{ReplicaError, Terms, place_of};
+use dkvs_replica::{ReplicaError, Terms, storage_key_of};
 use dkvs_storage::StoreError;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -170,7 +170,7 @@ impl Scan {
             let (mut keys, next) = owners.replica.deleted_keys(self.after.clone(), is_first).await?;
             match &self.first {
                 Some(first) if self.has_wrapped && next.as_ref().is_none_or(|next| next >= first) => {
-                    keys.retain(|deleted| place_of(&deleted.key) <= *first);
+                    keys.retain(|deleted| storage_key_of(&deleted.key) <= *first);
                     self.is_over = true;
                 }
                 Some(_) => self.has_wrapped |= next.is_none(),
@@ -293,7 +293,7 @@ impl Round<'_> {
         if step == ForgetStep::Watch {
             self.update_extra_copies(&keys, servers.iter().copied().zip(&answers)).await;
         }
-        let at_all = |(place, _): &(usize, ReapKey)| answers.iter().all(|places| places.contains(place));
+        let at_all = |(index, _): &(usize, ReapKey)| answers.iter().all(|indices| indices.contains(index));
         Ok(keys.into_iter().enumerate().filter(at_all).map(|(_, key)| key).collect())
     }
 
@@ -306,7 +306,7 @@ impl Round<'_> {
     ) {
         let Owners { peers, replica, .. } = &**self.owners;
         for (server, passed) in answers {
-            let refused = keys.iter().enumerate().filter(|(place, _)| !passed.contains(place));
+            let refused = keys.iter().enumerate().filter(|(index, _)| !passed.contains(index));
             for (_, ReapKey { key, hash }) in
                 refused.filter(|(_, asked)| !peers.ring.owns(server, &asked.key))
             {
@@ -351,16 +351,16 @@ impl Round<'_> {
         keys: &[ReapKey],
     ) -> Result<BTreeSet<usize>, Halt> {
         let round = self.number;
-        let places = if server == self.owners.peers.me {
+        let indices = if server == self.owners.peers.me {
             take_step(self.owners, server, round, step, keys, &Lease::unlimited()).await?
         } else {
             let halt = |(server, reason)| Halt::NotAnswered(server, reason);
             let ask = Ask::Reap { round, step, keys: keys.to_vec() };
             let answer = rollback_detection::ask(self.owners, server, ask).await.map_err(halt)?;
-            let ReplicaAnswer::Reap(places) = answer else { return Err(halt((server, another_question()))) };
-            places
+            let ReplicaAnswer::Reap(indices) = answer else { return Err(halt((server, another_question()))) };
+            indices
         };
-        Ok(places.into_iter().filter_map(|place| usize::try_from(place).ok()).collect())
+        Ok(indices.into_iter().filter_map(|index| usize::try_from(index).ok()).collect())
     }
 }
 

@@ -174,14 +174,16 @@ impl AntiEntropy {
                     Some(end) if last.is_empty() || end < last => end,
                     _ => last,
                 };
-                let is_compared = |place: &Bytes| last.is_empty() || *place <= last;
+                let is_compared = |storage_key: &Bytes| last.is_empty() || *storage_key <= last;
                 let known: BTreeSet<EntryHash> = entries.iter().copied().collect();
                 let mut held = BTreeSet::new();
                 let mut theirs = Vec::new();
-                for (place, hash) in ours.into_iter().filter(|(place, _)| is_compared(place)) {
+                for (storage_key, hash) in
+                    ours.into_iter().filter(|(storage_key, _)| is_compared(storage_key))
+                {
                     held.insert(hash);
                     if !known.contains(&hash) {
-                        theirs.extend(key_at(&place));
+                        theirs.extend(key_at(&storage_key));
                     }
                 }
                 let numbered = (0..).zip(&entries);
@@ -210,7 +212,7 @@ mod tests {
 
     use super::*;
     use crate::replica::tests::open;
-    use crate::{Terms, place_of, start_of};
+    use crate::{Terms, start_of, storage_key_of};
 
     /// The first of three servers that own all keys.
     fn anti_entropy() -> AntiEntropy {
@@ -266,7 +268,7 @@ mod tests {
                 (vec![other], vec![key.clone()], vec![0]),
                 (vec![ours, other], vec![], vec![1]),
             ] {
-                let (until, last) = (Partition::of_key(&key), place_of(&key));
+                let (until, last) = (Partition::of_key(&key), storage_key_of(&key));
                 let compare = Compare::Keys { after: start_of(until), until, last: last.clone(), entries };
                 let answer = anti_entropy.answer(&replica, ServerIndex::new(1), compare).await;
                 assert_eq!(answer.unwrap(), RepairAnswer::Keys { theirs, yours, last });

@@ -38,8 +38,14 @@ pub mod scrub;
 pub mod registers {
     //! This server as an acceptor of registers; see [`dkvs_core::register`].
 
-    pub use crate::disk::register::{Due, Trust, VoteNote, place_of};
+    pub use crate::disk::register::{Due, Trust, VoteNote, storage_key_of};
     pub use crate::replica::registers::acceptor::Promised;
+
+    /// The storage key of the register with this name.
+    #[deprecated(note = "use `storage_key_of`")]
+    pub fn place_of(name: &[u8]) -> bytes::Bytes {
+        storage_key_of(name)
+    }
 }
 
 pub mod expiry;
@@ -64,7 +70,7 @@ pub use clock::{Clock, WallClock};
 pub use commit_times::CommitTimes;
 pub use disk::entry::{Stored, StoredRecord, decode_entry};
 pub use disk::hint::{Hint, Kept, Target, decode_kept};
-pub use disk::{key_at, partition_at, place_of, start_of};
+pub use disk::{key_at, partition_at, start_of, storage_key_of};
 pub use replica::batch_read::{HashPage, KeyPage, RECORDS_MAX};
 pub use replica::group_commit::CommitObserver;
 pub use replica::hints::Tally;
@@ -73,6 +79,12 @@ pub use replica::metadata::totals::Totals;
 pub use replica::write::{ClientWrite, Made, Merged, TOO_MANY_VERSIONS, Terms};
 pub use replica::{Replica, ReplicaConfig, ReplicaError};
 pub use siblings::SiblingLimits;
+
+/// The storage key of a record.
+#[deprecated(note = "use `storage_key_of`")]
+pub fn place_of(key: &[u8]) -> bytes::Bytes {
+    storage_key_of(key)
+}
 
 #[doc(hidden)]
 mod deprecated;

@@ -53,7 +53,7 @@ pub enum MigrationError {
 /// # Errors
 /// See [`MigrationError`]. `new` is then of no use.
 pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Result<Totals, MigrationError> {
-    let odd = EntryHash::from_bytes(random.random());
+    let salt = EntryHash::from_bytes(random.random());
     let mut copy = Copy { store: new, batch: Batch::new(), copied: 0, told: Instant::now() };
     for note in entries(&old.second, Keyspace::Meta) {
         let (name, note) = note?;
@@ -68,10 +68,10 @@ pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Re
 
     let mut totals = Totals::default();
     for pair in pairs(entries(&old.first, Keyspace::Records), entries(&old.second, Keyspace::Records)) {
-        totals.replace(Totals::default(), stage_record(&mut copy.batch, pair?, odd));
+        totals.replace(Totals::default(), stage_record(&mut copy.batch, pair?, salt));
         copy.commit_if_full().await?;
     }
-    let in_todays_place = |(place, hint)| Some((legacy::hint_place(&place)?, hint));
+    let in_todays_place = |(storage_key, hint)| Some((legacy::hint_place(&storage_key)?, hint));
     let first = entries(&old.first, Keyspace::Hints).filter_map(|hint| hint.map(in_todays_place).transpose());
     for pair in pairs(first, entries(&old.second, Keyspace::Hints)) {
         stage_hint(&mut copy.batch, pair?);
@@ -109,13 +109,13 @@ impl<T: Store> Copy<'_, T> {
 
 /// The values of one storage key in the two layouts. At least one is present.
 struct Pair {
-    place: Bytes,
+    storage_key: Bytes,
     first: Option<Bytes>,
     second: Option<Bytes>,
 }
 
 /// Adds a record and its entries in the indexes. Returns its share of the totals.
-fn stage_record(batch: &mut Batch, Pair { place, first, second }: Pair, odd: EntryHash) -> Totals {
+fn stage_record(batch: &mut Batch, Pair { storage_key, first, second }: Pair, salt: EntryHash) -> Totals {
     let lost = || Entry { is_incomplete: true, ..Entry::default() };
     let stored = match (&first, second.clone().map(Stored::read)) {
         (None, Some(Ok(stored))) => stored,
@@ -127,7 +127,7 @@ fn stage_record(batch: &mut Batch, Pair { place, first, second }: Pair, odd: Ent
                 let fits = entry.merge(&older.record).is_ok();
                 entry.is_incomplete |= older.is_incomplete || !fits;
             }
-            Stored::new(&key_at(&place).unwrap_or_default(), &entry, odd)
+            Stored::new(&key_at(&storage_key).unwrap_or_default(), &entry, salt)
         }
     };
     if stored.is_nothing() {
@@ -135,18 +135,18 @@ fn stage_record(batch: &mut Batch, Pair { place, first, second }: Pair, odd: Ent
     }
     if stored.is_incomplete() {
         // The server repairs it from the other owners.
-        batch.put(Keyspace::Meta, corruption::list_place(&place), first.or(second).unwrap_or_default());
+        batch.put(Keyspace::Meta, corruption::list_key(&storage_key), first.or(second).unwrap_or_default());
     }
     if stored.is_deleted() {
-        batch.put(Keyspace::Tombstones, place.clone(), Bytes::new());
+        batch.put(Keyspace::Tombstones, storage_key.clone(), Bytes::new());
     }
-    expiry::stage(batch, &place, &Stored::NOTHING, &stored);
-    batch.put(Keyspace::Records, place.clone(), stored.bytes().clone());
-    Totals::of(&place, &stored)
+    expiry::stage(batch, &storage_key, &Stored::NOTHING, &stored);
+    batch.put(Keyspace::Records, storage_key.clone(), stored.bytes().clone());
+    Totals::of(&storage_key, &stored)
 }
 
 /// Adds a hint. A corrupt one is dropped: anti-entropy delivers its write.
-fn stage_hint(batch: &mut Batch, Pair { place, first, second }: Pair) {
+fn stage_hint(batch: &mut Batch, Pair { storage_key, first, second }: Pair) {
     let second = second.and_then(|bytes| Hint::decode(&bytes).ok());
     let merge = |mut hint: Hint, older: Hint| {
         let mut both = hint.record.clone();
@@ -158,7 +158,7 @@ fn stage_hint(batch: &mut Batch, Pair { place, first, second }: Pair) {
         hint
     };
     if let Some(hint) = second.into_iter().chain(first.as_ref().and_then(legacy::hint)).reduce(merge) {
-        batch.put(Keyspace::Hints, place, hint.encode());
+        batch.put(Keyspace::Hints, storage_key, hint.encode());
     }
 }
 
@@ -184,7 +184,7 @@ fn pairs(
         };
         let a = first.next_if(|_| order.is_le()).and_then(Result::ok);
         let b = second.next_if(|_| order.is_ge()).and_then(Result::ok);
-        let place = a.as_ref().or(b.as_ref())?.0.clone();
-        Some(Ok(Pair { place, first: a.map(|(_, bytes)| bytes), second: b.map(|(_, bytes)| bytes) }))
+        let storage_key = a.as_ref().or(b.as_ref())?.0.clone();
+        Some(Ok(Pair { storage_key, first: a.map(|(_, bytes)| bytes), second: b.map(|(_, bytes)| bytes) }))
     })
 }

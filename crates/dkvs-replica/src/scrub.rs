@@ -85,11 +85,11 @@ impl ScrubbedPage {
             corrupt: Vec::new(),
             reclaimable: Vec::new(),
         };
-        for (place, entry) in page.entries {
-            match kind.schema().scrub(contents, &place, entry, long_ago)? {
+        for (storage_key, entry) in page.entries {
+            match kind.schema().scrub(contents, &storage_key, entry, long_ago)? {
                 Scrubbed::Nothing => {}
-                Scrubbed::Repair => scrubbed.corrupt.push(place),
-                Scrubbed::Reclaim => scrubbed.reclaimable.push(place),
+                Scrubbed::Repair => scrubbed.corrupt.push(storage_key),
+                Scrubbed::Reclaim => scrubbed.reclaimable.push(storage_key),
             }
         }
         Ok(scrubbed)
@@ -143,8 +143,8 @@ async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock:
             Ok(ScrubbedPage { last, entries, bytes, corruption, corrupt, reclaimable }) => {
                 is_logged &= last.is_none();
                 *after = last.map(Vec::from).or(after.take());
-                for place in &corrupt {
-                    replica.check_for_corruption(kind, place);
+                for storage_key in &corrupt {
+                    replica.check_for_corruption(kind, storage_key);
                 }
                 for key in reclaimable.iter().filter_map(key_at) {
                     reclaim(replica, &key).await;

@@ -33,7 +33,7 @@ impl From<StoreError> for Halt {
 
 /// Permits for exchanges. The first failure closes them: running exchanges finish, and no new one starts.
 pub(crate) struct Records {
-    pub(crate) places: Semaphore,
+    pub(crate) permits: Semaphore,
     /// A single permit that serializes transfers once the peer has reported overload.
     narrow: Semaphore,
     pub(crate) is_narrow: Cell<bool>,
@@ -42,7 +42,7 @@ pub(crate) struct Records {
 impl Records {
     pub(crate) fn new(is_narrow: bool) -> Self {
         Self {
-            places: Semaphore::new(RECORDS_AT_ONCE),
+            permits: Semaphore::new(RECORDS_AT_ONCE),
             narrow: Semaphore::new(1),
             is_narrow: Cell::new(is_narrow),
         }
@@ -50,7 +50,7 @@ impl Records {
 
     /// Takes the single permit if transfers are serialized. Fails once the round has halted.
     pub(crate) async fn one_by_one(&self) -> Result<Option<SemaphorePermit<'_>>, OwnerAnswer> {
-        if self.places.is_closed() {
+        if self.permits.is_closed() {
             return Err(OwnerAnswer::TimedOut);
         }
         if !self.is_narrow.get() {
@@ -67,7 +67,7 @@ impl Records {
         let mut first = Ok(());
         while let Some(done) = under_way.next().await {
             if let Err(halt) = done {
-                self.places.close();
+                self.permits.close();
                 self.narrow.close();
                 if matches!(first, Ok(()) | Err(Halt::Over)) {
                     first = Err(halt);
@@ -90,7 +90,7 @@ mod tests {
         let records = Records::new(false);
         let (begun, ended) = (Cell::new(0), Cell::new(0));
         let exchange = async |number| {
-            let _place = records.places.acquire().await.map_err(|_| Halt::Over)?;
+            let _permit = records.permits.acquire().await.map_err(|_| Halt::Over)?;
             begun.set(begun.get() + 1);
             yield_now().await;
             if number == 1 {

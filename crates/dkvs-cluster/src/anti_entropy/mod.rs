@@ -49,7 +49,7 @@ use dkvs_proto::message::register::{RegisterAsk, Voting};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::anti_entropy::{AntiEntropy, Pair};
-use dkvs_replica::{HashPage, key_at, place_of, start_of};
+use dkvs_replica::{HashPage, key_at, start_of, storage_key_of};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -376,7 +376,7 @@ impl Round<'_> {
         let mut after = start_of(first);
         let mut has_pushed = false;
         loop {
-            if self.records.places.is_closed() {
+            if self.records.permits.is_closed() {
                 return Err(Halt::Over);
             }
             let HashPage { hashes: ours, end } =
@@ -386,10 +386,12 @@ impl Round<'_> {
                 Compare::Keys { after: after.clone(), until, last: end.unwrap_or_default(), entries };
             let answer = self.ask(compare).await?;
             let RepairAnswer::Keys { theirs, yours, last } = answer else { return Err(unexpected(&answer)) };
-            let is_compared = |place: &Bytes| last.is_empty() || *place <= last;
-            let has = |key: &Bytes| ours.binary_search_by(|(held, _)| held.cmp(&place_of(key))).is_ok();
+            let is_compared = |storage_key: &Bytes| last.is_empty() || *storage_key <= last;
+            let has = |key: &Bytes| ours.binary_search_by(|(held, _)| held.cmp(&storage_key_of(key))).is_ok();
             let yours = yours.into_iter().filter_map(|at| ours.get(usize::try_from(at).ok()?));
-            let yours = yours.filter(|(place, _)| is_compared(place)).filter_map(|(place, _)| key_at(place));
+            let yours = yours
+                .filter(|(storage_key, _)| is_compared(storage_key))
+                .filter_map(|(storage_key, _)| key_at(storage_key));
             let (yours, theirs): (BTreeSet<Bytes>, BTreeSet<Bytes>) =
                 (yours.collect(), theirs.into_iter().collect());
             if let Some(registers) = self.registers {

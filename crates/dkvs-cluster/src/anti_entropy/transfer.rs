@@ -39,7 +39,7 @@ impl Round<'_> {
     pub(super) async fn send_all(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
         let mut rest_of_keys = &keys[..];
         while !rest_of_keys.is_empty() {
-            let place = self.records.places.acquire_many(MANY).await.map_err(|_| Halt::Over)?;
+            let permits = self.records.permits.acquire_many(MANY).await.map_err(|_| Halt::Over)?;
             let replica = &self.owners.replica;
             let batch = self.next_batch(rest_of_keys);
             let in_use: Vec<_> = batch.iter().map(|key| replica.in_use().begin(key)).collect();
@@ -47,7 +47,7 @@ impl Round<'_> {
             self.note_lengths(&entries);
             self.anti_entropy.pace.spend(cost(&entries)).await;
             let merged = self.patiently(|| self.merge_many(&entries)).await?;
-            drop((place, in_use));
+            drop((permits, in_use));
             match merged {
                 Some(()) => self.pair.moved.set(self.pair.moved.get() + entries.len() as u64),
                 // The peer permanently refuses one of them, so send them one by one.
@@ -88,7 +88,7 @@ impl Round<'_> {
         let Ok(from) = self.owners.peers.addresses.current(self.server) else { return Ok(()) };
         let mut rest_of_keys = keys;
         while !rest_of_keys.is_empty() {
-            let place = self.records.places.acquire_many(MANY).await.map_err(|_| Halt::Over)?;
+            let permits = self.records.permits.acquire_many(MANY).await.map_err(|_| Halt::Over)?;
             let asked = self.next_batch(rest_of_keys);
             let in_use: Vec<_> = asked.iter().map(|key| self.owners.replica.in_use().begin(key)).collect();
             let Some((entries, len)) = self.patiently(|| self.fetch_many(asked)).await? else {
@@ -107,7 +107,7 @@ impl Round<'_> {
                 Ok(merged) => self.owners.replica.done(merged.commit).await.map_err(ReplicaError::from),
                 Err(error) => Err(error),
             };
-            drop((place, in_use));
+            drop((permits, in_use));
             match merged {
                 Ok(()) => self.pair.moved.set(self.pair.moved.get() + moved),
                 Err(ReplicaError::Refused(Refusal::Invalid(_))) => self.exchange_each(asked).await?,
@@ -163,7 +163,7 @@ impl Round<'_> {
 
     /// Leaves both servers with the merge of their two records.
     async fn exchange(&self, key: Bytes) -> Result<(), Halt> {
-        let _place = self.records.places.acquire().await.map_err(|_| Halt::Over)?;
+        let _permit = self.records.permits.acquire().await.map_err(|_| Halt::Over)?;
         let began = Instant::now();
         let exchanged = self.exchange_now(key).await;
         rest(began).await;

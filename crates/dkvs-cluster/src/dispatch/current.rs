@@ -20,7 +20,7 @@ use crate::dispatch::Dispatcher;
 use crate::peers::far::AWAITS_VIEWS;
 
 /// How often a held request looks whether it should be refused.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(500);
 
 pub(crate) struct CurrentDispatcher {
     dispatcher: RefCell<Rc<Dispatcher>>,
@@ -52,7 +52,7 @@ impl CurrentDispatcher {
     /// it could not tell its own view to those that wait for it in turn.
     async fn until_open(&self) -> Result<(), Refusal> {
         while !self.dispatcher().owners.peers.far.are_views_overdue() {
-            if timeout(LOOK, self.opened.cancelled()).await.is_ok() {
+            if timeout(POLL, self.opened.cancelled()).await.is_ok() {
                 return Ok(());
             }
         }

@@ -24,7 +24,7 @@ use dkvs_proto::message::{Answer, Request};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{ANSWER_MAX, LOOK, Membership};
+use super::{ANSWER_MAX, Membership, POLL};
 
 /// How long to wait for a new host name to resolve.
 const LOOKUP_TRIES: u32 = 20;
@@ -37,7 +37,7 @@ impl Membership {
     pub(super) async fn replace_empty_disks(&self) {
         let peers = &self.owners.peers;
         loop {
-            sleep(LOOK).await;
+            sleep(POLL).await;
             let Some(server) = peers.others().find(|&server| peers.is_excluded(server)) else { continue };
             if self.is_first()
                 && let Err(reason) = self.try_replace(server).await

@@ -219,9 +219,9 @@ impl Membership {
     }
 
     /// Excludes this server, which is not a member of the ring `next`.
-    pub(crate) fn leave(&self, place: Seat, next: RingId) {
+    pub(crate) fn leave(&self, seat: Seat, next: RingId) {
         self.owners.peers.end(next);
-        self.exclude(match place {
+        self.exclude(match seat {
             Seat::OtherDisk if self.entries() == 0 => Exclusion::EmptyDisk,
             Seat::OtherDisk => Exclusion::OtherDisk,
             Seat::Member(_) | Seat::Outside => Exclusion::Left,

@@ -56,10 +56,10 @@ use crate::metrics::Metrics;
 use crate::owners::Owners;
 
 /// Polling interval for a change that is due.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 
 /// Polling interval during a change. It is short, because a new disk counts in no quorum until the change ends.
-const FINISH_LOOK: Duration = Duration::from_millis(250);
+const FINISH_POLL: Duration = Duration::from_millis(250);
 
 /// Minimum delay between attempts at the first view.
 const GREETING_PAUSE: Duration = Duration::from_millis(50);
@@ -132,7 +132,7 @@ impl Membership {
             let mut awaited = Vec::new();
             while peers.ring.is_changing() {
                 self.metrics.to_compare.store(self.progress().1.into(), Ordering::Relaxed);
-                sleep(FINISH_LOOK).await;
+                sleep(FINISH_POLL).await;
                 self.try_finish(&mut awaited).await;
             }
             self.metrics.to_compare.store(0, Ordering::Relaxed);
@@ -140,7 +140,7 @@ impl Membership {
                 self.try_upgrade().await;
                 // Two servers that both think they are first must not wake each other in a busy loop.
                 sleep(GREETING_PAUSE).await;
-                let _ = timeout(LOOK, self.greeted.notified()).await;
+                let _ = timeout(POLL, self.greeted.notified()).await;
             }
         };
         let hand_over = async {

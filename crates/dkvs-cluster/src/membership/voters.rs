@@ -15,7 +15,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::disks::Standings;
-use super::{ANSWER_MAX, FINISH_LOOK, Membership};
+use super::{ANSWER_MAX, FINISH_POLL, Membership};
 
 impl Membership {
     /// Whether this server has lost votes, and no change needs it. It then holds up nothing.
@@ -41,7 +41,7 @@ impl Membership {
                     );
                 }
             }
-            sleep(FINISH_LOOK).await;
+            sleep(FINISH_POLL).await;
         }
     }
 

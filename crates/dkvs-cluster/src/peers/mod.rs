@@ -150,8 +150,8 @@ impl Peers {
     /// The peers of the next ring. Failure detector state carries over.
     pub(crate) fn follow(&self, ring: Arc<Ring>, me: ServerIndex, addresses: Addresses) -> Self {
         let before = self.ring.servers();
-        let places = ring.servers().iter().map(|entry| before.position(&entry.name));
-        let detector = RefCell::new(self.detector.borrow().moved(places, self.now()));
+        let former_indices = ring.servers().iter().map(|entry| before.position(&entry.name));
+        let detector = RefCell::new(self.detector.borrow().moved(former_indices, self.now()));
         let next = Self::new(ring, me, self.endpoint.clone(), addresses, self.ping_interval, self.lease_max);
         for server in next.others().filter(|_| next.is_large()) {
             let Some(earlier) = before.position(next.name(server)) else { continue };

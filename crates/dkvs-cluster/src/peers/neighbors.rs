@@ -23,8 +23,9 @@ pub(super) fn of(ring: &Ring, server: ServerIndex) -> BTreeSet<ServerIndex> {
     let members: Vec<_> = ring.servers().indices().filter(counts).collect();
     let is_old = ring.epoch() > 0 && !ring.features().speaks(NEIGHBORS_PROTOCOL);
     let own = members.partition_point(|&member| member < server);
-    let places = (0..members.len()).filter(|&place| is_old || are_neighbors(own, place, members.len()));
-    places.map(|place| members[place]).filter(|&member| member != server).collect()
+    let positions =
+        (0..members.len()).filter(|&position| is_old || are_neighbors(own, position, members.len()));
+    positions.map(|position| members[position]).filter(|&member| member != server).collect()
 }
 
 impl Peers {

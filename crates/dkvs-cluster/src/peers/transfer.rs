@@ -19,7 +19,7 @@ use super::window::{Share, Window};
 const BYTES_PER_S_MIN: f64 = 16e3;
 
 /// How often a call that waits looks whether its server is down.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(500);
 
 /// A shorter call that is late says nothing about the speed of its path.
 const LONG_LEN: usize = 8 << 10;
@@ -77,7 +77,7 @@ impl Peers {
         let began = Instant::now();
         let mut work = pin!(work);
         let done = loop {
-            match timeout(LOOK, &mut work).await {
+            match timeout(POLL, &mut work).await {
                 Ok(done) => break done,
                 Err(_) => self.note_waiting(transfer, began),
             }
@@ -97,10 +97,10 @@ impl Peers {
         let mut answer = pin!(call(began + self.lease_max));
         loop {
             let stalls_at = self.stalls_at(transfer, began);
-            if Instant::now() >= stalls_at || began.elapsed() >= LOOK && self.is_down(to) {
+            if Instant::now() >= stalls_at || began.elapsed() >= POLL && self.is_down(to) {
                 break;
             }
-            match timeout_at(stalls_at.min(Instant::now() + LOOK), &mut answer).await {
+            match timeout_at(stalls_at.min(Instant::now() + POLL), &mut answer).await {
                 Ok(Ok(answer)) => {
                     self.work(to).transferred_at.set(Some(Instant::now()));
                     share.answered(began.elapsed(), self.distance(to));

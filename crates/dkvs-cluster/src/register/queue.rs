@@ -299,8 +299,8 @@ impl Registers {
             self.metrics.count(&outcome);
         }
         // The request may have been answered at its deadline.
-        if let Some(place) = command.request.outcomes.borrow_mut().get_mut(command.index) {
-            *place = outcome;
+        if let Some(slot) = command.request.outcomes.borrow_mut().get_mut(command.index) {
+            *slot = outcome;
         }
     }
 }

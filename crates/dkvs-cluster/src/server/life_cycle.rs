@@ -35,7 +35,7 @@ use crate::peers::Peers;
 
 /// Caps the wait of a lone server's start, whatever the ping interval is.
 const SETTLE_MAX: Duration = Duration::from_secs(3);
-const SETTLE_LOOK: Duration = Duration::from_millis(5);
+const SETTLE_POLL: Duration = Duration::from_millis(5);
 
 /// A running server, on any socket and store. [`Server`](super::Server) documents its methods. Their futures are
 /// boxed, because an `async fn` is compiled again in each crate that awaits it.
@@ -203,7 +203,7 @@ impl ServerCore {
             is_checking && dispatcher.membership.entered.is_alone() && dispatcher.registers.check().is_ok()
         };
         while waits() && self.parts.start.elapsed() < SETTLE_MAX {
-            sleep(SETTLE_LOOK).await;
+            sleep(SETTLE_POLL).await;
         }
     }
 

@@ -5,7 +5,7 @@ use dkvs::{Client, HealthState};
 use dkvs_core::register::{Ballot, name_of};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Phase, Voted};
-use dkvs_replica::registers::place_of;
+use dkvs_replica::registers::storage_key_of;
 use dkvs_storage::{Batch, Durability, Keyspace, Store};
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep};
@@ -139,7 +139,7 @@ fn a_damaged_state_is_not_absent_and_only_a_new_round_replaces_it() {
         register.set("new").await.unwrap();
         stage.kill('A');
         stage.restart('C').await;
-        spoil(stage, 'B', Keyspace::Registers, place_of(&name_of(1, &key))).await;
+        spoil(stage, 'B', Keyspace::Registers, storage_key_of(&name_of(1, &key))).await;
         assert!(matches!(stage.vote('B', &key, late).await, Voted::TooLate(_)));
         assert_eq!(value(&register).await, "?");
 
@@ -149,7 +149,7 @@ fn a_damaged_state_is_not_absent_and_only_a_new_round_replaces_it() {
 
         "ABC".chars().for_each(|server| stage.kill(server));
         for server in "AB".chars() {
-            damage(stage, server, Keyspace::Registers, place_of(&name_of(1, &key))).await;
+            damage(stage, server, Keyspace::Registers, storage_key_of(&name_of(1, &key))).await;
         }
         stage.restart('C').await;
         assert_eq!(value(&register).await, "?");

@@ -21,7 +21,7 @@ use dkvs_proto::message::register::{
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::{Answer, Request};
 use dkvs_proto::register::Accepted;
-use dkvs_replica::registers::place_of;
+use dkvs_replica::registers::storage_key_of;
 use dkvs_storage::{Contents, Durability, Keyspace};
 use tokio::time::Instant;
 
@@ -99,7 +99,7 @@ impl Stage {
 
     /// The state of a register of database 1 on a server's disk.
     pub(crate) fn held(&self, at: char, key: &Bytes) -> Option<Accepted> {
-        let stored = self.disk(at).get(Keyspace::Registers, &place_of(&name_of(1, key))).unwrap();
+        let stored = self.disk(at).get(Keyspace::Registers, &storage_key_of(&name_of(1, key))).unwrap();
         stored.map(|bytes| Accepted::read(bytes).unwrap())
     }
 

@@ -9,7 +9,7 @@ use dkvs_core::causal::record::OpId;
 use dkvs_core::register::name_of;
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_proto::message::register::{Phase, Voted};
-use dkvs_replica::registers::place_of;
+use dkvs_replica::registers::storage_key_of;
 use dkvs_storage::{Batch, Durability, Keyspace, Store};
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
@@ -299,7 +299,7 @@ fn no_tombstone_is_forgotten_before_former_owners_have_erased_their_copies() {
         let mut copy = Batch::new();
         copy.put(
             Keyspace::Registers,
-            place_of(&name_of(1, &key)),
+            storage_key_of(&name_of(1, &key)),
             stage.held('A', &key).unwrap().bytes().clone(),
         );
         stage.disk('D').commit(copy, Durability::Fsync).await.unwrap();

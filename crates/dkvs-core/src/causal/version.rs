@@ -111,7 +111,7 @@ impl VersionVector {
     /// The highest counter known of `actor`; 0 for an unknown actor.
     #[must_use]
     pub fn counter(&self, actor: Actor) -> u64 {
-        self.place_of(actor).map_or(0, |place| self.entries[place].counter)
+        self.index_of(actor).map_or(0, |index| self.entries[index].counter)
     }
 
     /// The entries, in the order of their actors.
@@ -133,10 +133,10 @@ impl VersionVector {
         if !dot.actor.is_initial() && !self.knows_a_put() {
             self.entries.clear();
         }
-        match self.place_of(dot.actor) {
-            Ok(place) => self.entries[place].counter = dot.counter.max(self.entries[place].counter),
-            Err(place) => {
-                self.entries.insert(place, dot);
+        match self.index_of(dot.actor) {
+            Ok(index) => self.entries[index].counter = dot.counter.max(self.entries[index].counter),
+            Err(index) => {
+                self.entries.insert(index, dot);
             }
         }
     }
@@ -157,7 +157,7 @@ impl VersionVector {
         self.entries.first().is_some_and(|dot| !dot.actor.is_initial())
     }
 
-    fn place_of(&self, actor: Actor) -> Result<usize, usize> {
+    fn index_of(&self, actor: Actor) -> Result<usize, usize> {
         self.entries.binary_search_by_key(&actor, |dot| dot.actor)
     }
 }

@@ -14,7 +14,7 @@ use crate::disk::entry::Stored;
 use crate::disk::hint::{Kept, decode_kept};
 use crate::disk::pages::{self, Corrupt, or_corrupt};
 use crate::disk::register::VoteNote;
-use crate::disk::{key_at, place_of};
+use crate::disk::{key_at, storage_key_of};
 use crate::kind::Kind;
 use crate::replica::corruption;
 use crate::replica::metadata::identity;
@@ -250,13 +250,14 @@ fn read_all(
             && page.corruption.is_none()
             && let Err(Corrupt(reason)) = or_corrupt(contents.scan(keyspace, after.as_deref(), PAGE))?
         {
-            let [first, last] = [after.as_ref(), page.last()].map(|place| place.map_or(0, partition_of));
+            let [first, last] =
+                [after.as_ref(), page.last()].map(|storage_key| storage_key.map_or(0, partition_of));
             met(Read::Gap { first, last, reason });
         }
         let is_end = page.last().is_none();
         let unreadable = page.gap(contents, keyspace, after.as_deref().unwrap_or_default())?;
         after = page.last().cloned().or(after);
-        page.entries.into_iter().for_each(|(place, value)| met(Read::Entry(place, value)));
+        page.entries.into_iter().for_each(|(storage_key, value)| met(Read::Entry(storage_key, value)));
         match page.corruption.zip(unreadable) {
             None if is_end => return Ok(()),
             None => {}
@@ -280,22 +281,22 @@ fn check_records(
 ) -> Result<(), StoreError> {
     let mut last_partition = None;
     read_all(contents, Keyspace::Records, |read| match read {
-        Read::Entry(place, bytes) => {
-            let partition = partition_of(&place);
+        Read::Entry(storage_key, bytes) => {
+            let partition = partition_of(&storage_key);
             if last_partition != Some(partition) {
                 last_partition = Some(partition);
                 summary.partitions += 1;
             }
-            summary.bytes += (place.len() + bytes.len()) as u64;
-            check_entry(&place, &bytes, summary, found);
+            summary.bytes += (storage_key.len() + bytes.len()) as u64;
+            check_entry(&storage_key, &bytes, summary, found);
         }
         Read::Gap { first, last, reason } => found(Finding::Unreadable { first, last, reason }),
     })
 }
 
-fn check_entry(place: &Bytes, bytes: &Bytes, summary: &mut Summary, found: &mut impl FnMut(Finding)) {
-    let partition = partition_of(place);
-    let key = key_at(place).unwrap_or_default();
+fn check_entry(storage_key: &Bytes, bytes: &Bytes, summary: &mut Summary, found: &mut impl FnMut(Finding)) {
+    let partition = partition_of(storage_key);
+    let key = key_at(storage_key).unwrap_or_default();
     let stored = match Stored::read(bytes.clone()) {
         Ok(stored) => stored,
         Err(error) => return found(Finding::Damaged { key, partition, reason: error.to_string() }),
@@ -318,12 +319,12 @@ fn check_entry(place: &Bytes, bytes: &Bytes, summary: &mut Summary, found: &mut 
 /// Checks the metadata, including the list of corrupt records.
 fn check_meta(contents: &dyn Contents, found: &mut impl FnMut(Finding)) -> Result<(), StoreError> {
     read_all(contents, Keyspace::Meta, |read| match read {
-        Read::Entry(place, _) => {
-            let Some(place) = corruption::place_on_list(&place) else { return };
-            let key = key_at(&place).unwrap_or_default();
-            if contents.get(Keyspace::Records, &place_of(&key)).is_ok_and(|entry| entry.is_none()) {
+        Read::Entry(storage_key, _) => {
+            let Some(storage_key) = corruption::listed_storage_key(&storage_key) else { return };
+            let key = key_at(&storage_key).unwrap_or_default();
+            if contents.get(Keyspace::Records, &storage_key_of(&key)).is_ok_and(|entry| entry.is_none()) {
                 let reason = "it was found corrupt, and its entry is gone".into();
-                found(Finding::Damaged { key, partition: partition_of(&place), reason });
+                found(Finding::Damaged { key, partition: partition_of(&storage_key), reason });
             }
         }
         Read::Gap { reason, .. } => found(Finding::MetaUnreadable { reason }),
@@ -342,11 +343,11 @@ fn check_registers(
         read_all(contents, keyspace, |read| match read {
             Read::Gap { reason, .. } => found(Finding::RegistersUnreadable { keyspace, reason }),
             Read::Entry(..) if keyspace == Keyspace::RegistersDue => {}
-            Read::Entry(place, bytes) => match Accepted::read(bytes).map(|accepted| accepted.head()) {
+            Read::Entry(storage_key, bytes) => match Accepted::read(bytes).map(|accepted| accepted.head()) {
                 Ok(Head { kind: Some(_), .. }) => summary.registers += 1,
                 Ok(Head { is_damaged: false, .. }) => summary.register_tombstones += 1,
                 Ok(_) | Err(_) => {
-                    found(Finding::DamagedRegister { name: key_at(&place).unwrap_or_default() });
+                    found(Finding::DamagedRegister { name: key_at(&storage_key).unwrap_or_default() });
                 }
             },
         })?;
@@ -360,23 +361,23 @@ fn check_hints(
     found: &mut impl FnMut(Finding),
 ) -> Result<(), StoreError> {
     read_all(contents, Keyspace::Hints, |read| {
-        let (place, value) = match read {
-            Read::Entry(place, value) => (place, value),
+        let (storage_key, value) = match read {
+            Read::Entry(storage_key, value) => (storage_key, value),
             Read::Gap { reason, .. } => return found(Finding::HintsUnreadable { reason }),
         };
-        match decode_kept(&place, &value) {
+        match decode_kept(&storage_key, &value) {
             Some(Kept { record: Some(_), .. }) => summary.hints += 1,
             Some(Kept { key, record: None, .. }) => {
                 let partition = Partition::of_key(&key).number();
                 found(Finding::DamagedHint { key, partition });
             }
-            None => found(Finding::NoHint { place }),
+            None => found(Finding::NoHint { place: storage_key }),
         }
     })
 }
 
-fn partition_of(place: &Bytes) -> u16 {
-    place.first_chunk().map_or(0, |number| u16::from_be_bytes(*number))
+fn partition_of(storage_key: &Bytes) -> u16 {
+    storage_key.first_chunk().map_or(0, |number| u16::from_be_bytes(*number))
 }
 
 #[cfg(test)]

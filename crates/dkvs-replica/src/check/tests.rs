@@ -12,9 +12,9 @@ use super::*;
 use crate::disk::hint::{self, Hint, Target};
 use crate::replica::metadata::identity::Identity;
 
-async fn put(store: &MemoryStore, keyspace: Keyspace, place: Bytes, bytes: Vec<u8>) {
+async fn put(store: &MemoryStore, keyspace: Keyspace, storage_key: Bytes, bytes: Vec<u8>) {
     let mut batch = Batch::new();
-    batch.put(keyspace, place, bytes);
+    batch.put(keyspace, storage_key, bytes);
     store.commit(batch, Durability::Memory).await.unwrap();
 }
 
@@ -26,7 +26,7 @@ fn entry(key: &[u8], is_incomplete: bool) -> Vec<u8> {
 fn hint_entry(key: &[u8]) -> (Bytes, Bytes) {
     let target = Target::of(&ServerName::new("127.0.0.1", 1234).unwrap());
     let hint = Hint { record: Record::initial(key, Bytes::from_static(b"v")), ..Hint::default() };
-    (hint::place_of(target, key), hint.encode())
+    (hint::storage_key_of(target, key), hint.encode())
 }
 
 fn findings(store: &MemoryStore) -> (Vec<Finding>, Summary) {
@@ -42,15 +42,15 @@ async fn everything_that_is_wrong_is_found_and_nothing_else() {
     let mut batch = Batch::new();
     Identity::new(None, Start::New, StdRng::seed_from_u64(1)).stage(&mut batch);
     store.commit(batch, Durability::Memory).await.unwrap();
-    put(&store, Keyspace::Records, place_of(b"whole"), entry(b"whole", false)).await;
+    put(&store, Keyspace::Records, storage_key_of(b"whole"), entry(b"whole", false)).await;
     let (none, summary) = findings(&store);
     assert_eq!((none, summary.records, summary.keys, summary.partitions), (vec![], 1, 1, 1));
 
     let mut corrupt = entry(b"damaged", false);
     corrupt[20] ^= 1;
-    put(&store, Keyspace::Records, place_of(b"damaged"), corrupt).await;
-    put(&store, Keyspace::Records, place_of(b"incomplete"), entry(b"incomplete", true)).await;
-    let mut elsewhere = place_of(b"misplaced").to_vec();
+    put(&store, Keyspace::Records, storage_key_of(b"damaged"), corrupt).await;
+    put(&store, Keyspace::Records, storage_key_of(b"incomplete"), entry(b"incomplete", true)).await;
+    let mut elsewhere = storage_key_of(b"misplaced").to_vec();
     elsewhere[0] ^= 1;
     put(&store, Keyspace::Records, elsewhere.into(), entry(b"misplaced", false)).await;
     let (found, summary) = findings(&store);
@@ -82,8 +82,8 @@ async fn hints_are_counted_and_those_that_cannot_be_read_are_found() {
 async fn an_unreadable_identity_and_a_lost_entry_are_found() {
     let store = MemoryStore::new();
     put(&store, Keyspace::Meta, Bytes::from_static(b"identity"), vec![2; 17]).await;
-    let place = [b"damaged/", &place_of(b"lost")[..]].concat();
-    put(&store, Keyspace::Meta, place.into(), Vec::new()).await;
+    let storage_key = [b"damaged/", &storage_key_of(b"lost")[..]].concat();
+    put(&store, Keyspace::Meta, storage_key.into(), Vec::new()).await;
     let (found, _) = findings(&store);
     assert_eq!(found.len(), 2, "{found:?}");
     assert_eq!(found[0], Finding::NoIdentity);
@@ -102,8 +102,8 @@ async fn damaged_store(
     let config = DiskConfig { log_bytes_max: 100, ..DiskConfig::default() };
     let store = DiskStore::open(dir, &config).unwrap();
     let mut batch = Batch::new();
-    for (place, value) in entries {
-        batch.put(corrupt, place.clone(), value.clone());
+    for (storage_key, value) in entries {
+        batch.put(corrupt, storage_key.clone(), value.clone());
     }
     store.commit(batch, Durability::Memory).await.unwrap();
     store.commit(Batch::new(), Durability::Memory).await.unwrap();
@@ -128,12 +128,13 @@ async fn of_records_only_those_in_a_damaged_block_are_not_looked_at() {
         if key == "key 7" || key == "key 9" {
             bytes[20] ^= 1;
         }
-        (place_of(key.as_bytes()), bytes)
+        (storage_key_of(key.as_bytes()), bytes)
     };
     let store =
         damaged_store(dir.path(), Keyspace::Records, &keys.iter().map(entry).collect::<Vec<_>>(), true).await;
     let contents = store.contents().unwrap();
-    let can_be_read = |key: &&String| contents.get(Keyspace::Records, &place_of(key.as_bytes())).is_ok();
+    let can_be_read =
+        |key: &&String| contents.get(Keyspace::Records, &storage_key_of(key.as_bytes())).is_ok();
     let readable = keys.iter().filter(can_be_read).count() as u64;
     assert!((300..400).contains(&readable), "{readable} keys are beside the corrupt block");
     assert!(keys[7..10].iter().all(|key| can_be_read(&key)), "two of them have corruption of their own");
@@ -160,11 +161,11 @@ async fn of_records_only_those_in_a_damaged_block_are_not_looked_at() {
 async fn each_record_of_a_damaged_block_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let keys: Vec<Bytes> = (0..400).map(|i| format!("key {i}").into()).collect();
-    let entries: Vec<_> = keys.iter().map(|key| (place_of(key), entry(key, false))).collect();
+    let entries: Vec<_> = keys.iter().map(|key| (storage_key_of(key), entry(key, false))).collect();
     let store = damaged_store(dir.path(), Keyspace::Records, &entries, false).await;
     let contents = store.contents().unwrap();
     let mut lost = keys;
-    lost.retain(|key| contents.get(Keyspace::Records, &place_of(key)).is_err());
+    lost.retain(|key| contents.get(Keyspace::Records, &storage_key_of(key)).is_err());
     let is_lost = |finding| assert!(matches!(finding, Finding::Damaged { key, .. } if lost.contains(&key)));
     let summary = check(&contents, is_lost).unwrap();
     assert!(!lost.is_empty() && summary.findings == lost.len() as u64, "{summary:?}");
@@ -198,8 +199,8 @@ async fn a_damaged_block_is_found_in_every_keyspace() {
     let cases = Keyspace::ALL.map(|keyspace| (keyspace, true)).into_iter();
     for (keyspace, loses_keys) in cases.chain(without_checksums.map(|keyspace| (keyspace, false))) {
         let dir = tempfile::tempdir().unwrap();
-        let place = |i| place_of(format!("key {i}").as_bytes());
-        let entries: Vec<_> = (0..400).map(|i| (place(i), vec![b'v'; 100])).collect();
+        let storage_key = |i| storage_key_of(format!("key {i}").as_bytes());
+        let entries: Vec<_> = (0..400).map(|i| (storage_key(i), vec![b'v'; 100])).collect();
         let store = damaged_store(dir.path(), keyspace, &entries, loses_keys).await;
         let mut findings = Vec::new();
         check(&store.contents().unwrap(), |finding| findings.push(finding)).unwrap();

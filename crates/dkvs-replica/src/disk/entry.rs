@@ -46,14 +46,14 @@ impl Stored {
     /// The entry of a key that this server has never heard of.
     pub const NOTHING: Self = Self(Bytes::new());
 
-    /// Encodes an entry. `odd` salts the digest of an incomplete one.
-    pub(crate) fn new(key: &[u8], entry: &Entry, odd: EntryHash) -> Self {
+    /// Encodes an entry. `salt` salts the digest of an incomplete one.
+    pub(crate) fn new(key: &[u8], entry: &Entry, salt: EntryHash) -> Self {
         if entry.is_nothing() {
             return Self::NOTHING;
         }
         let Entry { record, own, is_incomplete, copies } = entry;
         let fingerprint = match is_incomplete {
-            true => EntryHash::of(&[odd.as_bytes(), key].concat(), record),
+            true => EntryHash::of(&[salt.as_bytes(), key].concat(), record),
             false => EntryHash::of(key, record),
         };
         let flags = [
@@ -81,9 +81,9 @@ impl Stored {
 
     /// Stands in the cache for an entry that cannot be read. It is incomplete and empty. `was_live` says whether the
     /// totals count the entry as a key with a value.
-    pub(crate) fn placeholder(key: &[u8], was_live: bool, odd: EntryHash) -> Self {
+    pub(crate) fn placeholder(key: &[u8], was_live: bool, salt: EntryHash) -> Self {
         let incomplete = Entry { is_incomplete: true, ..Entry::default() };
-        let mut bytes = Self::new(key, &incomplete, odd).0.to_vec();
+        let mut bytes = Self::new(key, &incomplete, salt).0.to_vec();
         bytes[1] |= IS_PLACEHOLDER | if was_live { IS_LIVE } else { 0 };
         Self(bytes.into())
     }
@@ -229,9 +229,9 @@ pub struct StoredRecord {
 
 /// Decodes an entry of the records keyspace; `None` if it is corrupt.
 #[must_use]
-pub fn decode_entry(place: &Bytes, value: &Bytes) -> Option<StoredRecord> {
+pub fn decode_entry(storage_key: &Bytes, value: &Bytes) -> Option<StoredRecord> {
     let Entry { record, own, .. } = decode(value).ok()?;
-    Some(StoredRecord { key: super::key_at(place)?, record, own })
+    Some(StoredRecord { key: super::key_at(storage_key)?, record, own })
 }
 
 #[cfg(test)]
@@ -239,9 +239,9 @@ mod tests {
     use dkvs_core::ring::position::Partition;
 
     use super::*;
-    use crate::disk::{key_at, place_of};
+    use crate::disk::{key_at, storage_key_of};
 
-    const ODD: EntryHash = EntryHash::from_bytes([7; 16]);
+    const SALT: EntryHash = EntryHash::from_bytes([7; 16]);
 
     fn entry() -> Entry {
         let record = Record::initial(b"k", Bytes::from_static(b"value"));
@@ -254,7 +254,7 @@ mod tests {
         let without_own = Entry { own: None, ..entry() };
         let incomplete = Entry { is_incomplete: true, ..entry() };
         for entry in [entry(), without_own, incomplete, Entry { copies: 0, ..entry() }] {
-            let stored = Stored::new(b"k", &entry, ODD);
+            let stored = Stored::new(b"k", &entry, SALT);
             assert_eq!(Stored::read(stored.bytes().clone()), Ok(stored.clone()));
             assert_eq!(stored.entry(), entry);
             assert_eq!(record::decode(&stored.record_bytes()), Ok(entry.record.clone()));
@@ -262,7 +262,7 @@ mod tests {
             let is_same = stored.fingerprint() == EntryHash::of(b"k", &entry.record);
             assert_eq!(is_same, !entry.is_incomplete, "nobody can have what was lost");
         }
-        let nothing = Stored::new(b"k", &Entry::default(), ODD);
+        let nothing = Stored::new(b"k", &Entry::default(), SALT);
         assert_eq!((nothing.entry(), nothing.fingerprint()), (Entry::default(), EntryHash::ZERO));
     }
 
@@ -274,7 +274,7 @@ mod tests {
                 (dkvs_core::causal::record::Body::Value(value.into()), Some(77));
             Entry { record: Record::from_parts(entry().record.vv().clone(), [sibling]).unwrap(), ..entry() }
         };
-        let whole = Stored::new(b"k", &with(vec![1; 5_000]), ODD);
+        let whole = Stored::new(b"k", &with(vec![1; 5_000]), SALT);
         let short = Stored::read(outline(&whole.bytes()[..dkvs_storage::HEAD_LEN]).unwrap()).unwrap();
         assert_eq!((short.entry(), short.fingerprint()), (with(Vec::new()), whole.fingerprint()));
         assert_eq!(short.next_expiry(), Some(77));
@@ -283,7 +283,7 @@ mod tests {
         let mut siblings = with(vec![1; 5_000]);
         siblings.record.merge(&Record::initial(b"k", Bytes::from_static(b"other")));
         assert_eq!(
-            outline(Stored::new(b"k", &siblings, ODD).bytes()),
+            outline(Stored::new(b"k", &siblings, SALT).bytes()),
             None,
             "the second one is out of reach"
         );
@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_and_every_truncation_is_noticed() {
-        let bytes = Stored::new(b"k", &entry(), ODD).bytes().clone();
+        let bytes = Stored::new(b"k", &entry(), SALT).bytes().clone();
         for bit in 0..bytes.len() * 8 {
             let mut corrupt = bytes.to_vec();
             corrupt[bit / 8] ^= 1 << (bit % 8);
@@ -303,15 +303,15 @@ mod tests {
     }
 
     #[test]
-    fn a_place_begins_with_its_partition() {
-        let place = place_of(b"abc");
-        assert_eq!(key_at(&place).as_deref(), Some(&b"abc"[..]));
-        assert_eq!(place[..2], Partition::of_key(b"abc").number().to_be_bytes());
+    fn a_storage_key_begins_with_its_partition() {
+        let storage_key = storage_key_of(b"abc");
+        assert_eq!(key_at(&storage_key).as_deref(), Some(&b"abc"[..]));
+        assert_eq!(storage_key[..2], Partition::of_key(b"abc").number().to_be_bytes());
         assert_eq!(key_at(&Bytes::from_static(b"ab")), None);
-        let stored = Stored::new(b"abc", &entry(), ODD);
+        let stored = Stored::new(b"abc", &entry(), SALT);
         let Entry { record, own, .. } = entry();
         let key = Bytes::from_static(b"abc");
-        assert_eq!(decode_entry(&place, stored.bytes()), Some(StoredRecord { key, record, own }));
-        assert_eq!(decode_entry(&place, &stored.bytes().slice(1..)), None);
+        assert_eq!(decode_entry(&storage_key, stored.bytes()), Some(StoredRecord { key, record, own }));
+        assert_eq!(decode_entry(&storage_key, &stored.bytes().slice(1..)), None);
     }
 }

@@ -40,17 +40,22 @@ pub(crate) fn start_of(time: WallMs) -> Bytes {
 }
 
 /// Updates the index when `after` replaces `before`. Returns the next expiry of `after`.
-pub(crate) fn stage(batch: &mut Batch, place: &[u8], before: &Stored, after: &Stored) -> Option<WallMs> {
+pub(crate) fn stage(
+    batch: &mut Batch,
+    storage_key: &[u8],
+    before: &Stored,
+    after: &Stored,
+) -> Option<WallMs> {
     let was = before.next_expiry();
     let is = after.next_expiry();
     if let Some(was) = was.filter(|&was| Some(was) != is) {
-        batch.delete(Keyspace::Expiries, indexed(was, place));
+        batch.delete(Keyspace::Expiries, indexed(was, storage_key));
     }
     let len = u32::try_from(after.len()).unwrap_or(u32::MAX);
-    batch.put(Keyspace::Expiries, indexed(is?, place), len.to_be_bytes().to_vec());
+    batch.put(Keyspace::Expiries, indexed(is?, storage_key), len.to_be_bytes().to_vec());
     is
 }
 
-fn indexed(time: WallMs, place: &[u8]) -> Bytes {
-    [&time.to_be_bytes(), place].concat().into()
+fn indexed(time: WallMs, storage_key: &[u8]) -> Bytes {
+    [&time.to_be_bytes(), storage_key].concat().into()
 }

@@ -58,15 +58,15 @@ pub struct Hint {
     pub durability: Durability,
 }
 
-pub(crate) fn place_of(target: Target, key: &[u8]) -> Bytes {
+pub(crate) fn storage_key_of(target: Target, key: &[u8]) -> Bytes {
     [&target.0[..], &Partition::of_key(key).number().to_be_bytes(), key].concat().into()
 }
 
 /// Splits a hint's storage key into target and key; `None` if it is malformed.
-pub(crate) fn read_place(place: &Bytes) -> Option<(Target, Bytes)> {
-    let (target, _) = place.split_first_chunk::<TARGET_LEN>()?;
+pub(crate) fn split_storage_key(storage_key: &Bytes) -> Option<(Target, Bytes)> {
+    let (target, _) = storage_key.split_first_chunk::<TARGET_LEN>()?;
     let key_start = TARGET_LEN + PARTITION_LEN;
-    (place.len() > key_start).then(|| (Target(*target), place.slice(key_start..)))
+    (storage_key.len() > key_start).then(|| (Target(*target), storage_key.slice(key_start..)))
 }
 
 impl Hint {
@@ -126,8 +126,8 @@ pub struct Kept {
 
 /// Decodes an entry of the hints keyspace; `None` if its storage key is malformed.
 #[must_use]
-pub fn decode_kept(place: &Bytes, value: &Bytes) -> Option<Kept> {
-    let (target, key) = read_place(place)?;
+pub fn decode_kept(storage_key: &Bytes, value: &Bytes) -> Option<Kept> {
+    let (target, key) = split_storage_key(storage_key)?;
     let hint = Hint::decode(value).ok();
     let own = hint.as_ref().and_then(|hint| hint.own);
     Some(Kept { target, key, record: hint.map(|hint| hint.record), own })
@@ -163,8 +163,8 @@ mod tests {
     #[test]
     fn a_place_tells_target_and_key() {
         let target = Target::of(&ServerName::new("127.0.0.1", 1234).unwrap());
-        let place = place_of(target, b"k");
-        assert_eq!(read_place(&place), Some((target, Bytes::from_static(b"k"))));
-        assert!(place.starts_with(&target.start()) && read_place(&target.start()).is_none());
+        let storage_key = storage_key_of(target, b"k");
+        assert_eq!(split_storage_key(&storage_key), Some((target, Bytes::from_static(b"k"))));
+        assert!(storage_key.starts_with(&target.start()) && split_storage_key(&target.start()).is_none());
     }
 }

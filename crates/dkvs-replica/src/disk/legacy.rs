@@ -30,8 +30,8 @@ pub(crate) fn entry(bytes: &Bytes) -> Option<Entry> {
 }
 
 /// The current storage key of a hint; `None` for a marker.
-pub(crate) fn hint_place(place: &Bytes) -> Option<Bytes> {
-    place.starts_with(&[HINT]).then(|| place.slice(1..))
+pub(crate) fn hint_place(storage_key: &Bytes) -> Option<Bytes> {
+    storage_key.starts_with(&[HINT]).then(|| storage_key.slice(1..))
 }
 
 /// `None` if it is corrupt.

@@ -31,18 +31,18 @@ use dkvs_core::ring::position::Partition;
 pub(crate) const PARTITION_LEN: usize = 2;
 
 /// The storage key of a record: its partition, then its key.
-pub fn place_of(key: &[u8]) -> Bytes {
+pub fn storage_key_of(key: &[u8]) -> Bytes {
     [&Partition::of_key(key).number().to_be_bytes()[..], key].concat().into()
 }
 
 /// The key within a storage key; `None` if that is too short.
-pub fn key_at(place: &Bytes) -> Option<Bytes> {
-    (place.len() > PARTITION_LEN).then(|| place.slice(PARTITION_LEN..))
+pub fn key_at(storage_key: &Bytes) -> Option<Bytes> {
+    (storage_key.len() > PARTITION_LEN).then(|| storage_key.slice(PARTITION_LEN..))
 }
 
 /// The partition of a storage key.
-pub fn partition_at(place: &[u8]) -> Partition {
-    Partition::new(place.first_chunk().map_or(0, |number| u16::from_be_bytes(*number)))
+pub fn partition_at(storage_key: &[u8]) -> Partition {
+    Partition::new(storage_key.first_chunk().map_or(0, |number| u16::from_be_bytes(*number)))
 }
 
 /// The scan position before a partition's first record.

@@ -42,7 +42,7 @@ pub(crate) struct Page<V = Bytes> {
 impl<V> Page<V> {
     /// The last storage key.
     pub(crate) fn last(&self) -> Option<&Bytes> {
-        self.entries.last().map(|(place, _)| place)
+        self.entries.last().map(|(storage_key, _)| storage_key)
     }
 
     /// The [`gap`] at which this page ends, if it does. It was read from `after`.
@@ -59,7 +59,7 @@ impl<V> Page<V> {
 
 impl Page {
     pub(crate) fn byte_len(&self) -> usize {
-        self.entries.iter().map(|(place, bytes)| place.len() + bytes.len()).sum()
+        self.entries.iter().map(|(storage_key, bytes)| storage_key.len() + bytes.len()).sum()
     }
 }
 
@@ -89,16 +89,16 @@ pub(crate) fn shortened(
     let Page { entries: heads, corruption } = heads(contents, keyspace, after, limit)?;
     let mut entries = Vec::with_capacity(heads.len());
     let mut len = 0;
-    for (place, head) in heads {
+    for (storage_key, head) in heads {
         if len > 0 && len >= limit.bytes_max {
             return Ok(Page { entries, corruption: None });
         }
         let bytes = match head.is_whole().then(|| head.bytes.clone()).or_else(|| shorten(&head.bytes)) {
             Some(bytes) => bytes,
-            None => or_corrupt(contents.get(keyspace, &place))?.ok().flatten().unwrap_or(head.bytes),
+            None => or_corrupt(contents.get(keyspace, &storage_key))?.ok().flatten().unwrap_or(head.bytes),
         };
-        len += place.len() + bytes.len();
-        entries.push((place, bytes));
+        len += storage_key.len() + bytes.len();
+        entries.push((storage_key, bytes));
     }
     Ok(Page { entries, corruption })
 }
@@ -116,7 +116,7 @@ pub(crate) fn heads(
     let one = ScanLimit { entries_max: 1, ..limit };
     let mut page = Page { entries: Vec::new(), corruption: None };
     while page.entries.len() < limit.entries_max {
-        let after = page.last().map(|place| &place[..]).or(after);
+        let after = page.last().map(|storage_key| &storage_key[..]).or(after);
         match or_corrupt(contents.scan_heads(keyspace, after, one))? {
             Ok(next) if next.is_empty() => break,
             Ok(next) => page.entries.extend(next),
@@ -148,8 +148,8 @@ fn gap(contents: &dyn Contents, keyspace: Keyspace, after: &[u8]) -> Result<Rang
 }
 
 /// The start of the next partition; `None` after the last.
-pub(crate) fn beyond(place: Option<&[u8]>) -> Option<Bytes> {
-    let next = partition_at(place.unwrap_or_default()).number().checked_add(1)?;
+pub(crate) fn beyond(storage_key: Option<&[u8]>) -> Option<Bytes> {
+    let next = partition_at(storage_key.unwrap_or_default()).number().checked_add(1)?;
     Some(start_of(Partition::new(next)))
 }
 

@@ -26,17 +26,17 @@ const NOTE: &[u8] = b"acceptor";
 pub(crate) const DUE_LEN: usize = 1 + size_of::<WallMs>();
 
 /// The storage key of the register with this name.
-pub fn place_of(name: &[u8]) -> Bytes {
+pub fn storage_key_of(name: &[u8]) -> Bytes {
     [&partition_of(name).number().to_be_bytes()[..], name].concat().into()
 }
 
 /// The digest of a state, for the Merkle tree. A ballot names one state, and clients cannot choose it.
-pub(crate) fn digest(place: &[u8], head: Option<Head>) -> EntryHash {
+pub(crate) fn digest(storage_key: &[u8], head: Option<Head>) -> EntryHash {
     let Some(Head { ballot: Ballot { round: Round { number, random }, step }, .. }) = head else {
         return EntryHash::ZERO;
     };
     let ballot = [number, random, step].map(u64::to_be_bytes);
-    EntryHash::from_bytes(xxh3_128_with_seed(ballot.as_flattened(), xxh3_64(place)).to_be_bytes())
+    EntryHash::from_bytes(xxh3_128_with_seed(ballot.as_flattened(), xxh3_64(storage_key)).to_be_bytes())
 }
 
 /// Why a register needs a proposal although no client asks.
@@ -59,15 +59,15 @@ impl Due {
         }
     }
 
-    /// The key in the index. With an empty `place` it is the scan position before all entries of this time.
-    pub(crate) fn indexed(self, time: WallMs, place: &[u8]) -> Bytes {
-        [&[self as u8][..], &time.to_be_bytes(), place].concat().into()
+    /// The key in the index. With an empty `storage_key` it is the scan position before all entries of this time.
+    pub(crate) fn indexed(self, time: WallMs, storage_key: &[u8]) -> Bytes {
+        [&[self as u8][..], &time.to_be_bytes(), storage_key].concat().into()
     }
 }
 
 /// A state's key in the index, if it has one.
-pub(crate) fn indexed(place: &[u8], head: Option<Head>) -> Option<Bytes> {
-    head.and_then(Due::of).map(|(due, time)| due.indexed(time, place))
+pub(crate) fn indexed(storage_key: &[u8], head: Option<Head>) -> Option<Bytes> {
+    head.and_then(Due::of).map(|(due, time)| due.indexed(time, storage_key))
 }
 
 /// What a server knows about the votes on its own disk.

@@ -8,7 +8,7 @@ use dkvs_storage::{Contents, Keyspace, StoreError};
 use super::{Digest, ListedAs, ListingTimes, Schema, Scrubbed};
 use crate::disk::entry::{self, Stored};
 use crate::disk::pages::{Corrupt, or_corrupt};
-use crate::disk::place_of;
+use crate::disk::storage_key_of;
 
 pub(super) struct QuorumKeySchema;
 
@@ -26,7 +26,7 @@ impl Schema for QuorumKeySchema {
     }
 
     fn storage_key(&self, key: &[u8]) -> Bytes {
-        place_of(key)
+        storage_key_of(key)
     }
 
     fn verify(&self, entry: &Bytes) -> Result<(), Corrupt> {

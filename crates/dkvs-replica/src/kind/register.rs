@@ -26,7 +26,7 @@ impl Schema for RegisterSchema {
     }
 
     fn storage_key(&self, name: &[u8]) -> Bytes {
-        register::place_of(name)
+        register::storage_key_of(name)
     }
 
     fn verify(&self, entry: &Bytes) -> Result<(), Corrupt> {

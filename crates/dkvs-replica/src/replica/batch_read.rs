@@ -10,7 +10,7 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::{Replica, ReplicaError};
-use crate::disk::hint::{Hint, Target, place_of, read_place};
+use crate::disk::hint::{Hint, Target, split_storage_key, storage_key_of};
 use crate::disk::{key_at, pages, partition_at, start_of};
 use crate::kind::Kind;
 use crate::throttle::PIECE_LEN;
@@ -70,9 +70,11 @@ impl<T: Store> Replica<T> {
             .last()
             .cloned()
             .or_else(|| page.corruption.as_ref().and_then(|_| pages::beyond(Some(&after))));
-        let wanted = page.entries.iter().filter(|(place, _)| partitions.contains(partition_at(place)));
+        let wanted =
+            page.entries.iter().filter(|(storage_key, _)| partitions.contains(partition_at(storage_key)));
         let copies = |outline| kind.schema().copies(outline);
-        let keys = wanted.filter_map(|(place, bytes)| Some((key_at(place)?, copies(bytes)))).collect();
+        let keys =
+            wanted.filter_map(|(storage_key, bytes)| Some((key_at(storage_key)?, copies(bytes)))).collect();
         Ok(KeyPage { keys, end })
     }
 
@@ -94,11 +96,11 @@ impl<T: Store> Replica<T> {
         target: Target,
         key: Option<&Bytes>,
     ) -> Result<Vec<(Bytes, Option<Hint>)>, StoreError> {
-        let after = key.map_or_else(|| target.start(), |key| place_of(target, key));
+        let after = key.map_or_else(|| target.start(), |key| storage_key_of(target, key));
         let page =
             self.read(move |contents| pages::page(contents, Keyspace::Hints, Some(&after), HINTS)).await?;
-        let hints = page.entries.into_iter().map_while(|(place, value)| {
-            let (of, key) = read_place(&place)?;
+        let hints = page.entries.into_iter().map_while(|(storage_key, value)| {
+            let (of, key) = split_storage_key(&storage_key)?;
             (of == target).then(|| (key, Hint::decode(&value).ok()))
         });
         Ok(hints.collect())
@@ -148,7 +150,7 @@ fn read_hashes(
     after: &Bytes,
     until: Partition,
 ) -> Result<HashPage, StoreError> {
-    let is_wanted = |place: &Bytes| partition_at(place) <= until;
+    let is_wanted = |storage_key: &Bytes| partition_at(storage_key) <= until;
     let mut read = HashPage { hashes: Vec::new(), end: Some(after.clone()) };
     let mut len = 0;
     while read.hashes.len() < HASHES_MAX
@@ -161,10 +163,10 @@ fn read_hashes(
             Some(_) => pages::beyond(Some(page.last().unwrap_or(after))),
             None => page.last().cloned(),
         };
-        let wanted = page.entries.into_iter().filter(|(place, _)| is_wanted(place));
-        read.hashes.extend(wanted.filter_map(|(place, bytes)| {
-            let digest = kind.schema().digest(&place, &bytes)?;
-            (!digest.is_incomplete).then_some((place, digest.hash))
+        let wanted = page.entries.into_iter().filter(|(storage_key, _)| is_wanted(storage_key));
+        read.hashes.extend(wanted.filter_map(|(storage_key, bytes)| {
+            let digest = kind.schema().digest(&storage_key, &bytes)?;
+            (!digest.is_incomplete).then_some((storage_key, digest.hash))
         }));
         read.end = end.filter(is_wanted);
     }

@@ -29,7 +29,7 @@ use super::write::refusal;
 use super::{Replica, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::pages::{Corrupt, or_corrupt};
-use crate::disk::{key_at, partition_at, place_of};
+use crate::disk::{key_at, partition_at, storage_key_of};
 use crate::kind::Kind;
 
 const PREFIX: &[u8] = b"damaged/";
@@ -70,12 +70,12 @@ impl CorruptRecord {
     /// count of pending repairs would be wrong.
     pub(crate) fn find(
         contents: &dyn Contents,
-        place: &Bytes,
+        storage_key: &Bytes,
         reason: Corrupt,
         len: Option<usize>,
     ) -> Result<Self, StoreError> {
-        let was_deleted = matches!(or_corrupt(contents.get(Keyspace::Tombstones, place))?, Ok(Some(_)));
-        let listed = match or_corrupt(contents.get(Keyspace::Meta, &list_place(place)))? {
+        let was_deleted = matches!(or_corrupt(contents.get(Keyspace::Tombstones, storage_key))?, Ok(Some(_)));
+        let listed = match or_corrupt(contents.get(Keyspace::Meta, &list_key(storage_key)))? {
             Ok(None) => Listed::No,
             Ok(Some(value)) if value.is_empty() => Listed::InPlace,
             Ok(Some(_)) => Listed::Replaced,
@@ -120,9 +120,9 @@ impl RepairList {
         let mut waiting = 0;
         let mut after = None;
         loop {
-            let places = page(contents, after.as_ref())?;
-            let Some(last) = places.last() else { return Ok(waiting) };
-            waiting += places.len() as u64;
+            let storage_keys = page(contents, after.as_ref())?;
+            let Some(last) = storage_keys.last() else { return Ok(waiting) };
+            waiting += storage_keys.len() as u64;
             after = Some(last.clone());
         }
     }
@@ -138,22 +138,22 @@ impl RepairList {
     }
 
     /// Notes that a write replaces a corrupt entry. Returns the length of that, if it is known.
-    pub(crate) fn replaced(&mut self, place: &Bytes) -> Option<usize> {
-        self.next.fresh.insert(place.clone());
-        self.staged.put(Keyspace::Meta, list_place(place), REPLACED);
-        self.lens.remove(place)
+    pub(crate) fn replaced(&mut self, storage_key: &Bytes) -> Option<usize> {
+        self.next.fresh.insert(storage_key.clone());
+        self.staged.put(Keyspace::Meta, list_key(storage_key), REPLACED);
+        self.lens.remove(storage_key)
     }
 
     /// Whether the corruption is so recent that peers' replies may lack the lost write.
-    pub(crate) fn is_fresh(&self, place: &Bytes) -> bool {
-        self.next.fresh.contains(place) || self.under_way.fresh.contains(place)
+    pub(crate) fn is_fresh(&self, storage_key: &Bytes) -> bool {
+        self.next.fresh.contains(storage_key) || self.under_way.fresh.contains(storage_key)
     }
 
     /// Takes a repaired record off the list.
-    fn repaired(&mut self, place: &Bytes) {
+    fn repaired(&mut self, storage_key: &Bytes) {
         self.waiting = self.waiting.saturating_sub(1);
-        self.lens.remove(place);
-        self.staged.delete(Keyspace::Meta, list_place(place));
+        self.lens.remove(storage_key);
+        self.staged.delete(Keyspace::Meta, list_key(storage_key));
     }
 
     pub(crate) fn has_staged(&self) -> bool {
@@ -179,13 +179,13 @@ impl ReplicaState {
         if !stored.is_placeholder() {
             return;
         }
-        let place = place_of(key);
-        if let Some(len) = self.corruption.replaced(&place) {
+        let storage_key = storage_key_of(key);
+        if let Some(len) = self.corruption.replaced(&storage_key) {
             // The commit takes the placeholder out of the totals, so that must stand in for the entry first.
-            let corrupt = Totals::of_one(stored.is_live(), place.len() + len);
-            self.totals.replace(corrupt, Totals::of(&place, &stored));
+            let corrupt = Totals::of_one(stored.is_live(), storage_key.len() + len);
+            self.totals.replace(corrupt, Totals::of(&storage_key, &stored));
             // These overwrite the others when the commit in flight is done.
-            self.under_way.totals.replace(corrupt, Totals::of(&place, &stored));
+            self.under_way.totals.replace(corrupt, Totals::of(&storage_key, &stored));
         }
     }
 }
@@ -198,34 +198,34 @@ impl<T: Store> Replica<T> {
         CorruptRecord { reason, len, was_deleted, listed }: CorruptRecord,
     ) {
         let state = &mut *self.state.borrow_mut();
-        state.records.insert(key, Stored::placeholder(key, !was_deleted, self.odd).bytes().clone());
-        let place = place_of(key);
+        state.records.insert(key, Stored::placeholder(key, !was_deleted, self.salt).bytes().clone());
+        let storage_key = storage_key_of(key);
         if let Some(len) = len.filter(|_| state.corruption.lens.len() < LENS_MAX) {
-            state.corruption.lens.insert(place.clone(), len);
+            state.corruption.lens.insert(storage_key.clone(), len);
         }
         if listed == Listed::InPlace {
             return;
         }
         tracing::error!(
-            partition = partition_at(&place).number(),
+            partition = partition_at(&storage_key).number(),
             key = format_args!("{:?}", String::from_utf8_lossy(key)),
             reason = reason.0,
             "a stored record is corrupt: clients do not see it, and the other owners' copies will repair it"
         );
         state.records.hold(key);
-        state.tree.committed([LeafChange { place: place.clone(), change: None }]);
+        state.tree.committed([LeafChange { storage_key: storage_key.clone(), change: None }]);
         let list = &mut state.corruption;
         list.count_finding(CacheKey::new(Keyspace::Records, key));
         list.again += u64::from(listed != Listed::No);
         list.waiting += u64::from(listed != Listed::Replaced);
-        list.staged.put(Keyspace::Meta, list_place(&place), Bytes::new());
-        list.next.fresh.insert(place);
+        list.staged.put(Keyspace::Meta, list_key(&storage_key), Bytes::new());
+        list.next.fresh.insert(storage_key);
         self.changed();
     }
 
     /// Handles suspected corruption: rewrites the entry if it is cached, or else loads it, which lists it for repair.
-    pub(super) fn rewrite_record(self: &Rc<Self>, place: &Bytes) {
-        let Some(key) = key_at(place) else { return };
+    pub(super) fn rewrite_record(self: &Rc<Self>, storage_key: &Bytes) {
+        let Some(key) = key_at(storage_key) else { return };
         if self.is_at_hand(&key) {
             return self.write_again(&key);
         }
@@ -242,7 +242,7 @@ impl<T: Store> Replica<T> {
         let state = &mut *self.state.borrow_mut();
         let stored = Stored::trusted(state.records.newest(key));
         if !stored.is_placeholder() {
-            state.corruption.next.fresh.insert(place_of(key));
+            state.corruption.next.fresh.insert(storage_key_of(key));
             self.stage(state, key, &mut stored.entry());
         }
     }
@@ -256,7 +256,7 @@ impl<T: Store> Replica<T> {
         }
         self.admit(&Lease::unlimited(), Cause::Background)?;
         self.write_again(key);
-        self.state.borrow_mut().corruption.repaired(&place_of(key));
+        self.state.borrow_mut().corruption.repaired(&storage_key_of(key));
         Ok(true)
     }
 
@@ -266,30 +266,31 @@ impl<T: Store> Replica<T> {
     pub fn repair(&self, key: &Bytes, theirs: &Record, again: u64) -> Result<(), ReplicaError> {
         self.admit(&Lease::unlimited(), Cause::Background)?;
         let state = &mut *self.state.borrow_mut();
-        let place = place_of(key);
+        let storage_key = storage_key_of(key);
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
-        if state.corruption.again != again || !entry.is_incomplete || state.corruption.is_fresh(&place) {
+        if state.corruption.again != again || !entry.is_incomplete || state.corruption.is_fresh(&storage_key)
+        {
             return Ok(());
         }
         entry.repair(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
         self.stage(state, key, &mut entry);
-        state.corruption.repaired(&place);
+        state.corruption.repaired(&storage_key);
         Ok(())
     }
 }
 
 /// A page of the repair list, as storage keys in order.
 pub(crate) fn page(contents: &dyn Contents, after: Option<&Bytes>) -> Result<Vec<Bytes>, StoreError> {
-    let after = after.map_or(Bytes::from_static(PREFIX), list_place);
+    let after = after.map_or(Bytes::from_static(PREFIX), list_key);
     let page = contents.scan_heads(Keyspace::Meta, Some(&after), PAGE)?;
-    Ok(page.into_iter().map_while(|(place, _)| place_on_list(&place)).collect())
+    Ok(page.into_iter().map_while(|(storage_key, _)| listed_storage_key(&storage_key)).collect())
 }
 
-pub(crate) fn list_place(place: &Bytes) -> Bytes {
-    [PREFIX, place].concat().into()
+pub(crate) fn list_key(storage_key: &Bytes) -> Bytes {
+    [PREFIX, storage_key].concat().into()
 }
 
 /// The record's storage key, if this key of [`Keyspace::Meta`] belongs to the repair list.
-pub(crate) fn place_on_list(entry: &Bytes) -> Option<Bytes> {
+pub(crate) fn listed_storage_key(entry: &Bytes) -> Option<Bytes> {
     entry.starts_with(PREFIX).then(|| entry.slice(PREFIX.len()..))
 }

@@ -26,13 +26,13 @@ impl CorruptEntry {
     pub(super) fn find(
         kind: Kind,
         contents: &dyn Contents,
-        place: &Bytes,
+        storage_key: &Bytes,
         reason: Corrupt,
         len: Option<usize>,
     ) -> Result<Self, StoreError> {
         match kind {
-            Kind::QuorumKey => CorruptRecord::find(contents, place, reason, len).map(Self::QuorumKey),
-            Kind::Register => LostRegister::find(contents, place, reason).map(Self::Register),
+            Kind::QuorumKey => CorruptRecord::find(contents, storage_key, reason, len).map(Self::QuorumKey),
+            Kind::Register => LostRegister::find(contents, storage_key, reason).map(Self::Register),
         }
     }
 }
@@ -68,10 +68,10 @@ impl<T: Store> Replica<T> {
 
     /// Handles an entry that a scan has found corrupt. It is written again if the cache has it, and else listed for
     /// repair.
-    pub(crate) fn check_for_corruption(self: &Rc<Self>, kind: Kind, place: &Bytes) {
+    pub(crate) fn check_for_corruption(self: &Rc<Self>, kind: Kind, storage_key: &Bytes) {
         match kind {
-            Kind::QuorumKey => self.rewrite_record(place),
-            Kind::Register => self.rewrite_register(place),
+            Kind::QuorumKey => self.rewrite_record(storage_key),
+            Kind::Register => self.rewrite_register(storage_key),
         }
     }
 

@@ -17,7 +17,7 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
 use crate::disk::pages::{self, Page};
-use crate::disk::{key_at, partition_at, place_of, start_of};
+use crate::disk::{key_at, partition_at, start_of, storage_key_of};
 use crate::kind::{Kind, ListedAs, ListingTimes};
 
 /// Limits per request: records scanned, and bytes of keys returned.
@@ -70,16 +70,16 @@ impl Listing {
         self.kind.outlines(contents, after, ScanLimit { entries_max, bytes_max: AT_ONCE_LEN_MAX })
     }
 
-    pub(super) fn visit(&mut self, place: &Bytes, outline: &Bytes) {
-        let Some(key) = key_at(place) else { return };
+    pub(super) fn visit(&mut self, storage_key: &Bytes, outline: &Bytes) {
+        let Some(key) = key_at(storage_key) else { return };
         self.visits += 1;
         // A digest of zero makes the client read the key.
-        let fingerprint = match self.kind.schema().listed(place, outline, self.times) {
+        let fingerprint = match self.kind.schema().listed(storage_key, outline, self.times) {
             ListedAs::Absent => return,
             ListedAs::Digest(digest) => digest,
             ListedAs::Uncertain => EntryHash::ZERO,
             ListedAs::Corrupt => {
-                self.corrupt.push(place.clone());
+                self.corrupt.push(storage_key.clone());
                 EntryHash::ZERO
             }
         };
@@ -89,8 +89,8 @@ impl Listing {
 
     /// Returns the keys, and has the corrupt entries repaired.
     pub(super) fn finish<T: Store>(self, replica: &Rc<Replica<T>>) -> Vec<ListedKey> {
-        for place in &self.corrupt {
-            replica.check_for_corruption(self.kind, place);
+        for storage_key in &self.corrupt {
+            replica.check_for_corruption(self.kind, storage_key);
         }
         self.keys
     }
@@ -106,7 +106,7 @@ impl<T: Store> Replica<T> {
             return self.list_registers(request, db, 0).await;
         }
         let List { from, after, last, records_max, .. } = request;
-        let after = if after.is_empty() { start_of(from) } else { place_of(&after) };
+        let after = if after.is_empty() { start_of(from) } else { storage_key_of(&after) };
         let times = ListingTimes { now: self.clock.now(), expired_before: 0 };
         let mut listing = Listing::new(Kind::QuorumKey, records_max, times);
         let read = self.read(move |contents| {
@@ -144,11 +144,11 @@ impl<T: Store> Replica<T> {
             });
         }
         let now = self.clock.now();
-        let entry = |(place, bytes): (Bytes, Bytes)| match Stored::read(bytes) {
+        let entry = |(storage_key, bytes): (Bytes, Bytes)| match Stored::read(bytes) {
             Ok(stored) if stored.is_incomplete() => None,
-            Ok(stored) => scan_entry(key_at(&place)?, &stored.entry().record, now),
+            Ok(stored) => scan_entry(key_at(&storage_key)?, &stored.entry().record, now),
             Err(_) => {
-                self.check_for_corruption(Kind::QuorumKey, &place);
+                self.check_for_corruption(Kind::QuorumKey, &storage_key);
                 None
             }
         };
@@ -178,12 +178,12 @@ fn fill(
         if page.entries.is_empty() && page.corruption.is_none() {
             return Ok(None);
         }
-        for (place, outline) in page.entries {
-            if partition_at(&place) > last {
+        for (storage_key, outline) in page.entries {
+            if partition_at(&storage_key) > last {
                 return Ok(None);
             }
-            listing.visit(&place, &outline);
-            after = place;
+            listing.visit(&storage_key, &outline);
+            after = storage_key;
         }
         if page.corruption.is_some() {
             break;

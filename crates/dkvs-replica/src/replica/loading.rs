@@ -120,14 +120,14 @@ impl Loaded {
             return Ok(Self::Entry(read.map_or(Bytes::from_static(&[0]), Option::unwrap_or_default)));
         }
         let kind = Kind::of(target.keyspace);
-        let place = kind.schema().storage_key(&target.key);
-        let corrupt = match or_corrupt(contents.get(target.keyspace, &place))? {
+        let storage_key = kind.schema().storage_key(&target.key);
+        let corrupt = match or_corrupt(contents.get(target.keyspace, &storage_key))? {
             Ok(None) => return Ok(Self::Entry(Bytes::new())),
             Ok(Some(bytes)) => match kind.schema().verify(&bytes) {
                 Ok(()) => return Ok(Self::Entry(bytes)),
-                Err(reason) => CorruptEntry::find(kind, contents, &place, reason, Some(bytes.len())),
+                Err(reason) => CorruptEntry::find(kind, contents, &storage_key, reason, Some(bytes.len())),
             },
-            Err(reason) => CorruptEntry::find(kind, contents, &place, reason, None),
+            Err(reason) => CorruptEntry::find(kind, contents, &storage_key, reason, None),
         };
         corrupt.map(Self::Corrupt)
     }

@@ -43,7 +43,7 @@ pub(crate) fn key(kind: Kind) -> Bytes {
 /// A commit's effect on one leaf.
 #[derive(Clone, Debug)]
 pub(crate) struct LeafChange {
-    pub(crate) place: Bytes,
+    pub(crate) storage_key: Bytes,
     /// The XOR of the old and new digests; `None` if the old entry is unknown.
     pub(crate) change: Option<EntryHash>,
 }
@@ -58,7 +58,7 @@ pub(crate) struct MerkleTree {
     /// Whether the unreadable records have been logged.
     is_logged: bool,
     /// Salts the hashes of unreadable partitions, so that they match no peer.
-    odd: EntryHash,
+    salt: EntryHash,
     /// These partitions. They are read again after the next repair.
     unreadable: BTreeSet<Partition>,
 }
@@ -80,8 +80,8 @@ impl Reading {
 
 impl MerkleTree {
     /// Restores the `kept` leaves after a clean shutdown. The caller must delete them from the store, so that a later
-    /// run cannot load stale ones. `odd` is a random number.
-    pub(crate) fn new(kind: Kind, kept: Option<&Bytes>, start: Start, odd: EntryHash) -> Self {
+    /// run cannot load stale ones. `salt` is a random number.
+    pub(crate) fn new(kind: Kind, kept: Option<&Bytes>, start: Start, salt: EntryHash) -> Self {
         let leaves = match start {
             Start::New => Leaves::empty(),
             Start::Clean => kept.and_then(decode).unwrap_or_else(Leaves::unknown),
@@ -93,7 +93,7 @@ impl MerkleTree {
             reading: None,
             meanwhile: None,
             is_logged: false,
-            odd,
+            salt,
             unreadable: BTreeSet::new(),
         }
     }
@@ -113,7 +113,7 @@ impl MerkleTree {
 
     pub(crate) fn committed(&mut self, changes: impl IntoIterator<Item = LeafChange>) {
         for change in changes {
-            let is_known = self.leaves.get(partition_at(&change.place)).is_some();
+            let is_known = self.leaves.get(partition_at(&change.storage_key)).is_some();
             match &mut self.meanwhile {
                 Some(meanwhile) if !is_known || change.change.is_none() => meanwhile.push(change),
                 Some(_) | None => self.apply(&change),
@@ -121,13 +121,13 @@ impl MerkleTree {
         }
     }
 
-    fn apply(&mut self, LeafChange { place, change }: &LeafChange) {
-        let partition = partition_at(place);
+    fn apply(&mut self, LeafChange { storage_key, change }: &LeafChange) {
+        let partition = partition_at(storage_key);
         let in_reading = self.reading.as_mut().filter(|reading| reading.partition == partition);
         match change {
             Some(change) => {
                 self.leaves.add(partition, *change);
-                if let Some(reading) = in_reading.filter(|reading| *place <= reading.after) {
+                if let Some(reading) = in_reading.filter(|reading| *storage_key <= reading.after) {
                     reading.sum ^= *change;
                 }
             }
@@ -164,16 +164,18 @@ impl MerkleTree {
     fn add_page(&mut self, page: &Page) -> Vec<Bytes> {
         let mut corrupt = Vec::new();
         let mut now = self.reading.take();
-        for (place, bytes) in &page.entries {
-            let Some(reading) = reach(&mut self.leaves, now.take(), Some(partition_at(place))) else { break };
-            let hash = match self.kind.schema().digest(place, bytes) {
+        for (storage_key, bytes) in &page.entries {
+            let Some(reading) = reach(&mut self.leaves, now.take(), Some(partition_at(storage_key))) else {
+                break;
+            };
+            let hash = match self.kind.schema().digest(storage_key, bytes) {
                 Some(digest) => digest.hash,
                 None => {
-                    corrupt.push(place.clone());
-                    self.odd_hash(partition_at(place), place)
+                    corrupt.push(storage_key.clone());
+                    self.salted_hash(partition_at(storage_key), storage_key)
                 }
             };
-            now = Some(Reading { after: place.clone(), sum: reading.sum ^ hash, ..reading });
+            now = Some(Reading { after: storage_key.clone(), sum: reading.sum ^ hash, ..reading });
         }
         self.reading = match (&page.corruption, now) {
             (Some(corruption), Some(reading)) => {
@@ -213,13 +215,14 @@ impl MerkleTree {
     }
 
     fn give_up(&mut self, partition: Partition) {
-        self.leaves.set(partition, Some(self.odd_hash(partition, &[])));
+        self.leaves.set(partition, Some(self.salted_hash(partition, &[])));
         self.unreadable.insert(partition);
     }
 
     /// A hash that no peer has. Each partition and storage key gets its own, because two equal ones would cancel out.
-    fn odd_hash(&self, partition: Partition, place: &[u8]) -> EntryHash {
-        let hash = xxh3_128_with_seed(&[self.odd.as_bytes(), place].concat(), partition.number().into());
+    fn salted_hash(&self, partition: Partition, storage_key: &[u8]) -> EntryHash {
+        let hash =
+            xxh3_128_with_seed(&[self.salt.as_bytes(), storage_key].concat(), partition.number().into());
         EntryHash::from_bytes(hash.to_be_bytes())
     }
 
@@ -307,16 +310,16 @@ mod tests {
     use super::*;
     use crate::disk::entry::Stored;
     use crate::disk::pages::Corrupt;
-    use crate::disk::{key_at, place_of};
+    use crate::disk::{key_at, storage_key_of};
 
-    const ODD: EntryHash = EntryHash::from_bytes([7; 16]);
+    const SALT: EntryHash = EntryHash::from_bytes([7; 16]);
 
     /// Entries by storage key.
     type Store = BTreeMap<Bytes, Bytes>;
 
     fn stored(key: &str, value: &'static str) -> Stored {
         let entry = Entry { record: Record::initial(key.as_bytes(), value.into()), ..Entry::default() };
-        Stored::new(key.as_bytes(), &entry, ODD)
+        Stored::new(key.as_bytes(), &entry, SALT)
     }
 
     fn keys() -> Vec<String> {
@@ -324,20 +327,24 @@ mod tests {
     }
 
     fn store() -> Store {
-        keys().iter().map(|key| (place_of(key.as_bytes()), stored(key, "before").bytes().clone())).collect()
+        keys()
+            .iter()
+            .map(|key| (storage_key_of(key.as_bytes()), stored(key, "before").bytes().clone()))
+            .collect()
     }
 
     fn page(store: &Store, after: &Bytes) -> Page {
         let range = (std::ops::Bound::Excluded(after.clone()), std::ops::Bound::Unbounded);
-        let entries = store.range(range).take(100).map(|(place, value)| (place.clone(), value.clone()));
+        let entries =
+            store.range(range).take(100).map(|(storage_key, value)| (storage_key.clone(), value.clone()));
         Page { entries: entries.collect(), corruption: None }
     }
 
     /// The sums over the store's entries.
     fn truth(store: &Store) -> Vec<(Partition, EntryHash)> {
         let mut leaves = Leaves::empty();
-        for (place, bytes) in store {
-            leaves.add(partition_at(place), Stored::read(bytes.clone()).unwrap().fingerprint());
+        for (storage_key, bytes) in store {
+            leaves.add(partition_at(storage_key), Stored::read(bytes.clone()).unwrap().fingerprint());
         }
         leaves.known().unwrap()
     }
@@ -345,15 +352,15 @@ mod tests {
     #[test]
     fn pages_add_up_whatever_is_committed_before_and_while_they_are_read() {
         let mut store = store();
-        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, ODD);
+        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, SALT);
         assert_eq!(tree.sum(Node::ROOT, &PartitionSet::of(|_| true)), None);
         let mut changing = keys().into_iter().step_by(7);
         let mut commit = |store: &mut Store, tree: &mut MerkleTree| {
             for key in changing.by_ref().take(10) {
                 let (before, after) = (stored(&key, "before"), stored(&key, "after"));
-                store.insert(place_of(key.as_bytes()), after.bytes().clone());
+                store.insert(storage_key_of(key.as_bytes()), after.bytes().clone());
                 let change = Some(before.fingerprint() ^ after.fingerprint());
-                tree.committed([LeafChange { place: place_of(key.as_bytes()), change }]);
+                tree.committed([LeafChange { storage_key: storage_key_of(key.as_bytes()), change }]);
             }
         };
         let mut pages = 0;
@@ -368,13 +375,13 @@ mod tests {
         assert_eq!(tree.leaves.known(), Some(truth(&store)));
 
         // Replacing an unknown entry invalidates its leaf, even during a page read.
-        let place = place_of(b"key 77");
-        tree.invalidate(partition_at(&place_of(b"key 78")));
+        let storage_key = storage_key_of(b"key 77");
+        tree.invalidate(partition_at(&storage_key_of(b"key 78")));
         let after = tree.begin_page().unwrap();
         let read = page(&store, &after);
-        let lost = Stored::new(b"key 77", &Entry { is_incomplete: true, ..Entry::default() }, ODD);
-        store.insert(place.clone(), lost.bytes().clone());
-        tree.committed([LeafChange { place, change: None }]);
+        let lost = Stored::new(b"key 77", &Entry { is_incomplete: true, ..Entry::default() }, SALT);
+        store.insert(storage_key.clone(), lost.bytes().clone());
+        tree.committed([LeafChange { storage_key, change: None }]);
         tree.end_page(Some(&read));
         assert!(!tree.is_known());
         while let Some(after) = tree.begin_page() {
@@ -389,10 +396,10 @@ mod tests {
         let truth = truth(&store);
         let held: Vec<Partition> = truth.iter().map(|(partition, _)| *partition).collect();
         let rotten = start_of(held[100])..start_of(held[120]);
-        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, ODD);
+        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, SALT);
         while let Some(after) = tree.begin_page() {
             let mut page = page(&store, &after);
-            if let Some(end) = page.entries.iter().position(|(place, _)| rotten.contains(place)) {
+            if let Some(end) = page.entries.iter().position(|(storage_key, _)| rotten.contains(storage_key)) {
                 page.entries.truncate(end);
                 page.corruption = Some(Corrupt("a wrong checksum".into()));
             }
@@ -415,7 +422,7 @@ mod tests {
     #[test]
     fn a_rebuild_goes_on_after_each_clean_stop() {
         let store = store();
-        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, ODD);
+        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, SALT);
         // Each run reads less than a third of the store.
         for _ in 0..4 {
             for _ in 0..3 {
@@ -425,23 +432,23 @@ mod tests {
             let mut batch = Batch::new();
             tree.stage(&mut batch);
             let kept = batch.writes().find_map(|(_, _, value)| value.cloned());
-            tree = MerkleTree::new(Kind::QuorumKey, kept.as_ref(), Start::Clean, ODD);
+            tree = MerkleTree::new(Kind::QuorumKey, kept.as_ref(), Start::Clean, SALT);
         }
         assert_eq!(tree.leaves.known(), Some(truth(&store)));
     }
 
     #[test]
     fn leaves_outlive_a_clean_stop_and_no_other_end() {
-        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::New, ODD);
-        let place = place_of(b"k");
-        assert_eq!(key_at(&place).as_deref(), Some(&b"k"[..]));
-        tree.committed([LeafChange { place, change: Some(stored("k", "v").fingerprint()) }]);
+        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::New, SALT);
+        let storage_key = storage_key_of(b"k");
+        assert_eq!(key_at(&storage_key).as_deref(), Some(&b"k"[..]));
+        tree.committed([LeafChange { storage_key, change: Some(stored("k", "v").fingerprint()) }]);
         let mut batch = Batch::new();
         tree.stage(&mut batch);
         let kept = batch.writes().find_map(|(_, _, value)| value.cloned()).unwrap();
-        let again = MerkleTree::new(Kind::QuorumKey, Some(&kept), Start::Clean, ODD);
+        let again = MerkleTree::new(Kind::QuorumKey, Some(&kept), Start::Clean, SALT);
         assert_eq!(again.leaves.known(), tree.leaves.known());
-        let unclean = MerkleTree::new(Kind::QuorumKey, Some(&kept), Start::Unclean, ODD);
+        let unclean = MerkleTree::new(Kind::QuorumKey, Some(&kept), Start::Unclean, SALT);
         let mut batch = Batch::new();
         unclean.stage(&mut batch);
         assert!(unclean.leaves.known().is_none() && batch.is_empty(), "nothing is known yet");

@@ -221,7 +221,7 @@ pub struct Replica<T = DynStore> {
     /// Whether the last check found the disk full.
     was_full: Cell<bool>,
     /// The random salt in the digests of incomplete entries.
-    odd: EntryHash,
+    salt: EntryHash,
     /// No entry of the expiry index has an earlier time.
     pub(crate) next_expiry: Cell<WallMs>,
     /// Commit metrics.
@@ -279,10 +279,10 @@ impl<T: Store> Replica<T> {
         mut random: StdRng,
     ) -> Result<Rc<Self>, StoreError> {
         let saved = store.read(SavedMetadata::read).await?;
-        let odd = EntryHash::from_bytes(random.random());
-        let tree = MerkleTree::new(Kind::QuorumKey, saved.leaves.as_ref(), start, odd);
+        let salt = EntryHash::from_bytes(random.random());
+        let tree = MerkleTree::new(Kind::QuorumKey, saved.leaves.as_ref(), start, salt);
         let mut batch = Batch::new();
-        let registers = Registers::open(saved.registers, start, &config, odd, &mut batch);
+        let registers = Registers::open(saved.registers, start, &config, salt, &mut batch);
         let identity = Identity::new(saved.identity, start, random);
         // The saved leaves go stale with the first write, so a later run must not load them.
         batch.delete(Keyspace::Meta, merkle::key(Kind::QuorumKey));
@@ -332,7 +332,7 @@ impl<T: Store> Replica<T> {
             pieces: Pieces::default(),
             space: Cell::new(None),
             was_full: Cell::new(false),
-            odd,
+            salt,
             next_expiry: Cell::new(0),
             commit_times: Arc::default(),
             news: Notify::new(),
@@ -374,8 +374,8 @@ impl<T: Store> Replica<T> {
                 Err(_) => state.tree(kind).end_page(None),
             }
         };
-        for place in &corrupt {
-            self.check_for_corruption(kind, place);
+        for storage_key in &corrupt {
+            self.check_for_corruption(kind, storage_key);
         }
         read?;
         Ok(true)

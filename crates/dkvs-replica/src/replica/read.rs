@@ -107,13 +107,13 @@ impl<T: Store> Replica<T> {
         loop {
             let missing = {
                 let state = self.state.borrow();
-                let mut places = state.hints.places(key);
-                places.extend(target.map(|target| hint::place_of(target, key)));
-                places.into_iter().find(|place| !state.hints.cache.has(place))
+                let mut storage_keys = state.hints.storage_keys(key);
+                storage_keys.extend(target.map(|target| hint::storage_key_of(target, key)));
+                storage_keys.into_iter().find(|storage_key| !state.hints.cache.has(storage_key))
             };
-            let Some(place) = missing else { return Ok(()) };
-            holds.push(Hold::new(&self.state, CacheKey::new(Keyspace::Hints, &place)));
-            self.read_once(CacheKey::new(Keyspace::Hints, &place)).await?;
+            let Some(storage_key) = missing else { return Ok(()) };
+            holds.push(Hold::new(&self.state, CacheKey::new(Keyspace::Hints, &storage_key)));
+            self.read_once(CacheKey::new(Keyspace::Hints, &storage_key)).await?;
         }
     }
 
@@ -226,8 +226,8 @@ impl<T: Store> Replica<T> {
         self.load_hints(None, key).await?;
         let hints = &mut self.state.borrow_mut().hints;
         let mut all = Record::new();
-        for place in hints.places(key) {
-            let value = hints.cache.committed(&place);
+        for storage_key in hints.storage_keys(key) {
+            let value = hints.cache.committed(&storage_key);
             if !value.is_empty() {
                 all.merge(&Hint::decode(&value).map_err(|_| ReplicaError::Damaged)?.record);
             }
@@ -242,9 +242,9 @@ impl<T: Store> Replica<T> {
         key: &[u8],
     ) -> Result<Option<(Option<Hint>, u64)>, ReplicaError> {
         self.load_hints(Some(target), key).await?;
-        let place = hint::place_of(target, key);
-        let value = self.state.borrow_mut().hints.cache.committed(&place);
-        let len = (place.len() + value.len()) as u64;
+        let storage_key = hint::storage_key_of(target, key);
+        let value = self.state.borrow_mut().hints.cache.committed(&storage_key);
+        let len = (storage_key.len() + value.len()) as u64;
         Ok((!value.is_empty()).then(|| (Hint::decode(&value).ok(), len)))
     }
 

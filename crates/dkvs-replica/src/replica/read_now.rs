@@ -54,8 +54,10 @@ impl<T: Store> Replica<T> {
         if self.state.borrow().loading.has(kind.keyspace(), key) {
             return None;
         }
-        let place = kind.schema().storage_key(key);
-        let Some(bytes) = self.store.get_now(kind.keyspace(), &place)? else { return Some(Bytes::new()) };
+        let storage_key = kind.schema().storage_key(key);
+        let Some(bytes) = self.store.get_now(kind.keyspace(), &storage_key)? else {
+            return Some(Bytes::new());
+        };
         kind.schema().verify(&bytes).is_ok().then_some(bytes)
     }
 

@@ -114,8 +114,8 @@ impl<T: Store> Replica<T> {
             tracing::error!(reason, ?after, "part of the list of deleted keys cannot be read");
             pages::beyond(after.as_deref())
         });
-        let wanted = page.entries.iter().filter(|(place, _)| is_wanted(partition_at(place)));
-        let keys: Vec<Bytes> = wanted.filter_map(|(place, _)| key_at(place)).collect();
+        let wanted = page.entries.iter().filter(|(storage_key, _)| is_wanted(partition_at(storage_key)));
+        let keys: Vec<Bytes> = wanted.filter_map(|(storage_key, _)| key_at(storage_key)).collect();
         let mut deleted = Vec::with_capacity(keys.len());
         let long_ago = self.clock.long_ago();
         let began = Instant::now();

@@ -261,7 +261,7 @@ impl<T: Store> Replica<T> {
         if entry.record.siblings().iter().any(|sibling| sibling.write.expires.is_some()) {
             entry.record.drop_expired(self.clock.surely_long_ago());
         }
-        let stored = Stored::new(key, entry, self.odd);
+        let stored = Stored::new(key, entry, self.salt);
         state.change_bytes += key.len() + stored.len();
         let commit = state.commits.next();
         state.records.stage(key, stored.bytes().clone(), commit);

@@ -10,7 +10,7 @@ use tokio::task::yield_now;
 
 use super::{CommitObserver, Release};
 use crate::disk::entry::Stored;
-use crate::disk::{PARTITION_LEN, expiry, place_of};
+use crate::disk::{PARTITION_LEN, expiry, storage_key_of};
 use crate::replica::cache::{CacheKey, Change};
 use crate::replica::merkle::LeafChange;
 use crate::replica::metadata::totals::Totals;
@@ -45,7 +45,9 @@ impl<T: Store> Replica<T> {
 
     fn tell_observer(&self, keyspace: Keyspace, changes: &[LeafChange]) {
         if let Some(observer) = self.observer.borrow().as_ref().and_then(Weak::upgrade) {
-            changes.iter().for_each(|change| observer.committed(keyspace, &change.place[PARTITION_LEN..]));
+            changes
+                .iter()
+                .for_each(|change| observer.committed(keyspace, &change.storage_key[PARTITION_LEN..]));
         }
     }
 
@@ -81,24 +83,24 @@ impl<T: Store> Replica<T> {
         let leaves = Vec::with_capacity(changes.len());
         let mut under_way = CommitEffects { totals: state.totals, leaves, ..CommitEffects::default() };
         for Change { key, before, after } in changes {
-            let place = place_of(&key);
+            let storage_key = storage_key_of(&key);
             let before = Stored::trusted(before);
             let after = Stored::trusted(after);
-            under_way.totals.replace(Totals::of(&place, &before), Totals::of(&place, &after));
-            let is_fresh = state.corruption.is_fresh(&place);
+            under_way.totals.replace(Totals::of(&storage_key, &before), Totals::of(&storage_key, &after));
+            let is_fresh = state.corruption.is_fresh(&storage_key);
             let change = (!is_fresh).then(|| before.fingerprint() ^ after.fingerprint());
-            under_way.leaves.push(LeafChange { place: place.clone(), change });
-            under_way.expiries.extend(expiry::stage(&mut batch, &place, &before, &after));
+            under_way.leaves.push(LeafChange { storage_key: storage_key.clone(), change });
+            under_way.expiries.extend(expiry::stage(&mut batch, &storage_key, &before, &after));
             if after.is_deleted() {
-                batch.put(Keyspace::Tombstones, place.clone(), Bytes::new());
+                batch.put(Keyspace::Tombstones, storage_key.clone(), Bytes::new());
             } else if before.is_deleted() || is_fresh {
-                batch.delete(Keyspace::Tombstones, place.clone());
+                batch.delete(Keyspace::Tombstones, storage_key.clone());
             }
             if after.is_nothing() {
                 under_way.reaped += u64::from(!before.is_nothing());
-                batch.delete(Keyspace::Records, place);
+                batch.delete(Keyspace::Records, storage_key);
             } else {
-                batch.put(Keyspace::Records, place, after.bytes().clone());
+                batch.put(Keyspace::Records, storage_key, after.bytes().clone());
             }
         }
         state.hints.stage(&mut batch);

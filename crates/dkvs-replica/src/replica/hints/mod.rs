@@ -22,7 +22,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_proto::message::Durability;
 use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, StoreError};
 
-use crate::disk::hint::{Hint, Target, place_of, read_place};
+use crate::disk::hint::{Hint, Target, split_storage_key, storage_key_of};
 use crate::disk::pages;
 use crate::replica::cache::Cache;
 
@@ -80,10 +80,12 @@ impl Hints {
         let mut after: Option<Bytes> = None;
         loop {
             let page = pages::heads(contents, Keyspace::Hints, after.as_deref(), OPEN_PAGE)?;
-            for (place, value) in &page.entries {
-                match read_place(place) {
-                    Some((target, _)) => counted.tallies.entry(target).or_default().added(place, value.len),
-                    None => tracing::error!(?place, "an entry in the list of hints is not a hint"),
+            for (storage_key, value) in &page.entries {
+                match split_storage_key(storage_key) {
+                    Some((target, _)) => {
+                        counted.tallies.entry(target).or_default().added(storage_key, value.len)
+                    }
+                    None => tracing::error!(?storage_key, "an entry in the list of hints is not a hint"),
                 }
             }
             if let Some(corruption) = &page.corruption {
@@ -126,10 +128,10 @@ impl Hints {
     }
 
     /// The storage keys of all possible hints for a key.
-    pub(crate) fn places(&self, key: &[u8]) -> Vec<Bytes> {
+    pub(crate) fn storage_keys(&self, key: &[u8]) -> Vec<Bytes> {
         let counted = self.newest.iter().filter(|(_, tally)| tally.hints > 0).map(|(target, _)| target);
         let targets: BTreeSet<_> = counted.chain(&self.uncounted).collect();
-        targets.into_iter().map(|&target| place_of(target, key)).collect()
+        targets.into_iter().map(|&target| storage_key_of(target, key)).collect()
     }
 
     /// Merges all intact hints for a key; they must be cached. Also returns this server's last event in the hint for
@@ -137,21 +139,21 @@ impl Hints {
     pub(crate) fn merged(&mut self, target: Target, key: &[u8]) -> (Record, Option<Dot>) {
         let mut all = Record::new();
         let mut own = None;
-        let this = place_of(target, key);
-        for place in self.places(key) {
-            let value = self.cache.newest(&place);
+        let this = storage_key_of(target, key);
+        for storage_key in self.storage_keys(key) {
+            let value = self.cache.newest(&storage_key);
             let Some(hint) = Hint::decode(&value).ok().filter(|_| !value.is_empty()) else { continue };
             all.merge(&hint.record);
-            if place == this {
+            if storage_key == this {
                 own = hint.own;
             }
         }
         (all, own)
     }
 
-    /// Whether a key has a hint. Its `places` must be cached.
+    /// Whether a key has a hint. Its `storage_keys` must be cached.
     pub(crate) fn has(&mut self, key: &[u8]) -> bool {
-        self.places(key).iter().any(|place| !self.cache.newest(place).is_empty())
+        self.storage_keys(key).iter().any(|storage_key| !self.cache.newest(storage_key).is_empty())
     }
 
     /// Merges a hint into the stored one. A hint that `counts` ignores the budget, and gives `None` if the record
@@ -164,8 +166,8 @@ impl Hints {
         counts: bool,
         commit: u64,
     ) -> Option<Keeping> {
-        let place = place_of(target, key);
-        let before = self.cache.newest(&place);
+        let storage_key = storage_key_of(target, key);
+        let before = self.cache.newest(&storage_key);
         let mut keeping = Keeping::Kept;
         match Hint::decode(&before) {
             _ if before.is_empty() => {}
@@ -181,13 +183,13 @@ impl Hints {
         }
         let value = hint.encode();
         let mut tally = self.newest.get(&target).copied().unwrap_or_default();
-        tally.removed(&place, &before);
-        tally.added(&place, value.len());
+        tally.removed(&storage_key, &before);
+        tally.added(&storage_key, value.len());
         if !counts && tally.bytes > self.bytes_max {
             return Some(Keeping::Compare);
         }
         self.newest.insert(target, tally);
-        self.cache.stage(&place, value, commit);
+        self.cache.stage(&storage_key, value, commit);
         Some(keeping)
     }
 
@@ -200,29 +202,29 @@ impl Hints {
         durability: Durability,
         commit: u64,
     ) {
-        let place = place_of(target, key);
-        let before = self.cache.newest(&place);
+        let storage_key = storage_key_of(target, key);
+        let before = self.cache.newest(&storage_key);
         let is_same = Hint::decode(&before).is_ok_and(|hint| {
             EntryHash::of(key, &hint.record) == fingerprint && hint.durability <= durability
         });
         if is_same {
-            self.remove(target, &place, commit);
+            self.remove(target, &storage_key, commit);
         }
     }
 
     /// Deletes a hint if it is corrupt. Anti-entropy delivers its writes instead.
     pub(crate) fn drop_corrupt(&mut self, target: Target, key: &[u8], commit: u64) {
-        let place = place_of(target, key);
-        if Hint::decode(&self.cache.newest(&place)).is_err() {
-            self.remove(target, &place, commit);
+        let storage_key = storage_key_of(target, key);
+        if Hint::decode(&self.cache.newest(&storage_key)).is_err() {
+            self.remove(target, &storage_key, commit);
         }
     }
 
-    fn remove(&mut self, target: Target, place: &Bytes, commit: u64) {
-        let before = self.cache.newest(place);
+    fn remove(&mut self, target: Target, storage_key: &Bytes, commit: u64) {
+        let before = self.cache.newest(storage_key);
         if !before.is_empty() {
-            self.newest.entry(target).or_default().removed(place, &before);
-            self.cache.stage(place, Bytes::new(), commit);
+            self.newest.entry(target).or_default().removed(storage_key, &before);
+            self.cache.stage(storage_key, Bytes::new(), commit);
         }
     }
 
@@ -250,15 +252,15 @@ impl Hints {
 }
 
 impl Tally {
-    fn added(&mut self, place: &Bytes, value_len: usize) {
+    fn added(&mut self, storage_key: &Bytes, value_len: usize) {
         self.hints += 1;
-        self.bytes += (place.len() + value_len) as u64;
+        self.bytes += (storage_key.len() + value_len) as u64;
     }
 
-    fn removed(&mut self, place: &Bytes, value: &Bytes) {
+    fn removed(&mut self, storage_key: &Bytes, value: &Bytes) {
         if !value.is_empty() {
             self.hints = self.hints.saturating_sub(1);
-            self.bytes = self.bytes.saturating_sub((place.len() + value.len()) as u64);
+            self.bytes = self.bytes.saturating_sub((storage_key.len() + value.len()) as u64);
         }
     }
 }

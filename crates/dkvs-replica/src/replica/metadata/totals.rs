@@ -20,11 +20,11 @@ pub struct Totals {
 
 impl Totals {
     /// The share of one entry.
-    pub(crate) fn of(place: &Bytes, stored: &Stored) -> Self {
+    pub(crate) fn of(storage_key: &Bytes, stored: &Stored) -> Self {
         if stored.is_nothing() {
             return Self::default();
         }
-        Self::of_one(stored.is_live(), place.len() + stored.len())
+        Self::of_one(stored.is_live(), storage_key.len() + stored.len())
     }
 
     pub(crate) fn of_one(is_live: bool, len: usize) -> Self {

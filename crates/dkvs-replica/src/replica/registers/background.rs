@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 
 use crate::disk::key_at;
 use crate::disk::pages;
-use crate::disk::register::{DUE_LEN, Due, indexed, place_of};
+use crate::disk::register::{DUE_LEN, Due, indexed, storage_key_of};
 use crate::replica::{Replica, ReplicaError};
 
 const DUE_PAGE: ScanLimit = ScanLimit { entries_max: 512, bytes_max: 64 << 10 };
@@ -57,9 +57,9 @@ impl<T: Store> Replica<T> {
     async fn if_due(self: &Rc<Self>, name: &Bytes, entry: &Bytes) -> Result<Option<Bytes>, ReplicaError> {
         self.reload_register(name, entry).await?;
         let state = &mut *self.state.borrow_mut();
-        let place = place_of(name);
+        let storage_key = storage_key_of(name);
         let cache = &mut state.registers.cache;
-        let is_current = |bytes: Bytes| indexed(&place, Head::trusted(&bytes)).as_ref() == Some(entry);
+        let is_current = |bytes: Bytes| indexed(&storage_key, Head::trusted(&bytes)).as_ref() == Some(entry);
         if is_current(cache.newest(name)) {
             return Ok(Some(name.clone()));
         }

@@ -56,7 +56,7 @@ impl<T: Store> Replica<T> {
     pub fn register_counts(&self) -> RegisterCounts {
         let Census { counts, position, .. } = &self.state.borrow().registers.census;
         let partitions =
-            position.as_ref().map_or(1 << u16::BITS, |place| partition_at(place).number().into());
+            position.as_ref().map_or(1 << u16::BITS, |storage_key| partition_at(storage_key).number().into());
         RegisterCounts { partitions, databases: counts.to_vec() }
     }
 }
@@ -94,14 +94,15 @@ impl Census {
     }
 
     /// Notes that a commit has added (1) or removed (-1) the value at a storage key.
-    pub(super) fn count(&mut self, place: &Bytes, change: i64) {
-        if self.position.as_ref().is_none_or(|position| place <= position) {
-            if let Some(count) = place.get(PARTITION_LEN).and_then(|&db| self.counts.get_mut(usize::from(db)))
+    pub(super) fn count(&mut self, storage_key: &Bytes, change: i64) {
+        if self.position.as_ref().is_none_or(|position| storage_key <= position) {
+            if let Some(count) =
+                storage_key.get(PARTITION_LEN).and_then(|&db| self.counts.get_mut(usize::from(db)))
             {
                 *count = count.saturating_add_signed(change);
             }
         } else if let Some(in_flight) = &mut self.in_flight {
-            in_flight.changes.push((place.clone(), change));
+            in_flight.changes.push((storage_key.clone(), change));
         }
     }
 
@@ -120,7 +121,10 @@ impl Census {
     pub(in crate::replica) fn skip(&mut self, kind: Kind, gap: &RangeInclusive<u16>) {
         if kind == Kind::Register
             && self.has_gap
-            && self.position.as_ref().is_some_and(|place| gap.contains(&partition_at(place).number()))
+            && self
+                .position
+                .as_ref()
+                .is_some_and(|storage_key| gap.contains(&partition_at(storage_key).number()))
         {
             self.position = beyond(Some(&start_of(Partition::new(*gap.end()))));
         }
@@ -138,17 +142,17 @@ impl Census {
         };
         let mut empty = Vec::new();
         let mut next_slot = slot_after(&start);
-        for (place, bytes) in &page.entries {
-            self.count(place, Head::read(bytes).ok().is_none_or(is_counted).into());
-            empty.push(next_slot..slot_at(place));
-            next_slot = slot_after(place);
+        for (storage_key, bytes) in &page.entries {
+            self.count(storage_key, Head::read(bytes).ok().is_none_or(is_counted).into());
+            empty.push(next_slot..slot_at(storage_key));
+            next_slot = slot_after(storage_key);
         }
         if page.entries.is_empty() && page.corruption.is_none() {
             empty.push(next_slot..SLOTS);
         }
         empty.retain(|slots| !slots.is_empty());
         self.occupancy.end_listing(&empty, &in_flight.written);
-        in_flight.changes.iter().for_each(|(place, change)| self.count(place, *change));
+        in_flight.changes.iter().for_each(|(storage_key, change)| self.count(storage_key, *change));
     }
 }
 
@@ -160,31 +164,34 @@ mod tests {
 
     use super::*;
     use crate::disk::pages::Corrupt;
-    use crate::disk::register::place_of;
+    use crate::disk::register::storage_key_of;
 
-    fn place(number: u8) -> Bytes {
-        place_of(&name_of(number % 3, &[number]))
+    fn storage_key(number: u8) -> Bytes {
+        storage_key_of(&name_of(number % 3, &[number]))
     }
 
     fn page(store: &BTreeSet<Bytes>, after: &Bytes) -> Page {
-        let places = store.iter().filter(|place| *place > after).take(20);
-        Page { entries: places.map(|place| (place.clone(), Bytes::new())).collect(), corruption: None }
+        let storage_keys = store.iter().filter(|storage_key| *storage_key > after).take(20);
+        Page {
+            entries: storage_keys.map(|storage_key| (storage_key.clone(), Bytes::new())).collect(),
+            corruption: None,
+        }
     }
 
-    fn has_slot(census: &mut Census, place: &Bytes) -> bool {
-        census.occupancy.begin_listing(place[PARTITION_LEN]).0.contains(partition_at(place))
+    fn has_slot(census: &mut Census, storage_key: &Bytes) -> bool {
+        census.occupancy.begin_listing(storage_key[PARTITION_LEN]).0.contains(partition_at(storage_key))
     }
 
     #[test]
     fn a_scan_adds_up_whatever_is_committed_between_and_during_its_pages() {
-        let mut store: BTreeSet<_> = (0..=u8::MAX).step_by(2).map(place).collect();
+        let mut store: BTreeSet<_> = (0..=u8::MAX).step_by(2).map(storage_key).collect();
         let mut census = Census::open(None, true, &mut Batch::new());
-        let mut changing = (0..=u8::MAX).cycle().map(place);
+        let mut changing = (0..=u8::MAX).cycle().map(storage_key);
         let mut commit = |store: &mut BTreeSet<Bytes>, census: &mut Census| {
-            for place in changing.by_ref().take(25) {
-                let is_added = !store.remove(&place) && store.insert(place.clone());
-                census.occupancy.committed(&place);
-                census.count(&place, if is_added { 1 } else { -1 });
+            for storage_key in changing.by_ref().take(25) {
+                let is_added = !store.remove(&storage_key) && store.insert(storage_key.clone());
+                census.occupancy.committed(&storage_key);
+                census.count(&storage_key, if is_added { 1 } else { -1 });
             }
         };
         for turn in 0.. {
@@ -194,11 +201,14 @@ mod tests {
             let read = (turn != 2).then(|| page(&store, &after));
             commit(&mut store, &mut census);
             census.end_page(read.as_ref());
-            assert!(store.iter().all(|place| has_slot(&mut census, place)));
+            assert!(store.iter().all(|storage_key| has_slot(&mut census, storage_key)));
             commit(&mut store, &mut census);
         }
         for (db, count) in (0..).zip(census.counts) {
-            assert_eq!(count, store.iter().filter(|place| place[PARTITION_LEN] == db).count() as u64);
+            assert_eq!(
+                count,
+                store.iter().filter(|storage_key| storage_key[PARTITION_LEN] == db).count() as u64
+            );
         }
     }
 

@@ -17,7 +17,7 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 
 use crate::disk::key_at;
 use crate::disk::pages::{self, Corrupt, or_corrupt};
-use crate::disk::register::{Due, place_of};
+use crate::disk::register::{Due, storage_key_of};
 use crate::kind::Kind;
 use crate::replica::cache::CacheKey;
 use crate::replica::merkle::LeafChange;
@@ -35,17 +35,17 @@ pub(in crate::replica) struct LostRegister {
 impl LostRegister {
     pub(in crate::replica) fn find(
         contents: &dyn Contents,
-        place: &[u8],
+        storage_key: &[u8],
         reason: Corrupt,
     ) -> Result<Self, StoreError> {
-        let value = or_corrupt(contents.get(Keyspace::RegistersDue, &listed_as(place)))?.ok().flatten();
+        let value = or_corrupt(contents.get(Keyspace::RegistersDue, &listed_as(storage_key)))?.ok().flatten();
         let listed = value.and_then(|value| Some(u16::from_be_bytes(*value.first_chunk()?)));
         Ok(Self { reason, listed })
     }
 }
 
-fn listed_as(place: &[u8]) -> Bytes {
-    Due::Damaged.indexed(0, place)
+fn listed_as(storage_key: &[u8]) -> Bytes {
+    Due::Damaged.indexed(0, storage_key)
 }
 
 fn is_mark(bytes: &Bytes) -> bool {
@@ -62,7 +62,7 @@ impl<T: Store> Replica<T> {
         let state = &mut *self.state.borrow_mut();
         let recoveries = listed.or(state.registers.recoveries).unwrap_or(0);
         // The salt makes its digest differ from any peer's.
-        let [.., a, b, c, d, e, f, g, h] = *self.odd.as_bytes();
+        let [.., a, b, c, d, e, f, g, h] = *self.salt.as_bytes();
         let round = Round { number: 0, random: u64::from_be_bytes([a, b, c, d, e, f, g, h]) };
         let mark = Accepted::damaged(Ballot { round, step: recoveries.into() });
         state.registers.cache.insert(name, mark.bytes().clone());
@@ -79,13 +79,13 @@ impl<T: Store> Replica<T> {
         );
         self.change_promises(state, Promises::lose_state);
         state.registers.cache.hold(name);
-        state.registers.tree.committed([LeafChange { place: place_of(name), change: None }]);
+        state.registers.tree.committed([LeafChange { storage_key: storage_key_of(name), change: None }]);
         self.tree_news.notify_one();
         state.corruption.count_finding(CacheKey::new(Keyspace::Registers, name));
         state.corruption.registers_waiting += 1;
         state.registers.listed.put(
             Keyspace::RegistersDue,
-            listed_as(&place_of(name)),
+            listed_as(&storage_key_of(name)),
             recoveries.to_be_bytes().to_vec(),
         );
         self.sync_next(state);
@@ -98,7 +98,7 @@ impl<T: Store> Replica<T> {
         name: &Bytes,
         entry: &Bytes,
     ) -> Result<(), ReplicaError> {
-        if *entry != listed_as(&place_of(name)) {
+        if *entry != listed_as(&storage_key_of(name)) {
             return self.load_register(name).await;
         }
         self.reload_placeholder(Kind::Register, name).await?;
@@ -111,8 +111,8 @@ impl<T: Store> Replica<T> {
     }
 
     /// Handles suspected corruption: loads the register, and writes it and its index entry again.
-    pub(in crate::replica) fn rewrite_register(self: &Rc<Self>, place: &Bytes) {
-        let Some(name) = key_at(place) else { return };
+    pub(in crate::replica) fn rewrite_register(self: &Rc<Self>, storage_key: &Bytes) {
+        let Some(name) = key_at(storage_key) else { return };
         let replica = self.clone();
         tokio::task::spawn_local(async move {
             match replica.load_register(&name).await {

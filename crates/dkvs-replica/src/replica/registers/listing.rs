@@ -53,7 +53,7 @@ impl<T: Store> Replica<T> {
         db: u8,
         expired_before: WallMs,
     ) -> Result<Listed, ReplicaError> {
-        let after = if after.is_empty() { start_of(from) } else { register::place_of(&after) };
+        let after = if after.is_empty() { start_of(from) } else { register::storage_key_of(&after) };
         let times = ListingTimes { now: self.clock.now(), expired_before };
         let listing = Listing::new(Kind::Register, records_max, times);
         let (partitions, written) = self.state.borrow_mut().registers.census.occupancy.begin_listing(db);
@@ -66,7 +66,7 @@ impl<T: Store> Replica<T> {
         let keys = walk.listing.finish(self);
         let reached = match walk.last_read {
             _ if walk.is_done => None,
-            Some(place) => Some(Token(key_at(&place).unwrap_or_default())),
+            Some(storage_key) => Some(Token(key_at(&storage_key).unwrap_or_default())),
             None => return Err(ReplicaError::Damaged),
         };
         Ok(Listed { keys, reached })
@@ -109,24 +109,24 @@ impl Walk {
     /// Adds the entries that follow `position`. Returns how many were of the database, or have saved a seek.
     fn add_page(&mut self, mut position: Bytes, entries: Vec<(Bytes, Bytes)>) -> usize {
         let mut useful = 0;
-        for (place, bytes) in entries {
-            let skipped = slot_after(&position)..slot_at(&place);
+        for (storage_key, bytes) in entries {
+            let skipped = slot_after(&position)..slot_at(&storage_key);
             if !skipped.is_empty() {
                 self.empty.push(skipped);
             }
-            let partition = partition_at(&place);
+            let partition = partition_at(&storage_key);
             if partition > self.last {
                 self.is_done = true;
                 break;
             }
-            let is_wanted = place.get(PARTITION_LEN) == Some(&self.db);
+            let is_wanted = storage_key.get(PARTITION_LEN) == Some(&self.db);
             if is_wanted {
-                self.listing.visit(&place, &bytes);
+                self.listing.visit(&storage_key, &bytes);
             }
             let saves_seek = partition != partition_at(&position) && self.partitions.contains(partition);
             useful += usize::from(is_wanted || saves_seek);
-            self.last_read = Some(place.clone());
-            position = place;
+            self.last_read = Some(storage_key.clone());
+            position = storage_key;
         }
         useful
     }

@@ -34,7 +34,7 @@ use super::cache::{Cache, Change};
 use super::merkle::{self, LeafChange, MerkleTree};
 use super::metadata::totals::Totals;
 use crate::disk::pages::{Corrupt, or_corrupt};
-use crate::disk::register::{Trust, VoteNote, digest, indexed, place_of};
+use crate::disk::register::{Trust, VoteNote, digest, indexed, storage_key_of};
 use crate::kind::Kind;
 
 /// What an earlier run stored.
@@ -106,7 +106,7 @@ impl Registers {
         saved: SavedRegisters,
         start: Start,
         config: &ReplicaConfig,
-        odd: EntryHash,
+        salt: EntryHash,
         batch: &mut Batch,
     ) -> Self {
         let lost = || VoteNote { trust: Trust::Lost, ..VoteNote::default() };
@@ -133,7 +133,7 @@ impl Registers {
             saved.census.filter(|census| tree_start == Start::Clean && census.counter == note.counter);
         Self {
             cache: Cache::new(config.table_bytes_max / 2, !saved.has_states),
-            tree: MerkleTree::new(Kind::Register, saved.leaves.as_ref(), tree_start, odd),
+            tree: MerkleTree::new(Kind::Register, saved.leaves.as_ref(), tree_start, salt),
             census: Census::open(census, saved.has_states, batch),
             promises: Promises::new(note.highest),
             epoch: None,
@@ -194,8 +194,8 @@ impl Registers {
     pub(super) fn committed(&mut self) {
         let Some(VoteEffects { totals, leaves, counts, counter }) = self.under_way.take() else { return };
         self.cache.committed_all();
-        leaves.iter().for_each(|leaf| self.census.occupancy.committed(&leaf.place));
-        counts.iter().for_each(|(place, change)| self.census.count(place, *change));
+        leaves.iter().for_each(|leaf| self.census.occupancy.committed(&leaf.storage_key));
+        counts.iter().for_each(|(storage_key, change)| self.census.count(storage_key, *change));
         self.tree.committed(leaves);
         self.totals = totals;
         self.counter = counter;
@@ -230,29 +230,29 @@ impl Registers {
 
 impl VoteEffects {
     fn add(&mut self, Change { key, before, after }: Change, is_rewritten: bool, batch: &mut Batch) {
-        let place = place_of(&key);
+        let storage_key = storage_key_of(&key);
         let was = Head::trusted(&before);
         let is = Head::trusted(&after);
         // A mark says nothing about the bytes on the disk.
         let is_rewritten = is_rewritten || was.is_some_and(|head| head.is_damaged);
         let share = |head: Option<Head>, bytes: &Bytes| {
-            let of = |head: Head| Totals::of_one(is_counted(head), place.len() + bytes.len());
+            let of = |head: Head| Totals::of_one(is_counted(head), storage_key.len() + bytes.len());
             head.map(of).unwrap_or_default()
         };
         self.totals.replace(share(was, &before), share(is, &after));
         let gain = i64::from(is.is_some_and(is_counted)) - i64::from(was.is_some_and(is_counted));
-        self.counts.extend((gain != 0).then(|| (place.clone(), gain)));
-        let change = (!is_rewritten).then(|| digest(&place, was) ^ digest(&place, is));
-        self.leaves.push(LeafChange { place: place.clone(), change });
-        let was_due = indexed(&place, was);
-        let is_due = indexed(&place, is);
+        self.counts.extend((gain != 0).then(|| (storage_key.clone(), gain)));
+        let change = (!is_rewritten).then(|| digest(&storage_key, was) ^ digest(&storage_key, is));
+        self.leaves.push(LeafChange { storage_key: storage_key.clone(), change });
+        let was_due = indexed(&storage_key, was);
+        let is_due = indexed(&storage_key, is);
         if was_due != is_due || is_rewritten {
             was_due.into_iter().for_each(|entry| batch.delete(Keyspace::RegistersDue, entry));
             is_due.into_iter().for_each(|entry| batch.put(Keyspace::RegistersDue, entry, Bytes::new()));
         }
         match is {
-            Some(_) => batch.put(Keyspace::Registers, place, after),
-            None => batch.delete(Keyspace::Registers, place),
+            Some(_) => batch.put(Keyspace::Registers, storage_key, after),
+            None => batch.delete(Keyspace::Registers, storage_key),
         }
     }
 }

@@ -25,9 +25,9 @@ const PER_PARTITION: Slot = DATABASES as Slot;
 pub(super) const SLOTS: Slot = PER_PARTITION << u16::BITS;
 
 /// The slot of a storage key.
-pub(super) fn slot_at(place: &[u8]) -> Slot {
-    let db = place.get(PARTITION_LEN).map_or(0, |&db| db.min(DATABASES - 1));
-    Slot::from(partition_at(place).number()) * PER_PARTITION + Slot::from(db)
+pub(super) fn slot_at(storage_key: &[u8]) -> Slot {
+    let db = storage_key.get(PARTITION_LEN).map_or(0, |&db| db.min(DATABASES - 1));
+    Slot::from(partition_at(storage_key).number()) * PER_PARTITION + Slot::from(db)
 }
 
 /// The first slot that lies wholly behind a scan position.
@@ -84,8 +84,8 @@ impl Occupancy {
     }
 
     /// Notes that a commit has written this storage key.
-    pub(super) fn committed(&mut self, place: &[u8]) {
-        let slot = slot_at(place);
+    pub(super) fn committed(&mut self, storage_key: &[u8]) {
+        let slot = slot_at(storage_key);
         self.occupy(slot);
         self.listings
             .retain(|listing| listing.upgrade().map(|written| written.borrow_mut().insert(slot)).is_some());

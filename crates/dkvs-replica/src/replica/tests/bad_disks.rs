@@ -110,11 +110,11 @@ impl Run {
         let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
         let page = self.life.read(move |contents| pages::page(contents, Keyspace::Records, None, all)).await;
         let (mut totals, mut leaves, mut tombstones) = (Totals::default(), Leaves::empty(), Vec::new());
-        for (place, bytes) in page.unwrap().entries {
+        for (storage_key, bytes) in page.unwrap().entries {
             let stored = Stored::read(bytes).unwrap();
-            totals.replace(Totals::default(), Totals::of(&place, &stored));
-            leaves.add(partition_at(&place), stored.fingerprint());
-            tombstones.extend(stored.is_deleted().then_some(place));
+            totals.replace(Totals::default(), Totals::of(&storage_key, &stored));
+            leaves.add(partition_at(&storage_key), stored.fingerprint());
+            tombstones.extend(stored.is_deleted().then_some(storage_key));
         }
         let all = PartitionSet::of(|_| true);
         let (seed, sum) = (self.seed, leaves.sum(Node::ROOT, &all));

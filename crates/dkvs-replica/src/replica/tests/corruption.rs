@@ -33,8 +33,8 @@ async fn true_sum(life: &Life) -> Option<EntryHash> {
     let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
     let page = life.read(move |contents| pages::page(contents, Keyspace::Records, None, all)).await.unwrap();
     let mut leaves = Leaves::empty();
-    for (place, bytes) in page.entries {
-        leaves.add(partition_at(&place), Stored::read(bytes).unwrap().fingerprint());
+    for (storage_key, bytes) in page.entries {
+        leaves.add(partition_at(&storage_key), Stored::read(bytes).unwrap().fingerprint());
     }
     leaves.sum(Node::ROOT, &PartitionSet::of(|_| true))
 }
@@ -121,19 +121,19 @@ fn a_record_that_was_only_read_stays_on_the_disk_and_may_turn_out_whole() {
             let mut life = open_with(&disk, no_memory).await;
             life.has_put(1, value("v")).await;
             let before = (life.totals(), true_sum(&life).await);
-            let place = (Keyspace::Records, crate::disk::place_of(&KEY));
-            let original = disk.lock().visible[&place].clone();
+            let storage_key = (Keyspace::Records, crate::disk::storage_key_of(&KEY));
+            let original = disk.lock().visible[&storage_key].clone();
             flip(&disk, &life).await;
-            let flipped = disk.lock().visible[&place].clone();
+            let flipped = disk.lock().visible[&storage_key].clone();
             for _ in 0..2 {
                 life.load(&"another key".into()).await.unwrap();
                 assert!(is_found_damaged(&life).await);
                 assert!(!life.is_whole_again(&KEY).await.unwrap());
             }
             assert_eq!(life.damage(), [1, 0, 1]);
-            assert_eq!(disk.lock().visible[&place], flipped);
+            assert_eq!(disk.lock().visible[&storage_key], flipped);
 
-            disk.lock().spoil(&place, original);
+            disk.lock().spoil(&storage_key, original);
             if restarts {
                 drop(life);
                 life = open(&disk).await;
@@ -210,10 +210,10 @@ fn a_rebuild_passes_an_unreadable_record_in_a_few_reads_and_forgets_it_once_it_i
     play(async {
         let disk = Disk::new(1);
         open(&disk).await.has_put(1, Body::Value("stored".into())).await;
-        let place = crate::disk::place_of(&KEY);
-        let partition = crate::disk::partition_at(&place);
+        let storage_key = crate::disk::storage_key_of(&KEY);
+        let partition = crate::disk::partition_at(&storage_key);
         assert!(partition.number() > 1_000);
-        disk.lock().spoil(&(Keyspace::Records, place), dkvs_fake_disk::UNREADABLE.into());
+        disk.lock().spoil(&(Keyspace::Records, storage_key), dkvs_fake_disk::UNREADABLE.into());
         let life = open(&disk).await;
         let first_leaf = async || {
             for _ in 0..4 {

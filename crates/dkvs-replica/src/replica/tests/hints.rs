@@ -107,7 +107,7 @@ fn a_damaged_hint_is_no_answer_to_readers_and_its_owner_is_compared() {
         let record = from_elsewhere(1, value("v"));
         life.has_kept(owner, &record).await;
         let mut batch = Batch::new();
-        batch.put(Keyspace::Hints, hint::place_of(owner, &KEY), Bytes::from_static(b"damaged"));
+        batch.put(Keyspace::Hints, hint::storage_key_of(owner, &KEY), Bytes::from_static(b"damaged"));
         life.store.commit(batch, Durability::Memory).await.unwrap();
         drop(life);
 
@@ -218,8 +218,10 @@ fn hints_behind_a_damaged_one_are_found_after_a_restart() {
         life.done(commit).await.unwrap();
         life.has_kept(second, &record).await;
         life.close().await.unwrap();
-        disk.lock()
-            .spoil(&(Keyspace::Hints, hint::place_of(first, b"other")), dkvs_fake_disk::UNREADABLE.into());
+        disk.lock().spoil(
+            &(Keyspace::Hints, hint::storage_key_of(first, b"other")),
+            dkvs_fake_disk::UNREADABLE.into(),
+        );
         let life = open(&disk).await;
         assert_eq!(life.fetch_hints(&KEY).await.unwrap(), record);
         assert!(life.fetch_hints(b"other").await.is_err(), "nobody can tell what was in it");

@@ -30,9 +30,9 @@ use tokio::time::sleep;
 
 use super::write::{ClientWrite, Made, Merged, Terms};
 use super::*;
-use crate::disk::pages;
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint};
+use crate::disk::pages;
 
 pub(crate) const KEY: Bytes = Bytes::from_static(b"k");
 
@@ -73,9 +73,9 @@ impl Drop for Life {
 
 /// Flips bits of a key's record. Returns whether there is one.
 pub(crate) fn flip_record(disk: &Disk, key: &[u8]) -> bool {
-    let place = (Keyspace::Records, crate::disk::place_of(key));
+    let storage_key = (Keyspace::Records, crate::disk::storage_key_of(key));
     let mut platter = disk.lock();
-    platter.visible.contains_key(&place).then(|| platter.flip(&place)).is_some()
+    platter.visible.contains_key(&storage_key).then(|| platter.flip(&storage_key)).is_some()
 }
 
 pub(crate) async fn open(disk: &Disk) -> Life {
@@ -149,7 +149,7 @@ impl Life {
     async fn tombstones(&self) -> Vec<Bytes> {
         let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
         let page = self.read(move |contents| pages::page(contents, Keyspace::Tombstones, None, all)).await;
-        page.unwrap().entries.into_iter().map(|(place, _)| place).collect()
+        page.unwrap().entries.into_iter().map(|(storage_key, _)| storage_key).collect()
     }
 }
 

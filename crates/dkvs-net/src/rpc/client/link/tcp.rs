@@ -29,7 +29,7 @@ use crate::udp::datagrams::Datagrams;
 const OPENING_MAX: Duration = Duration::from_secs(3);
 
 /// How often a retired link looks whether its calls have ended.
-const RETIRED_LOOK: Duration = Duration::from_millis(2);
+const RETIRED_POLL: Duration = Duration::from_millis(2);
 
 struct Task<'a> {
     shared: &'a Shared,
@@ -124,7 +124,7 @@ impl Task<'_> {
         let id = self.id;
         let last = shared.with(|Datagrams { peers, .. }| peers.retire(id))?;
         while Some(shared.with(|Datagrams { peers, .. }| peers.oldest(id.to))) <= last {
-            timeout(RETIRED_LOOK, self.carry(u64::MAX)).await.unwrap_or(Ok(()))?;
+            timeout(RETIRED_POLL, self.carry(u64::MAX)).await.unwrap_or(Ok(()))?;
         }
         Ok(())
     }
