@@ -26,7 +26,7 @@
 //! | `health`, `status`   |        | what a server reports about itself, with `metrics`              |
 //!
 //! Quorum and membership rules are pure code in `dkvs_core`; this crate does their I/O. The socket and the store are
-//! type parameters, so the same code runs in the simulator.
+//! trait objects, so the same code runs in the simulator.
 
 pub mod config;
 
@@ -56,7 +56,6 @@ mod corruption_repair;
 
 mod rollback_detection;
 
-mod clock_witness;
 mod cluster_clock;
 
 mod deadline;

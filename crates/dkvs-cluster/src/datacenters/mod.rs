@@ -6,20 +6,16 @@
 //! ```
 //! - [`crate::coordinator::outbox`] sends a put to the datacenters outside its scope, and never delays it.
 //! - [`relay`] spreads what has crossed to the other owners of its datacenter.
-//! - [`hints`] delivers the hints for another datacenter in batches, through a relay too.
+//! - [`crate::hinted_handoff`] delivers the hints for another datacenter in batches, through a relay too.
 //! - [`turns`] keeps pairs of anti-entropy from carrying the same record across.
 //! - [`lag`] tells how far another datacenter may be behind.
-//! - [`witness`] keeps a started server from sending anything across before a far one has confirmed its disk.
+//! - [`crate::rollback_detection`] lets a started server send nothing across until a far one has confirmed its disk.
 //!
 //! Placement is in [`dkvs_core::ring::datacenters`], and quorums are in [`dkvs_core::quorum::scope`]. Registers know no
 //! relays: their proposers talk to each owner.
 
 pub(crate) mod relay;
 
-pub(crate) mod hints;
-
 pub(crate) mod turns;
 
 pub(crate) mod lag;
-
-pub(crate) mod witness;

@@ -30,9 +30,9 @@ pub(crate) const AWAITS_VIEWS: &str =
 const SHUNNED: Duration = Duration::from_secs(5);
 
 pub(crate) struct Far {
-    /// Cancelled once a far server has [confirmed this disk](crate::datacenters::witness).
+    /// Cancelled once a far server has [confirmed this disk](crate::rollback_detection::far).
     pub(crate) confirmed: CancellationToken,
-    /// Since when this empty server has been [waiting](crate::datacenters::witness) for the other datacenters' views.
+    /// Since when this empty server has been [waiting](crate::rollback_detection::far) for the other datacenters' views.
     pub(crate) views_awaited_since: Cell<Option<Instant>>,
     /// When this server was last catching up, or entered the ring.
     busy: Cell<Instant>,

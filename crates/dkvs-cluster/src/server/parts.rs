@@ -20,7 +20,6 @@ use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
 use crate::coordinator::Coordinator;
 use crate::datacenters::lag::Lags;
-use crate::datacenters::witness;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::current::CurrentDispatcher;
 use crate::exclusion::Exclusion;
@@ -32,7 +31,7 @@ use crate::register::Registers;
 use crate::status::Status;
 use crate::watch::Watches;
 use crate::{
-    anti_entropy, clock_witness, corruption_repair, hinted_handoff, rollback_detection, tombstone_gc,
+    anti_entropy, cluster_clock, corruption_repair, hinted_handoff, rollback_detection, tombstone_gc,
 };
 
 /// Bounds of the timeout of a background call with records. No message may outlive `timeout_max` or a second.
@@ -155,7 +154,7 @@ impl Parts {
         background.spawn_local(merkle_rebuild::run(replica.clone()));
         let peers = owners.peers.clone();
         background.spawn_local(expiry::run(replica.clone(), clock.clone(), move || {
-            clock_witness::time(peers.clone())
+            cluster_clock::witness::time(peers.clone())
         }));
         // Until the view names the disks, an empty disk could approve GC for a server whose real one has old values.
         if !views.view().lacks_disks() {
@@ -229,7 +228,7 @@ impl Parts {
                 break;
             }
             let checked = async {
-                witness::await_far_views(&dispatcher.membership).await;
+                rollback_detection::far::await_far_views(&dispatcher.membership).await;
                 rollback_detection::is_latest(&dispatcher.membership, start, || current.open()).await
             };
             tokio::select! {
@@ -257,7 +256,7 @@ impl Parts {
             tokio::select! {
                 biased;
                 () = self.views.news.notified() => self.enter(&current, &background, true),
-                is_latest = witness::is_latest(&dispatcher.membership), if is_due => {
+                is_latest = rollback_detection::far::is_latest(&dispatcher.membership), if is_due => {
                     if is_latest {
                         peers.far.confirmed.cancel();
                     } else {

@@ -3,6 +3,8 @@
 //! [`dkvs_core::register::clocks`] has the rules. A server asks at most four others, so the cost does not grow with
 //! the cluster. Its front ends read the same time, from their own threads.
 
+pub(crate) mod witness;
+
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,7 +17,7 @@ use futures::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::clock_witness::{candidates, time_of};
+use self::witness::{candidates, time_of};
 use crate::config::{ServerConfig, SteadyClock};
 use crate::peers::Peers;
 

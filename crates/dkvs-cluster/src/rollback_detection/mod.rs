@@ -12,6 +12,8 @@
 //! replies soon, the server starts taking requests and keeps asking, so a cluster's last survivor stays usable.
 //! Its count stands still until then: a peer that had stored a newer one would make the disk look rolled back.
 
+pub(crate) mod far;
+
 use std::cell::Cell;
 use std::pin::pin;
 use std::time::Duration;

@@ -11,7 +11,9 @@
 //! After a membership change, the target may have left or no longer own the key. The hint may be the only copy of a
 //! write, so it then goes to all current owners.
 //!
-//! Hints for another datacenter go [in batches](crate::datacenters::hints).
+//! Hints for another datacenter go [in batches](far).
+
+mod far;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,7 +31,6 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::datacenters;
 use crate::owners::Owners;
 use crate::peers::Transfer;
 
@@ -81,7 +82,7 @@ pub(crate) async fn run(owners: Rc<Owners>, server: ServerIndex) {
         }
         // Boxed, because each peer has such a task, and most of them sleep.
         let pass = if is_far {
-            Box::pin(datacenters::hints::all(&owners, server, target)).await
+            Box::pin(far::all(&owners, server, target)).await
         } else {
             Box::pin(all(&owners, Some(server), target, &mut in_flight_max)).await
         };
