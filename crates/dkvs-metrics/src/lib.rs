@@ -13,6 +13,7 @@
 //! This crate knows no exposition format. A [`Source`] lists its [`Metric`]s, and `dkvs-http` renders them. Names here
 //! have no prefix, and counters no `_total`.
 
+mod backoff;
 mod budget;
 mod estimate;
 mod gauge;

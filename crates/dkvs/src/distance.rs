@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Backoff;
 use tokio::time::Instant;
 
 use crate::lock;
@@ -37,7 +38,7 @@ pub(crate) struct Measured {
     pub(crate) round_trip: Duration,
     /// No measurement begins before this.
     pub(crate) due: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Distances {
@@ -87,7 +88,7 @@ impl Distances {
         let it = measured.entry(server).or_insert(Measured {
             round_trip: Duration::ZERO,
             due: now,
-            pause: PAUSE_MIN,
+            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
         });
         (it.due <= now).then(|| {
             it.due = now + PAUSE_MAX;
@@ -102,8 +103,13 @@ impl Distances {
         let round_trip =
             round_trip.map_or(it.round_trip, |took| if took < NEAR { Duration::ZERO } else { took });
         let has_changed = round_trip.is_zero() != it.round_trip.is_zero();
-        let pause = if has_changed { PAUSE_MIN } else { (it.pause * 2).min(PAUSE_MAX) };
-        *it = Measured { round_trip, due: now + pause, pause };
+        if has_changed {
+            it.backoff.reset();
+        } else {
+            it.backoff.grow();
+        }
+        it.round_trip = round_trip;
+        it.due = now + it.backoff.pause();
         self.has_far.store(measured.values().any(|it| !it.round_trip.is_zero()), Ordering::Relaxed);
     }
 }

@@ -38,6 +38,7 @@ use dkvs_core::membership::neighbors::NEIGHBORS_MAX;
 use dkvs_core::membership::paxos::{Ballot, chosen};
 use dkvs_core::membership::view::{View, Wish};
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Backoff;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{ClusterReport, MemberState};
 use dkvs_proto::message::register::Voting;
@@ -65,8 +66,7 @@ const FINISH_POLL: Duration = Duration::from_millis(250);
 const GREETING_PAUSE: Duration = Duration::from_millis(50);
 
 /// A server resumes a stalled Paxos round after one to two times this delay.
-const TAKE_UP_MS: u64 = 5_000;
-const TAKE_UP: Duration = Duration::from_millis(TAKE_UP_MS);
+const TAKE_UP: Duration = Duration::from_secs(5);
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
@@ -76,10 +76,10 @@ const VOTE_MAX: Duration = Duration::from_secs(5);
 /// Time allowed for deciding a view; some voters may first have to catch up to the current one. Retries are jittered,
 /// so that two proposers do not keep preempting each other.
 const DECIDE_MAX: Duration = Duration::from_secs(20);
-const DECIDE_PAUSE_MS: u64 = 100;
+const DECIDE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The pause doubles up to this each time that a rival preempts a round. It must outlast the rival's round trips.
-const DECIDE_PAUSE_MS_MAX: u64 = 6_400;
+const DECIDE_PAUSE_MAX: Duration = Duration::from_millis(6_400);
 
 /// Too few of the old layout's servers voted.
 #[derive(Debug)]
@@ -169,7 +169,7 @@ impl Membership {
         loop {
             let accepted = self.views.accepted();
             // Jitter keeps several servers from resuming the same round at once.
-            sleep(TAKE_UP + Duration::from_millis(self.views.random() % TAKE_UP_MS)).await;
+            sleep(TAKE_UP + self.jitter(TAKE_UP)).await;
             if let Some(view) = accepted.filter(|view| self.views.accepted().as_ref() == Some(view))
                 && let Err(undecided) = self.decide(view).await
             {
@@ -288,7 +288,7 @@ impl Membership {
         let is_taken_up = self.views.accepted().as_ref() == Some(&own);
         let is_enough = |votes| present.is_decided_by(votes, &own) || is_taken_up && old.is_decided_by(votes);
         let deadline = Instant::now() + DECIDE_MAX;
-        let mut pause_ms = DECIDE_PAUSE_MS;
+        let mut backoff = Backoff::new(DECIDE_PAUSE, DECIDE_PAUSE_MAX);
         while Instant::now() < deadline && self.views.view().epoch < own.epoch {
             let mut promises = Vec::new();
             let mut later = Ballot::default();
@@ -317,14 +317,19 @@ impl Membership {
                     return Ok(view);
                 }
             }
-            let pause = Duration::from_millis(self.views.random() % pause_ms);
-            sleep_until(deadline.min(Instant::now() + pause)).await;
+            sleep_until(deadline.min(Instant::now() + self.jitter(backoff.pause()))).await;
             if is_preempted {
-                pause_ms = (2 * pause_ms).min(DECIDE_PAUSE_MS_MAX);
+                backoff.grow();
             }
             ballot = later.max(ballot).next(self.views.random());
         }
         Err(Undecided { agreed, voters: old.servers() })
+    }
+
+    /// A random time below `max`.
+    fn jitter(&self, max: Duration) -> Duration {
+        let max_ms = u64::try_from(max.as_millis()).unwrap_or(u64::MAX);
+        Duration::from_millis(self.views.random() % max_ms)
     }
 
     /// Runs one Paxos phase: prepare without a view, accept with one. Returns as soon as enough voters agree.

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::state::time_at;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Backoff;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{RegisterAsk, Settled, Tombstone};
@@ -41,22 +42,22 @@ impl Registers {
         let peers = &self.owners.peers;
         let replica = &self.owners.replica;
         let is_own = |name: &Bytes| self.group(name).owners.contains(&peers.me);
-        let mut pause = REPAIR_PAUSE;
+        let mut backoff = Backoff::new(REPAIR_PAUSE, SWEEP_PAUSE);
         loop {
             let repair = async |names: Vec<Bytes>| self.repropose(&names).await.iter().any(Option::is_some);
             // The index has a register only after a commit, for which this also waits.
             let _ = replica.count_damaged_registers().await;
             if self.for_each_due(Due::Damaged, 1, is_own, repair).await {
-                pause = match timeout(pause, replica.register_damage_news.notified()).await {
-                    Ok(()) => REPAIR_PAUSE,
-                    Err(_) => (2 * pause).min(SWEEP_PAUSE),
-                };
+                match timeout(backoff.pause(), replica.register_damage_news.notified()).await {
+                    Ok(()) => backoff.reset(),
+                    Err(_) => backoff.grow(),
+                }
             } else {
                 if replica.damaged_registers() > 0 {
                     let _ = replica.count_damaged_registers().await;
                 }
                 replica.register_damage_news.notified().await;
-                pause = REPAIR_PAUSE;
+                backoff.reset();
             }
         }
     }

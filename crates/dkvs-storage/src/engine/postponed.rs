@@ -7,6 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use dkvs_metrics::Backoff;
+
 use super::tree::TreeVersion;
 use crate::condition::RETRY_PAUSE;
 
@@ -17,21 +19,25 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 pub(super) struct Postponed {
     table: PathBuf,
     since: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Postponed {
     /// A merge could not read `table`. `before` is the tree's previous failure.
     pub(super) fn new(table: &Path, before: Option<Self>, version: &TreeVersion) -> Self {
         let unresolved = before.filter(|before| before.position(version).is_some());
-        let pause = unresolved.map_or(RETRY_PAUSE, |before| (before.pause * 2).min(PAUSE_MAX));
-        Self { table: table.into(), since: Instant::now(), pause }
+        let mut backoff = Backoff::new(RETRY_PAUSE, PAUSE_MAX);
+        if let Some(before) = unresolved {
+            backoff = before.backoff;
+            backoff.grow();
+        }
+        Self { table: table.into(), since: Instant::now(), backoff }
     }
 
     /// How many of the oldest tables merges must leave out now.
     pub(super) fn tables_left_out(&self, version: &TreeVersion) -> usize {
         match self.position(version) {
-            Some(position) if self.since.elapsed() < self.pause => version.tables.len() - position,
+            Some(position) if self.since.elapsed() < self.backoff.pause() => version.tables.len() - position,
             Some(_) | None => 0,
         }
     }

@@ -10,6 +10,7 @@ use dkvs_core::quorum::slots::Slots;
 use dkvs_core::register::partition_of;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Backoff;
 use dkvs_proto::message::watch::{Interest, Notice};
 use tokio::time::{Instant, timeout_at};
 
@@ -40,7 +41,8 @@ pub(super) struct FeedTask {
     feed: Arc<Feed>,
     placement: Option<Placement>,
     read_at: Option<Instant>,
-    pause: Duration,
+    /// The least time between reads that settle nothing.
+    backoff: Backoff,
     failing_since: Option<Instant>,
     ends_at: Option<Instant>,
 }
@@ -70,7 +72,8 @@ impl FeedTask {
             feed,
             placement: None,
             read_at: None,
-            pause: Duration::ZERO,
+            // The first read that settles nothing raises it to `GRACE`.
+            backoff: Backoff::new(GRACE / 2, PAUSE_MAX),
             failing_since: None,
             ends_at: None,
         }
@@ -115,7 +118,7 @@ impl FeedTask {
     fn take_notices(&mut self) {
         let board = &mut *lock(&self.feed.board);
         if std::mem::take(&mut board.has_new_notices) && board.failure.is_none() {
-            self.pause = Duration::ZERO;
+            self.backoff.reset();
         }
         let doubt = loop {
             let Some(current) = &board.current else { break None };
@@ -128,14 +131,16 @@ impl FeedTask {
                 )
             };
             match self.placement.as_ref().map_or(Verdict::Doubtful(PAUSE_MAX), judge) {
-                Verdict::Doubtful(patience) => break Some(Instant::now() + patience.max(self.pause)),
+                Verdict::Doubtful(patience) => {
+                    break Some(Instant::now() + patience.max(self.backoff.pause()));
+                }
                 Verdict::Replaced(next) => {
                     self.read_at = None;
                     publish(&self.feed, board, Some(next), None);
                 }
                 Verdict::Current => {
                     self.failing_since = None;
-                    self.pause = Duration::ZERO;
+                    self.backoff.reset();
                     publish(&self.feed, board, None, None);
                     break None;
                 }
@@ -178,7 +183,7 @@ impl FeedTask {
         }
         self.feed.news.notify_waiters();
         self.read_at = None;
-        self.pause = (self.pause * 2).clamp(GRACE, PAUSE_MAX);
+        self.backoff.grow();
     }
 
     /// Whether to take the result of a read, which may differ from the feed's state only by one server's

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::membership::features::WATCH_PROTOCOL;
+use dkvs_metrics::Backoff;
 use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::context;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Token};
@@ -124,15 +125,15 @@ impl WatchedKey {
 
     /// Returns once all owners hold a state that is no older than what was seen.
     async fn ask_all_owners(&self, seen: &Seen) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
-            sleep(pause).await;
+            sleep(backoff.pause()).await;
             let got = self.client.read_all_owners(&self.key, self.chosen).await;
             match got.map(|got| Progress::of(&got).against(&seen.progress)) {
                 Ok(Order::Same | Order::Later) => return,
                 Ok(Order::Unproven) if !seen.is_hinted => return,
                 Ok(Order::Earlier) if !seen.is_hinted && seen.may_be_lost => return,
-                Ok(Order::Unproven | Order::Earlier) | Err(_) => pause = (pause * 2).min(PAUSE_MAX),
+                Ok(Order::Unproven | Order::Earlier) | Err(_) => backoff.grow(),
             }
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Backoff;
 use dkvs_net::CallOptions;
 use dkvs_proto::codec::encoded_len;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
@@ -41,7 +42,7 @@ pub(super) struct Enrolment {
 struct Session {
     client: ClientCore,
     owner: Owner,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 /// Why a session has ended.
@@ -59,8 +60,14 @@ impl Enrolment {
         let id = registry.next_id();
         for &server in &owners {
             let keys = registry.sessions.entry((ring, server)).or_insert_with(|| {
-                client
-                    .spawn(Session { client: client.clone(), owner: (ring, server), pause: PAUSE_MIN }.run());
+                client.spawn(
+                    Session {
+                        client: client.clone(),
+                        owner: (ring, server),
+                        backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
+                    }
+                    .run(),
+                );
                 SessionKeys::default()
             });
             keys.feeds.insert(id, feed.clone());
@@ -97,8 +104,8 @@ impl Session {
                 keys.removed.clear();
             });
             if !matches!(end, End::Empty) {
-                sleep(self.pause).await;
-                self.pause = (self.pause * 2).min(PAUSE_MAX);
+                sleep(self.backoff.pause()).await;
+                self.backoff.grow();
             }
             if let Entry::Occupied(keys) = lock(&self.client.watching().registry).sessions.entry(self.owner)
                 && keys.get().feeds.is_empty()
@@ -141,7 +148,7 @@ impl Session {
                 Err(end) => return end,
             };
             last.heard = number;
-            self.pause = PAUSE_MIN;
+            self.backoff.reset();
             self.with_keys(|keys| {
                 for (id, notice) in notices {
                     keys.feeds.get(&id).inspect(|feed| feed.hear(owner, Some(notice)));
