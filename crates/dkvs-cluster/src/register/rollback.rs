@@ -26,20 +26,18 @@ use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{RegisterAsk, VoteCount, Voting};
-use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_proto::message::replica::Ask;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::{self, select_all};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::Registers;
 use crate::peers::TURN_PINGS;
+use crate::rollback_detection::witness::{Counter, check_own_disk, highest_seen};
 
 const ASK_PAUSE: Duration = Duration::from_millis(50);
-
-/// A witness that is silent for this long counts as down.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The first questions after a start go to so many witnesses at once. They are not paced, because votes wait for them.
 const WITNESSES_AT_ONCE: usize = 8;
@@ -199,28 +197,29 @@ impl Registers {
     async fn hear_witness(&self, server: ServerIndex) -> Result<(), Testimony> {
         let peers = &self.owners.peers;
         let replica = &self.owners.replica;
-        let ask = async |ask| match peers.ask(server, ask, Instant::now() + ANSWER_MAX).await {
-            Ok(answer) => Ok(answer),
-            Err(OwnerAnswer::Refused(Refusal::Overloaded)) => Err(Testimony::Awaited),
-            Err(_) => Err(Testimony::Absent),
+        let silence = |reason| match reason {
+            OwnerAnswer::Refused(Refusal::Overloaded) => Testimony::Awaited,
+            OwnerAnswer::Refused(_)
+            | OwnerAnswer::TimedOut
+            | OwnerAnswer::NoStream { .. }
+            | OwnerAnswer::Closed
+            | OwnerAnswer::Ok => Testimony::Absent,
         };
-        let ask_counter = async || match ask(Ask::Register(RegisterAsk::CountOf(self.disk()))).await {
-            Ok(ReplicaAnswer::Count { count, .. }) => Ok(count),
-            Ok(_) => Err(Testimony::Absent),
-            Err(testimony) => Err(testimony),
-        };
+        let ask_counter =
+            async || highest_seen(peers, server, Counter::Votes, self.disk()).await.map_err(silence);
         let heard = ask_counter().await?;
         if heard > replica.vote_counter_due() {
             replica.lose_vote();
             return Err(Testimony::Absent);
         }
-        // Any server tells a counter, but an empty or wrong disk knows none. A ping needs this view and the right disk.
-        ask(Ask::Ping).await?;
+        check_own_disk(peers, server).await.map_err(silence)?;
         // The server may have got that disk only since it told the counter.
         if ask_counter().await? != heard {
             return Err(Testimony::Awaited);
         }
-        self.disk_check.disks[server.as_usize()].inspect(|&disk| replica.hear_witness(disk, heard));
+        if let Some(disk) = self.disk_check.disks[server.as_usize()] {
+            replica.hear_witness(disk, heard);
+        }
         Ok(())
     }
 

@@ -9,13 +9,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use futures::future::{join_all, select_ok};
 use tokio::time::{Instant, sleep_until};
 
+use super::witness::{Counter, check_own_disk, highest_seen};
 use crate::membership::Membership;
-
-const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The least time between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -62,12 +60,8 @@ pub(crate) async fn is_latest(membership: &Membership) -> bool {
         let began = Instant::now();
         let ask = |server| {
             Box::pin(async move {
-                // Only a server on its own disk answers the ping.
-                peers.ask(server, Ask::Ping, began + ANSWER_MAX).await.map_err(drop)?;
-                match peers.ask(server, Ask::CountOf(disk), Instant::now() + ANSWER_MAX).await {
-                    Ok(ReplicaAnswer::Count { count, .. }) => Ok(count),
-                    Ok(_) | Err(_) => Err(()),
-                }
+                check_own_disk(peers, server).await?;
+                highest_seen(peers, server, Counter::GcRounds, disk).await
             })
         };
         if let Ok((count, _)) = select_ok(peers.by_liveness(&far).into_iter().take(WITNESSES).map(ask)).await

@@ -11,6 +11,10 @@
 //! A restarted server holds requests and background work until a peer has sent its view and that count. If no peer
 //! replies soon, the server starts taking requests and keeps asking, so a cluster's last survivor stays usable.
 //! Its count stands still until then: a peer that had stored a newer one would make the disk look rolled back.
+//!
+//! [`far`] asks another datacenter too. Registers have a check of their own, with the same question to a [`witness`].
+
+pub(crate) mod witness;
 
 pub(crate) mod far;
 
@@ -25,16 +29,15 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::membership::Views;
 use dkvs_storage::Start;
+use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use self::witness::{ANSWER_MAX, Counter, highest_seen};
 use crate::membership::Membership;
 use crate::owners::{Owners, told};
 use crate::peers::another_question;
-
-const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// Backoff while the peer is overloaded.
 const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
@@ -81,49 +84,54 @@ pub(crate) async fn ask(
 /// Asks the peers for their view and this disk's count. Adopts a newer view, and returns false if the disk was rolled
 /// back. Calls `is_alone` if there is no verdict after [`ALONE_AFTER`].
 pub(crate) async fn is_latest(membership: &Membership, start: Start, is_alone: impl Fn()) -> bool {
-    let peers = &membership.owners.peers;
-    let views = &membership.views;
     // A full disk may have no id yet. Then it has never taken part in GC.
-    let Ok((disk, own)) = views.own_count().await else { return true };
+    let Ok((disk, own)) = membership.views.own_count().await else { return true };
     membership.is_count_frozen.set(start != Start::New);
-    let answered = async {
-        // Nobody has a count for a new disk. It only needs the view, which its neighbors have.
-        let mut asks_all = start != Start::New || !peers.is_large();
-        while peers.others().next().is_some() {
-            let next = Instant::now() + ANSWER_MAX;
-            let has_met = Cell::new(false);
-            // Sequential, because a server may admit only one call at a time.
-            let ask = async |server| {
-                let _visit = peers.visit(server).await;
-                if peers.is_neighbor(server) || !has_met.get() {
-                    membership.meet(server).await?;
-                    has_met.set(true);
-                }
-                peers.ask(server, Ask::CountOf(disk), Instant::now() + ANSWER_MAX).await.ok()
-            };
-            let servers = peers.successors().filter(move |&server| asks_all || peers.is_neighbor(server));
-            asks_all = true;
-            let mut asked: FuturesUnordered<_> = servers.map(ask).collect();
-            let mut is_answered = false;
-            while let Some(answer) = asked.next().await {
-                match answer {
-                    // A peer with a new disk knows no counts, so wait for the other peers too.
-                    Some(ReplicaAnswer::Count { count: 0, .. }) => is_answered = true,
-                    Some(ReplicaAnswer::Count { count, .. }) => return count <= own || start == Start::New,
-                    Some(_) | None => {}
-                }
-            }
-            if is_answered {
-                break;
-            }
-            sleep_until(next).await;
-        }
-        true
-    };
-    let mut answered = pin!(answered.inspect(|_| membership.is_count_frozen.set(false)));
-    if let Ok(is_latest) = timeout(ALONE_AFTER, &mut answered).await {
+    let mut verdict = pin!(async {
+        let seen = count_seen_by_peers(membership, start, disk).await;
+        membership.is_count_frozen.set(false);
+        seen <= own || start == Start::New
+    });
+    if let Ok(is_latest) = timeout(ALONE_AFTER, &mut verdict).await {
         return is_latest;
     }
     is_alone();
-    answered.await
+    verdict.await
+}
+
+/// Asks until a peer answers. Returns the first GC count above 0 that one of them knows for `disk`, or else 0.
+async fn count_seen_by_peers(membership: &Membership, start: Start, disk: DiskId) -> u64 {
+    let peers = &membership.owners.peers;
+    // Nobody has a count for a new disk. It only needs the view, which its neighbors have.
+    let mut asks_all = start != Start::New || !peers.is_large();
+    while peers.others().next().is_some() {
+        let next_round = Instant::now() + ANSWER_MAX;
+        let has_met = Cell::new(false);
+        // The two calls are sequential, because a server may admit only one call at a time.
+        let ask = async |server| {
+            let _visit = peers.visit(server).await;
+            if peers.is_neighbor(server) || !has_met.get() {
+                membership.meet(server).await?;
+                has_met.set(true);
+            }
+            highest_seen(peers, server, Counter::GcRounds, disk).await.ok()
+        };
+        let servers = peers.successors().filter(move |&server| asks_all || peers.is_neighbor(server));
+        asks_all = true;
+        let mut asked: FuturesUnordered<_> = servers.map(ask).collect();
+        let mut is_answered = false;
+        while let Some(answer) = asked.next().await {
+            match answer {
+                // A peer with a new disk knows no counts, so wait for the other peers too.
+                Some(0) => is_answered = true,
+                Some(count) => return count,
+                None => {}
+            }
+        }
+        if is_answered {
+            break;
+        }
+        sleep_until(next_round).await;
+    }
+    0
 }
