@@ -25,6 +25,8 @@ use std::time::Duration;
 use dkvs_proto::message::admin::{Operation, RequestsReport};
 use dkvs_proto::message::health::Health;
 
+#[doc(hidden)]
+pub use self::backoff::Backoff;
 pub use self::budget::{Budget, Permit};
 pub use self::estimate::LenEstimate;
 #[doc(hidden)]
