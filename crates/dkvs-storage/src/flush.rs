@@ -62,6 +62,8 @@ impl Flusher<'_> {
         while !self.may_flush(&segment) && condition.check().is_ok() {
             thread::sleep(POLL);
         }
+        // Wait for the reads that began while this segment was active. Nothing is ever sent on this channel: it
+        // closes when the last of them drops its sender.
         let Err(mpsc::RecvError) = early_reads.recv();
         while self.engine.debt.is_too_high() {
             if !condition.pause(POLL) {

@@ -129,7 +129,8 @@ pub(crate) fn takes_at_most(
 /// compares registers.
 pub(crate) async fn run(
     owners: Rc<Owners>,
-    (anti_entropy, registers): (Rc<AntiEntropy>, Option<Rc<Registers>>),
+    anti_entropy: Rc<AntiEntropy>,
+    registers: Option<Rc<Registers>>,
     outgoing: Rc<Mutex<()>>,
     server: ServerIndex,
 ) {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::replica::Ask;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use super::Peers;
+use super::latch::Latch;
 
 /// A server is *catching up* while hints and anti-entropy move so many records, or bytes, within a second. Less than
 /// that is the usual noise.
@@ -30,34 +30,51 @@ pub(crate) const AWAITS_VIEWS: &str =
 const SHUNNED: Duration = Duration::from_secs(5);
 
 pub(crate) struct Far {
-    /// Cancelled once a far server has [confirmed this disk](crate::rollback_detection::far).
-    pub(crate) confirmed: CancellationToken,
+    /// Set once a far server has [confirmed this disk](crate::rollback_detection::far).
+    pub(crate) confirmed: Latch,
     /// Since when this empty server has been [waiting](crate::rollback_detection::far) for the other datacenters' views.
     pub(crate) views_awaited_since: Cell<Option<Instant>>,
     /// When this server was last catching up, or entered the ring.
     busy: Cell<Instant>,
-    /// The start of the present window, and its records and bytes.
-    window: Cell<(Instant, usize, usize)>,
+    window: Cell<CatchUpWindow>,
+}
+
+/// What hints and anti-entropy have moved since `start`.
+#[derive(Clone, Copy)]
+struct CatchUpWindow {
+    start: Instant,
+    records: usize,
+    bytes: usize,
+}
+
+impl CatchUpWindow {
+    fn new(start: Instant) -> Self {
+        Self { start, records: 0, bytes: 0 }
+    }
 }
 
 impl Far {
-    pub(super) fn new(confirmed: CancellationToken) -> Self {
+    pub(super) fn new(confirmed: Latch) -> Self {
         let now = Instant::now();
         Self {
             confirmed,
             views_awaited_since: Cell::new(None),
             busy: Cell::new(now),
-            window: Cell::new((now, 0, 0)),
+            window: Cell::new(CatchUpWindow::new(now)),
         }
     }
 
     /// Counts a record that a hint or anti-entropy has brought, or that a hint has taken across.
     pub(crate) fn caught_up(&self, len: usize) {
         let now = Instant::now();
-        let window = self.window.get();
-        let (start, records, bytes) = if now < window.0 + CATCH_UP_WINDOW { window } else { (now, 0, 0) };
-        self.window.set((start, records + 1, bytes + len));
-        if records + 1 >= CATCH_UP_RECORDS || bytes + len >= CATCH_UP_BYTES {
+        let mut window = self.window.get();
+        if now >= window.start + CATCH_UP_WINDOW {
+            window = CatchUpWindow::new(now);
+        }
+        window.records += 1;
+        window.bytes += len;
+        self.window.set(window);
+        if window.records >= CATCH_UP_RECORDS || window.bytes >= CATCH_UP_BYTES {
             self.busy.set(now);
         }
     }
@@ -94,7 +111,7 @@ impl Peers {
 
     /// Whether no record may go to this server yet.
     pub(crate) fn is_barred(&self, server: ServerIndex) -> bool {
-        self.is_far(server) && !self.far.confirmed.is_cancelled()
+        self.is_far(server) && !self.far.confirmed.is_set()
     }
 
     /// The first of some owners that is up and has not failed lately, or else the next best.

@@ -5,6 +5,7 @@
 mod addresses;
 mod failure_detector;
 pub(crate) mod far;
+mod latch;
 mod neighbors;
 mod pings;
 mod transfer;
@@ -127,7 +128,7 @@ impl Peers {
             partners: placement::partners_in_change(&ring, me),
             visits: Semaphore::new(neighbors::VISITS_MAX),
             pacer: Rc::default(),
-            far: Far::new(CancellationToken::new()),
+            far: Far::new(latch::Latch::default()),
             ring,
             me,
             endpoint,
@@ -253,7 +254,7 @@ impl Peers {
             deadline = deadline.max(Instant::now() + self.time_for_distance(to));
         }
         if self.is_barred(to) && far::sends_records(&ask) {
-            timeout_at(deadline, self.far.confirmed.cancelled()).await.map_err(|_| OwnerAnswer::TimedOut)?;
+            timeout_at(deadline, self.far.confirmed.wait()).await.map_err(|_| OwnerAnswer::TimedOut)?;
         }
         let began = self.now();
         let is_ping = ask == Ask::Ping;

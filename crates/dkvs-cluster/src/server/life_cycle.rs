@@ -1,7 +1,6 @@
 //! The life cycle of one server: startup and shutdown. `parts` follows the views in between.
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -9,15 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
-use dkvs_core::membership::view::{Layout, View};
-use dkvs_core::ring::Ring;
-use dkvs_core::tombstone_gc::message_life;
+use dkvs_core::membership::view::View;
 use dkvs_metrics::Level;
-use dkvs_net::{DynSocket, Lease};
-use dkvs_proto::message::Refusal;
+use dkvs_net::DynSocket;
 use dkvs_proto::message::register::Voting;
-use dkvs_replica::membership::{Notes, Seat, Views};
-use dkvs_replica::{Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, Totals};
+use dkvs_replica::membership::{Notes, Views};
+use dkvs_replica::{Clock, Replica, ReplicaError};
 use dkvs_storage::{DynStore, Start, Store, StoreError};
 use futures::future::LocalBoxFuture;
 use rand::rngs::StdRng;
@@ -25,13 +21,15 @@ use rand::{Rng, SeedableRng};
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use super::parts::{Background, CALL_MIN, Parts};
+use super::parts::{Background, Parts};
+use super::startup::{
+    check_protocol, check_registers, first_dispatcher, first_view, invalid, replica_config, ring_of,
+    store_initial_keys,
+};
 use crate::config::ServerConfig;
 use crate::datacenters::lag::Lags;
 use crate::dispatch::current::CurrentDispatcher;
-use crate::exclusion::Exclusion;
 use crate::metrics::Metrics;
-use crate::peers::Peers;
 
 /// Caps the wait of a lone server's start, whatever the ping interval is.
 const SETTLE_MAX: Duration = Duration::from_secs(3);
@@ -42,9 +40,16 @@ const SETTLE_POLL: Duration = Duration::from_millis(5);
 pub(super) struct ServerCore {
     net: dkvs_net::Server<DynSocket, CurrentDispatcher>,
     parts: Rc<Parts>,
-    /// In this order: group commit, the event loop, the view follower and the health monitor.
-    engine: Vec<AbortHandle>,
+    tasks: LifelongTasks,
     background: Rc<Background>,
+}
+
+/// The tasks that outlive a ring.
+struct LifelongTasks {
+    group_commit: AbortHandle,
+    event_loop: AbortHandle,
+    view_follower: AbortHandle,
+    health_monitor: AbortHandle,
 }
 
 impl ServerCore {
@@ -69,82 +74,29 @@ impl ServerCore {
         let clock = Rc::new(Clock::new(config.wall_clock.clone(), config.clock_skew_ms_max));
         let store = Arc::new(store);
         let kept = store.read(Notes::read).await?;
-        let listed = config.ring.servers();
-        let copies = config.quorum.n().min(Layout::new(listed.clone()).copies_max());
-        let name = listed[config.me].name.clone();
-        let first = || {
-            let view = View::first(Layout { copies, servers: listed.clone() });
-            // A lone server needs no vote. It stays in epoch 0, so that it is free to join a cluster.
-            let features =
-                if listed.len() == 1 { view.features().granted(config.wish()) } else { view.features() };
-            View { protocol: features.0, ..view }
-        };
-        let view = kept.view.clone().unwrap_or_else(first);
-        view.goal()
-            .check_datacenters()
-            .map_err(|fault| ReplicaError::Refused(Refusal::Invalid(fault.to_string())))?;
-        let servers =
-            view.servers().map_err(|error| ReplicaError::Refused(Refusal::Invalid(error.to_string())))?;
-        let others = listed.iter().chain(&servers).filter(|entry| entry.name != name);
-        let replica_config = ReplicaConfig {
-            durability: config.durability,
-            table_bytes_max: config.table_bytes_max,
-            change_bytes_max: config.change_bytes_max,
-            data_dir: config.data_dir.clone(),
-            disk_free_bytes_min: config.disk_free_bytes_min,
-            hint_bytes_max: config.hint_bytes_max,
-            others: others.map(|entry| Target::of(&entry.name)).collect(),
-            siblings: config.siblings,
-            keys: config.endpoint.keys.clone(),
-            message_life: message_life(config.timeout_max),
-            given: initial.iter().map(|(key, _)| key.clone()).collect(),
-            is_original: config.is_original,
-        };
+        let name = config.ring.servers()[config.me].name.clone();
+        let view = kept.view.clone().unwrap_or_else(|| first_view(&config));
+        view.goal().check_datacenters().map_err(invalid)?;
+
+        let replica_config = replica_config(&config, &view, &initial)?;
+        let given = replica_config.given.len() as u64;
         let identity_random = StdRng::seed_from_u64(random.next_u64());
         let replica = Replica::open(store, start, replica_config, clock.clone(), identity_random).await?;
-        if view.lacks_disks() && replica.register_totals() != Totals::default() {
-            return Err(ReplicaError::Refused(Refusal::Invalid(
-                "this server was alone, and has registers that the other servers of this list would outvote. Start it \
-                 alone again, and add them with `dkvs-client cluster add`"
-                    .into(),
-            )));
-        }
-        if view.is_alone() {
-            replica.check_disk_anew(false);
-        }
-        let mut engine = vec![spawn_local(replica.clone().commit_changes()).abort_handle()];
-        let given = initial.iter().map(|(key, _)| key).collect::<BTreeSet<_>>().len() as u64;
-        for (key, value) in initial {
-            replica.load(&key).await?;
-            let record = Record::initial(&key, value);
-            let merged = replica.merge(&key, &record, Terms::BACKGROUND, &Lease::unlimited())?;
-            replica.done(merged.commit).await?;
-        }
+        check_registers(&replica, &view)?;
+        let group_commit = spawn_local(replica.clone().commit_changes()).abort_handle();
+        store_initial_keys(&replica, initial).await?;
 
         let net_seed = random.next_u64();
+        check_protocol(&config, &view)?;
+        let ring = ring_of(&config, &view);
+        let lags = Rc::new(Lags::new((start != Start::New).then_some(&kept.reached), clock.now()));
         // A separate generator, so that views do not shift the random sequence of everything else.
         let views_random = StdRng::seed_from_u64(!config.seed);
-        let is_first = view.epoch == 0;
-        let theirs = view.features().protocol();
-        let ours = config.protocol;
-        if theirs > ours {
-            return Err(ReplicaError::Refused(Refusal::Invalid(format!(
-                "the cluster has been upgraded: its servers speak protocol {theirs}, and this release only {ours}. \
-                 Install the release of the others"
-            ))));
-        }
-        let ring = if is_first {
-            (*config.ring).clone().with_copies(copies).with_features(view.features())
-        } else {
-            Ring::of(&view).expect("the servers were counted")
-        };
-        let lags = Rc::new(Lags::new((start != Start::New).then_some(&kept.reached), clock.now()));
-        let views = Rc::new(Views::new(replica.clone(), name.clone(), view, kept, views_random));
+        let views = Rc::new(Views::new(replica.clone(), name, view, kept, views_random));
         // Assign the disk id early, so that every backup contains it. A full disk gets its id later.
         if let Err(error) = views.disk().await {
             tracing::debug!(%error, "the disk gets its number later");
         }
-        let place = if is_first { Seat::Member(config.me) } else { views.place(&views.view(), &ring) };
         let parts = Rc::new(Parts {
             replica,
             clock,
@@ -157,43 +109,33 @@ impl ServerCore {
             start: Instant::now(),
             config: Rc::new(config),
         });
-        let ServerConfig { endpoint, ping_interval, addresses, .. } = (*parts.config).clone();
-        let is_member = matches!(place, Seat::Member(_));
-        let addresses = match is_member && !is_first {
-            true => addresses.follow(parts.config.ring.servers(), ring.servers()),
-            false => addresses,
-        };
-        let net = dkvs_net::Server::new(socket, endpoint, net_seed, |endpoint| {
-            let next = ring.id();
-            let (ring, me) = match place {
-                Seat::Member(me) => (Arc::new(ring), me),
-                Seat::OtherDisk | Seat::Outside => (parts.config.ring.clone(), parts.config.me),
-            };
-            let lease_max = parts.config.timeout_max.max(CALL_MIN);
-            let peers = Peers::new(ring, me, endpoint, addresses, ping_interval, lease_max);
-            if start == Start::New {
-                // Nobody has a count for a new disk.
-                peers.far.confirmed.cancel();
-            }
-            let dispatcher = parts.dispatcher(peers, None);
-            if !is_member {
-                dispatcher.membership.leave(place, next);
-            } else if is_first && parts.config.is_joining {
-                dispatcher.owners.peers.exclusion.set(Some(Exclusion::EmptyDisk));
-            }
-            Rc::new(CurrentDispatcher::new(dispatcher))
+        let net = dkvs_net::Server::new(socket, parts.config.endpoint.clone(), net_seed, |endpoint| {
+            Rc::new(CurrentDispatcher::new(first_dispatcher(&parts, ring, endpoint, start)))
         });
-        let ticks = net.clone();
-        engine.push(spawn_local(async move { ticks.run().await }).abort_handle());
+        Ok(Self::run(net, parts, group_commit, start))
+    }
 
+    /// Starts the tasks that serve requests. They hold them until rollback detection has opened the dispatcher.
+    fn run(
+        net: dkvs_net::Server<DynSocket, CurrentDispatcher>,
+        parts: Rc<Parts>,
+        group_commit: AbortHandle,
+        start: Start,
+    ) -> Self {
         let background = Rc::new(Background::default());
-        let following = parts.clone().follow_views(net.service().clone(), background.clone(), start);
-        engine.push(spawn_local(following).abort_handle());
         let current = net.service().clone();
-        engine.push(
-            spawn_local(crate::health::watch(move || current.dispatcher().status.monitor())).abort_handle(),
-        );
-        Ok(Self { net, parts, engine, background })
+        let ticks = net.clone();
+        let event_loop = spawn_local(async move { ticks.run().await });
+        let view_follower =
+            spawn_local(parts.clone().follow_views(current.clone(), background.clone(), start));
+        let health_monitor = spawn_local(crate::health::watch(move || current.dispatcher().status.monitor()));
+        let tasks = LifelongTasks {
+            group_commit,
+            event_loop: event_loop.abort_handle(),
+            view_follower: view_follower.abort_handle(),
+            health_monitor: health_monitor.abort_handle(),
+        };
+        Self { net, parts, tasks, background }
     }
 
     pub(super) async fn settle_alone(&self) {
@@ -256,8 +198,9 @@ impl ServerCore {
         Box::pin(async move {
             self.net.service().dispatcher().watches.close();
             self.net.finish(Instant::now() + grace).await;
-            // Stop following views and monitoring health. Group commit and the event loop are still needed.
-            self.engine.iter().skip(2).for_each(AbortHandle::abort);
+            // Group commit and the event loop go on, because the last puts still store their hints.
+            self.tasks.view_follower.abort();
+            self.tasks.health_monitor.abort();
             drop(self.background.take());
             let coordinator = &self.net.service().dispatcher().coordinator;
             coordinator.stopping.cancel();
@@ -271,7 +214,10 @@ impl ServerCore {
     /// Stops all tasks at once, as a crash would.
     pub(super) fn abort(&self) {
         drop(self.background.take());
-        self.engine.iter().for_each(AbortHandle::abort);
+        self.tasks.group_commit.abort();
+        self.tasks.event_loop.abort();
+        self.tasks.view_follower.abort();
+        self.tasks.health_monitor.abort();
         self.net.close_now();
         self.net.service().dispatcher().watches.close();
     }

@@ -8,6 +8,8 @@
 
 mod life_cycle;
 
+mod startup;
+
 mod parts;
 
 use std::marker::PhantomData;

@@ -133,81 +133,63 @@ impl Parts {
         })
     }
 
+    /// Starts the background tasks of a ring.
     fn background(&self, dispatcher: &Dispatcher) -> JoinSet<()> {
+        let gc_seed = self.random.borrow_mut().next_u64();
+        let mut tasks = JoinSet::new();
+        // A rolled-back disk must send nothing, on any ring.
+        if dispatcher.owners.peers.check().is_ok() {
+            self.start_disk_tasks(dispatcher, gc_seed, &mut tasks);
+            self.start_cluster_tasks(dispatcher, &mut tasks);
+            start_anti_entropy(dispatcher, &mut tasks);
+        }
+        tasks
+    }
+
+    /// The tasks that keep this server's disk intact and free of garbage, and the clock by which registers expire.
+    fn start_disk_tasks(&self, dispatcher: &Dispatcher, gc_seed: u64, tasks: &mut JoinSet<()>) {
         let Self { config, replica, clock, views, scrubs, .. } = self;
         let owners = &dispatcher.owners;
-        let anti_entropy = &dispatcher.anti_entropy;
-        let ring = &owners.peers.ring;
-        let me = owners.peers.me;
-        let number = self.random.borrow_mut().next_u64();
-        let message_life = message_life(config.timeout_max);
-        let scrub_rate = config.scrub_bytes_per_s;
-        let scrub_pause = config.scrub_pause;
-        let mut background = JoinSet::new();
-        if owners.peers.check().is_err() {
-            // A rolled-back disk must send nothing, on any ring.
-            return background;
-        }
-        background
-            .spawn_local(dispatcher.metrics.clock.clone().follow(owners.peers.clone(), config.ping_interval));
-        background.spawn_local(corruption_repair::run(owners.clone()));
-        background.spawn_local(merkle_rebuild::run(replica.clone()));
         let peers = owners.peers.clone();
-        background.spawn_local(expiry::run(replica.clone(), clock.clone(), move || {
-            cluster_clock::witness::time(peers.clone())
-        }));
+        tasks.spawn_local(dispatcher.metrics.clock.clone().follow(peers.clone(), config.ping_interval));
+        tasks.spawn_local(corruption_repair::run(owners.clone()));
+        tasks.spawn_local(merkle_rebuild::run(replica.clone()));
+        let time_elsewhere = move || cluster_clock::witness::time(peers.clone());
+        tasks.spawn_local(expiry::run(replica.clone(), clock.clone(), time_elsewhere));
         // Until the view names the disks, an empty disk could approve GC for a server whose real one has old values.
         if !views.view().lacks_disks() {
             let interval = config.reap_interval;
-            background.spawn_local(tombstone_gc::run(
-                owners.clone(),
-                views.clone(),
-                interval,
-                message_life,
-                number,
-            ));
+            let life = message_life(config.timeout_max);
+            tasks.spawn_local(tombstone_gc::run(owners.clone(), views.clone(), interval, life, gc_seed));
         }
-        background.spawn_local(scrub::run(
-            replica.clone(),
-            clock.clone(),
-            scrub_rate,
-            scrub_pause,
-            scrubs.clone(),
-        ));
-        background.spawn_local(dispatcher.membership.clone().run(config.timeout_max));
+        let rate = config.scrub_bytes_per_s;
+        let pause = config.scrub_pause;
+        tasks.spawn_local(scrub::run(replica.clone(), clock.clone(), rate, pause, scrubs.clone()));
+    }
+
+    /// Membership, registers, failure detection and hinted handoff.
+    fn start_cluster_tasks(&self, dispatcher: &Dispatcher, tasks: &mut JoinSet<()>) {
+        let owners = &dispatcher.owners;
+        let peers = &owners.peers;
+        let ring = &peers.ring;
+        tasks.spawn_local(dispatcher.membership.clone().run(self.config.timeout_max));
         if !ring.is_first_layout() {
             if !ring.is_changing() {
-                background.spawn_local(cleanup::run(replica.clone(), ring.clone(), me));
+                tasks.spawn_local(cleanup::run(self.replica.clone(), ring.clone(), peers.me));
             }
-            background.spawn_local(hinted_handoff::run_for_absent(owners.clone()));
+            tasks.spawn_local(hinted_handoff::run_for_absent(owners.clone()));
         }
-        let mut compared = vec![(anti_entropy.clone(), None)];
         if ring.features().has_registers() {
-            background.spawn_local(dispatcher.registers.clone().run());
-            compared.push((
-                dispatcher.membership.register_anti_entropy.clone(),
-                Some(dispatcher.registers.clone()),
-            ));
+            tasks.spawn_local(dispatcher.registers.clone().run());
         }
-        for server in owners.peers.others() {
-            background.spawn_local(owners.peers.clone().watch(server));
-            background.spawn_local(hinted_handoff::run(owners.clone(), server));
+        for server in peers.others() {
+            tasks.spawn_local(peers.clone().watch(server));
+            tasks.spawn_local(hinted_handoff::run(owners.clone(), server));
         }
-        background.spawn_local(owners.peers.clone().watch_successor());
+        tasks.spawn_local(peers.clone().watch_successor());
         if ring.datacenters().len() > 1 {
-            background.spawn_local(note_lags(owners.clone(), views.clone()));
+            tasks.spawn_local(note_lags(owners.clone(), self.views.clone()));
         }
-        for compared in compared {
-            // Anti-entropy exchanges with one near and one far peer at a time.
-            let [near, far] = [(); 2].map(|()| Rc::new(Mutex::new(())));
-            for server in owners.peers.others() {
-                let outgoing = if owners.peers.is_far(server) { &far } else { &near };
-                let compared = compared.clone();
-                let outgoing = outgoing.clone();
-                background.spawn_local(anti_entropy::run(owners.clone(), compared, outgoing, server));
-            }
-        }
-        background
     }
 
     /// Runs rollback detection, opens the dispatcher, and then enters each newer view.
@@ -222,10 +204,34 @@ impl Parts {
             current.dispatcher().owners.peers.skip_first_rounds();
             background.replace(self.background(&current.dispatcher()));
         }
+        self.check_disk(&current, &background, start).await;
+        current.open();
         loop {
             let dispatcher = current.dispatcher();
+            let peers = &dispatcher.owners.peers;
+            let awaits_far_witness = peers.check().is_ok() && !peers.far.confirmed.is_set();
+            tokio::select! {
+                biased;
+                () = self.views.news.notified() => self.enter(&current, &background, true),
+                is_latest = rollback_detection::far::is_latest(&dispatcher.membership), if awaits_far_witness => {
+                    if is_latest {
+                        peers.far.confirmed.set();
+                    } else {
+                        exclude_older_copy(&dispatcher, &background);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Asks the peers whether this disk was rolled back, and starts the background tasks if not. Each newer view
+    /// begins the check anew, because it has other peers.
+    async fn check_disk(&self, current: &CurrentDispatcher, background: &Background, start: Start) {
+        let is_new = start == Start::New;
+        let is_latest = loop {
+            let dispatcher = current.dispatcher();
             if dispatcher.owners.peers.check().is_err() {
-                break;
+                return;
             }
             let checked = async {
                 rollback_detection::far::await_far_views(&dispatcher.membership).await;
@@ -233,38 +239,16 @@ impl Parts {
             };
             tokio::select! {
                 biased;
-                () = self.views.news.notified() => self.enter(&current, &background, start == Start::New),
-                is_latest = checked => {
-                    // The replies may have carried a newer view.
-                    self.enter(&current, &background, start == Start::New);
-                    let dispatcher = current.dispatcher();
-                    if !is_latest {
-                        drop(background.take());
-                        dispatcher.membership.exclude(Exclusion::OlderCopy);
-                    } else if start != Start::New {
-                        background.replace(self.background(&dispatcher));
-                    }
-                    break;
-                }
+                () = self.views.news.notified() => self.enter(current, background, is_new),
+                is_latest = checked => break is_latest,
             }
-        }
-        current.open();
-        loop {
-            let dispatcher = current.dispatcher();
-            let peers = &dispatcher.owners.peers;
-            let is_due = peers.check().is_ok() && !peers.far.confirmed.is_cancelled();
-            tokio::select! {
-                biased;
-                () = self.views.news.notified() => self.enter(&current, &background, true),
-                is_latest = rollback_detection::far::is_latest(&dispatcher.membership), if is_due => {
-                    if is_latest {
-                        peers.far.confirmed.cancel();
-                    } else {
-                        drop(background.take());
-                        dispatcher.membership.exclude(Exclusion::OlderCopy);
-                    }
-                }
-            }
+        };
+        // The replies may have carried a newer view.
+        self.enter(current, background, is_new);
+        if !is_latest {
+            exclude_older_copy(&current.dispatcher(), background);
+        } else if !is_new {
+            background.replace(self.background(&current.dispatcher()));
         }
     }
 
@@ -280,8 +264,8 @@ impl Parts {
         drop(background.take());
         let me = match self.views.place(&view, &ring) {
             Seat::Member(me) => me,
-            place @ (Seat::OtherDisk | Seat::Outside) => {
-                return dispatcher.membership.leave(place, ring.id());
+            seat @ (Seat::OtherDisk | Seat::Outside) => {
+                return dispatcher.membership.leave(seat, ring.id());
             }
         };
         // A check without witnesses, or with those of a view that is long gone, has proven nothing.
@@ -305,6 +289,35 @@ impl Parts {
             tracing::info!(epoch, servers, is_changing = view.new.is_some(), "the servers have changed");
         }
     }
+}
+
+/// Starts a task for each kind of record and each peer.
+fn start_anti_entropy(dispatcher: &Dispatcher, tasks: &mut JoinSet<()>) {
+    let owners = &dispatcher.owners;
+    let mut kinds = vec![(&dispatcher.anti_entropy, None)];
+    if owners.peers.ring.features().has_registers() {
+        kinds.push((&dispatcher.membership.register_anti_entropy, Some(&dispatcher.registers)));
+    }
+    for (state, registers) in kinds {
+        // Anti-entropy exchanges with one near and one far peer at a time.
+        let near = Rc::new(Mutex::new(()));
+        let far = Rc::new(Mutex::new(()));
+        for server in owners.peers.others() {
+            let outgoing = if owners.peers.is_far(server) { far.clone() } else { near.clone() };
+            tasks.spawn_local(anti_entropy::run(
+                owners.clone(),
+                state.clone(),
+                registers.cloned(),
+                outgoing,
+                server,
+            ));
+        }
+    }
+}
+
+fn exclude_older_copy(dispatcher: &Dispatcher, background: &Background) {
+    drop(background.take());
+    dispatcher.membership.exclude(Exclusion::OlderCopy);
 }
 
 /// Stores the lags now and then, until dropped.

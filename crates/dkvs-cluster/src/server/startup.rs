@@ -1,0 +1,150 @@
+//! The steps of a server's start, in the order in which [`super::life_cycle`] takes them.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_core::causal::record::Record;
+use dkvs_core::membership::view::{Layout, View};
+use dkvs_core::ring::Ring;
+use dkvs_core::tombstone_gc::message_life;
+use dkvs_net::{DynSocket, Endpoint, Lease};
+use dkvs_proto::message::Refusal;
+use dkvs_replica::membership::Seat;
+use dkvs_replica::{Replica, ReplicaConfig, ReplicaError, Target, Terms, Totals};
+use dkvs_storage::Start;
+
+use super::parts::{CALL_MIN, Parts};
+use crate::config::ServerConfig;
+use crate::dispatch::Dispatcher;
+use crate::exclusion::Exclusion;
+use crate::peers::Peers;
+
+pub(super) fn invalid(reason: impl ToString) -> ReplicaError {
+    ReplicaError::Refused(Refusal::Invalid(reason.to_string()))
+}
+
+/// The view of a disk that has stored none. It follows from the list of servers.
+pub(super) fn first_view(config: &ServerConfig) -> View {
+    let listed = config.ring.servers();
+    let view = View::first(Layout { copies: first_copies(config), servers: listed.clone() });
+    // A lone server needs no vote. It stays in epoch 0, so that it is free to join a cluster.
+    let features = if listed.len() == 1 { view.features().granted(config.wish()) } else { view.features() };
+    View { protocol: features.0, ..view }
+}
+
+/// N, as far as the listed servers allow it.
+fn first_copies(config: &ServerConfig) -> usize {
+    config.quorum.n().min(Layout::new(config.ring.servers().clone()).copies_max())
+}
+
+pub(super) fn replica_config(
+    config: &ServerConfig,
+    view: &View,
+    initial: &[(Bytes, Bytes)],
+) -> Result<ReplicaConfig, ReplicaError> {
+    let listed = config.ring.servers();
+    let members = view.servers().map_err(invalid)?;
+    let others = listed.iter().chain(&members).filter(|entry| entry.name != listed[config.me].name);
+    Ok(ReplicaConfig {
+        durability: config.durability,
+        table_bytes_max: config.table_bytes_max,
+        change_bytes_max: config.change_bytes_max,
+        data_dir: config.data_dir.clone(),
+        disk_free_bytes_min: config.disk_free_bytes_min,
+        hint_bytes_max: config.hint_bytes_max,
+        others: others.map(|entry| Target::of(&entry.name)).collect(),
+        siblings: config.siblings,
+        keys: config.endpoint.keys.clone(),
+        message_life: message_life(config.timeout_max),
+        given: initial.iter().map(|(key, _)| key.clone()).collect(),
+        is_original: config.is_original,
+    })
+}
+
+/// Refuses to found a cluster with registers that a lone server has decided. A server that stays alone withholds its
+/// vote for a moment, because it may be a member that has forgotten its cluster.
+pub(super) fn check_registers(replica: &Replica, view: &View) -> Result<(), ReplicaError> {
+    if view.lacks_disks() && replica.register_totals() != Totals::default() {
+        return Err(invalid(
+            "this server was alone, and has registers that the other servers of this list would outvote. Start it \
+             alone again, and add them with `dkvs-client cluster add`",
+        ));
+    }
+    if view.is_alone() {
+        replica.check_disk_anew(false);
+    }
+    Ok(())
+}
+
+/// Stores the keys and values of the command line. They are merged, so they replace nothing that a client has written.
+pub(super) async fn store_initial_keys(
+    replica: &Rc<Replica>,
+    initial: Vec<(Bytes, Bytes)>,
+) -> Result<(), ReplicaError> {
+    for (key, value) in initial {
+        replica.load(&key).await?;
+        let record = Record::initial(&key, value);
+        let merged = replica.merge(&key, &record, Terms::BACKGROUND, &Lease::unlimited())?;
+        replica.done(merged.commit).await?;
+    }
+    Ok(())
+}
+
+pub(super) fn check_protocol(config: &ServerConfig, view: &View) -> Result<(), ReplicaError> {
+    let theirs = view.features().protocol();
+    let ours = config.protocol;
+    if theirs > ours {
+        return Err(invalid(format!(
+            "the cluster has been upgraded: its servers speak protocol {theirs}, and this release only {ours}. \
+             Install the release of the others"
+        )));
+    }
+    Ok(())
+}
+
+pub(super) fn ring_of(config: &ServerConfig, view: &View) -> Ring {
+    if view.epoch == 0 {
+        (*config.ring).clone().with_copies(first_copies(config)).with_features(view.features())
+    } else {
+        Ring::of(view).expect("the servers were counted")
+    }
+}
+
+/// The dispatcher for the stored view. A server that is no member of it gets one for its own list, which refuses all
+/// work and tells why.
+pub(super) fn first_dispatcher(
+    parts: &Parts,
+    ring: Ring,
+    endpoint: Endpoint<DynSocket>,
+    start: Start,
+) -> Rc<Dispatcher> {
+    let config = &parts.config;
+    let view = parts.views.view();
+    let is_first_view = view.epoch == 0;
+    let seat = if is_first_view { Seat::Member(config.me) } else { parts.views.place(&view, &ring) };
+    let is_member = matches!(seat, Seat::Member(_));
+    let addresses = if is_member && !is_first_view {
+        config.addresses.follow(config.ring.servers(), ring.servers())
+    } else {
+        config.addresses.clone()
+    };
+    let ring_id = ring.id();
+    let (ring, me) = match seat {
+        Seat::Member(me) => (Arc::new(ring), me),
+        Seat::OtherDisk | Seat::Outside => (config.ring.clone(), config.me),
+    };
+    let lease_max = config.timeout_max.max(CALL_MIN);
+    let peers = Peers::new(ring, me, endpoint, addresses, config.ping_interval, lease_max);
+    if start == Start::New {
+        // Nobody has a count for a new disk.
+        peers.far.confirmed.set();
+    }
+    let dispatcher = parts.dispatcher(peers, None);
+    if !is_member {
+        dispatcher.membership.leave(seat, ring_id);
+    } else if is_first_view && config.is_joining {
+        dispatcher.owners.peers.exclusion.set(Some(Exclusion::EmptyDisk));
+    }
+    dispatcher
+}
