@@ -17,7 +17,7 @@ const LISTED_MAX: u64 = 1_000;
 /// Checks the data and prints the findings.
 pub(crate) fn run(data_dir: &Path) -> ExitCode {
     crate::owner::create_files_as_owner_of(data_dir);
-    match look(data_dir) {
+    match check_directory(data_dir) {
         Ok(summary) if summary.findings == 0 => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
@@ -28,7 +28,7 @@ pub(crate) fn run(data_dir: &Path) -> ExitCode {
     }
 }
 
-fn look(path: &Path) -> anyhow::Result<Summary> {
+fn check_directory(path: &Path) -> anyhow::Result<Summary> {
     let began = Instant::now();
     let (dir, start, owner) = DataDir::open_existing(path).map_err(with_advice)?;
     // An older format is checked in a migrated copy, so that its release can still open the directory.

@@ -29,7 +29,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::detached::{self, KeptOpen};
 use crate::memory::ValueMemory;
-use crate::progress::Progress;
+use crate::progress::ConnectionActivity;
 
 /// The default limit on concurrent connections. Seven eighths of them may wait for a key.
 pub const CONNECTIONS_MAX: usize = 4_096;
@@ -100,7 +100,7 @@ pub(crate) async fn serve(
             Some(place) => {
                 let thread = routers.pick();
                 let Ok(stream) = thread.adopt(stream) else { continue };
-                let stream = Watched { stream, progress: Progress::new(memory.clone()) };
+                let stream = Watched { stream, progress: ConnectionActivity::new(memory.clone()) };
                 let serving =
                     connection(stream, caller, tls.clone(), thread.state.clone(), place, stop.clone());
                 let runtime = thread.runtime.clone();
@@ -146,7 +146,7 @@ async fn requests(
     stream: &mut Stream<Watched>,
     caller: Caller,
     router: Router,
-    progress: &Progress,
+    progress: &ConnectionActivity,
     stop: &CancellationToken,
 ) -> Option<Body> {
     let mut builder = http1::Builder::new();
@@ -180,7 +180,7 @@ async fn requests(
 /// A TCP connection that counts the bytes read and written.
 struct Watched {
     stream: TcpStream,
-    progress: Progress,
+    progress: ConnectionActivity,
 }
 
 impl AsyncRead for Watched {

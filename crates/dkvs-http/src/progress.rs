@@ -16,7 +16,7 @@ const STILL_MAX: Duration = Duration::from_secs(30);
 
 /// The progress of one connection. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Progress(Arc<Shared>);
+pub(crate) struct ConnectionActivity(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -28,7 +28,7 @@ struct Shared {
     memory: ValueMemory,
 }
 
-impl Progress {
+impl ConnectionActivity {
     pub(crate) fn new(memory: ValueMemory) -> Self {
         Self(Arc::new(Shared {
             moved: 0.into(),

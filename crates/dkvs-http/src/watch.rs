@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use crate::answer::{Early, error, refused, usage};
 use crate::api::Api;
 use crate::detached::Endless;
-use crate::progress::Progress;
+use crate::progress::ConnectionActivity;
 use crate::syntax::{self, Preconditions, Tags};
 use crate::{FrontEnd, access};
 
@@ -118,7 +118,7 @@ pub(crate) async fn long_poll<T: Event>(
         if let Some(state) = waiter.next(left.min(HEARTBEAT)).await.before_status()? {
             return Ok(state);
         }
-        head.extensions.get().inspect(|progress| Progress::count(progress, 1));
+        head.extensions.get().inspect(|progress| ConnectionActivity::count(progress, 1));
     }
     if let Some(state) = waiter.states.confirm().await.map_err(|failure| error(&failure))? {
         return Ok(state);

@@ -148,7 +148,7 @@ async fn run(
     }
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);
-    let mut look = interval(drain::LOOK_INTERVAL);
+    let mut drain_check = interval(drain::LOOK_INTERVAL);
     // Ends the connections that are open now.
     let mut closing = stop.child_token();
     let mut key_changes = front_end.config.credentials.changes();
@@ -165,7 +165,7 @@ async fn run(
                 probe_count += 1;
                 front_end.peers.probe(probe_count);
             }
-            _ = look.tick() => if front_end.follow_drain() {
+            _ = drain_check.tick() => if front_end.follow_drain() {
                 std::mem::replace(&mut closing, stop.child_token()).cancel();
             },
             Some(_) = connections.join_next() => {}

@@ -40,7 +40,7 @@ impl SiblingWarnings {
     }
 
     /// Warns if a write has raised a key's siblings to the soft limit or beyond.
-    pub(crate) fn look(&self, limits: SiblingLimits, key: &[u8], before: usize, after: usize) {
+    pub(crate) fn warn_if_many(&self, limits: SiblingLimits, key: &[u8], before: usize, after: usize) {
         if after < limits.warn || after <= before {
             return;
         }
@@ -68,7 +68,7 @@ mod tests {
     async fn a_warning_is_counted_when_a_key_gets_more_siblings_than_it_had() {
         let (warnings, limits) = (SiblingWarnings::default(), SiblingLimits { warn: 2, max: 3 });
         for (before, after, counted) in [(0, 1, 0), (1, 2, 1), (2, 2, 1), (3, 2, 1), (2, 3, 2)] {
-            warnings.look(limits, b"k", before, after);
+            warnings.warn_if_many(limits, b"k", before, after);
             assert_eq!(warnings.count(), counted, "{before}, then {after}");
         }
     }

@@ -31,7 +31,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use self::client::Shared;
-use self::report::Progress;
+use self::report::LiveReport;
 use self::sample::Sample;
 use crate::args::Common;
 use crate::args::bench::BenchOp;
@@ -57,7 +57,7 @@ pub(crate) async fn run(op: &BenchOp, common: &Common, out: &mut Output<impl Wri
     tokio::spawn(stop_on_ctrl_c(shared.clone()));
 
     let mut total = Sample::new();
-    let mut progress = Progress::new();
+    let mut progress = LiveReport::new();
     let mut ticks = client::every_sample_time();
     loop {
         tokio::select! {

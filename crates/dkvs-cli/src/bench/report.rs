@@ -20,7 +20,7 @@ const UNOPTIMIZED: &str =
     "This build is unoptimized. For speed, start the client and the servers with: cargo run --release";
 
 /// The progress, renewed every second.
-pub(super) struct Progress {
+pub(super) struct LiveReport {
     bar: progress::Progress,
     /// Operations since the start.
     ops: u64,
@@ -29,7 +29,7 @@ pub(super) struct Progress {
     since: Instant,
 }
 
-impl Progress {
+impl LiveReport {
     pub(super) fn new() -> Self {
         Self { bar: progress::Progress::new(Some(0)), ops: 0, sample: Sample::new(), since: Instant::now() }
     }

@@ -13,7 +13,7 @@ use crate::connect::Cluster;
 const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 
 /// A key in Redis.
-pub(super) struct Entry {
+pub(super) struct ImportedKey {
     pub(super) key: Bytes,
     pub(super) kind: Kind,
     /// Encoded, if it is a collection.
@@ -71,8 +71,8 @@ impl Destination<'_> {
     }
 
     /// Writes a value with its expiry. Returns false if the cluster has it already, with about the same expiry.
-    pub(super) async fn write(self, entry: Entry) -> Result<bool, Box<dkvs::Error>> {
-        let Entry { key, kind, value, expires } = entry;
+    pub(super) async fn write(self, entry: ImportedKey) -> Result<bool, Box<dkvs::Error>> {
+        let ImportedKey { key, kind, value, expires } = entry;
         let cluster = self.cluster;
         let timeout = self.cluster.timeout();
         let is_equal = |ours: Option<&Bytes>, until| ours == Some(&value) && is_same_time(expires, until);

@@ -23,7 +23,7 @@ impl Peers {
             Ok(_) | Err(_) => self.addresses.is_at(server, from),
         }
         if !self.is_up(server) {
-            self.pings(server).look.notify_one();
+            self.pings(server).ping_now.notify_one();
         }
     }
 

@@ -93,7 +93,7 @@ impl Peers {
                 // Servers fail together, and this one can no longer tell of its neighbors.
                 for other in neighbors::of(&self.ring, server).into_iter().filter(|&other| self.is_up(other))
                 {
-                    self.pings(other).look.notify_one();
+                    self.pings(other).ping_now.notify_one();
                 }
                 // Only neighbors log it, or one failure would fill the cluster's log.
                 if self.is_neighbor(server) {

@@ -32,7 +32,7 @@ pub(super) struct PingState {
     pub(super) unheard_since: Cell<Option<Duration>>,
     called: Notify,
     /// Asks for a ping now.
-    pub(super) look: Notify,
+    pub(super) ping_now: Notify,
     /// Whether a neighbor has missed it already.
     is_reported: Cell<bool>,
     /// For a neighbor: this server's suspects have changed.
@@ -55,7 +55,7 @@ impl Peers {
             sleep(self.ping_interval).await;
             self.successors()
                 .find(|&server| self.is_up(server))
-                .inspect(|&next| self.pings(next).look.notify_one());
+                .inspect(|&next| self.pings(next).ping_now.notify_one());
         }
     }
 
@@ -73,7 +73,7 @@ impl Peers {
     pub(crate) fn hear_suspects(&self, suspects: &[ServerIndex]) {
         for server in self.others().filter(|&server| self.is_up(server) == suspects.contains(&server)) {
             self.pings(server).is_reported.set(self.is_up(server));
-            self.pings(server).look.notify_one();
+            self.pings(server).ping_now.notify_one();
         }
     }
 
@@ -125,7 +125,7 @@ impl Peers {
         loop {
             tokio::select! {
                 biased;
-                () = pings.look.notified() => {}
+                () = pings.ping_now.notified() => {}
                 () = self.until_doubted(server, next) => {}
                 () = sleep(self.until_turn(server, self.ping_interval * TURN_PINGS)) => {}
             }

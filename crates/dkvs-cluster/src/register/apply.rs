@@ -15,10 +15,10 @@ pub(super) struct Run {
     pub(super) state: State,
     pub(super) must_write: bool,
     pub(super) purpose: Option<Purpose>,
-    entries: Vec<Entry>,
+    entries: Vec<AppliedCommand>,
 }
 
-struct Entry {
+struct AppliedCommand {
     outcome: Outcome,
     /// Whether the state lists the command.
     is_listed: bool,
@@ -66,7 +66,7 @@ fn apply(
     proposal: &mut Proposal,
     command: &QueuedCommand,
     Now { wall_ms: now, timekeeper, .. }: Now,
-) -> Entry {
+) -> AppliedCommand {
     let State { value, version, .. } = &proposal.state;
     let done = |Answer { version, reply }| Outcome::Done { version, reply: Bytes::copy_from_slice(&reply) };
     let outcome = match &command.job {
@@ -79,14 +79,14 @@ fn apply(
             let timekeeper = if change.has_own_time { timekeeper } else { NO_TIMEKEEPER };
             let run = |value| run(&change.command, value, now);
             match proposal.apply_timed_by(timekeeper, change.stamp, change.condition, run) {
-                Applied::Listed(answer) => return Entry { outcome: done(answer), is_listed: true },
+                Applied::Listed(answer) => return AppliedCommand { outcome: done(answer), is_listed: true },
                 Applied::Answered(answer) => done(answer),
                 Applied::Forgotten => Outcome::Forgotten,
             }
         }
         Job::Release(_) | Job::Repropose => Outcome::Interrupted,
     };
-    Entry { outcome, is_listed: false }
+    AppliedCommand { outcome, is_listed: false }
 }
 
 /// The encoded reply of a command that changes nothing.

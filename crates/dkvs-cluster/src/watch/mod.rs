@@ -144,15 +144,15 @@ impl Watches {
         let mut len = notices.iter().map(encoded_len).sum::<usize>();
         loop {
             let Some((id, subject)) = session.borrow_mut().next_marked() else { return notices };
-            let look = self.copies.look(&subject, len_max).await;
-            let notice_len = encoded_len(&(id, &look.notice));
+            let reading = self.copies.read(&subject, len_max).await;
+            let notice_len = encoded_len(&(id, &reading.notice));
             if len + notice_len > len_max && !notices.is_empty() {
                 session.borrow().marks.put_back(id);
                 return notices;
             }
-            if session.borrow_mut().is_news(id, &look) {
+            if session.borrow_mut().is_news(id, &reading) {
                 len += notice_len;
-                notices.push((id, look.notice));
+                notices.push((id, reading.notice));
             }
         }
     }

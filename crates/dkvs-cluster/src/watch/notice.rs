@@ -1,6 +1,7 @@
 //! Makes a notice of this server's copy of a watched key.
 //!
-//! An expiry is no commit, and neither is the end of the checks after a start. So a look also says when to look again.
+//! A copy can change without a commit: its value expires, or the checks after a start end. So reading a copy also
+//! returns when to read it next.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::rc::Rc;
@@ -38,10 +39,11 @@ pub(super) struct Subject {
     pub(super) len: usize,
 }
 
-pub(super) struct Look {
+pub(super) struct Reading {
     pub(super) notice: Notice,
     /// Equal for notices that tell the client the same.
     pub(super) digest: u64,
+    /// When to read the copy again, even if no commit changes it.
     pub(super) again: Option<Timer>,
 }
 
@@ -110,22 +112,22 @@ impl Copies {
     }
 
     /// The notice has at most `len_max` bytes.
-    pub(super) async fn look(&self, subject: &Subject, len_max: usize) -> Look {
-        let look = match &subject.command {
+    pub(super) async fn read(&self, subject: &Subject, len_max: usize) -> Reading {
+        let reading = match &subject.command {
             Some(command) => self.look_at_register(subject, command).await,
             None => self.look_at_key(&subject.key).await,
         };
-        let mut look = look.unwrap_or_else(|| {
+        let mut reading = reading.unwrap_or_else(|| {
             let again = TimerClock::Monotonic.at(self.now(TimerClock::Monotonic) + UNUSABLE_PAUSE_MS);
-            Look { notice: Notice::Unusable, digest: 0, again: Some(again) }
+            Reading { notice: Notice::Unusable, digest: 0, again: Some(again) }
         });
-        while encoded_len(&look.notice) > len_max {
-            shorten(&mut look.notice);
+        while encoded_len(&reading.notice) > len_max {
+            shorten(&mut reading.notice);
         }
-        look
+        reading
     }
 
-    async fn look_at_key(&self, key: &Bytes) -> Option<Look> {
+    async fn look_at_key(&self, key: &Bytes) -> Option<Reading> {
         let stored = self.owners.replica.fetch(key).await.ok().filter(|stored| !stored.is_incomplete())?;
         let record = stored.entry().record;
         let now = self.now(TimerClock::Wall);
@@ -146,26 +148,26 @@ impl Copies {
         };
         let live = u32::try_from(live().count()).unwrap_or(u32::MAX);
         let context = self.owners.peers.endpoint.keys().contexts().encode(key, record.vv());
-        Some(Look {
+        Some(Reading {
             digest: digest((&context, live)),
             notice: Notice::Key { context: Token(context), live, values },
             again,
         })
     }
 
-    async fn look_at_register(&self, subject: &Subject, command: &Command) -> Option<Look> {
+    async fn look_at_register(&self, subject: &Subject, command: &Command) -> Option<Reading> {
         let replica = &self.owners.replica;
         replica.load_register(&subject.key).await.ok()?;
         replica.check_voting().ok()?;
         let head = replica.synced_register(&subject.key)?.ok()?.map(|accepted| accepted.head());
         let now = self.registers.confirmed_time()?.now;
         let Some(held) = self.registers.show(&subject.key, Some(command), Some(now)) else {
-            return Some(Look { notice: Notice::Unread, digest: digest(head?.version), again: None });
+            return Some(Reading { notice: Notice::Unread, digest: digest(head?.version), again: None });
         };
         let again = head.and_then(|head| head.expires).map(|at| TimerClock::Cluster.at(at.saturating_add(1)));
         let ballot = held.ballot.map(|ballot| (ballot.round.number, ballot.round.random, ballot.step));
         let digest = if subject.is_reply_only { digest(&held.reply) } else { digest(ballot) };
-        Some(Look { notice: Notice::Register(held), digest, again })
+        Some(Reading { notice: Notice::Register(held), digest, again })
     }
 }
 

@@ -9,7 +9,7 @@ use dkvs_proto::message::watch::{PARKED_MAX, Watch};
 use tokio::time::Instant;
 
 use super::index::{Index, IndexEntry, Marks};
-use super::notice::{Look, Subject, Timer, TimerClock};
+use super::notice::{Reading, Subject, Timer, TimerClock};
 use crate::metrics::WatchBudgets;
 
 /// About the memory of a session with its task, and that of a key beside its bytes.
@@ -137,14 +137,14 @@ impl Session {
         Some((id, self.keys.get(&id)?.subject.clone()))
     }
 
-    /// Takes the look at that key. Returns whether the client needs its notice.
-    pub(super) fn is_news(&mut self, id: u64, look: &Look) -> bool {
+    /// Takes a reading of that key. Returns whether the client needs its notice.
+    pub(super) fn is_news(&mut self, id: u64, reading: &Reading) -> bool {
         let Some(watched) = self.keys.get_mut(&id) else { return false };
-        if let Some(timer) = std::mem::replace(&mut watched.timer, look.again) {
+        if let Some(timer) = std::mem::replace(&mut watched.timer, reading.again) {
             self.timers.remove(&(timer, id));
         }
-        self.timers.extend(look.again.map(|timer| (timer, id)));
-        let is_news = watched.told.replace(look.digest) != Some(look.digest);
+        self.timers.extend(reading.again.map(|timer| (timer, id)));
+        let is_news = watched.told.replace(reading.digest) != Some(reading.digest);
         if !is_news {
             self.unheard.pop();
         }

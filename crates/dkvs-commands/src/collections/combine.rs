@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::edit::Edit;
 use super::lookup::Shown;
-use super::table::{Entry, Table, set_order};
+use super::table::{Element, Table, set_order};
 use crate::double;
 use crate::error::CommandError;
 use crate::items::{Item, Items};
@@ -107,7 +107,7 @@ impl Combination {
     fn members<'a>(
         &self,
         values: impl Iterator<Item = Option<&'a Value>>,
-    ) -> Result<(Vec<Entry<'a>>, &Options), CommandError> {
+    ) -> Result<(Vec<Element<'a>>, &Options), CommandError> {
         let mut tables = Vec::new();
         let mut len = 0;
         for value in values {
@@ -132,7 +132,7 @@ impl Combination {
             (Operator::Difference, [first, others @ ..]) => difference(*first, others),
         };
         if self.has_scores {
-            members.sort_unstable_by(Entry::by_score);
+            members.sort_unstable_by(Element::by_score);
         } else {
             members.sort_by_cached_key(|member| set_order(member.name));
         }
@@ -196,12 +196,12 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
-    fn score(self, entry: Entry<'_>) -> f64 {
+    fn score(self, entry: Element<'_>) -> f64 {
         self.weight * if self.table.kind == Kind::SET { 1.0 } else { entry.score }
     }
 }
 
-fn union<'a>(sources: &[Source<'a>], aggregate: Aggregate) -> Vec<Entry<'a>> {
+fn union<'a>(sources: &[Source<'a>], aggregate: Aggregate) -> Vec<Element<'a>> {
     let mut scores = BTreeMap::new();
     for source in sources {
         for entry in source.table.all() {
@@ -212,21 +212,21 @@ fn union<'a>(sources: &[Source<'a>], aggregate: Aggregate) -> Vec<Entry<'a>> {
                 .or_insert(score);
         }
     }
-    scores.into_iter().map(|(name, score)| Entry::scored(name, score)).collect()
+    scores.into_iter().map(|(name, score)| Element::scored(name, score)).collect()
 }
 
-fn intersection<'a>(first: Source<'a>, others: &[Source<'a>], aggregate: Aggregate) -> Vec<Entry<'a>> {
-    let common = |entry: Entry<'a>| {
+fn intersection<'a>(first: Source<'a>, others: &[Source<'a>], aggregate: Aggregate) -> Vec<Element<'a>> {
+    let common = |entry: Element<'a>| {
         let score = others.iter().try_fold(or_zero(first.score(entry)), |so_far, other| {
             Some(aggregate.of(so_far, other.score(other.table.find(entry.name)?)))
         });
-        Some(Entry::scored(entry.name, score?))
+        Some(Element::scored(entry.name, score?))
     };
     first.table.all().filter_map(common).collect()
 }
 
 /// Walks the others once, because searching each of many small ones for each member would be quadratic.
-fn difference<'a>(first: Source<'a>, others: &[Source<'a>]) -> Vec<Entry<'a>> {
+fn difference<'a>(first: Source<'a>, others: &[Source<'a>]) -> Vec<Element<'a>> {
     let mut is_kept = vec![true; first.table.len()];
     for entry in others.iter().flat_map(|other| other.table.all()) {
         if let Some(position) = first.table.position(entry.name) {
@@ -234,7 +234,7 @@ fn difference<'a>(first: Source<'a>, others: &[Source<'a>]) -> Vec<Entry<'a>> {
         }
     }
     let kept = first.table.all().zip(is_kept).filter(|(_, is_kept)| *is_kept);
-    kept.map(|(entry, _)| Entry::scored(entry.name, first.score(entry))).collect()
+    kept.map(|(entry, _)| Element::scored(entry.name, first.score(entry))).collect()
 }
 
 /// Redis takes infinity times 0, and the sum of both infinities, for 0.

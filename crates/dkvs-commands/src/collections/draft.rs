@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};
 
 use super::edit::Edit;
-use super::table::{Entry, Table};
+use super::table::{Element, Table};
 use crate::error::CommandError;
 use crate::items::Items;
 use crate::reply::Reply;
@@ -45,7 +45,7 @@ impl Draft<'_> {
     }
 
     /// Replaces the entry at `position`, or else adds one at the end.
-    pub(super) fn put(&mut self, position: Option<usize>, entry: Entry<'_>) -> Result<(), CommandError> {
+    pub(super) fn put(&mut self, position: Option<usize>, entry: Element<'_>) -> Result<(), CommandError> {
         let mut edit = Edit::default();
         edit.removed.extend(position.map(one));
         edit.added.push((position.unwrap_or(self.table.len()), entry));

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX};
 
-use super::table::{Entry, Number, Table, has_index, number, read};
+use super::table::{Element, Number, Table, has_index, number, read};
 use crate::error::CommandError;
 
 /// Changes to a table. All positions are those of the old table.
@@ -14,20 +14,20 @@ pub(super) struct Edit<'a> {
     /// In any order. They may overlap.
     pub(super) removed: Vec<Range<usize>>,
     /// Each goes before its position. Those with the same position keep their order.
-    pub(super) added: Vec<(usize, Entry<'a>)>,
+    pub(super) added: Vec<(usize, Element<'a>)>,
 }
 
 /// A part of the new table.
 enum Part<'a> {
     Kept(Range<usize>),
-    Added(Entry<'a>),
+    Added(Element<'a>),
 }
 
 impl<'a> Edit<'a> {
     /// A table with these entries, which are in the order of their kind. `None` if there are none.
     pub(super) fn build(
         kind: Kind,
-        entries: impl IntoIterator<Item = Entry<'a>>,
+        entries: impl IntoIterator<Item = Element<'a>>,
     ) -> Result<Option<Bytes>, CommandError> {
         let added = entries.into_iter().map(|entry| (0, entry)).collect();
         Self { removed: Vec::new(), added }.apply(Table::empty(kind))

@@ -9,7 +9,7 @@ use super::lookup::Shown;
 use super::plain::merged;
 use super::random::Sample;
 use super::scan::Scan;
-use super::table::Entry;
+use super::table::Element;
 use crate::error::{CommandError, ParseError};
 use crate::float;
 use crate::items::{Item, Items, Word};
@@ -120,13 +120,13 @@ impl HashCommand {
             }
             Self::SetNx(field, _) if value(field).is_some() => Ok(Reply::Integer(0)),
             Self::SetNx(field, value) => {
-                draft.put(None, Entry::field(field, value)).map(|()| Reply::Integer(1))
+                draft.put(None, Element::field(field, value)).map(|()| Reply::Integer(1))
             }
             Self::Delete(fields) => draft.remove_named(fields),
             Self::Add(field, by) => {
                 let before = value(field).map_or(Some(0), integer).ok_or(CommandError::FieldNotInteger)?;
                 let sum = before.checked_add(*by).ok_or(CommandError::Overflow)?;
-                draft.put(hash.position(field), Entry::field(field, sum.to_string().as_bytes()))?;
+                draft.put(hash.position(field), Element::field(field, sum.to_string().as_bytes()))?;
                 Ok(Reply::Integer(sum))
             }
             Self::AddFloat(field, by) => {
@@ -134,7 +134,7 @@ impl HashCommand {
                 let sum = float::add(value(field).unwrap_or(b"0"), by).map_err(|error| {
                     if error == CommandError::NotFloat { CommandError::FieldNotFloat } else { error }
                 })?;
-                draft.put(hash.position(field), Entry::field(field, sum.as_bytes()))?;
+                draft.put(hash.position(field), Element::field(field, sum.as_bytes()))?;
                 Ok(Reply::Bulk(sum.into()))
             }
         }
@@ -146,7 +146,7 @@ fn set(draft: &mut Draft<'_>, pairs: &Items) -> Result<usize, CommandError> {
     let hash = draft.table;
     let mut words = pairs.words();
     let mut edit = Edit::default();
-    for entry in merged(std::iter::from_fn(|| Some(Entry::field(words.next()?, words.next()?)))) {
+    for entry in merged(std::iter::from_fn(|| Some(Element::field(words.next()?, words.next()?)))) {
         let position = hash.position(entry.name);
         edit.removed.extend(position.map(one));
         edit.added.push((position.unwrap_or(hash.len()), entry));

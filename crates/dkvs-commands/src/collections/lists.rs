@@ -7,7 +7,7 @@ use super::draft::{Draft, one};
 use super::edit::Edit;
 use super::lookup::{Shown, directed, size};
 use super::ranges::is_few;
-use super::table::{Entry, Table};
+use super::table::{Element, Table};
 use crate::error::{CommandError, ParseError};
 use crate::items::{Item, Items, Word};
 use crate::reply::{Class, Reply};
@@ -131,12 +131,12 @@ impl ListCommand {
             Self::Push { end, elements, .. } => push(draft, *end, elements),
             Self::Insert { pivot, element, is_after } => {
                 let Some(at) = matches(list, pivot, false, 0)?.next() else { return Ok(Reply::Integer(-1)) };
-                let added = vec![(at + usize::from(*is_after), Entry::named(element))];
+                let added = vec![(at + usize::from(*is_after), Element::named(element))];
                 draft.apply(Edit { removed: Vec::new(), added }).map(|()| Reply::length(list.len() + 1))
             }
             Self::Set(index, element) => {
                 let position = position(list, *index)?.ok_or(CommandError::NoIndex)?;
-                draft.put(Some(position), Entry::named(element)).map(|()| Reply::Ok)
+                draft.put(Some(position), Element::named(element)).map(|()| Reply::Ok)
             }
             Self::Remove(count, element) => {
                 let found = matches(list, element, *count < 0, 0)?.take(limit(size(*count)));
@@ -212,7 +212,7 @@ impl Search {
 
 fn push(draft: &mut Draft<'_>, end: End, elements: &Items) -> Result<Reply, CommandError> {
     let position = end.position(draft.table);
-    let mut added: Vec<_> = elements.words().map(|element| (position, Entry::named(element))).collect();
+    let mut added: Vec<_> = elements.words().map(|element| (position, Element::named(element))).collect();
     if end == End::First {
         added.reverse();
     }

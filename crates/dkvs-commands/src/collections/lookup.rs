@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use dkvs_core::register::{Kind, Value};
 
-use super::table::{Entry, Table, read, set_order};
+use super::table::{Element, Table, read, set_order};
 use crate::error::CommandError;
 use crate::items::{Item, Items};
 use crate::reply::{Reply, Shape};
@@ -43,7 +43,7 @@ impl<'a> Table<'a> {
         (position < self.len() && self.entry(position).name == name).then_some(position)
     }
 
-    pub(super) fn find(self, name: &[u8]) -> Option<Entry<'a>> {
+    pub(super) fn find(self, name: &[u8]) -> Option<Element<'a>> {
         self.position(name).map(|position| self.entry(position))
     }
 
@@ -54,7 +54,7 @@ impl<'a> Table<'a> {
     }
 
     /// The number of entries that are before something, by binary search.
-    pub(super) fn partition_point(self, is_before: impl Fn(Entry<'a>) -> bool) -> usize {
+    pub(super) fn partition_point(self, is_before: impl Fn(Element<'a>) -> bool) -> usize {
         let mut low = 0;
         let mut high = self.len();
         while low < high {
@@ -82,7 +82,7 @@ impl<'a> Table<'a> {
         self,
         positions: Range<usize>,
         is_reversed: bool,
-    ) -> impl Iterator<Item = Entry<'a>> {
+    ) -> impl Iterator<Item = Element<'a>> {
         directed(positions, is_reversed).map(move |position| self.entry(position))
     }
 }
@@ -93,14 +93,14 @@ impl Shown {
     }
 
     /// A list of names, or of pairs.
-    pub(super) fn list<'a>(self, entries: impl Iterator<Item = Entry<'a>>) -> Result<Reply, CommandError> {
+    pub(super) fn list<'a>(self, entries: impl Iterator<Item = Element<'a>>) -> Result<Reply, CommandError> {
         self.shaped(if self == Self::Names { Shape::Array } else { Shape::Pairs }, entries)
     }
 
     pub(super) fn shaped<'a>(
         self,
         shape: Shape,
-        entries: impl Iterator<Item = Entry<'a>>,
+        entries: impl Iterator<Item = Element<'a>>,
     ) -> Result<Reply, CommandError> {
         let items = entries.flat_map(|entry| {
             let second = match self {

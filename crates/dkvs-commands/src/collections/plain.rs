@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dkvs_core::register::Kind;
 
 use super::edit::Edit;
-use super::table::{Entry, Table, set_order};
+use super::table::{Element, Table, set_order};
 use crate::error::CommandError;
 
 /// The elements of a value that is no string.
@@ -59,10 +59,10 @@ impl Collection {
     /// is NaN, and [`Malformed`](CommandError::Malformed) if it is empty.
     pub fn encode(&self) -> Result<Bytes, CommandError> {
         let entries = match self {
-            Self::Hash(fields) => merged(fields.iter().map(|(name, value)| Entry::field(name, value))),
-            Self::List(elements) => elements.iter().map(|element| Entry::named(element)).collect(),
+            Self::Hash(fields) => merged(fields.iter().map(|(name, value)| Element::field(name, value))),
+            Self::List(elements) => elements.iter().map(|element| Element::named(element)).collect(),
             Self::Set(members) => {
-                let mut entries = merged(members.iter().map(|member| Entry::named(member)));
+                let mut entries = merged(members.iter().map(|member| Element::named(member)));
                 entries.sort_by_cached_key(|entry| set_order(entry.name));
                 entries
             }
@@ -70,8 +70,8 @@ impl Collection {
                 return Err(CommandError::NotFloat);
             }
             Self::SortedSet(members) => {
-                let mut entries = merged(members.iter().map(|(name, score)| Entry::scored(name, *score)));
-                entries.sort_unstable_by(Entry::by_score);
+                let mut entries = merged(members.iter().map(|(name, score)| Element::scored(name, *score)));
+                entries.sort_unstable_by(Element::by_score);
                 entries
             }
         };
@@ -80,7 +80,7 @@ impl Collection {
 }
 
 /// The last entry of each name, at the place of the first.
-pub(super) fn merged<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<Entry<'a>> {
+pub(super) fn merged<'a>(entries: impl Iterator<Item = Element<'a>>) -> Vec<Element<'a>> {
     let mut merged = Vec::new();
     let mut places = BTreeMap::new();
     for entry in entries {

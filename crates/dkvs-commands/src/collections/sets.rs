@@ -8,7 +8,7 @@ use super::edit::Edit;
 use super::lookup::Shown;
 use super::random::{Generator, Sample};
 use super::scan::Scan;
-use super::table::{Entry, set_order};
+use super::table::{Element, set_order};
 use crate::error::{CommandError, ParseError};
 use crate::items::{Item, Items, Word};
 use crate::reply::{Class, Reply, Shape};
@@ -100,6 +100,6 @@ fn add(draft: &mut Draft<'_>, members: &Items) -> Result<Reply, CommandError> {
     let mut new: Vec<_> = members.words().filter(|member| set.position(member).is_none()).collect();
     new.sort_by_cached_key(|member| set_order(member));
     new.dedup();
-    let added = new.iter().map(|member| (set.place_in_set(member), Entry::named(member))).collect();
+    let added = new.iter().map(|member| (set.place_in_set(member), Element::named(member))).collect();
     draft.apply(Edit { removed: Vec::new(), added }).map(|()| Reply::length(new.len()))
 }

@@ -5,7 +5,7 @@ use dkvs_core::register::{Kind, Value};
 use serde::{Deserialize, Serialize};
 
 use super::lookup::Shown;
-use super::table::{Entry, Table};
+use super::table::{Element, Table};
 use crate::double;
 use crate::error::{CommandError, ParseError};
 use crate::reply::Reply;
@@ -52,13 +52,13 @@ impl Sort {
 
     pub(super) fn run(self, value: Option<&Value>) -> Result<Reply, CommandError> {
         let table = Table::of(value, &[Kind::LIST, Kind::SET, Kind::SORTED_SET])?.checked()?;
-        let scored = |Entry { name, .. }| {
+        let scored = |Element { name, .. }| {
             let score = if self.is_textual || self.keeps_order { Some(0.0) } else { score(name) };
-            score.map(|score| Entry::scored(name, score)).ok_or(CommandError::NotSortable)
+            score.map(|score| Element::scored(name, score)).ok_or(CommandError::NotSortable)
         };
         let mut entries = table.all().map(scored).collect::<Result<Vec<_>, _>>()?;
         if !self.keeps_order {
-            entries.sort_unstable_by(Entry::by_score);
+            entries.sort_unstable_by(Element::by_score);
         }
         // A set has no order that could be reversed.
         if self.is_descending && !(self.keeps_order && table.kind == Kind::SET) {

@@ -12,7 +12,7 @@ use super::lookup::Shown;
 use super::random::Sample;
 use super::ranges::{By, Selection};
 use super::scan::Scan;
-use super::table::{Entry, Table};
+use super::table::{Element, Table};
 use crate::double;
 use crate::error::{CommandError, ParseError};
 use crate::items::{Item, Items, Word};
@@ -221,8 +221,8 @@ fn add(draft: &mut Draft<'_>, pairs: &Items, flags: Flags) -> Result<Reply, Comm
 
     let removed = scores.keys().filter_map(|member| set.position(member)).map(one).collect();
     let mut entries: Vec<_> =
-        scores.into_iter().map(|(member, score)| Entry::scored(member, score)).collect();
-    entries.sort_unstable_by(Entry::by_score);
+        scores.into_iter().map(|(member, score)| Element::scored(member, score)).collect();
+    entries.sort_unstable_by(Element::by_score);
     let place = |entry| set.partition_point(|other| other.by_score(&entry).is_lt());
     draft.apply(Edit { removed, added: entries.into_iter().map(|entry| (place(entry), entry)).collect() })?;
     Ok(if flags.incr { Reply::double_or_nil(last) } else { Reply::Integer(counted) })

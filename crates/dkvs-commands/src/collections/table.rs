@@ -44,7 +44,7 @@ pub(super) struct Table<'a> {
 
 /// An element of any kind of collection.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Entry<'a> {
+pub(super) struct Element<'a> {
     /// The field, member or element.
     pub(super) name: &'a [u8],
     /// Empty outside hashes.
@@ -85,16 +85,16 @@ impl<'a> Table<'a> {
         position.checked_sub(1).and_then(|before| self.ends.get(before)).map_or(0, read)
     }
 
-    pub(super) fn entry(self, position: usize) -> Entry<'a> {
+    pub(super) fn entry(self, position: usize) -> Element<'a> {
         let bytes = self.ends.get(position).and_then(|end| self.data.get(self.start(position)..read(end)));
-        bytes.and_then(|bytes| Entry::read(self.kind, bytes)).unwrap_or_default()
+        bytes.and_then(|bytes| Element::read(self.kind, bytes)).unwrap_or_default()
     }
 
-    pub(super) fn entries(self, positions: Range<usize>) -> impl DoubleEndedIterator<Item = Entry<'a>> {
+    pub(super) fn entries(self, positions: Range<usize>) -> impl DoubleEndedIterator<Item = Element<'a>> {
         positions.map(move |position| self.entry(position))
     }
 
-    pub(super) fn all(self) -> impl DoubleEndedIterator<Item = Entry<'a>> {
+    pub(super) fn all(self) -> impl DoubleEndedIterator<Item = Element<'a>> {
         self.entries(0..self.len())
     }
 
@@ -104,7 +104,7 @@ impl<'a> Table<'a> {
     }
 }
 
-impl<'a> Entry<'a> {
+impl<'a> Element<'a> {
     pub(super) fn named(name: &'a [u8]) -> Self {
         Self { name, ..Self::default() }
     }

@@ -33,7 +33,7 @@ const KEPT_LEN: usize = 1024;
 pub(super) const WRITE_LEN: usize = 256 * 1024;
 
 /// An event on a connection that is blocked on writing.
-enum Progress {
+enum BlockedWriteEvent {
     /// All replies are sent.
     Sent,
     /// The client has read or sent some bytes.
@@ -143,7 +143,7 @@ impl Connection {
             let unsent = output.len();
             let progress = poll_fn(|cx| {
                 if let Poll::Ready(sent) = output.poll_send(stream, cx) {
-                    return Poll::Ready(sent.map(|()| Progress::Sent));
+                    return Poll::Ready(sent.map(|()| BlockedWriteEvent::Sent));
                 }
                 let read = if wants_more && !is_exhausted {
                     backlog.poll_fill(stream, budget, cx)
@@ -152,9 +152,9 @@ impl Connection {
                 };
                 match read {
                     // The client may have half-closed, and still be reading.
-                    Poll::Ready(Ok(0) | Err(_)) => Poll::Ready(Ok(Progress::InputEnded)),
+                    Poll::Ready(Ok(0) | Err(_)) => Poll::Ready(Ok(BlockedWriteEvent::InputEnded)),
                     Poll::Pending if output.len() == unsent => Poll::Pending,
-                    Poll::Ready(Ok(_)) | Poll::Pending => Poll::Ready(Ok(Progress::Moved)),
+                    Poll::Ready(Ok(_)) | Poll::Pending => Poll::Ready(Ok(BlockedWriteEvent::Moved)),
                 }
             });
             let evicted = async {
@@ -175,12 +175,12 @@ impl Connection {
                 }
             };
             match progress {
-                Progress::Sent => break,
-                Progress::Moved => {
+                BlockedWriteEvent::Sent => break,
+                BlockedWriteEvent::Moved => {
                     moved_at = Instant::now();
                     client.enter(Activity::Stalled);
                 }
-                Progress::InputEnded => is_reading = false,
+                BlockedWriteEvent::InputEnded => is_reading = false,
             }
         }
         client.enter(Activity::Busy);

@@ -172,7 +172,7 @@ impl<T: Store> Replica<T> {
         let siblings = entry.record.siblings().len();
         let own = entry.own;
         let event = self.event(state, key, &mut entry, write)?;
-        self.siblings.look(self.config.siblings, key, siblings, entry.record.siblings().len());
+        self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
         if entry.ask_copies(terms.copies) || entry.own != own {
             self.stage(state, key, &mut entry);
         }
@@ -248,7 +248,7 @@ impl<T: Store> Replica<T> {
         let missed = entry.record.missed_by(theirs);
         let is_news = entry.merge(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
         if entry.ask_copies(terms.copies) || is_news {
-            self.siblings.look(self.config.siblings, key, siblings, entry.record.siblings().len());
+            self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
             self.stage(state, key, &mut entry);
         }
         Ok(Merged { missed, commit: self.needed(state, state.records.commit_of(key), terms) })

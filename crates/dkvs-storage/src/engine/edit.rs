@@ -15,7 +15,7 @@ use super::tree::{TREES, tree_of};
 use super::value::{BLOB_LEN_MIN, Value};
 use crate::memtable::Memtable;
 use crate::table::Table;
-use crate::table::block::{Entry, Kind};
+use crate::table::block::{BlockEntry, Kind};
 use crate::table::file::Wait;
 use crate::table::filter::KeyHash;
 use crate::{HEAD_LEN, Keyspace, StoreError};
@@ -157,7 +157,7 @@ impl TreeEdit {
         let mut table = engine.tables.create(tree)?;
         for (key, value) in std::mem::take(&mut self.writes) {
             let (kind, value) = value.as_ref().map_or((Kind::Removal, [][..].into()), Value::encode);
-            table.add(Entry { key: &key, kind, value: &value })?;
+            table.add(BlockEntry { key: &key, kind, value: &value })?;
         }
         table.finish()
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::table::block::{Entry, Kind};
+use crate::table::block::{BlockEntry, Kind};
 use crate::{HEAD_LEN, Head, StoreError, VALUE_LEN_MAX};
 
 /// Values of this length and more go to blob files. Of a shorter one, head and pointer would be a third.
@@ -68,7 +68,7 @@ impl Value {
     /// The [weight](Entry::weight) of its entry.
     pub(crate) fn weight(&self, key: &[u8]) -> u64 {
         let pointer_len = if matches!(self, Self::Separated { .. }) { POINTER_LEN } else { 0 };
-        Entry::weight(key.len(), pointer_len + self.head().len())
+        BlockEntry::weight(key.len(), pointer_len + self.head().len())
     }
 
     pub(crate) fn encode(&self) -> (Kind, Cow<'_, [u8]>) {

@@ -23,7 +23,7 @@ use crate::engine::tables::Tables;
 use crate::engine::tree::{TREES, TREES_BEFORE_REGISTERS, keyspace_of, trees_of};
 use crate::files::{self, Dir};
 use crate::table::Table;
-use crate::table::block::{Entry, Kind};
+use crate::table::block::{BlockEntry, Kind};
 use crate::table::writer::TableWriter;
 use crate::{StoreError, wal};
 
@@ -121,7 +121,7 @@ fn convert(dir: &Path, mut table: TableWriter) -> Result<Option<Arc<Table>>, Sto
             [1, value @ ..] => (Kind::Separated, value),
             _ => return Err(StoreError::corrupt("reading", dir, "a value has an unknown form")),
         };
-        table.add(Entry { key: &key, kind, value })?;
+        table.add(BlockEntry { key: &key, kind, value })?;
     }
     table.finish()
 }

@@ -22,7 +22,7 @@ pub(crate) enum Kind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Entry<'a> {
+pub(crate) struct BlockEntry<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) kind: Kind,
     pub(crate) value: &'a [u8],
@@ -42,7 +42,7 @@ impl Kind {
     }
 }
 
-impl<'a> Entry<'a> {
+impl<'a> BlockEntry<'a> {
     /// The unit in which trees count their garbage. It is close to the bytes on disk.
     pub(crate) fn weight(key_len: usize, value_len: usize) -> u64 {
         (key_len + value_len + ENTRY_OVERHEAD) as u64

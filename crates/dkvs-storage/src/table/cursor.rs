@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::block::{Entry, Kind};
+use super::block::{BlockEntry, Kind};
 use super::file::Wait;
 use super::{Table, sort_prefix};
 use crate::StoreError;
@@ -47,10 +47,10 @@ impl MergeCursor {
     }
 
     /// The newest entry of the next key, and the buffer that it lies in. Do not go on after an error.
-    pub(crate) fn next(&mut self) -> Result<Option<(Entry<'_>, &Bytes)>, StoreError> {
+    pub(crate) fn next(&mut self) -> Result<Option<(BlockEntry<'_>, &Bytes)>, StoreError> {
         while let Some(at) = self.current.pop() {
             let cursor = &mut self.cursors[at];
-            self.bytes_read += Entry::weight(cursor.key.len(), cursor.value.len());
+            self.bytes_read += BlockEntry::weight(cursor.key.len(), cursor.value.len());
             if !cursor.advance()? {
                 self.cursors.remove(at);
             }
@@ -69,7 +69,7 @@ impl MergeCursor {
             self.current.push(at);
         }
         let value = &first.entries[first.value.clone()];
-        Ok(Some((Entry { key: first.key(), kind: first.kind, value }, &first.entries)))
+        Ok(Some((BlockEntry { key: first.key(), kind: first.kind, value }, &first.entries)))
     }
 
     /// The table of the entry that was returned last, if the entry's block could not be read.
@@ -119,8 +119,8 @@ impl TableCursor {
             self.entries = self.read()?.into();
             self.value = 0..0;
         }
-        let entry =
-            Entry::decode(&mut &self.entries[self.value.end..]).ok_or_else(|| self.table.file.malformed())?;
+        let entry = BlockEntry::decode(&mut &self.entries[self.value.end..])
+            .ok_or_else(|| self.table.file.malformed())?;
         let range_of = |slice: &[u8]| {
             let start = slice.as_ptr().addr() - self.entries.as_ptr().addr();
             start..start + slice.len()

@@ -8,7 +8,7 @@
 
 use bytes::{Buf, BufMut};
 
-use super::block::Entry;
+use super::block::BlockEntry;
 use super::file::{Extent, TableFile, Wait};
 use super::{sort_prefix, varint};
 use crate::{StoreError, files};
@@ -58,7 +58,7 @@ impl Footer {
             section.offset <= len && is_inside(section.index) && is_inside(section.key_list)
         };
         // No entry weighs more for each of its bytes than one that has a single byte.
-        self.weight / Entry::weight(1, 0) <= len && self.sections.iter().all(fits)
+        self.weight / BlockEntry::weight(1, 0) <= len && self.sections.iter().all(fits)
     }
 
     /// The only section that can have this key; `None` if it sorts before all.

@@ -5,7 +5,7 @@
 //!   key              varint bytes shared with the key before | varint 4 × length of the rest + kind | the rest
 //! ```
 
-use super::block::{Entry, Kind};
+use super::block::{BlockEntry, Kind};
 use super::index::IndexBuilder;
 use super::varint;
 
@@ -53,7 +53,7 @@ pub(super) fn lost_block(mut list: &[u8], number: usize) -> Option<Vec<u8>> {
     let mut block = Vec::new();
     take_block(&mut list, &mut key, |key, _, kind| {
         let kind = if kind == Kind::Removal { kind } else { Kind::Lost };
-        Entry { key, kind, value: &[] }.encode(&mut block);
+        BlockEntry { key, kind, value: &[] }.encode(&mut block);
     })?;
     Some(block)
 }

@@ -47,7 +47,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use self::block::Entry;
+use self::block::BlockEntry;
 use self::file::{Extent, TableFile, Wait};
 use self::filter::KeyHash;
 use self::footer::Footer;
@@ -103,13 +103,13 @@ impl Table {
         key: &[u8],
         hash: KeyHash,
         wait: Wait,
-        take: impl FnOnce(Entry<'_>) -> A,
+        take: impl FnOnce(BlockEntry<'_>) -> A,
     ) -> Result<Option<A>, StoreError> {
         let Some((section, index)) = self.candidate(key, hash, wait)? else { return Ok(None) };
         let block = self.block(section, &index, index.block_of(key), wait)?;
         let mut rest = &block[..];
         while !rest.is_empty() {
-            let entry = Entry::decode(&mut rest).ok_or_else(|| self.file.malformed())?;
+            let entry = BlockEntry::decode(&mut rest).ok_or_else(|| self.file.malformed())?;
             if entry.key == key {
                 return Ok(Some(take(entry)));
             }

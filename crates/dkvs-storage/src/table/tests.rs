@@ -21,7 +21,7 @@ fn file(dir: &Path, id: u64) -> TableFile {
 fn write(dir: &Path, id: u64, model: &Model) -> Arc<Table> {
     let mut writer = TableWriter::create(file(dir, id)).unwrap();
     for (key, (kind, value)) in model {
-        writer.add(Entry { key, kind: *kind, value }).unwrap();
+        writer.add(BlockEntry { key, kind: *kind, value }).unwrap();
     }
     let written = writer.finish().unwrap().unwrap();
     written.file.keep(true);
@@ -85,7 +85,7 @@ proptest! {
     #[test]
     fn no_bytes_make_a_decoder_panic(parts in prop::collection::vec(prop::collection::vec(prop_oneof![0..3_u8, any::<u8>()], 0..60), 100)) {
         for bytes in parts {
-            let _ = (Entry::decode(&mut &bytes[..]), key_list::index(&bytes), key_list::lost_block(&bytes, 1));
+            let _ = (BlockEntry::decode(&mut &bytes[..]), key_list::index(&bytes), key_list::lost_block(&bytes, 1));
             if let Some(index) = Index::new([&[3, 0, 0, 0, 1, 0, 0, 0], &bytes[..]].concat().into()) {
                 prop_assert!(index.may_have(KeyHash::of(b"key")) && index.block_of(b"key") < 3);
             }

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::mem::take;
 use std::sync::Arc;
 
-use super::block::Entry;
+use super::block::BlockEntry;
 use super::file::{Extent, TableFile, checksum};
 use super::footer::{Footer, Section};
 use super::index::{IndexBuilder, separator};
@@ -70,8 +70,8 @@ impl TableWriter {
     }
 
     /// Adds an entry whose key sorts after all earlier ones.
-    pub(crate) fn add(&mut self, entry: Entry<'_>) -> Result<(), StoreError> {
-        let Entry { key, kind, value } = entry;
+    pub(crate) fn add(&mut self, entry: BlockEntry<'_>) -> Result<(), StoreError> {
+        let BlockEntry { key, kind, value } = entry;
         let mut shared = common_prefix_len(&self.last_key, key);
         if self.last_key.get(shared) >= key.get(shared) {
             return Err(StoreError::corrupt("writing", &self.output.file.path, "its keys are not in order"));
@@ -84,7 +84,7 @@ impl TableWriter {
         self.index.add(key, shared, kind);
         self.key_list.add(key, shared, kind);
         entry.encode(&mut self.output.buffer);
-        self.footer.weight += Entry::weight(key.len(), value.len());
+        self.footer.weight += BlockEntry::weight(key.len(), value.len());
         self.block_entries += 1;
         self.section_entries += 1;
         if self.output.part().len() < BLOCK_LEN && self.block_entries < BLOCK_ENTRIES {

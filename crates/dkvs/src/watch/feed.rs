@@ -16,8 +16,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::expiry::is_premature;
 use super::order::Order;
-use super::session::Enrolment;
-use super::shared::{Board, Feed};
+use super::session::Registration;
+use super::shared::{Feed, FeedStatus};
 use super::state::{KeyState, State, agree, progress};
 use crate::client_core::ClientCore;
 use crate::error::{Error, REPLACED, TOO_MANY_WAITERS};
@@ -53,7 +53,7 @@ struct Placement {
     partition: Partition,
     /// `None` for a register.
     quorums: Option<Box<Quorums>>,
-    enrolment: Enrolment,
+    registration: Registration,
 }
 
 /// What the notices say about a feed's state.
@@ -97,10 +97,10 @@ impl FeedTask {
     /// Leaves the registry once no watcher is left.
     fn has_ended(&mut self) -> bool {
         let mut registry = lock(&self.client.watching().registry);
-        let board = lock(&self.feed.board);
+        let status = lock(&self.feed.status);
         let linger =
-            if self.feed.topic.is_reply_only() || board.outage.is_some() { Duration::ZERO } else { LINGER };
-        self.ends_at = (board.watchers == 0).then(|| self.ends_at.unwrap_or(Instant::now() + linger));
+            if self.feed.topic.is_reply_only() || status.outage.is_some() { Duration::ZERO } else { LINGER };
+        self.ends_at = (status.watchers == 0).then(|| self.ends_at.unwrap_or(Instant::now() + linger));
         self.ends_at.is_some_and(|at| at <= Instant::now())
             && registry.feeds.remove(&self.feed.topic).is_some()
     }
@@ -116,16 +116,16 @@ impl FeedTask {
 
     /// Moves to the state that the notices tell, and decides when to read.
     fn take_notices(&mut self) {
-        let board = &mut *lock(&self.feed.board);
-        if std::mem::take(&mut board.has_new_notices) && board.failure.is_none() {
+        let status = &mut *lock(&self.feed.status);
+        if std::mem::take(&mut status.has_new_notices) && status.failure.is_none() {
             self.backoff.reset();
         }
         let doubt = loop {
-            let Some(current) = &board.current else { break None };
+            let Some(current) = &status.current else { break None };
             let judge = |placement: &Placement| {
                 placement.judge(
                     current,
-                    &board.notices,
+                    &status.notices,
                     self.feed.topic.is_reply_only(),
                     self.client.expiry_horizon(),
                 )
@@ -136,30 +136,30 @@ impl FeedTask {
                 }
                 Verdict::Replaced(next) => {
                     self.read_at = None;
-                    publish(&self.feed, board, Some(next), None);
+                    publish(&self.feed, status, Some(next), None);
                 }
                 Verdict::Current => {
                     self.failing_since = None;
                     self.backoff.reset();
-                    publish(&self.feed, board, None, None);
+                    publish(&self.feed, status, None, None);
                     break None;
                 }
                 Verdict::Refused(error) => {
-                    publish(&self.feed, board, None, Some(error));
+                    publish(&self.feed, status, None, Some(error));
                     break None;
                 }
             }
         };
         let doubt = doubt.map(|at| self.read_at.map_or(at, |earlier| earlier.min(at)));
-        self.read_at = board.is_read_wanted.then(Instant::now).or(doubt);
+        self.read_at = status.is_read_wanted.then(Instant::now).or(doubt);
     }
 
     async fn read(&mut self) {
         let current = {
-            let mut board = lock(&self.feed.board);
-            board.reads_begun += 1;
-            board.is_read_wanted = false;
-            board.current.clone()
+            let mut status = lock(&self.feed.status);
+            status.reads_begun += 1;
+            status.is_read_wanted = false;
+            status.current.clone()
         };
         let mut read = self.client.read_topic(&self.feed.topic, current.as_deref()).await;
         let is_outage = self.failing_since.is_some_and(|since| since.elapsed() >= OUTAGE_MIN);
@@ -169,16 +169,16 @@ impl FeedTask {
         {
             read = Err(Error::Connect { server: "the cluster".into(), reason: REPLACED.into() });
         }
-        let board = &mut *lock(&self.feed.board);
-        board.reads_ended += 1;
-        board.failure = read.as_ref().err().cloned().map(Box::new);
+        let status = &mut *lock(&self.feed.status);
+        status.reads_ended += 1;
+        status.failure = read.as_ref().err().cloned().map(Box::new);
         self.failing_since = read.is_err().then(|| self.failing_since.unwrap_or_else(Instant::now));
         match read {
             Ok(next) => {
-                let next = next.filter(|next| self.believes(board, next));
-                publish(&self.feed, board, next, None);
+                let next = next.filter(|next| self.believes(status, next));
+                publish(&self.feed, status, next, None);
             }
-            Err(error) if is_outage => publish(&self.feed, board, None, Some(error)),
+            Err(error) if is_outage => publish(&self.feed, status, None, Some(error)),
             Err(_) => {}
         }
         self.feed.news.notify_waiters();
@@ -188,13 +188,13 @@ impl FeedTask {
 
     /// Whether to take the result of a read, which may differ from the feed's state only by one server's
     /// [clock](super::expiry).
-    fn believes(&self, board: &Board, next: &State) -> bool {
-        let (State::Key(next), Some(State::Key(current))) = (next, board.current.as_deref()) else {
+    fn believes(&self, status: &FeedStatus, next: &State) -> bool {
+        let (State::Key(next), Some(State::Key(current))) = (next, status.current.as_deref()) else {
             return true;
         };
         let is_told = |state: &KeyState| {
             let tells = |owner| {
-                let mut notices = board.notices.iter().filter(|(other, _)| *other == owner);
+                let mut notices = status.notices.iter().filter(|(other, _)| *other == owner);
                 notices.any(|(_, notice)| progress(notice).as_ref() == Some(&state.progress))
             };
             self.placement.as_ref().is_some_and(|placement| placement.is_quorum(tells))
@@ -207,13 +207,13 @@ impl FeedTask {
 }
 
 /// Tells the watchers of a new state, or of the start or the end of an outage.
-fn publish(feed: &Feed, board: &mut Board, next: Option<State>, outage: Option<Error>) {
+fn publish(feed: &Feed, status: &mut FeedStatus, next: Option<State>, outage: Option<Error>) {
     if next.is_some()
-        || outage.as_ref().map(Error::ends_watch) != board.outage.as_deref().map(Error::ends_watch)
+        || outage.as_ref().map(Error::ends_watch) != status.outage.as_deref().map(Error::ends_watch)
     {
-        board.current = next.map(Arc::new).or(board.current.take());
-        board.outage = outage.map(Box::new);
-        board.edition += 1;
+        status.current = next.map(Arc::new).or(status.current.take());
+        status.outage = outage.map(Box::new);
+        status.edition += 1;
         feed.news.notify_waiters();
     }
 }
@@ -233,8 +233,8 @@ impl Placement {
             Some(quorums) => Slots::of(ring, partition, quorums, None).owners().collect(),
             None => ring.group(partition).owners.clone(),
         };
-        let enrolment = Enrolment::new(client, feed, ring.id(), owners);
-        Some(Self { snapshot, partition, quorums, enrolment })
+        let registration = Registration::new(client, feed, ring.id(), owners);
+        Some(Self { snapshot, partition, quorums, registration })
     }
 
     fn judge(
@@ -248,7 +248,7 @@ impl Placement {
             notices.iter().any(|(other, told)| *other == owner && is_it(told))
         };
         let is_full = |owner| tells(owner, &|notice| *notice == Notice::Full);
-        if let Some(&full) = self.enrolment.owners.iter().find(|owner| is_full(**owner))
+        if let Some(&full) = self.registration.owners.iter().find(|owner| is_full(**owner))
             && !self.is_quorum(|owner| !is_full(owner))
         {
             return Verdict::Refused(Error::Refused {
@@ -264,7 +264,7 @@ impl Placement {
         {
             let agrees = |owner| tells(owner, &|other| agree(notice, other));
             if self.is_quorum(agrees) {
-                let owners = self.enrolment.owners.iter().filter(|owner| agrees(**owner));
+                let owners = self.registration.owners.iter().filter(|owner| agrees(**owner));
                 let next = current.successor(notice, owners.map(|owner| self.snapshot.name(*owner)), horizon);
                 return next.map_or(Verdict::Doubtful(Duration::ZERO), Verdict::Replaced);
             }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::cursor::Cursor;
 use super::expiry::surely_live;
-use super::order::{Order, Progress};
+use super::order::{Order, StateVersion};
 use super::shared::Topic;
 use super::state::{KeyState, State};
 use super::subscription::Subscription;
@@ -47,14 +47,14 @@ pub(crate) struct WatchedKey {
 struct KeyWatcher {
     watched: WatchedKey,
     after: Option<Cursor>,
-    shown: Option<Progress>,
+    shown: Option<StateVersion>,
 }
 
 /// What a reader has seen.
 struct Seen {
     context: Context,
     /// Has as many values as possible, if the reader has not told their number.
-    progress: Progress,
+    progress: StateVersion,
     /// Whether the last write may be in hints only, so that even all owners prove nothing.
     is_hinted: bool,
     /// Whether an earlier state will do if all owners hold it. A watch goes on from there, and a get fails.
@@ -129,7 +129,7 @@ impl WatchedKey {
         loop {
             sleep(backoff.pause()).await;
             let got = self.client.read_all_owners(&self.key, self.chosen).await;
-            match got.map(|got| Progress::of(&got).against(&seen.progress)) {
+            match got.map(|got| StateVersion::of(&got).against(&seen.progress)) {
                 Ok(Order::Same | Order::Later) => return,
                 Ok(Order::Unproven) if !seen.is_hinted => return,
                 Ok(Order::Earlier) if !seen.is_hinted && seen.may_be_lost => return,
@@ -205,16 +205,16 @@ impl Watcher for KeyWatcher {
 impl Seen {
     fn of(Cursor { context, live }: &Cursor) -> Result<Self, Error> {
         let known = context::known(context.as_bytes()).ok_or_else(bad_context)?;
-        let progress = Progress { events: known.events, live: live.unwrap_or(usize::MAX) };
+        let progress = StateVersion { events: known.events, live: live.unwrap_or(usize::MAX) };
         Ok(Self { context: context.clone(), progress, is_hinted: known.is_hinted, may_be_lost: false })
     }
 
     fn is_reached_by(&self, got: &Got) -> bool {
-        matches!(Progress::of(got).against(&self.progress), Order::Same | Order::Later)
+        matches!(StateVersion::of(got).against(&self.progress), Order::Same | Order::Later)
     }
 
     /// A reader whose context covers exactly this state has seen its values, but perhaps not their expiry.
-    fn counted_in(mut self, KeyState { got, progress }: &KeyState) -> Progress {
+    fn counted_in(mut self, KeyState { got, progress }: &KeyState) -> StateVersion {
         if context::read(self.context.as_bytes()).as_ref() == Some(&progress.events) {
             let expired = got.versions().iter().filter(|version| version.has_expired()).count();
             self.progress.live = self.progress.live.min(progress.live + expired);

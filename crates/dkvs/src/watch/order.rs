@@ -11,7 +11,7 @@ use crate::got::Got;
 
 /// What orders a state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct StateVersion {
     pub(super) events: VersionVector,
     /// The values that have not expired.
     pub(super) live: usize,
@@ -26,7 +26,7 @@ pub(super) enum Order {
     Unproven,
 }
 
-impl Progress {
+impl StateVersion {
     pub(super) fn of(got: &Got) -> Self {
         Self { events: context::read(got.context().as_bytes()).unwrap_or_default(), live: got.live() }
     }
@@ -63,9 +63,9 @@ mod tests {
     use super::Order::{Earlier, Later, Same, Unproven};
     use super::*;
 
-    fn progress(([a, b], live): ([u64; 2], usize)) -> Progress {
+    fn progress(([a, b], live): ([u64; 2], usize)) -> StateVersion {
         let dot = |(epoch, counter)| Dot { actor: Actor { incarnation: 1, epoch }, counter };
-        Progress {
+        StateVersion {
             events: [(1, a), (2, b)].into_iter().filter(|(_, counter)| *counter > 0).map(dot).collect(),
             live,
         }

@@ -32,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const REMOVAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Keeps a feed in the sessions of some owners until it is dropped.
-pub(super) struct Enrolment {
+pub(super) struct Registration {
     client: ClientCore,
     ring: RingId,
     pub(super) owners: Vec<ServerIndex>,
@@ -54,7 +54,7 @@ enum End {
     Lost,
 }
 
-impl Enrolment {
+impl Registration {
     pub(super) fn new(client: &ClientCore, feed: &Arc<Feed>, ring: RingId, owners: Vec<ServerIndex>) -> Self {
         let mut registry = lock(&client.watching().registry);
         let id = registry.next_id();
@@ -77,12 +77,12 @@ impl Enrolment {
     }
 }
 
-impl Drop for Enrolment {
+impl Drop for Registration {
     fn drop(&mut self) {
         let mut registry = lock(&self.client.watching().registry);
         for &server in &self.owners {
             let Some(keys) = registry.sessions.get_mut(&(self.ring, server)) else { continue };
-            keys.feeds.remove(&self.id).inspect(|feed| lock(&feed.board).notices.clear());
+            keys.feeds.remove(&self.id).inspect(|feed| lock(&feed.status).notices.clear());
             keys.removed.extend((self.id < keys.unsent).then_some(self.id));
             keys.edited.notify_one();
         }

@@ -47,7 +47,7 @@ pub(crate) struct Topic {
 
 pub(super) struct Feed {
     pub(super) topic: Topic,
-    pub(super) board: Mutex<Board>,
+    pub(super) status: Mutex<FeedStatus>,
     /// Wakes its task.
     pub(super) work: Notify,
     /// Wakes its watchers.
@@ -56,7 +56,7 @@ pub(super) struct Feed {
 
 /// What a feed's task, its watchers and its sessions tell each other.
 #[derive(Default)]
-pub(super) struct Board {
+pub(super) struct FeedStatus {
     pub(super) watchers: usize,
     pub(super) current: Option<Arc<State>>,
     /// The reason why `current` may be stale.
@@ -110,10 +110,10 @@ impl Topic {
 impl Feed {
     /// Takes an owner's notice. `None` if its session is lost.
     pub(super) fn hear(&self, owner: ServerIndex, notice: Option<Notice>) {
-        let mut board = lock(&self.board);
-        board.has_new_notices |= notice.is_some();
-        board.notices.retain(|(other, _)| *other != owner);
-        board.notices.extend(notice.map(|notice| (owner, notice)));
+        let mut status = lock(&self.status);
+        status.has_new_notices |= notice.is_some();
+        status.notices.retain(|(other, _)| *other != owner);
+        status.notices.extend(notice.map(|notice| (owner, notice)));
         self.work.notify_one();
     }
 }

@@ -6,7 +6,7 @@ use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::context;
 use dkvs_proto::message::watch::Notice;
 
-use super::order::{Order, Progress};
+use super::order::{Order, StateVersion};
 use crate::got::Got;
 
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub(crate) enum State {
 #[derive(Clone, Debug)]
 pub(crate) struct KeyState {
     pub(super) got: Got,
-    pub(super) progress: Progress,
+    pub(super) progress: StateVersion,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl KeyState {
         if let Some(before) = before {
             got.keep_expired(&before.got, horizon);
         }
-        Self { progress: Progress::of(&got), got }
+        Self { progress: StateVersion::of(&got), got }
     }
 }
 
@@ -104,7 +104,7 @@ pub(super) fn agree(one: &Notice, other: &Notice) -> bool {
     }
 }
 
-pub(super) fn progress(notice: &Notice) -> Option<Progress> {
+pub(super) fn progress(notice: &Notice) -> Option<StateVersion> {
     let Notice::Key { context, live, .. } = notice else { return None };
-    Some(Progress { events: context::read(&context.0)?, live: usize::try_from(*live).ok()? })
+    Some(StateVersion { events: context::read(&context.0)?, live: usize::try_from(*live).ok()? })
 }

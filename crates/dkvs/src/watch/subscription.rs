@@ -6,7 +6,7 @@ use dkvs_metrics::Permit;
 use tokio::sync::Notify;
 
 use super::feed::FeedTask;
-use super::shared::{Board, Feed, Topic};
+use super::shared::{Feed, FeedStatus, Topic};
 use super::state::State;
 use crate::client_core::ClientCore;
 use crate::error::{Error, too_many_waiters};
@@ -26,15 +26,15 @@ impl ClientCore {
         let _permit = self.watching().watchers.try_take(1).ok_or_else(|| too_many_waiters("the key"))?;
         let mut registry = lock(&self.watching().registry);
         let feed = registry.feeds.entry(topic.clone()).or_insert_with(|| {
-            let board = Mutex::new(Board { current: known.map(Arc::new), ..Board::default() });
+            let status = Mutex::new(FeedStatus { current: known.map(Arc::new), ..FeedStatus::default() });
             let feed =
-                Arc::new(Feed { topic: topic.clone(), board, work: Notify::new(), news: Notify::new() });
+                Arc::new(Feed { topic: topic.clone(), status, work: Notify::new(), news: Notify::new() });
             self.spawn(FeedTask::new(self.clone(), feed.clone()).run());
             feed
         });
-        let mut board = lock(&feed.board);
-        board.watchers += 1;
-        if board.watchers == 1 {
+        let mut status = lock(&feed.status);
+        status.watchers += 1;
+        if status.watchers == 1 {
             feed.work.notify_one();
         }
         Ok(Subscription { feed: feed.clone(), edition: 0, _permit })
@@ -44,36 +44,36 @@ impl ClientCore {
 impl Subscription {
     /// The feed's state, which may be a moment old.
     pub(crate) fn current(&self) -> Option<Arc<State>> {
-        lock(&self.feed.board).current.clone()
+        lock(&self.feed.status).current.clone()
     }
 
     /// The state after a read that begins now. Concurrent callers share it.
     pub(crate) async fn fresh(&self) -> Result<Arc<State>, Error> {
         let begun = {
-            let mut board = lock(&self.feed.board);
-            board.is_read_wanted = true;
-            board.reads_begun
+            let mut status = lock(&self.feed.status);
+            status.is_read_wanted = true;
+            status.reads_begun
         };
         self.feed.work.notify_one();
-        self.until(|board| outcome(board, board.failure.as_deref()).filter(|_| board.reads_ended > begun))
+        self.until(|status| outcome(status, status.failure.as_deref()).filter(|_| status.reads_ended > begun))
             .await
     }
 
     /// Waits for news since the last call. The state may be the same, as at the end of an outage.
     pub(crate) async fn next(&mut self) -> Result<Arc<State>, Error> {
-        let news = |board: &Board| {
-            let news = outcome(board, board.outage.as_deref()).filter(|_| board.edition > self.edition);
-            news.map(|news| (board.edition, news))
+        let news = |status: &FeedStatus| {
+            let news = outcome(status, status.outage.as_deref()).filter(|_| status.edition > self.edition);
+            news.map(|news| (status.edition, news))
         };
         let (edition, news) = self.until(news).await;
         self.edition = edition;
         news
     }
 
-    async fn until<A>(&self, find: impl Fn(&Board) -> Option<A>) -> A {
+    async fn until<A>(&self, find: impl Fn(&FeedStatus) -> Option<A>) -> A {
         loop {
             let news = self.feed.news.notified();
-            if let Some(found) = find(&lock(&self.feed.board)) {
+            if let Some(found) = find(&lock(&self.feed.status)) {
                 return found;
             }
             news.await;
@@ -83,14 +83,14 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut board = lock(&self.feed.board);
-        board.watchers -= 1;
-        if board.watchers == 0 {
+        let mut status = lock(&self.feed.status);
+        status.watchers -= 1;
+        if status.watchers == 0 {
             self.feed.work.notify_one();
         }
     }
 }
 
-fn outcome(board: &Board, error: Option<&Error>) -> Option<Result<Arc<State>, Error>> {
-    error.cloned().map(Err).or_else(|| board.current.clone().map(Ok))
+fn outcome(status: &FeedStatus, error: Option<&Error>) -> Option<Result<Arc<State>, Error>> {
+    error.cloned().map(Err).or_else(|| status.current.clone().map(Ok))
 }

@@ -13,7 +13,7 @@ use super::left_out::LeftOut;
 use super::measure::{Measured, measure};
 use super::read::read;
 use super::topology::{Topology, databases_in};
-use crate::bulk::replace::{Destination, Entry, Keyspace};
+use crate::bulk::replace::{Destination, ImportedKey, Keyspace};
 use crate::failure::Failure;
 use crate::interrupt::ctrl_c;
 use crate::output::{Output, note};
@@ -131,7 +131,7 @@ impl Imported {
         batches
     }
 
-    async fn write(&mut self, entries: Vec<Entry>, into: Destination<'_>) -> Result<(), Failure> {
+    async fn write(&mut self, entries: Vec<ImportedKey>, into: Destination<'_>) -> Result<(), Failure> {
         let written = stream::iter(entries).map(|entry| into.write(entry)).buffer_unordered(WRITES_MAX);
         let written: Vec<bool> = written
             .try_collect()

@@ -10,7 +10,7 @@ use redis::Value as Reply;
 use super::connection::{Redis, error_in};
 use super::left_out::{CHANGED, LeftOut};
 use crate::bulk::now_ms;
-use crate::bulk::replace::{Entry, Keyspace};
+use crate::bulk::replace::{ImportedKey, Keyspace};
 use crate::failure::Failure;
 
 /// What `PTTL` replies for a key that does not exist.
@@ -22,7 +22,7 @@ pub(super) async fn read(
     keys: &[(Bytes, Kind)],
     into: Keyspace,
     left_out: &mut LeftOut,
-) -> Result<Vec<Entry>, Failure> {
+) -> Result<Vec<ImportedKey>, Failure> {
     let commands = keys.iter().flat_map(|(key, kind)| {
         [vec![&b"MULTI"[..]], whole_value(key, *kind), vec![b"PTTL", key], vec![b"EXEC"]]
     });
@@ -46,7 +46,7 @@ pub(super) async fn read(
             Some(Some(value)) => {
                 let expires =
                     u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms.saturating_add(ttl_ms).min(EXPIRES_MAX));
-                entries.push(Entry { key: key.clone(), kind: *kind, value, expires });
+                entries.push(ImportedKey { key: key.clone(), kind: *kind, value, expires });
             }
             Some(None) => left_out.add(&into.too_long(), key),
             None => left_out.add(CHANGED, key),
