@@ -196,8 +196,9 @@ impl Secrets {
 
     /// Makes this secret the active one. Returns false if the number is unknown.
     pub fn use_first(&mut self, number: u16) -> bool {
-        let found = self.numbers().position(|other| other == number);
-        found.inspect(|&at| self.0[..=at].rotate_right(1)).is_some()
+        let Some(at) = self.numbers().position(|other| other == number) else { return false };
+        self.0[..=at].rotate_right(1);
+        true
     }
 
     /// Drops an inactive secret. Returns false if it is active, unknown, or the last real secret.

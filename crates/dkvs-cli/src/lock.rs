@@ -1,7 +1,7 @@
 //! `lock`: runs a program while it holds a lock, and frees that when the program and its descendants have ended.
 //!
-//! `flock` keeps its lock while its job is suspended. A lease needs a process that goes on renewing it, and a shell needs
-//! one that stops with the job. So there are two:
+//! `flock` keeps its lock while its job is suspended. A lease needs a process that goes on renewing it, and a shell
+//! needs one that stops with the job. So there are two:
 //!
 //! ```text
 //!   shell ──> front ──> holder ──> program       all but the holder are in the job's process group

@@ -144,7 +144,9 @@ impl Owners {
         for entry in entries {
             let holders = peers.ring.all_holders(Partition::of_key(&entry.key), copies).into_iter();
             let near = holders.filter(|&holder| holder != peers.me && !peers.is_far(holder));
-            near.for_each(|holder| shares.entry(holder).or_default().push(entry.clone()));
+            for holder in near {
+                shares.entry(holder).or_default().push(entry.clone());
+            }
         }
         shares
     }

@@ -249,20 +249,20 @@ impl Round<'_> {
         let mut bytes = 0;
         let mut asked_len = 0;
         let mut asked_bytes = 0;
-        while let Some((asked, keys, fenced_at, end)) = batches.try_next().await? {
+        while let Some(((batch_len, batch_bytes), keys, fenced_at, end)) = batches.try_next().await? {
             if keys.is_empty()
                 && len > 0
                 && (asked_len >= WATCHED_KEYS_MIN || asked_bytes >= WATCHED_BYTES_MIN)
             {
                 return Ok((fenced, true));
             }
-            asked_len = asked_len + asked.0;
-            asked_bytes = asked_bytes + asked.1;
+            asked_len += batch_len;
+            asked_bytes += batch_bytes;
             *after = end;
             if !keys.is_empty() {
                 let packed = PackedKeys::new(&keys);
-                len = len + keys.len();
-                bytes = bytes + packed.0.len();
+                len += keys.len();
+                bytes += packed.0.len();
                 fenced.push((fenced_at, packed));
             }
             if len >= keys_max || bytes >= ROUND_BYTES_MAX {

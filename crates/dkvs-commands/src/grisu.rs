@@ -78,21 +78,21 @@ fn generate(lower: u128, value: u128, upper: u128, point: u32) -> (u128, i32) {
     let mut unit = 1_000_000_000 << point;
     loop {
         digits = digits * 10 + rest / unit;
-        rest = rest % unit;
+        rest %= unit;
         if rest < slack || (rest == slack && scale >= 0) {
             break;
         } else if scale > 0 {
             unit /= 10;
         } else {
-            rest = rest * 10;
-            slack = slack * 10;
-            distance = distance * 10;
+            rest *= 10;
+            slack *= 10;
+            distance *= 10;
         }
         scale -= 1;
     }
     while rest < distance && slack - rest >= unit && (rest + unit).abs_diff(distance) < distance - rest {
-        digits = digits - 1;
-        rest = rest + unit;
+        digits -= 1;
+        rest += unit;
     }
     (digits, scale)
 }

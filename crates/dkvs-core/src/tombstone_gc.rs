@@ -12,9 +12,9 @@
 //!   Confirm   Nothing has changed since the others confirmed, either.
 //!   Forget    I remove the record.
 //! ```
-//! docs/internals/decisions/0013 has the argument. Before Watch and Forget, the caller checks the server's record and hints. The
-//! steps in between need no check, because any change ends the watch. Times are durations since an origin that the
-//! caller chooses.
+//! docs/internals/decisions/0013 has the argument. Before Watch and Forget, the caller checks the server's record and
+//! hints. The steps in between need no check, because any change ends the watch. Times are durations since an origin
+//! that the caller chooses.
 //!
 //! A round covers all keys deleted during the previous one, possibly millions. So a watch is only 20 bytes: a digest of
 //! the key, and a time.
@@ -189,7 +189,9 @@ impl Watches {
             return;
         }
         for key in keys.into_iter().map(KeyDigest::of) {
-            self.rounds.values_mut().for_each(|round| self.watched -= usize::from(round.remove(key)));
+            for round in self.rounds.values_mut() {
+                self.watched -= usize::from(round.remove(key));
+            }
         }
     }
 

@@ -112,7 +112,8 @@ fn create(path: &Path, secrets: &Secrets) -> anyhow::Result<()> {
 
 /// Whether stdout is redirected to this empty file, as in `keygen FILE > FILE`.
 fn is_stdout(path: &Path) -> bool {
-    let (Ok(file), Ok(out)) = (stat(path), fstat(io::stdout())) else { return false };
+    let Ok(file) = stat(path) else { return false };
+    let Ok(out) = fstat(io::stdout()) else { return false };
     (file.st_dev, file.st_ino, file.st_size) == (out.st_dev, out.st_ino, 0)
 }
 

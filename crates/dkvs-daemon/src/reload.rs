@@ -30,7 +30,8 @@ impl Reload {
                 "the keys before stay in force: solve the problem, and send SIGHUP again"
             ),
         }
-        let (Some(tls), Some(path)) = (&self.settings.tls, &self.settings.config.tls_cert) else { return };
+        let Some(tls) = &self.settings.tls else { return };
+        let Some(path) = &self.settings.config.tls_cert else { return };
         match tls.read_again() {
             Ok(()) => tracing::warn!(
                 path = %path.display(),

@@ -88,7 +88,7 @@ fn write_lines() {
             tracing::warn!(lines, "log lines were dropped, because stderr was not read in time");
         }
         let mut queue = queue();
-        queue.len = queue.len - line.len();
+        queue.len -= line.len();
         queue.moved_at = Some(Instant::now());
         if queue.len == 0 {
             DRAINED.notify_all();

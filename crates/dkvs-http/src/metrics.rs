@@ -76,7 +76,9 @@ impl Families {
         let build = gauge("build_info", "The version of this process.", 1.0);
         families.add(build.label("version", env!("CARGO_PKG_VERSION")));
         let front_ends = front_end.front_ends.iter().flat_map(|source| source.metrics());
-        front_ends.chain(front_end.requests.metrics()).for_each(|metric| families.add(metric));
+        for metric in front_ends.chain(front_end.requests.metrics()) {
+            families.add(metric);
+        }
         for metric in process::metrics() {
             families.0.insert(metric.name.into(), vec![metric]);
         }

@@ -1,7 +1,7 @@
 //! Requests that wait for a key: long polls, and streams of server-sent events.
 //!
-//! Neither takes silence for proof that the key is unchanged. A long poll confirms that by a read before it answers 304,
-//! and a stream tells an outage as an event.
+//! Neither takes silence for proof that the key is unchanged. A long poll confirms that by a read before it answers
+//! 304, and a stream tells an outage as an event.
 //!
 //! Either ends when its client leaves, when its credential is revoked, or when the server stops.
 
@@ -118,7 +118,9 @@ pub(crate) async fn long_poll<T: Event>(
         if let Some(state) = waiter.next(left.min(HEARTBEAT)).await.before_status()? {
             return Ok(state);
         }
-        head.extensions.get().inspect(|progress| ConnectionActivity::count(progress, 1));
+        if let Some(progress) = head.extensions.get() {
+            ConnectionActivity::count(progress, 1);
+        }
     }
     if let Some(state) = waiter.states.confirm().await.map_err(|failure| error(&failure))? {
         return Ok(state);

@@ -154,8 +154,9 @@ impl Budget {
 
     fn add_if_fits(&self, amount: usize) -> bool {
         let added = |taken: usize| taken.checked_add(amount).filter(|sum| *sum <= self.0.limit);
-        let before = self.0.taken.fetch_update(SeqCst, SeqCst, added);
-        before.inspect(|before| self.0.gauge.rose_to(before + amount)).is_ok()
+        let Ok(before) = self.0.taken.fetch_update(SeqCst, SeqCst, added) else { return false };
+        self.0.gauge.rose_to(before + amount);
+        true
     }
 
     fn permit(&self, amount: usize) -> Permit {

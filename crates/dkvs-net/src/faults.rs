@@ -85,7 +85,9 @@ impl<S: Socket> Socket for FaultySocket<S> {
 
     fn try_recv_at(&self, each: &mut EachDatagram<'_>) -> io::Result<()> {
         self.inner.try_recv_at(&mut |from, local, datagram| {
-            (0..self.copies()).for_each(|_| each(from, local, &mut datagram.to_vec()));
+            for _ in 0..self.copies() {
+                each(from, local, &mut datagram.to_vec());
+            }
         })
     }
 

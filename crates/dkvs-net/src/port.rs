@@ -269,7 +269,9 @@ impl Socket for Port {
         let from = SocketAddr::new(meta.addr.ip().to_canonical(), meta.addr.port());
         let run = &mut buffers[at * BUFFER_LEN..][..meta.len];
         let local = meta.dst_ip.filter(|ip| self.serves_all_addresses() && can_be_source(*ip));
-        run.chunks_mut(meta.stride.max(1)).for_each(|datagram| each(from, local, datagram));
+        for datagram in run.chunks_mut(meta.stride.max(1)) {
+            each(from, local, datagram);
+        }
         Ok(())
     }
 

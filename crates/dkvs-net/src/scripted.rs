@@ -95,7 +95,9 @@ impl Scripted {
         let mut sealer = self.0.sealer(to, 1, Instant::now())?;
         let mut datagram = vec![0; HEADER_LEN];
         datagram.extend(oldest.to_be_bytes());
-        frames.iter().for_each(|frame| frame.write(&mut datagram));
+        for frame in frames {
+            frame.write(&mut datagram);
+        }
         datagram.extend([0; TAG_LEN]);
         sealer.seal(&mut datagram);
         Some(datagram)

@@ -1,7 +1,7 @@
 //! Message bodies: bincode 2 in its standard configuration, with a size limit and no trailing bytes.
 //!
-//! Only this module names bincode, which is no longer maintained. docs/internals/protocol.md specifies the bytes and golden tests
-//! check them, so another encoder can replace it.
+//! Only this module names bincode, which is no longer maintained. docs/internals/protocol.md specifies the bytes and
+//! golden tests check them, so another encoder can replace it.
 //!
 //! A hostile body may claim any length. So variable-length fields use `wire`, which allocates only for bytes received.
 

@@ -106,7 +106,9 @@ impl ContextKeys {
         token.push(version);
         let entries = u16::try_from(vv.len()).expect("a vector within its limit");
         token.extend_from_slice(&entries.to_be_bytes());
-        vv.iter().chain(put).for_each(|dot| write_dot(dot, &mut token));
+        for dot in vv.iter().chain(put) {
+            write_dot(dot, &mut token);
+        }
         let checksum = checksum(&self.first, key, &token);
         token.extend_from_slice(&checksum.to_be_bytes());
         token.into()
@@ -137,7 +139,9 @@ pub fn read(token: &[u8]) -> Option<VersionVector> {
 #[must_use]
 pub fn known(token: &[u8]) -> Option<Known> {
     let (mut events, put) = parse(token)?;
-    put.into_iter().for_each(|dot| events.add(dot));
+    if let Some(dot) = put {
+        events.add(dot);
+    }
     Some(Known { events, is_hinted: token.first() == Some(&WITH_HINTED_PUT) })
 }
 

@@ -13,7 +13,8 @@
 //!
 //! Decoders treat all input as untrusted. They never panic, and allocate at most a small multiple of the input's size.
 //!
-//! docs/internals/protocol.md specifies the bytes, with test vectors. This crate does not know how messages are handled.
+//! docs/internals/protocol.md specifies the bytes, with test vectors. This crate does not know how messages are
+//! handled.
 
 /// The newest protocol that this release speaks. Each message that older servers do not know raises it. Such a message
 /// is not sent until [the view](message::view::ViewReport::protocol) has reached that number.

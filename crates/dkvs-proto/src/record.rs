@@ -53,8 +53,12 @@ pub fn encode(record: &Record, into: &mut Vec<u8>) {
     into.push(LAYOUT_VERSION);
     into.extend_from_slice(&count(record.vv().len()));
     into.extend_from_slice(&count(record.siblings().len()));
-    record.vv().iter().for_each(|dot| write_dot(dot, into));
-    record.siblings().iter().for_each(|sibling| write_sibling(sibling, into));
+    for dot in record.vv().iter() {
+        write_dot(dot, into);
+    }
+    for sibling in record.siblings() {
+        write_sibling(sibling, into);
+    }
     let crc = crc32fast::hash(&into[start..]);
     into.extend_from_slice(&crc.to_be_bytes());
 }

@@ -142,7 +142,8 @@ impl FrontEnd {
     /// The log has no text of the error, which may quote keys.
     pub(crate) fn note_refusal(&self, command: &str, reason: RefusalReason) {
         if self.config.metrics.count_refusals(reason, command, 1) == 1 {
-            let (reason, advice) = (reason.name(), reason.advice());
+            let advice = reason.advice();
+            let reason = reason.name();
             tracing::warn!(
                 command,
                 reason,

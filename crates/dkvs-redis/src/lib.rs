@@ -8,8 +8,8 @@
 //! ```
 //! Commands behave as in Redis 7.2, as far as a leaderless store allows. Concurrent writes of a quorum key leave
 //! *siblings*, of which Redis clients see the latest. Commands that need an atomic read-modify-write, such as `INCR`,
-//! run only on registers, which database 0 can be set to have too. `docs/reference/redis-commands.md` lists all commands and all
-//! differences.
+//! run only on registers, which database 0 can be set to have too. `docs/reference/redis-commands.md` lists all
+//! commands and all differences.
 //!
 //! The front end is an ordinary client of the cluster. It holds no data and knows nothing of storage, so it can stop at
 //! any time. In a cluster with a key, each client must authenticate, and may run only the commands of its role.

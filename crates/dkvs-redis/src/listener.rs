@@ -109,8 +109,8 @@ impl Accepted {
     }
 }
 
-/// Serves the `accepted` connections. The future is boxed, so that the front end is compiled here, and not in each crate
-/// that awaits it.
+/// Serves the `accepted` connections. The future is boxed, so that the front end is compiled here, and not in each
+/// crate that awaits it.
 pub(crate) fn serve_all(
     accepted: BoxStream<'static, io::Result<Accepted>>,
     bound: Option<SocketAddr>,

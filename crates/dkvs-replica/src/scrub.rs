@@ -152,7 +152,9 @@ async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock:
                 pace.spend(bytes.max(entries * entry_len_min)).await;
                 let Some((Corrupt(reason), gap)) = corruption else { continue };
                 *after = Some(start_of(Partition::new(*gap.end())).into());
-                gap.for_each(|partition| replica.invalidate(kind, Partition::new(partition)));
+                for partition in gap {
+                    replica.invalidate(kind, Partition::new(partition));
+                }
                 reason
             }
             Err(error) => error.to_string(),

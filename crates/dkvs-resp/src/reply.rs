@@ -163,7 +163,9 @@ fn bulk(out: &mut BytesMut, value: &[u8]) {
 
 fn all(out: &mut BytesMut, kind: u8, replies: &[Reply], version: Version) {
     length(out, kind, replies.len());
-    replies.iter().for_each(|reply| reply.encode(version, out));
+    for reply in replies {
+        reply.encode(version, out);
+    }
 }
 
 fn length(out: &mut BytesMut, kind: u8, len: usize) {

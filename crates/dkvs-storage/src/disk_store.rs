@@ -115,7 +115,9 @@ impl DiskStore {
         let threads = workers.spawn().map_err(failed)?;
         let condition = Arc::clone(&store.condition);
         let wait = move || {
-            threads.into_iter().for_each(|thread| drop(thread.join()));
+            for thread in threads {
+                drop(thread.join());
+            }
             // A child process that is being started shares the descriptor, so closing it is not enough.
             let _ = lock.unlock();
             ended.send_replace(Some(condition.check()));

@@ -44,8 +44,8 @@ pub enum StoreError {
         path: PathBuf,
     },
 
-    /// The data is corrupt, or unreadable on a disk that otherwise works. Nothing changed. If this prevents opening, keep the directory for inspection,
-    /// start with an empty one, and let the other replicas fill it.
+    /// The data is corrupt, or unreadable on a disk that otherwise works. Nothing changed. If this prevents opening,
+    /// keep the directory for inspection, start with an empty one, and let the other replicas fill it.
     #[error("{} is corrupt, {what}: {detail}", path.display())]
     Corrupt {
         /// The attempted action.

@@ -80,7 +80,9 @@ impl Follower {
 
     /// Takes steps until the store closes.
     pub(crate) fn run(mut self, steps: mpsc::Receiver<Vec<Step>>) {
-        steps.into_iter().flatten().for_each(|step| self.take(step));
+        for step in steps.into_iter().flatten() {
+            self.take(step);
+        }
     }
 
     pub(crate) fn take(&mut self, step: Step) {

@@ -108,7 +108,9 @@ impl LayeredMemtable {
 impl FromIterator<Batch> for Memtable {
     fn from_iter<I: IntoIterator<Item = Batch>>(batches: I) -> Self {
         let mut memtable = Self::default();
-        batches.into_iter().for_each(|batch| memtable.apply(batch));
+        for batch in batches {
+            memtable.apply(batch);
+        }
         memtable
     }
 }

@@ -54,7 +54,9 @@ impl ReadPool {
         self.threads.extend(spawn("dkvs-read", move || shared.work()));
         if self.threads.is_empty() {
             let jobs = std::mem::take(&mut self.shared.lock().jobs);
-            jobs.into_iter().for_each(|job| job());
+            for job in jobs {
+                job();
+            }
         }
     }
 }
@@ -62,8 +64,12 @@ impl ReadPool {
 impl Drop for ReadPool {
     fn drop(&mut self) {
         self.shared.lock().is_closed = true;
-        self.threads.iter().for_each(|thread| thread.thread().unpark());
-        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+        for thread in &self.threads {
+            thread.thread().unpark();
+        }
+        for thread in self.threads.drain(..) {
+            drop(thread.join());
+        }
     }
 }
 

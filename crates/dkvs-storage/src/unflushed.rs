@@ -32,7 +32,9 @@ impl UnflushedKeys {
 
     pub(crate) fn add_all(&mut self, memtable: &Memtable) {
         let writes = Keyspace::ALL.into_iter().flat_map(|keyspace| memtable.after(keyspace, None));
-        writes.for_each(|(key, _)| self.add(key));
+        for (key, _) in writes {
+            self.add(key);
+        }
     }
 
     pub(crate) fn end_segment(&mut self, next_commit: u64) {

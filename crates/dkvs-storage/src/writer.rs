@@ -170,7 +170,9 @@ impl Writer {
             frame::encode(batch, &mut self.frame).and_then(|mut pieces| self.segment.append(&mut pieces));
         appended.map_err(|e| StoreError::io("write to", &self.segment.path, e))?;
         self.condition.wal_bytes.fetch_add(self.segment.len() - start, Ordering::Relaxed);
-        batch.writes().for_each(|(_, key, _)| self.unflushed.add(key));
+        for (_, key, _) in batch.writes() {
+            self.unflushed.add(key);
+        }
         self.first_commit.get_or_insert_with(Instant::now);
         self.frame.clear();
         self.frame.shrink_to(FRAME_CAPACITY_KEPT);

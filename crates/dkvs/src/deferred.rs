@@ -38,6 +38,8 @@ impl<B> Unsent<B> {
 
 impl<B> Drop for Unsent<B> {
     fn drop(&mut self) {
-        self.client.iter().for_each(|client| drop((self.take)(client)));
+        if let Some(client) = &self.client {
+            drop((self.take)(client));
+        }
     }
 }

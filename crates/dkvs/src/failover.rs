@@ -99,7 +99,9 @@ impl Attempts {
     pub(crate) fn extend(&mut self) -> bool {
         let now = Instant::now();
         let extension = self.extension.filter(|extension| self.needed.is_none() && now < extension.limit);
-        extension.inspect(|extension| self.deadline = extension.apply(self.deadline, now)).is_some()
+        let Some(extension) = extension else { return false };
+        self.deadline = extension.apply(self.deadline, now);
+        true
     }
 
     /// When the leases of all attempts so far have ended.

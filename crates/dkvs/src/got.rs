@@ -91,7 +91,9 @@ impl Got {
         for expired in earlier.versions.iter().filter(is_due) {
             let is_same =
                 |own: &&mut Version| (own.written, own.expires) == (expired.written, expired.expires);
-            self.versions.iter_mut().filter(is_same).for_each(|own| own.value = None);
+            for own in self.versions.iter_mut().filter(is_same) {
+                own.value = None;
+            }
         }
         self.siblings = shown(&self.versions);
     }

@@ -335,7 +335,9 @@ fn last_with_owners_of(ring: &Ring, from: Partition, counts: &[Count]) -> Partit
 impl Merged {
     fn of(lists: impl Iterator<Item = Listed>, listing: Listing) -> Self {
         let mut merged = Self { keys: BTreeMap::new(), reached: None };
-        lists.for_each(|listed| merged.add(listed, listing));
+        for listed in lists {
+            merged.add(listed, listing);
+        }
         merged.cut();
         merged
     }

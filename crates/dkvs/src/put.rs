@@ -168,8 +168,8 @@ impl<S: Socket> Put<S> {
     }
 
     /// Allows a sloppy quorum: other servers may stand in for owners that are down, and keep the write as a hint. Until
-    /// the owners are back, only sloppy gets can find the write, and even they may miss it. See docs/reference/guarantees.md,
-    /// *Sloppy quorums*.
+    /// the owners are back, only sloppy gets can find the write, and even they may miss it. See
+    /// docs/reference/guarantees.md, *Sloppy quorums*.
     pub fn sloppy(mut self, sloppy: bool) -> Self {
         self.core.sloppy = Some(sloppy);
         self

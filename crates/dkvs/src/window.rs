@@ -262,7 +262,9 @@ impl WindowPermit {
 
 impl Drop for WindowPermit {
     fn drop(&mut self) {
-        self.window.iter().for_each(|window| window.leave(self.has_failed));
+        if let Some(window) = &self.window {
+            window.leave(self.has_failed);
+        }
     }
 }
 

@@ -83,7 +83,10 @@ impl Contents {
             // The next block is mostly ready. Requests and Ctrl-C need their turn all the same.
             tokio::task::yield_now().await;
             match self.blocks.recv().await {
-                Some(Ok(block)) => (self.block, self.offset) = (block, 0),
+                Some(Ok(block)) => {
+                    self.block = block;
+                    self.offset = 0;
+                }
                 Some(Err(error)) => return Err(self.unreadable(&error)),
                 None => return self.check_end().map(|()| None),
             }

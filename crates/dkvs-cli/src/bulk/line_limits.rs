@@ -33,7 +33,7 @@ pub(super) fn check(line: &[u8]) -> Result<(), String> {
             rest = after;
             field = if is_field { string } else { b"" };
         } else if matches!(byte, b',' | b'[' | b'{') {
-            marks = marks + 1;
+            marks += 1;
             field = b"";
             if marks > MARKS_MAX {
                 return Err("it has more elements or siblings than any key can have".into());

@@ -72,7 +72,9 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
                 status.members.iter().filter_map(|member| advice(&status, member)).collect();
             let mut given = BTreeSet::new();
             advice.retain(|text| given.insert(text.clone()));
-            advice.iter().for_each(|text| note(text));
+            for text in &advice {
+                note(text);
+            }
             Ok(())
         }
         Format::Json => out.json(&status_json(&status)),
@@ -305,9 +307,15 @@ fn status_json(status: &ClusterStatus) -> StatusJson {
                 row.done = *is_done;
                 row.partitions_left = Some(*left);
             }
-            MemberState::Behind { epoch } => (row.state, row.epoch) = ("behind", Some(*epoch)),
+            MemberState::Behind { epoch } => {
+                row.state = "behind";
+                row.epoch = Some(*epoch);
+            }
             MemberState::OtherDisk => row.state = "other disk",
-            MemberState::Silent { since_ms } => (row.state, row.down_ms) = ("down", Some(*since_ms)),
+            MemberState::Silent { since_ms } => {
+                row.state = "down";
+                row.down_ms = Some(*since_ms);
+            }
         }
         row
     };

@@ -63,7 +63,9 @@ pub(super) async fn run(
             out.table(&std::iter::once(heading).chain(rows).collect::<Vec<_>>(), &[])?;
             out.text(format_args!("{}\n", verdict(decided, votes.iter().flatten().any(Option::is_some))))?;
             out.finish()?;
-            errors().for_each(|error| note(&one_line(&error.to_string())));
+            for error in errors() {
+                note(&one_line(&error.to_string()));
+            }
         }
         Format::Json => {
             let outcome = OutcomeJson::of(failure.as_ref());

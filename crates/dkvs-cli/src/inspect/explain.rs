@@ -76,7 +76,9 @@ fn write_owners(key: &Bytes, copies: &Copies, out: &mut Output<impl Write>) -> R
     out.text(format_args!("{}\n", verdict(copies)))?;
     out.finish()?;
     let asked = owners.iter().chain(others);
-    asked.filter_map(|(_, report)| report.as_ref().err()).for_each(|error| note(&error.to_string()));
+    for error in asked.filter_map(|(_, report)| report.as_ref().err()) {
+        note(&error.to_string());
+    }
     Ok(())
 }
 

@@ -48,9 +48,10 @@ pub(crate) async fn run(
         let timeout = common.timeout.min(top::ANSWER_TIME);
         return top::run(&Cluster::open(&Common { timeout, ..common.clone() }).await?.client).await;
     }
-    let has_waited_in_vain = match op {
-        InspectOp::Status { wait: Some(time) } => timeout(*time, status::await_health(common)).await.is_err(),
-        _ => false,
+    let has_waited_in_vain = if let InspectOp::Status { wait: Some(time) } = op {
+        timeout(*time, status::await_health(common)).await.is_err()
+    } else {
+        false
     };
     let db = if let InspectOp::Explain { db, .. } = op { *db } else { None };
     let cluster = Cluster::open_for(common, db).await?;

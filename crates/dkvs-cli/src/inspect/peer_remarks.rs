@@ -116,7 +116,9 @@ fn sum_up<'a>(
     likewise: &str,
 ) -> Vec<Remark<'a>> {
     let mut counts = BTreeMap::<_, usize>::new();
-    remarks.iter().for_each(|remark| *counts.entry((remark.kind, server(remark))).or_default() += 1);
+    for remark in &remarks {
+        *counts.entry((remark.kind, server(remark))).or_default() += 1;
+    }
     remarks.retain_mut(|remark| {
         let key = (remark.kind, server(remark));
         let Some(&count) = counts.get(&key) else { return false };

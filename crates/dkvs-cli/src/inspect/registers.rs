@@ -56,7 +56,9 @@ pub(super) fn write_table(
             let counts = [status.registers, status.tombstones, status.done, status.not_done, status.unknown];
             if statuses.len() > AT_A_GLANCE && status.voting == Voting::Yes {
                 voters += 1;
-                sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+                for (sum, count) in sums.iter_mut().zip(counts) {
+                    *sum += count;
+                }
                 continue;
             }
             row.push(status.voting.name().into());

@@ -87,11 +87,17 @@ pub(super) async fn run(
             datacenters::write_table(&ring, &datacenters, out)?;
             registers::write_table(&ring, &registers, db0, out)?;
             out.finish()?;
-            rows.iter().for_each(|(name, report)| remark_on(&ring, name, report));
-            remarks_on_peers(&ring, &rows).iter().for_each(|remark| note(remark));
+            for (name, report) in &rows {
+                remark_on(&ring, name, report);
+            }
+            for remark in &remarks_on_peers(&ring, &rows) {
+                note(remark);
+            }
             warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
             let remarks = registers::unconfirmed(&ring, &registers).into_iter();
-            remarks.chain(registers::refusals(&registers, db0)).for_each(|remark| note(&remark));
+            for remark in remarks.chain(registers::refusals(&registers, db0)) {
+                note(&remark);
+            }
             if let Some(change) = change {
                 note(&format!("{change}; 'dkvs-client cluster status' shows more"));
             }

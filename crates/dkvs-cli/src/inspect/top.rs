@@ -258,7 +258,10 @@ fn fitted(mut table: Vec<Vec<String>>, width: usize) -> Vec<String> {
             (0..table[0].len()).filter(|&at| NUMBERS.contains(&&*table[0][at])).collect();
         let lines: Vec<String> = crate::table::aligned(&table, &numbers).collect();
         let fits = lines.iter().all(|line| line.chars().count() <= width);
-        let (false, Some(name)) = (fits, optional.next()) else { return lines };
+        if fits {
+            return lines;
+        }
+        let Some(name) = optional.next() else { return lines };
         remove_column(&mut table, name);
     }
 }

@@ -70,7 +70,10 @@ impl Completion {
             let command =
                 after.iter().enumerate().find_map(|(at, word)| Some((at, op.find_subcommand(word)?)));
             match command {
-                Some((at, command)) => (op, after) = (command, &after[at + 1..]),
+                Some((at, command)) => {
+                    op = command;
+                    after = &after[at + 1..];
+                }
                 None if word.starts_with('-') => break,
                 None => return starting(op.get_subcommands().map(|op| op.get_name().to_owned()).collect()),
             }

@@ -198,7 +198,10 @@ pub(crate) async fn run(
                     has_reason = true;
                     pause = if pair.is_far { RETRY } else { AFTER_REPAIR };
                 }
-                Ok(Ended::Later) => (has_reason, pause) = (true, RETRY),
+                Ok(Ended::Later) => {
+                    has_reason = true;
+                    pause = RETRY;
+                }
                 Err(halt) => {
                     tracing::debug!(?server, %halt, "an anti-entropy round could not be finished");
                     has_reason = true;
@@ -393,8 +396,8 @@ impl Round<'_> {
             let yours = yours
                 .filter(|(storage_key, _)| is_compared(storage_key))
                 .filter_map(|(storage_key, _)| key_at(storage_key));
-            let (yours, theirs): (BTreeSet<Bytes>, BTreeSet<Bytes>) =
-                (yours.collect(), theirs.into_iter().collect());
+            let yours: BTreeSet<Bytes> = yours.collect();
+            let theirs: BTreeSet<Bytes> = theirs.into_iter().collect();
             if let Some(registers) = self.registers {
                 self.settle_all(registers, &Vec::from_iter(yours.union(&theirs).cloned())).await?;
             } else {

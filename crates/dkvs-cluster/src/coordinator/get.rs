@@ -122,7 +122,7 @@ impl ActiveGet<'_> {
         let me = self.owners.peers.me;
         match timeout_at(self.times.impatient, self.owners.replica.fetch(self.key)).await {
             Ok(Ok(stored)) if stored.is_incomplete() => {
-                self.read.failed(me, OwnerAnswer::Refused(Refusal::Damaged))
+                self.read.failed(me, OwnerAnswer::Refused(Refusal::Damaged));
             }
             Ok(Ok(stored)) => {
                 let record = stored.entry().record;
@@ -208,10 +208,10 @@ impl ActiveGet<'_> {
             Reply::Fetched(owner, Ok(record)) => self.read.replied(owner, record),
             Reply::Repaired(owner, Ok(())) => self.read.repaired(owner),
             Reply::Fetched(owner, Err(reason)) | Reply::Repaired(owner, Err(reason)) => {
-                self.read.failed(owner, reason)
+                self.read.failed(owner, reason);
             }
             Reply::HintsFetched { owner, server, hints: Ok(record) } => {
-                self.read.stood_in(owner, server, record)
+                self.read.stood_in(owner, server, record);
             }
             Reply::HintsFetched { owner, server, hints: Err(_) } => self.read.stand_in_failed(owner, server),
         }

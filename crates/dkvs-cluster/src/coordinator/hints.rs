@@ -91,7 +91,9 @@ impl Coordinator {
 
     fn leave_to_anti_entropy(&self, owner: ServerIndex, since: Instant) {
         let peers = &self.owners.peers;
-        peers.far_datacenter(owner).inspect(|datacenter| self.owners.lags.dropped(datacenter, since));
+        if let Some(datacenter) = peers.far_datacenter(owner) {
+            self.owners.lags.dropped(datacenter, since);
+        }
         peers.work(owner).compare.request();
     }
 

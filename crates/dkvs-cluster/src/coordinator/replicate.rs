@@ -1,7 +1,7 @@
 //! The fan-out of puts: sends their records to the owners through `FuturesUnordered`, and collects the replies.
 //!
-//! Each put has a [`Write`](dkvs_core::quorum::write::Write), which decides its steps. [`Replication`] carries them out,
-//! for one put or for a batch whose records share messages.
+//! Each put has a [`Write`](dkvs_core::quorum::write::Write), which decides its steps. [`Replication`] carries them
+//! out, for one put or for a batch whose records share messages.
 //!
 //! ```text
 //!   event ──┬──> local commit ───────────────┬──> W copies are durable ──┬──> answer ──> hints for silent owners
@@ -85,6 +85,7 @@ enum Reply {
     },
 }
 
+#[expect(clippy::vec_box, reason = "a put is large, and moves between batches and tasks")]
 impl Replication {
     /// The replication of puts whose local commits are under way.
     pub(super) fn new(coordinator: Rc<Coordinator>, puts: Vec<Box<ActivePut>>) -> Self {

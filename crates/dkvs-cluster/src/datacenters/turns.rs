@@ -8,8 +8,8 @@
 //!               hints, and the   the first owners of each side   every pair compares
 //!               own datacenter   compare their partitions        all that it shares
 //! ```
-//! What crosses is relayed, so little is left for the last step. Only that one settles a pair, and in a small cluster it
-//! waits for all servers to be quiet. A new datacenter has nothing to wait for, so its first owners begin at once.
+//! What crosses is relayed, so little is left for the last step. Only that one settles a pair, and in a small cluster
+//! it waits for all servers to be quiet. A new datacenter has nothing to wait for, so its first owners begin at once.
 
 use std::cell::Cell;
 use std::time::Duration;

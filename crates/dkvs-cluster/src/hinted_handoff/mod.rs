@@ -11,8 +11,8 @@
 //! After a membership change, the target may have left or no longer own the key. The hint may be the only copy of a
 //! write, so it then goes to all current owners.
 //!
-//! Each peer has a task that makes [passes](pass) over its hints. A [`near`] peer gets them [one by one](delivery), and a
-//! [`far`] one in batches.
+//! Each peer has a task that makes [passes](pass) over its hints. A [`near`] peer gets them [one by one](delivery), and
+//! a [`far`] one in batches.
 
 mod near;
 

@@ -169,7 +169,8 @@ fn check_space(view: &View, next: &View, standings: &Standings) -> Result<(), St
         |name: &ServerName| view.old.servers.position(name).is_none() || next.lost.contains(name);
     for entry in next.goal().servers.iter().filter(|entry| has_nothing(&entry.name)) {
         let free = standings.get(&entry.name).and_then(|standing| standing.free);
-        let (Some(server), Some(free)) = (ring.servers().position(&entry.name), free) else { continue };
+        let Some(server) = ring.servers().position(&entry.name) else { continue };
+        let Some(free) = free else { continue };
         let owns = |partition: &Partition| new.owners(*partition, new.copies()).any(|owner| owner == server);
         let part = Partition::all().filter(owns).count();
         let coming = u128::from(all) * part as u128 / PARTITIONS as u128;

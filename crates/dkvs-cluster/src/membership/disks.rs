@@ -91,8 +91,8 @@ impl Membership {
             async move {
                 let mut tries = LOOKUP_TRIES;
                 while addresses.current(server).is_err() && tries > 0 {
-                    tries = tries - 1;
-                    () = sleep(LOOKUP_PAUSE).await;
+                    tries -= 1;
+                    sleep(LOOKUP_PAUSE).await;
                 }
                 let standing = match addresses.current(server) {
                     _ if name == self.views.name => self.standing().await.ok(),

@@ -75,7 +75,9 @@ impl Peers {
             CallEnd::Runs | CallEnd::SaysNothing => {}
         }
         if self.is_up(server) != was_up {
-            self.neighbors().for_each(|neighbor| self.pings(neighbor).news.notify_one());
+            for neighbor in self.neighbors() {
+                self.pings(neighbor).news.notify_one();
+            }
         }
         match news {
             Some(News::Up { away }) => {
@@ -97,7 +99,8 @@ impl Peers {
                 }
                 // Only neighbors log it, or one failure would fill the cluster's log.
                 if self.is_neighbor(server) {
-                    let (server, reason) = (self.name(server), self.in_words(server, reason));
+                    let reason = self.in_words(server, reason);
+                    let server = self.name(server);
                     tracing::warn!(%server, reason, "another server is down: this one keeps the writes that it misses");
                 }
             }

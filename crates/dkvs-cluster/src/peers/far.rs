@@ -32,7 +32,8 @@ const SHUNNED: Duration = Duration::from_secs(5);
 pub(crate) struct Far {
     /// Set once a far server has [confirmed this disk](crate::rollback_detection::far).
     pub(crate) confirmed: Latch,
-    /// Since when this empty server has been [waiting](crate::rollback_detection::far) for the other datacenters' views.
+    /// Since when this empty server has been [waiting](crate::rollback_detection::far) for the other datacenters'
+    /// views.
     pub(crate) views_awaited_since: Cell<Option<Instant>>,
     /// When this server was last catching up, or entered the ring.
     busy: Cell<Instant>,

@@ -284,7 +284,9 @@ impl Peers {
         if let Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::AnotherServer))) = answer {
             // Another server has taken over the address, so the intended one did not reply.
             self.learn(to, began, Some(&CallError::TimedOut));
-            address.into_iter().for_each(|address| self.addresses.is_not_at(to, address));
+            if let Some(address) = address {
+                self.addresses.is_not_at(to, address);
+            }
             self.addresses.look_again(to);
             return Err(OwnerAnswer::Refused(Refusal::AnotherServer));
         }

@@ -53,9 +53,9 @@ impl Peers {
     pub(crate) async fn watch_successor(self: Rc<Self>) {
         while self.has_distant_peers() {
             sleep(self.ping_interval).await;
-            self.successors()
-                .find(|&server| self.is_up(server))
-                .inspect(|&next| self.pings(next).ping_now.notify_one());
+            if let Some(next) = self.successors().find(|&server| self.is_up(server)) {
+                self.pings(next).ping_now.notify_one();
+            }
         }
     }
 

@@ -93,7 +93,9 @@ type OnOutcomes = Box<dyn FnOnce(Vec<Outcome>)>;
 
 impl Request {
     fn answer(&self) {
-        self.answer.take().into_iter().for_each(|answer| answer(self.outcomes.take()));
+        if let Some(answer) = self.answer.take() {
+            answer(self.outcomes.take());
+        }
     }
 }
 
@@ -172,8 +174,10 @@ impl Registers {
             let lease = request.lease.clone();
             let request = Rc::downgrade(&request);
             self.spawn(async move {
-                if deadline.run(&lease, ended).await.is_none() {
-                    request.upgrade().inspect(|request| request.answer());
+                if deadline.run(&lease, ended).await.is_none()
+                    && let Some(request) = request.upgrade()
+                {
+                    request.answer();
                 }
             });
         }

@@ -97,7 +97,9 @@ impl Registers {
                 })
             });
             for (indices, outcomes) in join_all(asked).await {
-                indices.iter().for_each(|&index| is_open[index] = false);
+                for &index in indices {
+                    is_open[index] = false;
+                }
                 for (&index, outcome) in indices.iter().zip(outcomes) {
                     is_open[index] = matches!(
                         outcome,

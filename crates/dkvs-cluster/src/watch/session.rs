@@ -90,7 +90,9 @@ impl Session {
         self.sequence = watch.sequence;
         self.revision = watch.revision;
         self.deadline = Instant::now() + if is_edit { Duration::ZERO } else { PARKED_MAX };
-        watch.remove.iter().for_each(|id| self.remove(*id));
+        for id in &watch.remove {
+            self.remove(*id);
+        }
         self.refused = added
             .into_iter()
             .filter_map(|(id, subject)| self.add(id, subject).is_none().then_some(id))

@@ -35,7 +35,8 @@ impl<'a> Edit<'a> {
 
     /// The new table. `None` if no entry is left.
     pub(super) fn apply(self, old: Table<'_>) -> Result<Option<Bytes>, CommandError> {
-        let (old, parts) = (old.checked()?, self.parts(old.len()));
+        let old = old.checked()?;
+        let parts = self.parts(old.len());
         let span = |kept: &Range<usize>| old.start(kept.start)..old.start(kept.end);
         let (count, data_len) = parts.iter().fold((0, 0), |(count, len), part| match part {
             Part::Kept(kept) => (count + kept.len(), len + span(kept).len()),
@@ -102,7 +103,7 @@ fn write_ends(old: Table<'_>, parts: &[Part<'_>], ends: &mut [Number]) {
                 for (new, end) in ends[position..].iter_mut().zip(&old.ends[kept.clone()]) {
                     *new = number(read(end) - start + offset);
                 }
-                position = position + kept.len();
+                position += kept.len();
                 offset = offset + old.start(kept.end) - start;
             }
             Part::Added(entry) => {
@@ -123,7 +124,9 @@ fn write_index(old: Table<'_>, parts: &[Part<'_>], index: &mut [Number]) -> Opti
     for part in parts {
         match part {
             Part::Kept(kept) => {
-                moved[kept.clone()].iter_mut().zip(position..).for_each(|(moved, to)| *moved = number(to));
+                for (moved, to) in moved[kept.clone()].iter_mut().zip(position..) {
+                    *moved = number(to);
+                }
                 position += kept.len();
             }
             Part::Added(entry) => {

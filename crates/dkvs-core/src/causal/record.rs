@@ -118,8 +118,8 @@ pub struct Sibling {
 impl Sibling {
     /// Concurrent siblings are shown latest first.
     ///
-    /// A change of the expiry keeps the timestamp of its value, so concurrent ones tie. The longest life wins then, or a
-    /// session would end although it was renewed. The dot breaks the remaining ties, so that all replicas agree.
+    /// A change of the expiry keeps the timestamp of its value, so concurrent ones tie. The longest life wins then, or
+    /// a session would end although it was renewed. The dot breaks the remaining ties, so that all replicas agree.
     fn recency(&self) -> (Hlc, WallMs, Dot) {
         (self.write.hlc, self.write.expires.unwrap_or(WallMs::MAX), self.dot)
     }
@@ -157,7 +157,9 @@ impl Record {
     pub fn from_parts(mut vv: VersionVector, siblings: impl IntoIterator<Item = Sibling>) -> Option<Self> {
         let mut siblings: SmallVec<[Sibling; 1]> = siblings.into_iter().collect();
         siblings.sort_by_key(|sibling| sibling.dot);
-        siblings.iter().for_each(|sibling| vv.add(sibling.dot));
+        for sibling in &siblings {
+            vv.add(sibling.dot);
+        }
         let distinct = siblings.windows(2).all(|pair| matches!(pair, [a, b] if a.dot != b.dot));
         distinct.then_some(Self { vv, siblings })
     }
@@ -284,7 +286,9 @@ impl Record {
                 None => {}
             }
         }
-        theirs.for_each(|new| self.keep_unless_covered(new));
+        for new in theirs {
+            self.keep_unless_covered(new);
+        }
         self.vv.merge(&other.vv);
     }
 

@@ -143,7 +143,9 @@ impl VersionVector {
 
     /// Takes the pointwise maximum with `other`.
     pub fn merge(&mut self, other: &Self) {
-        other.iter().for_each(|dot| self.add(dot));
+        for dot in other.iter() {
+            self.add(dot);
+        }
     }
 
     /// Whether this vector covers every event of `other`.
@@ -165,7 +167,9 @@ impl VersionVector {
 impl FromIterator<Dot> for VersionVector {
     fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> Self {
         let mut vv = Self::new();
-        dots.into_iter().for_each(|dot| vv.add(dot));
+        for dot in dots {
+            vv.add(dot);
+        }
         vv
     }
 }

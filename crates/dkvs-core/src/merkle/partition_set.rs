@@ -38,12 +38,16 @@ impl PartitionSet {
 
     /// Adds a run of partitions.
     pub fn add_run(&mut self, run: &RangeInclusive<u16>) {
-        words_of(run).for_each(|(word, bits)| *self.word_mut(word) |= bits);
+        for (word, bits) in words_of(run) {
+            *self.word_mut(word) |= bits;
+        }
     }
 
     /// Removes a run of partitions.
     pub fn remove_run(&mut self, run: &RangeInclusive<u16>) {
-        words_of(run).for_each(|(word, bits)| *self.word_mut(word) &= !bits);
+        for (word, bits) in words_of(run) {
+            *self.word_mut(word) &= !bits;
+        }
     }
 
     /// Whether it has the partition.

@@ -166,13 +166,17 @@ impl<E> Write<E> {
     pub fn acked(&mut self, owner: ServerIndex, missed: &[Dot]) {
         if let Some(owner) = self.owner(owner) {
             owner.answer = Answer::Ok;
-            missed.iter().for_each(|&dot| self.missed.add(dot));
+            for &dot in missed {
+                self.missed.add(dot);
+            }
         }
     }
 
     /// A relay reports the owners that hold the record, and the values that they hold beside it.
     pub fn relayed(&mut self, holders: &[ServerIndex], missed: &[Dot]) {
-        holders.iter().for_each(|&holder| self.acked(holder, missed));
+        for &holder in holders {
+            self.acked(holder, missed);
+        }
     }
 
     /// `owner` did not acknowledge the record.
@@ -185,7 +189,9 @@ impl<E> Write<E> {
     /// `server` has stored a hint for `owner`. `missed` is as in [`Write::acked`].
     pub fn stood_in(&mut self, owner: ServerIndex, server: ServerIndex, missed: &[Dot]) {
         if self.slots.stood_in(owner, server) {
-            missed.iter().for_each(|&dot| self.missed.add(dot));
+            for &dot in missed {
+                self.missed.add(dot);
+            }
         }
     }
 

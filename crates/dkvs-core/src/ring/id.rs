@@ -60,7 +60,9 @@ impl RingId {
             line(&format_args!("{} {}\n{}", layout.copies, layout.servers.len(), layout.servers));
         }
         view.disks.iter().for_each(|(name, disk)| line(&format_args!("{name} {disk:?}")));
-        view.lost.iter().for_each(|name| line(name));
+        for name in &view.lost {
+            line(name);
+        }
         line(&view.protocol);
         Self::first_bytes(hash)
     }

@@ -16,7 +16,9 @@ pub(super) fn nodes_of(
 ) -> Vec<Node> {
     let mut nodes = known.map_or_else(Vec::new, |(nodes, servers)| kept_nodes(nodes, servers, members, all));
     let mut has_nodes = vec![false; all.len()];
-    nodes.iter().for_each(|node| has_nodes[node.server.as_usize()] = true);
+    for node in &nodes {
+        has_nodes[node.server.as_usize()] = true;
+    }
     for entry in members {
         let server = all.position(&entry.name).expect("the list has all servers");
         if !has_nodes[server.as_usize()] {
@@ -30,7 +32,9 @@ pub(super) fn nodes_of(
 
 fn kept_nodes(nodes: &[Node], servers: &ServerList, members: &ServerList, all: &ServerList) -> Vec<Node> {
     let mut counts = vec![0; servers.len()];
-    nodes.iter().for_each(|node| counts[node.server.as_usize()] += 1);
+    for node in nodes {
+        counts[node.server.as_usize()] += 1;
+    }
     let new_index = |(entry, count): (&ServerEntry, u32)| {
         members.position(&entry.name).filter(|&member| members[member].nodes == count)?;
         all.position(&entry.name)

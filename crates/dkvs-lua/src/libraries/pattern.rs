@@ -34,7 +34,9 @@ impl<'a> Matcher<'a> {
 
     /// Takes `^` off the pattern, and tells whether it was there.
     pub(super) fn take_anchor(&mut self) -> bool {
-        self.pattern.strip_prefix(b"^").inspect(|rest| self.pattern = rest).is_some()
+        let Some(rest) = self.pattern.strip_prefix(b"^") else { return false };
+        self.pattern = rest;
+        true
     }
 
     /// The first match that starts at one of these offsets.

@@ -106,7 +106,7 @@ fn gsub(call: &Call<'_>) -> Outcome {
         out.put(&subject[copied..range.start])?;
         copied = range.end;
         next = range.end + usize::from(range.is_empty());
-        count = count + 1;
+        count += 1;
         let found = Found { call, subject: &subject, range, captures: &matcher.captures };
         match &template {
             Some(template) => found.expand(template, &mut out)?,

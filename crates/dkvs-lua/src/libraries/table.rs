@@ -29,7 +29,7 @@ pub(super) fn indexes(call: &Call<'_>, table: &Table) -> Outcome<Option<(i64, i6
     for pair in table.pairs::<Value, Value>() {
         call.meter.charge(VALUE_STEPS)?;
         let (Value::Integer(index @ 1..=0x7fff_ffff), _) = pair? else { return Ok(None) };
-        count = count + 1;
+        count += 1;
         highest = highest.max(index);
     }
     Ok(Some((count, highest)))

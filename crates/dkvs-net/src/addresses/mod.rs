@@ -148,13 +148,17 @@ impl Addresses {
 
     /// Records that a server with a host name has proved to be at this address. It is reached there from now on.
     pub fn is_at(&self, server: ServerIndex, address: SocketAddr) {
-        self.host_name(server).iter().for_each(|name| name.is_at(address));
+        if let Some(name) = &self.host_name(server) {
+            name.is_at(address);
+        }
     }
 
     /// Records that another server has answered at this address. A server with a host name then has none, until its
     /// name resolves differently, or it [is found](Addresses::is_at).
     pub fn is_not_at(&self, server: ServerIndex, address: SocketAddr) {
-        self.host_name(server).iter().for_each(|name| name.is_not_at(address));
+        if let Some(name) = &self.host_name(server) {
+            name.is_not_at(address);
+        }
     }
 
     /// The address of a server's name, if that is not in use. The caller should try it now and then.

@@ -118,7 +118,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
         self.carried += output.len() as u64;
         self.output = output;
         self.sent = 0;
-        self.sealed = self.sealed + 1;
+        self.sealed += 1;
     }
 
     /// Writes out the sealed record, if there is one.
@@ -159,8 +159,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
                 .ok_or_else(|| malformed("a corrupt record"))?;
             let (oldest, frames) = read_contents(text).map_err(|error| malformed(&error.to_string()))?;
             each(oldest, &frames)?;
-            start = start + len;
-            self.opened = self.opened + 1;
+            start += len;
+            self.opened += 1;
         }
         self.carried += start as u64;
         self.opened_len += start as u64;

@@ -136,7 +136,7 @@ impl<T: AsyncRead + Unpin> SealedStream<T> {
             let text_len = opened.filter(|&len| len > 0).ok_or_else(|| malformed("a corrupt chunk"))?;
             *text = LENGTH_LEN..LENGTH_LEN + text_len;
             *len = 0;
-            *counter = *counter + 1;
+            *counter += 1;
         }
         Poll::Ready(Ok(()))
     }
@@ -171,7 +171,7 @@ impl<T: AsyncWrite + Unpin> SealedStream<T> {
         let tag = self.keys.seal.seal(*counter, length, text);
         chunk.extend(tag);
         *sent = Some(0);
-        *counter = *counter + 1;
+        *counter += 1;
     }
 
     /// Writes out the sealed chunk, if there is one.

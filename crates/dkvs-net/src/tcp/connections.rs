@@ -88,7 +88,9 @@ impl StreamPlaces {
         };
         let stalled: Vec<u64> =
             self.served.borrow().silent().filter(stalled).map(|(number, ..)| number).collect();
-        stalled.into_iter().for_each(|number| self.close(number));
+        for number in stalled {
+            self.close(number);
+        }
         self.gauge.set(self.served.borrow().connections.len());
     }
 

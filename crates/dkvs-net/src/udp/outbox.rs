@@ -83,7 +83,9 @@ impl Run {
             sealer.seal(datagram);
         }
         let segments = (RUN_LEN_MAX / datagram_len).clamp(1, RUN_SEGMENTS_MAX);
-        self.bytes.chunks(segments * datagram_len).for_each(|run| send(run, datagram_len.min(run.len())));
+        for run in self.bytes.chunks(segments * datagram_len) {
+            send(run, datagram_len.min(run.len()));
+        }
     }
 }
 

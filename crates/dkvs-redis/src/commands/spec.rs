@@ -163,7 +163,10 @@ const fn arity(name: &str, usage: &str) -> i32 {
     rest = usage.as_bytes();
     while let [byte, after @ ..] = rest {
         match *byte {
-            b'[' => (depth, sign) = (depth + 1, -1),
+            b'[' => {
+                depth += 1;
+                sign = -1;
+            }
             b']' => depth -= 1,
             _ => words += (begins_word && depth == 0) as i32,
         }

@@ -48,7 +48,9 @@ impl Output {
             self.tail.extend_from_slice(b"\r\n");
         } else if let Reply::Array(replies) = reply {
             self.begin_array(replies.len());
-            replies.iter().for_each(|reply| self.push(reply, version));
+            for reply in replies {
+                self.push(reply, version);
+            }
         } else {
             reply.encode(version, &mut self.tail);
         }

@@ -174,7 +174,8 @@ impl Connection {
 
 /// Serves a client until it leaves or its `closed` token is cancelled.
 pub(crate) async fn serve(stream: Transport, session: Session, stop: CancellationToken) {
-    let (client, front_end): (_, Arc<FrontEnd>) = (session.client.clone(), session.caller.front_end.clone());
+    let client = session.client.clone();
+    let front_end: Arc<FrontEnd> = session.caller.front_end.clone();
     let _open = front_end.config.metrics.connected();
     let serving = async {
         client.enter(Activity::Stalled);

@@ -48,7 +48,9 @@ impl Connection {
             self.confirm(spec, kind, Reply::Null);
         }
         for name in names {
-            self.session.subscriber.iter_mut().for_each(|subscriber| subscriber.unsubscribe(kind, &name));
+            if let Some(subscriber) = &mut self.session.subscriber {
+                subscriber.unsubscribe(kind, &name);
+            }
             // No message may follow the confirmation, nor stand in the reply to `EXEC`.
             if !self.session.caller.is_in_exec {
                 self.deliver().await?;

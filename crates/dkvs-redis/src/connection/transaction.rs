@@ -210,7 +210,9 @@ impl Connection {
             Err(failure) => {
                 front_end.note_failure("exec", &failure);
                 let answer = Err(failure);
-                parts.iter().for_each(|(_, queued)| count(queued, &answer));
+                for (_, queued) in &parts {
+                    count(queued, &answer);
+                }
                 for _ in 0..if is_whole { 1 } else { parts.len() } {
                     self.answer(answer.clone()).await?;
                 }

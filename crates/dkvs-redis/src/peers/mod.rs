@@ -127,7 +127,9 @@ impl Peers {
         };
         let in_order: Arc<[_]> = (1..).zip(remote).map(keep_or_open).collect();
         if self.own_name.get().is_none() {
-            in_order.iter().for_each(|outbox| outbox.tell_anew());
+            for outbox in in_order.iter() {
+                outbox.tell_anew();
+            }
         }
         outboxes.by_distance = Arc::new(self.sort_by_distance(&ring, &in_order));
         outboxes.ring = Some(ring);
@@ -139,7 +141,9 @@ impl Peers {
         for (outbox, _) in left.into_values() {
             let peer = outbox.peer();
             outbox.close();
-            peer.address.iter().filter(|_| peer.takes_clients()).for_each(|address| self.went_down(address));
+            for address in peer.address.iter().filter(|_| peer.takes_clients()) {
+                self.went_down(address);
+            }
         }
         in_order
     }
@@ -167,7 +171,9 @@ impl Peers {
         let by_distance = self.by_distance();
         let there =
             by_distance.far.values().find(|there| there.iter().any(|outbox| outbox.server == *carrier));
-        there.into_iter().flatten().for_each(|outbox| outbox.doubt_interest());
+        for outbox in there.into_iter().flatten() {
+            outbox.doubt_interest();
+        }
     }
 
     fn open(self: &Arc<Self>, server: &ServerName) -> (Arc<Outbox>, DropGuard) {

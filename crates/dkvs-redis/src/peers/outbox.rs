@@ -296,7 +296,9 @@ impl Outbox {
             // paused.
             if failures == 2 || has_turned_unfit {
                 let peers = peers.upgrade()?;
-                before.address.iter().for_each(|address| peers.went_down(address));
+                if let Some(address) = &before.address {
+                    peers.went_down(address);
+                }
             }
             if before.is_up() != (failures == 0) {
                 peers.upgrade()?.probe_after_change(failures == 0);

@@ -40,5 +40,7 @@ pub(super) fn after_change(outboxes: &[Arc<Outbox>], is_up: bool) {
 fn oldest(outboxes: &[Arc<Outbox>], count: usize, is_wanted: impl Fn(&Outbox) -> bool) {
     let mut wanted: Vec<_> = outboxes.iter().filter(|outbox| is_wanted(outbox)).collect();
     wanted.sort_by_cached_key(|outbox| outbox.probe_requested());
-    wanted.into_iter().take(count).for_each(|outbox| outbox.queue_probe());
+    for outbox in wanted.into_iter().take(count) {
+        outbox.queue_probe();
+    }
 }

@@ -105,7 +105,9 @@ impl Subscriptions {
         if count > 0 {
             let _charge = self.budget.charge(message_len(&message) + count * ENTRY_LEN);
             let delivery = Arc::new(Delivery { message, _charge });
-            receivers.into_iter().for_each(|(mailbox, pattern)| mailbox.push(delivery.clone(), pattern));
+            for (mailbox, pattern) in receivers {
+                mailbox.push(delivery.clone(), pattern);
+            }
         }
         count
     }

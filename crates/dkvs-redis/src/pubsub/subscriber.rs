@@ -127,7 +127,9 @@ impl Subscriber {
 impl Drop for Subscriber {
     fn drop(&mut self) {
         for kind in [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard] {
-            self.names(kind).iter().for_each(|name| self.unsubscribe(kind, name));
+            for name in &self.names(kind) {
+                self.unsubscribe(kind, name);
+            }
         }
     }
 }

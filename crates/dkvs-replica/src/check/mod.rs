@@ -257,7 +257,9 @@ fn read_all(
         let is_end = page.last().is_none();
         let unreadable = page.gap(contents, keyspace, after.as_deref().unwrap_or_default())?;
         after = page.last().cloned().or(after);
-        page.entries.into_iter().for_each(|(storage_key, value)| met(Read::Entry(storage_key, value)));
+        for (storage_key, value) in page.entries {
+            met(Read::Entry(storage_key, value));
+        }
         match page.corruption.zip(unreadable) {
             None if is_end => return Ok(()),
             None => {}

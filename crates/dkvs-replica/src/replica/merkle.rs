@@ -7,8 +7,8 @@
 //!   meta/"leaves"   u8 layout version, 3 | for each leaf that is not zero: u16 partition, 16 bytes |
 //!                   u32 CRC-32 of all before
 //! ```
-//! Those of the registers are in `meta/"register-leaves"`. A shutdown during a rebuild saves the leaves before the first
-//! unknown one, in layout version 4. There the number of that partition, a u16, follows the version.
+//! Those of the registers are in `meta/"register-leaves"`. A shutdown during a rebuild saves the leaves before the
+//! first unknown one, in layout version 4. There the number of that partition, a u16, follows the version.
 //!
 //! After an unclean shutdown all leaves are unknown, and a background scan rebuilds them. Each page of the scan is a
 //! snapshot. Commits that finish during its read are applied after it.
@@ -136,7 +136,9 @@ impl MerkleTree {
                 if let Some(reading) = in_reading {
                     *reading = Reading::begin(partition);
                 }
-                std::mem::take(&mut self.unreadable).into_iter().for_each(|other| self.invalidate(other));
+                for other in std::mem::take(&mut self.unreadable) {
+                    self.invalidate(other);
+                }
             }
         }
     }
@@ -286,7 +288,9 @@ fn decode(bytes: &Bytes) -> Option<Leaves> {
         [LAYOUT_VERSION, rest @ ..] => rest,
         [PARTIAL_LAYOUT_VERSION, high, low, rest @ ..] => {
             let unknown = u16::from_be_bytes([*high, *low])..=u16::MAX;
-            unknown.for_each(|partition| leaves.set(Partition::new(partition), None));
+            for partition in unknown {
+                leaves.set(Partition::new(partition), None);
+            }
             rest
         }
         _ => return None,

@@ -93,7 +93,9 @@ struct Pinned<'a, T> {
 impl<T> Drop for Pinned<'_, T> {
     fn drop(&mut self) {
         let records = &mut self.replica.state.borrow_mut().records;
-        self.keys.iter().for_each(|key| records.release(key));
+        for key in &self.keys {
+            records.release(key);
+        }
     }
 }
 
@@ -197,7 +199,9 @@ impl<T: Store> Replica<T> {
     /// The read cannot replace a newer entry: writes go through the cache, and these keys are pinned there.
     async fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Pinned<'_, T> {
         let missing: Vec<Bytes> = keys.filter(|key| !self.is_at_hand(key)).cloned().collect();
-        missing.iter().for_each(|key| self.state.borrow_mut().records.hold(key));
+        for key in &missing {
+            self.state.borrow_mut().records.hold(key);
+        }
         let pinned = Pinned { replica: self, keys: missing.clone() };
         if missing.is_empty() {
             return pinned;

@@ -185,7 +185,9 @@ impl Engine {
         let blobs = take(&mut catalog.replaced_blobs);
         drop(catalog);
 
-        tables.into_iter().for_each(|table| table.file.keep(false));
+        for table in tables {
+            table.file.keep(false);
+        }
         // Readers that begin after this find no pointer into these files.
         if !blobs.is_empty() {
             drop(self.pointers.write().unwrap_or_else(PoisonError::into_inner));

@@ -103,7 +103,9 @@ impl<'a> OldStore<'a> {
             }
         }
         tables.sync()?;
-        written.iter().for_each(|table| table.file.keep(true));
+        for table in &written {
+            table.file.keep(true);
+        }
         self.manifest.write(&to)
     }
 }

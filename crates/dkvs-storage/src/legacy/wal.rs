@@ -48,7 +48,9 @@ pub(super) fn read(dir: &Path, is_stopped: bool) -> Result<Memtable, StoreError>
             return Err(hole(&path, end));
         }
         next = Some(first + batches.len() as u64);
-        batches.into_iter().for_each(|batch| memtable.apply(batch));
+        for batch in batches {
+            memtable.apply(batch);
+        }
     }
     Ok(memtable)
 }

@@ -103,7 +103,9 @@ impl IndexBuilder {
         let blocks = self.rows.len() / ROW_LEN;
         self.add_row();
         let mut bits = filter::new(self.hashes.len());
-        self.hashes.into_iter().for_each(|hash| filter::insert(&mut bits, hash));
+        for hash in self.hashes {
+            filter::insert(&mut bits, hash);
+        }
         [&encode(blocks)[..], &encode(bits.len()), &bits, &self.rows, &self.separators].concat()
     }
 

@@ -53,7 +53,9 @@ pub(crate) fn encode<'a>(batch: &'a Batch, buffer: &'a mut Vec<u8>) -> io::Resul
         xxh3_64(whole)
     } else {
         let mut sum = Xxh3Default::new();
-        body.iter().for_each(|piece| sum.update(piece));
+        for piece in &body {
+            sum.update(piece);
+        }
         sum.digest()
     };
     buffer[1..5].copy_from_slice(&body_len.to_le_bytes());

@@ -70,7 +70,8 @@ impl Syncer {
     pub(crate) fn serve(&mut self, requests: Vec<Sync>) {
         let mut answers = Vec::new();
         let mut must_sync = false;
-        // A commit that needs no sync fails too if an earlier sync has. Its success would show readers the failed commit.
+        // A commit that needs no sync fails too if an earlier sync has. Its success would show readers the failed
+        // commit.
         let mut result = self.condition.check();
         for request in requests {
             match request {
@@ -91,7 +92,9 @@ impl Syncer {
             result = result.and_then(|()| self.sync());
         }
         let result = result.map_err(StoreError::for_begun_write);
-        answers.into_iter().for_each(|answer| self.throttle.pass(answer, result.clone()));
+        for answer in answers {
+            self.throttle.pass(answer, result.clone());
+        }
     }
 
     pub(crate) fn sync(&mut self) -> Result<(), StoreError> {

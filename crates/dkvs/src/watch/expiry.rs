@@ -1,8 +1,8 @@
 //! Keeps one wrong clock from ending a value for its watchers.
 //!
 //! A read hides expired values by the clock of one server. So a feed takes its word only if a quorum of the owners has
-//! told the same, or if this client's own clock does not contradict it. An expiry that was false all the same, as at the
-//! start of a watch, is taken back: the value shows again.
+//! told the same, or if this client's own clock does not contradict it. An expiry that was false all the same, as at
+//! the start of a watch, is taken back: the value shows again.
 
 use dkvs_core::causal::hlc::WallMs;
 

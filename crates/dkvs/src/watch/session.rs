@@ -82,7 +82,9 @@ impl Drop for Registration {
         let mut registry = lock(&self.client.watching().registry);
         for &server in &self.owners {
             let Some(keys) = registry.sessions.get_mut(&(self.ring, server)) else { continue };
-            keys.feeds.remove(&self.id).inspect(|feed| lock(&feed.status).notices.clear());
+            if let Some(feed) = keys.feeds.remove(&self.id) {
+                lock(&feed.status).notices.clear();
+            }
             keys.removed.extend((self.id < keys.unsent).then_some(self.id));
             keys.edited.notify_one();
         }
@@ -151,7 +153,9 @@ impl Session {
             self.backoff.reset();
             self.with_keys(|keys| {
                 for (id, notice) in notices {
-                    keys.feeds.get(&id).inspect(|feed| feed.hear(owner, Some(notice)));
+                    if let Some(feed) = keys.feeds.get(&id) {
+                        feed.hear(owner, Some(notice));
+                    }
                 }
             });
         }

@@ -192,7 +192,10 @@ async fn probe(redis: &Redis, found: &mut Measured, kind: Kind) -> Result<(), Fa
     let words = elements.into_iter().flat_map(|((_, first), second)| [first].into_iter().chain(second));
     match collection(kind, words.collect()).ok_or_else(|| redis.nonsense())?.encode() {
         Ok(bytes) => found.len = bytes.len(),
-        Err(_) => (found.len, found.is_too_long) = (found.len.max(len), len > 0),
+        Err(_) => {
+            found.len = found.len.max(len);
+            found.is_too_long = len > 0;
+        }
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Reads one key, and gives it the state of the backup.
 //!
-//! The first put has the context of the get, so it replaces all siblings and tombstones. A corrupt key gives no context,
-//! so that put is blind. Further puts add the other siblings.
+//! The first put has the context of the get, so it replaces all siblings and tombstones. A corrupt key gives no
+//! context, so that put is blind. Further puts add the other siblings.
 //!
 //! Each write has an id, so a retry after an unknown outcome counts once. The id is random: a server ignores
 //! a put whose id one of the key's siblings has, such as one from an earlier import.

@@ -1,8 +1,8 @@
 //! The distance to a server: the shortest round trip that calls have had lately.
 //!
 //! A slow answer may be due to a loss, a queue, a disk or a pause, and none of those makes a server far. So any quick
-//! answer lowers the distance, but only two slow handshakes in a row raise it: they need no disk, and are repeated twice
-//! a minute. A near server that dies is then given up as quickly as ever.
+//! answer lowers the distance, but only two slow handshakes in a row raise it: they need no disk, and are repeated
+//! twice a minute. A near server that dies is then given up as quickly as ever.
 
 use std::time::Duration;
 

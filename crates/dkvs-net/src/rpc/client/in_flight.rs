@@ -485,7 +485,9 @@ impl Peers {
         self.is_closed = true;
         let Self { peers, woken, .. } = self;
         let calls = peers.values_mut().flat_map(|peer| peer.calls.values_mut());
-        calls.for_each(|call| call.end(End::Closed, woken));
+        for call in calls {
+            call.end(End::Closed, woken);
+        }
     }
 }
 
@@ -516,7 +518,9 @@ impl Peer {
     pub(super) fn close_link(&mut self, now: Instant, woken: &mut Woken) {
         self.link.close(now, woken);
         let on_link = self.calls.values_mut().filter(|call| call.lane == Lane::Link);
-        on_link.for_each(|call| call.link_ended(woken));
+        for call in on_link {
+            call.link_ended(woken);
+        }
     }
 
     /// The retransmission timeout that recent calls suggest: those to this server, or else `all`.

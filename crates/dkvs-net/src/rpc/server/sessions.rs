@@ -154,7 +154,9 @@ impl Sessions {
 
     /// Extends the lease of a request in progress. Returns whether there is one.
     pub(crate) fn extend(&self, session: u64, id: u64, expires: u64, now: Instant) -> bool {
-        self.underway.get(&(session, id)).inspect(|begun| begun.lease.extend(expires, now)).is_some()
+        let Some(begun) = self.underway.get(&(session, id)) else { return false };
+        begun.lease.extend(expires, now);
+        true
     }
 
     /// Reserves an entry for a put's answer. Returns false if there is none.

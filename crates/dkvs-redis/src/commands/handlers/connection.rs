@@ -284,7 +284,9 @@ pub(crate) fn kill(session: &mut Session, arguments: &[Bytes]) -> Answer {
         }
     }
     chosen.retain(|client| !skips_me || client.id != session.client.id);
-    chosen.iter().for_each(|client| close(session, client));
+    for client in &chosen {
+        close(session, client);
+    }
     Ok(Reply::count(chosen.len()))
 }
 

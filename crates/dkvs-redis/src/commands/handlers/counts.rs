@@ -150,7 +150,8 @@ async fn sample_registers(caller: &Caller) {
     let caller = caller.clone();
     if let Ok(guard) = counting.clone().try_lock_owned() {
         tokio::spawn(async move {
-            let (caller, first) = (&caller, u8::from(caller.front_end.cluster.redis_db0() == Db0::Quorum));
+            let caller = &caller;
+            let first = u8::from(caller.front_end.cluster.redis_db0() == Db0::Quorum);
             let counts = (first..DATABASES).map(|db| async move {
                 if let Ok(count) = count(sample(caller, Keyspace::Atomic(db)), SAMPLE_MIN, ready(None)).await
                 {

@@ -66,8 +66,8 @@ fn matches(a: &[u8], b: &[u8]) -> Vec<[Range<usize>; 2]> {
             a[..i].iter().rev().zip(b[..j].iter().rev()).take_while(|(left, right)| left == right).count();
         if len > 0 {
             runs.push([i - len..i, j - len..j]);
-            i = i - len;
-            j = j - len;
+            i -= len;
+            j -= len;
         } else if table[cell(i - 1, j)] > table[cell(i, j - 1)] {
             i -= 1;
         } else {

@@ -47,7 +47,9 @@ pub(crate) fn numsub(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fa
             topics.iter().map(|topic| front_end.subscriptions.subscribers(topic)).collect();
         for answer in front_end.peers.ask_all(&FrontEndAsk::Subscribers(topics.clone())).await {
             if let FrontEndAnswer::Counts(counts) = answer {
-                sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count as usize);
+                for (sum, count) in sums.iter_mut().zip(counts) {
+                    *sum += count as usize;
+                }
             }
         }
         let pairs = topics

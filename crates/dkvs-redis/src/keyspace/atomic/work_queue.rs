@@ -73,7 +73,9 @@ impl WorkQueue {
                 state.is_supervised = !state.waiting.is_empty() || !running.is_empty();
                 (std::mem::take(&mut state.done), !state.waiting.is_empty())
             };
-            done.into_iter().for_each(|tell| tell());
+            for tell in done {
+                tell();
+            }
             if has_waiting && running.len() < THREADS_MAX {
                 let queue = self.clone();
                 running.push(self.workers.run(move || queue.drain()));

@@ -130,7 +130,9 @@ impl<T: Store> Replica<T> {
                     state.records.committed_all();
                     state.hints.committed();
                     state.totals = under_way.totals;
-                    under_way.expiries.into_iter().for_each(|time| self.expires_at(time));
+                    for time in under_way.expiries {
+                        self.expires_at(time);
+                    }
                     state.reaped += under_way.reaped;
                     state.tree.committed(under_way.leaves);
                     state.registers.committed();
@@ -158,7 +160,9 @@ impl<T: Store> Replica<T> {
                 state.tree.is_known() && state.registers.tree.is_known(),
             )
         };
-        released.into_iter().for_each(|release| release(result.clone()));
+        for release in released {
+            release(result.clone());
+        }
         if has_corruption {
             self.damage_news.notify_one();
         }

@@ -83,7 +83,7 @@ impl Hints {
             for (storage_key, value) in &page.entries {
                 match split_storage_key(storage_key) {
                     Some((target, _)) => {
-                        counted.tallies.entry(target).or_default().added(storage_key, value.len)
+                        counted.tallies.entry(target).or_default().added(storage_key, value.len);
                     }
                     None => tracing::error!(?storage_key, "an entry in the list of hints is not a hint"),
                 }

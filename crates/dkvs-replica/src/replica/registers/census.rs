@@ -152,7 +152,9 @@ impl Census {
         }
         empty.retain(|slots| !slots.is_empty());
         self.occupancy.end_listing(&empty, &in_flight.written);
-        in_flight.changes.iter().for_each(|(storage_key, change)| self.count(storage_key, *change));
+        for (storage_key, change) in &in_flight.changes {
+            self.count(storage_key, *change);
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! The acceptor's data: the states of registers, the promises, and the vote counter.
 //!
 //! Votes go through the replica's group commit, and every commit that has one is synced. [`acceptor`] casts them,
-//! [`trust`] decides whether this disk may, [`corruption`] tracks unreadable states, and [`background`] removes old ones.
-//! [`listing`] serves clients, with the help of the [`census`] and its [`occupancy`].
+//! [`trust`] decides whether this disk may, [`corruption`] tracks unreadable states, and [`background`] removes old
+//! ones. [`listing`] serves clients, with the help of the [`census`] and its [`occupancy`].
 
 pub(crate) mod acceptor;
 
@@ -194,8 +194,12 @@ impl Registers {
     pub(super) fn committed(&mut self) {
         let Some(VoteEffects { totals, leaves, counts, counter }) = self.under_way.take() else { return };
         self.cache.committed_all();
-        leaves.iter().for_each(|leaf| self.census.occupancy.committed(&leaf.storage_key));
-        counts.iter().for_each(|(storage_key, change)| self.census.count(storage_key, *change));
+        for leaf in &leaves {
+            self.census.occupancy.committed(&leaf.storage_key);
+        }
+        for (storage_key, change) in &counts {
+            self.census.count(storage_key, *change);
+        }
         self.tree.committed(leaves);
         self.totals = totals;
         self.counter = counter;
@@ -247,8 +251,12 @@ impl VoteEffects {
         let was_due = indexed(&storage_key, was);
         let is_due = indexed(&storage_key, is);
         if was_due != is_due || is_rewritten {
-            was_due.into_iter().for_each(|entry| batch.delete(Keyspace::RegistersDue, entry));
-            is_due.into_iter().for_each(|entry| batch.put(Keyspace::RegistersDue, entry, Bytes::new()));
+            if let Some(entry) = was_due {
+                batch.delete(Keyspace::RegistersDue, entry);
+            }
+            if let Some(entry) = is_due {
+                batch.put(Keyspace::RegistersDue, entry, Bytes::new());
+            }
         }
         match is {
             Some(_) => batch.put(Keyspace::Registers, storage_key, after),

@@ -115,7 +115,9 @@ impl Occupancy {
                 }
             }
         }
-        written.0.borrow().iter().for_each(|&slot| self.occupy(slot));
+        for &slot in written.0.borrow().iter() {
+            self.occupy(slot);
+        }
     }
 
     fn occupy(&mut self, slot: Slot) {

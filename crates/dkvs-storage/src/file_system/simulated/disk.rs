@@ -136,7 +136,9 @@ impl Inode {
 
     fn mark_dirty_as(&mut self, state: WriteState) {
         let dirty = self.writes.iter_mut().filter(|written| written.state == WriteState::Dirty);
-        dirty.for_each(|written| written.state = state);
+        for written in dirty {
+            written.state = state;
+        }
     }
 }
 

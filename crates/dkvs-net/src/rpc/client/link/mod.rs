@@ -89,7 +89,9 @@ impl Peers {
     /// Keeps new calls off a link. Returns the id of the last call that may use it.
     fn retire(&mut self, id: LinkId) -> Result<Option<u64>, Gone> {
         let (peer, _) = self.linked(id)?;
-        peer.link.link.iter_mut().for_each(|link| link.is_retired = true);
+        if let Some(link) = &mut peer.link.link {
+            link.is_retired = true;
+        }
         Ok(peer.calls.keys().next_back().copied())
     }
 

@@ -174,7 +174,9 @@ impl Task<'_> {
             self.heard_len = partial_len;
             self.is_open |= is_whole;
             self.shared.with(|Datagrams { peers, channels, .. }| {
-                reading.inspect(|&reading| channels.told(self.id.to, self.session, reading, Instant::now()));
+                if let Some(reading) = reading {
+                    channels.told(self.id.to, self.session, reading, Instant::now());
+                }
                 peers.heard_on_link(self.id, replies, is_whole)
             })?;
         }
