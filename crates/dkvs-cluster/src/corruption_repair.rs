@@ -9,7 +9,7 @@
 //!
 //! An owner whose own copy is corrupt sends the writes it has received since. It will never know more, so two such
 //! owners do not wait for each other. If *no* owner has an intact record, this server refuses reads of the key until
-//! the next write. Otherwise a client would be told that the lost value never existed.
+//! the next write. Otherwise a client would be to_owner_answer that the lost value never existed.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
-use crate::owners::{Copy, Owners};
+use crate::owners::{FetchedRecord, Owners};
 use crate::peers::Transfer;
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -91,13 +91,15 @@ async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
     let mut is_lost_elsewhere = false;
     while let Some((server, copy)) = copies.next().await {
         match (copy, others.contains(&server)) {
-            (Ok(Copy::Whole(record) | Copy::Incomplete(record)), false) => beyond.merge(&record),
+            (Ok(FetchedRecord::Whole(record) | FetchedRecord::Incomplete(record)), false) => {
+                beyond.merge(&record)
+            }
             (Err(_), false) => {}
-            (Ok(Copy::Whole(record)), true) => {
+            (Ok(FetchedRecord::Whole(record)), true) => {
                 is_whole_somewhere = true;
                 theirs.merge(&record);
             }
-            (Ok(Copy::Incomplete(record)), true) => {
+            (Ok(FetchedRecord::Incomplete(record)), true) => {
                 is_lost_elsewhere = true;
                 theirs.merge(&record);
             }

@@ -49,7 +49,7 @@ pub(crate) struct Relayed {
     pub(crate) missed: Vec<Dot>,
 }
 
-pub(crate) enum Copy {
+pub(crate) enum FetchedRecord {
     /// The record; empty if the server does not know the key.
     Whole(Record),
     /// The record was corrupt. This holds only the writes since then.
@@ -57,7 +57,7 @@ pub(crate) enum Copy {
 }
 
 impl Owners {
-    /// Has a server merge and commit a record. Returns the dots that the server knew and the record lacked.
+    /// Has a server merge and commit a record. Returns the dots that a blind put's second event has to cover.
     pub(crate) async fn merge(
         &self,
         server: ServerIndex,
@@ -211,20 +211,24 @@ impl Owners {
         key: Bytes,
         known: (EntryHash, &Record),
         deadline: impl Into<CallDeadline>,
-    ) -> Result<Copy, OwnerAnswer> {
+    ) -> Result<FetchedRecord, OwnerAnswer> {
         if server == self.peers.me {
             let stored = self.here(deadline, self.replica.fetch(&key)).await?;
             let entry = stored.entry();
             return Ok(if entry.is_incomplete {
-                Copy::Incomplete(entry.record)
+                FetchedRecord::Incomplete(entry.record)
             } else {
-                Copy::Whole(entry.record)
+                FetchedRecord::Whole(entry.record)
             });
         }
         match self.peers.ask(server, Ask::Fetch { key, known: known.0 }, deadline).await? {
-            ReplicaAnswer::Same => Ok(Copy::Whole(known.1.clone())),
-            ReplicaAnswer::Record(record) => read_record(&record).map(Copy::Whole).map_err(told),
-            ReplicaAnswer::Incomplete(record) => read_record(&record).map(Copy::Incomplete).map_err(told),
+            ReplicaAnswer::Same => Ok(FetchedRecord::Whole(known.1.clone())),
+            ReplicaAnswer::Record(record) => {
+                read_record(&record).map(FetchedRecord::Whole).map_err(to_owner_answer)
+            }
+            ReplicaAnswer::Incomplete(record) => {
+                read_record(&record).map(FetchedRecord::Incomplete).map_err(to_owner_answer)
+            }
             ReplicaAnswer::Merged { .. }
             | ReplicaAnswer::Refused(_)
             | ReplicaAnswer::Many { .. }
@@ -252,7 +256,7 @@ impl Owners {
         }
         let answer = self.peers.ask(server, Ask::FetchHints { key }, deadline).await?;
         let ReplicaAnswer::Record(record) = answer else { return Err(another_question()) };
-        read_record(&record).map_err(told)
+        read_record(&record).map_err(to_owner_answer)
     }
 
     /// Merges records received from `from`. All their keys must be cached.
@@ -330,7 +334,7 @@ impl Owners {
         work: impl Future<Output = Result<A, ReplicaError>>,
     ) -> Result<A, OwnerAnswer> {
         match timeout_at(deadline.into().latest(), work).await {
-            Ok(done) => done.map_err(told),
+            Ok(done) => done.map_err(to_owner_answer),
             Err(_) => Err(OwnerAnswer::TimedOut),
         }
     }
@@ -353,7 +357,7 @@ fn both(first: Merging, second: Merging) -> Merging {
 }
 
 /// The error as clients see it.
-pub(crate) fn told(error: ReplicaError) -> OwnerAnswer {
+pub(crate) fn to_owner_answer(error: ReplicaError) -> OwnerAnswer {
     OwnerAnswer::Refused(error.refusal())
 }
 

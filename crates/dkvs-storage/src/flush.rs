@@ -1,7 +1,7 @@
 //! The thread that changes the engine: it flushes full WAL segments, and collects the garbage in blob files.
 //!
-//! Each flush pays for the garbage that it makes before the next one begins. So garbage cannot outgrow its budget:
-//! on a slow disk flushes fall behind instead, and [backpressure](crate::backpressure) slows the writers.
+//! After each flush, blob GC takes steps in proportion to its size, unless compactions are behind. So on a slow disk
+//! the flushes fall behind instead of the garbage, and [backpressure](crate::backpressure) slows the writers.
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -24,7 +24,7 @@ use crate::wal::mark::SyncMark;
 /// a step frees at least half as much as it copies.
 const STEPS_PER_FLUSH: u64 = 3;
 
-/// How often the thread looks whether syncs or compactions have caught up.
+/// How often the thread checks whether syncs or compactions have caught up.
 const POLL: Duration = Duration::from_millis(2);
 
 pub(crate) struct Flusher<'a> {
@@ -59,7 +59,7 @@ impl Flusher<'_> {
         let condition = self.condition;
         let len = segment.len();
         condition.backpressure.flush_begins(len);
-        while !self.may_flush(&segment) && condition.check().is_ok() {
+        while !self.is_synced(&segment) && condition.check().is_ok() {
             thread::sleep(POLL);
         }
         // Wait for the reads that began while this segment was active. Nothing is ever sent on this channel: it
@@ -81,13 +81,18 @@ impl Flusher<'_> {
         condition.wal_bytes.fetch_sub(len, Ordering::Relaxed);
         self.planner.has_flushed();
         condition.wake();
-        (0..STEPS_PER_FLUSH * len.div_ceil(STEP_BYTES)).all(|_| self.collect());
+        for _ in 0..STEPS_PER_FLUSH * len.div_ceil(STEP_BYTES) {
+            if !self.collect() {
+                break;
+            }
+        }
         condition.backpressure.flush_has_ended();
         true
     }
 
-    /// A crash in the middle of a flush leaves parts of batches in the trees. The WAL must then have the rest.
-    pub(crate) fn may_flush(&self, segment: &Segment) -> bool {
+    /// Whether all commits of the segment are synced. Until then the sync may fail, and the trees are to hold only
+    /// commits that have succeeded.
+    pub(crate) fn is_synced(&self, segment: &Segment) -> bool {
         self.mark.get() >= segment.next()
     }
 
@@ -106,7 +111,8 @@ impl Flusher<'_> {
 
     /// Takes a step of garbage collection, if one is due and compactions keep up. Returns whether it did.
     pub(crate) fn collect(&mut self) -> bool {
-        if !self.condition.pause(Duration::ZERO) || self.engine.debt.is_too_high() {
+        let is_running = self.condition.pause(Duration::ZERO);
+        if !is_running || self.engine.debt.is_too_high() {
             return false;
         }
         let budget = self.budget();

@@ -61,7 +61,7 @@ pub(crate) struct Writer {
     handed_until: u64,
     condition: Arc<Condition>,
     /// Whether the last attempt to create a segment has failed, which is logged once.
-    is_told: bool,
+    has_roll_failed: bool,
     /// The numbers of the last commit that began, of the last one that was not done at once, of the last one
     /// that the sync thread has to answer, and of the last one whose caller knows that it is done.
     begun: u64,
@@ -74,7 +74,7 @@ pub(crate) struct Writer {
     ready: Vec<Step>,
     /// How far the follower has been told to follow the segment.
     followed: u64,
-    readings: mpsc::Sender<Vec<Step>>,
+    to_follower: mpsc::Sender<Vec<Step>>,
     pub(crate) syncs: mpsc::Sender<Sync>,
     throttle: Throttle,
 }
@@ -89,7 +89,7 @@ impl Writer {
         segment_len_max: u64,
         unflushed: UnflushedKeys,
         condition: Arc<Condition>,
-        readings: mpsc::Sender<Vec<Step>>,
+        to_follower: mpsc::Sender<Vec<Step>>,
         syncs: mpsc::Sender<Sync>,
         throttle: Throttle,
     ) -> Self {
@@ -105,14 +105,14 @@ impl Writer {
             handed_bytes: Budget::new(HANDED_BYTES_MAX),
             handed_until: 0,
             condition,
-            is_told: false,
+            has_roll_failed: false,
             begun: 0,
             deferred: 0,
             asked: 0,
             done: 0,
             waiting: VecDeque::new(),
             ready: Vec::new(),
-            readings,
+            to_follower,
             syncs,
             throttle,
         }
@@ -181,7 +181,7 @@ impl Writer {
 
     /// Repeats a failed attempt to end the segment. The next commit would do that, but backpressure may hold it back.
     pub(crate) fn retry_roll(&mut self) {
-        if self.is_told {
+        if self.has_roll_failed {
             self.roll();
             self.end(self.done);
         }
@@ -205,14 +205,14 @@ impl Writer {
         let first = self.segment.next();
         let create =
             || Segment::create(dir, first).map_err(|e| StoreError::io("create a file in", &dir.path, e));
-        let created = self.condition.attempt_for_wal("a new log file", &mut self.is_told, create);
+        let created = self.condition.attempt_for_wal("a new log file", &mut self.has_roll_failed, create);
         let active = created.as_ref().unwrap_or(&self.segment);
         self.condition.backpressure.segment_has(active.len(), self.segment_len_max);
         let Some(segment) = created else { return };
         self.condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
         self.unflushed.end_segment(first);
         let _ = self.syncs.send(Sync::Next(Arc::clone(&segment)));
-        let next = Step::Next { segment: Arc::clone(&segment), flushed: self.readings.clone() };
+        let next = Step::Next { segment: Arc::clone(&segment), flushed: self.to_follower.clone() };
         self.waiting.push_back((self.begun, next));
         self.segment = segment;
         self.first_commit = None;
@@ -255,6 +255,6 @@ impl Writer {
             None => {}
         }
         self.ready.extend(last);
-        self.readings.send(std::mem::take(&mut self.ready)).map_err(|_| StoreError::Closed)
+        self.to_follower.send(std::mem::take(&mut self.ready)).map_err(|_| StoreError::Closed)
     }
 }

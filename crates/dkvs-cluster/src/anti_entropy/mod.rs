@@ -136,8 +136,9 @@ pub(crate) async fn run(
 ) {
     let pair = anti_entropy.with(server);
     let peers = &owners.peers;
-    let is_changing = peers.is_partner(server);
-    if anti_entropy.interval.is_zero() && !is_changing || pair.shared.is_empty() {
+    // The present membership change needs a complete round with this peer.
+    let is_partner = peers.is_partner(server);
+    if anti_entropy.interval.is_zero() && !is_partner || pair.shared.is_empty() {
         return;
     }
     // Writes applied on the previous ring enter the Merkle tree only once they are committed.
@@ -146,16 +147,19 @@ pub(crate) async fn run(
         sleep(RETRY).await;
     }
     let is_first = peers.me < server;
-    let news =
-        if registers.is_some() { &peers.work(server).compare_registers } else { &peers.work(server).compare };
+    let news = if registers.is_some() {
+        &peers.work(server).register_anti_entropy
+    } else {
+        &peers.work(server).anti_entropy
+    };
     let unwanted = RefCell::new(Unwanted::default());
     let turns = Turns::default();
     let datacenter = peers.far_datacenter(server).filter(|_| pair.is_far);
     let is_unsure = || datacenter.is_some_and(|datacenter| owners.lags.is_unsure(datacenter));
-    let mut has_reason = is_changing || !news.is_done.get() || is_unsure();
+    let mut has_reason = is_partner || !news.is_done.get() || is_unsure();
     let mut has_failed = false;
     let until_turn = || peers.until_turn(server, anti_entropy.interval.max(RETRY / 10));
-    if !is_changing && peers.is_large() {
+    if !is_partner && peers.is_large() {
         let pause = if has_reason { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_turn() };
         has_reason |= timeout(pause, news.requested.notified()).await.is_ok();
     }
@@ -186,9 +190,7 @@ pub(crate) async fn run(
                 turns.has_led.set(false);
                 round.note_compared(datacenter, began);
             }
-            if is_changing
-                && !pair.is_settled.get()
-                && matches!(ended, Ok(Ended::Agreed | Ended::Repaired(_)))
+            if is_partner && !pair.is_settled.get() && matches!(ended, Ok(Ended::Agreed | Ended::Repaired(_)))
             {
                 pair.is_settled.set(!round.has_left_out.get() && round.ask(Compare::Done).await.is_ok());
             }
@@ -209,7 +211,7 @@ pub(crate) async fn run(
                 }
             }
         }
-        if is_changing && !pair.is_settled.get() {
+        if is_partner && !pair.is_settled.get() {
             has_reason = true;
             pause = pause.min(RETRY);
         }

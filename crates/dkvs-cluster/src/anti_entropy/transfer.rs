@@ -20,7 +20,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
 use super::{Halt, Round};
-use crate::owners::{Copy, Owners, len_of, read_record};
+use crate::owners::{FetchedRecord, Owners, len_of, read_record};
 use crate::peers::{Transfer, another_question};
 use crate::register::Registers;
 
@@ -215,8 +215,8 @@ impl Round<'_> {
         let fetch = async |deadline| self.owners.fetch(self.server, key.clone(), known, deadline).await;
         // The two records are probably alike.
         match self.transfer(known.1.value_len(), fetch).await? {
-            Copy::Whole(record) => Ok(record),
-            Copy::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
+            FetchedRecord::Whole(record) => Ok(record),
+            FetchedRecord::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
         }
     }
 

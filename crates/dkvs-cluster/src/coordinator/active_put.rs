@@ -14,7 +14,7 @@ use dkvs_proto::message::replica::Entry;
 use dkvs_replica::{Made, Target, Terms, UnderWay};
 use futures::future::LocalBoxFuture;
 
-use super::hints::Missed;
+use super::hints::UndeliveredWrite;
 use super::timer::{Timer, Times};
 use crate::deadline::CallDeadline;
 use crate::metrics::ClientReply;
@@ -30,10 +30,10 @@ pub(super) struct ActivePut {
     /// Set if this server is a stand-in. The events then go into the hint for this owner.
     pub(super) hint_for: Option<Target>,
 
-    /// N and W as the client has sent them. 0 stands for the cluster's own number.
+    /// N and W as the client has sent them. 0 leaves the number to the layout.
     pub(super) asked_n: u16,
     pub(super) asked_w: u16,
-    /// The W in effect.
+    /// The W on the client's ring, for the report of a missed quorum.
     pub(super) w: u16,
     pub(super) scoped: Scoped,
     pub(super) is_sloppy: bool,
@@ -72,9 +72,9 @@ impl ActivePut {
         Entry { key: self.key.clone(), record: self.made.record.clone() }
     }
 
-    pub(super) fn missed(&self) -> Missed {
+    pub(super) fn undelivered(&self) -> UndeliveredWrite {
         let Entry { key, record } = self.entry();
-        Missed { key, record, terms: self.terms, since: self.times.start }
+        UndeliveredWrite { key, record, terms: self.terms, since: self.times.start }
     }
 
     /// The deadline for a call to another server that begins now.

@@ -13,7 +13,7 @@ use dkvs_proto::message::{Answer, Refusal, Request};
 use tokio::time::Instant;
 
 use super::timer::Times;
-use super::{Coordinator, missed};
+use super::{Coordinator, quorum_missed};
 use crate::peers::no_answer;
 
 /// The outcome of a put that no owner coordinated.
@@ -106,6 +106,6 @@ impl Coordinator {
             tried.push((owner, part));
         }
         let parts = tried.iter().map(|(owner, part)| (*owner, Part::Failed(part)));
-        Err(NotCoordinated { failure: missed(w, parts, Vec::new(), times), end: route.end() })
+        Err(NotCoordinated { failure: quorum_missed(w, parts, Vec::new(), times), end: route.end() })
     }
 }

@@ -1,9 +1,9 @@
 //! A quorum get with read repair (DeCandia et al. 2007, §4.5 and §5).
 //!
 //! Most gets need no coordinator: the client asks R owners itself, and is done if their digests match. If they differ,
-//! or too few owners reply, the client sends the get here. The coordinator merges R replies and writes the result back
-//! to stale owners. Unlike Dynamo, it replies only once R owners hold that result. [`dkvs_core::quorum::read`] decides
-//! the steps.
+//! or too few owners reply, the client sends the get here. The coordinator asks all N owners, merges the first R
+//! replies, and writes the result back to stale owners until R of them hold it. Unlike Dynamo, it replies only then,
+//! and leaves a stale owner that answers later to anti-entropy. [`dkvs_core::quorum::read`] decides the steps.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -29,8 +29,8 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::timer::{Alarm, Timer, Times};
-use super::{Coordinator, READ_BYTES_MAX, missed, number, on_one_ring, stand_ins};
-use crate::owners::{Copy, Owners, told};
+use super::{Coordinator, READ_BYTES_MAX, number, on_one_ring, quorum_missed, stand_ins};
+use crate::owners::{FetchedRecord, Owners, to_owner_answer};
 
 /// Delay before retrying a get that hit a corrupt copy.
 const REPAIR_PAUSE: Duration = Duration::from_millis(10);
@@ -129,7 +129,7 @@ impl ActiveGet<'_> {
                 self.read.replied(me, record.clone());
                 self.own_copy = Rc::new(OwnCopy { digest: stored.fingerprint(), record });
             }
-            Ok(Err(error)) => self.read.failed(me, told(error)),
+            Ok(Err(error)) => self.read.failed(me, to_owner_answer(error)),
             // The disk is slow. It goes on beside the other owners, which may answer first.
             Err(_) => self.fetch(me),
         }
@@ -173,8 +173,8 @@ impl ActiveGet<'_> {
         self.under_way.push(Box::pin(async move {
             let fetch = || owners.fetch(server, key.clone(), (own.digest, &own.record), deadline);
             let record = on_one_ring(deadline.at, fetch).await.and_then(|copy| match copy {
-                Copy::Whole(record) => Ok(record),
-                Copy::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
+                FetchedRecord::Whole(record) => Ok(record),
+                FetchedRecord::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
             });
             Reply::Fetched(server, record)
         }));
@@ -222,7 +222,12 @@ impl ActiveGet<'_> {
         let read = &self.read;
         let stand_ins = stand_ins(read.stand_ins());
         let Some(merged) = read.target().filter(|_| read.progress() == Progress::Reached) else {
-            return Err(missed(number(quorums.total(Quorum::r)), read.answers(), stand_ins, self.times));
+            return Err(quorum_missed(
+                number(quorums.total(Quorum::r)),
+                read.answers(),
+                stand_ins,
+                self.times,
+            ));
         };
         if !merged.fits() {
             return Err(Failure::Refused(Refusal::Invalid(TOO_MANY_VERSIONS.into())));

@@ -22,7 +22,7 @@ const HINT_TRIES: u32 = 4;
 
 /// A record that an owner does not have yet.
 #[derive(Clone)]
-pub(crate) struct Missed {
+pub(crate) struct UndeliveredWrite {
     pub(crate) key: Bytes,
     pub(crate) record: Bytes,
     pub(crate) terms: Terms,
@@ -32,14 +32,18 @@ pub(crate) struct Missed {
 
 impl Coordinator {
     /// Stores a hint for `owner`. Retries until the server stops or the store fails permanently.
-    pub(crate) fn keep(self: Rc<Self>, missed: Missed, owner: ServerIndex) -> LocalBoxFuture<'static, ()> {
-        let crossing = self.owners.crossing(owner, missed.since);
+    pub(crate) fn store_hint_retrying(
+        self: Rc<Self>,
+        write: UndeliveredWrite,
+        owner: ServerIndex,
+    ) -> LocalBoxFuture<'static, ()> {
+        let crossing = self.owners.crossing(owner, write.since);
         Box::pin(async move {
             let _crossing = crossing;
-            while let Err(error) = self.try_keep(&missed, owner).await {
+            while let Err(error) = self.try_store_hint(&write, owner).await {
                 let is_over = self.stopping.is_cancelled() || self.owners.replica.poisoned().is_some();
                 if is_over {
-                    return self.not_kept(&missed, owner, &error);
+                    return self.hint_is_lost(&write, owner, &error);
                 }
                 let name = self.owners.peers.name(owner);
                 tracing::debug!(owner = %name, %error, "cannot keep a write for an owner that missed it; trying again");
@@ -54,34 +58,34 @@ impl Coordinator {
 
     /// Stores a hint while the client waits. Retries I/O errors a few times, and waits out an overload, which ends
     /// with the commits under way.
-    pub(crate) async fn keep_now(&self, missed: &Missed, owner: ServerIndex) {
+    pub(crate) async fn store_hint_before_answer(&self, write: &UndeliveredWrite, owner: ServerIndex) {
         let mut tries = 1;
-        while let Err(error) = self.try_keep(missed, owner).await {
+        while let Err(error) = self.try_store_hint(write, owner).await {
             match error {
                 ReplicaError::Refused(Refusal::Overloaded) if !self.stopping.is_cancelled() => {}
                 ReplicaError::Storage(StoreError::Io { .. }) if tries < HINT_TRIES => tries += 1,
                 ReplicaError::Refused(_) | ReplicaError::Storage(_) | ReplicaError::Damaged => {
-                    return self.not_kept(missed, owner, &error);
+                    return self.hint_is_lost(write, owner, &error);
                 }
             }
             sleep(RETRY_SOON).await;
         }
     }
 
-    async fn try_keep(
+    async fn try_store_hint(
         &self,
-        Missed { key, record, terms, since }: &Missed,
+        UndeliveredWrite { key, record, terms, since }: &UndeliveredWrite,
         owner: ServerIndex,
     ) -> Result<(), ReplicaError> {
         let peers = &self.owners.peers;
         let replica = &self.owners.replica;
         let target = peers.target(owner);
         replica.load_hints(Some(target), key).await?;
-        let (commit, has_to_compare) =
+        let (commit, needs_anti_entropy) =
             replica.keep_hint(target, key, read_record(record)?, terms.durability)?;
         replica.done(commit).await?;
         peers.work(owner).hinted_handoff.notify_one();
-        if has_to_compare {
+        if needs_anti_entropy {
             self.leave_to_anti_entropy(owner, *since);
         } else if let Some(datacenter) = peers.far_datacenter(owner) {
             self.owners.lags.hinted(datacenter, target, *since);
@@ -94,11 +98,11 @@ impl Coordinator {
         if let Some(datacenter) = peers.far_datacenter(owner) {
             self.owners.lags.dropped(datacenter, since);
         }
-        peers.work(owner).compare.request();
+        peers.work(owner).anti_entropy.request();
     }
 
-    fn not_kept(&self, missed: &Missed, owner: ServerIndex, error: &ReplicaError) {
-        self.leave_to_anti_entropy(owner, missed.since);
+    fn hint_is_lost(&self, write: &UndeliveredWrite, owner: ServerIndex, error: &ReplicaError) {
+        self.leave_to_anti_entropy(owner, write.since);
         let count = self.owners.replica.hint_not_kept();
         let owner = self.owners.peers.name(owner);
         tracing::warn!(

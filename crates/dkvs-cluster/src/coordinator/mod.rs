@@ -5,13 +5,13 @@
 //! for availability: a stand-in may count in place of an unreachable owner (§4.6).
 //!
 //! The state machines in [`dkvs_core::quorum`] decide each step. The tasks here send the messages and run the timers:
-//! - [`put`] admits a write and gives it its dot, [`replicate`] sends the record to the owners, and [`put_answer`] tells
-//!   the client;
+//! - [`put`] stores the write locally with a new dot, [`replicate`] sends the record to the owners, and [`put_answer`]
+//!   tells the client;
 //! - [`get`] collects the owners' records, and does read repair;
 //! - [`forward`] sends a put to an owner when this server is not one;
 //! - [`hints`] stores the record for owners that missed it.
 //!
-//! With datacenters, these deal with the owners in a request's scope. [`outbox`] has the others.
+//! With datacenters, these deal with the owners in a request's scope. [`outbox`] sends the record to those outside.
 //!
 //! When the ring changes, a get is refused and the client retries. A put that has been applied locally continues on the
 //! new ring, and counts its quorum again.
@@ -62,13 +62,14 @@ use crate::owners::Owners;
 const RING_PAUSE: Duration = Duration::from_millis(10);
 
 /// Budget for the values held by all gets in flight; further gets are refused at once. Without it, a hundred readers of
-/// the largest value would exhaust memory and all time out.
+/// the largest value would exhaust memory and all time out. A get is charged by the length of this server's own copy,
+/// so one of a key that it lacks is free.
 const READ_BYTES_MAX: usize = 64 << 20;
 
 /// Estimated memory of one RPC beyond its key and values: the task and its bookkeeping.
 pub(crate) const CALL_LEN: usize = 1_024;
 
-/// Bytes of a message with records that need a link.
+/// Records that are too long for a datagram share a TCP message of up to this many bytes.
 pub(crate) const LONG_RECORDS_LEN_MAX: usize = 32 << 10;
 
 /// Encoding overhead of an entry.
@@ -113,7 +114,7 @@ impl Coordinator {
     }
 
     /// The coordinator for the next ring. It shares this one's budgets and tasks.
-    pub(crate) fn follow(&self, owners: Rc<Owners>) -> Self {
+    pub(crate) fn for_next_ring(&self, owners: Rc<Owners>) -> Self {
         Self {
             owners,
             configured: self.configured,
@@ -130,7 +131,7 @@ impl Coordinator {
     }
 
     /// Ends this ring. Puts in flight continue in `next`.
-    pub(crate) fn go_on_in(&self, next: &Rc<Self>) {
+    pub(crate) fn hand_over_to(&self, next: &Rc<Self>) {
         self.next.replace(Some(next.clone()));
         self.owners.peers.end(next.owners.peers.ring.id());
     }
@@ -140,11 +141,12 @@ impl Coordinator {
         drop(self.tasks.spawn_local(task));
     }
 
-    /// The quorums of a request in all active layouts. 0 selects the layout's default.
+    /// The quorums of a request in all active layouts. During a membership change or with datacenters, 0 selects each
+    /// layout's default. Otherwise a client spells its numbers out, and 0 is refused.
     fn quorums(&self, [n, r, w]: [u16; 3], scoped: Scoped) -> Result<Quorums, Refusal> {
         let ring = &self.owners.peers.ring;
-        let has_defaults = ring.is_changing() || ring.has_datacenters();
-        let number = |number: u16| (number > 0 || !has_defaults).then_some(usize::from(number));
+        let zero_means_default = ring.is_changing() || ring.has_datacenters();
+        let number = |number: u16| (number > 0 || !zero_means_default).then_some(usize::from(number));
         let quorums = self.quorums_of(Numbers { n: number(n), r: number(r), w: number(w) }, scoped);
         quorums.map_err(|error| Refusal::Invalid(error.to_string()))
     }
@@ -205,7 +207,7 @@ async fn on_one_ring<A, F: Future<Output = Result<A, OwnerAnswer>>>(
 
 /// Reports a missed quorum. If failures decided it before the deadline, owners still pending are omitted: the client
 /// would mistake them for unresponsive.
-fn missed<'a>(
+fn quorum_missed<'a>(
     needed: u16,
     owners: impl Iterator<Item = (ServerIndex, Answer<&'a OwnerAnswer>)>,
     stand_ins: Vec<StandIn>,

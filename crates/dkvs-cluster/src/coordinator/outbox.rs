@@ -16,7 +16,7 @@ use dkvs_replica::{Terms, UnderWay};
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::hints::{Missed, RETRY_SOON};
+use super::hints::{RETRY_SOON, UndeliveredWrite};
 use super::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX};
 use crate::datacenters::lag::Crossing;
 use crate::peers::Transfer;
@@ -40,7 +40,7 @@ pub(crate) struct Held {
 }
 
 struct Leaving {
-    missed: Missed,
+    missed: UndeliveredWrite,
     receiver: ServerIndex,
     _held: Rc<Held>,
     _crossing: Option<Crossing>,
@@ -59,7 +59,12 @@ impl Outbox {
 
 impl Coordinator {
     /// Queues a record for one owner in each datacenter.
-    pub(crate) fn send_outside(self: &Rc<Self>, missed: &Missed, receivers: &[ServerIndex], held: Held) {
+    pub(crate) fn send_outside(
+        self: &Rc<Self>,
+        missed: &UndeliveredWrite,
+        receivers: &[ServerIndex],
+        held: Held,
+    ) {
         let waiting = &mut *self.outbox.waiting.borrow_mut();
         let held = Rc::new(held);
         if waiting.is_empty() {
@@ -74,14 +79,18 @@ impl Coordinator {
     }
 
     /// Replaces [`Self::send_outside`] when there is no budget for background work. The client waits for it.
-    pub(crate) async fn keep_for_outside(self: &Rc<Self>, missed: &Missed, receivers: &[ServerIndex]) {
+    pub(crate) async fn keep_for_outside(
+        self: &Rc<Self>,
+        missed: &UndeliveredWrite,
+        receivers: &[ServerIndex],
+    ) {
         for &receiver in receivers {
             if receiver == self.owners.peers.me {
                 let entry = Entry { key: missed.key.clone(), record: missed.record.clone() };
                 // Boxed, so that this rare path does not enlarge every put's task.
                 Box::pin(self.relay_here(vec![entry], missed.terms)).await;
             } else {
-                self.keep_now(missed, receiver).await;
+                self.store_hint_before_answer(missed, receiver).await;
             }
         }
     }
@@ -105,7 +114,7 @@ impl Coordinator {
         let capacity = self.owners.peers.endpoint.batch_capacity();
         let mut packer = Packer::default();
         for leaving in self.outbox.waiting.take() {
-            let Missed { key, record, terms, .. } = &leaving.missed;
+            let UndeliveredWrite { key, record, terms, .. } = &leaving.missed;
             let message = (leaving.receiver, *terms);
             let len = ENTRY_LEN + key.len() + record.len();
             packer.add(message, leaving, len, Capacity { long_bytes: LONG_RECORDS_LEN_MAX, ..capacity });
@@ -132,6 +141,9 @@ impl Coordinator {
                 return;
             }
         }
-        join_all(items.iter().map(|leaving| self.clone().keep(leaving.missed.clone(), receiver))).await;
+        join_all(
+            items.iter().map(|leaving| self.clone().store_hint_retrying(leaving.missed.clone(), receiver)),
+        )
+        .await;
     }
 }

@@ -4,10 +4,10 @@
 //! [`Replication`] sends the whole record to the other owners.
 //!
 //! ```text
-//!   arrive ──> the puts of this tick ──┬── usual put ─────────────────────────> admit ──> replicate, as one batch
+//!   arrive ──> the puts of this tick ──┬── usual put ─────────────────────────> write ──> replicate, as one batch
 //!      ^                               ├── its key is on the disk ──> load ──┐
 //!      └───────────────────────────────│─────────────────────────────────────┘
-//!                                      └── any other ──> forward, or load ────> admit ──> replicate, alone
+//!                                      └── any other ──> forward, or load ────> write ──> replicate, alone
 //! ```
 //! A message or a task costs far more than one more record in it. That is why the puts of a tick share both.
 
@@ -34,7 +34,7 @@ use super::active_put::ActivePut;
 use super::forward::NotCoordinated;
 use super::replicate::Replication;
 use super::timer::{Timer, Times};
-use super::{Coordinator, missed, number};
+use super::{Coordinator, number, quorum_missed};
 use crate::metrics::ClientReply;
 use crate::owners::Owners;
 
@@ -102,7 +102,7 @@ impl Coordinator {
         Replication::new(self, last).run().await;
     }
 
-    /// Admits a put if that needs no waiting. Otherwise the put goes on in a task of its own.
+    /// Writes a put locally if that needs no waiting. Otherwise the put goes on in a task of its own.
     fn begin_in_batch(self: &Rc<Self>, arrived: ArrivedPut) -> Option<Box<ActivePut>> {
         let replica = &self.owners.replica;
         let Some(plan) = self.plan_for_batch(&arrived.request) else {
@@ -118,7 +118,7 @@ impl Coordinator {
             return None;
         }
         let in_use = replica.in_use().begin(&arrived.request.put.key);
-        match self.admit(arrived.request, plan, in_use) {
+        match self.write_locally(arrived.request, plan, in_use) {
             Ok(put) => Some(put.with_client(arrived.reply)),
             Err(refusal) => {
                 arrived.reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
@@ -171,7 +171,7 @@ impl Coordinator {
             let NotCoordinated { failure, end } = match self.stopping.run_until_cancelled(forward).await {
                 Some(Ok(answer)) => return Ok(Begun::Elsewhere(answer)),
                 Some(Err(not_coordinated)) => not_coordinated,
-                None => return Err(missed(w, std::iter::empty(), Vec::new(), *times)),
+                None => return Err(quorum_missed(w, std::iter::empty(), Vec::new(), *times)),
             };
             let may_stand_in = put.sloppy && !put.forwarded && end != End::MayBegin;
             if !may_stand_in {
@@ -184,7 +184,8 @@ impl Coordinator {
         let Some(loaded) = times.deadline.run(lease, self.load(&put.key, plan.hint_for)).await else {
             return Err(self.too_late(w, *times));
         };
-        let admitted = loaded.map_err(ReplicaError::refusal).and_then(|()| self.admit(request, plan, in_use));
+        let admitted =
+            loaded.map_err(ReplicaError::refusal).and_then(|()| self.write_locally(request, plan, in_use));
         admitted.map(Begun::Here).map_err(|refusal| unknown.unwrap_or(Failure::Refused(refusal)))
     }
 
@@ -197,7 +198,12 @@ impl Coordinator {
     }
 
     /// Checks a put, and makes its event. The key must be cached. A refusal means that nothing was written.
-    fn admit(&self, request: PutRequest, plan: Plan, in_use: UnderWay) -> Result<Box<ActivePut>, Refusal> {
+    fn write_locally(
+        &self,
+        request: PutRequest,
+        plan: Plan,
+        in_use: UnderWay,
+    ) -> Result<Box<ActivePut>, Refusal> {
         let PutRequest { put, scoped, lease, times } = request;
         let Plan { quorums, slots, hint_for } = plan;
         let Owners { peers, replica, .. } = &*self.owners;

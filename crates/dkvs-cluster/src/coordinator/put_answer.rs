@@ -15,7 +15,7 @@ use dkvs_proto::message::client::{ClientAnswer, Failure, PutDone, Token};
 use super::active_put::ActivePut;
 use super::outbox::Held;
 use super::timer::Times;
-use super::{CALL_LEN, Coordinator, missed, stand_ins};
+use super::{CALL_LEN, Coordinator, quorum_missed, stand_ins};
 
 impl Coordinator {
     /// Answers the client. Returns false, and does not, if the budget cannot cover the pending replication.
@@ -32,27 +32,27 @@ impl Coordinator {
                 return false;
             };
             let held = Held { _in_use: put.share_in_use(), _bytes: bytes };
-            self.send_outside(&put.missed(), &receivers, held);
+            self.send_outside(&put.undelivered(), &receivers, held);
         }
         put.answer(self.outcome(put));
         true
     }
 
-    /// Backpressure: gives up the owners that have not answered, and stores their hints before it answers.
+    /// Backpressure: gives up the owners that are still awaited, and stores their hints before it answers.
     pub(super) async fn answer_after_hints(self: &Rc<Self>, put: &mut ActivePut) {
         let outcome = self.outcome(put);
-        let missed = put.missed();
+        let undelivered = put.undelivered();
         put.write.time_is_up();
         while let WriteStep::Hint(owner) = put.write.next(|_| false) {
-            self.keep_now(&missed, owner).await;
+            self.store_hint_before_answer(&undelivered, owner).await;
         }
-        self.keep_for_outside(&missed, &self.receivers_outside(put)).await;
+        self.keep_for_outside(&undelivered, &self.receivers_outside(put)).await;
         put.answer(outcome);
     }
 
     /// The failure of a put that has run out of time at this server. Its outcome is unknown.
     pub(super) fn too_late(&self, w: u16, times: Times) -> Failure {
-        missed(w, std::iter::once((self.owners.peers.me, Answer::Waiting)), Vec::new(), times)
+        quorum_missed(w, std::iter::once((self.owners.peers.me, Answer::Waiting)), Vec::new(), times)
     }
 
     /// What the client is told: who has the record, and the context for its next put.
@@ -71,7 +71,7 @@ impl Coordinator {
         let stand_ins = stand_ins(write.stand_ins().filter_map(pair_for_client));
         let answers = write.answers().filter_map(|(server, answer)| Some((for_client(server)?, answer)));
         if write.progress() != Progress::Reached {
-            return ClientAnswer::Failed(missed(put.w, answers, stand_ins, put.times));
+            return ClientAnswer::Failed(quorum_missed(put.w, answers, stand_ins, put.times));
         }
         let acked: Vec<_> =
             answers.filter(|(_, answer)| matches!(answer, Answer::Ok)).map(|(server, _)| server).collect();

@@ -36,13 +36,14 @@ use tokio::time::{Instant, sleep_until};
 use super::active_put::ActivePut;
 use super::timer::{Alarm, Timer};
 use super::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX, on_one_ring};
-use crate::owners::{Owners, Relayed, read_record, told};
+use crate::owners::{Owners, Relayed, read_record, to_owner_answer};
 
 /// The position of a put in [`Replication::puts`].
 type PutIndex = usize;
 
-/// The dots of the values that an owner holds, and that the record which it has merged did not cover.
-type MissedDots = Vec<Dot>;
+/// The dots that a blind put's second event has to cover, as an owner reports them.
+/// See [`Record::missed_by`](dkvs_core::causal::record::Record::missed_by).
+type UnseenDots = Vec<Dot>;
 
 /// Puts with equal terms, on one ring.
 pub(super) struct Replication {
@@ -65,12 +66,12 @@ enum Reply {
     Merged {
         put: PutIndex,
         owner: ServerIndex,
-        merged: Result<MissedDots, OwnerAnswer>,
+        merged: Result<UnseenDots, OwnerAnswer>,
     },
     MergedMany {
         puts: Vec<PutIndex>,
         owner: ServerIndex,
-        merged: Result<MissedDots, OwnerAnswer>,
+        merged: Result<UnseenDots, OwnerAnswer>,
     },
     Relayed {
         put: PutIndex,
@@ -81,7 +82,7 @@ enum Reply {
         put: PutIndex,
         owner: ServerIndex,
         server: ServerIndex,
-        merged: Result<MissedDots, OwnerAnswer>,
+        merged: Result<UnseenDots, OwnerAnswer>,
     },
 }
 
@@ -163,10 +164,12 @@ impl Replication {
                     match Box::pin(self.coordinator.make_second_event(&put, &missed)).await {
                         Ok(second) => self.begin_second_round(index, &mut put, second),
                         Err(_) if peers.check().is_err() => return self.move_to_next_ring(put),
-                        Err(error) => put.write.second_event_failed(told(error)),
+                        Err(error) => put.write.second_event_failed(to_owner_answer(error)),
                     }
                 }
-                WriteStep::Hint(owner) => put.hints.push(self.coordinator.clone().keep(put.missed(), owner)),
+                WriteStep::Hint(owner) => {
+                    put.hints.push(self.coordinator.clone().store_hint_retrying(put.undelivered(), owner))
+                }
                 WriteStep::Done => return self.store_hints(put),
                 WriteStep::Wait => break,
             }
@@ -189,7 +192,7 @@ impl Replication {
         }
     }
 
-    /// The last step of a put. Until its hints are durable, it keeps its key in use and its budget.
+    /// The last step of a put. Until its hints are durable, it keeps its key in use, and any budget that it has taken.
     fn store_hints(&self, mut put: Box<ActivePut>) {
         if !put.hints.is_empty() {
             self.coordinator.spawn(async move {
@@ -298,7 +301,9 @@ impl Replication {
     fn report(&mut self, reply: Reply) {
         match reply {
             Reply::OwnCopies(done) => {
-                self.tell_all(|put| put.write.own_copy(done.clone().map_err(|error| told(error.into()))));
+                self.tell_all(|put| {
+                    put.write.own_copy(done.clone().map_err(|error| to_owner_answer(error.into())))
+                });
             }
             Reply::Merged { put, owner, merged } => self.tell(put, |put| match merged {
                 Ok(missed) => put.write.acked(owner, &missed),
@@ -309,7 +314,8 @@ impl Replication {
                     self.tell(index, |put| put.write.acked(owner, &[]));
                 }
             }
-            // The reply does not say which record was refused, or has missed a value. So each put asks again.
+            // A reply does not say which record was refused, or has missed a value. A timeout may be that of the most
+            // urgent put only. So each put asks again alone.
             Reply::MergedMany { puts, owner, merged } => {
                 for index in puts {
                     let Some(mut put) = self.puts[index].take() else { continue };

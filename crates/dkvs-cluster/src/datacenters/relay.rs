@@ -20,7 +20,7 @@ use dkvs_replica::{Merged, ReplicaError, Terms};
 use futures::future::{join_all, maybe_done};
 use tokio::time::{Instant, sleep};
 
-use crate::coordinator::hints::Missed;
+use crate::coordinator::hints::UndeliveredWrite;
 use crate::coordinator::{CALL_LEN, Coordinator};
 use crate::owners::{Relayed, len_of};
 
@@ -86,7 +86,9 @@ impl Coordinator {
                 return relayed.missed.extend(missed);
             }
         }
-        let keep = |Entry { key, record }| self.clone().keep(Missed { key, record, terms, since }, owner);
+        let keep = |Entry { key, record }| {
+            self.clone().store_hint_retrying(UndeliveredWrite { key, record, terms, since }, owner)
+        };
         join_all(share.into_iter().map(keep)).await;
     }
 }

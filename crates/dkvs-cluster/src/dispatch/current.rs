@@ -62,7 +62,7 @@ impl CurrentDispatcher {
     /// Installs the dispatcher of the next ring. Puts in flight continue in its coordinator.
     pub(crate) fn replace(&self, next: Rc<Dispatcher>) {
         let before = self.dispatcher.replace(next.clone());
-        before.coordinator.go_on_in(&next.coordinator);
+        before.coordinator.hand_over_to(&next.coordinator);
     }
 }
 

@@ -37,8 +37,8 @@ pub(super) enum Delivery {
     Done,
     /// Refused permanently. The hint is kept, and delivery of the others continues.
     Refused,
-    /// The target is overloaded.
-    NoCapacity,
+    /// The target is overloaded, or this hint has to wait until it is up.
+    RetryLater,
     /// The target is unavailable, so this pass ends.
     GiveUp,
 }
@@ -46,7 +46,7 @@ pub(super) enum Delivery {
 impl Delivery {
     pub(super) fn failed(reason: &OwnerAnswer) -> Self {
         match reason {
-            OwnerAnswer::Refused(Refusal::Overloaded) => Self::NoCapacity,
+            OwnerAnswer::Refused(Refusal::Overloaded) => Self::RetryLater,
             OwnerAnswer::Refused(Refusal::Invalid(_) | Refusal::TooLong { .. }) => Self::Refused,
             OwnerAnswer::Refused(_)
             | OwnerAnswer::TimedOut
@@ -74,7 +74,7 @@ impl Courier<'_> {
             if let Err(reason) = self.send(to, entry.clone(), terms, receivers.len() == 1).await {
                 tracing::debug!(server = ?self.server, ?reason, "a hint was not acknowledged");
                 let delivery = Delivery::failed(&reason);
-                if delivery == Delivery::NoCapacity {
+                if delivery == Delivery::RetryLater {
                     sleep(CAPACITY_PAUSE).await;
                 }
                 return Ok(delivery);
@@ -136,7 +136,7 @@ impl Courier<'_> {
             if let Some(datacenter) = peers.far_datacenter(server) {
                 lags.dropped(datacenter, Instant::now());
             }
-            peers.work(server).compare.request();
+            peers.work(server).anti_entropy.request();
         }
         Ok(())
     }

@@ -67,7 +67,7 @@ impl BatchSender<'_> {
             let may_go =
                 worst != Delivery::GiveUp && (peers.is_up(self.server) || !peers.ring.stays(self.server));
             worst =
-                worst.max(if may_go { self.courier.deliver(key, hint).await? } else { Delivery::NoCapacity });
+                worst.max(if may_go { self.courier.deliver(key, hint).await? } else { Delivery::RetryLater });
         }
         Ok(worst)
     }

@@ -11,8 +11,8 @@
 //! After a membership change, the target may have left or no longer own the key. The hint may be the only copy of a
 //! write, so it then goes to all current owners.
 //!
-//! Each peer has a task that makes [passes](pass) over its hints. A [`near`] peer gets them [one by one](delivery), and
-//! a [`far`] one in batches.
+//! This server runs one task for each peer, which makes [passes](pass) over the hints for it. A [`near`] peer gets
+//! them [one by one](delivery), and a [`far`] one in batches.
 
 mod near;
 
@@ -37,7 +37,7 @@ use crate::owners::Owners;
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Cap of the exponential backoff for refused hints, which starts at [`RETRY`]. Each attempt loads the target.
+/// Cap of the exponential backoff for refused hints, which starts at [`RETRY`]. Each attempt costs the target work.
 const REFUSED_RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Keys and their hints. A corrupt hint is `None`.
@@ -61,7 +61,7 @@ pub(crate) async fn run(owners: Rc<Owners>, server: ServerIndex) {
             let _ = timeout(peers.stretched(server, RETRY), news.notified()).await;
             continue;
         }
-        // Boxed, because each peer has such a task, and most of them sleep.
+        // Boxed, because there is such a task for each peer, and most of them sleep.
         let worst = if is_far {
             Box::pin(far_pass(courier, server)).await
         } else {
@@ -73,7 +73,7 @@ pub(crate) async fn run(owners: Rc<Owners>, server: ServerIndex) {
                 let _ = timeout(refused.pause(), news.notified()).await;
                 refused.grow();
             }
-            Ok(Some(Delivery::NoCapacity | Delivery::GiveUp) | None) => sleep(RETRY).await,
+            Ok(Some(Delivery::RetryLater | Delivery::GiveUp) | None) => sleep(RETRY).await,
             Err(error) => {
                 tracing::warn!(server = %peers.name(server), %error, "cannot deliver hints; trying again");
                 sleep(RETRY).await;

@@ -28,7 +28,7 @@ impl Window {
         match delivery {
             Delivery::Done => self.0.set((self.len() + 1).min(WINDOW_MAX)),
             Delivery::Refused => {}
-            Delivery::NoCapacity | Delivery::GiveUp => self.0.set(1),
+            Delivery::RetryLater | Delivery::GiveUp => self.0.set(1),
         }
     }
 }

@@ -164,12 +164,12 @@ fn disk_of(
         )),
         (Some(Standing { view: theirs, disk, .. }), _) => {
             let is_elsewhere = View::try_from(theirs).is_ok_and(|theirs| {
-                let is_alone = theirs.old.servers.iter().all(|entry| next.lists(&entry.name));
+                let lists_only_our_servers = theirs.old.servers.iter().all(|entry| next.lists(&entry.name));
                 // A disk that has left one cluster enters no other, and a server never takes a lower epoch.
                 let is_foreign = theirs.is_foreign_to(view) || view.epoch == 0 && theirs.epoch > 0;
                 let was_elsewhere = is_foreign && (!theirs.lists(name) || theirs.epoch > view.epoch);
                 // The `servers.txt` of a member may be outdated.
-                let has_other_list = !is_alone && theirs.epoch == 0 && !view.lists(name);
+                let has_other_list = !lists_only_our_servers && theirs.epoch == 0 && !view.lists(name);
                 theirs.disks.get(name) == Some(disk) || was_elsewhere || has_other_list
             });
             if is_elsewhere {

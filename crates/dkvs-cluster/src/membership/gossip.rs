@@ -23,7 +23,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 
-use super::{ANSWER_MAX, Membership};
+use super::{ANSWER_MAX, ChangeProgress, Membership};
 use crate::exclusion::Exclusion;
 
 impl Membership {
@@ -40,10 +40,10 @@ impl Membership {
 
     /// Fetches a peer's standing, and schedules gossip if its view is newer. The server that ended a change may have
     /// left with it, without telling anyone.
-    pub(super) async fn followed(&self, server: ServerIndex) -> Option<Standing> {
+    pub(super) async fn fetch_standing(&self, server: ServerIndex) -> Option<Standing> {
         let standing = self.standing_of(server).await?;
         if standing.view.epoch > self.views.view().epoch {
-            self.owners.peers.is_elsewhere(server);
+            self.owners.peers.schedule_gossip(server);
         }
         Some(standing)
     }
@@ -62,7 +62,7 @@ impl Membership {
     }
 
     /// Settles the difference with the peers that were found on another ring.
-    pub(super) async fn follow_others(&self) {
+    pub(super) async fn reconcile_views(&self) {
         let peers = &self.owners.peers;
         if let Some(view) = peers.other_ring.take().and_then(|ring| self.views.accepted_as(ring))
             && self.views.learn(view).await.is_ok()
@@ -92,7 +92,7 @@ impl Membership {
         // Another cluster may have taken over the address.
         let is_other_disk = known.is_some_and(|disk| *disk != standing.disk);
         if is_other_disk {
-            peers.has_other_disk(server);
+            peers.note_other_disk(server);
         }
         if is_stranger(&ours, name, &standing) {
             if peers.note_stranger(server, true) {
@@ -141,7 +141,7 @@ impl Membership {
             && let Ok(name) = name.parse::<ServerName>()
             && let Some(server) = peers.ring.servers().position(&name).filter(|server| *server != peers.me)
         {
-            peers.is_elsewhere(server);
+            peers.schedule_gossip(server);
         }
         self.greeted.notify_one();
         Ok(ReplicaAnswer::View(Box::new(self.standing().await?)))
@@ -149,7 +149,7 @@ impl Membership {
 
     pub(super) async fn standing(&self) -> Result<Standing, ReplicaError> {
         let disk = self.views.disk().await?;
-        let (is_done, left) = self.progress();
+        let ChangeProgress { is_done, left } = self.progress();
         let view = ViewReport::from(&*self.views.view());
         let replica = &self.owners.replica;
         let bytes = replica.totals().bytes + replica.register_totals().bytes;
@@ -167,7 +167,7 @@ impl Membership {
         let targets = replica.hint_targets();
         let hints: u64 = targets.into_iter().map(|target| replica.hints_for(target).hints).sum();
         let registers = replica.register_totals();
-        (totals.keys + totals.tombstones).saturating_sub(self.given)
+        (totals.keys + totals.tombstones).saturating_sub(self.initial_keys)
             + hints
             + registers.keys
             + registers.tombstones
@@ -196,15 +196,17 @@ impl Membership {
                 return Err(invalid("the disk is not empty"));
             }
         } else {
+            // The view has another disk for this server. It is taken only if it is of this cluster, and only if this
+            // disk has nothing to lose.
             let shares_server =
                 ours.old.servers.iter().any(|entry| entry.name != *name && view.lists(&entry.name));
             let is_alone = ours.epoch == 0 && ours.is_alone();
-            let has_no_place = peers.over.is_cancelled() && peers.exclusion.get().is_some();
-            let is_foreign = view.is_foreign_to(&ours) && !has_no_place;
+            let is_out_of_its_ring = peers.over.is_cancelled() && peers.exclusion.get().is_some();
+            let is_foreign = view.is_foreign_to(&ours) && !is_out_of_its_ring;
             if !view.lists(name) || !(shares_server || is_alone) || is_foreign {
                 return Err(invalid("the view is that of another cluster"));
             }
-            if !(has_no_place || is_empty && ours.epoch == 0) {
+            if !(is_out_of_its_ring || is_empty && ours.epoch == 0) {
                 if is_alone {
                     // So that it waits for the members after a restart, too.
                     replica.check_disk_anew(true);

@@ -1,7 +1,8 @@
 //! Before an old server confirms a membership change, it transfers three things that anti-entropy does not cover.
 //!
 //! - **GC counts**, which a new server needs for [`crate::rollback_detection`].
-//! - **The promise and the floor** of its registers, so that the new owners go on above them.
+//! - **Two bounds of its registers**: the highest round that it has promised, and the *floor*, the highest version of
+//!   a tombstone that it has collected. The new owners must go on above both.
 //! - **Extra copies.** If a put's N exceeds the cluster's, its W copies may all be extra ones. So each extra copy goes
 //!   to as many servers of the new layout as the put asked for.
 
@@ -20,7 +21,7 @@ use dkvs_storage::Keyspace;
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
-use crate::owners::{Owners, told};
+use crate::owners::{Owners, to_owner_answer};
 
 /// Keys in flight. They share group commits at the receivers.
 const KEYS_AT_ONCE: usize = 32;
@@ -39,7 +40,8 @@ pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
         until_done(|| peers.ask(server, Ask::Counts(views.counts()), deadline())).await;
     }
     if ring.features().has_registers() {
-        // No tombstone is collected in this view, and its proposals need the new layout too.
+        // Sending them once is enough. The floor cannot rise, since no tombstone is collected during a change. And
+        // later promises reach the new owners anyway, since each proposal needs a quorum of the new layout too.
         let Highest { promise, floor, .. } = replica.highest_promises();
         let inherit = Ask::Register(RegisterAsk::Inherit { promise, floor });
         let is_heir = |server| peers.is_partner(server) || !ring.stays(server);
@@ -50,7 +52,7 @@ pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
     }
     let send = async |key: &Bytes, server, copies| {
         let _in_use = replica.in_use().begin(key);
-        let record = replica.fetch(key).await.map_err(told)?.record_bytes();
+        let record = replica.fetch(key).await.map_err(to_owner_answer)?.record_bytes();
         let terms = Terms { durability: Durability::Fsync, copies, ..Terms::BACKGROUND };
         match owners.merge(server, key.clone(), record, terms, deadline()).await {
             // No repetition makes the two records fit. Anti-entropy goes past such a key too.

@@ -56,7 +56,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::metrics::Metrics;
 use crate::owners::Owners;
 
-/// Polling interval for a change that is due.
+/// How often to check for an upgrade or an empty disk.
 const POLL: Duration = Duration::from_secs(1);
 
 /// Polling interval during a change. It is short, because a new disk counts in no quorum until the change ends.
@@ -81,7 +81,16 @@ const DECIDE_PAUSE: Duration = Duration::from_millis(100);
 /// The pause doubles up to this each time that a rival preempts a round. It must outlast the rival's round trips.
 const DECIDE_PAUSE_MAX: Duration = Duration::from_millis(6_400);
 
-/// Too few of the old layout's servers voted.
+/// This server's part in a change.
+struct ChangeProgress {
+    /// Whether it confirms the change.
+    is_done: bool,
+    /// The partitions that it must still compare with new owners.
+    left: u32,
+}
+
+/// This server has not seen its round of Paxos end. Mostly, too few of the old layout's servers voted. But another
+/// server may have completed the round first, or this one may have failed to store the result.
 #[derive(Debug)]
 struct Undecided {
     agreed: usize,
@@ -98,7 +107,7 @@ pub(crate) struct Membership {
     /// The newest protocol that this server speaks, and its setting.
     pub(crate) wish: Wish,
     /// The number of initial keys. A disk with nothing else counts as empty.
-    pub(crate) given: u64,
+    pub(crate) initial_keys: u64,
     /// Notified when a peer asks for the view. It may be the last server that the first view waits for.
     pub(crate) greeted: Notify,
     /// Whether [`hand_over`] has finished.
@@ -125,23 +134,12 @@ impl Membership {
         let meet = async {
             loop {
                 peers.elsewhere_news.notified().await;
-                self.follow_others().await;
+                self.reconcile_views().await;
             }
         };
-        let finish = async {
-            let mut awaited = Vec::new();
-            while peers.ring.is_changing() {
-                self.metrics.to_compare.store(self.progress().1.into(), Ordering::Relaxed);
-                sleep(FINISH_POLL).await;
-                self.try_finish(&mut awaited).await;
-            }
-            self.metrics.to_compare.store(0, Ordering::Relaxed);
-            while self.views.view().granted(self.wish).is_some() {
-                self.try_upgrade().await;
-                // Two servers that both think they are first must not wake each other in a busy loop.
-                sleep(GREETING_PAUSE).await;
-                let _ = timeout(POLL, self.greeted.notified()).await;
-            }
+        let finish_and_upgrade = async {
+            self.finish_change().await;
+            self.upgrade_when_due().await;
         };
         let hand_over = async {
             hand_over::run(&self.owners, &self.views, message_max.min(VOTE_MAX)).await;
@@ -151,7 +149,7 @@ impl Membership {
             meet,
             self.spread_view(),
             hand_over,
-            finish,
+            finish_and_upgrade,
             self.replace_empty_disks(),
             self.take_up_votes(),
             self.watch_voters()
@@ -180,15 +178,35 @@ impl Membership {
 
     // --------------------------------------------------------------------------------------------- finishing
 
-    /// Whether this server confirms the change, and how many partitions it must still sync with new owners.
-    fn progress(&self) -> (bool, u32) {
+    /// Polls until the present change ends. The next ring then has tasks of its own, and this one is dropped.
+    async fn finish_change(&self) {
+        let mut awaited = Vec::new();
+        while self.owners.peers.ring.is_changing() {
+            self.metrics.to_compare.store(self.progress().left.into(), Ordering::Relaxed);
+            sleep(FINISH_POLL).await;
+            self.try_finish(&mut awaited).await;
+        }
+        self.metrics.to_compare.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns once the view has all that this server wishes for.
+    async fn upgrade_when_due(&self) {
+        while self.views.view().granted(self.wish).is_some() {
+            self.try_upgrade().await;
+            // Two servers that both think they are first must not wake each other in a busy loop.
+            sleep(GREETING_PAUSE).await;
+            let _ = timeout(POLL, self.greeted.notified()).await;
+        }
+    }
+
+    fn progress(&self) -> ChangeProgress {
         let peers = &self.owners.peers;
         let replica = &self.owners.replica;
-        let [old, new] = peers.ring.layouts() else { return (true, 0) };
+        let [old, new] = peers.ring.layouts() else { return ChangeProgress { is_done: true, left: 0 } };
         let has_registers = peers.ring.features().has_registers() && !self.is_left_out();
         let lacks_vote = has_registers && replica.voting() != Voting::Yes;
         if !old.has(peers.me) {
-            return (!lacks_vote, 0);
+            return ChangeProgress { is_done: !lacks_vote, left: 0 };
         }
         let is_open = |&server: &ServerIndex| {
             let is_settled = |anti_entropy: &AntiEntropy| anti_entropy.with(server).is_settled.get();
@@ -200,7 +218,10 @@ impl Membership {
         // A server that leaves must not take a hint with it.
         let has_hints = !new.has(peers.me) && !replica.hint_targets().is_empty();
         let is_done = left == 0 && !has_hints && !lacks_vote && self.has_handed_over.get();
-        (is_done && peers.check().is_ok(), u32::try_from(left).unwrap_or(u32::MAX))
+        ChangeProgress {
+            is_done: is_done && peers.check().is_ok(),
+            left: u32::try_from(left).unwrap_or(u32::MAX),
+        }
     }
 
     /// Ends the change, if it is this server's job and all servers have confirmed. While some are `awaited`, only a few
@@ -209,11 +230,11 @@ impl Membership {
         let peers = &self.owners.peers;
         let view = self.views.view();
         let Some(next) = view.finished() else { return };
-        if !self.is_first() || !self.progress().0 {
+        if !self.is_first() || !self.progress().is_done {
             return;
         }
         let unless_confirmed = async |server| {
-            let standing = self.followed(server).await;
+            let standing = self.fetch_standing(server).await;
             standing
                 .is_none_or(|standing| !standing.is_done || standing.view.epoch != view.epoch)
                 .then_some(server)
@@ -253,7 +274,7 @@ impl Membership {
         if !self.is_first() {
             return;
         }
-        let standings = join_all(self.owners.peers.others().map(|server| self.followed(server))).await;
+        let standings = join_all(self.owners.peers.others().map(|server| self.fetch_standing(server))).await;
         let ours = ViewReport::from(&*view);
         let is_on_ring = |standing: &Standing| {
             standing.view.epoch == view.epoch && standing.view.old.servers == ours.old.servers
@@ -391,14 +412,14 @@ impl Membership {
     async fn state_of(&self, server: ServerIndex, view: &View) -> MemberState {
         let peers = &self.owners.peers;
         if server == peers.me {
-            let (is_done, left) = self.progress();
+            let ChangeProgress { is_done, left } = self.progress();
             return MemberState::Follows { is_done, left };
         }
         let silent = || {
             let (_, since) = peers.shown(server);
             MemberState::Silent { since_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX) }
         };
-        let Some(standing) = self.followed(server).await else { return silent() };
+        let Some(standing) = self.fetch_standing(server).await else { return silent() };
         // The advice for another disk is to empty it, which would destroy the data of a cluster that works.
         if self.serves_another_cluster(server, &standing).await {
             return silent();

@@ -51,15 +51,16 @@ impl Membership {
         if !next.lost.is_empty() || !peers.ring.features().has_registers() {
             return Ok(());
         }
+        // A server that does not answer counts as a voter.
         let without_vote = async |name: &ServerName| {
             let voting = self.voting_of(peers.ring.servers().position(name)?).await?;
             (voting == Voting::No).then(|| name.clone())
         };
-        let silent: Vec<_> =
+        let non_voters: Vec<_> =
             join_all(standings.keys().map(without_vote)).await.into_iter().flatten().collect();
-        let Some(first) = silent.first() else { return Ok(()) };
+        let Some(first) = non_voters.first() else { return Ok(()) };
         let ring = Ring::of(next).map_err(|error| error.to_string())?;
-        if ring.has_quorums(|server| !silent.contains(&ring.servers()[server].name)) {
+        if ring.has_quorums(|server| !non_voters.contains(&ring.servers()[server].name)) {
             return Ok(());
         }
         Err(format!(

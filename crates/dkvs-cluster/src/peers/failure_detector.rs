@@ -43,7 +43,7 @@ impl Peers {
     }
 
     /// Records that a peer replied with a different disk than the view names.
-    pub(crate) fn has_other_disk(&self, server: ServerIndex) {
+    pub(crate) fn note_other_disk(&self, server: ServerIndex) {
         self.note(server, self.now(), CallEnd::Excluded);
     }
 
@@ -82,8 +82,8 @@ impl Peers {
         match news {
             Some(News::Up { away }) => {
                 self.work(server).hinted_handoff.notify_one();
-                self.work(server).compare.request();
-                self.work(server).compare_registers.request();
+                self.work(server).anti_entropy.request();
+                self.work(server).register_anti_entropy.request();
                 if let Some(away) = away.filter(|_| self.is_neighbor(server)) {
                     let server = self.name(server);
                     let away_s = away.as_secs();

@@ -51,9 +51,9 @@ pub(crate) struct Work {
     /// The peer is up again, or has a new hint.
     pub(crate) hinted_handoff: Notify,
     /// Starts anti-entropy: the peer is up again, or is known to have missed a write.
-    pub(crate) compare: ExtraRound,
+    pub(crate) anti_entropy: ExtraRound,
     /// The same for registers.
-    pub(crate) compare_registers: ExtraRound,
+    pub(crate) register_anti_entropy: ExtraRound,
     pings: PingState,
     /// When it last failed to relay records.
     pub(crate) failed_as_relay: Cell<Option<Instant>>,
@@ -158,8 +158,8 @@ impl Peers {
             let Some(earlier) = before.position(next.name(server)) else { continue };
             let work = next.work(server);
             let earlier = self.work(earlier);
-            work.compare.is_done.set(earlier.compare.is_done.get());
-            work.compare_registers.is_done.set(earlier.compare_registers.is_done.get());
+            work.anti_entropy.is_done.set(earlier.anti_entropy.is_done.get());
+            work.register_anti_entropy.is_done.set(earlier.register_anti_entropy.is_done.get());
         }
         Self {
             detector,
@@ -204,7 +204,7 @@ impl Peers {
     }
 
     /// Schedules gossip with a peer that is on another ring: one of the two has a stale view.
-    pub(crate) fn is_elsewhere(&self, server: ServerIndex) {
+    pub(crate) fn schedule_gossip(&self, server: ServerIndex) {
         self.elsewhere.borrow_mut().insert(server);
         self.elsewhere_news.notify_one();
     }
@@ -293,7 +293,7 @@ impl Peers {
         let end = match &answer {
             Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::WrongRing { ring }))) => {
                 self.other_ring.set(Some(*ring));
-                self.is_elsewhere(to);
+                self.schedule_gossip(to);
                 CallEnd::Runs
             }
             // A server with a failed store still answers pings, so a refused ping means exclusion.

@@ -107,8 +107,8 @@ impl Peers {
             .filter(|&server| self.is_large() && !self.is_neighbor(server))
             .map(|server| self.work(server))
         {
-            work.compare.is_done.set(true);
-            work.compare_registers.is_done.set(true);
+            work.anti_entropy.is_done.set(true);
+            work.register_anti_entropy.is_done.set(true);
         }
     }
 

@@ -36,7 +36,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::witness::{ANSWER_MAX, Counter, highest_seen};
 use crate::membership::Membership;
-use crate::owners::{Owners, told};
+use crate::owners::{Owners, to_owner_answer};
 use crate::peers::another_question;
 
 /// Backoff while the peer is overloaded.
@@ -49,7 +49,7 @@ const ALONE_AFTER: Duration = Duration::from_millis(200);
 /// Increments every server's GC count, and stores all counts on all servers.
 pub(crate) async fn count_all(owners: &Owners, views: &Views) -> Result<(), (ServerIndex, OwnerAnswer)> {
     let others: Vec<ServerIndex> = owners.peers.others().collect();
-    let own = async { views.count().await.map_err(|error| (owners.peers.me, told(error))) };
+    let own = async { views.count().await.map_err(|error| (owners.peers.me, to_owner_answer(error))) };
     let counted = others.iter().map(|&server| async move {
         let ReplicaAnswer::Count { disk, count } = ask(owners, server, Ask::Count).await? else {
             return Err((server, another_question()));
@@ -59,7 +59,7 @@ pub(crate) async fn count_all(owners: &Owners, views: &Views) -> Result<(), (Ser
     let (own, counted) = tokio::join!(own, join_all(counted));
     let mut counts: Vec<(DiskId, u64)> = counted.into_iter().collect::<Result<_, _>>()?;
     counts.push(own?);
-    views.note_counts(&counts).await.map_err(|error| (owners.peers.me, told(error)))?;
+    views.note_counts(&counts).await.map_err(|error| (owners.peers.me, to_owner_answer(error)))?;
     let noted = others.iter().map(|&server| ask(owners, server, Ask::Counts(counts.clone())));
     join_all(noted).await.into_iter().collect::<Result<Vec<_>, _>>().map(drop)
 }

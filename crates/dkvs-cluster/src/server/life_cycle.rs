@@ -77,9 +77,10 @@ impl ServerCore {
         let name = config.ring.servers()[config.me].name.clone();
         let view = kept.view.clone().unwrap_or_else(|| first_view(&config));
         view.goal().check_datacenters().map_err(invalid)?;
+        check_protocol(&config, &view)?;
 
         let replica_config = replica_config(&config, &view, &initial)?;
-        let given = replica_config.given.len() as u64;
+        let initial_keys = replica_config.given.len() as u64;
         let identity_random = StdRng::seed_from_u64(random.next_u64());
         let replica = Replica::open(store, start, replica_config, clock.clone(), identity_random).await?;
         check_registers(&replica, &view)?;
@@ -87,7 +88,6 @@ impl ServerCore {
         store_initial_keys(&replica, initial).await?;
 
         let net_seed = random.next_u64();
-        check_protocol(&config, &view)?;
         let ring = ring_of(&config, &view);
         let lags = Rc::new(Lags::new((start != Start::New).then_some(&kept.reached), clock.now()));
         // A separate generator, so that views do not shift the random sequence of everything else.
@@ -104,7 +104,7 @@ impl ServerCore {
             lags,
             metrics: OnceCell::new(),
             scrubs: Rc::new(Cell::new(0)),
-            given,
+            initial_keys,
             random: RefCell::new(random),
             start: Instant::now(),
             config: Rc::new(config),

@@ -54,7 +54,7 @@ pub(super) struct Parts {
     pub(super) metrics: OnceCell<Arc<Metrics>>,
     pub(super) scrubs: Rc<Cell<u64>>,
     /// The number of initial keys.
-    pub(super) given: u64,
+    pub(super) initial_keys: u64,
     pub(super) random: RefCell<StdRng>,
     pub(super) start: Instant,
 }
@@ -89,7 +89,7 @@ impl Parts {
             views: views.clone(),
             metrics: metrics.clone(),
             wish: config.wish(),
-            given: self.given,
+            initial_keys: self.initial_keys,
             has_handed_over: Cell::new(false),
             is_dispensable: Cell::new(false),
             is_count_frozen: Cell::new(false),
@@ -97,7 +97,7 @@ impl Parts {
             greeted: Notify::new(),
         });
         let coordinator = before
-            .map(|before| before.follow(owners.clone()))
+            .map(|before| before.for_next_ring(owners.clone()))
             .unwrap_or_else(|| Coordinator::new(owners.clone(), config));
         let tasks = (coordinator.tasks.clone(), coordinator.stopping.clone());
         let registers = Rc::new(Registers::new(

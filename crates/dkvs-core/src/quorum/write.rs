@@ -57,7 +57,7 @@ pub enum WriteStep {
     Hint(ServerIndex),
     /// Wait for the next reply or timer.
     Wait,
-    /// The client was answered, and every owner has acknowledged the record or has a hint.
+    /// The client was answered, and every owner has acknowledged the record, or has had its `Hint` step.
     Done,
     /// Have this owner in another datacenter merge the record, and spread it there.
     Relay(ServerIndex),
@@ -90,7 +90,7 @@ pub struct Write<E> {
 struct Owner<E> {
     answer: Answer<E>,
     is_asked: bool,
-    has_hint: bool,
+    is_hint_requested: bool,
     /// The other owner through which it gets the record.
     behind: Option<ServerIndex>,
 }
@@ -132,7 +132,7 @@ impl<E> Write<E> {
         let owner = |owner| Owner {
             answer: Answer::Waiting,
             is_asked: owner == coordinator,
-            has_hint: false,
+            is_hint_requested: false,
             behind: None,
         };
         let mut owners: Vec<_> = slots.owners().map(|server| (server, owner(server))).collect();
@@ -331,8 +331,8 @@ impl<E> Write<E> {
             Answer::Failed(_) => true,
         };
         let mut others = self.owners.iter_mut().filter(|(server, _)| *server != own_slot);
-        let (server, owner) = others.find(|(_, owner)| !owner.has_hint && will_not_ack(owner))?;
-        owner.has_hint = true;
+        let (server, owner) = others.find(|(_, owner)| !owner.is_hint_requested && will_not_ack(owner))?;
+        owner.is_hint_requested = true;
         Some(*server)
     }
 
@@ -340,7 +340,7 @@ impl<E> Write<E> {
         let own_slot = self.own_slot();
         let has_copy = |(server, owner): &(ServerIndex, Owner<E>)| {
             let is_own = *server == own_slot && (self.is_own_copy_over || self.is_time_up);
-            is_own || owner.has_hint || owner.behind.is_some() || matches!(owner.answer, Answer::Ok)
+            is_own || owner.is_hint_requested || owner.behind.is_some() || matches!(owner.answer, Answer::Ok)
         };
         self.told.is_some() && self.owners.iter().all(has_copy)
     }
@@ -362,7 +362,7 @@ impl<E> Write<E> {
     pub fn awaited(&self) -> impl Iterator<Item = ServerIndex> {
         let is_awaited = |owner: &Owner<E>| {
             owner.is_asked
-                && !owner.has_hint
+                && !owner.is_hint_requested
                 && owner.behind.is_none()
                 && matches!(owner.answer, Answer::Waiting)
         };

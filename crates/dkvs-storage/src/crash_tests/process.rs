@@ -158,7 +158,7 @@ impl<'a> Process<'a> {
     fn flush(&mut self) {
         let Some(Full { segment, memtable, .. }) = self.unflushed.front() else { return };
         let mut flusher = self.workers.shared.flusher(BlobGc::default());
-        if flusher.may_flush(segment) && flusher.try_flush(segment, memtable).is_some() {
+        if flusher.is_synced(segment) && flusher.try_flush(segment, memtable).is_some() {
             self.unflushed.pop_front();
             self.workers.follower.take(Step::Flushed);
             self.count("flush");

@@ -119,7 +119,8 @@ impl<'a> Edit<'a> {
         self.trees[tree].writes.push((key, value));
     }
 
-    /// A flush gives the first commit that it lacks.
+    /// Writes the tables and blob files, installs them, and saves the manifest, which makes the change durable. A flush
+    /// passes `next_commit`, the first commit that is still only in the WAL.
     pub(super) fn apply(self, next_commit: Option<u64>) -> Result<(), StoreError> {
         let Self { engine, blobs, mut trees, replaced_blobs, collected } = self;
         let tables = trees.iter_mut().enumerate().map(|(tree, edit)| edit.write_table(engine, tree));
