@@ -41,8 +41,8 @@ pub(super) struct FeedTask {
     feed: Arc<Feed>,
     placement: Option<Placement>,
     read_at: Option<Instant>,
-    /// The least time between reads that settle nothing.
-    backoff: Backoff,
+    /// Spaces out reads that settle nothing. Without one, the next read may begin at once.
+    backoff: Option<Backoff>,
     failing_since: Option<Instant>,
     ends_at: Option<Instant>,
 }
@@ -72,8 +72,7 @@ impl FeedTask {
             feed,
             placement: None,
             read_at: None,
-            // The first read that settles nothing raises it to `GRACE`.
-            backoff: Backoff::new(GRACE / 2, PAUSE_MAX),
+            backoff: None,
             failing_since: None,
             ends_at: None,
         }
@@ -118,7 +117,7 @@ impl FeedTask {
     fn take_notices(&mut self) {
         let status = &mut *lock(&self.feed.status);
         if std::mem::take(&mut status.has_new_notices) && status.failure.is_none() {
-            self.backoff.reset();
+            self.backoff = None;
         }
         let doubt = loop {
             let Some(current) = &status.current else { break None };
@@ -132,7 +131,8 @@ impl FeedTask {
             };
             match self.placement.as_ref().map_or(Verdict::Doubtful(PAUSE_MAX), judge) {
                 Verdict::Doubtful(patience) => {
-                    break Some(Instant::now() + patience.max(self.backoff.pause()));
+                    let pause = self.backoff.map_or(Duration::ZERO, |backoff| backoff.pause());
+                    break Some(Instant::now() + patience.max(pause));
                 }
                 Verdict::Replaced(next) => {
                     self.read_at = None;
@@ -140,7 +140,7 @@ impl FeedTask {
                 }
                 Verdict::Current => {
                     self.failing_since = None;
-                    self.backoff.reset();
+                    self.backoff = None;
                     publish(&self.feed, status, None, None);
                     break None;
                 }
@@ -183,7 +183,10 @@ impl FeedTask {
         }
         self.feed.news.notify_waiters();
         self.read_at = None;
-        self.backoff.grow();
+        match &mut self.backoff {
+            Some(backoff) => backoff.grow(),
+            None => self.backoff = Some(Backoff::new(GRACE, PAUSE_MAX)),
+        }
     }
 
     /// Whether to take the result of a read, which may differ from the feed's state only by one server's
