@@ -162,9 +162,7 @@ fn names(reports: &[NameReport]) -> Result<BTreeSet<ServerName>, String> {
 fn check_space(view: &View, next: &View, standings: &Standings) -> Result<(), String> {
     let ring = Ring::of(next).map_err(|error| error.to_string())?;
     let new = ring.layouts().last().expect("a ring has a layout");
-    let stored = view.old.servers.iter().filter_map(|entry| standings.get(&entry.name));
-    let stored: u64 = stored.map(|standing| standing.bytes).sum();
-    let all = stored / view.old.all_copies() as u64;
+    let all = estimate_stored(view, next, standings) / view.old.all_copies() as u128;
     let has_nothing =
         |name: &ServerName| view.old.servers.position(name).is_none() || next.lost.contains(name);
     for entry in next.goal().servers.iter().filter(|entry| has_nothing(&entry.name)) {
@@ -173,7 +171,7 @@ fn check_space(view: &View, next: &View, standings: &Standings) -> Result<(), St
         let Some(free) = free else { continue };
         let owns = |partition: &Partition| new.owners(*partition, new.copies()).any(|owner| owner == server);
         let part = Partition::all().filter(owns).count();
-        let coming = u128::from(all) * part as u128 / PARTITIONS as u128;
+        let coming = all * part as u128 / PARTITIONS as u128;
         if coming > free.into() {
             let name = &entry.name;
             let free = free >> 20;
@@ -182,4 +180,60 @@ fn check_space(view: &View, next: &View, standings: &Standings) -> Result<(), St
         }
     }
     Ok(())
+}
+
+/// The bytes of all copies in the old layout. A server that is down or has lost its disk is taken to hold as much for
+/// each of its virtual nodes as the others do.
+fn estimate_stored(view: &View, next: &View, standings: &Standings) -> u128 {
+    let mut all_nodes = 0;
+    let mut known_nodes = 0;
+    let mut known_bytes = 0;
+    for entry in view.old.servers.iter() {
+        all_nodes += u128::from(entry.nodes);
+        if let Some(standing) = standings.get(&entry.name)
+            && !next.lost.contains(&entry.name)
+        {
+            known_nodes += u128::from(entry.nodes);
+            known_bytes += u128::from(standing.bytes);
+        }
+    }
+    known_bytes * all_nodes / known_nodes.max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_core::membership::view::{DiskId, FIRST_PROTOCOL};
+    use dkvs_core::ring::servers::parse;
+    use dkvs_proto::message::view::{Standing, ViewReport};
+
+    use super::*;
+
+    #[test]
+    fn a_new_server_needs_the_same_space_while_a_member_is_down() {
+        let layout = |text| Layout::new(parse(text, "test").unwrap());
+        let view = View::first(layout("a 1 64\nb 1 64\nc 1 64"));
+        let goal = layout("a 1 64\nb 1 64\nd 1 64");
+        let next = view.changed(goal, &BTreeSet::new(), BTreeMap::new()).unwrap();
+        let standing = |host, mib: u64, free_mib: u64| {
+            let standing = Standing {
+                view: ViewReport::from(&view),
+                disk: DiskId::from_bits(1),
+                entries: 0,
+                is_done: false,
+                left: 0,
+                protocol: FIRST_PROTOCOL,
+                bytes: mib << 20,
+                free: Some(free_mib << 20),
+            };
+            (ServerName::new(host, 1).unwrap(), standing)
+        };
+        for answering in [&["a", "b", "c"][..], &["a", "b"]] {
+            let check = |free_mib| {
+                let members = answering.iter().map(|&host| standing(host, 900, 0));
+                check_space(&view, &next, &members.chain([standing("d", 0, free_mib)]).collect())
+            };
+            assert_eq!(check(901), Ok(()));
+            assert_eq!(check(800), Err("d:1 has room for 800 MiB, and 900 MiB would come".into()));
+        }
+    }
 }
