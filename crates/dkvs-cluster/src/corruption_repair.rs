@@ -92,7 +92,7 @@ async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
     while let Some((server, copy)) = copies.next().await {
         match (copy, others.contains(&server)) {
             (Ok(FetchedRecord::Whole(record) | FetchedRecord::Incomplete(record)), false) => {
-                beyond.merge(&record)
+                beyond.merge(&record);
             }
             (Err(_), false) => {}
             (Ok(FetchedRecord::Whole(record)), true) => {

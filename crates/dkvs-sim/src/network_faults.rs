@@ -8,7 +8,7 @@
 //! direction and the sender's other links work normally. So a request arrives when its sender has long asked
 //! another server.
 //!
-//! A host can have a [narrow uplink](crate::uplink).
+//! A host can have a narrow uplink.
 //!
 //! A delayed datagram waits in its receiver's `Inbox`. So it arrives even if its sender is killed, and
 //! reaches the process that listens there by then.

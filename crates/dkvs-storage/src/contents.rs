@@ -45,7 +45,8 @@ impl DiskContents {
     fn page(
         &self,
         reader: &Reader<'_>,
-        (keyspace, after): (Keyspace, Option<&[u8]>),
+        keyspace: Keyspace,
+        after: Option<&[u8]>,
         limit: ScanLimit,
         len: fn(&Value) -> usize,
     ) -> Result<Vec<(Bytes, Value)>, StoreError> {
@@ -99,7 +100,7 @@ impl Contents for DiskContents {
             Value::Separated { .. } | Value::Lost => reader.load(value),
         };
         self.engine.read_with_retry(|| {
-            let page = self.page(&reader, (keyspace, after), limit, Value::len)?;
+            let page = self.page(&reader, keyspace, after, limit, Value::len)?;
             page.into_iter().map(|(key, value)| Ok((key, whole(value)?))).collect()
         })
     }
@@ -111,7 +112,7 @@ impl Contents for DiskContents {
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Head)>, StoreError> {
         let reader = self.reader()?;
-        let heads = || self.page(&reader, (keyspace, after), limit, |value| value.head().len());
+        let heads = || self.page(&reader, keyspace, after, limit, |value| value.head().len());
         let page = self.engine.read_with_retry(heads)?;
         Ok(page.into_iter().map(|(key, value)| (key, value.to_head())).collect())
     }

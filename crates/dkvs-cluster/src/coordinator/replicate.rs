@@ -168,7 +168,7 @@ impl Replication {
                     }
                 }
                 WriteStep::Hint(owner) => {
-                    put.hints.push(self.coordinator.clone().store_hint_retrying(put.undelivered(), owner))
+                    put.hints.push(self.coordinator.clone().store_hint_retrying(put.undelivered(), owner));
                 }
                 WriteStep::Done => return self.store_hints(put),
                 WriteStep::Wait => break,
@@ -302,7 +302,7 @@ impl Replication {
         match reply {
             Reply::OwnCopies(done) => {
                 self.tell_all(|put| {
-                    put.write.own_copy(done.clone().map_err(|error| to_owner_answer(error.into())))
+                    put.write.own_copy(done.clone().map_err(|error| to_owner_answer(error.into())));
                 });
             }
             Reply::Merged { put, owner, merged } => self.tell(put, |put| match merged {

@@ -114,8 +114,8 @@ impl Copies {
     /// The notice has at most `len_max` bytes.
     pub(super) async fn read(&self, subject: &Subject, len_max: usize) -> Reading {
         let reading = match &subject.command {
-            Some(command) => self.look_at_register(subject, command).await,
-            None => self.look_at_key(&subject.key).await,
+            Some(command) => self.read_register(subject, command).await,
+            None => self.read_key(&subject.key).await,
         };
         let mut reading = reading.unwrap_or_else(|| {
             let again = TimerClock::Monotonic.at(self.now(TimerClock::Monotonic) + UNUSABLE_PAUSE_MS);
@@ -127,7 +127,7 @@ impl Copies {
         reading
     }
 
-    async fn look_at_key(&self, key: &Bytes) -> Option<Reading> {
+    async fn read_key(&self, key: &Bytes) -> Option<Reading> {
         let stored = self.owners.replica.fetch(key).await.ok().filter(|stored| !stored.is_incomplete())?;
         let record = stored.entry().record;
         let now = self.now(TimerClock::Wall);
@@ -155,7 +155,7 @@ impl Copies {
         })
     }
 
-    async fn look_at_register(&self, subject: &Subject, command: &Command) -> Option<Reading> {
+    async fn read_register(&self, subject: &Subject, command: &Command) -> Option<Reading> {
         let replica = &self.owners.replica;
         replica.load_register(&subject.key).await.ok()?;
         replica.check_voting().ok()?;

@@ -171,7 +171,8 @@ impl Call {
     pub(super) fn send(
         &mut self,
         now: Instant,
-        (to, id): (SocketAddr, u64),
+        to: SocketAddr,
+        id: u64,
         way: Option<ChannelInfo>,
         has_link: bool,
         outbox: &mut Outbox,

@@ -205,7 +205,7 @@ impl Peers {
                 outbox.greet(to);
             }
         } else {
-            call.send(now, (to, id), way, peer.link.is_open(), outbox);
+            call.send(now, to, id, way, peer.link.is_open(), outbox);
         }
         // A server owes a parked request no reaction before its first retransmission.
         if !question.is_parked {
@@ -299,7 +299,7 @@ impl Peers {
         let is_due = peer.probed.is_none_or(|probed| now - probed >= interval);
         if let Some(call) = peer.calls.get_mut(&id).filter(|_| is_due) {
             call.lane = Lane::Announced;
-            call.send(now, (to, id), channels.info(to, now), false, outbox);
+            call.send(now, to, id, channels.info(to, now), false, outbox);
             peer.probed = Some(now);
             peer.unheard.get_or_insert(now);
         }
@@ -326,7 +326,7 @@ impl Peers {
             call.pause = (call.pause * 2).min(self.pause_max);
             call.lane = Lane::Announced;
             call.repeat_at = now + call.pause;
-            call.send(now, (to, id), channels.info(to, now), false, outbox);
+            call.send(now, to, id, channels.info(to, now), false, outbox);
             peer.unheard.get_or_insert(now);
         }
         Some(call.repeat_at.min(call.deadline))
@@ -393,7 +393,7 @@ impl Peers {
             if call.times_sent == 0 && call.is_waiting() && call.lane != Lane::Link {
                 // The silence timeout starts again with the first transmission.
                 call.silent_at = call.deadline.min(now + silence_min.max(call.silent_at - call.began));
-                call.send(now, (to, id), Some(way), false, outbox);
+                call.send(now, to, id, Some(way), false, outbox);
             } else if is_another_process {
                 // The previous process may have executed the request, and its answer may be in flight. Under the old
                 // id, that answer would end the call while the new process executes the request again.
@@ -464,7 +464,7 @@ impl Peers {
                     if std::mem::take(&mut call.has_expired) {
                         peer.link.push(id, call.body.len(), woken);
                     }
-                    if call.send(now, (to, id), way, peer.link.is_open(), outbox) == Some(Pushed::TooLong) {
+                    if call.send(now, to, id, way, peer.link.is_open(), outbox) == Some(Pushed::TooLong) {
                         call.end(End::TooLong, woken);
                     }
                 }

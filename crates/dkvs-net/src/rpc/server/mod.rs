@@ -36,7 +36,7 @@ use tokio::time::{Instant, timeout_at};
 use self::inbound::Links;
 use self::responder::{Answering, Caller};
 pub use self::responder::{Reach, Responder};
-use self::sessions::{Admission, Sessions};
+use self::sessions::{Admission, RequestName, Sessions};
 use crate::admission::AdmissionQueue;
 use crate::config::EndpointConfig;
 use crate::counters::Counters;
@@ -328,8 +328,13 @@ impl Serving {
         let is_known = request.takes_time();
         let lease = if is_known {
             let lease = self.clock.extensible_lease(expires, now);
-            let admission =
-                self.sessions.borrow_mut().admit((from.ip(), session, id), expires, &lease, is_put, now);
+            let admission = self.sessions.borrow_mut().admit(
+                RequestName { machine: from.ip(), session, id },
+                expires,
+                &lease,
+                is_put,
+                now,
+            );
             match admission {
                 Admission::Execute => {}
                 Admission::Expired => return self.expired(now, id, caller),

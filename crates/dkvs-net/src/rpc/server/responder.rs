@@ -196,7 +196,7 @@ impl Serving {
     }
 
     /// Queues an answer or a notice on a link. `permit` covers it until it is sent.
-    fn push_on(&self, link: &Inbound, (id, len): (u64, usize), said: Said, permit: Option<Permit>) {
+    fn push_on(&self, link: &Inbound, id: u64, len: usize, said: Said, permit: Option<Permit>) {
         if link.push(len, Reply { id, is_busy: self.is_busy(Kind::ClientAnswer), said }, permit) {
             self.begun();
         }
@@ -217,7 +217,7 @@ impl Serving {
         match link.has_capacity(budget).then(|| budget.try_take(len.min(budget.limit()))).flatten() {
             Some(permit) => {
                 link.keep_answered(id);
-                self.push_on(&link, (id, len), Said::Answer(Box::new(answer.into_owned())), Some(permit));
+                self.push_on(&link, id, len, Said::Answer(Box::new(answer.into_owned())), Some(permit));
             }
             None => {
                 self.streams.close_stalled();
@@ -249,7 +249,7 @@ impl Answering for Serving {
                     self.streams.close_stalled();
                     return self.overloaded(id, Caller::Link(on));
                 };
-                self.push_on(&on.link, (id, len), Said::Answer(Box::new(answer.into_owned())), Some(permit));
+                self.push_on(&on.link, id, len, Said::Answer(Box::new(answer.into_owned())), Some(permit));
             }
             Caller::Stream(_) => {
                 let mut body = Vec::with_capacity(answer.encoded_len());
@@ -271,7 +271,7 @@ impl Answering for Serving {
                 }
             }
             Caller::Link(_) if body.len() > LINK_BODY_LEN_MAX => self.use_stream(id, caller),
-            Caller::Link(on) => self.push_on(&on.link, (id, body.len()), Said::Encoded(kind, body), None),
+            Caller::Link(on) => self.push_on(&on.link, id, body.len(), Said::Encoded(kind, body), None),
             // The connection may have ended meanwhile.
             Caller::Stream(answered) => drop(answered.send((kind, body))),
         }

@@ -84,6 +84,14 @@ impl Session {
     }
 }
 
+/// What tells a repeated request from a new one.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestName {
+    pub(crate) machine: IpAddr,
+    pub(crate) session: u64,
+    pub(crate) id: u64,
+}
+
 impl Sessions {
     pub(crate) fn new(sessions_max: usize) -> Self {
         Self {
@@ -123,7 +131,7 @@ impl Sessions {
     /// extends that request's lease.
     pub(crate) fn admit(
         &mut self,
-        (machine, session, id): (IpAddr, u64, u64),
+        RequestName { machine, session, id }: RequestName,
         expires: u64,
         lease: &Lease,
         is_put: bool,
@@ -253,8 +261,12 @@ mod tests {
         admit_from(sessions, 1, session, id)
     }
 
+    fn request(from: u8, session: u64, id: u64) -> RequestName {
+        RequestName { machine: machine(from), session, id }
+    }
+
     fn admit_from(sessions: &mut Sessions, from: u8, session: u64, id: u64) -> Admission {
-        sessions.admit((machine(from), session, id), 0, &Lease::unlimited(), true, Instant::now())
+        sessions.admit(request(from, session, id), 0, &Lease::unlimited(), true, Instant::now())
     }
 
     fn answer() -> (Kind, Bytes) {
@@ -338,7 +350,7 @@ mod tests {
         let mut sessions = Sessions::new(1);
         assert_eq!(admit(&mut sessions, 1, 0), Admission::Execute);
         assert_eq!(admit(&mut sessions, 2, 0), Admission::Full, "the one session has a put under way");
-        let get = (machine(1), 3, 0);
+        let get = request(1, 3, 0);
         let mut admit_get = || sessions.admit(get, 0, &Lease::unlimited(), false, Instant::now());
         assert_eq!([admit_get(), admit_get()], [Admission::Execute, Admission::Working]);
     }
@@ -362,7 +374,7 @@ mod tests {
         let lease = clock.extensible_lease(soon, begun);
         let mut admit = |id, expires, now| {
             let lease = if now == begun { lease.clone() } else { clock.lease(expires, now) };
-            sessions.admit((machine(1), 1, id), expires, &lease, true, now)
+            sessions.admit(request(1, 1, id), expires, &lease, true, now)
         };
         assert_eq!(admit(7, soon, begun), Admission::Execute);
         let late = begun + 2 * millisecond;
@@ -371,7 +383,7 @@ mod tests {
         assert_eq!(admit(7, clock.reading(late + millisecond), late), Admission::Working);
         assert!(lease.holds_at(late));
         sessions.ended(1, 7, Some(answer()));
-        let again = sessions.admit((machine(1), 1, 7), soon, &clock.lease(soon, late), true, late);
+        let again = sessions.admit(request(1, 1, 7), soon, &clock.lease(soon, late), true, late);
         assert_eq!(again, answered(), "an answer does not expire");
     }
 }
