@@ -71,7 +71,9 @@ fn with_each_lock(story: impl Fn(&mut Terminal)) {
         (format!("{dkvs} job --"), format!("{dkvs} --no-wait job --")),
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let mut script = Command::new("script");
+        // Whoever runs the tests in the background has them ignore Ctrl-C, and the shell would inherit that.
+        let mut script = Command::new("env");
+        script.args(["--default-signal", "script"]);
         script.args(["-qc", "bash --norc +o history -i", "/dev/null"]).current_dir(directory.path());
         let script = script.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
         story(&mut Terminal { script, directory: directory.path().into(), lock, try_lock });
