@@ -137,14 +137,7 @@ fn routes_commands_and_metrics_stay() {
     let mut names = Names::new();
     for (path, methods) in http(web, "GET /openapi.json", &[], b"").json()["paths"].as_object().unwrap() {
         for method in methods.as_object().unwrap().keys().filter(|key| *key != "parameters") {
-            // The description has only the newest version.
-            for path in [path.clone(), path.replace("/v2/", "/v1/")] {
-                let request =
-                    format!("{} {}", method.to_uppercase(), path.replace("{key}", "k").replace("{db}", "1"));
-                if !http(web, &request, &[], b"").text().contains("; /openapi.json lists all") {
-                    names.insert((format!("route {path}"), method.clone()));
-                }
-            }
+            names.insert((format!("route {path}"), method.clone()));
         }
     }
     let mut redis = redis::Client::open(format!("redis://{redis}")).unwrap();

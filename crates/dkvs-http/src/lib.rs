@@ -60,6 +60,8 @@ mod process;
 
 mod page;
 
+mod description;
+
 use std::sync::{Arc, Mutex};
 
 use axum::Router;
@@ -215,7 +217,7 @@ fn router(front_end: Arc<FrontEnd>) -> Router {
         .route("/ready", get(health::ready))
         .route("/metrics", get(metrics::metrics))
         .route("/v2/locks/{db}/{*key}", put(locks::take).post(locks::renew).delete(locks::free))
-        .route("/openapi.json", get(|| async { json(include_str!("openapi.json")) }));
+        .route("/openapi.json", get(|| async { json(description::text()) }));
     for api in Api::ALL {
         let path = |route: &str| format!("{}{route}", api.prefix());
         router = router

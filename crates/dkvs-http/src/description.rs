@@ -1,0 +1,37 @@
+//! The OpenAPI description. `openapi.json` has the present routes, and those of `/v1` are derived from them.
+
+use std::sync::LazyLock;
+
+use serde_json::{Value, json};
+
+const V1_ANSWER: &str =
+    "As below /v2, with the differences that the manual lists. An unknown outcome is 202.";
+
+pub(crate) fn text() -> &'static str {
+    static TEXT: LazyLock<String> = LazyLock::new(|| {
+        let mut description: Value = serde_json::from_str(include_str!("openapi.json")).expect("it is JSON");
+        let paths = description["paths"].as_object_mut().expect("it has paths");
+        let deprecated: Vec<_> = paths.iter().filter_map(|(path, route)| in_v1(path, route)).collect();
+        paths.extend(deprecated);
+        format!("{description:#}")
+    });
+    &TEXT
+}
+
+/// The path and the description of a route's counterpart below `/v1`, if it has one.
+fn in_v1(path: &str, route: &Value) -> Option<(String, Value)> {
+    let rest = path.strip_prefix("/v2/").filter(|rest| !rest.starts_with("locks/"))?;
+    let mut route = route.clone();
+    for operation in route.as_object_mut()?.values_mut() {
+        let Some(id) = operation["operationId"].as_str() else { continue };
+        operation["operationId"] = format!("{id}V1").into();
+        operation["deprecated"] = true.into();
+        operation["description"] = format!("Use {path} instead.").into();
+        operation["responses"] = json!({ "default": { "description": V1_ANSWER } });
+        if let Some(Value::Array(parameters)) = operation.get_mut("parameters") {
+            // A write without a context needs no permission there.
+            parameters.retain(|parameter| parameter["$ref"] != "#/components/parameters/overwrite");
+        }
+    }
+    Some((format!("/v1/{rest}"), route))
+}
