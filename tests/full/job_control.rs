@@ -137,3 +137,19 @@ fn a_background_process_keeps_the_lock_and_a_daemon_does_not() {
         assert_eq!(terminal.read("log"), "first\nsecond\n");
     });
 }
+
+/// In such a namespace, the ids of the session and of the process group are 0.
+#[test]
+fn a_lock_works_where_the_leader_of_its_session_is_outside_the_container() {
+    if !has_tool("unshare", &["--pid", "--fork", "--mount-proc", "true"]) {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, "durability = \"memory\"");
+    fleet.start(&[0]);
+    let mut contained = Command::new("unshare");
+    contained.args(["--pid", "--fork", "--mount-proc"]).arg(binary("dkvs-client"));
+    contained.args(["--connect", &fleet.address(0).to_string(), "--timeout", "30s", "lock", "job", "--"]);
+    let ran = contained.args(["sh", "-c", "(sleep 0.5; echo last) &"]).output().unwrap();
+    assert!(ran.status.success() && ran.stdout == b"last\n", "{ran:?}");
+}

@@ -218,7 +218,9 @@ impl Process {
     /// Waits for the end, and returns the rest of the output.
     pub fn wait(mut self) -> Ended {
         let status = self.wait_status().code();
-        Ended { status, stdout: self.stdout.iter().collect(), stderr: self.stderr.iter().collect() }
+        // A descendant that lives on keeps the pipes open. That fails the test, and must not hang it.
+        let rest = |lines| std::iter::from_fn(|| next_line(lines)).collect();
+        Ended { status, stdout: rest(&self.stdout), stderr: rest(&self.stderr) }
     }
 }
 

@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use dkvs::RegisterError;
 use dkvs::register::LockGuard;
-use rustix::process::{Signal, getpgrp, setpgid};
+use nix::unistd::{Pid, getpgrp, setpgid};
+use rustix::process::Signal;
 use rustix::termios::{LocalModes, tcgetattr};
 use tokio::time::{sleep, timeout};
 
@@ -103,7 +104,7 @@ async fn supervise(op: &LockOp, guard: &LockGuard, signals: &mut Signals) -> Res
 
     // Out of the job, so that Ctrl-Z does not stop the renewals. These calls fail only if the job has ended.
     let job = getpgrp();
-    let _ = setpgid(None, None);
+    let _ = setpgid(Pid::this(), Pid::this());
     let ran = tokio::select! {
         biased;
         () = guard.lost() => Err(Failure::LockLost),
@@ -112,7 +113,7 @@ async fn supervise(op: &LockOp, guard: &LockGuard, signals: &mut Signals) -> Res
     if ran.is_err() {
         program.terminate(op.ttl / KILL_PART).await;
     }
-    let _ = setpgid(None, Some(job));
+    let _ = setpgid(Pid::this(), job);
     ran
 }
 

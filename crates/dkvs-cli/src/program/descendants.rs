@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use rustix::process::{Pid, getpid, getsid};
+use nix::unistd::{self, getsid};
+use rustix::process::{Pid, getpid};
 
 /// A process that has not ended.
 pub(super) struct Descendant {
@@ -25,16 +26,20 @@ pub(super) fn list() -> Vec<Descendant> {
     for (pid, parent) in process_table().iter().filter_map(|row| running(row)) {
         children.entry(parent).or_default().push(pid);
     }
-    let mut found = Vec::new();
+    let mut found = Vec::<i32>::new();
     let mut parents = vec![getpid().as_raw_nonzero().get()];
     while let Some(parent) = parents.pop() {
         let own = children.remove(&parent).unwrap_or_default();
-        found.extend(own.iter().filter_map(|&pid| Pid::from_raw(pid)));
+        found.extend(&own);
         parents.extend(own);
     }
-    let session = getsid(None).ok();
-    let describe = |pid| Some(Descendant { pid, is_daemon: Some(getsid(Some(pid)).ok()?) != session });
     found.into_iter().filter_map(describe).collect()
+}
+
+/// `None` if the process has ended meanwhile.
+fn describe(pid: i32) -> Option<Descendant> {
+    let session = getsid(Some(unistd::Pid::from_raw(pid))).ok()?;
+    Some(Descendant { pid: Pid::from_raw(pid)?, is_daemon: getsid(None) != Ok(session) })
 }
 
 /// The id and the parent in a row of the table. `None` for a zombie.

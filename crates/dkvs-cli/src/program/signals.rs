@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 
-use rustix::process::{Signal, getpgrp};
-use rustix::termios::tcgetpgrp;
+use nix::unistd::{getpgrp, tcgetpgrp};
+use rustix::process::Signal;
 use signal_hook::flag::register_conditional_default;
 use signal_hook::low_level::emulate_default_handler;
 use tokio::signal::unix::{self, SignalKind};
