@@ -194,8 +194,8 @@ mod tests {
             let haystack: Vec<u8> = haystack;
             for needle in (0..=4).flat_map(words) {
                 let needle: Vec<u8> = needle;
-                let places = haystack.len() + 1;
-                let expected = (0..places).find(|&place| haystack[place..].starts_with(&needle));
+                let starts = haystack.len() + 1;
+                let expected = (0..starts).find(|&offset| haystack[offset..].starts_with(&needle));
                 assert_eq!(leftmost(&haystack, &needle), expected, "{haystack:?} {needle:?}");
             }
         }

@@ -55,7 +55,7 @@ async fn all(owners: &Rc<Owners>) -> Result<(), ReplicaError> {
     owners.replica.all_done(false).await?;
     let mut after = None;
     loop {
-        let storage_keys = owners.replica.damaged_places(after).await?;
+        let storage_keys = owners.replica.repair_list(after).await?;
         let Some(last) = storage_keys.last().cloned() else { return Ok(()) };
         for key in storage_keys.iter().filter_map(key_at) {
             if let Err(error) = one(owners, key).await {

@@ -156,7 +156,7 @@ impl Access {
     /// Bits beyond the string are 0.
     fn read(self, string: &[u8]) -> i128 {
         let bit = |bit: usize| string.get(bit / 8).map_or(0, |byte| (byte >> (7 - bit % 8)) & 1);
-        self.wrapped(self.bits().fold(0, |value, place| value << 1 | i128::from(bit(place))))
+        self.wrapped(self.bits().fold(0, |value, index| value << 1 | i128::from(bit(index))))
     }
 
     /// The width from the network may be any.

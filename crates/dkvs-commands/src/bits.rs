@@ -104,19 +104,19 @@ impl Span {
         if words.len() > 3 {
             return Err(CommandError::Syntax);
         }
-        let offset = |place| words.get(place).map(|word: &Bytes| number(word)).transpose();
+        let offset = |index| words.get(index).map(|word: &Bytes| number(word)).transpose();
         Ok(Self { first: offset(0)?.unwrap_or(0), is_in_bits: is_in_bits(words.get(2))?, last: offset(1)? })
     }
 
     fn bits(self, string: &[u8]) -> Range<usize> {
         let unit = if self.is_in_bits { 1 } else { 8 };
         let len = string.len() * 8 / unit;
-        let place = |offset: i64| {
+        let index = |offset: i64| {
             let size = usize::try_from(offset.unsigned_abs()).unwrap_or(usize::MAX);
             if offset < 0 { len.saturating_sub(size) } else { size.min(len) }
         };
-        let start = place(self.first);
-        let end = len.min(place(self.last.unwrap_or(-1)) + 1);
+        let start = index(self.first);
+        let end = len.min(index(self.last.unwrap_or(-1)) + 1);
         if start < end { start * unit..end * unit } else { 0..0 }
     }
 }
@@ -140,9 +140,9 @@ fn find(string: &[u8], bit: bool, span: Span) -> Reply {
 
 /// For each byte, the offset of its first bit, and ones for those of `bits` that equal `bit`.
 fn masked(string: &[u8], bits: Range<usize>, bit: bool) -> impl Iterator<Item = (usize, u8)> {
-    (bits.start / 8..bits.end.div_ceil(8)).map(move |place| {
-        let first = place * 8;
-        let byte = if bit { string[place] } else { !string[place] };
+    (bits.start / 8..bits.end.div_ceil(8)).map(move |index| {
+        let first = index * 8;
+        let byte = if bit { string[index] } else { !string[index] };
         let mask =
             (u8::MAX >> bits.start.saturating_sub(first)) & (u8::MAX << (first + 8).saturating_sub(bits.end));
         (first, byte & mask)

@@ -21,7 +21,7 @@ static POWERS: LazyLock<Vec<(Wide, i32)>> = LazyLock::new(|| {
         let binary = i32::try_from(bits >> 64).expect("16 bits are left") - 16_383 - 63;
         (Wide { significand: bits & u128::from(u64::MAX), exponent: binary }, exponent)
     };
-    (0..POWERS_LEN).map(|place| power(POWER_FIRST + place * POWER_STEP)).collect()
+    (0..POWERS_LEN).map(|index| power(POWER_FIRST + index * POWER_STEP)).collect()
 });
 
 /// `significand * 2^exponent`. The significand has at most 64 bits.
@@ -57,12 +57,12 @@ pub(crate) fn digits(number: f64) -> (String, i32) {
 /// A power that leaves 32 to 60 bits after the point. Where two do, the start of the search picks Redis's.
 fn power_for(exponent: i32) -> (Wide, i32) {
     let estimate = -(exponent + POWERS_LEN) * 30_103 / 100_000;
-    let mut place = usize::try_from((estimate - POWER_FIRST) / POWER_STEP).unwrap_or(0);
+    let mut index = usize::try_from((estimate - POWER_FIRST) / POWER_STEP).unwrap_or(0);
     loop {
-        match exponent + POWERS[place].0.exponent + 64 {
-            ..-60 => place += 1,
-            -60..=-32 => return POWERS[place],
-            _ => place -= 1,
+        match exponent + POWERS[index].0.exponent + 64 {
+            ..-60 => index += 1,
+            -60..=-32 => return POWERS[index],
+            _ => index -= 1,
         }
     }
 }

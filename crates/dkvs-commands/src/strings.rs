@@ -280,10 +280,10 @@ fn overwrite(slot: &mut Slot, offset: usize, part: &[u8]) -> Result<Reply, Comma
 /// The bytes from `start` to `end`, inclusive. Negative offsets count from the end.
 fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
     let len = i64::try_from(value.len()).unwrap_or(i64::MAX);
-    let place = |place: i64| if place < 0 { place.saturating_add(len).max(0) } else { place };
+    let index = |index: i64| if index < 0 { index.saturating_add(len).max(0) } else { index };
     let is_reversed = start < 0 && end < 0 && start > end;
-    let from = place(start);
-    let to = place(end).min(len - 1);
+    let from = index(start);
+    let to = index(end).min(len - 1);
     match (usize::try_from(from), usize::try_from(to)) {
         (Ok(from), Ok(to)) if from <= to && !is_reversed => {
             let part = value.slice(from..=to);

@@ -297,11 +297,11 @@ impl Config {
     fn parse(text: &str, file: &str) -> anyhow::Result<Self> {
         toml::from_str(text).map_err(|error| {
             let line = error.span().map(|span| 1 + text[..span.start].matches('\n').count());
-            let place = line.map_or(file.to_owned(), |line| format!("{file} line {line}"));
+            let location = line.map_or(file.to_owned(), |line| format!("{file} line {line}"));
             let content = line.and_then(|line| text.lines().nth(line - 1)).unwrap_or_default();
             match unknown_key(error.message()) {
-                Some((key, suggestion)) => anyhow!("unknown key {key:?} in {place}; {suggestion}"),
-                None => anyhow!("{place}: {}{}", in_plain_words(error.message()), likely_cause(content)),
+                Some((key, suggestion)) => anyhow!("unknown key {key:?} in {location}; {suggestion}"),
+                None => anyhow!("{location}: {}{}", in_plain_words(error.message()), likely_cause(content)),
             }
         })
     }

@@ -54,10 +54,10 @@ pub(crate) async fn start(
     let ports = bind(plan)?;
     let settings = &sites[0];
     let site_len = usize::from(plan.servers) / sites.len();
-    let datacenter = |place: usize| plan.has_datacenters.then(|| DATACENTERS[place / site_len]);
+    let datacenter = |index: usize| plan.has_datacenters.then(|| DATACENTERS[index / site_len]);
     let addresses: Vec<SocketAddr> = ports.iter().map(Bound::local_addr).collect();
-    let zoned = |(place, &address)| {
-        let zone = datacenter(place).and_then(|name| Zone::in_datacenter(name, None));
+    let zoned = |(index, &address)| {
+        let zone = datacenter(index).and_then(|name| Zone::in_datacenter(name, None));
         anyhow::Ok(ServerEntry { zone, ..entry(address)? })
     };
     let servers = ServerList::new(addresses.iter().enumerate().map(zoned).collect::<Result<_, _>>()?)?;
@@ -78,7 +78,7 @@ pub(crate) async fn start(
     let mut running = Vec::new();
     let mut rows = Vec::new();
     let data = open_all(&servers, settings, directory).await?;
-    for (place, ((port, data), entry)) in ports.into_iter().zip(data).zip(&servers).enumerate() {
+    for (index, ((port, data), entry)) in ports.into_iter().zip(data).zip(&servers).enumerate() {
         let start = data.start();
         let data_dir = data.path().map(Path::to_path_buf);
         let is_new = first.servers().position(&entry.name).is_none();
@@ -92,12 +92,12 @@ pub(crate) async fn start(
         let detours: Vec<_> = far.map(|(other, &proxy)| (other.name.clone(), proxy)).collect();
         let on_ring = Addresses::with_detours(ring.servers(), &detours);
         let configure = if is_new { Settings::server_alone } else { Settings::server };
-        let mut config = configure(&sites[place / site_len], &ring, me, on_ring, data_dir.as_ref())?;
+        let mut config = configure(&sites[index / site_len], &ring, me, on_ring, data_dir.as_ref())?;
         if let Some(view) = data.view().await? {
             config.quorum = settings.quorum_in(&view)?;
             quorum = config.quorum;
         }
-        if place % site_len > 0 {
+        if index % site_len > 0 {
             // The servers share one Redis front end, which must get each message once, and be counted once.
             config.refused_commands = Arc::new(Vec::new);
             config.front_end = None;
@@ -108,7 +108,7 @@ pub(crate) async fn start(
             listen: server.local_addr(),
             data_dir,
             start,
-            datacenter: datacenter(place),
+            datacenter: datacenter(index),
         });
         running.push(server);
     }
@@ -175,15 +175,15 @@ async fn open_all(
 ) -> anyhow::Result<Vec<Data>> {
     let Some(store) = &settings.store else { return Ok(servers.iter().map(|_| Data::Memory).collect()) };
     let mut opening = JoinSet::new();
-    for (place, entry) in servers.iter().enumerate() {
+    for (index, entry) in servers.iter().enumerate() {
         let opened = Data::open(directory(&entry.name), entry.name.ring_text(), store.clone());
-        opening.spawn(async move { anyhow::Ok((place, opened.await?)) });
+        opening.spawn(async move { anyhow::Ok((index, opened.await?)) });
     }
     let mut data = Vec::new();
     while let Some(opened) = opening.join_next().await {
         data.push(opened??);
     }
-    data.sort_by_key(|(place, _)| *place);
+    data.sort_by_key(|(index, _)| *index);
     Ok(data.into_iter().map(|(_, data)| data).collect())
 }
 

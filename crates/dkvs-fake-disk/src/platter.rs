@@ -168,24 +168,24 @@ impl Disk {
 
 impl Platter {
     /// Flips some bits of an entry.
-    pub fn flip(&mut self, place: &(Keyspace, Bytes)) {
-        let mut value = self.visible.get(place).map(|value| value.to_vec()).unwrap_or_default();
+    pub fn flip(&mut self, entry: &(Keyspace, Bytes)) {
+        let mut value = self.visible.get(entry).map(|value| value.to_vec()).unwrap_or_default();
         flip(&mut value, &mut self.random);
-        self.spoil(place, value.into());
+        self.spoil(entry, value.into());
     }
 
     /// Changes the medium itself. Finished commits of this entry in the journal are hit as well, but not the commit
     /// under way.
-    pub fn spoil(&mut self, place: &(Keyspace, Bytes), value: Bytes) {
+    pub fn spoil(&mut self, entry: &(Keyspace, Bytes), value: Bytes) {
         if self.journal.is_empty() {
-            self.synced.insert(place.clone(), value.clone());
+            self.synced.insert(entry.clone(), value.clone());
         } else {
             let mut batch = Batch::new();
-            batch.put(place.0, place.1.clone(), value.clone());
+            batch.put(entry.0, entry.1.clone(), value.clone());
             let pending = self.journal.iter().position(|pending| pending.answered.is_none());
             self.journal.insert(pending.unwrap_or(self.journal.len()), Pending { batch, answered: Some(0) });
         }
-        self.visible.insert(place.clone(), value);
+        self.visible.insert(entry.clone(), value);
     }
 
     fn replace(&mut self, copy: Option<Tree>) {

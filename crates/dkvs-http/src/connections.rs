@@ -97,12 +97,12 @@ pub(crate) async fn serve(
         // This fails only if the connection has ended, which its first read shows.
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         match connections.try_take(1) {
-            Some(place) => {
+            Some(permit) => {
                 let thread = routers.pick();
                 let Ok(stream) = thread.adopt(stream) else { continue };
                 let stream = Watched { stream, progress: ConnectionActivity::new(memory.clone()) };
                 let serving =
-                    connection(stream, caller, tls.clone(), thread.state.clone(), place, stop.clone());
+                    connection(stream, caller, tls.clone(), thread.state.clone(), permit, stop.clone());
                 let runtime = thread.runtime.clone();
                 drop(tasks.spawn_on(serving.map(|()| drop(thread)), &runtime));
             }
@@ -120,7 +120,7 @@ async fn connection(
     caller: Caller,
     tls: Option<Tls>,
     router: Router,
-    place: Permit,
+    permit: Permit,
     stop: CancellationToken,
 ) {
     let progress = stream.progress.clone();
@@ -138,7 +138,7 @@ async fn connection(
     }
     // An error means that the client has gone first.
     let _ = timeout(CLOSE_TIME_MAX, stream.shutdown()).await;
-    drop(place);
+    drop(permit);
 }
 
 /// Answers a connection's requests. Returns the body of the last response, if that is endless.
@@ -271,13 +271,13 @@ mod tests {
     async fn a_connection_beyond_the_limit_is_told_so_and_takes_no_place() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
-        let places = Budget::new(1);
+        let permits = Budget::new(1);
         let router = Router::new().route("/", get(|| async { "here" }));
         let serving = tokio::spawn(serve(
             listener,
             None,
             Threads::new(router, []),
-            limits(places.clone()),
+            limits(permits.clone()),
             stop.clone(),
         ));
 
@@ -285,7 +285,7 @@ mod tests {
         assert_eq!(answer, "HTTP/1.1 200");
         assert_eq!(ask(address).await.0, "HTTP/1.1 503");
         drop(first);
-        while places.level("").now > 0 {
+        while permits.level("").now > 0 {
             tokio::task::yield_now().await;
         }
         let (answer, _open) = ask(address).await;

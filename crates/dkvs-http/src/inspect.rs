@@ -92,9 +92,9 @@ fn ring_json(client: &Client) -> String {
     let (n, r, w) = quorum.map_or((1, 1, 1), |quorum| (quorum.n(), quorum.r(), quorum.w()));
     let mut counts = vec![(0_u32, 0_u32); ring.servers().len()];
     for partition in (0..=u16::MAX).map(Partition::new) {
-        for (place, owner) in ring.owners(partition, ring.copies()).iter().enumerate() {
+        for (rank, owner) in ring.owners(partition, ring.copies()).iter().enumerate() {
             let (first, all) = &mut counts[owner.as_usize()];
-            *first += u32::from(place == 0);
+            *first += u32::from(rank == 0);
             *all += 1;
         }
     }

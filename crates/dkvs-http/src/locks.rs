@@ -63,7 +63,7 @@ pub(crate) async fn take(
         let claimed = if wait.is_zero() {
             lock.if_free().claim(id, WAIT_MAX).await
         } else {
-            let _place = watch::place(&front_end)?;
+            let _permit = watch::take_permit(&front_end)?;
             let claim = front_end.stop.run_until_cancelled(lock.claim(id, wait));
             claim.await.ok_or_else(watch::stopping)?
         };

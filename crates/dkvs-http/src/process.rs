@@ -17,7 +17,7 @@ pub(crate) fn metrics() -> Vec<Metric> {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> =
         stat.rsplit_once(") ").map(|(_, rest)| rest.split(' ').collect()).unwrap_or_default();
-    let field = |place: usize| fields.get(place)?.parse::<f64>().ok();
+    let field = |index: usize| fields.get(index)?.parse::<f64>().ok();
     let cpu = || Some((field(USER_TICKS)? + field(SYSTEM_TICKS)?) / TICKS_PER_S);
     let start = || Some(line("/proc/stat", "btime ")? + field(START_TICKS)? / TICKS_PER_S);
     let resident = || Some(line("/proc/self/status", "VmRSS:")? * 1024.0);

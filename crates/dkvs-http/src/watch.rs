@@ -59,7 +59,7 @@ struct Waiter<T> {
     front_end: Arc<FrontEnd>,
     credential: Credential,
     states: Watch<T>,
-    _place: Permit,
+    _permit: Permit,
 }
 
 enum Wake<T> {
@@ -171,7 +171,7 @@ pub(crate) async fn events<T: Event>(
 }
 
 /// Counts a request among those that wait, until the permit is dropped.
-pub(crate) fn place(front_end: &FrontEnd) -> Result<Permit, Early> {
+pub(crate) fn take_permit(front_end: &FrontEnd) -> Result<Permit, Early> {
     let reason = "overloaded: too many are waiting at this server; try again later, or ask another one";
     front_end.waiters.try_take(1).ok_or_else(|| refused(StatusCode::SERVICE_UNAVAILABLE, "refused", reason))
 }
@@ -187,10 +187,10 @@ fn until_heartbeat() -> Duration {
 
 impl<T: Event> Waiter<T> {
     fn new(front_end: &Arc<FrontEnd>, head: &Parts, states: Watch<T>) -> Result<Self, Early> {
-        let _place = place(front_end)?;
+        let _permit = take_permit(front_end)?;
         let credential =
             access::accepted(&front_end.credentials, &head.headers).unwrap_or_else(Credential::open);
-        Ok(Self { front_end: front_end.clone(), credential, states, _place })
+        Ok(Self { front_end: front_end.clone(), credential, states, _permit })
     }
 
     async fn next(&mut self, time_max: Duration) -> Wake<T> {

@@ -2,8 +2,11 @@
 
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
-use dkvs_storage::Store;
+use dkvs_core::membership::view::View;
+use dkvs_core::ring::Ring;
+use dkvs_storage::{Store, StoreError};
 
+use crate::membership::{Seat, Views};
 use crate::{Replica, ReplicaError, Terms};
 pub use crate::{cleanup as tidy, client_view as shown, merkle_rebuild as read_tree, throttle as pace};
 
@@ -30,8 +33,21 @@ impl<T: Store> Replica<T> {
         self.repair(key, theirs, again)
     }
 
+    #[deprecated(note = "use `repair_list`")]
+    pub async fn damaged_places(&self, after: Option<Bytes>) -> Result<Vec<Bytes>, StoreError> {
+        self.repair_list(after).await
+    }
+
     #[deprecated(note = "use `usable_bytes`")]
     pub fn room(&self) -> Option<u64> {
         self.usable_bytes()
+    }
+}
+
+impl<T: Store> Views<T> {
+    /// This server's standing in a view.
+    #[deprecated(note = "use `seat`")]
+    pub fn place(&self, view: &View, ring: &Ring) -> Seat {
+        self.seat(view, ring)
     }
 }

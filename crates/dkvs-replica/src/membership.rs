@@ -208,7 +208,7 @@ impl<T: Store> Views<T> {
     }
 
     /// This server's standing in a view.
-    pub fn place(&self, view: &View, ring: &Ring) -> Seat {
+    pub fn seat(&self, view: &View, ring: &Ring) -> Seat {
         let is_other = |disk: &DiskId| self.state.borrow().disk.is_none_or(|(own, _)| own != *disk);
         match ring.servers().position(&self.name) {
             None => Seat::Outside,

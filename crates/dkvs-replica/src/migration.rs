@@ -71,8 +71,8 @@ pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Re
         totals.replace(Totals::default(), stage_record(&mut copy.batch, pair?, salt));
         copy.commit_if_full().await?;
     }
-    let in_todays_place = |(storage_key, hint)| Some((legacy::hint_place(&storage_key)?, hint));
-    let first = entries(&old.first, Keyspace::Hints).filter_map(|hint| hint.map(in_todays_place).transpose());
+    let with_todays_key = |(storage_key, hint)| Some((legacy::hint_storage_key(&storage_key)?, hint));
+    let first = entries(&old.first, Keyspace::Hints).filter_map(|hint| hint.map(with_todays_key).transpose());
     for pair in pairs(first, entries(&old.second, Keyspace::Hints)) {
         stage_hint(&mut copy.batch, pair?);
         copy.commit_if_full().await?;

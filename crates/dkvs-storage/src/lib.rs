@@ -362,8 +362,8 @@ mod tests {
 
     #[test]
     fn a_keyspaces_index_is_its_place_in_all() {
-        for (place, keyspace) in Keyspace::ALL.into_iter().enumerate() {
-            assert_eq!(keyspace.index(), place);
+        for (index, keyspace) in Keyspace::ALL.into_iter().enumerate() {
+            assert_eq!(keyspace.index(), index);
         }
     }
 

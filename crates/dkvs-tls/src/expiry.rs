@@ -60,10 +60,10 @@ mod tests {
             let made = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
             let der = made.der();
             assert_eq!(not_after(der).map(utc::format), Some(format!("{year}-03-04T00:00:00Z")));
-            for place in 0..der.len() {
-                assert_eq!(not_after(&der[..place]), None);
+            for offset in 0..der.len() {
+                assert_eq!(not_after(&der[..offset]), None);
                 let mut corrupt = der.to_vec();
-                corrupt[place] ^= 0x88;
+                corrupt[offset] ^= 0x88;
                 let _any_result = not_after(&corrupt);
             }
         }

@@ -445,9 +445,9 @@ fn find(layout: &Layout, server: &ServerName) -> Result<usize, Error> {
 }
 
 fn edit(layout: &Layout, server: &ServerName, edit: impl FnOnce(&mut ServerEntry)) -> Result<Layout, Error> {
-    let place = find(layout, server)?;
+    let index = find(layout, server)?;
     let mut entries = entries(layout);
-    edit(&mut entries[place]);
+    edit(&mut entries[index]);
     with_entries(layout, entries)
 }
 

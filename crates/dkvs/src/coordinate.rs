@@ -17,7 +17,7 @@ use crate::client_core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, long_answer};
 use crate::failover::{Attempt, Attempts, Operation};
 use crate::progress::OVERLOAD_PAUSE;
-use crate::snapshot::{Chosen, Snapshot, Terms};
+use crate::snapshot::{AttemptFields, Chosen, Snapshot};
 
 /// An operation for a coordinator.
 #[derive(Clone, Copy)]
@@ -67,7 +67,7 @@ impl ClientCore {
     pub(crate) async fn coordinate<A>(
         &self,
         task: Task<'_>,
-        request: impl Fn(Terms) -> ClientRequest,
+        request: impl Fn(AttemptFields) -> ClientRequest,
         read: impl Fn(ClientAnswer) -> Option<A>,
     ) -> Result<Done<A>, Error> {
         let mut attempts = Attempts::new(Instant::now(), task.deadline);
@@ -119,7 +119,7 @@ const MAYBE_DONE: RouteReply = RouteReply::Unanswered { maybe_done: true, may_be
 
 impl<A, Q, R> Operation for Coordination<'_, Q, R>
 where
-    Q: Fn(Terms) -> ClientRequest,
+    Q: Fn(AttemptFields) -> ClientRequest,
     R: Fn(ClientAnswer) -> Option<A>,
 {
     type Output = A;
@@ -145,11 +145,14 @@ where
         let Task { key, kind, chosen, extension, is_short_only, .. } = self.task;
         let deadline = attempts.deadline;
         let Candidates { snapshot, last, is_sloppy, silence, .. } = &self.candidates;
-        let request =
-            match snapshot.terms(chosen, *is_sloppy, deadline.saturating_duration_since(Instant::now())) {
-                Ok(terms) => (self.request)(terms),
-                Err(error) => return Attempt::Outdated(snapshot.clone(), error),
-            };
+        let request = match snapshot.attempt_fields(
+            chosen,
+            *is_sloppy,
+            deadline.saturating_duration_since(Instant::now()),
+        ) {
+            Ok(fields) => (self.request)(fields),
+            Err(error) => return Attempt::Outdated(snapshot.clone(), error),
+        };
         let is_forwarded = kind == QuorumKind::Write && !snapshot.coordinates(server, key, chosen);
         let has_failover = Some(server) != *last;
         let options = CallOptions {

@@ -283,8 +283,8 @@ impl fmt::Display for QuorumReport {
                 write!(f, "overloaded: the servers are busy with earlier requests; try again later")?;
             }
         }
-        for (place, (server, report)) in self.owners.iter().enumerate() {
-            f.write_str(if place == 0 { " (" } else { ", " })?;
+        for (index, (server, report)) in self.owners.iter().enumerate() {
+            f.write_str(if index == 0 { " (" } else { ", " })?;
             match report {
                 OwnerReport::Ok => write!(f, "{server} ok")?,
                 OwnerReport::TimedOut => write!(f, "{server} did not answer in {}", Seconds(self.waited))?,

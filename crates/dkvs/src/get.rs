@@ -25,7 +25,7 @@ use crate::into_bytes::IntoBytes;
 use crate::read::batching::BATCH_KEY_LEN_MAX;
 use crate::read::coalesce::{BATCH_KEYS_MAX, Batch};
 use crate::read::options::{ReadOptions, ReadOutcome, WaitingGet};
-use crate::snapshot::{Chosen, Terms};
+use crate::snapshot::{AttemptFields, Chosen};
 use crate::watch::key::WatchedKey;
 use crate::watch::{Cursor, Watch};
 
@@ -294,7 +294,7 @@ impl GetCore {
                 ReadOutcome::Failed(error) => self.client.follow(&snapshot, error, deadline).await?,
             }
         }
-        let request = |Terms { ring, n, r, is_sloppy: sloppy, timeout_ms, scoped, .. }| {
+        let request = |AttemptFields { ring, n, r, is_sloppy: sloppy, timeout_ms, scoped, .. }| {
             ClientRequest::get(wire::Get { ring, key: self.key.clone(), n, r, timeout_ms, sloppy }, scoped)
         };
         let read = |answer| if let ClientAnswer::Get(done) = answer { Some(done) } else { None };

@@ -290,8 +290,8 @@ impl ClientCore {
         };
         let on_ring = || {
             let snapshot = self.snapshot();
-            let place = snapshot.ring.servers().position(&name);
-            place.map(|place| (snapshot, place))
+            let index = snapshot.ring.servers().position(&name);
+            index.map(|index| (snapshot, index))
         };
         if let Some(found) = on_ring() {
             return Ok(found);

@@ -346,12 +346,13 @@ impl Merged {
         let partition =
             if matches!(listing, Listing::Registers(_)) { partition_of } else { Partition::of_key };
         for listed in keys {
-            let place = (partition(&listed.key), listed.key);
-            self.keys.entry(place).or_default().push(listed.fingerprint);
+            let position = (partition(&listed.key), listed.key);
+            self.keys.entry(position).or_default().push(listed.fingerprint);
         }
         if let Some(Token(key)) = reached {
-            let place = (partition(&key), key);
-            self.reached = Some(self.reached.take().map_or(place.clone(), |reached| reached.min(place)));
+            let position = (partition(&key), key);
+            self.reached =
+                Some(self.reached.take().map_or(position.clone(), |reached| reached.min(position)));
         }
     }
 
@@ -359,8 +360,8 @@ impl Merged {
     fn cut(&mut self) {
         if let Some(reached) = &self.reached {
             let mut beyond = self.keys.split_off(reached);
-            if let Some((place, fingerprints)) = beyond.remove_entry(reached) {
-                self.keys.insert(place, fingerprints);
+            if let Some((position, fingerprints)) = beyond.remove_entry(reached) {
+                self.keys.insert(position, fingerprints);
             }
         }
     }

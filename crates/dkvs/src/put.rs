@@ -25,7 +25,7 @@ use crate::context::Context;
 use crate::coordinate::{Done, Task};
 use crate::error::{Error, QuorumKind, StandIn};
 use crate::into_bytes::IntoBytes;
-use crate::snapshot::Terms;
+use crate::snapshot::AttemptFields;
 
 /// The longest time to live of a value: 100 years.
 pub const TTL_MAX: Duration = Duration::from_millis(TTL_MS_MAX);
@@ -241,7 +241,7 @@ impl PutCore {
         };
         let chosen = self.client.chosen(self.n, None, self.w);
         let put = wire::Put {
-            // Placeholders: each attempt fills these in from its `Terms`.
+            // Placeholders: each attempt fills these in from its `AttemptFields`.
             ring: RingId::from_bits(0),
             n: 0,
             w: 0,
@@ -257,7 +257,7 @@ impl PutCore {
             expires,
             written: self.written,
         };
-        let request = |Terms { ring, n, w, is_sloppy: sloppy, timeout_ms, scoped, .. }| {
+        let request = |AttemptFields { ring, n, w, is_sloppy: sloppy, timeout_ms, scoped, .. }| {
             ClientRequest::put(wire::Put { ring, n, w, timeout_ms, sloppy, ..put.clone() }, scoped)
         };
         let read = |answer| if let ClientAnswer::Put(done) = answer { Some(done) } else { None };

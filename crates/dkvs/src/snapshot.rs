@@ -47,7 +47,7 @@ pub(crate) struct Chosen {
 
 /// The fields of a request that are computed anew for each attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Terms {
+pub(crate) struct AttemptFields {
     pub(crate) ring: RingId,
     /// 0 means each layout's own default, as it does for `r` and `w`.
     pub(crate) n: u16,
@@ -240,7 +240,12 @@ impl Snapshot {
     }
 
     /// Numbers that the caller left unset go out as 0 if each layout or datacenter has to use its own.
-    pub(crate) fn terms(&self, chosen: Chosen, is_sloppy: bool, left: Duration) -> Result<Terms, Error> {
+    pub(crate) fn attempt_fields(
+        &self,
+        chosen: Chosen,
+        is_sloppy: bool,
+        left: Duration,
+    ) -> Result<AttemptFields, Error> {
         // The ring has fewer than 2^16 servers.
         let number = |number: usize| u16::try_from(number).unwrap_or(u16::MAX);
         let scoped = self.ring.has_datacenters().then(|| self.scoped(chosen));
@@ -256,7 +261,7 @@ impl Snapshot {
             [quorum.n(), quorum.r(), quorum.w()].map(number)
         };
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        Ok(Terms { ring: self.ring.id(), n, r, w, is_sloppy, timeout_ms, scoped })
+        Ok(AttemptFields { ring: self.ring.id(), n, r, w, is_sloppy, timeout_ms, scoped })
     }
 
     // ---------------------------------------------------------------------------------------------- servers

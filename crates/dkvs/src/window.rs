@@ -148,8 +148,8 @@ impl Window {
         now: Instant,
         timeout: Duration,
     ) -> Result<WindowPermit, Error> {
-        let place = match self.try_enter(now, timeout) {
-            Entered::Window(place) => Some(place),
+        let permit = match self.try_enter(now, timeout) {
+            Entered::Window(permit) => Some(permit),
             Entered::Queue(admitted) => admitted.await.ok(),
             Entered::Refused => {
                 // Yield, so that a caller that retries in a loop does not starve its thread's other tasks.
@@ -158,7 +158,7 @@ impl Window {
             }
         };
         let not_sent = || QuorumReport { kind: QuorumKind::NotSent, ..no_server(Vec::new(), now) };
-        place.ok_or_else(|| Error::Unavailable(not_sent()))
+        permit.ok_or_else(|| Error::Unavailable(not_sent()))
     }
 
     /// Shrinks the window if the server was busy.
@@ -221,8 +221,8 @@ impl Window {
             let unwanted = next.admit.send(self.permit(start, false)).err();
             state = lock(&self.state);
             // The caller has given up. Dropping the armed permit would recurse once per such operation.
-            if let Some(mut place) = unwanted {
-                place.window = None;
+            if let Some(mut permit) = unwanted {
+                permit.window = None;
                 state.taken -= 1;
             }
         }
@@ -329,7 +329,7 @@ mod tests {
 
     fn take_all(window: &Arc<Window>) -> Vec<WindowPermit> {
         let next = || match window.try_enter(Instant::now(), TIMEOUT) {
-            Entered::Window(place) => Some(place),
+            Entered::Window(permit) => Some(permit),
             Entered::Queue(_) | Entered::Refused => None,
         };
         std::iter::from_fn(next).collect()
@@ -337,15 +337,15 @@ mod tests {
 
     /// Keeps the window full for `operations` operations, with every `nth` answer busy. Returns the final size.
     fn size_after(window: &Arc<Window>, operations: usize, nth: usize) -> usize {
-        let mut places = Vec::new();
+        let mut permits = Vec::new();
         for number in 1..=operations {
-            places.extend(take_all(window));
+            permits.extend(take_all(window));
             if number % nth == 0 {
                 lock(&window.state).shrink(Instant::now());
             }
-            places.pop();
+            permits.pop();
         }
-        drop(places);
+        drop(permits);
         take_all(window).len()
     }
 
@@ -369,9 +369,9 @@ mod tests {
             tokio::spawn(async move {
                 sleep(Duration::from_millis(ms)).await;
                 let start = Instant::now();
-                let (place, waited) = (window.enter(start, TIMEOUT).await, start.elapsed());
+                let (permit, waited) = (window.enter(start, TIMEOUT).await, start.elapsed());
                 sleep(Duration::from_millis(10)).await;
-                (place.is_ok(), waited)
+                (permit.is_ok(), waited)
             })
         };
         let ends = futures::future::try_join_all((0..4_000).map(operation)).await.unwrap();

@@ -23,12 +23,13 @@ impl RedisUrl {
             || "the URL must look like redis://HOST:PORT/0 or rediss://:PASSWORD@HOST:PORT".to_owned();
         // People paste passwords unescaped, and these characters would end the login part.
         let (scheme, rest) = url.split_once("://").ok_or_else(wrong)?;
-        let (login, place) = rest.split_at(rest.rfind('@').unwrap_or(0));
+        let (login, location) = rest.split_at(rest.rfind('@').unwrap_or(0));
         let login = login.replace('/', "%2F").replace('?', "%3F").replace('#', "%23");
         // The library refuses 0.0.0.0, which people copy from a `bind` line.
-        let is_wildcard = place.trim_start_matches('@').starts_with("0.0.0.0");
-        let place = if is_wildcard { place.replacen("0.0.0.0", "127.0.0.1", 1) } else { place.into() };
-        let info = format!("{scheme}://{login}{place}").into_connection_info().map_err(|_| wrong())?;
+        let is_wildcard = location.trim_start_matches('@').starts_with("0.0.0.0");
+        let location =
+            if is_wildcard { location.replacen("0.0.0.0", "127.0.0.1", 1) } else { location.into() };
+        let info = format!("{scheme}://{login}{location}").into_connection_info().map_err(|_| wrong())?;
         let (host, port, is_tls) = match info.addr().clone() {
             ConnectionAddr::Tcp(host, port) => (host, port, false),
             ConnectionAddr::TcpTls { host, port, insecure: false, .. } => (host, port, true),
@@ -40,7 +41,7 @@ impl RedisUrl {
         if user.is_some() && password.is_none() || settings.db() < 0 {
             return Err(wrong());
         }
-        let path = place.split(['?', '#']).next().and_then(|address| address.split_once('/'));
+        let path = location.split(['?', '#']).next().and_then(|address| address.split_once('/'));
         let names_database = path.is_some_and(|(_, database)| !database.is_empty());
         Ok(Self { host, port, database: settings.db(), names_database, is_tls, user, password })
     }

@@ -194,13 +194,13 @@ async fn measure(shared: Arc<Shared>, count: usize, sample: Rc<RefCell<Sample>>)
 /// Starts each operation in its own task when it is due. The clients go round-robin and share one pool of permits.
 async fn keep_rate(shared: &Shared, clients: &[Rc<Client>], start: Instant) {
     let Shared { schedule, next, due, op, common, .. } = shared;
-    let places_max = u32::try_from(clients.len() * op.outstanding()).unwrap_or(u32::MAX);
-    let places = Arc::new(Semaphore::new(places_max as usize));
+    let permits_max = u32::try_from(clients.len() * op.outstanding()).unwrap_or(u32::MAX);
+    let permits = Arc::new(Semaphore::new(permits_max as usize));
     for (turn, client) in clients.iter().cycle().cloned().enumerate() {
         if turn % (BURST_MAX + BURST_EACH_MAX * clients.len()) == 0 {
             yield_now().await;
         }
-        let place = places.clone().acquire_owned().await;
+        let permit = permits.clone().acquire_owned().await;
         due.acquire().await.expect("it stays open").forget();
         let number = next.fetch_add(1, Ordering::Relaxed);
         let Some(due) = schedule.due(number) else { break };
@@ -212,11 +212,11 @@ async fn keep_rate(shared: &Shared, clients: &[Rc<Client>], start: Instant) {
         }
         spawn_local(async move {
             client.operate(number, start + due).await;
-            drop(place);
+            drop(permit);
         });
     }
     // All permits are free when the last operation has ended.
-    drop(places.acquire_many(places_max).await);
+    drop(permits.acquire_many(permits_max).await);
 }
 
 struct Client {

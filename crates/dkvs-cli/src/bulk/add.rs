@@ -65,8 +65,8 @@ pub(super) async fn restore(
     if values.is_empty() {
         return Ok(Restored::Known);
     }
-    for (place, value) in values.iter().enumerate() {
-        let context = if replaces && place == 0 { got.context().clone() } else { Context::default() };
+    for (index, value) in values.iter().enumerate() {
+        let context = if replaces && index == 0 { got.context().clone() } else { Context::default() };
         persist(cluster.timeout(), || put(cluster, key, value).context(&context)).await?;
     }
     Ok(if has_live(&got) { Restored::Beside } else { Restored::Written })
@@ -124,7 +124,7 @@ fn missing(mut values: Vec<Value>, found: &[Version]) -> Missing {
     }
     let mut found: Vec<&Version> = found.iter().collect();
     let mut take = |is_same: &dyn Fn(&Version) -> bool| {
-        found.iter().position(|version| is_same(version)).map(|place| found.swap_remove(place)).is_some()
+        found.iter().position(|version| is_same(version)).map(|index| found.swap_remove(index)).is_some()
     };
     values.retain(|value| {
         !take(&|version| value.is_equal(version) && value.written.is_none_or(|time| time == version.written))
@@ -240,8 +240,8 @@ mod tests {
             deleted(5).name(b"k"),
             value("", 5).name(b"k"),
         ];
-        for (place, name) in names.iter().enumerate() {
-            assert!(!names[..place].contains(name), "{place}");
+        for (index, name) in names.iter().enumerate() {
+            assert!(!names[..index].contains(name), "{index}");
         }
         assert_eq!(names[0], value("a", 5).name(b"k"));
     }

@@ -78,12 +78,12 @@ pub(super) async fn to_file(
 ) -> Result<(), Failure> {
     let now = now_ms();
     let origin = export.origin(now);
-    let (mut target, place) = Target::open(path, &origin)?;
-    let has_resumed = place.len > 0;
-    let started = place.started.unwrap_or(now);
+    let (mut target, resume) = Target::open(path, &origin)?;
+    let has_resumed = resume.len > 0;
+    let started = resume.started.unwrap_or(now);
     if has_resumed {
-        let part = match place.from.db {
-            None => format!("{}% of the keys", u64::from(place.from.partition.number()) * 100 / PARTITIONS),
+        let part = match resume.from.db {
+            None => format!("{}% of the keys", u64::from(resume.from.partition.number()) * 100 / PARTITIONS),
             Some(db) => format!("the keys, and registers up to database {db}"),
         };
         note(&format!(
@@ -95,7 +95,7 @@ pub(super) async fn to_file(
     }
     let can_go_on = target.can_go_on();
     let exported = tokio::select! {
-        exported = export.run(&origin, place.from, false, |line| target.write(line)) => exported,
+        exported = export.run(&origin, resume.from, false, |line| target.write(line)) => exported,
         () = ctrl_c() => Err(Failure::Interrupted { can_go_on }),
     };
     // Keep the lines of a failed export too: the next run resumes after them.

@@ -274,7 +274,7 @@ mod tests {
     fn a_page_ends_with_its_range() {
         let mut keys: Vec<Bytes> = (0..1_000).map(|number| format!("k{number}").into()).collect();
         keys.sort_by_key(|key| (Partition::of_key(key), key.clone()));
-        let partition = |place: usize| Partition::of_key(&keys[place]);
+        let partition = |index: usize| Partition::of_key(&keys[index]);
         let page = |next| KeyPage { keys: keys.clone(), next };
         let [first, last] = [partition(0), partition(500)];
         let cut = within(page(Some(Partition::new(u16::MAX))), first, last);

@@ -53,7 +53,7 @@ impl ResumePoint {
 }
 
 /// Finds the resume point of a file. The inner `Err` says why it is not an export from this cluster.
-pub(super) fn place(file: &mut File, origin: &Origin) -> io::Result<Result<ResumePoint, String>> {
+pub(super) fn resume_point(file: &mut File, origin: &Origin) -> io::Result<Result<ResumePoint, String>> {
     file.rewind()?;
     let mut first = Vec::new();
     BufReader::new(&mut *file).take(TAIL_LEN).read_until(b'\n', &mut first)?;
@@ -125,10 +125,10 @@ mod tests {
         origin("0123456789abcdef", &["a:1", "b:1"])
     }
 
-    fn place_in(content: &[u8]) -> Result<ResumePoint, String> {
+    fn resume_point_in(content: &[u8]) -> Result<ResumePoint, String> {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(content).unwrap();
-        place(&mut file, &ours()).unwrap()
+        resume_point(&mut file, &ours()).unwrap()
     }
 
     /// Keys of two partitions, three of each.
@@ -153,21 +153,26 @@ mod tests {
         let at = |len: usize, partition| {
             Ok(ResumePoint { len: len as u64, from: Cursor { db: None, partition }, started: None })
         };
-        assert_eq!(place_in(&content), at(ends[2], second), "the tail grows to the whole partition");
-        assert_eq!(place_in(&content[..ends[3] + 1]), at(ends[2], second), "half a line");
+        assert_eq!(resume_point_in(&content), at(ends[2], second), "the tail grows to the whole partition");
+        assert_eq!(resume_point_in(&content[..ends[3] + 1]), at(ends[2], second), "half a line");
         for len in [ends[2] + 9, start, start - 1, 0] {
-            assert_eq!(place_in(&content[..len]), at(0, Partition::new(0)), "one partition at most: {len}");
+            assert_eq!(
+                resume_point_in(&content[..len]),
+                at(0, Partition::new(0)),
+                "one partition at most: {len}"
+            );
         }
         assert!(first < second);
         content.extend(line::end());
-        assert_eq!(place_in(&content), at(ends[2], second), "whole, but not renamed");
+        assert_eq!(resume_point_in(&content), at(ends[2], second), "whole, but not renamed");
     }
 
     #[test]
     fn other_files_are_left_alone() {
-        assert_eq!(place_in(b"my notes"), Err("it is not from an export".into()));
-        assert_eq!(place_in(b"my notes\n"), Err("it is not from an export".into()));
-        let other_ring = |servers: &[&str]| place_in(&line::start(&origin("fedcba9876543210", servers)));
+        assert_eq!(resume_point_in(b"my notes"), Err("it is not from an export".into()));
+        assert_eq!(resume_point_in(b"my notes\n"), Err("it is not from an export".into()));
+        let other_ring =
+            |servers: &[&str]| resume_point_in(&line::start(&origin("fedcba9876543210", servers)));
         assert_eq!(other_ring(&["c:1"]), Err("it is from another cluster".into()));
         assert_eq!(
             other_ring(&["b:1", "c:1"]),
@@ -176,6 +181,6 @@ mod tests {
         );
         let mut content = line::start(&ours());
         content.extend(b"{}\n");
-        assert!(place_in(&content).is_err());
+        assert!(resume_point_in(&content).is_err());
     }
 }

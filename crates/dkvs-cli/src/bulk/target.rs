@@ -79,8 +79,8 @@ impl Target {
         let whole = behind_links(path).map_err(failed)?;
         let mut partial = whole.clone();
         partial.as_mut_os_string().push(PARTIAL);
-        let (file, place) = open_partial(&partial, origin, is_gzip)?;
-        Ok((Self { partial, whole: Some(whole), sink: sink(file) }, place))
+        let (file, resume) = open_partial(&partial, origin, is_gzip)?;
+        Ok((Self { partial, whole: Some(whole), sink: sink(file) }, resume))
     }
 
     pub(super) fn partial(&self) -> &Path {
@@ -179,23 +179,23 @@ fn open_partial(path: &Path, origin: &Origin, is_gzip: bool) -> Result<(File, Re
         return Err(Failure::Usage(format!("another export or backup is writing {shown}")));
     }
     let mut magic = [0; GZIP_MAGIC.len()];
-    let mut place = if is_gzip && file.read_exact(&mut magic).is_ok() && magic == GZIP_MAGIC {
+    let mut resume = if is_gzip && file.read_exact(&mut magic).is_ok() && magic == GZIP_MAGIC {
         ResumePoint::BEGINNING
     } else {
-        partial::place(&mut file, origin).map_err(failed)?.map_err(|reason| {
+        partial::resume_point(&mut file, origin).map_err(failed)?.map_err(|reason| {
             let reason = one_line(&reason);
             Failure::Usage(format!("cannot go on with {shown}: {reason}. Remove it, or choose another name"))
         })?
     };
     let modified = file.metadata().and_then(|metadata| metadata.modified()).map_or(0, wall_ms);
-    if place.len > 0 && (is_gzip || !place.is_recent(modified, now_ms())) {
+    if resume.len > 0 && (is_gzip || !resume.is_recent(modified, now_ms())) {
         note(&format!("beginning anew: {shown} is from an earlier export, and would lack the changes since"));
-        place = ResumePoint::BEGINNING;
+        resume = ResumePoint::BEGINNING;
     }
     // A file that was there already keeps its mode when it is opened. Some file systems have no modes.
     #[cfg(unix)]
     let _ = file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600));
-    file.set_len(place.len).map_err(failed)?;
-    file.seek(SeekFrom::Start(place.len)).map_err(failed)?;
-    Ok((file, place))
+    file.set_len(resume.len).map_err(failed)?;
+    file.seek(SeekFrom::Start(resume.len)).map_err(failed)?;
+    Ok((file, resume))
 }

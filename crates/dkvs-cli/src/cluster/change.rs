@@ -343,7 +343,7 @@ fn difference(view: &View, goal: &Layout) -> Vec<String> {
     let leaving = before.iter().filter(|entry| !goal.has(&entry.name));
     let mut lines: Vec<String> = leaving.map(|entry| format!("- {entry}")).collect();
     for entry in &goal.servers {
-        match before.position(&entry.name).map(|place| &before[place]) {
+        match before.position(&entry.name).map(|index| &before[index]) {
             None => lines.push(format!("+ {entry}")),
             Some(same) if same == entry => {}
             Some(other) => lines.extend([format!("- {other}"), format!("+ {entry}")]),

@@ -154,7 +154,7 @@ fn table(status: &ClusterStatus) -> Vec<Vec<String>> {
 /// Each server's share of the keys, in the new layout.
 fn shares(view: &View) -> impl Fn(&ServerName) -> f64 {
     let shares = Ring::of_layout(view.goal().clone()).shares();
-    move |server| view.goal().servers.position(server).map_or(0.0, |place| shares[place.as_usize()])
+    move |server| view.goal().servers.position(server).map_or(0.0, |index| shares[index.as_usize()])
 }
 
 /// The server's nodes and zone, in the new layout if it is there.

@@ -67,7 +67,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
         }
     }
     let mut answered = false;
-    for (place, name) in names(&ring).enumerate() {
+    for (index, name) in names(&ring).enumerate() {
         let dumped = dump(client, name, format).await;
         let dumped = match dumped {
             Err(Failure::Client(error)) => Err(error.to_string()),
@@ -77,7 +77,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
         match format {
             Format::Text | Format::Raw => write_dump(name, dumped, out)?,
             Format::Json => {
-                out.bytes(if place == 0 { b"" } else { b"," })?;
+                out.bytes(if index == 0 { b"" } else { b"," })?;
                 write_dump_json(name, dumped, out)?;
             }
         }

@@ -70,11 +70,10 @@ pub(super) fn preference_list(
     let ring = cluster.client.ring();
     let position = Position::of_key(key);
     let partition = Partition::of_key(key);
-    let preferred =
-        ring.preference_list(partition).iter().enumerate().map(|(place, &server)| PreferredJson {
-            server: ring.servers()[server].name.to_string(),
-            role: if place < cluster.n() { "owner" } else { "fallback" },
-        });
+    let preferred = ring.preference_list(partition).iter().enumerate().map(|(rank, &server)| PreferredJson {
+        server: ring.servers()[server].name.to_string(),
+        role: if rank < cluster.n() { "owner" } else { "fallback" },
+    });
     let preference_list: Vec<_> = preferred.collect();
     match out.format() {
         Format::Text | Format::Raw => {

@@ -54,7 +54,7 @@ impl Completion {
     /// The completions of `word`.
     fn candidates(&self, before: &[String], word: &str) -> Vec<String> {
         let starting = |texts: Vec<String>| texts.into_iter().filter(|text| text.starts_with(word)).collect();
-        let Some(place) = operation(&self.command, before) else {
+        let Some(index) = operation(&self.command, before) else {
             if let Some(option) = before.last().and_then(|last| taking_value(&self.command, last)) {
                 return self.values(option, word, None);
             }
@@ -64,8 +64,8 @@ impl Completion {
             let names = self.command.get_subcommands().map(|op| op.get_name().to_owned());
             return names.filter(|name| name.starts_with(&word.to_ascii_lowercase())).collect();
         };
-        let Some(mut op) = self.command.find_subcommand(&before[place]) else { return Vec::new() };
-        let mut after = &before[place + 1..];
+        let Some(mut op) = self.command.find_subcommand(&before[index]) else { return Vec::new() };
+        let mut after = &before[index + 1..];
         while op.has_subcommands() {
             let command =
                 after.iter().enumerate().find_map(|(at, word)| Some((at, op.find_subcommand(word)?)));
@@ -84,8 +84,8 @@ impl Completion {
         if word.starts_with('-') && !after.contains(&"--".to_owned()) {
             return starting(options(op));
         }
-        let place = positional_count(op, after);
-        match op.get_positionals().nth(place).or_else(|| op.get_positionals().last()) {
+        let index = positional_count(op, after);
+        match op.get_positionals().nth(index).or_else(|| op.get_positionals().last()) {
             Some(argument) => self.values(argument, word, database(op, before)),
             None => Vec::new(),
         }
@@ -142,21 +142,21 @@ fn database(op: &Command, words: &[String]) -> Option<u8> {
 
 /// The index of the operation among the words.
 fn operation(command: &Command, words: &[String]) -> Option<usize> {
-    let mut place = 0;
-    while words.get(place)?.starts_with('-') {
-        place += if taking_value(command, &words[place]).is_some() { 2 } else { 1 };
+    let mut index = 0;
+    while words.get(index)?.starts_with('-') {
+        index += if taking_value(command, &words[index]).is_some() { 2 } else { 1 };
     }
-    Some(place)
+    Some(index)
 }
 
 /// Writes the names of operations in lower case, because users of Redis type `GET`. Keys and values keep their case.
 pub(super) fn lower_operation(mut command: &Command, mut words: &mut [String]) {
-    while let Some(place) = operation(command, words) {
-        let name = words[place].to_ascii_lowercase();
+    while let Some(index) = operation(command, words) {
+        let name = words[index].to_ascii_lowercase();
         let Some(op) = command.find_subcommand(&name) else { return };
-        words[place] = name;
+        words[index] = name;
         command = op;
-        words = &mut words[place + 1..];
+        words = &mut words[index + 1..];
     }
 }
 

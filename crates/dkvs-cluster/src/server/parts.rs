@@ -262,7 +262,7 @@ impl Parts {
         }
         let Ok(ring) = before.ring.next(&view) else { return };
         drop(background.take());
-        let me = match self.views.place(&view, &ring) {
+        let me = match self.views.seat(&view, &ring) {
             Seat::Member(me) => me,
             seat @ (Seat::OtherDisk | Seat::Outside) => {
                 return dispatcher.membership.leave(seat, ring.id());

@@ -122,7 +122,7 @@ pub(super) fn first_dispatcher(
     let config = &parts.config;
     let view = parts.views.view();
     let is_first_view = view.epoch == 0;
-    let seat = if is_first_view { Seat::Member(config.me) } else { parts.views.place(&view, &ring) };
+    let seat = if is_first_view { Seat::Member(config.me) } else { parts.views.seat(&view, &ring) };
     let is_member = matches!(seat, Seat::Member(_));
     let addresses = if is_member && !is_first_view {
         config.addresses.follow(config.ring.servers(), ring.servers())

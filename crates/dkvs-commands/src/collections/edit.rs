@@ -130,7 +130,7 @@ fn write_index(old: Table<'_>, parts: &[Part<'_>], index: &mut [Number]) -> Opti
                 position += kept.len();
             }
             Part::Added(entry) => {
-                added.push((old.place_in_index(entry.name), entry.name, number(position)));
+                added.push((old.rank_by_name(entry.name), entry.name, number(position)));
                 position += 1;
             }
         }
@@ -139,15 +139,15 @@ fn write_index(old: Table<'_>, parts: &[Part<'_>], index: &mut [Number]) -> Opti
 
     let mut free = index.iter_mut();
     let mut copied = 0;
-    let added = added.into_iter().map(|(place, _, position)| (place, Some(position)));
-    for (place, position) in added.chain([(old.len(), None)]) {
-        for before in &old.index[copied..place] {
+    let added = added.into_iter().map(|(rank, _, position)| (rank, Some(position)));
+    for (rank, position) in added.chain([(old.len(), None)]) {
+        for before in &old.index[copied..rank] {
             let now = *moved.get(read(before))?;
             if now != REMOVED {
                 *free.next()? = now;
             }
         }
-        copied = place;
+        copied = rank;
         if let Some(position) = position {
             *free.next()? = position;
         }

@@ -37,8 +37,8 @@ impl<'a> Table<'a> {
     /// The position of a field or member.
     pub(super) fn position(self, name: &[u8]) -> Option<usize> {
         let position = match self.kind {
-            Kind::SET => self.place_in_set(name),
-            _ => read(self.index.get(self.place_in_index(name))?),
+            Kind::SET => self.rank_in_set(name),
+            _ => read(self.index.get(self.rank_by_name(name))?),
         };
         (position < self.len() && self.entry(position).name == name).then_some(position)
     }
@@ -48,7 +48,7 @@ impl<'a> Table<'a> {
     }
 
     /// The position at which a set has `member`, or would have it.
-    pub(super) fn place_in_set(self, member: &[u8]) -> usize {
+    pub(super) fn rank_in_set(self, member: &[u8]) -> usize {
         let order = set_order(member);
         self.partition_point(|entry| set_order(entry.name) < order)
     }

@@ -82,10 +82,10 @@ impl Collection {
 /// The last entry of each name, at the place of the first.
 pub(super) fn merged<'a>(entries: impl Iterator<Item = Element<'a>>) -> Vec<Element<'a>> {
     let mut merged = Vec::new();
-    let mut places = BTreeMap::new();
+    let mut indices = BTreeMap::new();
     for entry in entries {
-        let place = *places.entry(entry.name).or_insert(merged.len());
-        match merged.get_mut(place) {
+        let index = *indices.entry(entry.name).or_insert(merged.len());
+        match merged.get_mut(index) {
             Some(earlier) => *earlier = entry,
             None => merged.push(entry),
         }

@@ -100,6 +100,6 @@ fn add(draft: &mut Draft<'_>, members: &Items) -> Result<Reply, CommandError> {
     let mut new: Vec<_> = members.words().filter(|member| set.position(member).is_none()).collect();
     new.sort_by_cached_key(|member| set_order(member));
     new.dedup();
-    let added = new.iter().map(|member| (set.place_in_set(member), Element::named(member))).collect();
+    let added = new.iter().map(|member| (set.rank_in_set(member), Element::named(member))).collect();
     draft.apply(Edit { removed: Vec::new(), added }).map(|()| Reply::length(new.len()))
 }

@@ -223,7 +223,7 @@ fn add(draft: &mut Draft<'_>, pairs: &Items, flags: Flags) -> Result<Reply, Comm
     let mut entries: Vec<_> =
         scores.into_iter().map(|(member, score)| Element::scored(member, score)).collect();
     entries.sort_unstable_by(Element::by_score);
-    let place = |entry| set.partition_point(|other| other.by_score(&entry).is_lt());
-    draft.apply(Edit { removed, added: entries.into_iter().map(|entry| (place(entry), entry)).collect() })?;
+    let index = |entry| set.partition_point(|other| other.by_score(&entry).is_lt());
+    draft.apply(Edit { removed, added: entries.into_iter().map(|entry| (index(entry), entry)).collect() })?;
     Ok(if flags.incr { Reply::double_or_nil(last) } else { Reply::Integer(counted) })
 }

@@ -98,8 +98,8 @@ impl<'a> Table<'a> {
         self.entries(0..self.len())
     }
 
-    /// The place in the index at which `name` is, or would be.
-    pub(super) fn place_in_index(self, name: &[u8]) -> usize {
+    /// The position in the index at which `name` is, or would be.
+    pub(super) fn rank_by_name(self, name: &[u8]) -> usize {
         self.index.partition_point(|position| self.entry(read(position)).name < name)
     }
 }

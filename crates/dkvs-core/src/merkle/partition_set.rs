@@ -13,8 +13,8 @@ const BLOCK_WORDS: usize = 8;
 /// A set of partitions: up to 8 KiB.
 #[derive(Clone)]
 pub struct PartitionSet {
-    /// For each block of the bitmap, its place in `blocks`.
-    places: Box<[u8; WORDS / BLOCK_WORDS]>,
+    /// For each block of the bitmap, its index in `blocks`.
+    block_indices: Box<[u8; WORDS / BLOCK_WORDS]>,
     /// The first stays empty, and stands for all that were never written.
     blocks: Vec<[u64; BLOCK_WORDS]>,
 }
@@ -33,7 +33,7 @@ impl PartitionSet {
     /// The set without partitions.
     #[must_use]
     pub fn empty() -> Self {
-        Self { places: Box::new([0; _]), blocks: vec![[0; _]] }
+        Self { block_indices: Box::new([0; _]), blocks: vec![[0; _]] }
     }
 
     /// Adds a run of partitions.
@@ -89,24 +89,24 @@ impl PartitionSet {
     #[must_use]
     pub fn next_from(&self, from: Partition) -> Option<Partition> {
         let mut words =
-            words_of(&(from.number()..=u16::MAX)).map(|(place, bits)| (place, self.word(place) & bits));
-        let (place, word) = words.find(|(_, word)| *word != 0)?;
-        let number = place * 64 + word.trailing_zeros() as usize;
+            words_of(&(from.number()..=u16::MAX)).map(|(index, bits)| (index, self.word(index) & bits));
+        let (index, word) = words.find(|(_, word)| *word != 0)?;
+        let number = index * 64 + word.trailing_zeros() as usize;
         u16::try_from(number).ok().map(Partition::new)
     }
 
     /// The bits of 64 partitions.
     pub(super) fn word(&self, word: usize) -> u64 {
-        self.blocks[usize::from(self.places[word / BLOCK_WORDS])][word % BLOCK_WORDS]
+        self.blocks[usize::from(self.block_indices[word / BLOCK_WORDS])][word % BLOCK_WORDS]
     }
 
     fn word_mut(&mut self, word: usize) -> &mut u64 {
-        let place = &mut self.places[word / BLOCK_WORDS];
-        if *place == 0 {
-            *place = u8::try_from(self.blocks.len()).expect("there are 128 blocks");
+        let index = &mut self.block_indices[word / BLOCK_WORDS];
+        if *index == 0 {
+            *index = u8::try_from(self.blocks.len()).expect("there are 128 blocks");
             self.blocks.push([0; _]);
         }
-        &mut self.blocks[usize::from(*place)][word % BLOCK_WORDS]
+        &mut self.blocks[usize::from(*index)][word % BLOCK_WORDS]
     }
 }
 

@@ -202,9 +202,9 @@ impl Slots {
     /// Makes the coordinator of a sloppy put stand in for the first owner, because no owner took the put. Returns that
     /// owner, in whose hint the event is made. `None` if the request is strict or the coordinator is an owner.
     pub fn take_over(&mut self, coordinator: ServerIndex) -> Option<ServerIndex> {
-        let place = self.spare.iter().position(|&(server, _)| server == coordinator)?;
+        let position = self.spare.iter().position(|&(server, _)| server == coordinator)?;
         let first = self.slots.first_mut()?;
-        first.stand_in = StandIn::Asked(self.spare.remove(place).0);
+        first.stand_in = StandIn::Asked(self.spare.remove(position).0);
         Some(first.owner)
     }
 
@@ -232,12 +232,12 @@ impl Slots {
         let open = self.slots.iter_mut().filter(|slot| slot.stand_in == StandIn::Possible);
         for slot in open.filter(|slot| is_away(slot.owner)) {
             let up = self.spare.iter().enumerate().filter(|(_, (server, _))| is_up(*server));
-            let Some((place, _)) = up.min_by_key(|(_, (_, datacenter))| *datacenter != slot.datacenter)
+            let Some((position, _)) = up.min_by_key(|(_, (_, datacenter))| *datacenter != slot.datacenter)
             else {
                 slot.stand_in = StandIn::Nobody;
                 continue;
             };
-            let (server, _) = self.spare.remove(place);
+            let (server, _) = self.spare.remove(position);
             slot.stand_in = StandIn::Asked(server);
             return Some((slot.owner, server));
         }

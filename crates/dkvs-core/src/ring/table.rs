@@ -128,10 +128,10 @@ impl Zones {
         let mut firsts = vec![0; all.len()];
         let mut datacenters = vec![0; all.len()];
         let mut sizes = vec![0; members.len()];
-        for (place, entry) in members.iter().enumerate() {
+        for (index, entry) in members.iter().enumerate() {
             let is_shared = entry.zone.as_ref().is_some_and(|zone| !zone.local_name().is_empty());
             let first =
-                members.iter().position(|other| is_shared && other.zone == entry.zone).unwrap_or(place);
+                members.iter().position(|other| is_shared && other.zone == entry.zone).unwrap_or(index);
             let server = all.position(&entry.name).expect("the list has all servers").as_usize();
             firsts[server] = first;
             datacenters[server] =
@@ -175,18 +175,18 @@ impl Zones {
         let mut next = self.round_starts.clone();
         let placed = walk.iter().map(|&server| {
             let round = &mut met[self.firsts[server.as_usize()]];
-            let place = next[*round];
+            let index = next[*round];
             next[*round] += 1;
             *round += 1;
-            (place, server)
+            (index, server)
         });
-        for (place, server) in placed.filter(|(place, _)| *place < len).take(len) {
-            lists[start + place] = server;
+        for (index, server) in placed.filter(|(index, _)| *index < len).take(len) {
+            lists[start + index] = server;
         }
     }
 }
 
 fn move_to_front(list: &mut [ServerIndex], server: ServerIndex) {
-    let place = list.iter().position(|&other| other == server).expect("the list names every server");
-    list[..=place].rotate_right(1);
+    let index = list.iter().position(|&other| other == server).expect("the list names every server");
+    list[..=index].rotate_right(1);
 }

@@ -92,8 +92,8 @@ fn machine(text: &str) -> anyhow::Result<ServerEntry> {
 
 fn list(entries: Vec<ServerEntry>) -> anyhow::Result<ServerList> {
     ensure!(entries.len() <= SERVERS_MAX, "there are {} hosts; allowed are {SERVERS_MAX}", entries.len());
-    for (place, entry) in entries.iter().enumerate() {
-        let is_new = entries[..place].iter().all(|earlier| earlier.name != entry.name);
+    for (index, entry) in entries.iter().enumerate() {
+        let is_new = entries[..index].iter().all(|earlier| earlier.name != entry.name);
         ensure!(is_new, "{} is listed twice; list each machine once", entry.name.host());
     }
     let list = ServerList::new(entries).map_err(|error| error.fault)?;

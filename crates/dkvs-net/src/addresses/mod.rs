@@ -42,7 +42,7 @@ const FIRST_MAX: Duration = Duration::from_secs(2);
 /// The current addresses of a ring's servers, in the ring's order. Clones share them.
 #[derive(Clone)]
 pub struct Addresses {
-    places: Arc<[AddressSlot]>,
+    slots: Arc<[AddressSlot]>,
     /// For servers that join later.
     names: Arc<Names>,
     /// Servers of this process, which are not reached where their names say.
@@ -64,14 +64,14 @@ struct Names {
 /// Fixed addresses, for servers whose names are not meant to be resolved.
 impl From<Vec<SocketAddr>> for Addresses {
     fn from(addresses: Vec<SocketAddr>) -> Self {
-        let places = addresses.into_iter().map(AddressSlot::Fixed).collect();
-        Self { places, ..Self::none(Arc::new(system_resolver)) }
+        let slots = addresses.into_iter().map(AddressSlot::Fixed).collect();
+        Self { slots, ..Self::none(Arc::new(system_resolver)) }
     }
 }
 
 impl fmt::Debug for Addresses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.places.iter().map(AddressSlot::current)).finish()
+        f.debug_list().entries(self.slots.iter().map(AddressSlot::current)).finish()
     }
 }
 
@@ -86,12 +86,12 @@ impl Addresses {
     pub async fn look_up_with(servers: &ServerList, resolver: Resolver) -> Self {
         let now = Instant::now();
         let none = Self::none(resolver);
-        let places: Arc<[AddressSlot]> = servers.iter().map(|entry| none.slot(&entry.name)).collect();
-        let lookups: Vec<_> = places.iter().filter_map(AddressSlot::look_up).collect();
+        let slots: Arc<[AddressSlot]> = servers.iter().map(|entry| none.slot(&entry.name)).collect();
+        let lookups: Vec<_> = slots.iter().filter_map(AddressSlot::look_up).collect();
         for ended in lookups {
             let _ = timeout_at(now + FIRST_MAX, ended).await;
         }
-        Self { places, ..none }
+        Self { slots, ..none }
     }
 
     /// Addresses at which some servers of this process are reached instead of their own.
@@ -106,7 +106,7 @@ impl Addresses {
     pub fn shared(&self, servers: &ServerList, own: &[(ServerName, SocketAddr)]) -> Self {
         let own = own.iter().filter(|(name, _)| name.ip().is_none()).chain(&*self.own).cloned().collect();
         let shared = Self { own, ..self.clone() };
-        Self { places: servers.iter().map(|entry| shared.resolving(&entry.name)).collect(), ..shared }
+        Self { slots: servers.iter().map(|entry| shared.resolving(&entry.name)).collect(), ..shared }
     }
 
     /// The address of a server with a host name that was given to [`Addresses::shared`].
@@ -119,18 +119,18 @@ impl Addresses {
     /// addresses. New names are resolved in the background.
     #[must_use]
     pub fn follow(&self, before: &ServerList, now: &ServerList) -> Self {
-        let place = |ServerEntry { name, .. }: &ServerEntry| match before.position(name) {
-            Some(known) => self.places[known.as_usize()].clone(),
+        let slot_of = |ServerEntry { name, .. }: &ServerEntry| match before.position(name) {
+            Some(known) => self.slots[known.as_usize()].clone(),
             None => self.resolving(name),
         };
-        Self { places: now.iter().map(place).collect(), ..self.clone() }
+        Self { slots: now.iter().map(slot_of).collect(), ..self.clone() }
     }
 
     /// How many servers there are.
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "a ring is never empty")]
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.slots.len()
     }
 
     /// The last known address of a server.
@@ -138,12 +138,12 @@ impl Addresses {
     /// # Errors
     /// The reason why its name has no address yet.
     pub fn current(&self, server: ServerIndex) -> Result<SocketAddr, Arc<io::Error>> {
-        self.places[server.as_usize()].current()
+        self.slots[server.as_usize()].current()
     }
 
     /// Resolves a silent server's name again in the background, unless it was looked up recently.
     pub fn look_again(&self, server: ServerIndex) {
-        drop(self.places[server.as_usize()].look_up());
+        drop(self.slots[server.as_usize()].look_up());
     }
 
     /// Records that a server with a host name has proved to be at this address. It is reached there from now on.
@@ -169,11 +169,11 @@ impl Addresses {
 
     fn none(resolver: Resolver) -> Self {
         let names = Arc::new(Names { resolver, known: Mutex::default() });
-        Self { places: Arc::default(), names, own: Arc::default() }
+        Self { slots: Arc::default(), names, own: Arc::default() }
     }
 
     fn host_name(&self, server: ServerIndex) -> Option<&HostName> {
-        if let AddressSlot::Named(name) = &self.places[server.as_usize()] { Some(name) } else { None }
+        if let AddressSlot::Named(name) = &self.slots[server.as_usize()] { Some(name) } else { None }
     }
 
     fn slot(&self, name: &ServerName) -> AddressSlot {
@@ -260,16 +260,16 @@ mod tests {
             Ok(SocketAddr::from(([127, 0, 0, last], 1)))
         };
         let addresses = Addresses::look_up_with(&servers, Arc::new(resolver)).await;
-        let place = &addresses.places[0];
-        while place.current().is_err() {
+        let slot = &addresses.slots[0];
+        while slot.current().is_err() {
             thread::yield_now();
         }
         for (now, shown) in [(None, 1), (Some(2), 2), (Some(3), 3)] {
             *lock(&found) = now;
-            assert!(place.look_up().is_none(), "it was looked up a moment ago");
+            assert!(slot.look_up().is_none(), "it was looked up a moment ago");
             tokio::time::advance(PAUSE).await;
-            place.look_up().unwrap().await.unwrap();
-            assert_eq!(place.current().unwrap(), SocketAddr::from(([127, 0, 0, shown], 1)));
+            slot.look_up().unwrap().await.unwrap();
+            assert_eq!(slot.current().unwrap(), SocketAddr::from(([127, 0, 0, shown], 1)));
         }
     }
 
@@ -279,40 +279,40 @@ mod tests {
         let before = list("a.test 1 1\n192.0.2.1 1 1\n");
         let resolver = |name: &ServerName| Ok(SocketAddr::from(([127, 0, 0, 1], name.port())));
         let addresses = Addresses {
-            places: [place(7), place(8)].map(AddressSlot::Fixed).into(),
+            slots: [address(7), address(8)].map(AddressSlot::Fixed).into(),
             ..Addresses::none(Arc::new(resolver))
         };
         let now = list("192.0.2.2 5 1\na.test 1 1\nb.test 6 1\n");
         let followed = addresses.follow(&before, &now);
-        while followed.places.iter().any(|place| place.current().is_err()) {
+        while followed.slots.iter().any(|slot| slot.current().is_err()) {
             thread::yield_now();
         }
         let found: Vec<_> = now.indices().map(|server| followed.current(server).unwrap()).collect();
-        assert_eq!(found, ["192.0.2.2:5".parse().unwrap(), place(8), place(6)]);
+        assert_eq!(found, ["192.0.2.2:5".parse().unwrap(), address(8), address(6)]);
     }
 
     #[tokio::test]
     async fn a_front_end_shares_where_its_server_has_found_a_peer() {
         let servers = parse("own.test 1 1\npeer.test 2 1\n", "test").unwrap();
         let [own, peer] = servers.indices().collect::<Vec<_>>()[..] else { panic!("two servers") };
-        let resolver = |name: &ServerName| Ok(place(name.port()));
+        let resolver = |name: &ServerName| Ok(address(name.port()));
         let server = Addresses::look_up_with(&servers, Arc::new(resolver)).await;
-        let front_end = server.shared(&servers, &[(servers[own].name.clone(), place(9))]);
+        let front_end = server.shared(&servers, &[(servers[own].name.clone(), address(9))]);
         while server.current(peer).is_err() {
             thread::yield_now();
         }
         let found = || (front_end.current(peer).ok(), server.stale_address(peer));
-        assert_eq!(front_end.current(own).unwrap(), place(9));
-        server.is_not_at(peer, place(2));
-        assert_eq!(found(), (None, Some(place(2))));
-        server.is_at(peer, place(3));
-        server.is_not_at(peer, place(2));
-        assert_eq!(found(), (Some(place(3)), Some(place(2))), "a late refusal is of the old address");
-        server.is_at(peer, place(2));
-        assert_eq!(found(), (Some(place(2)), None));
+        assert_eq!(front_end.current(own).unwrap(), address(9));
+        server.is_not_at(peer, address(2));
+        assert_eq!(found(), (None, Some(address(2))));
+        server.is_at(peer, address(3));
+        server.is_not_at(peer, address(2));
+        assert_eq!(found(), (Some(address(3)), Some(address(2))), "a late refusal is of the old address");
+        server.is_at(peer, address(2));
+        assert_eq!(found(), (Some(address(2)), None));
     }
 
-    fn place(port: u16) -> SocketAddr {
+    fn address(port: u16) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], port))
     }
 }

@@ -28,7 +28,7 @@ impl Window {
             // The last counter is never used, so that `next` does not overflow.
             return counter < u64::MAX;
         }
-        let (word, bit) = place(counter);
+        let (word, bit) = word_and_bit(counter);
         self.next - counter <= WINDOW_LEN && self.taken[word] & bit == 0
     }
 
@@ -38,18 +38,18 @@ impl Window {
             // Clear the bits that the window slides over: they belonged to counters that are now too old.
             let first = self.next.max(counter.saturating_sub(WINDOW_LEN - 1));
             for passed in first..=counter {
-                let (word, bit) = place(passed);
+                let (word, bit) = word_and_bit(passed);
                 self.taken[word] &= !bit;
             }
             self.next = counter + 1;
         }
-        let (word, bit) = place(counter);
+        let (word, bit) = word_and_bit(counter);
         self.taken[word] |= bit;
     }
 }
 
 /// The word index and bit mask of a counter.
-fn place(counter: u64) -> (usize, u64) {
+fn word_and_bit(counter: u64) -> (usize, u64) {
     let at = counter % WINDOW_LEN;
     (usize::try_from(at / 64).unwrap_or_default(), 1 << (at % 64))
 }

@@ -18,11 +18,11 @@ use tokio_util::sync::CancellationToken;
 /// A connection that stalls this long within a request or an answer is closed if others need its memory.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// How long a [shield](StreamPlace::shield) lasts at most: longer than any round trip.
+/// How long a [shield](StreamPermit::shield) lasts at most: longer than any round trip.
 pub(crate) const SHIELD_MAX: Duration = Duration::from_secs(1);
 
 /// All slots. The gauge counts how often none was free.
-pub(crate) struct StreamPlaces {
+pub(crate) struct StreamPermits {
     pub(crate) gauge: Gauge,
     idle_max: Duration,
     served: RefCell<Served>,
@@ -50,20 +50,20 @@ pub(crate) enum Awaited {
 }
 
 /// One connection's slot, released on drop.
-pub(crate) struct StreamPlace {
-    places: Rc<StreamPlaces>,
+pub(crate) struct StreamPermit {
+    permits: Rc<StreamPermits>,
     number: u64,
     closed: CancellationToken,
 }
 
-impl StreamPlaces {
+impl StreamPermits {
     /// `max` slots, with an idle timeout of `idle_max`.
     pub(crate) fn new(max: usize, idle_max: Duration) -> Rc<Self> {
         Rc::new(Self { gauge: Gauge::new(max), idle_max, served: RefCell::default() })
     }
 
     /// Takes a free slot, or evicts the connection that has been silent longest. `None` if all are safe.
-    pub(crate) fn take(self: &Rc<Self>) -> Option<StreamPlace> {
+    pub(crate) fn take(self: &Rc<Self>) -> Option<StreamPermit> {
         let max = usize::try_from(self.gauge.limit()).unwrap_or(usize::MAX);
         if self.served.borrow().connections.len() >= max {
             self.gauge.was_full();
@@ -78,7 +78,7 @@ impl StreamPlaces {
             .connections
             .insert(number, Connection { silent: None, shielded_until: None, closed: closed.clone() });
         self.gauge.set(served.connections.len());
-        Some(StreamPlace { places: self.clone(), number, closed })
+        Some(StreamPermit { permits: self.clone(), number, closed })
     }
 
     /// Closes connections that have stalled within a request or an answer, to reclaim their memory.
@@ -114,7 +114,7 @@ impl Served {
     }
 }
 
-impl StreamPlace {
+impl StreamPermit {
     /// Awaits a read or a write, during which the connection counts as silent.
     ///
     /// # Errors
@@ -128,39 +128,39 @@ impl StreamPlace {
         tokio::select! {
             biased;
             () = self.closed.cancelled() => Err(io::Error::other("gave way to another connection")),
-            next = timeout(self.places.idle_max, next) => next?,
+            next = timeout(self.permits.idle_max, next) => next?,
         }
     }
 
     /// Begins or ends the protection from eviction, which is for a connection's first request.
     pub(crate) fn shield(&self, is_on: bool) {
-        if let Some(connection) = self.places.served.borrow_mut().connections.get_mut(&self.number) {
+        if let Some(connection) = self.permits.served.borrow_mut().connections.get_mut(&self.number) {
             connection.shielded_until = is_on.then(|| Instant::now() + SHIELD_MAX);
         }
     }
 
     fn set_silent(&self, silent: Option<(Instant, Awaited)>) {
-        if let Some(connection) = self.places.served.borrow_mut().connections.get_mut(&self.number) {
+        if let Some(connection) = self.permits.served.borrow_mut().connections.get_mut(&self.number) {
             connection.silent = silent;
         }
     }
 }
 
-impl Drop for StreamPlace {
+impl Drop for StreamPermit {
     fn drop(&mut self) {
-        let mut served = self.places.served.borrow_mut();
+        let mut served = self.permits.served.borrow_mut();
         served.connections.remove(&self.number);
-        self.places.gauge.set(served.connections.len());
+        self.permits.gauge.set(served.connections.len());
     }
 }
 
 /// Marks a connection as silent until dropped, so that cancellation is safe.
-struct Silence<'a>(&'a StreamPlace);
+struct Silence<'a>(&'a StreamPermit);
 
 impl<'a> Silence<'a> {
-    fn begin(place: &'a StreamPlace, awaited: Awaited) -> Self {
-        place.set_silent(Some((Instant::now(), awaited)));
-        Self(place)
+    fn begin(permit: &'a StreamPermit, awaited: Awaited) -> Self {
+        permit.set_silent(Some((Instant::now(), awaited)));
+        Self(permit)
     }
 }
 
@@ -178,67 +178,67 @@ mod tests {
 
     use super::*;
 
-    fn places(max: usize) -> Rc<StreamPlaces> {
-        StreamPlaces::new(max, Duration::from_secs(30))
+    fn permits(max: usize) -> Rc<StreamPermits> {
+        StreamPermits::new(max, Duration::from_secs(30))
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_connection_that_has_been_silent_longest_gives_its_place_to_a_new_one() {
-        let places = places(3);
-        let [Some(first), Some(second), Some(third)] = [(); 3].map(|()| places.take()) else {
+        let permits = permits(3);
+        let [Some(first), Some(second), Some(third)] = [(); 3].map(|()| permits.take()) else {
             panic!("three are free")
         };
-        assert!(places.take().is_none(), "all have a request that is being executed");
+        assert!(permits.take().is_none(), "all have a request that is being executed");
 
         let mut waits_longest = Box::pin(second.wait(Awaited::Rest, pending::<io::Result<()>>()));
         assert!((&mut waits_longest).now_or_never().is_none());
         tokio::time::advance(Duration::from_millis(1)).await;
         let mut waits_too = Box::pin(first.wait(Awaited::Request, pending::<io::Result<()>>()));
         assert!((&mut waits_too).now_or_never().is_none());
-        let fourth = places.take();
+        let fourth = permits.take();
         assert!(fourth.is_some());
         assert!(waits_longest.now_or_never().is_some_and(|next| next.is_err()), "closed");
         assert!((&mut waits_too).now_or_never().is_none(), "goes on waiting");
 
         let heard = third.wait(Awaited::Request, ready(Ok(7))).now_or_never();
         assert!(heard.is_some_and(|next| next.is_ok_and(|request| request == 7)));
-        assert_eq!(places.gauge.level("of a test").peak, 3);
+        assert_eq!(permits.gauge.level("of a test").peak, 3);
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_connections_that_stopped_in_the_middle_are_closed_for_their_memory() {
-        let places = places(3);
-        let [Some(between), Some(within)] = [(); 2].map(|()| places.take()) else { panic!("two are free") };
+        let permits = permits(3);
+        let [Some(between), Some(within)] = [(); 2].map(|()| permits.take()) else { panic!("two are free") };
         let mut between = Box::pin(between.wait(Awaited::Request, pending::<io::Result<()>>()));
         let mut within = Box::pin(within.wait(Awaited::Rest, pending::<io::Result<()>>()));
         assert!((&mut between).now_or_never().is_none() && (&mut within).now_or_never().is_none());
-        places.close_stalled();
+        permits.close_stalled();
         assert!((&mut within).now_or_never().is_none(), "it may be slow");
         tokio::time::advance(2 * PAUSE_MAX).await;
-        places.close_stalled();
+        permits.close_stalled();
         assert!((&mut between).now_or_never().is_none());
         assert!(within.now_or_never().is_some_and(|next| next.is_err()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_shielded_connection_is_evicted_only_once_it_has_had_its_time() {
-        let places = places(1);
-        let place = places.take().unwrap();
-        place.shield(true);
-        let mut waits = Box::pin(place.wait(Awaited::Request, pending::<io::Result<()>>()));
+        let permits = permits(1);
+        let permit = permits.take().unwrap();
+        permit.shield(true);
+        let mut waits = Box::pin(permit.wait(Awaited::Request, pending::<io::Result<()>>()));
         assert!((&mut waits).now_or_never().is_none());
-        assert!(places.take().is_none());
+        assert!(permits.take().is_none());
         tokio::time::advance(SHIELD_MAX).await;
-        assert!(places.take().is_some());
+        assert!(permits.take().is_some());
     }
 
     #[tokio::test]
     async fn a_connection_that_ends_gives_its_place_back() {
-        let places = places(1);
-        let place = places.take();
-        assert!(place.is_some() && places.take().is_none());
-        drop(place);
-        assert_eq!(places.gauge.level("of a test").now, 0);
-        assert!(places.take().is_some());
+        let permits = permits(1);
+        let permit = permits.take();
+        assert!(permit.is_some() && permits.take().is_none());
+        drop(permit);
+        assert_eq!(permits.gauge.level("of a test").now, 0);
+        assert!(permits.take().is_some());
     }
 }

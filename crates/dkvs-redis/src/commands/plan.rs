@@ -35,7 +35,7 @@ pub(crate) struct Distinct {
     /// How often each name occurs in the command.
     pub(crate) counts: Vec<usize>,
     /// For each key of the command, its index in `names`.
-    pub(crate) places: Vec<usize>,
+    pub(crate) indices: Vec<usize>,
 }
 
 impl Plan {
@@ -55,11 +55,11 @@ impl Plan {
         command: &Command,
         finish: impl FnOnce(Vec<&StepReply>) -> Result<Reply, Failure> + Send + 'static,
     ) -> Self {
-        let Distinct { names, counts, places } = Distinct::of(keys);
+        let Distinct { names, counts, indices } = Distinct::of(keys);
         let step = |(key, count)| Step { key, command: command.clone(), count };
         Self {
             steps: names.into_iter().zip(counts).map(step).collect(),
-            finish: Box::new(move |replies| finish(places.iter().map(|place| &replies[*place]).collect())),
+            finish: Box::new(move |replies| finish(indices.iter().map(|index| &replies[*index]).collect())),
         }
     }
 
@@ -73,17 +73,17 @@ impl Distinct {
         let mut names = Vec::new();
         let mut counts = Vec::new();
         let mut known = HashMap::with_capacity(keys.len());
-        let place = |key| {
-            let place = *known.entry(key).or_insert_with(|| {
+        let index_of = |key| {
+            let index = *known.entry(key).or_insert_with(|| {
                 names.push(Bytes::clone(key));
                 counts.push(0);
                 names.len() - 1
             });
-            counts[place] += 1;
-            place
+            counts[index] += 1;
+            index
         };
-        let places = keys.iter().map(place).collect();
-        Self { names, counts, places }
+        let indices = keys.iter().map(index_of).collect();
+        Self { names, counts, indices }
     }
 }
 

@@ -22,8 +22,8 @@ impl Connection {
         self.end_wave().await;
         let commands = self.under_way.make_contiguous();
         let caller = &self.session.caller;
-        for place in 0..commands.len() {
-            let (earlier, [command, later @ ..]) = commands.split_at_mut(place) else { continue };
+        for index in 0..commands.len() {
+            let (earlier, [command, later @ ..]) = commands.split_at_mut(index) else { continue };
             let Stage::Held(held) = &command.stage else { continue };
             let footprint = &mut command.footprint;
             if held.may_join(command.spec) {

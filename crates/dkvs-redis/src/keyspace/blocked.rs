@@ -17,14 +17,14 @@ use crate::failure::Failure;
 use crate::lock;
 use crate::requests::RegisterName;
 
-/// The memory for all places in queues, and about that of one beside its key.
-const PLACE_BYTES_MAX: usize = 64 << 20;
-const PLACE_LEN: usize = 512;
+/// The memory for all turns in queues, and about what one takes apart from its key.
+const TURN_BYTES_MAX: usize = 64 << 20;
+const TURN_LEN: usize = 512;
 
 pub(crate) struct Blocked {
     queues: Mutex<BTreeMap<QueueName, Queue>>,
     tickets: AtomicU64,
-    place_bytes: Budget,
+    turn_bytes: Budget,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,19 +35,20 @@ struct QueueName {
 
 struct Queue {
     /// By ticket.
-    places: BTreeMap<u64, Place>,
+    turns: BTreeMap<u64, Turn>,
     /// The elements of the key, or why the watch cannot tell.
     len: Result<usize, Failure>,
     watch: AbortHandle,
 }
 
-struct Place {
+/// One client's wait for one key.
+struct Turn {
     count: usize,
     is_called: bool,
     bell: Arc<Notify>,
 }
 
-/// One client's places, until it is dropped.
+/// One client's turns in the queues of its keys, until it is dropped.
 pub(crate) struct Waiter {
     blocked: Arc<Blocked>,
     names: Vec<QueueName>,
@@ -58,11 +59,7 @@ pub(crate) struct Waiter {
 
 impl Default for Blocked {
     fn default() -> Self {
-        Self {
-            queues: Mutex::default(),
-            tickets: AtomicU64::new(0),
-            place_bytes: Budget::new(PLACE_BYTES_MAX),
-        }
+        Self { queues: Mutex::default(), tickets: AtomicU64::new(0), turn_bytes: Budget::new(TURN_BYTES_MAX) }
     }
 }
 
@@ -75,7 +72,7 @@ impl Blocked {
     /// How many clients wait for such elements of a key.
     pub(crate) fn claimed(&self, register: &RegisterName, pop: &BlockingPop) -> usize {
         let name = QueueName { register: register.clone(), is_sorted: pop.is_sorted };
-        lock(&self.queues).get(&name).map_or(0, |queue| queue.places.len())
+        lock(&self.queues).get(&name).map_or(0, |queue| queue.turns.len())
     }
 
     pub(crate) fn join(
@@ -85,7 +82,7 @@ impl Blocked {
         db: u8,
         ticket: u64,
     ) -> Result<Waiter, Failure> {
-        let _bytes = self.place_bytes.try_take(pop.keys.iter().map(|key| PLACE_LEN + key.len()).sum());
+        let _bytes = self.turn_bytes.try_take(pop.keys.iter().map(|key| TURN_LEN + key.len()).sum());
         let _bytes =
             _bytes.ok_or(Failure::fixed("TRYAGAIN overloaded: too many are waiting; try again later"))?;
         let name = |key| QueueName { register: RegisterName { db, key }, is_sorted: pop.is_sorted };
@@ -96,12 +93,11 @@ impl Blocked {
             let queue = queues.entry(name.clone()).or_insert_with(|| {
                 let lengths = name.register.register(cluster, None).watch_reply(&pop.length());
                 let watch = tokio::spawn(self.clone().follow(name.clone(), lengths)).abort_handle();
-                Queue { places: BTreeMap::new(), len: Ok(0), watch }
+                Queue { turns: BTreeMap::new(), len: Ok(0), watch }
             });
-            queue.places.insert(
-                ticket,
-                Place { count: pop.count.unwrap_or(1), is_called: false, bell: bell.clone() },
-            );
+            queue
+                .turns
+                .insert(ticket, Turn { count: pop.count.unwrap_or(1), is_called: false, bell: bell.clone() });
             queue.call();
         }
         Ok(Waiter { blocked: self.clone(), names, ticket, bell, _bytes })
@@ -129,13 +125,13 @@ impl Queue {
     /// Calls the clients for which there are elements. After a failure, each that leaves calls the next one.
     fn call(&mut self) {
         let mut left = *self.len.as_ref().unwrap_or(&1);
-        for place in self.places.values_mut() {
+        for turn in self.turns.values_mut() {
             if left == 0 {
                 break;
             }
-            left = left.saturating_sub(place.count);
-            place.is_called = true;
-            place.bell.notify_one();
+            left = left.saturating_sub(turn.count);
+            turn.is_called = true;
+            turn.bell.notify_one();
         }
     }
 }
@@ -146,8 +142,8 @@ impl Waiter {
         loop {
             let called = |name: &QueueName| {
                 let mut queues = lock(&self.blocked.queues);
-                let Queue { places, len, .. } = queues.get_mut(name)?;
-                let is_called = std::mem::take(&mut places.get_mut(&self.ticket)?.is_called) && *len != Ok(0);
+                let Queue { turns, len, .. } = queues.get_mut(name)?;
+                let is_called = std::mem::take(&mut turns.get_mut(&self.ticket)?.is_called) && *len != Ok(0);
                 is_called.then(|| len.clone().map(|_| name.register.clone()))
             };
             if let Some(turn) = self.names.iter().find_map(called) {
@@ -163,9 +159,9 @@ impl Drop for Waiter {
         let mut queues = lock(&self.blocked.queues);
         for name in &self.names {
             let Some(queue) = queues.get_mut(name) else { continue };
-            queue.places.remove(&self.ticket);
+            queue.turns.remove(&self.ticket);
             queue.call();
-            if queue.places.is_empty() {
+            if queue.turns.is_empty() {
                 queue.watch.abort();
                 queues.remove(name);
             }

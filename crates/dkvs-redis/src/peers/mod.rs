@@ -119,9 +119,9 @@ impl Peers {
         remote.sort_by_key(|name| Some(name) < own.first());
         let mut left = std::mem::take(&mut outboxes.by_name);
         let count = remote.len() + 1;
-        let keep_or_open = |(place, name): (usize, ServerName)| {
+        let keep_or_open = |(index, name): (usize, ServerName)| {
             let (outbox, guard) = left.remove(&name).unwrap_or_else(|| self.open(&name));
-            outbox.is_neighbor.store(are_neighbors(0, place, count), Ordering::Relaxed);
+            outbox.is_neighbor.store(are_neighbors(0, index, count), Ordering::Relaxed);
             outboxes.by_name.insert(name, (outbox.clone(), guard));
             outbox
         };

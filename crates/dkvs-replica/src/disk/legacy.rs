@@ -30,7 +30,7 @@ pub(crate) fn entry(bytes: &Bytes) -> Option<Entry> {
 }
 
 /// The current storage key of a hint; `None` for a marker.
-pub(crate) fn hint_place(storage_key: &Bytes) -> Option<Bytes> {
+pub(crate) fn hint_storage_key(storage_key: &Bytes) -> Option<Bytes> {
     storage_key.starts_with(&[HINT]).then(|| storage_key.slice(1..))
 }
 

@@ -407,7 +407,7 @@ impl<T: Store> Replica<T> {
     }
 
     /// A page of the repair list, as storage keys.
-    pub async fn damaged_places(&self, after: Option<Bytes>) -> Result<Vec<Bytes>, StoreError> {
+    pub async fn repair_list(&self, after: Option<Bytes>) -> Result<Vec<Bytes>, StoreError> {
         self.store.read(move |contents| corruption::page(contents, after.as_ref())).await
     }
 

@@ -172,8 +172,8 @@ async fn probe(redis: &Redis, found: &mut Measured, kind: Kind) -> Result<(), Fa
         // If its type has changed, the read of its value will tell.
         let Some((next, words)) = piece(redis, &found.key, kind, cursor, count).await? else { return Ok(()) };
         for element in words.chunks_exact(width) {
-            let place = if kind == Kind::LIST { elements.len() } else { 0 };
-            if elements.insert((place, element[0].clone()), element.get(1).cloned()).is_none() {
+            let index = if kind == Kind::LIST { elements.len() } else { 0 };
+            if elements.insert((index, element[0].clone()), element.get(1).cloned()).is_none() {
                 let value_len = element.get(1).filter(|_| kind == Kind::HASH).map_or(0, Bytes::len);
                 len += ELEMENT_LEN_MIN + element[0].len() + value_len;
             }

@@ -142,8 +142,8 @@ impl Group {
         self.keys += 1;
         self.registers += u64::from(name.db().is_some());
         // The first in the file's order, so that a dry run and the restore show the same.
-        let place = self.names.partition_point(|other| *other < name);
-        self.names.insert(place, name);
+        let index = self.names.partition_point(|other| *other < name);
+        self.names.insert(index, name);
         self.names.truncate(NAMES_MAX);
     }
 

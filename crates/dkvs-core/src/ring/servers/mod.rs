@@ -134,7 +134,7 @@ impl ServerList {
     ///
     /// # Errors
     /// The same as [`parse`] for a file with these lines. The error calls the file `server list`, and its
-    /// line numbers are places in the vector, from 1.
+    /// line numbers are positions in the vector, from 1.
     pub fn new(entries: Vec<ServerEntry>) -> Result<Self, ServersError> {
         Draft::default().read((1..).zip(entries.into_iter().map(Ok)), LIST)
     }
@@ -167,8 +167,8 @@ impl ServerList {
     /// The index of the server with this name, if it is listed.
     #[must_use]
     pub fn position(&self, name: &ServerName) -> Option<ServerIndex> {
-        let place = self.entries.binary_search_by(|entry| entry.name.cmp(name)).ok()?;
-        u16::try_from(place).ok().map(ServerIndex)
+        let position = self.entries.binary_search_by(|entry| entry.name.cmp(name)).ok()?;
+        u16::try_from(position).ok().map(ServerIndex)
     }
 
     /// The server with this index, or `None` if it is out of range. Use it for an index from the network.

@@ -235,15 +235,15 @@ impl Peers {
     /// Polls for the end of a call. Removes a call that got its answer.
     pub(crate) fn poll(&mut self, to: SocketAddr, id: u64, cx: &Context<'_>) -> Poll<Ended> {
         let peer = self.peers.get_mut(&to).expect("a server with calls is not forgotten");
-        let Entry::Occupied(mut place) = peer.calls.entry(id) else {
+        let Entry::Occupied(mut occupied) = peer.calls.entry(id) else {
             panic!("a call stays until its caller forgets it");
         };
-        let call = place.get_mut();
+        let call = occupied.get_mut();
         match std::mem::replace(&mut call.state, CallState::Over) {
             CallState::Ended(end) => {
                 let Call { lane, times_sent, is_busy, deadline, .. } = **call;
                 if let End::Heard(Heard::Answer(..)) = end {
-                    place.remove();
+                    occupied.remove();
                     self.in_flight -= 1;
                     self.calls_gauge.set(self.in_flight);
                 }

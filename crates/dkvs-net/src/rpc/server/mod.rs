@@ -47,7 +47,7 @@ use crate::rpc::endpoint::Endpoint;
 use crate::rpc::lease::{ExpiryClock, Lease};
 use crate::seal::channels::Sender;
 use crate::socket::Socket;
-use crate::tcp::connections::StreamPlaces;
+use crate::tcp::connections::StreamPermits;
 use crate::udp::datagrams::Requests;
 
 /// Clients get an eighth as much as `stream_bytes_max`, because the coordinator holds copies of each long request while
@@ -114,7 +114,7 @@ struct Serving {
     clock: ExpiryClock,
     clients: Budgets,
     servers: Budgets,
-    streams: Rc<StreamPlaces>,
+    streams: Rc<StreamPermits>,
     links: Links,
     /// Takes the links of this process's other threads, once the server runs.
     local: (LocalServer, Cell<Option<mpsc::UnboundedReceiver<LocalCaller>>>),
@@ -159,7 +159,7 @@ impl<S: Socket, V: Service> Server<S, V> {
             clock,
             clients: Budgets::new(config.requests_max, config.stream_bytes_max / CLIENTS_PART),
             servers: Budgets::new(config.requests_max, config.stream_bytes_max),
-            streams: StreamPlaces::new(config.streams_max, config.stream_idle_max),
+            streams: StreamPermits::new(config.streams_max, config.stream_idle_max),
             links: Links::default(),
             local: (LocalServer(local), Cell::new(Some(callers))),
             open: Cell::new(0),

@@ -24,7 +24,7 @@ use crate::rpc::client::tcp::WORKING_PAUSE;
 use crate::seal::channels::{Greeted, Sender};
 use crate::seal::stream::{SealedStream, read_hello};
 use crate::socket::Socket;
-use crate::tcp::connections::{Awaited, StreamPlace};
+use crate::tcp::connections::{Awaited, StreamPermit};
 use crate::tcp::framing::{Head, STEP_LEN, malformed, read_head, write_frame};
 use crate::udp::datagrams::Datagrams;
 
@@ -50,7 +50,7 @@ pub(super) async fn accept<V: Service>(serving: Rc<Serving>, service: Rc<V>) {
                 continue;
             }
         };
-        let Some(place) = serving.streams.take() else {
+        let Some(stream_permit) = serving.streams.take() else {
             Counters::count(&serving.shared.counters.overloaded);
             continue;
         };
@@ -61,7 +61,7 @@ pub(super) async fn accept<V: Service>(serving: Rc<Serving>, service: Rc<V>) {
             let served = tokio::select! {
                 biased;
                 () = closed.cancelled() => Ok(()),
-                served = serving.serve_stream(stream, place, from, &service) => served,
+                served = serving.serve_stream(stream, stream_permit, from, &service) => served,
             };
             if let Err(error) = served {
                 tracing::debug!(%from, %error, "a TCP connection failed");
@@ -94,22 +94,22 @@ impl Serving {
     async fn serve_stream<V: Service>(
         self: &Rc<Self>,
         mut stream: DynStream,
-        place: StreamPlace,
+        stream_permit: StreamPermit,
         from: SocketAddr,
         service: &Rc<V>,
     ) -> io::Result<()> {
-        let hello = place.wait(Awaited::Request, read_hello(&mut stream)).await?;
+        let hello = stream_permit.wait(Awaited::Request, read_hello(&mut stream)).await?;
         let greet = |datagrams: &mut Datagrams| datagrams.channels.greeted_by_stream(Instant::now(), &hello);
         let greeted = self.shared.with(greet).map_err(|junk| malformed(&junk.to_string()));
         let Greeted { answer, sender, credential, keys, index } = greeted?;
-        place.wait(Awaited::Rest, stream.write_all(&answer)).await?;
+        stream_permit.wait(Awaited::Rest, stream.write_all(&answer)).await?;
         let serving = async {
             if index == LINK_INDEX {
-                return self.serve_link(Wire::new(stream, keys), &place, sender, from, service).await;
+                return self.serve_link(Wire::new(stream, keys), &stream_permit, sender, from, service).await;
             }
-            place.shield(true);
+            stream_permit.shield(true);
             let stream = SealedStream::new(stream, keys, sender.session);
-            self.serve_requests(stream, &place, sender, from, service).await
+            self.serve_requests(stream, &stream_permit, sender, from, service).await
         };
         tokio::select! {
             biased;
@@ -123,18 +123,18 @@ impl Serving {
     async fn serve_requests<V: Service>(
         self: &Rc<Self>,
         mut stream: SealedStream<DynStream>,
-        place: &StreamPlace,
+        stream_permit: &StreamPermit,
         sender: Sender,
         from: SocketAddr,
         service: &Rc<V>,
     ) -> io::Result<()> {
         loop {
-            let head = place.wait(Awaited::Request, read_head(&mut stream)).await?;
+            let head = stream_permit.wait(Awaited::Request, read_head(&mut stream)).await?;
             let id = head.frame.id;
             // Held until the answer is written.
             let mut permit = self.budgets(head.frame.kind).stream_bytes.empty_permit();
-            let body = self.read_body(&mut stream, place, &head, &mut permit).await?;
-            place.shield(false);
+            let body = self.read_body(&mut stream, stream_permit, &head, &mut permit).await?;
+            stream_permit.shield(false);
             let _unanswered = Unanswered::begin(self);
             let (kind, body) = match body {
                 Some(body) => self.answer_to(sender, &head, body, from, service).await?,
@@ -150,7 +150,7 @@ impl Serving {
                 write_frame(&mut stream, &answer, 0).await?;
                 stream.flush().await
             };
-            place.wait(Awaited::Rest, written).await?;
+            stream_permit.wait(Awaited::Rest, written).await?;
         }
     }
 
@@ -168,7 +168,7 @@ impl Serving {
     async fn read_body(
         &self,
         stream: &mut SealedStream<DynStream>,
-        place: &StreamPlace,
+        stream_permit: &StreamPermit,
         head: &Head,
         permit: &mut Permit,
     ) -> io::Result<Option<Vec<u8>>> {
@@ -186,7 +186,7 @@ impl Serving {
             }
             let start = body.len();
             body.resize(start + step, 0);
-            place.wait(Awaited::Rest, stream.read_exact(&mut body[start..])).await?;
+            stream_permit.wait(Awaited::Rest, stream.read_exact(&mut body[start..])).await?;
             left -= step;
         }
         Ok(has_capacity.then_some(body))

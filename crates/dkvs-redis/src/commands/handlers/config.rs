@@ -56,13 +56,13 @@ pub(crate) fn set(session: &mut Session, arguments: &[Bytes]) -> Answer {
         Err(Failure::other(text))
     };
     let mut changed = None;
-    for (place, pair) in pairs.clone().enumerate() {
+    for (index, pair) in pairs.clone().enumerate() {
         let Some((_, present)) = known.iter().find(|(known, _)| is(&pair[0], known)) else {
             let name = String::from_utf8_lossy(&pair[0]);
             let text = format_args!("Unknown option or number of arguments for CONFIG SET - '{name}'");
             return Err(Failure::other(text));
         };
-        if pairs.clone().take(place).any(|other| other[0].eq_ignore_ascii_case(&pair[0])) {
+        if pairs.clone().take(index).any(|other| other[0].eq_ignore_ascii_case(&pair[0])) {
             return failed(&pair[0], "duplicate parameter");
         }
         if pair[1] != *present {

@@ -14,7 +14,7 @@ use crate::session::Caller;
 
 /// `COPY source destination [DB number] [REPLACE]`
 pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let [from, mut to] = [1, 2].map(|place| RegisterName { db, key: arguments[place].clone() });
+    let [from, mut to] = [1, 2].map(|index| RegisterName { db, key: arguments[index].clone() });
     let mut replaces = false;
     let mut options = arguments[3..].iter();
     while let Some(option) = options.next() {

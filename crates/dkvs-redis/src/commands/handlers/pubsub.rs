@@ -30,7 +30,7 @@ pub(crate) fn message(arguments: &[Bytes]) -> Result<Published, Failure> {
         )));
     }
     // Copy them, because a slice would pin the whole request buffer.
-    let [name, payload] = [1, 2].map(|place| Bytes::copy_from_slice(&arguments[place]));
+    let [name, payload] = [1, 2].map(|index| Bytes::copy_from_slice(&arguments[index]));
     Ok(Published { topic: Topic { kind: kind(&arguments[0]), name }, payload })
 }
 

@@ -32,7 +32,7 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
 /// `MGET key [key …]`
 pub(crate) fn mget(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let caller = caller.clone();
-    let Distinct { names, counts, places } = Distinct::of(&arguments[1..]);
+    let Distinct { names, counts, indices } = Distinct::of(&arguments[1..]);
     start_holding(async move {
         let mut reply_values = ReplyValues::new(&caller.front_end.budget);
         let mut values = Vec::with_capacity(names.len());
@@ -43,7 +43,7 @@ pub(crate) fn mget(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
             reply_values.add(value.as_ref().map_or(0, Bytes::len), counts[values.len()]).await?;
             values.push(value.map_or(Reply::Null, Reply::Bulk));
         }
-        Ok((Reply::Array(places.into_iter().map(|place| values[place].clone()).collect()), reply_values))
+        Ok((Reply::Array(indices.into_iter().map(|index| values[index].clone()).collect()), reply_values))
     })
 }
 

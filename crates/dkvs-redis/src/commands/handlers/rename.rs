@@ -36,7 +36,7 @@ fn move_value(
     arguments: &[Bytes],
     replaces: bool,
 ) -> impl Future<Output = Result<bool, Failure>> + use<> {
-    let [from, to] = [1, 2].map(|place| RegisterName { db, key: arguments[place].clone() });
+    let [from, to] = [1, 2].map(|index| RegisterName { db, key: arguments[index].clone() });
     let registers = caller.front_end.registers.clone();
     let cluster = caller.front_end.cluster.clone();
     caller.changed_register();

@@ -52,8 +52,8 @@ pub(crate) fn refused_by_quorum_keys() -> impl Iterator<Item = String> {
 /// Case-insensitive lookup.
 pub(super) fn find(name: &[u8]) -> Option<&'static Spec> {
     let lower = |byte: &u8| byte.to_ascii_lowercase();
-    let place = COMMANDS.binary_search_by(|spec| spec.name.bytes().cmp(name.iter().map(lower))).ok()?;
-    COMMANDS.get(place)
+    let index = COMMANDS.binary_search_by(|spec| spec.name.bytes().cmp(name.iter().map(lower))).ok()?;
+    COMMANDS.get(index)
 }
 
 #[cfg(test)]

@@ -87,13 +87,13 @@ impl Writes {
 
     fn add(self: &Arc<Self>, key: Bytes, choice: QuorumChoice, add: impl FnOnce(&mut Round)) {
         match lock(&self.under_way).entry((key.clone(), choice)) {
-            Entry::Vacant(place) => {
-                place.insert(None);
+            Entry::Vacant(entry) => {
+                entry.insert(None);
                 let mut round = Round::default();
                 add(&mut round);
                 tokio::spawn(self.clone().send(key, choice, round));
             }
-            Entry::Occupied(place) => add(place.into_mut().get_or_insert_default()),
+            Entry::Occupied(entry) => add(entry.into_mut().get_or_insert_default()),
         }
     }
 
@@ -115,10 +115,10 @@ impl Writes {
                 .await;
             }
             let mut under_way = lock(&self.under_way);
-            let Entry::Occupied(mut place) = under_way.entry((key.clone(), choice)) else { return };
-            match place.get_mut().take() {
+            let Entry::Occupied(mut entry) = under_way.entry((key.clone(), choice)) else { return };
+            match entry.get_mut().take() {
                 Some(next) => round = *next,
-                None => return drop(place.remove()),
+                None => return drop(entry.remove()),
             }
         }
     }

@@ -142,7 +142,7 @@ fn a_record_that_was_only_read_stays_on_the_disk_and_may_turn_out_whole() {
             sleep(A_WHILE).await;
             assert_eq!(life.shown().await, [value("v")]);
             assert_eq!((life.totals(), tree_sum(&life).await), before);
-            assert!(life.damage()[2] == 0 && life.damaged_places(None).await.unwrap().is_empty());
+            assert!(life.damage()[2] == 0 && life.repair_list(None).await.unwrap().is_empty());
         }
     });
 }

@@ -19,7 +19,7 @@ use crate::link::wire::{PROGRESS_LEN_MIN, Wire};
 use crate::rpc::server::responder::Caller;
 use crate::rpc::server::{Service, Serving};
 use crate::seal::channels::Sender;
-use crate::tcp::connections::{Awaited, StreamPlace};
+use crate::tcp::connections::{Awaited, StreamPermit};
 use crate::tcp::framing::malformed;
 
 /// A ping may wait behind requests: while the link is not read, or while they cross a narrow path. An empty record is
@@ -47,7 +47,7 @@ impl Serving {
     pub(in crate::rpc::server) async fn serve_link<V: Service>(
         self: &Rc<Self>,
         wire: Wire<DynStream>,
-        place: &StreamPlace,
+        permit: &StreamPermit,
         sender: Sender,
         from: SocketAddr,
         service: &Rc<V>,
@@ -68,7 +68,7 @@ impl Serving {
         };
         loop {
             let awaited = if task.wire.is_within_record() { Awaited::Rest } else { Awaited::Request };
-            place.wait(awaited, poll_fn(|cx| task.poll_step(cx))).await?;
+            permit.wait(awaited, poll_fn(|cx| task.poll_step(cx))).await?;
             // A busy link must not hold up the event loop.
             others_first().await;
         }
