@@ -19,7 +19,7 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer};
 use dkvs_proto::record;
 use dkvs_replica::throttle::PIECE_LEN;
-use dkvs_replica::{Clock, Merged, Replica, ReplicaError, Terms};
+use dkvs_replica::{Clock, Merged, Replica, ReplicaError, WriteOptions};
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
@@ -63,13 +63,13 @@ impl Owners {
         server: ServerIndex,
         key: Bytes,
         record: Bytes,
-        terms: Terms,
+        options: WriteOptions,
         deadline: impl Into<CallDeadline>,
     ) -> Result<Vec<Dot>, OwnerAnswer> {
         if server == self.peers.me {
-            return self.here(deadline, self.merge_here(&key, &record, terms)).await;
+            return self.here(deadline, self.merge_here(&key, &record, options)).await;
         }
-        self.merge_many(server, vec![Entry { key, record }], terms, deadline).await
+        self.merge_many(server, vec![Entry { key, record }], options, deadline).await
     }
 
     /// Like [`Self::merge`] for a batch in one message, to a remote server. The dots of all records come in one list.
@@ -77,7 +77,7 @@ impl Owners {
         &self,
         server: ServerIndex,
         mut entries: Vec<Entry>,
-        Terms { durability, cause, copies }: Terms,
+        WriteOptions { durability, cause, copies }: WriteOptions,
         deadline: impl Into<CallDeadline>,
     ) -> Result<Vec<Dot>, OwnerAnswer> {
         let ask = if copies > 0 {
@@ -97,7 +97,7 @@ impl Owners {
         &self,
         server: ServerIndex,
         entries: Vec<Entry>,
-        Terms { durability, cause, copies }: Terms,
+        WriteOptions { durability, cause, copies }: WriteOptions,
         deadline: impl Into<CallDeadline>,
     ) -> Result<Relayed, OwnerAnswer> {
         match self.peers.ask(server, Ask::Relay { entries, durability, cause, copies }, deadline).await {
@@ -117,24 +117,24 @@ impl Owners {
         &self,
         to: ServerIndex,
         entries: Vec<Entry>,
-        terms: Terms,
+        options: WriteOptions,
         work_max: Duration,
     ) -> Result<(), OwnerAnswer> {
         let transfer = Transfer { to, len: len_of(&entries), work_max };
         let call = async |deadline| {
             if self.peers.is_far(to) {
-                self.relay(to, entries, terms, deadline).await.map(drop)
+                self.relay(to, entries, options, deadline).await.map(drop)
             } else {
-                self.merge_many(to, entries, terms, deadline).await.map(drop)
+                self.merge_many(to, entries, options, deadline).await.map(drop)
             }
         };
         self.peers.transfer(transfer, call).await
     }
 
-    /// The terms for hints and anti-entropy.
-    pub(crate) fn catch_up(&self) -> Terms {
+    /// The options for hints and anti-entropy.
+    pub(crate) fn catch_up(&self) -> WriteOptions {
         let cause = if self.peers.ring.has_datacenters() { Cause::CatchUp } else { Cause::Background };
-        Terms { cause, ..Terms::BACKGROUND }
+        WriteOptions { cause, ..WriteOptions::BACKGROUND }
     }
 
     /// Sorts records by the other servers of this datacenter that hold their keys.
@@ -176,12 +176,17 @@ impl Owners {
         Ok(record)
     }
 
-    async fn merge_here(&self, key: &Bytes, record: &Bytes, terms: Terms) -> Result<Vec<Dot>, ReplicaError> {
+    async fn merge_here(
+        &self,
+        key: &Bytes,
+        record: &Bytes,
+        options: WriteOptions,
+    ) -> Result<Vec<Dot>, ReplicaError> {
         let record = read_record(record)?;
         self.replica.load(key).await?;
         self.peers.check().map_err(ReplicaError::Refused)?;
-        let terms = self.terms_here(key, terms);
-        let merged = self.replica.merge(key, &record, terms, &Lease::unlimited())?;
+        let options = self.options_here(key, options);
+        let merged = self.replica.merge(key, &record, options, &Lease::unlimited())?;
         self.replica.done(merged.commit).await?;
         Ok(merged.missed)
     }
@@ -193,10 +198,10 @@ impl Owners {
         owner: ServerIndex,
         key: Bytes,
         record: Bytes,
-        terms: Terms,
+        options: WriteOptions,
         deadline: impl Into<CallDeadline>,
     ) -> Result<Vec<Dot>, OwnerAnswer> {
-        let Terms { durability, cause, .. } = terms;
+        let WriteOptions { durability, cause, .. } = options;
         merged(
             self.peers
                 .ask(server, Ask::MergeHint { key, record, owner, durability, cause }, deadline)
@@ -264,10 +269,10 @@ impl Owners {
         &self,
         from: SocketAddr,
         entries: &[Entry],
-        terms: Terms,
+        options: WriteOptions,
         lease: &Lease,
     ) -> Merging {
-        entries.iter().map(|entry| self.merge_entry(from, entry, terms, lease)).fold(nothing(), both)
+        entries.iter().map(|entry| self.merge_entry(from, entry, options, lease)).fold(nothing(), both)
     }
 
     /// Loads the keys and merges records received from `from`. After an error, some may have been merged.
@@ -275,13 +280,13 @@ impl Owners {
         &self,
         from: SocketAddr,
         entries: Vec<Entry>,
-        terms: Terms,
+        options: WriteOptions,
         lease: &Lease,
     ) -> Merging {
         let merge = |entry: Entry| async move {
             self.replica.load(&entry.key).await?;
             self.peers.check().map_err(ReplicaError::Refused)?;
-            self.merge_entry(from, &entry, terms, lease)
+            self.merge_entry(from, &entry, options, lease)
         };
         let merge_all = |entries: Vec<Entry>| {
             let merged = stream::iter(entries).map(merge).buffer_unordered(LOADS_AT_ONCE);
@@ -303,20 +308,20 @@ impl Owners {
         &self,
         from: SocketAddr,
         Entry { key, record }: &Entry,
-        terms: Terms,
+        options: WriteOptions,
         lease: &Lease,
     ) -> Merging {
-        if terms.cause == Cause::CatchUp {
+        if options.cause == Cause::CatchUp {
             self.peers.far.caught_up(record.len());
         }
-        let terms = self.terms_here(key, terms);
-        self.replica.merge(key, &self.received(from, record)?, terms, lease)
+        let options = self.options_here(key, options);
+        self.replica.merge(key, &self.received(from, record)?, options, lease)
     }
 
-    fn terms_here(&self, key: &[u8], terms: Terms) -> Terms {
-        match terms.copies {
-            0 => Terms { copies: copies_implied(&self.peers.ring, self.peers.me, key), ..terms },
-            _ => terms,
+    fn options_here(&self, key: &[u8], options: WriteOptions) -> WriteOptions {
+        match options.copies {
+            0 => WriteOptions { copies: copies_implied(&self.peers.ring, self.peers.me, key), ..options },
+            _ => options,
         }
     }
 

@@ -42,7 +42,7 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::membership::Views;
-use dkvs_replica::{ReplicaError, Terms, storage_key_of};
+use dkvs_replica::{ReplicaError, WriteOptions, storage_key_of};
 use dkvs_storage::StoreError;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -315,9 +315,10 @@ impl Round<'_> {
                     continue;
                 }
                 // With `copies: 0` the server would treat this as a requested extra copy, and keep it.
-                let terms = Terms { copies: 1, ..Terms::BACKGROUND };
+                let options = WriteOptions { copies: 1, ..WriteOptions::BACKGROUND };
                 let deadline = Instant::now() + self.message_life / 8;
-                let merging = self.owners.merge(server, key.clone(), stored.record_bytes(), terms, deadline);
+                let merging =
+                    self.owners.merge(server, key.clone(), stored.record_bytes(), options, deadline);
                 if let Err(reason) = merging.await {
                     tracing::debug!(?server, ?reason, "an extra copy stays old for now");
                 }

@@ -212,7 +212,7 @@ mod tests {
 
     use super::*;
     use crate::replica::tests::open;
-    use crate::{Terms, start_of, storage_key_of};
+    use crate::{WriteOptions, start_of, storage_key_of};
 
     /// The first of three servers that own all keys.
     fn anti_entropy() -> AntiEntropy {
@@ -258,7 +258,7 @@ mod tests {
             let (replica, anti_entropy) = (open(&Disk::new(1)).await, anti_entropy());
             let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
             let record = Record::initial(&key, value);
-            let merged = replica.merge(&key, &record, Terms::BACKGROUND, &Lease::unlimited()).unwrap();
+            let merged = replica.merge(&key, &record, WriteOptions::BACKGROUND, &Lease::unlimited()).unwrap();
             replica.done(merged.commit).await.unwrap();
             let ours = EntryHash::of(&key, &record);
             let other = EntryHash::from_bytes([1; 16]);

@@ -7,7 +7,7 @@ use dkvs_core::ring::Ring;
 use dkvs_storage::{Store, StoreError};
 
 use crate::membership::{Seat, Views};
-use crate::{Replica, ReplicaError, Terms};
+use crate::{Replica, ReplicaError, WriteOptions};
 pub use crate::{cleanup as tidy, client_view as shown, merkle_rebuild as read_tree, throttle as pace};
 
 #[deprecated(note = "use `anti_entropy`")]
@@ -21,7 +21,7 @@ pub mod views {
 }
 
 #[doc(hidden)]
-impl Terms {
+impl WriteOptions {
     #[deprecated(note = "use `BACKGROUND`")]
     pub const UPKEEP: Self = Self::BACKGROUND;
 }

@@ -76,7 +76,9 @@ pub use replica::group_commit::CommitObserver;
 pub use replica::hints::Tally;
 pub use replica::metadata::in_use::{InUse, UnderWay};
 pub use replica::metadata::totals::Totals;
-pub use replica::write::{ClientWrite, Made, Merged, TOO_MANY_VERSIONS, Terms};
+/// The former name of [`WriteOptions`].
+pub use replica::write::WriteOptions as Terms;
+pub use replica::write::{ClientWrite, Made, Merged, TOO_MANY_VERSIONS, WriteOptions};
 pub use replica::{Replica, ReplicaConfig, ReplicaError};
 pub use siblings::SiblingLimits;
 

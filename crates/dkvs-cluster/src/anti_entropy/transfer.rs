@@ -14,7 +14,7 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer};
 use dkvs_proto::record;
 use dkvs_replica::throttle::rest;
-use dkvs_replica::{RECORDS_MAX, ReplicaError, Terms};
+use dkvs_replica::{RECORDS_MAX, ReplicaError, WriteOptions};
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
@@ -97,13 +97,13 @@ impl Round<'_> {
             self.note_lengths(&entries);
             self.anti_entropy.pace.spend(cost(&entries)).await;
             let moved = entries.len() as u64;
-            let terms = self.owners.catch_up();
+            let options = self.owners.catch_up();
             let forever = Lease::unlimited();
             entries.iter().for_each(&mut note);
             if self.pair.is_far {
                 self.spread(&entries).await;
             }
-            let merged = match self.owners.merge_received(from, entries, terms, &forever).await {
+            let merged = match self.owners.merge_received(from, entries, options, &forever).await {
                 Ok(merged) => self.owners.replica.done(merged.commit).await.map_err(ReplicaError::from),
                 Err(error) => Err(error),
             };
@@ -187,7 +187,7 @@ impl Round<'_> {
                 clock.observe(from, &theirs);
             }
             replica.load(&key).await?;
-            match replica.merge(&key, &theirs, Terms::BACKGROUND, &Lease::unlimited()) {
+            match replica.merge(&key, &theirs, WriteOptions::BACKGROUND, &Lease::unlimited()) {
                 Ok(merged) => replica.done(merged.commit).await?,
                 Err(ReplicaError::Refused(Refusal::Invalid(_))) => return Ok(()),
                 Err(error) => return Err(error.into()),
@@ -222,7 +222,9 @@ impl Round<'_> {
 
     async fn merge(&self, key: &Bytes, record: &Bytes) -> Result<(), OwnerAnswer> {
         let merge = async |deadline| {
-            self.owners.merge(self.server, key.clone(), record.clone(), Terms::BACKGROUND, deadline).await
+            self.owners
+                .merge(self.server, key.clone(), record.clone(), WriteOptions::BACKGROUND, deadline)
+                .await
         };
         self.transfer(record.len(), merge).await.map(drop)
     }

@@ -11,7 +11,7 @@ use dkvs_metrics::Permit;
 use dkvs_net::Lease;
 use dkvs_proto::message::client::{ClientAnswer, OwnerAnswer};
 use dkvs_proto::message::replica::Entry;
-use dkvs_replica::{Made, Target, Terms, UnderWay};
+use dkvs_replica::{Made, Target, UnderWay, WriteOptions};
 use futures::future::LocalBoxFuture;
 
 use super::hints::UndeliveredWrite;
@@ -26,7 +26,7 @@ pub(super) struct ActivePut {
     pub(super) made: Made,
     /// The state machine that decides its steps.
     pub(super) write: Write<OwnerAnswer>,
-    pub(super) terms: Terms,
+    pub(super) options: WriteOptions,
     /// Set if this server is a stand-in. The events then go into the hint for this owner.
     pub(super) hint_for: Option<Target>,
 
@@ -74,7 +74,7 @@ impl ActivePut {
 
     pub(super) fn undelivered(&self) -> UndeliveredWrite {
         let Entry { key, record } = self.entry();
-        UndeliveredWrite { key, record, terms: self.terms, since: self.times.start }
+        UndeliveredWrite { key, record, options: self.options, since: self.times.start }
     }
 
     /// The deadline for a call to another server that begins now.

@@ -22,7 +22,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure, Get, GetDone, OwnerAnswer};
 use dkvs_proto::record;
 use dkvs_replica::client_view::{seen, values};
-use dkvs_replica::{TOO_MANY_VERSIONS, Terms};
+use dkvs_replica::{TOO_MANY_VERSIONS, WriteOptions};
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
@@ -42,7 +42,7 @@ struct ActiveGet<'a> {
     /// The state machine that decides its steps.
     read: Read<OwnerAnswer>,
     /// The terms of its repairs.
-    terms: Terms,
+    options: WriteOptions,
     times: Times,
     lease: &'a Lease,
     /// An owner whose record has the same digest need not send it.
@@ -100,7 +100,7 @@ impl Coordinator {
             owners: &self.owners,
             key: &get.key,
             read: Read::new(slots, Needed::in_counts(&quorums, Quorum::r), me),
-            terms: Terms { copies: quorums.extra(), ..Terms::BACKGROUND },
+            options: WriteOptions { copies: quorums.extra(), ..WriteOptions::BACKGROUND },
             times,
             lease,
             own_copy: Rc::new(OwnCopy { digest: EntryHash::ZERO, record: Record::new() }),
@@ -194,10 +194,10 @@ impl ActiveGet<'_> {
     fn repair(&mut self, server: ServerIndex, merged: Bytes) {
         let owners = self.owners.clone();
         let key = self.key.clone();
-        let terms = self.terms;
+        let options = self.options;
         let deadline = self.times.deadline.of_call(self.lease);
         self.under_way.push(Box::pin(async move {
-            let merge = || owners.merge(server, key.clone(), merged.clone(), terms, deadline);
+            let merge = || owners.merge(server, key.clone(), merged.clone(), options, deadline);
             Reply::Repaired(server, on_one_ring(deadline.at, merge).await.map(drop))
         }));
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
-use dkvs_replica::{ReplicaError, Terms};
+use dkvs_replica::{ReplicaError, WriteOptions};
 use dkvs_storage::StoreError;
 use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep};
@@ -25,7 +25,7 @@ const HINT_TRIES: u32 = 4;
 pub(crate) struct UndeliveredWrite {
     pub(crate) key: Bytes,
     pub(crate) record: Bytes,
-    pub(crate) terms: Terms,
+    pub(crate) options: WriteOptions,
     /// When it was written.
     pub(crate) since: Instant,
 }
@@ -74,7 +74,7 @@ impl Coordinator {
 
     async fn try_store_hint(
         &self,
-        UndeliveredWrite { key, record, terms, since }: &UndeliveredWrite,
+        UndeliveredWrite { key, record, options, since }: &UndeliveredWrite,
         owner: ServerIndex,
     ) -> Result<(), ReplicaError> {
         let peers = &self.owners.peers;
@@ -82,7 +82,7 @@ impl Coordinator {
         let target = peers.target(owner);
         replica.load_hints(Some(target), key).await?;
         let (commit, needs_anti_entropy) =
-            replica.keep_hint(target, key, read_record(record)?, terms.durability)?;
+            replica.keep_hint(target, key, read_record(record)?, options.durability)?;
         replica.done(commit).await?;
         peers.work(owner).hinted_handoff.notify_one();
         if needs_anti_entropy {

@@ -12,7 +12,7 @@ use dkvs_metrics::{Budget, Permit};
 use dkvs_net::{Capacity, Lease, Packed, Packer};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::Entry;
-use dkvs_replica::{Terms, UnderWay};
+use dkvs_replica::{UnderWay, WriteOptions};
 use futures::future::join_all;
 use tokio::time::sleep;
 
@@ -88,7 +88,7 @@ impl Coordinator {
             if receiver == self.owners.peers.me {
                 let entry = Entry { key: missed.key.clone(), record: missed.record.clone() };
                 // Boxed, so that this rare path does not enlarge every put's task.
-                Box::pin(self.relay_here(vec![entry], missed.terms)).await;
+                Box::pin(self.relay_here(vec![entry], missed.options)).await;
             } else {
                 self.store_hint_before_answer(missed, receiver).await;
             }
@@ -97,12 +97,12 @@ impl Coordinator {
 
     /// Spreads records in this server's datacenter, after it has stood in for another. Waits out an overload. If its
     /// own merge fails otherwise, anti-entropy makes up for it.
-    async fn relay_here(self: &Rc<Self>, entries: Vec<Entry>, terms: Terms) {
+    async fn relay_here(self: &Rc<Self>, entries: Vec<Entry>, options: WriteOptions) {
         let from = self.owners.peers.endpoint.local_addr();
         loop {
             let mut refusal = None;
             let reply = |answer: Result<_, _>| refusal = answer.err();
-            self.clone().relay(from, entries.clone(), terms, Lease::unlimited(), reply).await;
+            self.clone().relay(from, entries.clone(), options, Lease::unlimited(), reply).await;
             if refusal != Some(Refusal::Overloaded) || self.stopping.is_cancelled() {
                 return;
             }
@@ -114,16 +114,16 @@ impl Coordinator {
         let capacity = self.owners.peers.endpoint.batch_capacity();
         let mut packer = Packer::default();
         for leaving in self.outbox.waiting.take() {
-            let UndeliveredWrite { key, record, terms, .. } = &leaving.missed;
-            let message = (leaving.receiver, *terms);
+            let UndeliveredWrite { key, record, options, .. } = &leaving.missed;
+            let message = (leaving.receiver, *options);
             let len = ENTRY_LEN + key.len() + record.len();
             packer.add(message, leaving, len, Capacity { long_bytes: LONG_RECORDS_LEN_MAX, ..capacity });
         }
         join_all(packer.into_iter().map(|message| self.send_or_keep(message))).await;
     }
 
-    async fn send_or_keep(self: &Rc<Self>, message: Packed<(ServerIndex, Terms), Leaving>) {
-        let Packed { key: (receiver, terms), items, bytes: len, .. } = message;
+    async fn send_or_keep(self: &Rc<Self>, message: Packed<(ServerIndex, WriteOptions), Leaving>) {
+        let Packed { key: (receiver, options), items, bytes: len, .. } = message;
         let peers = &self.owners.peers;
         let entry = |Leaving { missed, .. }: &Leaving| Entry {
             key: missed.key.clone(),
@@ -131,11 +131,11 @@ impl Coordinator {
         };
         let entries = || items.iter().map(entry).collect();
         if receiver == peers.me {
-            return self.relay_here(entries(), terms).await;
+            return self.relay_here(entries(), options).await;
         }
         let may_go = peers.is_up(receiver) && !peers.window(receiver).is_congested();
         if let Some(_call) = may_go.then(|| self.outbox.calls.try_take(1)).flatten() {
-            let relay = async |deadline| self.owners.relay(receiver, entries(), terms, deadline).await;
+            let relay = async |deadline| self.owners.relay(receiver, entries(), options, deadline).await;
             let relayed = peers.transfer_now(Transfer { to: receiver, len, work_max: ANSWER_MAX }, relay);
             if let Some(Ok(_)) = self.stopping.run_until_cancelled(relayed).await {
                 return;

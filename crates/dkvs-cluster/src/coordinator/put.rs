@@ -27,7 +27,7 @@ use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Expiry, Failure, Put, PutBody};
 use dkvs_proto::message::replica::Cause;
-use dkvs_replica::{ClientWrite, ReplicaError, Target, Terms, UnderWay};
+use dkvs_replica::{ClientWrite, ReplicaError, Target, UnderWay, WriteOptions};
 use tokio::time::timeout_at;
 
 use super::active_put::ActivePut;
@@ -89,7 +89,7 @@ impl Coordinator {
         let mut batches: Vec<Vec<Box<ActivePut>>> = Vec::new();
         for arrived in self.arrived.take() {
             let Some(put) = self.begin_in_batch(arrived) else { continue };
-            match batches.iter_mut().find(|batch| batch[0].terms == put.terms) {
+            match batches.iter_mut().find(|batch| batch[0].options == put.options) {
                 Some(batch) => batch.push(put),
                 None => batches.push(vec![put]),
             }
@@ -216,16 +216,16 @@ impl Coordinator {
 
         let is_blind = context.is_none();
         let write = ClientWrite { op: put.op, body, context, expires: put.expires, written: put.written };
-        let terms = Terms { durability: put.durability, cause, copies: quorums.extra() };
+        let options = WriteOptions { durability: put.durability, cause, copies: quorums.extra() };
         let made = match hint_for {
-            None => replica.put(&put.key, write, terms, &lease),
-            Some(target) => replica.put_in_hint(target, &put.key, write, terms, &lease),
+            None => replica.put(&put.key, write, options, &lease),
+            Some(target) => replica.put_in_hint(target, &put.key, write, options, &lease),
         };
         Ok(Box::new(ActivePut {
             made: made.map_err(ReplicaError::refusal)?,
             write: Write::new(slots, Needed::in_counts(&quorums, Quorum::w), peers.me, is_blind),
             key: put.key,
-            terms,
+            options,
             hint_for,
             asked_n: put.n,
             asked_w: put.w,

@@ -240,10 +240,10 @@ impl Replication {
         let put = self.puts[index].as_deref()?;
         let owners = self.coordinator.owners.clone();
         let Entry { key, record } = put.entry();
-        let terms = put.terms;
+        let options = put.options;
         let deadline = put.call_deadline();
         Some(Box::pin(async move {
-            let merge = || owners.merge(owner, key.clone(), record.clone(), terms, deadline);
+            let merge = || owners.merge(owner, key.clone(), record.clone(), options, deadline);
             Reply::Merged { put: index, owner, merged: on_one_ring(deadline.at, merge).await }
         }))
     }
@@ -251,7 +251,7 @@ impl Replication {
     fn merge_many(&self, puts: Vec<PutIndex>, owner: ServerIndex) -> Option<LocalBoxFuture<'static, Reply>> {
         let in_message = || puts.iter().filter_map(|&index| self.puts[index].as_deref());
         let most_urgent = in_message().min_by_key(|put| put.times.deadline.regular)?;
-        let terms = most_urgent.terms;
+        let options = most_urgent.options;
         let deadline = most_urgent.call_deadline();
         let mut entries = Vec::with_capacity(puts.len());
         entries.extend(in_message().map(ActivePut::entry));
@@ -260,7 +260,7 @@ impl Replication {
             Reply::MergedMany {
                 puts,
                 owner,
-                merged: owners.merge_many(owner, entries, terms, deadline).await,
+                merged: owners.merge_many(owner, entries, options, deadline).await,
             }
         }))
     }
@@ -268,12 +268,12 @@ impl Replication {
     fn send_to_relay(&mut self, index: PutIndex, put: &ActivePut, owner: ServerIndex) {
         let owners = self.coordinator.owners.clone();
         let entry = put.entry();
-        let terms = put.terms;
+        let options = put.options;
         let deadline = put.call_deadline();
         let start = put.times.start;
         self.under_way.push(Box::pin(async move {
             let _counts_as_lag = owners.crossing(owner, start);
-            let relay = || owners.relay(owner, vec![entry.clone()], terms, deadline);
+            let relay = || owners.relay(owner, vec![entry.clone()], options, deadline);
             Reply::Relayed { put: index, owner, relayed: on_one_ring(deadline.at, relay).await }
         }));
     }
@@ -287,10 +287,10 @@ impl Replication {
     ) {
         let owners = self.coordinator.owners.clone();
         let Entry { key, record } = put.entry();
-        let terms = put.terms;
+        let options = put.options;
         let deadline = put.call_deadline();
         self.under_way.push(Box::pin(async move {
-            let stand_in = || owners.stand_in(server, owner, key.clone(), record.clone(), terms, deadline);
+            let stand_in = || owners.stand_in(server, owner, key.clone(), record.clone(), options, deadline);
             Reply::StoodIn { put: index, owner, server, merged: on_one_ring(deadline.at, stand_in).await }
         }));
     }
@@ -420,7 +420,7 @@ impl Replication {
             coordinator.quorums_again(put.asked_n, put.asked_w, put.scoped.moved(&put.clients_ring, ring));
         let slots = coordinator.slots(&put.key, &quorums, put.is_sloppy);
         let is_owner = slots.has(me);
-        put.terms.copies = quorums.extra();
+        put.options.copies = quorums.extra();
         put.write.moved(slots, Needed::in_counts(&quorums, Quorum::w), me);
         put.timer = Timer::new(put.times);
 
@@ -437,7 +437,7 @@ impl Coordinator {
     /// A put without a context replaces all earlier values. If owners hold some that the first event has `missed`, a
     /// second event replaces those too.
     async fn make_second_event(&self, put: &ActivePut, missed: &VersionVector) -> Result<Made, ReplicaError> {
-        let ActivePut { key, made: first, terms, hint_for, lease, times, .. } = put;
+        let ActivePut { key, made: first, options, hint_for, lease, times, .. } = put;
         let Owners { peers, replica, .. } = &*self.owners;
         // The replica refuses a write whose lease has lapsed. That would leave the outcome unknown, because the first
         // event is stored. So give the client time to renew it.
@@ -450,10 +450,10 @@ impl Coordinator {
         self.load(key, *hint_for).await?;
         peers.check().map_err(ReplicaError::Refused)?;
         match hint_for {
-            None => replica.supersede(key, &first.event, missed, *terms, lease),
+            None => replica.supersede(key, &first.event, missed, *options, lease),
             Some(target) => {
                 let record = read_record(&first.record)?;
-                replica.supersede_in_hint(*target, key, (&first.event, &record), missed, *terms, lease)
+                replica.supersede_in_hint(*target, key, (&first.event, &record), missed, *options, lease)
             }
         }
     }

@@ -16,7 +16,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::{Entry, ReplicaAnswer};
-use dkvs_replica::{Merged, ReplicaError, Terms};
+use dkvs_replica::{Merged, ReplicaError, WriteOptions};
 use futures::future::{join_all, maybe_done};
 use tokio::time::{Instant, sleep};
 
@@ -32,7 +32,7 @@ impl Coordinator {
         self: Rc<Self>,
         from: SocketAddr,
         entries: Vec<Entry>,
-        terms: Terms,
+        options: WriteOptions,
         lease: Lease,
         reply: impl FnOnce(Result<ReplicaAnswer, Refusal>),
     ) {
@@ -40,15 +40,15 @@ impl Coordinator {
         let replica = &self.owners.replica;
         let _in_use: Vec<_> =
             entries.iter().map(|entry| replica.in_use().begin_passing_on(&entry.key)).collect();
-        let shares = owners.near_shares(&entries, terms.copies);
+        let shares = owners.near_shares(&entries, options.copies);
         let permit = self.background_bytes.try_take(shares.len() * CALL_LEN + len_of(&entries));
         // The own merge checks lease and records first.
-        let Merged { missed, commit } = match owners.merge_received(from, entries, terms, &lease).await {
+        let Merged { missed, commit } = match owners.merge_received(from, entries, options, &lease).await {
             Ok(merged) => merged,
             Err(error) => return reply(Err(error.refusal())),
         };
         let relayed = RefCell::new(Relayed { holders: vec![owners.peers.me], missed });
-        let pass_on = |(owner, share)| self.pass_on(owner, share, terms, &relayed);
+        let pass_on = |(owner, share)| self.pass_on(owner, share, options, &relayed);
         let mut spread = pin!(maybe_done(join_all(shares.into_iter().map(pass_on))));
         let mut own = pin!(replica.done(commit));
         let own = tokio::select! {
@@ -74,12 +74,12 @@ impl Coordinator {
         self: &Rc<Self>,
         owner: ServerIndex,
         share: Vec<Entry>,
-        terms: Terms,
+        options: WriteOptions,
         relayed: &RefCell<Relayed>,
     ) {
         let since = Instant::now();
         if self.owners.peers.is_up(owner) {
-            let merged = self.owners.merge_many(owner, share.clone(), terms, since + self.owners.call_max);
+            let merged = self.owners.merge_many(owner, share.clone(), options, since + self.owners.call_max);
             if let Some(Ok(missed)) = self.stopping.run_until_cancelled(merged).await {
                 let relayed = &mut *relayed.borrow_mut();
                 relayed.holders.push(owner);
@@ -87,7 +87,7 @@ impl Coordinator {
             }
         }
         let keep = |Entry { key, record }| {
-            self.clone().store_hint_retrying(UndeliveredWrite { key, record, terms, since }, owner)
+            self.clone().store_hint_retrying(UndeliveredWrite { key, record, options, since }, owner)
         };
         join_all(share.into_iter().map(keep)).await;
     }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::replica::{Cause, Entry, ReplicaAnswer};
 use dkvs_replica::throttle::PIECE_LEN;
-use dkvs_replica::{Merged, ReplicaError, Terms};
+use dkvs_replica::{Merged, ReplicaError, WriteOptions};
 
 use super::{Dispatcher, answer, check_key};
 use crate::owners::Merging;
@@ -18,23 +18,23 @@ impl Dispatcher {
         self: &Rc<Self>,
         from: SocketAddr,
         entries: Vec<Entry>,
-        terms: Terms,
+        options: WriteOptions,
         lease: Lease,
         reply: Responder,
     ) {
         if let Err(refusal) = entries.iter().try_for_each(|entry| check_key(&entry.key)) {
             return answer(reply, Err(refusal));
         }
-        if terms.cause == Cause::Put {
+        if options.cause == Cause::Put {
             self.owners.replica.pieces.client_asked();
         }
         // Only background work sends a full piece or more. Such a batch is throttled, so it needs a task.
         if entries.len() < PIECE_LEN && self.owners.replica.load_now(entries.iter().map(|entry| &entry.key)) {
-            return self.merged(self.owners.merge_at_hand(from, &entries, terms, &lease), reply);
+            return self.merged(self.owners.merge_at_hand(from, &entries, options, &lease), reply);
         }
         let dispatcher = self.clone();
         self.spawn(async move {
-            dispatcher.merged(dispatcher.owners.merge_received(from, entries, terms, &lease).await, reply);
+            dispatcher.merged(dispatcher.owners.merge_received(from, entries, options, &lease).await, reply);
         });
     }
 
@@ -42,18 +42,18 @@ impl Dispatcher {
         &self,
         from: SocketAddr,
         entries: Vec<Entry>,
-        terms: Terms,
+        options: WriteOptions,
         lease: Lease,
         reply: Responder,
     ) {
         if let Err(refusal) = entries.iter().try_for_each(|entry| check_key(&entry.key)) {
             return answer(reply, Err(refusal));
         }
-        if terms.cause == Cause::Put {
+        if options.cause == Cause::Put {
             self.owners.replica.pieces.client_asked();
         }
         let relay =
-            self.coordinator.clone().relay(from, entries, terms, lease, |relayed| answer(reply, relayed));
+            self.coordinator.clone().relay(from, entries, options, lease, |relayed| answer(reply, relayed));
         // Not cancelled at shutdown, because it must store hints first.
         drop(self.coordinator.tasks.spawn_local(relay));
     }

@@ -43,7 +43,7 @@ use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::record;
 use dkvs_replica::anti_entropy::AntiEntropy;
-use dkvs_replica::{ReplicaError, Stored, Target, Terms};
+use dkvs_replica::{ReplicaError, Stored, Target, WriteOptions};
 
 use crate::coordinator::Coordinator;
 use crate::membership::Membership;
@@ -290,8 +290,8 @@ impl Dispatcher {
                 answer(reply, Ok(ReplicaAnswer::Alive));
             }
             Ask::Merge { key, record, durability, cause } => {
-                let terms = Terms { durability, cause, copies: 0 };
-                self.merge_all(address, vec![Entry { key, record }], terms, lease, reply);
+                let options = WriteOptions { durability, cause, copies: 0 };
+                self.merge_all(address, vec![Entry { key, record }], options, lease, reply);
             }
             Ask::Fetch { key, known } => {
                 if let Err(refusal) = check_key(&key) {
@@ -311,8 +311,8 @@ impl Dispatcher {
             Ask::MergeHint { key, record, owner, durability, cause } => {
                 let dispatcher = self.clone();
                 self.spawn(async move {
-                    let terms = Terms { durability, cause, copies: 0 };
-                    let merging = dispatcher.stand_in(address, &key, &record, owner, terms, &lease);
+                    let options = WriteOptions { durability, cause, copies: 0 };
+                    let merging = dispatcher.stand_in(address, &key, &record, owner, options, &lease);
                     let merged = merging.await;
                     dispatcher.merged(merged, reply);
                 });
@@ -334,13 +334,13 @@ impl Dispatcher {
                 answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
             }),
             Ask::MergeMany { entries, durability, cause } => {
-                self.merge_all(address, entries, Terms { durability, cause, copies: 0 }, lease, reply);
+                self.merge_all(address, entries, WriteOptions { durability, cause, copies: 0 }, lease, reply);
             }
             Ask::MergeExtra { entries, durability, cause, copies } => {
-                self.merge_all(address, entries, Terms { durability, cause, copies }, lease, reply);
+                self.merge_all(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
             }
             Ask::Relay { entries, durability, cause, copies } => {
-                self.relay(address, entries, Terms { durability, cause, copies }, lease, reply);
+                self.relay(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
             }
             Ask::Quiet => {
                 let quiet_ms = u32::try_from(self.owners.peers.far.quiet_for().as_millis());
@@ -408,7 +408,7 @@ impl Dispatcher {
         key: &Bytes,
         record: &Bytes,
         owner: ServerIndex,
-        terms: Terms,
+        options: WriteOptions,
         lease: &Lease,
     ) -> Merging {
         let target = self.check_stand_in(key, owner).map_err(ReplicaError::Refused)?;
@@ -416,7 +416,7 @@ impl Dispatcher {
         let Owners { peers, replica, .. } = &*self.owners;
         replica.load_hints(Some(target), key).await?;
         self.still()?;
-        let merged = replica.stand_in(target, key, &record, terms, lease)?;
+        let merged = replica.stand_in(target, key, &record, options, lease)?;
         let peers = peers.clone();
         replica.after(merged.commit, move |_| peers.work(owner).hinted_handoff.notify_one());
         Ok(merged)

@@ -11,7 +11,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::Entry;
 use dkvs_proto::record;
-use dkvs_replica::{Hint, ReplicaError, Target, Terms};
+use dkvs_replica::{Hint, ReplicaError, Target, WriteOptions};
 use tokio::time::{Instant, sleep};
 
 use crate::owners::Owners;
@@ -66,12 +66,12 @@ impl Courier<'_> {
             self.drop_corrupt(&key).await?;
             return Ok(Delivery::Done);
         };
-        let terms = Terms { durability, ..self.owners.catch_up() };
+        let options = WriteOptions { durability, ..self.owners.catch_up() };
         let entry = Entry { key: key.clone(), record: record::to_vec(&record).into() };
         let receivers = self.receivers(&key).await?;
         // Sequential: under a tight limit on calls, concurrent copies of one hint would starve each other forever.
         for &to in &receivers {
-            if let Err(reason) = self.send(to, entry.clone(), terms, receivers.len() == 1).await {
+            if let Err(reason) = self.send(to, entry.clone(), options, receivers.len() == 1).await {
                 tracing::debug!(server = ?self.server, ?reason, "a hint was not acknowledged");
                 let delivery = Delivery::failed(&reason);
                 if delivery == Delivery::RetryLater {
@@ -108,17 +108,17 @@ impl Courier<'_> {
         self,
         to: ServerIndex,
         entry: Entry,
-        terms: Terms,
+        options: WriteOptions,
         may_relay: bool,
     ) -> Result<(), OwnerAnswer> {
         let owners = self.owners;
         if to == owners.peers.me {
-            owners.merge(to, entry.key, entry.record, terms, Instant::now() + ANSWER_MAX).await.map(drop)
+            owners.merge(to, entry.key, entry.record, options, Instant::now() + ANSWER_MAX).await.map(drop)
         } else if may_relay {
-            owners.deliver(to, vec![entry], terms, ANSWER_MAX).await
+            owners.deliver(to, vec![entry], options, ANSWER_MAX).await
         } else {
             let transfer = Transfer { to, len: entry.record.len(), work_max: ANSWER_MAX };
-            let merge = async |deadline| owners.merge_many(to, vec![entry], terms, deadline).await;
+            let merge = async |deadline| owners.merge_many(to, vec![entry], options, deadline).await;
             owners.peers.transfer(transfer, merge).await.map(drop)
         }
     }
@@ -130,7 +130,7 @@ impl Courier<'_> {
             "a hint is corrupt: anti-entropy will copy the write instead"
         );
         replica.load_hints(Some(self.target), key).await?;
-        let commit = replica.hint_delivered(self.target, key, None, Terms::BACKGROUND.durability)?;
+        let commit = replica.hint_delivered(self.target, key, None, WriteOptions::BACKGROUND.durability)?;
         replica.done(commit).await?;
         if let Some(server) = self.server {
             if let Some(datacenter) = peers.far_datacenter(server) {

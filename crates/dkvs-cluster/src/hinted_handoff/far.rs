@@ -13,7 +13,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Capacity, Packed, Packer};
 use dkvs_proto::message::replica::Entry;
 use dkvs_proto::record;
-use dkvs_replica::{Hint, ReplicaError, Terms};
+use dkvs_replica::{Hint, ReplicaError, WriteOptions};
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
@@ -72,12 +72,12 @@ impl BatchSender<'_> {
         Ok(worst)
     }
 
-    /// The relay for a hint, and its terms. `None` if the hint has to go by the rules for all hints.
+    /// The relay for a hint, and the options of its write. `None` if the hint has to go by the rules for all hints.
     async fn route(
         &self,
         key: &Bytes,
         hint: Option<&Hint>,
-    ) -> Result<Option<(ServerIndex, Terms)>, ReplicaError> {
+    ) -> Result<Option<(ServerIndex, WriteOptions)>, ReplicaError> {
         let Owners { peers, replica, .. } = &**self.courier.owners;
         let Some(Hint { record, durability, .. }) = hint else { return Ok(None) };
         let copies = replica.fetch(key).await?.entry().copies;
@@ -90,29 +90,32 @@ impl BatchSender<'_> {
         let Some(relay) = peers.best_relay(&holders).filter(|&relay| peers.is_up(relay)) else {
             return Ok(None);
         };
-        let terms = Terms { durability: *durability, copies, ..self.courier.owners.catch_up() };
+        let options = WriteOptions { durability: *durability, copies, ..self.courier.owners.catch_up() };
         if relay != self.server || peers.ring.is_changing() {
             let record = record::to_vec(record).into();
-            let terms = Terms { durability: *durability, ..Terms::BACKGROUND };
+            let options = WriteOptions { durability: *durability, ..WriteOptions::BACKGROUND };
             let kept = self.courier.owners.merge(
                 peers.me,
                 key.clone(),
                 record,
-                terms,
+                options,
                 Instant::now() + self.courier.owners.call_max,
             );
             if kept.await.is_err() {
                 return Ok(None);
             }
         }
-        Ok(Some((relay, terms)))
+        Ok(Some((relay, options)))
     }
 
-    async fn send(&self, message: Packed<(ServerIndex, Terms), Carried>) -> Result<Delivery, ReplicaError> {
-        let Packed { key: (relay, terms), items, .. } = message;
+    async fn send(
+        &self,
+        message: Packed<(ServerIndex, WriteOptions), Carried>,
+    ) -> Result<Delivery, ReplicaError> {
+        let Packed { key: (relay, options), items, .. } = message;
         let replica = &self.courier.owners.replica;
         let entries = items.iter().map(|carried| carried.entry.clone()).collect();
-        let sent = self.courier.owners.deliver(relay, entries, terms, self.courier.owners.call_max).await;
+        let sent = self.courier.owners.deliver(relay, entries, options, self.courier.owners.call_max).await;
         match sent.map_err(|reason| Delivery::failed(&reason)) {
             Ok(()) => {}
             // Find the hints that are at fault, so that they do not hold up the others.
@@ -124,7 +127,7 @@ impl BatchSender<'_> {
         }
         let delete = async |Carried { entry: Entry { key, .. }, fingerprint }: &Carried| {
             replica.load_hints(Some(self.courier.target), key).await?;
-            replica.hint_delivered(self.courier.target, key, Some(*fingerprint), terms.durability)
+            replica.hint_delivered(self.courier.target, key, Some(*fingerprint), options.durability)
         };
         let commits = try_join_all(items.iter().map(delete)).await?;
         replica.done(commits.into_iter().max().unwrap_or_default()).await?;

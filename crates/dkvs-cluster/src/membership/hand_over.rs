@@ -16,7 +16,7 @@ use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::replica::Ask;
 use dkvs_proto::message::{Durability, Refusal};
 use dkvs_replica::membership::Views;
-use dkvs_replica::{TOO_MANY_VERSIONS, Terms};
+use dkvs_replica::{TOO_MANY_VERSIONS, WriteOptions};
 use dkvs_storage::Keyspace;
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
@@ -53,8 +53,8 @@ pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
     let send = async |key: &Bytes, server, copies| {
         let _in_use = replica.in_use().begin(key);
         let record = replica.fetch(key).await.map_err(to_owner_answer)?.record_bytes();
-        let terms = Terms { durability: Durability::Fsync, copies, ..Terms::BACKGROUND };
-        match owners.merge(server, key.clone(), record, terms, deadline()).await {
+        let options = WriteOptions { durability: Durability::Fsync, copies, ..WriteOptions::BACKGROUND };
+        match owners.merge(server, key.clone(), record, options, deadline()).await {
             // No repetition makes the two records fit. Anti-entropy goes past such a key too.
             Err(OwnerAnswer::Refused(Refusal::Invalid(reason))) if reason == TOO_MANY_VERSIONS => {
                 tracing::warn!(?key, reason, "an extra copy is not handed over");

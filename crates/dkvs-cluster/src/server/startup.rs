@@ -11,7 +11,7 @@ use dkvs_core::tombstone_gc::message_life;
 use dkvs_net::{DynSocket, Endpoint, Lease};
 use dkvs_proto::message::Refusal;
 use dkvs_replica::membership::Seat;
-use dkvs_replica::{Replica, ReplicaConfig, ReplicaError, Target, Terms, Totals};
+use dkvs_replica::{Replica, ReplicaConfig, ReplicaError, Target, Totals, WriteOptions};
 use dkvs_storage::Start;
 
 use super::parts::{CALL_MIN, Parts};
@@ -85,7 +85,7 @@ pub(super) async fn store_initial_keys(
     for (key, value) in initial {
         replica.load(&key).await?;
         let record = Record::initial(&key, value);
-        let merged = replica.merge(&key, &record, Terms::BACKGROUND, &Lease::unlimited())?;
+        let merged = replica.merge(&key, &record, WriteOptions::BACKGROUND, &Lease::unlimited())?;
         replica.done(merged.commit).await?;
     }
     Ok(())

@@ -38,7 +38,7 @@ const CLIENTS_SHARE: usize = 2;
 
 /// The options of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Terms {
+pub struct WriteOptions {
     /// The required durability, if above the server's own level.
     pub durability: message::Durability,
     /// Whether this is a client's value or a background write, which may use the reserved disk space.
@@ -47,7 +47,7 @@ pub struct Terms {
     pub copies: u16,
 }
 
-impl Terms {
+impl WriteOptions {
     /// The options for repairs and other background writes.
     pub const BACKGROUND: Self =
         Self { durability: message::Durability::Memory, cause: Cause::Background, copies: 0 };
@@ -162,21 +162,21 @@ impl<T: Store> Replica<T> {
         &self,
         key: &Bytes,
         write: ClientWrite,
-        terms: Terms,
+        options: WriteOptions,
         valid: &Lease,
     ) -> Result<Made, ReplicaError> {
         self.admit_client()?;
-        self.admit(valid, terms.cause)?;
+        self.admit(valid, options.cause)?;
         let state = &mut *self.state.borrow_mut();
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
         let siblings = entry.record.siblings().len();
         let own = entry.own;
         let event = self.event(state, key, &mut entry, write)?;
         self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
-        if entry.ask_copies(terms.copies) || entry.own != own {
+        if entry.ask_copies(options.copies) || entry.own != own {
             self.stage(state, key, &mut entry);
         }
-        Ok(self.made(state, key, event, terms))
+        Ok(self.made(state, key, event, options))
     }
 
     /// Replaces this server's `first` event with a second one that also supersedes the `missed` values. Refused once
@@ -186,7 +186,7 @@ impl<T: Store> Replica<T> {
         key: &Bytes,
         first: &Event,
         missed: &VersionVector,
-        terms: Terms,
+        options: WriteOptions,
         valid: &Lease,
     ) -> Result<Made, ReplicaError> {
         self.admit(valid, Cause::Background)?;
@@ -197,17 +197,17 @@ impl<T: Store> Replica<T> {
             entry.supersede_at(self.clock.tick(), first, missed, |known, own| identity.next_dot(known, own));
         let event = event.map_err(|refused| refusal(refused, key, &entry, &self.config))?;
         self.stage(state, key, &mut entry);
-        Ok(self.made(state, key, event, terms))
+        Ok(self.made(state, key, event, options))
     }
 
-    fn made(&self, state: &mut ReplicaState, key: &Bytes, event: Event, terms: Terms) -> Made {
+    fn made(&self, state: &mut ReplicaState, key: &Bytes, event: Event, options: WriteOptions) -> Made {
         let record = Stored::trusted(state.records.newest(key)).record_bytes();
-        Made { event, record, commit: self.needed(state, state.records.commit_of(key), terms) }
+        Made { event, record, commit: self.needed(state, state.records.commit_of(key), options) }
     }
 
     /// The commit that a reply must wait for, if its write is in commit `newest`.
-    pub(super) fn needed(&self, state: &mut ReplicaState, newest: u64, terms: Terms) -> u64 {
-        let commit = state.commits.needed(newest, level(terms.durability));
+    pub(super) fn needed(&self, state: &mut ReplicaState, newest: u64, options: WriteOptions) -> u64 {
+        let commit = state.commits.needed(newest, level(options.durability));
         if state.commits.is_asked_for() {
             self.changed();
         }
@@ -238,20 +238,20 @@ impl<T: Store> Replica<T> {
         &self,
         key: &Bytes,
         theirs: &Record,
-        terms: Terms,
+        options: WriteOptions,
         valid: &Lease,
     ) -> Result<Merged, ReplicaError> {
-        self.admit(valid, terms.cause)?;
+        self.admit(valid, options.cause)?;
         let state = &mut *self.state.borrow_mut();
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
         let siblings = entry.record.siblings().len();
         let missed = entry.record.missed_by(theirs);
         let is_news = entry.merge(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
-        if entry.ask_copies(terms.copies) || is_news {
+        if entry.ask_copies(options.copies) || is_news {
             self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
             self.stage(state, key, &mut entry);
         }
-        Ok(Merged { missed, commit: self.needed(state, state.records.commit_of(key), terms) })
+        Ok(Merged { missed, commit: self.needed(state, state.records.commit_of(key), options) })
     }
 
     pub(super) fn stage(&self, state: &mut ReplicaState, key: &Bytes, entry: &mut Entry) {
@@ -354,7 +354,7 @@ impl<T: Store> Replica<T> {
         let newest = state.commits.next();
         let durability = message::Durability::Fsync;
         self.changed();
-        Ok(self.needed(state, newest, Terms { durability, ..Terms::BACKGROUND }))
+        Ok(self.needed(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND }))
     }
 
     /// Has a clean stop save an encoded note.
@@ -370,7 +370,7 @@ impl<T: Store> Replica<T> {
             let newest = state.newest_commit();
             let durability =
                 if is_durable { message::Durability::Fsync } else { message::Durability::Memory };
-            self.needed(state, newest, Terms { durability, ..Terms::BACKGROUND })
+            self.needed(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND })
         };
         Ok(self.done(commit).await?)
     }

@@ -14,7 +14,7 @@ use dkvs_storage::{Durability, Store};
 
 use super::Keeping;
 use crate::disk::hint::{Hint, Target};
-use crate::replica::write::{ClientWrite, Made, Merged, Terms, level, refusal, too_many_versions};
+use crate::replica::write::{ClientWrite, Made, Merged, WriteOptions, level, refusal, too_many_versions};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
 impl<T: Store> Replica<T> {
@@ -24,16 +24,16 @@ impl<T: Store> Replica<T> {
         target: Target,
         key: &Bytes,
         write: ClientWrite,
-        terms: Terms,
+        options: WriteOptions,
         valid: &Lease,
     ) -> Result<Made, ReplicaError> {
         self.admit_client()?;
-        self.admit(valid, terms.cause)?;
+        self.admit(valid, options.cause)?;
         let state = &mut *self.state.borrow_mut();
         let (record, own) = state.hints.merged(target, key);
         let mut entry = Entry { record, own, ..Entry::default() };
         let event = self.event(state, key, &mut entry, write)?;
-        self.made_in_hint(state, target, key, event, entry, terms)
+        self.made_in_hint(state, target, key, event, entry, options)
     }
 
     /// [`Replica::supersede`] in a hint. The first event's hint may already be delivered and deleted.
@@ -43,7 +43,7 @@ impl<T: Store> Replica<T> {
         key: &Bytes,
         (first, first_record): (&Event, &Record),
         missed: &VersionVector,
-        terms: Terms,
+        options: WriteOptions,
         valid: &Lease,
     ) -> Result<Made, ReplicaError> {
         self.admit(valid, Cause::Background)?;
@@ -55,7 +55,7 @@ impl<T: Store> Replica<T> {
             entry.supersede_at(self.clock.tick(), first, missed, |known, own| identity.next_dot(known, own))
         });
         let event = event.map_err(|refused| refusal(refused, key, &entry, &self.config))?;
-        self.made_in_hint(state, target, key, event, entry, terms)
+        self.made_in_hint(state, target, key, event, entry, options)
     }
 
     fn made_in_hint(
@@ -65,11 +65,11 @@ impl<T: Store> Replica<T> {
         key: &Bytes,
         event: Event,
         Entry { record, own, .. }: Entry,
-        terms: Terms,
+        options: WriteOptions,
     ) -> Result<Made, ReplicaError> {
         let bytes = record::to_vec(&record).into();
         let commit =
-            self.hold(state, target, key, Hint { record, own, durability: terms.durability }, terms)?;
+            self.hold(state, target, key, Hint { record, own, durability: options.durability }, options)?;
         Ok(Made { event, record: bytes, commit })
     }
 
@@ -79,16 +79,16 @@ impl<T: Store> Replica<T> {
         target: Target,
         key: &Bytes,
         theirs: &Record,
-        terms: Terms,
+        options: WriteOptions,
         valid: &Lease,
     ) -> Result<Merged, ReplicaError> {
-        self.admit(valid, terms.cause)?;
+        self.admit(valid, options.cause)?;
         let state = &mut *self.state.borrow_mut();
         let (mut record, own) = state.hints.merged(target, key);
         let missed = record.missed_by(theirs);
         record.merge(theirs);
         let commit =
-            self.hold(state, target, key, Hint { record, own, durability: terms.durability }, terms)?;
+            self.hold(state, target, key, Hint { record, own, durability: options.durability }, options)?;
         Ok(Merged { missed, commit })
     }
 
@@ -99,14 +99,14 @@ impl<T: Store> Replica<T> {
         target: Target,
         key: &Bytes,
         mut hint: Hint,
-        terms: Terms,
+        options: WriteOptions,
     ) -> Result<u64, ReplicaError> {
-        hint.durability = self.delivered_as(terms.durability);
+        hint.durability = self.delivered_as(options.durability);
         let commit = state.commits.next();
         state.hints.keep(target, key, hint, true, commit).ok_or_else(too_many_versions)?;
         self.in_use.changed(key);
         self.changed();
-        Ok(self.needed(state, commit, terms))
+        Ok(self.needed(state, commit, options))
     }
 
     /// The durability that the owner must reach before the hint is deleted. The hint may be synced by then.
@@ -132,8 +132,8 @@ impl<T: Store> Replica<T> {
         let keeping = state.hints.keep(target, key, hint, false, commit);
         self.in_use.changed(key);
         self.changed();
-        let terms = Terms { durability, ..Terms::BACKGROUND };
-        let commit = if state.hints.cache.has_staged() { self.needed(state, commit, terms) } else { 0 };
+        let options = WriteOptions { durability, ..WriteOptions::BACKGROUND };
+        let commit = if state.hints.cache.has_staged() { self.needed(state, commit, options) } else { 0 };
         Ok((commit, keeping != Some(Keeping::Kept)))
     }
 

@@ -17,11 +17,11 @@ use dkvs_storage::Store;
 
 use super::Registers;
 use crate::replica::metadata::totals::Totals;
-use crate::replica::write::{NOTE_FREE_BYTES_MIN, Terms};
+use crate::replica::write::{NOTE_FREE_BYTES_MIN, WriteOptions};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
 /// Votes are synced at every durability.
-const SYNCED: Terms = Terms { durability: Durability::Fsync, ..Terms::BACKGROUND };
+const SYNCED: WriteOptions = WriteOptions { durability: Durability::Fsync, ..WriteOptions::BACKGROUND };
 
 /// A value that a read writes back leaves this part of `disk_free_bytes_min` to the engine. A tombstone leaves none.
 const READS_SHARE: u64 = 8;

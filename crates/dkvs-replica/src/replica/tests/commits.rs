@@ -72,7 +72,7 @@ fn nothing_is_acknowledged_by_a_store_that_has_failed_since() {
         life.has_merged(&record).await;
         disk.set(|disk| disk.write_fault = 1.0);
         assert!(life.store.commit(Batch::new(), Durability::Fsync).await.is_err());
-        let again = life.merge(&KEY, &record, Terms::BACKGROUND, &Lease::unlimited()).unwrap();
+        let again = life.merge(&KEY, &record, WriteOptions::BACKGROUND, &Lease::unlimited()).unwrap();
         assert!(matches!(life.done(again.commit).await, Err(StoreError::Poisoned { .. })));
         assert_eq!(life.record().await, record);
     });
@@ -120,12 +120,12 @@ fn an_answer_waits_for_the_disk_if_the_server_or_the_request_asks_for_it() {
         ] {
             let disk = Disk::new(1);
             let life = open_with(&disk, |config| config.durability = server).await;
-            let (terms, valid) = (Terms { durability: asked, ..PUT }, Lease::unlimited());
+            let (options, valid) = (WriteOptions { durability: asked, ..PUT }, Lease::unlimited());
             let record = from_elsewhere(1, value("v"));
-            let put = || life.put(&KEY, client_write(2, value("w")), terms, &valid).unwrap().commit;
-            let merge = || life.merge(&KEY, &record, terms, &valid).unwrap().commit;
+            let put = || life.put(&KEY, client_write(2, value("w")), options, &valid).unwrap().commit;
+            let merge = || life.merge(&KEY, &record, options, &valid).unwrap().commit;
             let keep = || life.keep_hint(target(1), &KEY, record.clone(), asked).unwrap().0;
-            let stand_in = || life.stand_in(target(2), &KEY, &record, terms, &valid).unwrap().commit;
+            let stand_in = || life.stand_in(target(2), &KEY, &record, options, &valid).unwrap().commit;
             let changes: [(&str, &dyn Fn() -> u64); 4] =
                 [("merge", &merge), ("put", &put), ("hint", &keep), ("stand-in", &stand_in)];
             for (name, change) in changes {
@@ -173,9 +173,14 @@ fn while_the_disk_is_slow_clients_leave_capacity_for_other_servers() {
         let refused = (1..1_000).map(|number| life.begin_put(number, value("v"))).find_map(Result::err);
         assert!(refused.is_some_and(is_overloaded));
         let record = from_elsewhere(1_000, value("w"));
-        let merged = life.merge(&KEY, &record, Terms::BACKGROUND, &Lease::unlimited()).unwrap();
+        let merged = life.merge(&KEY, &record, WriteOptions::BACKGROUND, &Lease::unlimited()).unwrap();
         let merge = |number| {
-            life.merge(&KEY, &from_elsewhere(number, value("w")), Terms::BACKGROUND, &Lease::unlimited())
+            life.merge(
+                &KEY,
+                &from_elsewhere(number, value("w")),
+                WriteOptions::BACKGROUND,
+                &Lease::unlimited(),
+            )
         };
         let refused = (2_000..2_030).map(merge).find_map(Result::err);
         assert!(refused.is_some_and(is_overloaded), "their budget has a limit too");
@@ -191,14 +196,14 @@ fn a_disk_with_little_space_takes_deletions_and_a_full_one_nothing() {
         let disk = Disk::new(1);
         let life = open_with(&disk, |config| config.disk_free_bytes_min = 1_000).await;
         life.has_put(1, value("v")).await;
-        let deletion = Terms { cause: Cause::Background, ..PUT };
+        let deletion = WriteOptions { cause: Cause::Background, ..PUT };
         for (free, takes_values, takes_deletions) in
             [(999, false, true), (250, false, true), (249, false, false), (1_000, true, true)]
         {
             disk.set(|disk| disk.free = free);
             sleep(free_space::SPACE_KNOWN_FOR).await;
-            let takes = |terms| {
-                let put = life.put(&KEY, client_write(free, value("w")), terms, &Lease::unlimited());
+            let takes = |options| {
+                let put = life.put(&KEY, client_write(free, value("w")), options, &Lease::unlimited());
                 let is_full = |error| matches!(error, ReplicaError::Refused(Refusal::DiskFull { .. }));
                 put.map_or_else(|error| !is_full(error), |_| true)
             };

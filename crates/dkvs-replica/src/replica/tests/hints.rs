@@ -22,8 +22,8 @@ impl Life {
 
     async fn has_stood_in(&self, target: Target, record: &Record, asked: message::Durability) -> Merged {
         self.load_hints(Some(target), &KEY).await.unwrap();
-        let terms = Terms { durability: asked, ..PUT };
-        let merged = self.stand_in(target, &KEY, record, terms, &Lease::unlimited()).unwrap();
+        let options = WriteOptions { durability: asked, ..PUT };
+        let merged = self.stand_in(target, &KEY, record, options, &Lease::unlimited()).unwrap();
         self.done(merged.commit).await.unwrap();
         merged
     }

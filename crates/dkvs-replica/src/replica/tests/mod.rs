@@ -28,7 +28,7 @@ use tokio::runtime::Builder;
 use tokio::task::{AbortHandle, LocalSet, spawn_local};
 use tokio::time::sleep;
 
-use super::write::{ClientWrite, Made, Merged, Terms};
+use super::write::{ClientWrite, Made, Merged, WriteOptions};
 use super::*;
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint};
@@ -42,7 +42,7 @@ const MESSAGE_LIFE: Duration = Duration::from_secs(1);
 const A_WHILE: Duration = Duration::from_millis(20);
 
 /// A client's put that is as durable as the server's own level.
-pub(crate) const PUT: Terms = Terms { cause: Cause::Put, ..Terms::BACKGROUND };
+pub(crate) const PUT: WriteOptions = WriteOptions { cause: Cause::Put, ..WriteOptions::BACKGROUND };
 
 /// Plays a story as a server does: on one thread, in simulated time.
 pub(crate) fn play(story: impl Future<Output = ()>) {
@@ -130,7 +130,7 @@ impl Life {
 
     async fn has_merged(&self, record: &Record) -> Merged {
         self.load(&KEY).await.unwrap();
-        let merged = self.merge(&KEY, record, Terms::BACKGROUND, &Lease::unlimited()).unwrap();
+        let merged = self.merge(&KEY, record, WriteOptions::BACKGROUND, &Lease::unlimited()).unwrap();
         self.done(merged.commit).await.unwrap();
         merged
     }
