@@ -16,6 +16,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::merkle::EntryHash;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
+use crate::check::report::Report;
 use crate::disk::pages::{self, Corrupt, Page};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +68,9 @@ pub(crate) trait Schema: Sync {
         entry: Bytes,
         long_ago: WallMs,
     ) -> Result<Scrubbed, StoreError>;
+
+    /// Counts an entry in the offline check, or reports what is wrong with it.
+    fn check(&self, storage_key: &Bytes, entry: Bytes, report: &mut Report<'_>);
 }
 
 /// An entry's share of its Merkle leaf.
@@ -123,6 +127,11 @@ impl Kind {
             | Keyspace::Expiries
             | Keyspace::Meta => Self::QuorumKey,
         }
+    }
+
+    /// The kind whose entries a keyspace holds; `None` for hints, indexes and metadata.
+    pub(crate) fn stored_in(keyspace: Keyspace) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.keyspace() == keyspace)
     }
 
     pub(crate) fn keyspace(self) -> Keyspace {

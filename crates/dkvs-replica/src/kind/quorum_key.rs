@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Sibling;
+use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Contents, Keyspace, StoreError};
 
 use super::{Digest, ListedAs, ListingTimes, Schema, Scrubbed};
+use crate::check::report::{Finding, Report};
 use crate::disk::entry::{self, Stored};
 use crate::disk::pages::{Corrupt, or_corrupt};
-use crate::disk::storage_key_of;
+use crate::disk::{key_at, partition_at, storage_key_of};
 
 pub(super) struct QuorumKeySchema;
 
@@ -82,5 +84,32 @@ impl Schema for QuorumKeySchema {
             return Ok(Scrubbed::Reclaim);
         }
         Ok(Scrubbed::Nothing)
+    }
+
+    fn check(&self, storage_key: &Bytes, entry: Bytes, report: &mut Report<'_>) {
+        let partition = partition_at(storage_key).number();
+        report.count_partition(partition);
+        report.summary.bytes += (storage_key.len() + entry.len()) as u64;
+        let key = key_at(storage_key).unwrap_or_default();
+        let stored = match Stored::read(entry) {
+            Ok(stored) => stored,
+            Err(error) => {
+                return report.found(Finding::Damaged { key, partition, reason: error.to_string() });
+            }
+        };
+        if Partition::of_key(&key).number() != partition {
+            report.found(Finding::Misplaced { key: key.clone(), partition });
+        }
+        if stored.is_incomplete() {
+            return report.found(Finding::Incomplete { key, partition });
+        }
+        let summary = &mut report.summary;
+        summary.records += 1;
+        if stored.is_live() {
+            summary.keys += 1;
+            summary.keys_with_siblings += u64::from(stored.entry().record.values(0).len() > 1);
+        } else {
+            summary.tombstones += 1;
+        }
     }
 }

@@ -6,8 +6,9 @@ use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Contents, Keyspace, StoreError};
 
 use super::{Digest, ListedAs, ListingTimes, Schema, Scrubbed};
+use crate::check::report::{Finding, Report};
 use crate::disk::pages::{Corrupt, or_corrupt};
-use crate::disk::register;
+use crate::disk::{key_at, register};
 
 pub(super) struct RegisterSchema;
 
@@ -79,5 +80,15 @@ impl Schema for RegisterSchema {
             return Ok(Scrubbed::Repair);
         }
         Ok(Scrubbed::Nothing)
+    }
+
+    fn check(&self, storage_key: &Bytes, entry: Bytes, report: &mut Report<'_>) {
+        match Accepted::read(entry).map(|accepted| accepted.head()) {
+            Ok(Head { kind: Some(_), .. }) => report.summary.registers += 1,
+            Ok(Head { is_damaged: false, .. }) => report.summary.register_tombstones += 1,
+            Ok(_) | Err(_) => {
+                report.found(Finding::DamagedRegister { name: key_at(storage_key).unwrap_or_default() })
+            }
+        }
     }
 }

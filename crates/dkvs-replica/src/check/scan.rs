@@ -1,0 +1,71 @@
+//! Reads a whole keyspace, and goes on beyond what is unreadable.
+
+use bytes::Bytes;
+use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
+
+use crate::disk::pages::{self, Corrupt, or_corrupt};
+use crate::disk::partition_at;
+use crate::kind::Kind;
+
+const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 4 << 20 };
+
+pub(super) enum Read {
+    Entry(Bytes, Bytes),
+    /// An unreadable range, given by the two-byte prefixes of its first and last storage keys.
+    Gap {
+        first: u16,
+        last: u16,
+        reason: String,
+    },
+}
+
+/// Scans a keyspace. After an unreadable entry it resumes at the next two-byte prefix: for records, the next partition.
+pub(super) fn read_all(
+    contents: &dyn Contents,
+    keyspace: Keyspace,
+    mut met: impl FnMut(Read),
+) -> Result<(), StoreError> {
+    let mut after: Option<Bytes> = None;
+    let mut gap: Option<(u16, String)> = None;
+    loop {
+        let page = pages::page(contents, keyspace, after.as_deref(), PAGE)?;
+        if (page.last().is_some() || page.corruption.is_none())
+            && let Some((first, reason)) = gap.take()
+        {
+            met(Read::Gap { first, last: after.as_ref().map_or(0, partition_of).saturating_sub(1), reason });
+        }
+        // Entries with checksums of their own get findings that name the key. For the others, a scan has to tell.
+        let has_checksums = Kind::stored_in(keyspace).is_some() || keyspace == Keyspace::Hints;
+        if !has_checksums
+            && page.corruption.is_none()
+            && let Err(Corrupt(reason)) = or_corrupt(contents.scan(keyspace, after.as_deref(), PAGE))?
+        {
+            let [first, last] =
+                [after.as_ref(), page.last()].map(|storage_key| storage_key.map_or(0, partition_of));
+            met(Read::Gap { first, last, reason });
+        }
+        let is_end = page.last().is_none();
+        let unreadable = page.gap(contents, keyspace, after.as_deref().unwrap_or_default())?;
+        after = page.last().cloned().or(after);
+        for (storage_key, value) in page.entries {
+            met(Read::Entry(storage_key, value));
+        }
+        match page.corruption.zip(unreadable) {
+            None if is_end => return Ok(()),
+            None => {}
+            Some((Corrupt(reason), unreadable)) => {
+                let (first, reason) = gap.take().unwrap_or((after.as_ref().map_or(0, partition_of), reason));
+                after = pages::beyond(Some(&unreadable.end().to_be_bytes()));
+                if after.is_none() {
+                    met(Read::Gap { first, last: u16::MAX, reason });
+                    return Ok(());
+                }
+                gap = Some((first, reason));
+            }
+        }
+    }
+}
+
+fn partition_of(storage_key: &Bytes) -> u16 {
+    partition_at(storage_key).number()
+}
