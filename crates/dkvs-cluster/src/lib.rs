@@ -22,6 +22,7 @@
 //! | `tombstone_gc`       |        | removes a tombstone once no older value can return              |
 //! | `corruption_repair`  |        | restores corrupt records from the other owners                  |
 //! | `rollback_detection` |        | excludes a server that starts on an older copy of its disk      |
+//! | `kind`               |        | what these tasks need to know of quorum keys and of registers   |
 //! | `owners`, `peers`    | §4.8.3 | one interface to local and remote copies; RPC, failure detector |
 //! | `health`, `status`   |        | what a server reports about itself, with `metrics`              |
 //!
@@ -59,6 +60,8 @@ mod rollback_detection;
 mod cluster_clock;
 
 mod deadline;
+
+mod kind;
 
 mod owners;
 

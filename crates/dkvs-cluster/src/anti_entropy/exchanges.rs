@@ -32,31 +32,31 @@ impl From<StoreError> for Halt {
 }
 
 /// Permits for exchanges. The first failure closes them: running exchanges finish, and no new one starts.
-pub(crate) struct Records {
+pub(crate) struct ExchangePermits {
     pub(crate) permits: Semaphore,
     /// A single permit that serializes transfers once the peer has reported overload.
-    narrow: Semaphore,
-    pub(crate) is_narrow: Cell<bool>,
+    serial: Semaphore,
+    pub(crate) is_serial: Cell<bool>,
 }
 
-impl Records {
-    pub(crate) fn new(is_narrow: bool) -> Self {
+impl ExchangePermits {
+    pub(crate) fn new(is_serial: bool) -> Self {
         Self {
             permits: Semaphore::new(RECORDS_AT_ONCE),
-            narrow: Semaphore::new(1),
-            is_narrow: Cell::new(is_narrow),
+            serial: Semaphore::new(1),
+            is_serial: Cell::new(is_serial),
         }
     }
 
     /// Takes the single permit if transfers are serialized. Fails once the round has halted.
-    pub(crate) async fn one_by_one(&self) -> Result<Option<SemaphorePermit<'_>>, OwnerAnswer> {
+    pub(crate) async fn serial_permit(&self) -> Result<Option<SemaphorePermit<'_>>, OwnerAnswer> {
         if self.permits.is_closed() {
             return Err(OwnerAnswer::TimedOut);
         }
-        if !self.is_narrow.get() {
+        if !self.is_serial.get() {
             return Ok(None);
         }
-        self.narrow.acquire().await.map(Some).map_err(|_| OwnerAnswer::TimedOut)
+        self.serial.acquire().await.map(Some).map_err(|_| OwnerAnswer::TimedOut)
     }
 
     /// Waits for all exchanges, and returns the first failure.
@@ -68,7 +68,7 @@ impl Records {
         while let Some(done) = under_way.next().await {
             if let Err(halt) = done {
                 self.permits.close();
-                self.narrow.close();
+                self.serial.close();
                 if matches!(first, Ok(()) | Err(Halt::Over)) {
                     first = Err(halt);
                 }
@@ -87,10 +87,10 @@ mod tests {
 
     #[tokio::test]
     async fn after_a_failure_the_exchanges_under_way_end_and_nothing_more_begins() {
-        let records = Records::new(false);
+        let limits = ExchangePermits::new(false);
         let (begun, ended) = (Cell::new(0), Cell::new(0));
         let exchange = async |number| {
-            let _permit = records.permits.acquire().await.map_err(|_| Halt::Over)?;
+            let _permit = limits.permits.acquire().await.map_err(|_| Halt::Over)?;
             begun.set(begun.get() + 1);
             yield_now().await;
             if number == 1 {
@@ -101,11 +101,11 @@ mod tests {
             Ok(())
         };
         let exchanges: FuturesUnordered<_> = (0..100).map(exchange).collect();
-        let done = records.finish(exchanges).await;
+        let done = limits.finish(exchanges).await;
         assert!(matches!(done, Err(Halt::NotAnswered(OwnerAnswer::TimedOut))), "{done:?}");
         let (begun, ended) = (begun.get(), ended.get());
         assert!((RECORDS_AT_ONCE..=2 * RECORDS_AT_ONCE).contains(&begun), "{begun}");
         assert_eq!(ended, begun - 1, "all but the one that failed");
-        assert!(records.one_by_one().await.is_err(), "nothing more is sent");
+        assert!(limits.serial_permit().await.is_err(), "nothing more is sent");
     }
 }

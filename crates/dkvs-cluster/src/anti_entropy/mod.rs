@@ -17,21 +17,22 @@
 //! latency low.
 //!
 //! Anti-entropy also moves the data in a [membership change](crate::membership). An old server confirms the change only
-//! after a complete round with each new owner of its partitions that move: no record was skipped, and all are on the
-//! peer's disk.
+//! after a complete round with each new owner of its partitions that move: all records are on the peer's disk,
+//! except a key whose two records are too large to merge.
 //!
 //! Invariant: a hash mismatch only selects keys. Each record is then read afresh and merged, and merging is idempotent.
 //! So a round may stop at any point, or run twice.
 //!
-//! Pairs in two datacenters [take turns](crate::datacenters::turns). Distant pairs keep more messages under way, as
-//! far as the window of their path allows.
+//! A *far* peer is in another datacenter, and such pairs [take turns](crate::datacenters::turns). A *distant* peer is
+//! far, or at least 20 ms away. Distant pairs keep more messages under way, as many as the window of their path allows.
 //!
-//! Registers have a Merkle tree and rounds of their own. They are never merged: a register that differs is settled by
-//! its proposer, which writes it to all owners.
+//! Each [kind of record](crate::kind) has a Merkle tree and rounds of its own. [`schedule`] starts the rounds, this file
+//! finds the keys that differ, and [`transfer`] repairs them.
 //!
 //! Not covered: extra copies written by requests with an N above the cluster's, and unreadable partitions.
 
 mod exchanges;
+pub(crate) mod schedule;
 mod transfer;
 
 use std::cell::{Cell, RefCell};
@@ -45,18 +46,18 @@ use dkvs_core::ring::position::{PARTITIONS, Partition};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
-use dkvs_proto::message::register::{RegisterAsk, Voting};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
-use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::anti_entropy::{AntiEntropy, Pair};
-use dkvs_replica::{HashPage, key_at, start_of, storage_key_of};
+use dkvs_replica::{HashPage, key_at, start_of};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use self::transfer::{CAPACITY_PAUSE, RECORD_LEN};
-use crate::anti_entropy::exchanges::{Halt, Records};
+use self::transfer::{CAPACITY_PAUSE, Differences, RECORD_LEN};
+use crate::anti_entropy::exchanges::{ExchangePermits, Halt};
 use crate::datacenters::turns::{Turn, Turns};
+use crate::kind::{RecordKind, Repair};
 use crate::owners::Owners;
 use crate::peers::{Transfer, another_question};
 use crate::register::Registers;
@@ -74,10 +75,6 @@ const COMPARE_MAX: Duration = Duration::from_secs(1);
 /// About the bytes that a comparison has for each hash.
 const HASH_LEN: usize = 20;
 
-/// Delay before the next round, after a failed one and after one that repaired something.
-const RETRY: Duration = Duration::from_secs(1);
-const AFTER_REPAIR: Duration = Duration::from_millis(100);
-
 /// Attempts while the peer is busy with a third server. Together they outlast most rounds. With fewer, servers on the
 /// same schedule would collide every time.
 const VISIT_TRIES: u32 = 10;
@@ -89,17 +86,11 @@ const GAP_MAX: u16 = 8;
 const RUNS_AT_ONCE: usize = 4;
 
 /// To a distant peer a round trip costs more than the digests of so many keys, so a gap may have them.
-const FAR_GAP_KEYS: u64 = 64;
-const FAR_GAP_MAX: u16 = 256;
+const DISTANT_GAP_KEYS: u64 = 64;
+const DISTANT_GAP_MAX: u16 = 256;
 
 /// Runs, and messages with hashes, that are under way to a distant peer.
-const FAR_AT_ONCE: usize = 16;
-
-/// The records that a run pulls from another datacenter to learn which side is ahead.
-const SAMPLE_LEN: usize = 5;
-
-/// The time between the first rounds with two peers. All servers may start at once.
-const FIRST_ROUND_STEP: Duration = Duration::from_millis(100);
+const DISTANT_AT_ONCE: usize = 16;
 
 const UNWANTED_MAX: usize = 1_024;
 
@@ -125,102 +116,6 @@ pub(crate) fn takes_at_most(
     (!interval.is_zero()).then(|| ((interval + waits) * turns).saturating_add(moves))
 }
 
-/// Runs rounds with one peer until dropped. All peers share `outgoing`. `registers` is there if `anti_entropy`
-/// compares registers.
-pub(crate) async fn run(
-    owners: Rc<Owners>,
-    anti_entropy: Rc<AntiEntropy>,
-    registers: Option<Rc<Registers>>,
-    outgoing: Rc<Mutex<()>>,
-    server: ServerIndex,
-) {
-    let pair = anti_entropy.with(server);
-    let peers = &owners.peers;
-    // The present membership change needs a complete round with this peer.
-    let is_partner = peers.is_partner(server);
-    if anti_entropy.interval.is_zero() && !is_partner || pair.shared.is_empty() {
-        return;
-    }
-    // Writes applied on the previous ring enter the Merkle tree only once they are committed.
-    while let Err(error) = owners.replica.all_done(false).await {
-        tracing::debug!(?server, %error, "cannot compare now");
-        sleep(RETRY).await;
-    }
-    let is_first = peers.me < server;
-    let news = if registers.is_some() {
-        &peers.work(server).register_anti_entropy
-    } else {
-        &peers.work(server).anti_entropy
-    };
-    let unwanted = RefCell::new(Unwanted::default());
-    let turns = Turns::default();
-    let datacenter = peers.far_datacenter(server).filter(|_| pair.is_far);
-    let is_unsure = || datacenter.is_some_and(|datacenter| owners.lags.is_unsure(datacenter));
-    let mut has_reason = is_partner || !news.is_done.get() || is_unsure();
-    let mut has_failed = false;
-    let until_turn = || peers.until_turn(server, anti_entropy.interval.max(RETRY / 10));
-    if !is_partner && peers.is_large() {
-        let pause = if has_reason { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_turn() };
-        has_reason |= timeout(pause, news.requested.notified()).await.is_ok();
-    }
-    loop {
-        let mut pause = until_turn();
-        news.is_done.set(!has_reason);
-        if registers.is_some() && owners.replica.voting() != Voting::Yes {
-            pause = RETRY;
-        } else if (has_reason || is_first) && peers.is_up(server) {
-            let round = Round {
-                owners: &owners,
-                anti_entropy: &anti_entropy,
-                registers: registers.as_ref(),
-                outgoing: &outgoing,
-                server,
-                pair,
-                turns: &turns,
-                records: Records::new(has_failed),
-                unwanted: &unwanted,
-                has_left_out: Cell::new(false),
-                is_ahead: Cell::new(None),
-            };
-            // Boxed, because each peer has such a task, and most of them sleep.
-            let began = Instant::now();
-            let ended = Box::pin(round.run()).await;
-            has_failed = ended.is_err();
-            if let (Some(datacenter), Ok(Ended::Agreed | Ended::Repaired(_))) = (datacenter, &ended) {
-                turns.has_led.set(false);
-                round.note_compared(datacenter, began);
-            }
-            if is_partner && !pair.is_settled.get() && matches!(ended, Ok(Ended::Agreed | Ended::Repaired(_)))
-            {
-                pair.is_settled.set(!round.has_left_out.get() && round.ask(Compare::Done).await.is_ok());
-            }
-            match ended {
-                Ok(Ended::Agreed | Ended::Repaired(0)) => has_reason = false,
-                Ok(Ended::Repaired(_)) => {
-                    has_reason = true;
-                    pause = if pair.is_far { RETRY } else { AFTER_REPAIR };
-                }
-                Ok(Ended::Later) => {
-                    has_reason = true;
-                    pause = RETRY;
-                }
-                Err(halt) => {
-                    tracing::debug!(?server, %halt, "an anti-entropy round could not be finished");
-                    has_reason = true;
-                    pause = RETRY;
-                }
-            }
-        }
-        if is_partner && !pair.is_settled.get() {
-            has_reason = true;
-            pause = pause.min(RETRY);
-        }
-        has_reason |= is_unsure();
-        news.is_done.set(!has_reason);
-        has_reason |= timeout(pause, news.requested.notified()).await.is_ok();
-    }
-}
-
 /// Digests of records that the peer refused permanently, so that they are not sent in every round.
 #[derive(Default)]
 struct Unwanted(BTreeMap<Bytes, EntryHash>);
@@ -239,18 +134,19 @@ impl Unwanted {
 }
 
 struct Round<'a> {
+    kind: RecordKind,
     owners: &'a Rc<Owners>,
     anti_entropy: &'a AntiEntropy,
-    registers: Option<&'a Rc<Registers>>,
-    outgoing: &'a Mutex<()>,
+    registers: &'a Rc<Registers>,
+    exchange_lock: &'a Mutex<()>,
     server: ServerIndex,
     pair: &'a Pair,
     turns: &'a Turns,
-    records: Records,
+    exchanges: ExchangePermits,
     unwanted: &'a RefCell<Unwanted>,
     /// Whether a record was skipped because one side could not send or accept it.
     has_left_out: Cell<bool>,
-    /// Whether this server had the newer record of most keys that it has last pulled from a far peer. Hashes do not
+    /// Whether this server had the newer record of most keys that it has last pulled from a distant peer. Hashes do not
     /// tell which of two records is newer, and a wrong guess sends a value across twice.
     is_ahead: Cell<Option<bool>>,
 }
@@ -258,7 +154,7 @@ struct Round<'a> {
 impl Round<'_> {
     async fn run(&self) -> Result<Ended, Halt> {
         // With many peers, even the roots are compared one at a time.
-        let first = if self.owners.peers.is_large() { Some(self.outgoing.lock().await) } else { None };
+        let first = if self.owners.peers.is_large() { Some(self.exchange_lock.lock().await) } else { None };
         // Only now, so that pings never queue behind a round for each peer.
         self.owners.peers.pace(self.server).await;
         let moved_before = self.pair.moved.get();
@@ -270,7 +166,7 @@ impl Round<'_> {
         if matches!(turn, Turn::Nothing) {
             return Ok(Ended::Later);
         }
-        let _only_one = if let Some(held) = first { held } else { self.outgoing.lock().await };
+        let _only_one = if let Some(held) = first { held } else { self.exchange_lock.lock().await };
         if matches!(turn, Turn::All) {
             // The round that has held the lock may have begun to move records.
             turn = self.turn().await?;
@@ -314,11 +210,11 @@ impl Round<'_> {
     /// The most equal partitions between two that differ in one run.
     fn gap_max(&self) -> u16 {
         let ring = &self.owners.peers.ring;
-        let totals = self.owners.replica.totals();
+        let totals = self.kind.totals(&self.owners.replica);
         let owned = (PARTITIONS * ring.copies() / ring.servers().len()) as u64;
-        let gap =
-            u16::try_from(FAR_GAP_KEYS * owned / (totals.keys + totals.tombstones + 1)).unwrap_or(u16::MAX);
-        if self.is_distant() { gap.clamp(GAP_MAX, FAR_GAP_MAX) } else { GAP_MAX }
+        let gap = u16::try_from(DISTANT_GAP_KEYS * owned / (totals.keys + totals.tombstones + 1))
+            .unwrap_or(u16::MAX);
+        if self.is_distant() { gap.clamp(GAP_MAX, DISTANT_GAP_MAX) } else { GAP_MAX }
     }
 
     /// Repairs the differences within some of the shared partitions.
@@ -345,8 +241,8 @@ impl Round<'_> {
             self.pair.differing.set(self.pair.differing.get().saturating_sub(run.len()));
             Ok(())
         });
-        let at_once = if self.is_distant() { FAR_AT_ONCE } else { RUNS_AT_ONCE };
-        self.records.finish(stream::iter(compared).buffer_unordered(at_once)).await
+        let at_once = if self.is_distant() { DISTANT_AT_ONCE } else { RUNS_AT_ONCE };
+        self.exchanges.finish(stream::iter(compared).buffer_unordered(at_once)).await
     }
 
     /// Walks down the Merkle tree to the leaves that differ.
@@ -373,7 +269,7 @@ impl Round<'_> {
             let RepairAnswer::Differing(digits) = answer else { return Err(unexpected(&answer)) };
             Ok(Vec::from_iter(digits.into_iter().filter_map(|digits| Node::new(level, digits))))
         };
-        let at_once = if self.is_distant() && !self.records.is_narrow.get() { FAR_AT_ONCE } else { 1 };
+        let at_once = if self.is_distant() && !self.exchanges.is_serial.get() { DISTANT_AT_ONCE } else { 1 };
         stream::iter(nodes.chunks(NODES_MAX)).map(&compare).buffered(at_once).try_concat().await
     }
 
@@ -382,7 +278,7 @@ impl Round<'_> {
         let mut after = start_of(first);
         let mut has_pushed = false;
         loop {
-            if self.records.permits.is_closed() {
+            if self.exchanges.permits.is_closed() {
                 return Err(Halt::Over);
             }
             let HashPage { hashes: ours, end } =
@@ -391,31 +287,27 @@ impl Round<'_> {
             let compare =
                 Compare::Keys { after: after.clone(), until, last: end.unwrap_or_default(), entries };
             let answer = self.ask(compare).await?;
-            let RepairAnswer::Keys { theirs, yours, last } = answer else { return Err(unexpected(&answer)) };
-            let is_compared = |storage_key: &Bytes| last.is_empty() || *storage_key <= last;
-            let has = |key: &Bytes| ours.binary_search_by(|(held, _)| held.cmp(&storage_key_of(key))).is_ok();
-            let yours = yours.into_iter().filter_map(|at| ours.get(usize::try_from(at).ok()?));
-            let yours = yours
-                .filter(|(storage_key, _)| is_compared(storage_key))
-                .filter_map(|(storage_key, _)| key_at(storage_key));
-            let yours: BTreeSet<Bytes> = yours.collect();
-            let theirs: BTreeSet<Bytes> = theirs.into_iter().collect();
-            if let Some(registers) = self.registers {
-                self.settle_all(registers, &Vec::from_iter(yours.union(&theirs).cloned())).await?;
-            } else {
-                let (mut both, only_theirs): (Vec<Bytes>, Vec<Bytes>) = theirs.iter().cloned().partition(has);
-                self.send_all(yours.difference(&theirs).cloned().collect()).await?;
-                self.bring_all(only_theirs).await?;
-                if self.is_distant() && self.is_ahead.get().is_none() {
-                    self.exchange_both(both.split_off(both.len().saturating_sub(SAMPLE_LEN))).await?;
+            // The peer calls its own keys `theirs`, and names ours by their indices.
+            let RepairAnswer::Keys { theirs, yours: indices, last } = answer else {
+                return Err(unexpected(&answer));
+            };
+            let differences = Differences {
+                here: keys_at(&ours, &indices, &last),
+                at_peer: theirs.into_iter().collect(),
+                held: &ours,
+            };
+            match self.kind.repair() {
+                Repair::Repropose => self.repropose_all(&differences).await?,
+                Repair::Merge => {
+                    let on_both = self.copy_missing(&differences).await?;
+                    if self.is_ahead.get() == Some(true) && !has_pushed && !on_both.is_empty() {
+                        // The same keys are compared again, so that only those are pulled which still differ.
+                        self.push_all(on_both).await?;
+                        has_pushed = true;
+                        continue;
+                    }
+                    self.exchange_both(on_both).await?;
                 }
-                if self.is_ahead.get() == Some(true) && !has_pushed && !both.is_empty() {
-                    // The same keys are compared again, so that only those are pulled which still differ.
-                    self.send_all(both).await?;
-                    has_pushed = true;
-                    continue;
-                }
-                self.exchange_both(both).await?;
             }
             if last.is_empty() {
                 return Ok(());
@@ -439,10 +331,7 @@ impl Round<'_> {
         let work_max = if self.pair.is_far { self.owners.call_max } else { COMPARE_MAX };
         let transfer = Transfer { to: self.server, len: hashes * HASH_LEN, work_max };
         let asked = || async {
-            let ask = match self.registers {
-                Some(_) => Ask::Register(RegisterAsk::Compare(compare.clone())),
-                None => Ask::Repair(compare.clone()),
-            };
+            let ask = self.kind.comparison(compare.clone());
             let call = async |deadline| self.owners.peers.ask(self.server, ask, deadline).await;
             let answer = self.owners.peers.transfer(transfer, call).await?;
             let ReplicaAnswer::Repair(answer) = answer else { return Err(another_question()) };
@@ -469,6 +358,13 @@ impl From<OwnerAnswer> for Halt {
     fn from(part: OwnerAnswer) -> Self {
         Self::NotAnswered(part)
     }
+}
+
+/// The keys at these indices of a page, as far as the peer has compared it: up to `last`, or all if that is empty.
+fn keys_at(page: &[(Bytes, EntryHash)], indices: &[u32], last: &Bytes) -> BTreeSet<Bytes> {
+    let entries = indices.iter().filter_map(|&index| page.get(usize::try_from(index).ok()?));
+    let compared = entries.filter(|(storage_key, _)| last.is_empty() || storage_key <= last);
+    compared.filter_map(|(storage_key, _)| key_at(storage_key)).collect()
 }
 
 fn partition_of(leaf: &Node) -> Partition {

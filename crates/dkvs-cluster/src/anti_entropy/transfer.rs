@@ -1,8 +1,9 @@
 //! Transfers differing records: in batches if only one side has the key, and one by one if both do.
-//! With a distant peer all go in batches, and in another datacenter they spread. Registers are settled instead.
+//!
+//! With a distant peer, all records go in batches. Those pulled from another datacenter are relayed to the owners in
+//! this one. Registers are not copied, but proposed again.
 
-use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer};
 use dkvs_proto::record;
 use dkvs_replica::throttle::rest;
-use dkvs_replica::{RECORDS_MAX, ReplicaError, WriteOptions};
+use dkvs_replica::{RECORDS_MAX, ReplicaError, WriteOptions, storage_key_of};
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
@@ -22,24 +23,50 @@ use tokio::time::{Instant, sleep};
 use super::{Halt, Round};
 use crate::owners::{FetchedRecord, Owners, len_of, read_record};
 use crate::peers::{Transfer, another_question};
-use crate::register::Registers;
 
 /// Backoff while the peer is overloaded.
 pub(super) const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
 const CAPACITY_TRIES: u32 = 50;
 
 /// Exchange permits that one batch takes.
-const MANY: u32 = 4;
+const PERMITS_PER_BATCH: u32 = 4;
 
 /// Per-record overhead charged to the rate limit, in bytes.
 pub(super) const RECORD_LEN: usize = 256;
 
+/// The records that a run pulls from a distant peer to learn which side is ahead.
+const SAMPLE_LEN: usize = 5;
+
+/// The keys of one page whose digests the other side lacks.
+pub(super) struct Differences<'a> {
+    pub(super) here: BTreeSet<Bytes>,
+    pub(super) at_peer: BTreeSet<Bytes>,
+    /// This server's whole page, by storage key.
+    pub(super) held: &'a [(Bytes, EntryHash)],
+}
+
 impl Round<'_> {
+    /// Copies the records that only one side has. Returns the keys that both have, and that still differ.
+    pub(super) async fn copy_missing(&self, differences: &Differences<'_>) -> Result<Vec<Bytes>, Halt> {
+        let Differences { here, at_peer, held } = differences;
+        let is_held =
+            |key: &Bytes| held.binary_search_by(|(other, _)| other.cmp(&storage_key_of(key))).is_ok();
+        let (mut on_both, only_at_peer): (Vec<_>, Vec<_>) = at_peer.iter().cloned().partition(is_held);
+        self.push_all(here.difference(at_peer).cloned().collect()).await?;
+        self.pull_all(only_at_peer).await?;
+        if self.is_distant() && self.is_ahead.get().is_none() {
+            let sample = on_both.split_off(on_both.len().saturating_sub(SAMPLE_LEN));
+            self.exchange_both(sample).await?;
+        }
+        Ok(on_both)
+    }
+
     /// Pushes the records that the peer lacks.
-    pub(super) async fn send_all(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
+    pub(super) async fn push_all(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
         let mut rest_of_keys = &keys[..];
         while !rest_of_keys.is_empty() {
-            let permits = self.records.permits.acquire_many(MANY).await.map_err(|_| Halt::Over)?;
+            let permits =
+                self.exchanges.permits.acquire_many(PERMITS_PER_BATCH).await.map_err(|_| Halt::Over)?;
             let replica = &self.owners.replica;
             let batch = self.next_batch(rest_of_keys);
             let in_use: Vec<_> = batch.iter().map(|key| replica.in_use().begin(key)).collect();
@@ -59,8 +86,8 @@ impl Round<'_> {
     }
 
     /// Pulls the records that this server lacks.
-    pub(super) async fn bring_all(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
-        self.bring_and_note(&keys, |_| {}).await
+    async fn pull_all(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
+        self.pull_and_note(&keys, |_| {}).await
     }
 
     /// Leaves both servers with the merges of their records.
@@ -72,7 +99,7 @@ impl Round<'_> {
         let note = |Entry { key, record }: &Entry| {
             theirs.extend(read_record(record).map(|record| (key.clone(), EntryHash::of(key, &record))));
         };
-        self.bring_and_note(&keys, note).await?;
+        self.pull_and_note(&keys, note).await?;
         let mut newer = Vec::new();
         let pulled = keys.len();
         for key in keys {
@@ -81,14 +108,15 @@ impl Round<'_> {
             }
         }
         self.is_ahead.set(Some(2 * newer.len() > pulled));
-        self.send_all(newer).await
+        self.push_all(newer).await
     }
 
-    async fn bring_and_note(&self, keys: &[Bytes], mut note: impl FnMut(&Entry)) -> Result<(), Halt> {
+    async fn pull_and_note(&self, keys: &[Bytes], mut note: impl FnMut(&Entry)) -> Result<(), Halt> {
         let Ok(from) = self.owners.peers.addresses.current(self.server) else { return Ok(()) };
         let mut rest_of_keys = keys;
         while !rest_of_keys.is_empty() {
-            let permits = self.records.permits.acquire_many(MANY).await.map_err(|_| Halt::Over)?;
+            let permits =
+                self.exchanges.permits.acquire_many(PERMITS_PER_BATCH).await.map_err(|_| Halt::Over)?;
             let asked = self.next_batch(rest_of_keys);
             let in_use: Vec<_> = asked.iter().map(|key| self.owners.replica.in_use().begin(key)).collect();
             let Some((entries, len)) = self.patiently(|| self.fetch_many(asked)).await? else {
@@ -139,14 +167,19 @@ impl Round<'_> {
     }
 
     /// Has registers written to all their owners. Halts if none of them reaches the peer.
-    pub(super) async fn settle_all(&self, registers: &Rc<Registers>, names: &[Bytes]) -> Result<(), Halt> {
+    pub(super) async fn repropose_all(&self, differences: &Differences<'_>) -> Result<(), Halt> {
+        let names: Vec<_> = differences.here.union(&differences.at_peer).cloned().collect();
         let began = Instant::now();
-        let settled = registers.repropose(names).await;
-        let len = settled.iter().flatten().map(|settled| RECORD_LEN + settled.len as usize).sum();
-        let moved = settled.iter().flatten().filter(|settled| settled.holders.contains(&self.server)).count();
+        let reproposed = self.registers.repropose(&names).await;
+        let len = reproposed.iter().flatten().map(|reproposed| RECORD_LEN + reproposed.len as usize).sum();
+        let moved = reproposed
+            .iter()
+            .flatten()
+            .filter(|reproposed| reproposed.holders.contains(&self.server))
+            .count();
         self.pair.moved.set(self.pair.moved.get() + moved as u64);
         self.has_left_out.set(self.has_left_out.get() || moved < names.len());
-        if moved == 0 && settled.iter().any(Option::is_some) {
+        if moved == 0 && reproposed.iter().any(Option::is_some) {
             return Err(Halt::NotAnswered(OwnerAnswer::TimedOut));
         }
         self.anti_entropy.pace.spend(len).await;
@@ -158,12 +191,12 @@ impl Round<'_> {
 
     pub(super) async fn exchange_each(&self, keys: &[Bytes]) -> Result<(), Halt> {
         let exchanges = keys.iter().map(|key| self.exchange(key.clone()));
-        self.records.finish(exchanges.collect::<FuturesUnordered<_>>()).await
+        self.exchanges.finish(exchanges.collect::<FuturesUnordered<_>>()).await
     }
 
     /// Leaves both servers with the merge of their two records.
     async fn exchange(&self, key: Bytes) -> Result<(), Halt> {
-        let _permit = self.records.permits.acquire().await.map_err(|_| Halt::Over)?;
+        let _permit = self.exchanges.permits.acquire().await.map_err(|_| Halt::Over)?;
         let began = Instant::now();
         let exchanged = self.exchange_now(key).await;
         rest(began).await;
@@ -230,13 +263,13 @@ impl Round<'_> {
     }
 
     async fn merge_many(&self, entries: &[Entry]) -> Result<(), OwnerAnswer> {
-        let _permit = self.records.one_by_one().await?;
+        let _permit = self.exchanges.serial_permit().await?;
         self.owners.deliver(self.server, entries.to_vec(), self.owners.catch_up(), self.owners.call_max).await
     }
 
     /// Also returns how many of the keys the reply covers.
     async fn fetch_many(&self, keys: &[Bytes]) -> Result<(Vec<Entry>, usize), OwnerAnswer> {
-        let _permit = self.records.one_by_one().await?;
+        let _permit = self.exchanges.serial_permit().await?;
         let peers = &self.owners.peers;
         let transfer = Transfer {
             to: self.server,
@@ -254,7 +287,7 @@ impl Round<'_> {
         len: usize,
         call: impl AsyncFnOnce(Instant) -> Result<A, OwnerAnswer>,
     ) -> Result<A, OwnerAnswer> {
-        let _permit = self.records.one_by_one().await?;
+        let _permit = self.exchanges.serial_permit().await?;
         let transfer = Transfer { to: self.server, len, work_max: self.owners.call_max };
         self.owners.peers.transfer(transfer, call).await
     }
@@ -268,7 +301,7 @@ impl Round<'_> {
             match attempt().await {
                 Ok(answer) => return Ok(Some(answer)),
                 Err(OwnerAnswer::Refused(Refusal::Overloaded)) => {
-                    self.records.is_narrow.set(true);
+                    self.exchanges.is_serial.set(true);
                     sleep(CAPACITY_PAUSE).await;
                 }
                 Err(OwnerAnswer::Refused(

@@ -12,6 +12,7 @@ use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::Coordinator;
+use crate::kind::RecordKind;
 use crate::owners::read_record;
 
 const HINT_RETRY: Duration = Duration::from_secs(1);
@@ -98,7 +99,7 @@ impl Coordinator {
         if let Some(datacenter) = peers.far_datacenter(owner) {
             self.owners.lags.dropped(datacenter, since);
         }
-        peers.work(owner).anti_entropy.request();
+        peers.work(owner).anti_entropy[RecordKind::QuorumKey].request();
     }
 
     fn hint_is_lost(&self, write: &UndeliveredWrite, owner: ServerIndex, error: &ReplicaError) {

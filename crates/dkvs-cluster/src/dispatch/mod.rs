@@ -46,6 +46,7 @@ use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::{ReplicaError, Stored, Target, WriteOptions};
 
 use crate::coordinator::Coordinator;
+use crate::kind::{PerKind, RecordKind};
 use crate::membership::Membership;
 use crate::metrics::{ClientReply, Metrics};
 use crate::owners::{Merging, Owners};
@@ -60,7 +61,7 @@ pub(crate) struct Dispatcher {
     pub(crate) coordinator: Rc<Coordinator>,
     pub(crate) registers: Rc<Registers>,
     pub(crate) watches: Rc<Watches>,
-    pub(crate) anti_entropy: Rc<AntiEntropy>,
+    pub(crate) anti_entropy: PerKind<Rc<AntiEntropy>>,
     pub(crate) membership: Rc<Membership>,
     pub(crate) status: Status,
     pub(crate) metrics: Arc<Metrics>,
@@ -329,8 +330,9 @@ impl Dispatcher {
                 }))
             }),
             Ask::Repair(compare) => self.later(reply, async move |dispatcher| {
-                let answered =
-                    dispatcher.anti_entropy.answer(&dispatcher.owners.replica, from, compare).await;
+                let answered = dispatcher.anti_entropy[RecordKind::QuorumKey]
+                    .answer(&dispatcher.owners.replica, from, compare)
+                    .await;
                 answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
             }),
             Ask::MergeMany { entries, durability, cause } => {

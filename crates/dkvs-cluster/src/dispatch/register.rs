@@ -11,6 +11,7 @@ use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::ReplicaError;
 
 use super::{Dispatcher, answer};
+use crate::kind::RecordKind;
 
 impl Dispatcher {
     pub(super) fn register(self: &Rc<Self>, from: ServerIndex, ask: RegisterAsk, reply: Responder) {
@@ -46,7 +47,7 @@ impl Dispatcher {
                     return Ok(ReplicaAnswer::Repair(agreed));
                 }
                 dispatcher.owners.replica.check_voting()?;
-                let anti_entropy = &dispatcher.membership.register_anti_entropy;
+                let anti_entropy = &dispatcher.anti_entropy[RecordKind::Register];
                 let answered = anti_entropy.answer(&dispatcher.owners.replica, from, compare).await;
                 answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
             }),

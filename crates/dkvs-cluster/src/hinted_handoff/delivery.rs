@@ -14,6 +14,7 @@ use dkvs_proto::record;
 use dkvs_replica::{Hint, ReplicaError, Target, WriteOptions};
 use tokio::time::{Instant, sleep};
 
+use crate::kind::RecordKind;
 use crate::owners::Owners;
 use crate::peers::Transfer;
 
@@ -136,7 +137,7 @@ impl Courier<'_> {
             if let Some(datacenter) = peers.far_datacenter(server) {
                 lags.dropped(datacenter, Instant::now());
             }
-            peers.work(server).anti_entropy.request();
+            peers.work(server).anti_entropy[RecordKind::QuorumKey].request();
         }
         Ok(())
     }

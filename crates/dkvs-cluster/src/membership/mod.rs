@@ -53,6 +53,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::kind::{PerKind, RecordKind};
 use crate::metrics::Metrics;
 use crate::owners::Owners;
 
@@ -100,8 +101,7 @@ struct Undecided {
 /// This server's part in membership changes, on one ring.
 pub(crate) struct Membership {
     pub(crate) owners: Rc<Owners>,
-    pub(crate) anti_entropy: Rc<AntiEntropy>,
-    pub(crate) register_anti_entropy: Rc<AntiEntropy>,
+    pub(crate) anti_entropy: PerKind<Rc<AntiEntropy>>,
     pub(crate) views: Rc<Views>,
     pub(crate) metrics: Arc<Metrics>,
     /// The newest protocol that this server speaks, and its setting.
@@ -203,18 +203,21 @@ impl Membership {
         let peers = &self.owners.peers;
         let replica = &self.owners.replica;
         let [old, new] = peers.ring.layouts() else { return ChangeProgress { is_done: true, left: 0 } };
-        let has_registers = peers.ring.features().has_registers() && !self.is_left_out();
-        let lacks_vote = has_registers && replica.voting() != Voting::Yes;
+        let is_moved = |kind: &RecordKind| {
+            kind.is_known_on(&peers.ring) && !(*kind == RecordKind::Register && self.is_left_out())
+        };
+        let kinds: Vec<_> = RecordKind::ALL.into_iter().filter(is_moved).collect();
+        let lacks_vote = kinds.iter().any(|kind| !kind.is_trusted_in(replica));
         if !old.has(peers.me) {
             return ChangeProgress { is_done: !lacks_vote, left: 0 };
         }
         let is_open = |&server: &ServerIndex| {
-            let is_settled = |anti_entropy: &AntiEntropy| anti_entropy.with(server).is_settled.get();
-            !is_settled(&self.anti_entropy) || has_registers && !is_settled(&self.register_anti_entropy)
+            kinds.iter().any(|&kind| !self.anti_entropy[kind].with(server).is_settled.get())
         };
         let open =
             peers.others().filter(|&server| new.has(server) && peers.is_partner(server)).filter(is_open);
-        let left: usize = open.map(|server| self.anti_entropy.with(server).shared.len()).sum();
+        let left: usize =
+            open.map(|server| self.anti_entropy[RecordKind::QuorumKey].with(server).shared.len()).sum();
         // A server that leaves must not take a hint with it.
         let has_hints = !new.has(peers.me) && !replica.hint_targets().is_empty();
         let is_done = left == 0 && !has_hints && !lacks_vote && self.has_handed_over.get();

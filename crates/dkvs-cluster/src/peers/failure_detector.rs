@@ -13,6 +13,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::CallError;
 
 use super::{Peers, neighbors};
+use crate::kind::RecordKind;
 
 impl Peers {
     pub(crate) fn is_up(&self, server: ServerIndex) -> bool {
@@ -82,8 +83,9 @@ impl Peers {
         match news {
             Some(News::Up { away }) => {
                 self.work(server).hinted_handoff.notify_one();
-                self.work(server).anti_entropy.request();
-                self.work(server).register_anti_entropy.request();
+                for kind in RecordKind::ALL {
+                    self.work(server).anti_entropy[kind].request();
+                }
                 if let Some(away) = away.filter(|_| self.is_neighbor(server)) {
                     let server = self.name(server);
                     let away_s = away.as_secs();

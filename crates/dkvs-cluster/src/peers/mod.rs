@@ -40,6 +40,7 @@ pub(crate) use self::transfer::Transfer;
 use self::window::Window;
 use crate::deadline::CallDeadline;
 use crate::exclusion::Exclusion;
+use crate::kind::{PerKind, RecordKind};
 
 /// A call with a long message may take so many round trips: to announce it, to connect, to shake hands, and two for TCP
 /// to gain speed.
@@ -51,9 +52,7 @@ pub(crate) struct Work {
     /// The peer is up again, or has a new hint.
     pub(crate) hinted_handoff: Notify,
     /// Starts anti-entropy: the peer is up again, or is known to have missed a write.
-    pub(crate) anti_entropy: ExtraRound,
-    /// The same for registers.
-    pub(crate) register_anti_entropy: ExtraRound,
+    pub(crate) anti_entropy: PerKind<ExtraRound>,
     pings: PingState,
     /// When it last failed to relay records.
     pub(crate) failed_as_relay: Cell<Option<Instant>>,
@@ -158,8 +157,9 @@ impl Peers {
             let Some(earlier) = before.position(next.name(server)) else { continue };
             let work = next.work(server);
             let earlier = self.work(earlier);
-            work.anti_entropy.is_done.set(earlier.anti_entropy.is_done.get());
-            work.register_anti_entropy.is_done.set(earlier.register_anti_entropy.is_done.get());
+            for kind in RecordKind::ALL {
+                work.anti_entropy[kind].is_done.set(earlier.anti_entropy[kind].is_done.get());
+            }
         }
         Self {
             detector,

@@ -10,6 +10,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use tokio::sync::SemaphorePermit;
 
 use super::Peers;
+use crate::kind::RecordKind;
 
 /// Work that needs all servers asks so many at once, beside the neighbors. All may start at the same moment.
 pub(super) const VISITS_MAX: usize = 8;
@@ -107,8 +108,9 @@ impl Peers {
             .filter(|&server| self.is_large() && !self.is_neighbor(server))
             .map(|server| self.work(server))
         {
-            work.anti_entropy.is_done.set(true);
-            work.register_anti_entropy.is_done.set(true);
+            for kind in RecordKind::ALL {
+                work.anti_entropy[kind].is_done.set(true);
+            }
         }
     }
 

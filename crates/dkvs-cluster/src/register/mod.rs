@@ -78,8 +78,9 @@ pub(crate) struct Registers {
     config: Rc<ServerConfig>,
     metrics: Arc<RegisterMetrics>,
     clock: Arc<ClusterClock>,
-    /// As in the coordinator: shutdown cancels the tasks, and waits for them.
-    tasks: (TaskTracker, CancellationToken),
+    /// As in the coordinator: shutdown cancels the tasks with `stopping`, and waits for them.
+    tasks: TaskTracker,
+    stopping: CancellationToken,
     rounds: RefCell<Rounds>,
     /// The registers that have a task.
     queues: RefCell<BTreeMap<Bytes, Queue>>,
@@ -98,7 +99,8 @@ impl Registers {
         config: Rc<ServerConfig>,
         metrics: Arc<RegisterMetrics>,
         clock: Arc<ClusterClock>,
-        tasks: (TaskTracker, CancellationToken),
+        tasks: TaskTracker,
+        stopping: CancellationToken,
     ) -> Self {
         Self {
             outboxes: owners.peers.ring.servers().iter().map(|_| Outbox::default()).collect(),
@@ -109,6 +111,7 @@ impl Registers {
             metrics,
             clock,
             tasks,
+            stopping,
             rounds: RefCell::default(),
             queues: RefCell::default(),
             crossing: RefCell::default(),
@@ -178,8 +181,7 @@ impl Registers {
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + 'static) {
-        let (tasks, stopping) = &self.tasks;
-        tasks.spawn_local(stopping.clone().run_until_cancelled_owned(work));
+        self.tasks.spawn_local(self.stopping.clone().run_until_cancelled_owned(work));
     }
 }
 

@@ -9,13 +9,14 @@ use dkvs_core::tombstone_gc::message_life;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::{Seat, Views};
 use dkvs_replica::{Clock, Replica, cleanup, expiry, merkle_rebuild, scrub};
-use dkvs_storage::{Keyspace, Start};
+use dkvs_storage::Start;
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::anti_entropy::schedule::Rounds;
 use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
 use crate::coordinator::Coordinator;
@@ -23,6 +24,7 @@ use crate::datacenters::lag::Lags;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::current::CurrentDispatcher;
 use crate::exclusion::Exclusion;
+use crate::kind::{PerKind, RecordKind};
 use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
@@ -30,9 +32,7 @@ use crate::peers::Peers;
 use crate::register::Registers;
 use crate::status::Status;
 use crate::watch::Watches;
-use crate::{
-    anti_entropy, cluster_clock, corruption_repair, hinted_handoff, rollback_detection, tombstone_gc,
-};
+use crate::{cluster_clock, corruption_repair, hinted_handoff, rollback_detection, tombstone_gc};
 
 /// Bounds of the timeout of a background call with records. No message may outlive `timeout_max` or a second.
 pub(super) const CALL_MIN: Duration = Duration::from_secs(1);
@@ -65,8 +65,9 @@ impl Parts {
         let Self { config, replica, clock, views, scrubs, start, .. } = self;
         let interval = config.repair_interval;
         let pace = config.repair_bytes_per_s_max;
-        let [anti_entropy, register_anti_entropy] = [Keyspace::Records, Keyspace::Registers]
-            .map(|keyspace| Rc::new(AntiEntropy::new(keyspace, &peers.ring, peers.me, interval, pace)));
+        let anti_entropy = PerKind::new(|kind| {
+            Rc::new(AntiEntropy::new(kind.keyspace(), &peers.ring, peers.me, interval, pace))
+        });
         replica.enter_view(&views.view());
         let metrics = self.metrics.get_or_init(|| {
             let cluster_clock = ClusterClock::new(config);
@@ -85,7 +86,6 @@ impl Parts {
         let membership = Rc::new(Membership {
             owners: owners.clone(),
             anti_entropy: anti_entropy.clone(),
-            register_anti_entropy,
             views: views.clone(),
             metrics: metrics.clone(),
             wish: config.wish(),
@@ -99,19 +99,19 @@ impl Parts {
         let coordinator = before
             .map(|before| before.for_next_ring(owners.clone()))
             .unwrap_or_else(|| Coordinator::new(owners.clone(), config));
-        let tasks = (coordinator.tasks.clone(), coordinator.stopping.clone());
         let registers = Rc::new(Registers::new(
             owners.clone(),
             views.clone(),
             config.clone(),
             metrics.registers.clone(),
             metrics.clock.clone(),
-            tasks,
+            coordinator.tasks.clone(),
+            coordinator.stopping.clone(),
         ));
         let status = Status {
             registers: registers.clone(),
             owners: owners.clone(),
-            anti_entropy: anti_entropy.clone(),
+            anti_entropy: anti_entropy[RecordKind::QuorumKey].clone(),
             membership: membership.clone(),
             config: config.clone(),
             scrubs: scrubs.clone(),
@@ -294,23 +294,19 @@ impl Parts {
 /// Starts a task for each kind of record and each peer.
 fn start_anti_entropy(dispatcher: &Dispatcher, tasks: &mut JoinSet<()>) {
     let owners = &dispatcher.owners;
-    let mut kinds = vec![(&dispatcher.anti_entropy, None)];
-    if owners.peers.ring.features().has_registers() {
-        kinds.push((&dispatcher.membership.register_anti_entropy, Some(&dispatcher.registers)));
-    }
-    for (state, registers) in kinds {
-        // Anti-entropy exchanges with one near and one far peer at a time.
+    for kind in RecordKind::ALL.into_iter().filter(|kind| kind.is_known_on(&owners.peers.ring)) {
         let near = Rc::new(Mutex::new(()));
         let far = Rc::new(Mutex::new(()));
         for server in owners.peers.others() {
-            let outgoing = if owners.peers.is_far(server) { far.clone() } else { near.clone() };
-            tasks.spawn_local(anti_entropy::run(
-                owners.clone(),
-                state.clone(),
-                registers.cloned(),
-                outgoing,
+            let rounds = Rounds {
+                kind,
                 server,
-            ));
+                owners: owners.clone(),
+                anti_entropy: dispatcher.anti_entropy[kind].clone(),
+                registers: dispatcher.registers.clone(),
+                exchange_lock: if owners.peers.is_far(server) { far.clone() } else { near.clone() },
+            };
+            tasks.spawn_local(rounds.run());
         }
     }
 }

@@ -9,10 +9,11 @@ use dkvs_replica::CommitObserver;
 use dkvs_storage::Keyspace;
 use tokio::sync::Notify;
 
+use crate::kind::{PerKind, RecordKind};
+
 #[derive(Default)]
 pub(super) struct Index {
-    keys: RefCell<Watchers>,
-    registers: RefCell<Watchers>,
+    watchers: PerKind<RefCell<Watchers>>,
     entries: Cell<u64>,
 }
 
@@ -62,7 +63,7 @@ impl Index {
     }
 
     fn watchers(&self, keyspace: Keyspace) -> &RefCell<Watchers> {
-        if keyspace == Keyspace::Registers { &self.registers } else { &self.keys }
+        &self.watchers[RecordKind::of(keyspace)]
     }
 }
 

@@ -40,7 +40,7 @@ pub enum Compare {
         #[serde(with = "wire::list")]
         entries: Vec<EntryHash>,
     },
-    /// Ends the exchange.
+    /// Ends the exchange. The receiver syncs its disk before it answers.
     Done,
 }
 

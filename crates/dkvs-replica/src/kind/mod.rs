@@ -1,11 +1,19 @@
 //! The kinds of records that servers replicate: quorum keys and registers.
 //!
-//! Anti-entropy, the Merkle tree, the scrub, cleanup, listings and the cache treat all kinds alike. What they need to
-//! know about one is in its [`Schema`]. A new kind needs:
+//! The Merkle tree, the scrub, the offline check, cleanup, listings and the cache treat all kinds alike. What they need
+//! to know about one is in its [`Schema`]. A new kind has to touch these files:
 //!
-//! 1. a keyspace in `dkvs_storage`, a variant of [`Kind`], and a file here with its schema;
-//! 2. an arm in each `match` of `replica/kinds.rs`, which leads to the code that changes its entries;
-//! 3. that code, and its messages. How copies merge differs so much between kinds that no trait describes it.
+//! | file | what it gets |
+//! |---|---|
+//! | `storage/lib.rs`, `storage/engine/tree.rs` | a keyspace and its trees, which makes a new format |
+//! | this file, and a new one beside it | a variant of [`Kind`], and its schema |
+//! | `replica/kinds.rs` | an arm in each `match`, which leads to the kind's state |
+//! | `replica/mod.rs`, `replica/group_commit/task.rs` | calls that open, commit and close that state |
+//! | `check/report.rs` | its counts and findings |
+//! | `cluster/kind.rs` | a variant, by which anti-entropy, membership changes and watches take it up |
+//! | `proto/message/`, `cluster/dispatch/` | its messages |
+//!
+//! The code that changes its entries is its own. How copies merge differs so much that no trait describes it.
 
 mod quorum_key;
 

@@ -1,6 +1,7 @@
 //! Leads from a [`Kind`] to its state, and to the code that changes its entries.
 //!
-//! Shared code calls these functions, and never asks which kind it has.
+//! Reads, scans and cleanup call these functions, and never ask which kind they have. Only opening and group commit
+//! name each kind themselves.
 
 use std::rc::Rc;
 

@@ -20,7 +20,8 @@ const SHARDS: usize = 8;
 
 /// The trees of format 2, which had no registers.
 pub(crate) const TREES_BEFORE_REGISTERS: usize = SHARDS + 4;
-pub(crate) const TREES: usize = TREES_BEFORE_REGISTERS + SHARDS + 1;
+const REGISTERS_DUE_TREE: usize = TREES_BEFORE_REGISTERS + SHARDS;
+pub(crate) const TREES: usize = REGISTERS_DUE_TREE + 1;
 
 /// The trees of a keyspace, in the order of their keys.
 pub(crate) fn trees_of(keyspace: Keyspace) -> Range<usize> {
@@ -29,8 +30,8 @@ pub(crate) fn trees_of(keyspace: Keyspace) -> Range<usize> {
         Keyspace::Meta | Keyspace::Hints | Keyspace::Tombstones | Keyspace::Expiries => {
             SHARDS + keyspace.index() - 1..SHARDS + keyspace.index()
         }
-        Keyspace::Registers => TREES_BEFORE_REGISTERS..TREES - 1,
-        Keyspace::RegistersDue => TREES - 1..TREES,
+        Keyspace::Registers => TREES_BEFORE_REGISTERS..REGISTERS_DUE_TREE,
+        Keyspace::RegistersDue => REGISTERS_DUE_TREE..REGISTERS_DUE_TREE + 1,
     }
 }
 
