@@ -121,8 +121,9 @@ impl Shared {
             has_work = all_taken(began, is_emptied);
             let due = timer.deadline();
             if began >= due && (is_emptied || began >= due + TIMER_LATE_MAX) {
-                let repeated = self
-                    .with(|Datagrams { peers, channels, outbox, .. }| peers.tick(began, channels, outbox));
+                let repeated = self.with(|Datagrams { peers, channels, outbox, .. }| {
+                    peers.check_timers(began, channels, outbox)
+                });
                 self.counters.retransmitted.fetch_add(repeated, Ordering::Relaxed);
                 // A new timer is armed only if calls wait for it. `reset` would wake an idle thread once more.
                 timer.set(sleep_until(began + TIMER_INTERVAL));

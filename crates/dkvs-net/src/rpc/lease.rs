@@ -160,20 +160,20 @@ impl KnownClock {
     }
 
     /// A lower bound on the server's clock at `instant`.
-    pub(crate) fn at_most(&self, instant: Instant) -> u64 {
+    pub(crate) fn lower_bound_at(&self, instant: Instant) -> u64 {
         let elapsed = instant.saturating_duration_since(self.heard);
         self.reading.saturating_add(micros(elapsed - elapsed / DRIFT))
     }
 
     /// The tighter of two estimates. Both are lower bounds, so it is the higher one.
     pub(crate) fn better(self, other: Self, now: Instant) -> Self {
-        if other.at_most(now) > self.at_most(now) { other } else { self }
+        if other.lower_bound_at(now) > self.lower_bound_at(now) { other } else { self }
     }
 }
 
 /// Converts `until` to a frame's expiry, on the receiver's clock.
 pub(crate) fn expires(clock: KnownClock, until: Instant, now: Instant) -> u64 {
-    clock.at_most(until.min(now + SENT_AHEAD_MAX)).max(NEVER + 1)
+    clock.lower_bound_at(until.min(now + SENT_AHEAD_MAX)).max(NEVER + 1)
 }
 
 fn micros(duration: Duration) -> u64 {
@@ -226,7 +226,7 @@ mod tests {
     async fn clocks_of_different_speed_make_it_expire_early() {
         let known = KnownClock::told(0, Instant::now());
         let minute = Duration::from_secs(60);
-        let reckoned = Duration::from_micros(known.at_most(Instant::now() + minute));
+        let reckoned = Duration::from_micros(known.lower_bound_at(Instant::now() + minute));
         assert!(reckoned <= minute.mul_f64(0.999_1) && reckoned >= minute.mul_f64(0.999));
     }
 

@@ -156,7 +156,7 @@ async fn both_sides_hear_each_other_and_know_the_sender() {
     let now = Instant::now();
     let way = client.channels.info(server.address, now).unwrap();
     assert_eq!((way.session, way.is_old), (8, false));
-    assert_eq!(way.clock.at_most(now), ExpiryClock::new(8 << 40).reading(now));
+    assert_eq!(way.clock.lower_bound_at(now), ExpiryClock::new(8 << 40).reading(now));
     assert!(server.channels.info(client.address, now).is_none(), "a client takes no requests");
 }
 
@@ -461,7 +461,7 @@ async fn the_clock_of_an_earlier_process_is_not_taken_for_the_present_one() {
     let (mut client, server) = connected();
     let reading = |client: &Port| {
         let now = Instant::now();
-        client.channels.info(server.address, now).expect("a channel").clock.at_most(now)
+        client.channels.info(server.address, now).expect("a channel").clock.lower_bound_at(now)
     };
     let known = reading(&client);
     client.channels.told(server.address, 9, known + 1_000_000, Instant::now());

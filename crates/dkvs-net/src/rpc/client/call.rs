@@ -98,8 +98,8 @@ pub(crate) struct Call {
     /// When its last datagram was queued.
     pub(super) sent_at: Instant,
     pub(super) repeat_at: Instant,
-    pub(super) pause: Duration,
-    /// Transmissions that the server may start. Probes do not count.
+    pub(super) retransmit_interval: Duration,
+    /// Transmissions of the request, or of its announcement. Probes for a request on the link do not count.
     pub(super) times_sent: u32,
     /// Whether its lease expired on the link, so that it has to be sent again.
     pub(super) has_expired: bool,
@@ -152,9 +152,9 @@ impl Call {
         now >= due || self.needs_lease && !self.is_busy && can_renew()
     }
 
-    /// Does not count a pause of this process against the server, if the deadline is extensible. Timers that are more
-    /// than `late_max` behind show such a pause.
-    pub(super) fn allow_for_pause(&mut self, now: Instant, late_max: Duration) {
+    /// Does not count a stall of this process against the server, if the deadline is extensible. Timers that are more
+    /// than `late_max` behind show such a stall.
+    pub(super) fn allow_for_stall(&mut self, now: Instant, late_max: Duration) {
         if self.extension.is_some() && now > self.repeat_at + late_max {
             self.extend(now);
             self.silent_at = self.deadline.min(self.silent_at + (now - self.repeat_at));
@@ -173,15 +173,15 @@ impl Call {
         now: Instant,
         to: SocketAddr,
         id: u64,
-        way: Option<ChannelInfo>,
+        channel: Option<ChannelInfo>,
         has_link: bool,
         outbox: &mut Outbox,
     ) -> Option<Pushed> {
         let until = self.next_lease();
-        if way.is_none_or(|way| way.is_old) {
+        if channel.is_none_or(|channel| channel.is_old) {
             outbox.greet(to);
         }
-        let expires = expires(way?.clock, until, now);
+        let expires = expires(channel?.clock, until, now);
         self.times_sent += u32::from(self.lane != Lane::Link);
         self.first_sent_at.get_or_insert(now);
         self.sent_at = now;
@@ -202,7 +202,7 @@ impl Call {
             _ if self.sign_of_life || self.is_parked || self.lane == Lane::Link => None,
             0 => None,
             1 => Some(Sample::Took(now - self.sent_at)),
-            _ => Some(Sample::BackedOff(self.pause)),
+            _ => Some(Sample::BackedOff(self.retransmit_interval)),
         }
     }
 

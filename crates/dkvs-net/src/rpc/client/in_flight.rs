@@ -2,8 +2,8 @@
 //!
 //! A call is a small state machine. It retransmits with exponential backoff. It ends on an answer, at its deadline,
 //! when the server is silent for longer than [`CallOptions::silence`], or when the server turns out to have restarted.
-//! Nothing here does I/O: [`Peers::heard`] takes frames, [`Peers::tick`] takes the time, and messages go to the
-//! [`Outbox`].
+//! Nothing here does I/O: [`Peers::heard`] takes frames, [`Peers::check_timers`] takes the time, and messages go to
+//! the [`Outbox`].
 //!
 //! A request's lease is stated on the server's clock, so a call first waits for the handshake ([`crate::seal`]).
 //!
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::call::{Call, CallState, End, Ended, Heard, Lane, Woken};
 use super::distance::{Bound, Distance};
-use super::link_state::LinkState;
+use super::peer::Peer;
 use super::round_trip::RoundTrips;
 use super::{Body, CallOptions, Question};
 use crate::config::EndpointConfig;
@@ -36,14 +36,8 @@ use crate::udp::outbox::{Outbox, Pushed};
 /// Servers remembered: more than any ring has.
 pub(crate) const PEERS_MAX: usize = 1_024;
 
-/// After this many retransmission timeouts of silence, the caller sends a new hello, in case the server has restarted
-/// and lost the channel.
-const PAUSES_UNHEARD_MAX: u32 = 2;
-
-/// The same for a busy server, in times `retransmit_min`. Its answers are late, and hellos would add to its work.
-const BUSY_PAUSES_UNHEARD_MAX: u32 = 20;
-
-/// A request is retransmitted by this part of the time in which it needs a sign of life.
+/// The first retransmission is due within this part of the silence timeout, so that one lost datagram causes no
+/// failover.
 const SILENCE_PART: u32 = 4;
 
 /// A link is closed if a ping has had no answer for this many times `retransmit_max`, or twice as many round trips.
@@ -54,44 +48,23 @@ const LINK_PAUSES_UNHEARD_MAX: u32 = 4;
 /// two on its way.
 const SILENT_HALF_TRIPS: u32 = 5;
 
-/// A server counts as busy for this long after its last `Busy`.
-const BUSY_MEMORY: Duration = Duration::from_secs(1);
-
 /// A timer that is later than this shows that the process has stood still.
 const LATE_MAX: Duration = Duration::from_millis(100);
-
-#[derive(Debug, Default)]
-pub(super) struct Peer {
-    /// The session of the server process that got the requests; 0 before the first handshake.
-    session: u64,
-    /// When the first request was sent since the server was last heard. Any frame resets it.
-    unheard: Option<Instant>,
-    /// The age of `unheard` at the last [`Peers::tick`].
-    silence: Duration,
-    probed: Option<Instant>,
-    round_trips: RoundTrips,
-    distance: Option<Distance>,
-    /// Until then, unanswered requests are probably queued in the server's socket rather than lost.
-    busy_until: Option<Instant>,
-    /// Boxed, as a map moves its values often.
-    pub(super) calls: BTreeMap<u64, Box<Call>>,
-    pub(super) link: LinkState,
-}
 
 #[derive(Debug)]
 pub(crate) struct Peers {
     pub(super) peers: BTreeMap<SocketAddr, Peer>,
     next_id: u64,
     in_flight: usize,
-    /// The longest silence of any server at the last [`Peers::tick`].
+    /// The longest silence of any server at the last [`Peers::check_timers`].
     longest_silence: Duration,
     /// The least and the greatest distance of any server.
     nearest: Duration,
     pub(crate) farthest: Duration,
     is_closed: bool,
     calls_max: usize,
-    pause_min: Duration,
-    pause_max: Duration,
+    retransmit_min: Duration,
+    retransmit_max: Duration,
     /// To all servers. They stand in for those of a server that was not called lately.
     round_trips: RoundTrips,
     jitter: StdRng,
@@ -113,8 +86,8 @@ impl Peers {
             farthest: Duration::ZERO,
             is_closed: false,
             calls_max: config.calls_max,
-            pause_min: config.retransmit_min,
-            pause_max: config.retransmit_max,
+            retransmit_min: config.retransmit_min,
+            retransmit_max: config.retransmit_max,
             round_trips: RoundTrips::default(),
             jitter: StdRng::seed_from_u64(seed),
             woken: Woken::new(),
@@ -145,18 +118,20 @@ impl Peers {
         self.in_flight += 1;
         let CallOptions { deadline, silence, ref within, is_short_only, .. } = question.options;
         let peer = self.peers.entry(to).or_default();
-        let way = channels.info(to, now);
+        let channel = channels.info(to, now);
         // A server that has never answered is probably no nearer than all that have.
         let distance = peer.distance.map_or(self.nearest, Distance::round_trip);
         let silent_at = silence.map_or(deadline, |silence| deadline.min(now + allowed(silence, distance)));
-        let timeout = peer.timeout(&self.round_trips, now).clamp(self.pause_min, self.pause_max);
-        let timeout = if question.wants_link || question.is_parked { self.pause_max } else { timeout };
-        let pause = timeout.min((silent_at - now) / SILENCE_PART).max(self.pause_min);
-        // ±25%, so that callers that started together drift apart.
-        let repeat_at = now + pause / 256 * self.jitter.random_range(192..320);
+        let timeout = peer.timeout(&self.round_trips, now).clamp(self.retransmit_min, self.retransmit_max);
+        let timeout = if question.wants_link || question.is_parked { self.retransmit_max } else { timeout };
+        let retransmit_interval = timeout.min((silent_at - now) / SILENCE_PART).max(self.retransmit_min);
+        // ±25%, so that callers that started together drift apart. In integers, as each call pays for it.
+        let repeat_at = now + retransmit_interval / 256 * self.jitter.random_range(192..320);
         let is_short = question.body.len() + EXPIRY_LEN <= outbox.answer_len_max(to);
         let lane = match question.wants_stream {
-            false if peer.link.carries(&question.body, is_short && !question.wants_link, way) => Lane::Link,
+            false if peer.link.carries(&question.body, is_short && !question.wants_link, channel) => {
+                Lane::Link
+            }
             false if is_short => Lane::Datagram,
             _ => Lane::Announced,
         };
@@ -186,7 +161,7 @@ impl Peers {
             first_sent_at: None,
             sent_at: now,
             repeat_at,
-            pause,
+            retransmit_interval,
             times_sent: 0,
             has_expired: false,
             has_lost_link: false,
@@ -198,18 +173,18 @@ impl Peers {
         if self.is_closed {
             call.end(End::Closed, &mut self.woken);
         }
-        peer.session = way.map_or(peer.session, |way| way.session);
+        peer.session = channel.map_or(peer.session, |channel| channel.session);
         if lane == Lane::Link {
             peer.link.push(id, call.body.len(), &mut self.woken);
-            if way.is_some_and(|way| way.is_old) {
+            if channel.is_some_and(|channel| channel.is_old) {
                 outbox.greet(to);
             }
         } else {
-            call.send(now, to, id, way, peer.link.is_open(), outbox);
+            call.send(now, to, id, channel, peer.link.is_open(), outbox);
         }
         // A server owes a parked request no reaction before its first retransmission.
         if !question.is_parked {
-            peer.wait(now, to, timeout, self.pause_min, outbox);
+            peer.note_sent(now, to, timeout, self.retransmit_min, outbox);
         }
         peer.calls.insert(id, call);
         self.calls_gauge.set(self.in_flight);
@@ -318,14 +293,14 @@ impl Peers {
         let now = Instant::now();
         let peer = self.peers.get_mut(&to)?;
         let call = peer.calls.get_mut(&id)?;
-        call.allow_for_pause(now, LATE_MAX);
+        call.allow_for_stall(now, LATE_MAX);
         if now >= call.deadline {
             return None;
         }
         if now >= call.repeat_at {
-            call.pause = (call.pause * 2).min(self.pause_max);
+            call.retransmit_interval = (call.retransmit_interval * 2).min(self.retransmit_max);
             call.lane = Lane::Announced;
-            call.repeat_at = now + call.pause;
+            call.repeat_at = now + call.retransmit_interval;
             call.send(now, to, id, channels.info(to, now), false, outbox);
             peer.unheard.get_or_insert(now);
         }
@@ -382,10 +357,10 @@ impl Peers {
     }
 
     /// Handles a new channel to a server: sends the requests that waited for one, and detects a restart.
-    pub(crate) fn joined(&mut self, now: Instant, to: SocketAddr, way: ChannelInfo, outbox: &mut Outbox) {
+    pub(crate) fn joined(&mut self, now: Instant, to: SocketAddr, channel: ChannelInfo, outbox: &mut Outbox) {
         let Some(peer) = self.peers.get_mut(&to) else { return };
-        let is_another_process = peer.session != 0 && peer.session != way.session;
-        peer.session = way.session;
+        let is_another_process = peer.session != 0 && peer.session != channel.session;
+        peer.session = channel.session;
         peer.unheard = None;
         peer.silence = Duration::ZERO;
         let silence_min = allowed(Duration::ZERO, peer.distance());
@@ -393,14 +368,14 @@ impl Peers {
             if call.times_sent == 0 && call.is_waiting() && call.lane != Lane::Link {
                 // The silence timeout starts again with the first transmission.
                 call.silent_at = call.deadline.min(now + silence_min.max(call.silent_at - call.began));
-                call.send(now, to, id, Some(way), false, outbox);
+                call.send(now, to, id, Some(channel), false, outbox);
             } else if is_another_process {
                 // The previous process may have executed the request, and its answer may be in flight. Under the old
                 // id, that answer would end the call while the new process executes the request again.
                 call.end(End::Restarted, &mut self.woken);
             }
         }
-        if peer.link.leads_elsewhere(way.session) {
+        if peer.link.leads_elsewhere(channel.session) {
             peer.close_link(now, &mut self.woken);
         }
     }
@@ -424,14 +399,16 @@ impl Peers {
     }
 
     /// Retransmits the requests that are due, and times out calls. Returns the number of retransmissions.
-    pub(crate) fn tick(&mut self, now: Instant, channels: &Channels, outbox: &mut Outbox) -> u64 {
-        let Self { peers, jitter, pause_min, pause_max, round_trips, woken, longest_silence, .. } = self;
+    pub(crate) fn check_timers(&mut self, now: Instant, channels: &Channels, outbox: &mut Outbox) -> u64 {
+        let Self {
+            peers, jitter, retransmit_min, retransmit_max, round_trips, woken, longest_silence, ..
+        } = self;
         let mut repeated = 0;
         *longest_silence = Duration::ZERO;
         for (&to, peer) in peers {
             peer.silence = peer.unheard.map_or(Duration::ZERO, |since| now - since);
             *longest_silence = peer.silence.max(*longest_silence);
-            let unheard_max = (peer.distance() * 2).max(*pause_max) * LINK_PAUSES_UNHEARD_MAX;
+            let unheard_max = (peer.distance() * 2).max(*retransmit_max) * LINK_PAUSES_UNHEARD_MAX;
             if peer.link.unanswered_since().is_some_and(|since| now - since >= unheard_max) {
                 peer.close_link(now, woken);
             }
@@ -439,16 +416,16 @@ impl Peers {
                 continue;
             }
             let before = repeated;
-            let way = channels.info(to, now);
+            let channel = channels.info(to, now);
             let mut has_probed = false;
             // Retransmissions add to a busy server's backlog, so delay them, except after a sign of life: then they
             // extend the lease.
-            let delay = if peer.is_busy(now) { *pause_max / 2 } else { Duration::ZERO };
+            let delay = if peer.is_busy(now) { *retransmit_max / 2 } else { Duration::ZERO };
             for (&id, call) in &mut peer.calls {
                 if !call.is_waiting() {
                     continue;
                 }
-                call.allow_for_pause(now, *pause_max / 2 + LATE_MAX);
+                call.allow_for_stall(now, *retransmit_max / 2 + LATE_MAX);
                 if now >= call.deadline {
                     call.end(End::TimedOut(now - call.began), woken);
                 } else if now >= call.silent_at && !call.sign_of_life {
@@ -457,14 +434,14 @@ impl Peers {
                     call.end(End::Silent(peer.silence), woken);
                 } else if call.is_due(now, delay) {
                     call.note_late(woken);
-                    call.pause = (call.pause * 2).min(*pause_max);
-                    call.repeat_at = now + call.pause.mul_f64(jitter.random_range(0.75..1.25));
+                    call.retransmit_interval = (call.retransmit_interval * 2).min(*retransmit_max);
+                    call.repeat_at = now + call.retransmit_interval.mul_f64(jitter.random_range(0.75..1.25));
                     repeated += u64::from(call.times_sent > 0 && call.lane != Lane::Link);
                     has_probed |= call.lane == Lane::Link;
                     if std::mem::take(&mut call.has_expired) {
                         peer.link.push(id, call.body.len(), woken);
                     }
-                    if call.send(now, to, id, way, peer.link.is_open(), outbox) == Some(Pushed::TooLong) {
+                    if call.send(now, to, id, channel, peer.link.is_open(), outbox) == Some(Pushed::TooLong) {
                         call.end(End::TooLong, woken);
                     }
                 }
@@ -473,8 +450,8 @@ impl Peers {
                 peer.link.ping(now, woken);
             }
             if repeated > before || has_probed {
-                let timeout = peer.timeout(round_trips, now).clamp(*pause_min, *pause_max);
-                peer.wait(now, to, timeout, *pause_min, outbox);
+                let timeout = peer.timeout(round_trips, now).clamp(*retransmit_min, *retransmit_max);
+                peer.note_sent(now, to, timeout, *retransmit_min, outbox);
             }
         }
         repeated
@@ -494,66 +471,4 @@ impl Peers {
 /// How long a server at this distance may be silent, if a near one may be for `silence`.
 fn allowed(silence: Duration, distance: Duration) -> Duration {
     silence.max(distance / 2 * SILENT_HALF_TRIPS)
-}
-
-impl Peer {
-    /// Handles an answer or a notice. Returns whether it matched a call.
-    pub(super) fn heard(
-        &mut self,
-        now: Instant,
-        id: u64,
-        said: Said,
-        is_by_link: bool,
-        woken: &mut Woken,
-    ) -> bool {
-        self.unheard = None;
-        self.silence = Duration::ZERO;
-        if matches!(said, Said::Encoded(Kind::Busy, _)) {
-            self.busy_until = Some(now + BUSY_MEMORY);
-        }
-        self.calls.get_mut(&id).map(|call| call.heard(now, said, is_by_link, woken)).is_some()
-    }
-
-    /// Closes the link. Its calls go on without it.
-    pub(super) fn close_link(&mut self, now: Instant, woken: &mut Woken) {
-        self.link.close(now, woken);
-        let on_link = self.calls.values_mut().filter(|call| call.lane == Lane::Link);
-        for call in on_link {
-            call.link_ended(woken);
-        }
-    }
-
-    /// The retransmission timeout that recent calls suggest: those to this server, or else `all`.
-    fn timeout(&self, all: &RoundTrips, now: Instant) -> Duration {
-        self.round_trips.timeout(now).or_else(|| all.timeout(now)).unwrap_or_default()
-    }
-
-    /// Zero until it is measured.
-    fn distance(&self) -> Duration {
-        self.distance.map_or(Duration::ZERO, Distance::round_trip)
-    }
-
-    fn is_busy(&self, now: Instant) -> bool {
-        self.busy_until.is_some_and(|until| now < until)
-    }
-
-    /// Notes that a request was sent. Starts a new handshake if the server has been silent too long.
-    fn wait(
-        &mut self,
-        now: Instant,
-        to: SocketAddr,
-        timeout: Duration,
-        pause_min: Duration,
-        outbox: &mut Outbox,
-    ) {
-        let since = *self.unheard.get_or_insert(now);
-        let unheard_max = if self.is_busy(now) {
-            pause_min * BUSY_PAUSES_UNHEARD_MAX
-        } else {
-            timeout * PAUSES_UNHEARD_MAX
-        };
-        if now - since >= unheard_max.max(self.distance() * PAUSES_UNHEARD_MAX) {
-            outbox.greet(to);
-        }
-    }
 }

@@ -62,11 +62,11 @@ impl LinkState {
     }
 
     /// Whether a request goes on the link. On TCP it needs the clock of the server's process for its lease.
-    pub(super) fn carries(&self, body: &Body, is_short: bool, way: Option<ChannelInfo>) -> bool {
+    pub(super) fn carries(&self, body: &Body, is_short: bool, channel: Option<ChannelInfo>) -> bool {
         self.link.as_ref().is_some_and(|link| match link.session {
             None => matches!(body, Body::Message { .. }),
             Some(session) => {
-                let is_same = way.is_some_and(|way| way.session == session);
+                let is_same = channel.is_some_and(|channel| channel.session == session);
                 self.is_open() && is_same && !is_short && body.len() <= LINK_BODY_LEN_MAX
             }
         })

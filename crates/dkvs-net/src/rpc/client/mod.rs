@@ -18,6 +18,7 @@ pub(crate) mod in_flight;
 mod link;
 mod link_state;
 mod options;
+mod peer;
 mod round_trip;
 pub(crate) mod tcp;
 

@@ -16,8 +16,8 @@ pub struct CallOptions {
     pub silence: Option<Duration>,
     /// The lease of the request on whose behalf this call is made. The call's own lease does not outlast it.
     pub within: Option<Lease>,
-    /// Whether the request must not be sent again to a restarted server. Its restart then ends the call. A forwarded
-    /// put needs this, because it survives the restart, and so does a command that has to be marked as repeated.
+    /// Whether a restart of the server or a broken link ends the call, instead of sending the request again. A
+    /// forwarded put needs this, because it survives the restart. So does a command that has to be marked as repeated.
     pub passed_on: bool,
     /// Fails with [`LongAnswer`](crate::CallError::LongAnswer) instead of fetching an answer that exceeds a datagram.
     pub is_short_only: bool,

@@ -150,8 +150,8 @@ impl Shared {
         let slot_deadline = halfway(deadline).min(Instant::now() + SLOT_WAIT_MAX);
         loop {
             // The server has just answered by UDP, so there should be a channel.
-            let way = self.with(|Datagrams { channels, .. }| channels.info(to, Instant::now()));
-            let Some(way) = way else { return Ok(OnStream::Expired) };
+            let channel = self.with(|Datagrams { channels, .. }| channels.info(to, Instant::now()));
+            let Some(channel) = channel else { return Ok(OnStream::Expired) };
             let kept = self.idle_streams.take(to);
             let is_new = kept.is_none();
             let stream = match kept {
@@ -166,14 +166,14 @@ impl Shared {
                 }
             };
             let exchanged = match stream {
-                Ok(stream) if stream.session != way.session && is_new => {
+                Ok(stream) if stream.session != channel.session && is_new => {
                     // The server has restarted. A handshake by UDP must come first.
                     self.with(|Datagrams { outbox, .. }| outbox.greet(to));
                     return Ok(OnStream::Expired);
                 }
-                Ok(stream) if stream.session != way.session => continue,
+                Ok(stream) if stream.session != channel.session => continue,
                 Ok(mut stream) => {
-                    let exchanged = self.exchange(to, &mut stream, way, &frame, copies, was_sent).await;
+                    let exchanged = self.exchange(to, &mut stream, channel, &frame, copies, was_sent).await;
                     exchanged.map(|exchanged| (stream, exchanged))
                 }
                 // A server without a free slot closes new connections before their handshake.
@@ -238,14 +238,14 @@ impl Shared {
         &self,
         to: SocketAddr,
         stream: &mut SealedStream<DynStream>,
-        way: ChannelInfo,
+        channel: ChannelInfo,
         frame: &Frame<'_>,
         copies: &mut Copies,
         was_sent: &AtomicBool,
     ) -> io::Result<Exchanged> {
         loop {
             let (expires, oldest) = self.with(|Datagrams { peers, .. }| {
-                (peers.expires(to, frame.id, way.clock, Instant::now()), peers.oldest(to))
+                (peers.expires(to, frame.id, channel.clock, Instant::now()), peers.oldest(to))
             });
             // After an error here the request is incomplete, and no server executes a partial request.
             write_frame(stream, &Frame { expires, ..*frame }, oldest).await?;

@@ -324,15 +324,15 @@ impl Serving {
     fn take<V: Service>(self: &Rc<Self>, now: Instant, taken: Taken, mut caller: Caller, service: &Rc<V>) {
         let Taken { from, sender: Sender { session, role }, id, expires, request, len } = taken;
         // A local link never repeats a request, so its answers need not be kept.
-        let is_put = !request.is_idempotent() && !caller.is_local();
-        let is_known = request.takes_time();
-        let lease = if is_known {
+        let is_at_most_once = !request.is_idempotent() && !caller.is_local();
+        let is_tracked = request.takes_time();
+        let lease = if is_tracked {
             let lease = self.clock.extensible_lease(expires, now);
             let admission = self.sessions.borrow_mut().admit(
                 RequestName { machine: from.ip(), session, id },
                 expires,
                 &lease,
-                is_put,
+                is_at_most_once,
                 now,
             );
             match admission {
@@ -356,19 +356,21 @@ impl Serving {
         };
         let budgets = self.budgets(request.kind());
         // Connections of single calls have their own limits, and bypass the admission queue.
-        let waits = is_known && request.kind() == Kind::ClientRequest && !matches!(caller, Caller::Stream(_));
+        let waits =
+            is_tracked && request.kind() == Kind::ClientRequest && !matches!(caller, Caller::Stream(_));
         let is_refused = self.is_closing.get()
             || waits && !self.queue.borrow().has_capacity()
             || !caller.hold(&budgets.stream_bytes, len);
         let Some(permit) = (!is_refused).then(|| budgets.requests.try_take(1)).flatten() else {
-            if is_known {
-                self.ended(session, id, is_put.then_some((Kind::Overloaded, Bytes::new())));
+            if is_tracked {
+                self.ended(session, id, is_at_most_once.then_some((Kind::Overloaded, Bytes::new())));
             }
             return self.overloaded(id, caller);
         };
         self.begun();
         let server: Rc<dyn Answering> = self.clone();
-        let reply = Responder { server, caller: Some(caller), session, id, is_known, is_put, permit };
+        let reply =
+            Responder { server, caller: Some(caller), session, id, is_tracked, is_at_most_once, permit };
         let arrived = Arrived { from, role, request, lease };
         if waits {
             self.queue.borrow_mut().push((arrived, reply));

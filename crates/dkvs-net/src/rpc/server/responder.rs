@@ -32,8 +32,8 @@ pub struct Responder {
     pub(super) session: u64,
     pub(super) id: u64,
     /// Whether the sessions track the request, so that retransmissions get `Working`.
-    pub(super) is_known: bool,
-    pub(super) is_put: bool,
+    pub(super) is_tracked: bool,
+    pub(super) is_at_most_once: bool,
     pub(super) permit: Permit,
 }
 
@@ -122,17 +122,17 @@ impl Responder {
     /// Whether the request may have been executed before, because the server was short of memory for sessions.
     #[must_use]
     pub fn may_be_repeated(&self) -> bool {
-        self.is_put && self.server.may_repeat(self.session)
+        self.is_at_most_once && self.server.may_repeat(self.session)
     }
 
     fn send_either(mut self, answer: Cow<'_, Answer>) {
         let Some(caller) = self.caller.take() else { return };
-        if !self.is_put {
+        if !self.is_at_most_once {
             return self.server.answer(self.id, answer, caller);
         }
         let (kind, body) = answer.encode();
         let body = Bytes::from(body);
-        self.is_known = false;
+        self.is_tracked = false;
         self.server.ended(self.session, self.id, Some((kind, body.clone())));
         self.server.notice(self.id, kind, body, caller);
     }
@@ -140,7 +140,7 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        if self.is_known {
+        if self.is_tracked {
             self.server.ended(self.session, self.id, None);
         }
         self.server.served();

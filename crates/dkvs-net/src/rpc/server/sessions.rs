@@ -5,9 +5,10 @@
 //! lifetime of a channel). This is RIFL (Lee et al. 2015, *Implementing Linearizability at Large Scale and Low
 //! Latency*) without durability: a restarted server forgets everything, and refuses requests sent before the restart.
 //!
-//! Only puts need a session entry, because everything else is idempotent. Entries are bounded, and a caller can invent
-//! sessions for free. So at the limit, the host with the most sessions loses its least recently used ones. A
-//! retransmission of one of their puts would be executed again, which [`Sessions::may_repeat`] tells.
+//! Only requests that are not idempotent need a session entry: puts, publishes, and the first copy of a register's
+//! change. This file calls them all *puts*. Entries are bounded, and a caller can invent sessions for free. So at the
+//! limit, the host with the most sessions loses its least recently used ones. A retransmission of one of their puts
+//! would be executed again, which [`Sessions::may_repeat`] tells.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -58,7 +59,7 @@ struct Session {
 #[derive(Debug)]
 struct Underway {
     lease: Lease,
-    is_put: bool,
+    is_at_most_once: bool,
 }
 
 #[derive(Debug)]
@@ -134,7 +135,7 @@ impl Sessions {
         RequestName { machine, session, id }: RequestName,
         expires: u64,
         lease: &Lease,
-        is_put: bool,
+        is_at_most_once: bool,
         now: Instant,
     ) -> Admission {
         self.sweep(now);
@@ -153,10 +154,10 @@ impl Sessions {
         if !lease.holds_at(now) {
             return Admission::Expired;
         }
-        if is_put && !self.reserve(machine, session, now) {
+        if is_at_most_once && !self.reserve(machine, session, now) {
             return Admission::Full;
         }
-        self.underway.insert((session, id), Underway { lease: lease.clone(), is_put });
+        self.underway.insert((session, id), Underway { lease: lease.clone(), is_at_most_once });
         Admission::Execute
     }
 
@@ -219,8 +220,9 @@ impl Sessions {
 
     /// Ends a request. A retransmission of a put gets `answer`, or is executed again if there is none.
     pub(crate) fn ended(&mut self, name: u64, id: u64, answer: Option<(Kind, Bytes)>) {
-        let was_put = self.underway.remove(&(name, id)).is_some_and(|underway| underway.is_put);
-        let Some(session) = self.sessions.get_mut(&name).filter(|_| was_put) else { return };
+        let was_at_most_once =
+            self.underway.remove(&(name, id)).is_some_and(|underway| underway.is_at_most_once);
+        let Some(session) = self.sessions.get_mut(&name).filter(|_| was_at_most_once) else { return };
         let before = session.len();
         session.underway -= 1;
         if let Some(answer) = answer.filter(|_| id >= session.oldest) {

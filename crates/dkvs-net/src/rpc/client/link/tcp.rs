@@ -59,15 +59,15 @@ impl Shared {
         };
         let begun = self.with(|Datagrams { peers, channels, .. }| {
             let now = Instant::now();
-            let way = channels.info(to, now)?;
+            let channel = channels.info(to, now)?;
             let state = &mut peers.peers.get_mut(&to)?.link;
-            state.is_due(now).then(|| (state.begin(to, Some(way.session)), way))
+            state.is_due(now).then(|| (state.begin(to, Some(channel.session)), channel))
         });
-        let Some((id, way)) = begun else { return };
+        let Some((id, channel)) = begun else { return };
         self.idle_streams.trim(total.limit() - total.taken());
         let shared = self.clone();
         self.runtime.spawn(async move {
-            if let Some(Err(error)) = shared.closed.run_until_cancelled(shared.run_link(id, way)).await {
+            if let Some(Err(error)) = shared.closed.run_until_cancelled(shared.run_link(id, channel)).await {
                 tracing::debug!(%to, %error, "a link has ended");
                 shared.idle_streams.close(to);
             }
@@ -133,7 +133,7 @@ impl Task<'_> {
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let is_flushed = self.wire.poll_flush(cx)?.is_ready();
-            let (leaving, oldest, way) = self.shared.with(|Datagrams { peers, channels, .. }| {
+            let (leaving, oldest, channel) = self.shared.with(|Datagrams { peers, channels, .. }| {
                 let LinkId { to, .. } = self.id;
                 (
                     peers.next_record(self.id, is_flushed, cx),
@@ -142,7 +142,9 @@ impl Task<'_> {
                 )
             });
             let Some(leaving) = leaving? else { break };
-            self.clock = way.filter(|way| way.session == self.session).map_or(self.clock, |way| way.clock);
+            self.clock = channel
+                .filter(|channel| channel.session == self.session)
+                .map_or(self.clock, |channel| channel.clock);
             let clock = self.clock;
             let now = Instant::now();
             self.wire.seal(oldest, |into| {

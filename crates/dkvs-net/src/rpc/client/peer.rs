@@ -1,0 +1,105 @@
+//! What a caller knows about one server: its calls, its link, and how long it has been silent.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use dkvs_proto::frame::Kind;
+use tokio::time::Instant;
+
+use super::call::{Call, Lane, Woken};
+use super::distance::Distance;
+use super::link_state::LinkState;
+use super::round_trip::RoundTrips;
+use crate::link::local::Said;
+use crate::udp::outbox::Outbox;
+
+/// After this many retransmission timeouts of silence, the caller sends a new hello, in case the server has restarted
+/// and lost the channel.
+const PAUSES_UNHEARD_MAX: u32 = 2;
+
+/// The same for a busy server, in times `retransmit_min`. Its answers are late, and hellos would add to its work.
+const BUSY_PAUSES_UNHEARD_MAX: u32 = 20;
+
+/// A server counts as busy for this long after its last `Busy`.
+const BUSY_MEMORY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Peer {
+    /// The session of the server process that got the requests; 0 before the first handshake.
+    pub(super) session: u64,
+    /// When the first request was sent since the server was last heard. Any frame resets it.
+    pub(super) unheard: Option<Instant>,
+    /// The age of `unheard` at the last check of the timers.
+    pub(super) silence: Duration,
+    pub(super) probed: Option<Instant>,
+    pub(super) round_trips: RoundTrips,
+    pub(super) distance: Option<Distance>,
+    /// Until then, unanswered requests are probably queued in the server's socket rather than lost.
+    busy_until: Option<Instant>,
+    /// Boxed, as a map moves its values often.
+    pub(super) calls: BTreeMap<u64, Box<Call>>,
+    pub(super) link: LinkState,
+}
+
+impl Peer {
+    /// Handles an answer or a notice. Returns whether it matched a call.
+    pub(super) fn heard(
+        &mut self,
+        now: Instant,
+        id: u64,
+        said: Said,
+        is_by_link: bool,
+        woken: &mut Woken,
+    ) -> bool {
+        self.unheard = None;
+        self.silence = Duration::ZERO;
+        if matches!(said, Said::Encoded(Kind::Busy, _)) {
+            self.busy_until = Some(now + BUSY_MEMORY);
+        }
+        self.calls.get_mut(&id).map(|call| call.heard(now, said, is_by_link, woken)).is_some()
+    }
+
+    /// Closes the link. Its calls go on without it.
+    pub(super) fn close_link(&mut self, now: Instant, woken: &mut Woken) {
+        self.link.close(now, woken);
+        let on_link = self.calls.values_mut().filter(|call| call.lane == Lane::Link);
+        for call in on_link {
+            call.link_ended(woken);
+        }
+    }
+
+    /// The retransmission timeout that recent calls suggest: those to this server, or else `all`.
+    pub(super) fn timeout(&self, all: &RoundTrips, now: Instant) -> Duration {
+        self.round_trips.timeout(now).or_else(|| all.timeout(now)).unwrap_or_default()
+    }
+
+    /// Zero until it is measured.
+    pub(super) fn distance(&self) -> Duration {
+        self.distance.map_or(Duration::ZERO, Distance::round_trip)
+    }
+
+    pub(super) fn is_busy(&self, now: Instant) -> bool {
+        self.busy_until.is_some_and(|until| now < until)
+    }
+
+    /// Notes that a request was sent. Starts a new handshake if the server has been silent too long.
+    pub(super) fn note_sent(
+        &mut self,
+        now: Instant,
+        to: SocketAddr,
+        timeout: Duration,
+        retransmit_min: Duration,
+        outbox: &mut Outbox,
+    ) {
+        let since = *self.unheard.get_or_insert(now);
+        let unheard_max = if self.is_busy(now) {
+            retransmit_min * BUSY_PAUSES_UNHEARD_MAX
+        } else {
+            timeout * PAUSES_UNHEARD_MAX
+        };
+        if now - since >= unheard_max.max(self.distance() * PAUSES_UNHEARD_MAX) {
+            outbox.greet(to);
+        }
+    }
+}
