@@ -245,27 +245,29 @@ impl Round<'_> {
         // Every server leads a round, and all those rounds share the watch limit.
         let keys_max = WATCHES_MAX / everybody.len();
         let mut fenced = Vec::new();
-        let mut len = 0;
-        let mut bytes = 0;
-        let mut asked_len = 0;
+        let mut fenced_keys = 0;
+        let mut fenced_bytes = 0;
+        let mut asked_keys = 0;
         let mut asked_bytes = 0;
         while let Some(((batch_len, batch_bytes), keys, fenced_at, end)) = batches.try_next().await? {
+            // A whole batch has failed, late in the round. A server probably has no watches left, so the next round
+            // starts at this batch.
             if keys.is_empty()
-                && len > 0
-                && (asked_len >= WATCHED_KEYS_MIN || asked_bytes >= WATCHED_BYTES_MIN)
+                && fenced_keys > 0
+                && (asked_keys >= WATCHED_KEYS_MIN || asked_bytes >= WATCHED_BYTES_MIN)
             {
                 return Ok((fenced, true));
             }
-            asked_len += batch_len;
+            asked_keys += batch_len;
             asked_bytes += batch_bytes;
             *after = end;
             if !keys.is_empty() {
                 let packed = PackedKeys::new(&keys);
-                len += keys.len();
-                bytes += packed.0.len();
+                fenced_keys += keys.len();
+                fenced_bytes += packed.0.len();
                 fenced.push((fenced_at, packed));
             }
-            if len >= keys_max || bytes >= ROUND_BYTES_MAX {
+            if fenced_keys >= keys_max || fenced_bytes >= ROUND_BYTES_MAX {
                 return Ok((fenced, true));
             }
         }
@@ -314,7 +316,8 @@ impl Round<'_> {
                 if stored.fingerprint() != *hash {
                     continue;
                 }
-                // With `copies: 0` the server would treat this as a requested extra copy, and keep it.
+                // A server that is no owner reads `copies: 0` as unknown, and infers an N that includes itself. With 1
+                // it infers nothing, so cleanup may remove the copy.
                 let options = WriteOptions { copies: 1, ..WriteOptions::BACKGROUND };
                 let deadline = Instant::now() + self.message_life / 8;
                 let merging =

@@ -17,10 +17,11 @@
 //! that the caller chooses.
 //!
 //! A round covers all keys deleted during the previous one, possibly millions. So a watch is only 20 bytes: a digest of
-//! the key, and a time.
+//! the key, and a time. It has nothing to do with the watches of clients.
 //!
 //! # Invariants
-//! - A step passes only if the key was watched in the same round, and has not changed since.
+//! - Fence and Confirm pass only if the key was watched in the same round, and has not changed since. Forget needs no
+//!   watch: the proof is complete, and the caller has compared the record.
 //! - A proof stays true: once no older value is left, none can appear. So a round may end at any point, and
 //!   the last step may come late or twice.
 //!

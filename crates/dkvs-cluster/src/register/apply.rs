@@ -29,6 +29,7 @@ impl Run {
         let len_before = collection_len(&proposal.state);
         let entries: Vec<_> = commands.iter().map(|command| apply(&mut proposal, command, now)).collect();
         let must_write = proposal.is_changed || commands.iter().any(QueuedCommand::is_reproposal);
+        // The purpose decides whether a nearly full disk takes the state. Removing elements must work there.
         let purpose = if entries.iter().any(|entry| entry.is_listed) {
             let has_shrunk = collection_len(&proposal.state).is_some_and(|len| Some(len) < len_before);
             has_shrunk.then_some(Purpose::Background)

@@ -97,6 +97,7 @@ impl Registers {
         let group = self.group(name);
         let is_cut_off = !group.is_quorum(|owner| owner == peers.me || peers.is_up(owner));
         let round = self.round(name, group).await?;
+        // Also when the first phase is skipped: this reads the own state, and fails if a rival has outbid the round.
         let (promise, mut own_vote) = self.promise_here(group, name, round)?.unzip();
         let len = promise.as_ref().and_then(|own| own.state.as_ref()).map_or(0, |state| state.bytes().len());
         if len > SHORT_LEN && !has_permit {

@@ -292,7 +292,7 @@ impl Registers {
         ended
     }
 
-    /// Gives a command its outcome.
+    /// Stores a command's outcome, and drops it. Dropping the last command of a request sends the answer.
     pub(super) fn end(&self, command: QueuedCommand, mut outcome: Outcome) {
         if let Outcome::NoQuorum { was_proposed, .. } = &mut outcome {
             *was_proposed = command.was_proposed;

@@ -63,7 +63,7 @@ pub const ANSWER_LEN_MAX: usize = 32;
 pub struct Ballot {
     /// The round. Its random part is unique, so it has one proposer, in one run of that server.
     pub round: Round,
-    /// Counts the proposer's proposals.
+    /// Counts the proposer's proposals for all keys, so one key's steps have gaps.
     pub step: u64,
 }
 

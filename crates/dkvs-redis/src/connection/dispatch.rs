@@ -195,10 +195,11 @@ impl Connection {
             Footprint::new(spec, if is_ordered { Access::Change } else { access }, &arguments);
         let held = Held { handler, keyspace, arguments };
         if held.may_join(spec) {
-            // A held command decides later, when it is known whether more changes of its key follow.
-            let is_worth = !spec.is_read() && !self.input.is_empty() && !self.may_hold();
+            // A transaction pays if more changes of the key follow. A held command decides that later, when it is
+            // known. One that cannot be held guesses from the input that is not parsed yet.
+            let should_transact = !spec.is_read() && !self.input.is_empty() && !self.may_hold();
             let invites = |earlier: &UnderWay| {
-                earlier.invites(&footprint) || is_worth && earlier.footprint.has_keys_of(&footprint)
+                earlier.invites(&footprint) || should_transact && earlier.footprint.has_keys_of(&footprint)
             };
             if self.under_way.iter().any(invites) {
                 footprint.join();

@@ -28,9 +28,9 @@ impl Connection {
             let footprint = &mut command.footprint;
             if held.may_join(command.spec) {
                 // A transaction costs a round trip more, and saves a sync for each further change of the key.
-                let is_worth = !command.spec.is_read()
+                let should_transact = !command.spec.is_read()
                     && later.iter().any(|other| other.footprint.has_keys_of(footprint));
-                if is_worth || earlier.iter().any(|other| other.invites(footprint)) {
+                if should_transact || earlier.iter().any(|other| other.invites(footprint)) {
                     footprint.join();
                 }
             }

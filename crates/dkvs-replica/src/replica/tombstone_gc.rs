@@ -26,7 +26,8 @@ use super::{Replica, ReplicaError};
 use crate::disk::{key_at, pages, partition_at};
 use crate::throttle::PIECE_LEN;
 
-/// Steps that a write earns, for each server: every server takes five or six steps for a tombstone of any other.
+/// The steps that a write earns for each server of the ring, since a server takes part in the GC of all tombstones. One
+/// costs five steps, and the leader's scan a sixth. The rest is a margin.
 const STEPS_PER_WRITE: usize = 16;
 
 /// Most credit that can be saved up, in steps.

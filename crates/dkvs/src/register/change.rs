@@ -116,6 +116,7 @@ impl RegisterCore {
         self.check()?;
         let mut permit = client.window(QuorumKind::Write).enter(start, self.timeout).await?;
         let (stamp, _waiting) = client.stamp(&self.name, id);
+        // The proposer picks a version, in microseconds, above `sent_ms`. So a later time puts it above `above`.
         let stamp = Stamp { sent_ms: stamp.sent_ms.max(above.div_ceil(1_000)), ..stamp };
         let action = Action::Change { command: command.encode(), condition, stamp };
         let executed = self.submit(action, permit.start, !permit.is_only(), None).await;

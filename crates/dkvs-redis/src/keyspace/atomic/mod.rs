@@ -1,8 +1,9 @@
 //! Runs commands on registers, within the front end's memory limits.
 //!
 //! Reads and short changes go straight to the cluster, where the proposer coalesces them. Other changes are
-//! [transactions]. Long values wait for the same [`Backpressure`] as those of quorum keys. A read learns from its first
-//! request whether its value is long, so short values never queue behind long ones.
+//! [transactions], and so are pipelined changes of one key, which then share a sync. Long values wait for the same
+//! [`Backpressure`] as those of quorum keys. A read learns from its first request whether its value is long, so short
+//! values never queue behind long ones.
 
 mod transactions;
 

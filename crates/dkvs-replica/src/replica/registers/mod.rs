@@ -78,8 +78,9 @@ pub(super) struct Registers {
     witnesses: BTreeSet<DiskId>,
     heard: BTreeMap<DiskId, u64>,
     totals: Totals,
-    /// Whether the note needs a commit, and the last commit that it needed.
+    /// Whether the [`VoteNote`], one record with the promises, the counter and the trust, needs a commit.
     is_note_staged: bool,
+    /// The commit with the note's last change. No vote is told before it is synced.
     note_commit: u64,
     /// Whether `heard` has news, and whether they cannot wait for another commit.
     has_heard: bool,
