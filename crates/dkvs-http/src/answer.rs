@@ -54,7 +54,8 @@ pub(crate) fn no_capacity() -> Early {
     refused(StatusCode::SERVICE_UNAVAILABLE, "refused", reason)
 }
 
-/// Maps a client library error to a response. The status code tells whether anything was written; see docs/reference/http-api.md.
+/// Maps a client library error to a response. The status code tells whether anything was written; see
+/// docs/reference/http-api.md.
 pub(crate) fn error(error: &dkvs::Error) -> Early {
     use dkvs::Error::{Connect, Refused, Siblings, TooManySiblings, Unavailable, Unknown, Usage, WrongRing};
     let (outcome, status, kind) = match error {

@@ -111,7 +111,8 @@ impl Workers {
         );
         let follower = Follower::new(Arc::clone(&active), contents, flushes, Arc::clone(condition));
         *shared.writer.lock() = Some(Writer::new(
-            (wal_dir, active),
+            wal_dir,
+            active,
             config.log_bytes_max,
             unflushed,
             Arc::clone(condition),

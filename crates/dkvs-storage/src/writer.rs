@@ -84,8 +84,10 @@ pub(crate) type Begun = (u64, Option<oneshot::Receiver<Result<(), StoreError>>>)
 
 impl Writer {
     /// A writer that goes on in `segment`, which is in `dir`.
+    #[expect(clippy::too_many_arguments)]
     pub(crate) fn new(
-        (dir, segment): (Dir, Arc<Segment>),
+        dir: Dir,
+        segment: Arc<Segment>,
         segment_len_max: u64,
         unflushed: UnflushedKeys,
         condition: Arc<Condition>,

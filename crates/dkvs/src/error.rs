@@ -132,8 +132,10 @@ impl Error {
     /// another cluster has taken the place of its own.
     #[must_use]
     pub fn ends_watch(&self) -> bool {
+        if let Self::Refused { reason, .. } | Self::Connect { reason, .. } = self {
+            return [TOO_MANY_WAITERS, REPLACED].contains(&&**reason);
+        }
         matches!(self, Self::Usage(_))
-            || matches!(self, Self::Refused { reason, .. } | Self::Connect { reason, .. } if [TOO_MANY_WAITERS, REPLACED].contains(&&**reason))
     }
 
     /// The text of the error without the name of the server.

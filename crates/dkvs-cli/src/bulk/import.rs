@@ -88,8 +88,8 @@ async fn import(
         // Keep polling requests while the next block is read, which may take longer than their timeouts.
         let block = tokio::select! {
             biased;
-            Some(restored) = under_way.next() => {
-                imported.add(restored, &progress)?;
+            Some((key, restored)) = under_way.next() => {
+                imported.add(key, restored, &progress)?;
                 continue;
             }
             block = blocks.recv() => block,
@@ -122,17 +122,17 @@ async fn import(
             imported.saw(&holds);
             window.saw(line.len());
             while !window.has_capacity(under_way.len())
-                && let Some(restored) = under_way.next().await
+                && let Some((key, restored)) = under_way.next().await
             {
-                imported.add(restored, &progress)?;
+                imported.add(key, restored, &progress)?;
             }
             under_way.push(restore_key(cluster, key, holds));
             progress.update(read, || format!("{} keys", grouped(imported.keys)));
         }
     };
     // Drain after a bad line too, so that the error can say what was imported.
-    while let Some(restored) = under_way.next().await {
-        imported.add(restored, &progress)?;
+    while let Some((key, restored)) = under_way.next().await {
+        imported.add(key, restored, &progress)?;
     }
     let file = name.to_owned();
     let keys = imported.keys - imported.refused;
@@ -201,7 +201,8 @@ impl Imported {
     /// Counts a key. A refused one does not end the import.
     fn add(
         &mut self,
-        (key, restored): (dkvs::Bytes, Result<Restored, dkvs::Error>),
+        key: dkvs::Bytes,
+        restored: Result<Restored, dkvs::Error>,
         progress: &Progress,
     ) -> Result<(), Failure> {
         self.keys += 1;

@@ -90,7 +90,7 @@ impl Coordinator {
         times: Times,
         lease: &Lease,
     ) -> Result<ClientAnswer, Failure> {
-        let quorums = self.quorums([get.n, get.r, 1], scoped).map_err(Failure::Refused)?;
+        let quorums = self.quorums(get.n, get.r, 1, scoped).map_err(Failure::Refused)?;
         let slots = self.slots(&get.key, &quorums, get.sloppy);
         let me = self.owners.peers.me;
         let is_owner = slots.has(me);

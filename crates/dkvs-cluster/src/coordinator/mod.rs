@@ -143,7 +143,7 @@ impl Coordinator {
 
     /// The quorums of a request in all active layouts. During a membership change or with datacenters, 0 selects each
     /// layout's default. Otherwise a client spells its numbers out, and 0 is refused.
-    fn quorums(&self, [n, r, w]: [u16; 3], scoped: Scoped) -> Result<Quorums, Refusal> {
+    fn quorums(&self, n: u16, r: u16, w: u16, scoped: Scoped) -> Result<Quorums, Refusal> {
         let ring = &self.owners.peers.ring;
         let zero_means_default = ring.is_changing() || ring.has_datacenters();
         let number = |number: u16| (number > 0 || !zero_means_default).then_some(usize::from(number));

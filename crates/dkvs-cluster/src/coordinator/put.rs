@@ -137,7 +137,7 @@ impl Coordinator {
     }
 
     fn plan(&self, PutRequest { put, scoped, .. }: &PutRequest) -> Result<Plan, Refusal> {
-        let quorums = self.quorums([put.n, 1, put.w], *scoped)?;
+        let quorums = self.quorums(put.n, 1, put.w, *scoped)?;
         let slots = self.slots(&put.key, &quorums, put.sloppy);
         Ok(Plan { quorums, slots, hint_for: None })
     }

@@ -40,9 +40,10 @@ impl<'a> SeveralKeys<'a> {
             Operation::Store(Combination::parse(name, sources.len(), options), sources.len())
         };
         let (key, others, operation) = match (name, arguments) {
-            ("sunion" | "sinter" | "sdiff", [_, ..]) => return Ok(Self::combined(name, (arguments, &[]))),
+            ("sunion" | "sinter" | "sdiff", [_, ..]) => return Ok(Self::combined(name, arguments, &[])),
             ("zunion" | "zinter" | "zdiff" | "zintercard", [count, rest @ ..]) if !rest.is_empty() => {
-                return Ok(Self::combined(name, sources(name, count, rest)?));
+                let (keys, options) = sources(name, count, rest)?;
+                return Ok(Self::combined(name, keys, options));
             }
             ("sintercard", [count, rest @ ..]) if !rest.is_empty() => return Self::sintercard(count, rest),
 
@@ -86,7 +87,7 @@ impl<'a> SeveralKeys<'a> {
         Ok(Self::Same(key, operation.into_command()?))
     }
 
-    fn combined(name: &str, (keys, options): (&'a [Bytes], &[Bytes])) -> Self {
+    fn combined(name: &str, keys: &'a [Bytes], options: &[Bytes]) -> Self {
         Self::Combined(keys, Combination::parse(name, keys.len(), options))
     }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use super::model::Model;
-use super::process::Process;
 use crate::file_system::simulated::random::Random;
 use crate::file_system::simulated::{Disk, SimulatedFileSystem};
 
@@ -50,13 +49,6 @@ impl Machine {
         let model = self.model.rebased(self.fs.event_count());
         let copy = Self::boot(self.fs.disk(), model, self.random.clone(), self.story());
         Self { acknowledged: self.acknowledged, ..copy }
-    }
-
-    /// Opens the store, checks its contents, takes so many steps, and ends the process.
-    pub(super) fn run_process(&mut self, steps: usize) {
-        let mut process = Process::start(self);
-        (0..steps).for_each(|_| process.step());
-        process.end();
     }
 
     /// Goes back to the moment after each event so far. For each of the `cuts` that are asked for at that moment, it

@@ -197,3 +197,14 @@ impl<'a> Process<'a> {
         *self.machine.work.entry(work).or_default() += 1;
     }
 }
+
+impl Machine {
+    /// Opens the store, checks its contents, takes so many steps, and ends the process.
+    pub(super) fn run_process(&mut self, steps: usize) {
+        let mut process = Process::start(self);
+        for _ in 0..steps {
+            process.step();
+        }
+        process.end();
+    }
+}

@@ -126,8 +126,12 @@ impl<S: Socket> Client<S> {
         if !known.ring.features().has_registers() {
             // The server's own answer tells whether it knows the request.
             let answer = self.core.ask_admin(&known, server, AdminRequest::Ring).await?;
-            if !matches!(answer, AdminAnswer::Ring(ring) | AdminAnswer::ScopedRing(ring, _) if Features(ring.view.protocol).has_registers())
-            {
+            let has_registers = matches!(
+                answer,
+                AdminAnswer::Ring(ring) | AdminAnswer::ScopedRing(ring, _)
+                    if Features(ring.view.protocol).has_registers()
+            );
+            if !has_registers {
                 return Ok(None);
             }
         }
