@@ -15,6 +15,8 @@
 //!
 //! A reader may close stdout early (`| head`). Then the program ends quietly with success.
 
+mod json;
+
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Write};
 
@@ -22,9 +24,11 @@ use clap::error::ErrorKind;
 use dkvs::{Bytes, Context, Got, ServerName, StandIn, Written};
 use serde::Serialize;
 
+use self::json::{FailJson, GotJson, HeldJson, RegisterJson, SeenJson, StandInJson, WrittenJson};
+pub(crate) use self::json::{OutcomeJson, ValueJson, names, state_json};
 use crate::args::{self, Common};
 use crate::failure::{Exit, Failure};
-use crate::printable::{counted, for_terminal, text_or_hex};
+use crate::printable::{counted, for_terminal};
 use crate::table;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -308,15 +312,6 @@ impl<W: Write> Output<W> {
     }
 }
 
-/// A key as `get` shows it, whether or not it has a value.
-pub(crate) fn state_json(got: &Got) -> serde_json::Value {
-    serde_json::json!(GotJson {
-        ok: true,
-        found: got.latest().map(|value| ValueJson::of(value)),
-        seen: SeenJson::of(got)
-    })
-}
-
 /// Mentions that the key has siblings. `of` names the key if the answer is about several keys.
 pub(crate) fn note_siblings(of: &str, got: &Got) {
     let siblings = got.siblings().len();
@@ -353,160 +348,6 @@ fn usage(op: &str, reason: &str) -> Exit {
         None => command.error(ErrorKind::ValueValidation, reason),
     };
     help_or_usage(&error)
-}
-
-pub(crate) fn names<'a>(servers: impl IntoIterator<Item = &'a ServerName>) -> Vec<String> {
-    servers.into_iter().map(ToString::to_string).collect()
-}
-
-#[derive(Serialize)]
-struct WrittenJson {
-    ok: bool,
-    acked: Vec<String>,
-    stand_ins: Vec<StandInJson>,
-    context: String,
-}
-
-#[derive(Serialize)]
-struct StandInJson {
-    server: String,
-    #[serde(rename = "for")]
-    owner: String,
-}
-
-impl StandInJson {
-    fn of(stand_ins: &[StandIn]) -> Vec<Self> {
-        let named = |stand_in: &StandIn| {
-            let StandIn { server, owner } = stand_in;
-            Self { server: server.to_string(), owner: owner.to_string() }
-        };
-        stand_ins.iter().map(named).collect()
-    }
-}
-
-/// The first fields of an answer that may report a failure.
-#[derive(Serialize)]
-pub(crate) struct OutcomeJson {
-    ok: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kind: Option<&'static str>,
-}
-
-impl OutcomeJson {
-    pub(crate) fn of(failure: Option<&Failure>) -> Self {
-        let (error, kind) = failure.map(|failure| (failure.to_string(), failure.class().0)).unzip();
-        Self { ok: failure.is_none(), error, kind }
-    }
-}
-
-#[derive(Serialize)]
-struct FailJson<'a> {
-    #[serde(flatten)]
-    outcome: OutcomeJson,
-    #[serde(flatten)]
-    seen: Option<SeenJson<'a>>,
-    #[serde(flatten)]
-    held: Option<HeldJson>,
-    #[serde(flatten)]
-    register: Option<RegisterJson>,
-}
-
-/// What a program needs to try a register's change again.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum RegisterJson {
-    Conflict { version: Option<u64> },
-    Unknown { id: String },
-}
-
-impl RegisterJson {
-    fn of(failure: &Failure) -> Option<Self> {
-        if let Failure::Conflict { version } = failure {
-            return Some(Self::Conflict { version: *version });
-        }
-        let Failure::UnknownOutcome { id, .. } = failure else { return None };
-        Some(Self::Unknown { id: id.to_string() })
-    }
-}
-
-/// The state of a server that refused a put because the key has too many siblings.
-#[derive(Serialize)]
-struct HeldJson {
-    siblings: u32,
-    siblings_max: u32,
-    context: String,
-}
-
-impl HeldJson {
-    fn of(failure: &Failure) -> Option<Self> {
-        let Failure::Client(dkvs::Error::TooManySiblings { siblings, siblings_max, context, .. }) = failure
-        else {
-            return None;
-        };
-        Some(Self { siblings: *siblings, siblings_max: *siblings_max, context: context.to_string() })
-    }
-}
-
-#[derive(Serialize)]
-struct GotJson<'a> {
-    ok: bool,
-    #[serde(flatten)]
-    found: Option<ValueJson<'a>>,
-    #[serde(flatten)]
-    seen: SeenJson<'a>,
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-enum SiblingJson<'a> {
-    Value(ValueJson<'a>),
-    Deleted { deleted: bool },
-}
-
-impl<'a> SiblingJson<'a> {
-    fn of(sibling: &'a Option<Bytes>) -> Self {
-        match sibling {
-            Some(value) => Self::Value(ValueJson::of(value)),
-            None => Self::Deleted { deleted: true },
-        }
-    }
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-pub(crate) enum ValueJson<'a> {
-    Text { value: &'a str, encoding: &'static str },
-    Hex { value_hex: String, encoding: &'static str },
-}
-
-impl<'a> ValueJson<'a> {
-    pub(crate) fn of(value: &'a [u8]) -> Self {
-        match text_or_hex(value) {
-            Ok(value) => Self::Text { value, encoding: "utf8" },
-            Err(value_hex) => Self::Hex { value_hex, encoding: "hex" },
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct SeenJson<'a> {
-    values: Vec<SiblingJson<'a>>,
-    siblings: usize,
-    answered: Vec<String>,
-    stand_ins: Vec<StandInJson>,
-    context: String,
-}
-
-impl<'a> SeenJson<'a> {
-    fn of(got: &'a Got) -> Self {
-        let answered = names(got.answered());
-        let context = got.context().to_string();
-        let stand_ins = StandInJson::of(got.stand_ins());
-        let values: Vec<_> = got.siblings().iter().map(SiblingJson::of).collect();
-        Self { siblings: values.len(), values, answered, stand_ins, context }
-    }
 }
 
 #[cfg(test)]
