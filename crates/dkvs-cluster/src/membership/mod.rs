@@ -41,7 +41,6 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Backoff;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{ClusterReport, MemberState};
-use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::view::{Standing, ViewReport, VoteAnswer};
 use dkvs_replica::ReplicaError;

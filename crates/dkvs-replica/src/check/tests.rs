@@ -9,6 +9,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use super::*;
+use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint, Target};
 use crate::replica::metadata::identity::Identity;
 

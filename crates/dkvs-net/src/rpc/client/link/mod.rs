@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use super::Body;
 use super::call::Woken;
-use super::in_flight::{Peer, Peers};
+use super::in_flight::Peers;
 use super::link_state::LinkId;
+use super::peer::Peer;
 use crate::link::local::{Reply, Said};
 
 /// A request that leaves on a link.
