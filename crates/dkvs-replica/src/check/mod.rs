@@ -38,7 +38,7 @@ pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<S
     for keyspace in Keyspace::ALL {
         read_all(contents, keyspace, |read| match read {
             Read::Gap { first, last, reason } => {
-                report.found(Finding::unreadable(keyspace, first, last, reason))
+                report.found(Finding::unreadable(keyspace, first, last, reason));
             }
             Read::Entry(storage_key, value) => match Kind::stored_in(keyspace) {
                 Some(kind) => kind.schema().check(&storage_key, value, &mut report),

@@ -87,7 +87,7 @@ impl Schema for RegisterSchema {
             Ok(Head { kind: Some(_), .. }) => report.summary.registers += 1,
             Ok(Head { is_damaged: false, .. }) => report.summary.register_tombstones += 1,
             Ok(_) | Err(_) => {
-                report.found(Finding::DamagedRegister { name: key_at(storage_key).unwrap_or_default() })
+                report.found(Finding::DamagedRegister { name: key_at(storage_key).unwrap_or_default() });
             }
         }
     }
