@@ -33,11 +33,6 @@ impl<T: Store> Replica<T> {
         self.repair(key, theirs, again)
     }
 
-    #[deprecated(note = "use `repair_list`")]
-    pub async fn damaged_places(&self, after: Option<Bytes>) -> Result<Vec<Bytes>, StoreError> {
-        self.repair_list(after).await
-    }
-
     #[deprecated(note = "use `usable_bytes`")]
     pub fn room(&self) -> Option<u64> {
         self.usable_bytes()
@@ -49,5 +44,13 @@ impl<T: Store> Views<T> {
     #[deprecated(note = "use `seat`")]
     pub fn place(&self, view: &View, ring: &Ring) -> Seat {
         self.seat(view, ring)
+    }
+}
+
+impl<T: Store> Replica<T> {
+    /// A page of the repair list.
+    #[deprecated(note = "use `repair_list`")]
+    pub async fn damaged_places(&self, after: Option<Bytes>) -> Result<Vec<Bytes>, StoreError> {
+        self.repair_list(after).await
     }
 }
