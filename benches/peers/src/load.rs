@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
+/// Commands in a pipeline of pairs.
+pub(crate) const PAIRS_PIPELINE: usize = 16;
+
 /// The connections of redis-benchmark, by its default.
 pub(crate) const REDIS_CLIENTS: usize = 50;
 
@@ -170,7 +173,7 @@ impl fmt::Display for Load {
                 write!(f, "{}, {} million {kind} keys, {choice}", self.verb(), Data::LARGE.keys / 1_000_000)
             }
             Client::Pairs { .. } => {
-                write!(f, "{} of each key, pipeline {}", self.verb(), crate::pairs::PIPELINE)
+                write!(f, "{} of each key, pipeline {PAIRS_PIPELINE}", self.verb())
             }
             Client::OwnKey(Value::String) => write!(f, "{} of a register", self.verb()),
             Client::OwnKey(Value::RateLimit) => write!(f, "{}, {REDIS_CLIENTS} keys", self.verb()),

@@ -6,11 +6,8 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::callers;
-use crate::load::{ATOMIC_DB, Data, REDIS_CLIENTS, Sample};
+use crate::load::{ATOMIC_DB, Data, PAIRS_PIPELINE, REDIS_CLIENTS, Sample};
 use crate::resp::{command, get, set};
-
-/// Commands in a pipeline.
-pub(crate) const PIPELINE: usize = 16;
 
 /// `INCR` and `EXPIRE` in database 1, and else `SET` and `GET`. Each command counts as an operation.
 pub(crate) fn run(db: u8, server: SocketAddrV4, data: Data, time: Duration) -> Result<Sample> {
@@ -24,6 +21,7 @@ pub(crate) fn run(db: u8, server: SocketAddrV4, data: Data, time: Duration) -> R
             [set(key, &value), get(key)]
         }
     };
-    let request = move |_, _| Vec::from_iter((0..PIPELINE / 2).flat_map(|_| pair())).concat();
-    callers::run_pipelines(db, &[server], REDIS_CLIENTS, PIPELINE, time, request).map(|tally| tally.sample())
+    let request = move |_, _| Vec::from_iter((0..PAIRS_PIPELINE / 2).flat_map(|_| pair())).concat();
+    callers::run_pipelines(db, &[server], REDIS_CLIENTS, PAIRS_PIPELINE, time, request)
+        .map(|tally| tally.sample())
 }

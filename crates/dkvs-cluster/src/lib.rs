@@ -61,6 +61,8 @@ mod cluster_clock;
 
 mod deadline;
 
+mod key;
+
 mod kind;
 
 mod owners;

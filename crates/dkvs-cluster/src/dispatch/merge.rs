@@ -10,7 +10,8 @@ use dkvs_proto::message::replica::{Cause, Entry, ReplicaAnswer};
 use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Merged, ReplicaError, WriteOptions};
 
-use super::{Dispatcher, answer, check_key};
+use super::{Dispatcher, answer};
+use crate::key::check_key;
 use crate::owners::Merging;
 
 impl Dispatcher {

@@ -29,7 +29,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
-use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::RingId;
@@ -46,6 +45,7 @@ use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::{ReplicaError, Stored, Target, WriteOptions};
 
 use crate::coordinator::Coordinator;
+use crate::key::check_key;
 use crate::kind::{PerKind, RecordKind};
 use crate::membership::Membership;
 use crate::metrics::{ClientReply, Metrics};
@@ -447,18 +447,6 @@ impl Dispatcher {
         let dispatcher = self.clone();
         self.spawn(async move { answer(reply, work(dispatcher).await) });
     }
-}
-
-pub(crate) fn check_key(key: &[u8]) -> Result<(), Refusal> {
-    if key.is_empty() {
-        return Err(Refusal::Invalid("the key is empty; it must have at least 1 byte".into()));
-    }
-    if key.len() > KEY_LEN_MAX {
-        let len = key.len() as u64;
-        let len_max = KEY_LEN_MAX as u64;
-        return Err(Refusal::TooLong { what: "key".into(), len, len_max });
-    }
-    Ok(())
 }
 
 /// Conditional fetch: `Same` if the digests match.

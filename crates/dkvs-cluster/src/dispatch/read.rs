@@ -13,7 +13,8 @@ use dkvs_replica::client_view::own_copy;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::{Dispatcher, check_key};
+use super::Dispatcher;
+use crate::key::check_key;
 use crate::metrics::ClientReply;
 
 /// A batch waits this long for the keys that miss the cache, and for this many of them.

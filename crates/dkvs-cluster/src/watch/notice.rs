@@ -16,7 +16,7 @@ use dkvs_replica::client_view::values;
 use dkvs_storage::Keyspace;
 use tokio::time::Instant;
 
-use crate::dispatch::check_key;
+use crate::key::check_key;
 use crate::owners::Owners;
 use crate::register::{Registers, check_name, decode};
 
