@@ -1,6 +1,6 @@
 //! The kinds of records, as the tasks between servers see them. `replica/kind/` has their side on the disk.
 //!
-//! Anti-entropy, membership changes and watches loop over [`RecordKind::ALL`], and keep their state in a [`PerKind`].
+//! Anti-entropy, membership changes and the status loop over [`RecordKind::ALL`]. State is kept in a [`PerKind`].
 
 use std::ops::Index;
 
@@ -85,6 +85,17 @@ impl RecordKind {
             Self::Register => Repair::Repropose,
         }
     }
+}
+
+/// The sum over all kinds.
+pub(crate) fn all_totals(replica: &Replica) -> Totals {
+    let mut sum = Totals::default();
+    for Totals { keys, tombstones, bytes } in RecordKind::ALL.map(|kind| kind.totals(replica)) {
+        sum.keys += keys;
+        sum.tombstones += tombstones;
+        sum.bytes += bytes;
+    }
+    sum
 }
 
 /// One value for each kind.

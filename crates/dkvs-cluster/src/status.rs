@@ -28,6 +28,7 @@ use crate::config::ServerConfig;
 use crate::datacenters::turns::ALL_AFTER;
 use crate::exclusion::Exclusion;
 use crate::health::Monitor;
+use crate::kind::all_totals;
 use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
@@ -180,7 +181,7 @@ impl Status {
             partitions_unread: replica.tree_unknown_len() as u64,
             reaped: replica.reaped(),
             longest_turn_us: counters.longest_tick_us.load(Ordering::Relaxed),
-            converges_ms: self.converges_in(&totals).map(ms),
+            converges_ms: self.converges_in().map(ms),
             secret: peers.endpoint.keys().own().secret(),
             secrets_shown: peers.endpoint.keys().secrets_in_use(),
             requests: self.metrics.requests.report(),
@@ -189,16 +190,16 @@ impl Status {
     }
 
     /// Worst-case time to convergence once all faults have ended: this server was empty, or all others were.
-    fn converges_in(&self, totals: &Totals) -> Option<Duration> {
+    fn converges_in(&self) -> Option<Duration> {
         let has_far = self.owners.peers.ring.datacenters().len() > 1;
         let noticed = self.config.ping_interval * 2 + if has_far { ALL_AFTER } else { Duration::ZERO };
-        let registers = self.owners.replica.register_totals();
-        let entries = totals.keys + totals.tombstones + registers.keys + registers.tombstones;
+        let totals = all_totals(&self.owners.replica);
+        let entries = totals.keys + totals.tombstones;
         let compared = anti_entropy::takes_at_most(
             &self.anti_entropy,
             self.owners.peers.turns(),
             entries,
-            totals.bytes + registers.bytes,
+            totals.bytes,
         )?;
         Some(compared.saturating_add(noticed + merkle_rebuild::takes(entries)))
     }

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use super::{ANSWER_MAX, ChangeProgress, Membership};
 use crate::exclusion::Exclusion;
+use crate::kind::all_totals;
 
 impl Membership {
     pub(super) fn question(&self) -> Ask {
@@ -152,7 +153,7 @@ impl Membership {
         let ChangeProgress { is_done, left } = self.progress();
         let view = ViewReport::from(&*self.views.view());
         let replica = &self.owners.replica;
-        let bytes = replica.totals().bytes + replica.register_totals().bytes;
+        let bytes = all_totals(replica).bytes;
         let free = replica.usable_bytes();
         let entries = self.entries();
         let protocol = self.wish.bits();
@@ -163,14 +164,11 @@ impl Membership {
     /// nothing.
     pub(crate) fn entries(&self) -> u64 {
         let replica = &self.owners.replica;
-        let totals = replica.totals();
+        let totals = all_totals(replica);
+        let initial_keys = self.initial_keys.min(replica.totals().keys + replica.totals().tombstones);
         let targets = replica.hint_targets();
         let hints: u64 = targets.into_iter().map(|target| replica.hints_for(target).hints).sum();
-        let registers = replica.register_totals();
-        (totals.keys + totals.tombstones).saturating_sub(self.initial_keys)
-            + hints
-            + registers.keys
-            + registers.tombstones
+        totals.keys + totals.tombstones - initial_keys + hints
     }
 
     /// Accepts a view pushed by a member, provided that this server loses no data by it.

@@ -6,14 +6,15 @@
 //! | file | what it gets |
 //! |---|---|
 //! | `storage/lib.rs`, `storage/engine/tree.rs` | a keyspace and its trees, which makes a new format |
-//! | this file, and a new one beside it | a variant of [`Kind`], and its schema |
-//! | `replica/kinds.rs` | an arm in each `match`, which leads to the kind's state |
-//! | `replica/mod.rs`, `replica/group_commit/task.rs` | calls that open, commit and close that state |
-//! | `check/report.rs` | its counts and findings |
-//! | `cluster/kind.rs` | a variant, by which anti-entropy, membership changes and watches take it up |
-//! | `proto/message/`, `cluster/dispatch/` | its messages |
+//! | this file, and a new one beside it | a variant of [`Kind`], its entry in `ALL`, and its schema |
+//! | `replica/replica/kinds.rs` | an arm in each `match`, which leads to the kind's state |
+//! | `replica/replica/mod.rs`, `replica/replica/group_commit/task.rs` | calls that open, commit and close that state |
+//! | `replica/check/report.rs` | its counts and findings |
+//! | `cluster/kind.rs` | a variant and its entry in `ALL`, by which anti-entropy and membership changes take it up |
+//! | `proto/message/`, `cluster/dispatch/`, `cluster/server/parts.rs` | its messages, and its own background tasks |
 //!
-//! The code that changes its entries is its own. How copies merge differs so much that no trait describes it.
+//! The code that changes its entries is its own. How copies merge differs so much that no trait describes it. So is
+//! what clients see of it: requests, watches, exports and backups.
 
 mod quorum_key;
 
