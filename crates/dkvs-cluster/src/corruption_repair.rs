@@ -9,7 +9,7 @@
 //!
 //! An owner whose own copy is corrupt sends the writes it has received since. It will never know more, so two such
 //! owners do not wait for each other. If *no* owner has an intact record, this server refuses reads of the key until
-//! the next write. Otherwise a client would be to_owner_answer that the lost value never existed.
+//! the next write. Otherwise a client would be told that the lost value never existed.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -110,8 +110,9 @@ async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
         }
     }
     replica.load(&key).await?;
-    let is_written_anew = !theirs.vv().is_empty() || !replica.committed(&key).entry().record.vv().is_empty();
-    if !is_whole_somewhere && !is_written_anew {
+    let has_any_write = !theirs.vv().is_empty() || !replica.committed(&key).entry().record.vv().is_empty();
+    if !is_whole_somewhere && !has_any_write {
+        // No owner has an intact record, and nothing was written since. So reads stay refused.
         return Ok(());
     }
     if is_lost_elsewhere {

@@ -197,7 +197,7 @@ impl Status {
         let entries = totals.keys + totals.tombstones;
         let compared = anti_entropy::takes_at_most(
             &self.anti_entropy,
-            self.owners.peers.turns(),
+            self.owners.peers.intervals_per_cycle(),
             entries,
             totals.bytes,
         )?;

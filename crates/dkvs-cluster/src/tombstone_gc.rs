@@ -98,7 +98,7 @@ pub(crate) async fn run(
     }
     let mut after = None;
     let mut is_behind = false;
-    for count in (0..owners.peers.turns()).cycle() {
+    for count in (0..owners.peers.intervals_per_cycle()).cycle() {
         // A round calls every server. So in a large cluster rounds are rarer, and each takes more keys.
         let is_due = is_behind || owners.peers.has_turn(count);
         if !std::mem::take(&mut is_behind) {

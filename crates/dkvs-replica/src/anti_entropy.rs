@@ -46,7 +46,7 @@ pub struct Pair {
     pub moved: Cell<u64>,
     /// Whether a full round has completed on this ring. If so, the peer has all earlier data of this server on disk.
     pub is_settled: Cell<bool>,
-    /// Whether they exchange records between two datacenters.
+    /// Whether the peer is in another datacenter, and this kind is relayed there. Always false for registers.
     pub is_far: bool,
 }
 

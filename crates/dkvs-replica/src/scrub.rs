@@ -61,9 +61,9 @@ struct ScrubbedPage {
     entries: usize,
     bytes: usize,
     /// Why the page ends early, and the partitions that cannot be read.
-    corruption: Option<(Corrupt, RangeInclusive<u16>)>,
+    unreadable_gap: Option<(Corrupt, RangeInclusive<u16>)>,
     /// The storage keys of the entries with [`Scrubbed::Repair`].
-    corrupt: Vec<Bytes>,
+    corrupt_keys: Vec<Bytes>,
     /// Those with [`Scrubbed::Reclaim`].
     reclaimable: Vec<Bytes>,
 }
@@ -81,14 +81,14 @@ impl ScrubbedPage {
             last: page.last().cloned(),
             entries: page.entries.len(),
             bytes: page.byte_len(),
-            corruption: page.corruption.zip(gap),
-            corrupt: Vec::new(),
+            unreadable_gap: page.corruption.zip(gap),
+            corrupt_keys: Vec::new(),
             reclaimable: Vec::new(),
         };
         for (storage_key, entry) in page.entries {
             match kind.schema().scrub(contents, &storage_key, entry, long_ago)? {
                 Scrubbed::Nothing => {}
-                Scrubbed::Repair => scrubbed.corrupt.push(storage_key),
+                Scrubbed::Repair => scrubbed.corrupt_keys.push(storage_key),
                 Scrubbed::Reclaim => scrubbed.reclaimable.push(storage_key),
             }
         }
@@ -139,18 +139,18 @@ async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock:
         }
         let after = &mut position.after;
         let reason = match read_page(replica, kind, after.as_deref(), clock).await {
-            Ok(ScrubbedPage { last: None, corruption: None, .. }) => break,
-            Ok(ScrubbedPage { last, entries, bytes, corruption, corrupt, reclaimable }) => {
+            Ok(ScrubbedPage { last: None, unreadable_gap: None, .. }) => break,
+            Ok(ScrubbedPage { last, entries, bytes, unreadable_gap, corrupt_keys, reclaimable }) => {
                 is_logged &= last.is_none();
                 *after = last.map(Vec::from).or(after.take());
-                for storage_key in &corrupt {
-                    replica.check_for_corruption(kind, storage_key);
+                for storage_key in &corrupt_keys {
+                    replica.handle_corrupt(kind, storage_key);
                 }
                 for key in reclaimable.iter().filter_map(key_at) {
                     reclaim(replica, &key).await;
                 }
                 pace.spend(bytes.max(entries * entry_len_min)).await;
-                let Some((Corrupt(reason), gap)) = corruption else { continue };
+                let Some((Corrupt(reason), gap)) = unreadable_gap else { continue };
                 *after = Some(start_of(Partition::new(*gap.end())).into());
                 for partition in gap {
                     replica.invalidate(kind, Partition::new(partition));

@@ -18,7 +18,7 @@
 //!
 //! Anti-entropy also moves the data in a [membership change](crate::membership). An old server confirms the change only
 //! after a complete round with each new owner of its partitions that move: all records are on the peer's disk,
-//! except a key whose two records are too large to merge.
+//! except a key whose two records are too large to merge, or whose record here is incomplete after corruption.
 //!
 //! Invariant: a hash mismatch only selects keys. Each record is then read afresh and merged, and merging is idempotent.
 //! So a round may stop at any point, or run twice.
@@ -223,7 +223,8 @@ impl Round<'_> {
         if differing.is_empty() {
             return Ok(());
         }
-        sleep(CONFIRM_PAUSE / if self.pair.is_far { 1 } else { self.owners.peers.turns() }).await;
+        sleep(CONFIRM_PAUSE / if self.pair.is_far { 1 } else { self.owners.peers.intervals_per_cycle() })
+            .await;
         let differing = self.differing(LEAF_LEVEL, &differing).await?;
         self.pair.differing.set(differing.len());
         let gap_max = self.gap_max();

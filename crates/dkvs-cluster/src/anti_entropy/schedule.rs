@@ -127,7 +127,7 @@ impl Rounds {
         Ok(ended)
     }
 
-    /// The pause before a round that has to follow; `None` if the two servers agree.
+    /// The pause before a round that has to follow; `None` if the two servers agree, or this one could move nothing.
     fn next_extra_round(&self, ended: Result<Ended, Halt>) -> Option<Duration> {
         match ended {
             Ok(Ended::Agreed | Ended::Repaired(0)) => None,

@@ -166,7 +166,8 @@ impl Round<'_> {
             .await;
     }
 
-    /// Has registers written to all their owners. Halts if none of them reaches the peer.
+    /// Has registers written to all their owners. Halts if some were proposed, but none reached the peer. If none
+    /// could be proposed, the round goes on, and counts as incomplete.
     pub(super) async fn repropose_all(&self, differences: &Differences<'_>) -> Result<(), Halt> {
         let names: Vec<_> = differences.here.union(&differences.at_peer).cloned().collect();
         let began = Instant::now();

@@ -168,6 +168,7 @@ impl Replication {
                     }
                 }
                 WriteStep::Hint(owner) => {
+                    // Only queues the future. `store_hints` runs it once all calls have ended.
                     put.hints.push(self.coordinator.clone().store_hint_retrying(put.undelivered(), owner));
                 }
                 WriteStep::Done => return self.store_hints(put),

@@ -48,18 +48,18 @@ impl Peers {
     }
 
     /// The intervals that it takes to visit all peers.
-    pub(crate) fn turns(&self) -> u32 {
+    pub(crate) fn intervals_per_cycle(&self) -> u32 {
         turns(self.ring.servers().len() - 1)
     }
 
     /// Whether there are too many peers to visit all in each interval.
     pub(crate) fn is_large(&self) -> bool {
-        self.turns() > 1
+        self.intervals_per_cycle() > 1
     }
 
     /// Whether this server may call all others in the interval with this number.
     pub(crate) fn has_turn(&self, interval: u32) -> bool {
-        interval % self.turns() == u32::from(self.me.number()) % self.turns()
+        interval % self.intervals_per_cycle() == u32::from(self.me.number()) % self.intervals_per_cycle()
     }
 
     /// The time until a peer's next turn, if a few peers are visited in each `interval`.
@@ -67,7 +67,7 @@ impl Peers {
         if !self.is_large() {
             return interval;
         }
-        let period = (interval * self.turns()).as_millis().max(1);
+        let period = (interval * self.intervals_per_cycle()).as_millis().max(1);
         let phase = period * u128::from(self.steps_to(server)) / self.ring.servers().len() as u128;
         let left = period - (self.now().as_millis() + period - phase) % period;
         Duration::from_millis(u64::try_from(left).unwrap_or(u64::MAX))
@@ -81,7 +81,7 @@ impl Peers {
 
     /// `pause` for a neighbor. For the others it grows with their number.
     pub(crate) fn stretched(&self, server: ServerIndex, pause: Duration) -> Duration {
-        if self.is_neighbor(server) { pause } else { pause * self.turns() }
+        if self.is_neighbor(server) { pause } else { pause * self.intervals_per_cycle() }
     }
 
     /// Waits until work that needs all servers may ask this one.

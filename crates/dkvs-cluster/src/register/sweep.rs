@@ -66,7 +66,7 @@ impl Registers {
     pub(super) async fn sweep(self: &Rc<Self>) {
         let peers = &self.owners.peers;
         let interval = self.config.reap_interval;
-        for count in (0..peers.turns()).cycle() {
+        for count in (0..peers.intervals_per_cycle()).cycle() {
             sleep(if interval.is_zero() { SWEEP_PAUSE } else { interval }).await;
             if self.owners.replica.register_totals() == Totals::default() {
                 continue;

@@ -4,7 +4,7 @@
 //! asks a far one for its disk's GC count too. Meanwhile it serves its own datacenter, and lets no record cross.
 //!
 //! Its disks may also have been emptied together, and then look like those of a new cluster. So a server that has no
-//! data and no view serves nobody until each other datacenter has to_owner_answer it its view.
+//! data and no view serves nobody until each other datacenter has told it its view.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

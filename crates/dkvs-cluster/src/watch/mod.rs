@@ -8,7 +8,8 @@
 //! [`dkvs_proto::message::watch`] has the messages.
 //!
 //! Invariants:
-//! - A key stays marked until its client has heard a notice that was made after the key's last commit.
+//! - After a commit, the client gets a notice of any change. Reading a key unmarks it, and it is marked again if the
+//!   next request does not acknowledge the answer.
 //! - A session has one task. It serves the last request, and then ends the session unless another request comes.
 //! - Nothing here is durable. After a restart or on a new ring, clients add their keys again.
 

@@ -224,7 +224,7 @@ impl<T: Store> Replica<T> {
     }
 
     /// Handles suspected corruption: rewrites the entry if it is cached, or else loads it, which lists it for repair.
-    pub(super) fn rewrite_record(self: &Rc<Self>, storage_key: &Bytes) {
+    pub(super) fn rewrite_or_list_record(self: &Rc<Self>, storage_key: &Bytes) {
         let Some(key) = key_at(storage_key) else { return };
         if self.is_at_hand(&key) {
             return self.write_again(&key);

@@ -69,9 +69,9 @@ impl<T: Store> Replica<T> {
 
     /// Handles an entry that a scan has found corrupt. It is written again if the cache has it, and else listed for
     /// repair.
-    pub(crate) fn check_for_corruption(self: &Rc<Self>, kind: Kind, storage_key: &Bytes) {
+    pub(crate) fn handle_corrupt(self: &Rc<Self>, kind: Kind, storage_key: &Bytes) {
         match kind {
-            Kind::QuorumKey => self.rewrite_record(storage_key),
+            Kind::QuorumKey => self.rewrite_or_list_record(storage_key),
             Kind::Register => self.rewrite_register(storage_key),
         }
     }

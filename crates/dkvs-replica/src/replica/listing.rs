@@ -90,7 +90,7 @@ impl Listing {
     /// Returns the keys, and has the corrupt entries repaired.
     pub(super) fn finish<T: Store>(self, replica: &Rc<Replica<T>>) -> Vec<ListedKey> {
         for storage_key in &self.corrupt {
-            replica.check_for_corruption(self.kind, storage_key);
+            replica.handle_corrupt(self.kind, storage_key);
         }
         self.keys
     }
@@ -148,7 +148,7 @@ impl<T: Store> Replica<T> {
             Ok(stored) if stored.is_incomplete() => None,
             Ok(stored) => scan_entry(key_at(&storage_key)?, &stored.entry().record, now),
             Err(_) => {
-                self.check_for_corruption(Kind::QuorumKey, &storage_key);
+                self.handle_corrupt(Kind::QuorumKey, &storage_key);
                 None
             }
         };

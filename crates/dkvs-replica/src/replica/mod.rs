@@ -375,7 +375,7 @@ impl<T: Store> Replica<T> {
             }
         };
         for storage_key in &corrupt {
-            self.check_for_corruption(kind, storage_key);
+            self.handle_corrupt(kind, storage_key);
         }
         read?;
         Ok(true)

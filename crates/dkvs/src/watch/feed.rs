@@ -18,7 +18,7 @@ use super::expiry::is_premature;
 use super::order::Order;
 use super::session::Registration;
 use super::shared::{Feed, FeedStatus};
-use super::state::{KeyState, State, agree, progress};
+use super::state::{KeyState, State, agree, version_of};
 use crate::client_core::ClientCore;
 use crate::error::{Error, REPLACED, TOO_MANY_WAITERS};
 use crate::lock;
@@ -27,7 +27,7 @@ use crate::snapshot::Snapshot;
 /// After one owner's notice, the others have this long to tell the same.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// The pause between reads that settle nothing doubles up to this. Without a quorum of sessions, the feed polls so.
+/// The pause between reads that settle nothing doubles up to this. Without a quorum of sessions, the feed polls at this interval.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Watchers hear of an outage after this time.
@@ -198,11 +198,11 @@ impl FeedTask {
         let is_told = |state: &KeyState| {
             let tells = |owner| {
                 let mut notices = status.notices.iter().filter(|(other, _)| *other == owner);
-                notices.any(|(_, notice)| progress(notice).as_ref() == Some(&state.progress))
+                notices.any(|(_, notice)| version_of(notice).as_ref() == Some(&state.version))
             };
             self.placement.as_ref().is_some_and(|placement| placement.is_quorum(tells))
         };
-        if next.progress.events != current.progress.events || is_told(next) {
+        if next.version.events != current.version.events || is_told(next) {
             return true;
         }
         !is_told(current) && !is_premature(&next.got, self.client.expiry_horizon())

@@ -54,7 +54,7 @@ struct KeyWatcher {
 struct Seen {
     context: Context,
     /// Has as many values as possible, if the reader has not told their number.
-    progress: StateVersion,
+    version: StateVersion,
     /// Whether the last write may be in hints only, so that even all owners prove nothing.
     is_hinted: bool,
     /// Whether an earlier state will do if all owners hold it. A watch goes on from there, and a get fails.
@@ -102,14 +102,14 @@ impl WatchedKey {
     /// Waits until the feed is no older than what was seen.
     async fn catch_up(&self, subscription: &mut Subscription, seen: &Seen) -> Result<Arc<State>, Error> {
         let is_reached = |state: &Arc<State>| {
-            let own = &state.key().progress;
-            own.builds_on(&seen.progress) || own.events == seen.progress.events
+            let own = &state.key().version;
+            own.builds_on(&seen.version) || own.events == seen.version.events
         };
         if let Some(state) = subscription.current().filter(is_reached) {
             return Ok(state);
         }
         let mut state = subscription.fresh().await?;
-        if !state.key().progress.events.descends_from(&seen.progress.events) {
+        if !state.key().version.events.descends_from(&seen.version.events) {
             self.check(&seen.context).await?;
         }
         let mut proof = Box::pin(self.ask_all_owners(seen));
@@ -129,7 +129,7 @@ impl WatchedKey {
         loop {
             sleep(backoff.pause()).await;
             let got = self.client.read_all_owners(&self.key, self.chosen).await;
-            match got.map(|got| StateVersion::of(&got).against(&seen.progress)) {
+            match got.map(|got| StateVersion::of(&got).against(&seen.version)) {
                 Ok(Order::Same | Order::Later) => return,
                 Ok(Order::Unproven) if !seen.is_hinted => return,
                 Ok(Order::Earlier) if !seen.is_hinted && seen.may_be_lost => return,
@@ -190,36 +190,36 @@ impl Watcher for KeyWatcher {
     }
 
     fn show(&mut self, state: &State) -> Result<Option<Got>, Error> {
-        let KeyState { got, progress } = state.key();
+        let KeyState { got, version } = state.key();
         if let Some(shown) = &self.shown
-            && progress.against(shown) == Order::Same
+            && version.against(shown) == Order::Same
             && surely_live(got, self.watched.client.expiry_horizon()) <= shown.live
         {
             return Ok(None);
         }
-        let had_no_value = self.shown.replace(progress.clone()).is_some_and(|shown| shown.live == 0);
-        Ok((progress.live > 0 || !had_no_value).then(|| got.clone()))
+        let had_no_value = self.shown.replace(version.clone()).is_some_and(|shown| shown.live == 0);
+        Ok((version.live > 0 || !had_no_value).then(|| got.clone()))
     }
 }
 
 impl Seen {
     fn of(Cursor { context, live }: &Cursor) -> Result<Self, Error> {
         let known = context::known(context.as_bytes()).ok_or_else(bad_context)?;
-        let progress = StateVersion { events: known.events, live: live.unwrap_or(usize::MAX) };
-        Ok(Self { context: context.clone(), progress, is_hinted: known.is_hinted, may_be_lost: false })
+        let version = StateVersion { events: known.events, live: live.unwrap_or(usize::MAX) };
+        Ok(Self { context: context.clone(), version, is_hinted: known.is_hinted, may_be_lost: false })
     }
 
     fn is_reached_by(&self, got: &Got) -> bool {
-        matches!(StateVersion::of(got).against(&self.progress), Order::Same | Order::Later)
+        matches!(StateVersion::of(got).against(&self.version), Order::Same | Order::Later)
     }
 
     /// A reader whose context covers exactly this state has seen its values, but perhaps not their expiry.
-    fn counted_in(mut self, KeyState { got, progress }: &KeyState) -> StateVersion {
-        if context::read(self.context.as_bytes()).as_ref() == Some(&progress.events) {
+    fn counted_in(mut self, KeyState { got, version }: &KeyState) -> StateVersion {
+        if context::read(self.context.as_bytes()).as_ref() == Some(&version.events) {
             let expired = got.versions().iter().filter(|version| version.has_expired()).count();
-            self.progress.live = self.progress.live.min(progress.live + expired);
+            self.version.live = self.version.live.min(version.live + expired);
         }
-        self.progress
+        self.version
     }
 }
 

@@ -56,7 +56,8 @@ const BEGIN_PAUSE: Duration = Duration::from_millis(500);
 /// How long a confirmation waits for the state that its reader has seen elsewhere.
 const CONFIRM_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The states of a key, as a [`Stream`]. It may skip states, but never misses the last one, and never goes back.
+/// The states of a key, as a [`Stream`]. It may skip states, but never misses the last one. It goes back only if all
+/// owners have lost a write, or if a wrong clock had expired a value.
 ///
 /// An error says that the watch cannot begin, or has been unable to tell the key's state for ten seconds. It goes on
 /// trying, and tells each outage once. The stream ends only after an error that [is final](Error::ends_watch).

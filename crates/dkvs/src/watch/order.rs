@@ -63,7 +63,7 @@ mod tests {
     use super::Order::{Earlier, Later, Same, Unproven};
     use super::*;
 
-    fn progress(([a, b], live): ([u64; 2], usize)) -> StateVersion {
+    fn version(([a, b], live): ([u64; 2], usize)) -> StateVersion {
         let dot = |(epoch, counter)| Dot { actor: Actor { incarnation: 1, epoch }, counter };
         StateVersion {
             events: [(1, a), (2, b)].into_iter().filter(|(_, counter)| *counter > 0).map(dot).collect(),
@@ -87,7 +87,7 @@ mod tests {
             (deleted, ([0, 1], 1), Later),
             (deleted, ([1, 1], 2), Unproven),
         ] {
-            assert_eq!(progress(found).against(&progress(known)), order, "{found:?} after {known:?}");
+            assert_eq!(version(found).against(&version(known)), order, "{found:?} after {known:?}");
         }
     }
 }

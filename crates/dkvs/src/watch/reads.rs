@@ -62,15 +62,14 @@ impl ClientCore {
         current: Option<&KeyState>,
     ) -> Result<Option<KeyState>, Error> {
         let horizon = self.expiry_horizon();
-        let order =
-            |next: &KeyState| current.map_or(Order::Later, |own| next.progress.against(&own.progress));
+        let order = |next: &KeyState| current.map_or(Order::Later, |own| next.version.against(&own.version));
         let mut next =
             KeyState::new(self.read_as(key, chosen, Snapshot::with_majority).await?, current, horizon);
         if matches!(order(&next), Order::Earlier | Order::Unproven) {
             // If even all owners hold an earlier state, their disks have gone back, and so has the key.
             next = KeyState::new(self.read_all_owners(key, chosen).await?, current, horizon);
         }
-        let is_revived = current.is_some_and(|own| next.progress.live > own.progress.live);
+        let is_revived = current.is_some_and(|own| next.version.live > own.version.live);
         Ok((order(&next) != Order::Same || is_revived).then_some(next))
     }
 

@@ -18,7 +18,7 @@ pub(crate) enum State {
 #[derive(Clone, Debug)]
 pub(crate) struct KeyState {
     pub(super) got: Got,
-    pub(super) progress: StateVersion,
+    pub(super) version: StateVersion,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl KeyState {
         if let Some(before) = before {
             got.keep_expired(&before.got, horizon);
         }
-        Self { progress: StateVersion::of(&got), got }
+        Self { version: StateVersion::of(&got), got }
     }
 }
 
@@ -53,10 +53,10 @@ impl State {
     pub(super) fn order_of(&self, notice: &Notice, is_reply_only: bool) -> Option<Order> {
         match (self, notice) {
             (Self::Key(own), Notice::Key { .. }) => {
-                let told = progress(notice)?;
-                let lacks_key = told.events.is_empty() && own.progress.live > 0;
-                let denies_expiry = told.events == own.progress.events && told.live > own.progress.live;
-                Some(if lacks_key || denies_expiry { Order::Earlier } else { told.against(&own.progress) })
+                let told = version_of(notice)?;
+                let lacks_key = told.events.is_empty() && own.version.live > 0;
+                let denies_expiry = told.events == own.version.events && told.live > own.version.live;
+                Some(if lacks_key || denies_expiry { Order::Earlier } else { told.against(&own.version) })
             }
             (Self::Register(own), Notice::Register(held)) => {
                 let has_same_reply = held.reply == own.reply && (is_reply_only || held.version == 0);
@@ -71,8 +71,8 @@ impl State {
         }
     }
 
-    /// The state that a quorum of `owners` has told, if it is whole and surely later. A notice may be older than
-    /// this state, so only a read can follow one without a record.
+    /// The state in a notice that a quorum of `owners` agrees on, if it has its values and is surely later. `None` if
+    /// this state has no record: the notice may be from before its tombstone's GC, so a read must decide.
     pub(super) fn successor(
         &self,
         notice: &Notice,
@@ -83,8 +83,8 @@ impl State {
             (Self::Key(own), Notice::Key { context, values, .. }) if !values.is_empty() => {
                 let got = Got::of(values.clone(), Some(context.clone()), owners.collect(), Vec::new());
                 let next = KeyState::new(got, Some(own), horizon);
-                let is_later = next.progress.against(&own.progress) == Order::Later;
-                (is_later && next.progress.builds_on(&own.progress)).then(|| Self::Key(next.into()))
+                let is_later = next.version.against(&own.version) == Order::Later;
+                (is_later && next.version.builds_on(&own.version)).then(|| Self::Key(next.into()))
             }
             (Self::Register(own), Notice::Register(held)) if !held.reply.is_empty() => {
                 let next = RegisterState { version: held.version, reply: held.reply.clone() };
@@ -98,13 +98,13 @@ impl State {
 /// Whether two owners have told the same copy.
 pub(super) fn agree(one: &Notice, other: &Notice) -> bool {
     match (one, other) {
-        (Notice::Key { .. }, Notice::Key { .. }) => progress(one) == progress(other),
+        (Notice::Key { .. }, Notice::Key { .. }) => version_of(one) == version_of(other),
         (Notice::Register(one), Notice::Register(other)) => one.ballot == other.ballot,
         _ => matches!((one, other), (Notice::Unread, Notice::Unread)),
     }
 }
 
-pub(super) fn progress(notice: &Notice) -> Option<StateVersion> {
+pub(super) fn version_of(notice: &Notice) -> Option<StateVersion> {
     let Notice::Key { context, live, .. } = notice else { return None };
     Some(StateVersion { events: context::read(&context.0)?, live: usize::try_from(*live).ok()? })
 }

@@ -48,7 +48,7 @@ type Tallies = BTreeMap<Target, Tally>;
 pub(crate) enum Keeping {
     Kept,
     /// A write is not in the hint: it is over a limit, or the earlier hint was corrupt. Anti-entropy must run.
-    Compare,
+    NeedsAntiEntropy,
 }
 
 /// The hints that an earlier run has left.
@@ -176,17 +176,17 @@ impl Hints {
                 hint.own = hint.own.or(before.own);
                 hint.durability = hint.durability.max(before.durability);
             }
-            Err(_) => keeping = Keeping::Compare,
+            Err(_) => keeping = Keeping::NeedsAntiEntropy,
         }
         if !hint.record.fits() {
-            return if counts { None } else { Some(Keeping::Compare) };
+            return if counts { None } else { Some(Keeping::NeedsAntiEntropy) };
         }
         let value = hint.encode();
         let mut tally = self.newest.get(&target).copied().unwrap_or_default();
         tally.removed(&storage_key, &before);
         tally.added(&storage_key, value.len());
         if !counts && tally.bytes > self.bytes_max {
-            return Some(Keeping::Compare);
+            return Some(Keeping::NeedsAntiEntropy);
         }
         self.newest.insert(target, tally);
         self.cache.stage(&storage_key, value, commit);
