@@ -20,7 +20,7 @@ use dkvs_proto::message::health::HealthState;
 use dkvs_proto::message::register::RegisterReport;
 use dkvs_proto::message::view::ViewReport;
 use dkvs_replica::anti_entropy::AntiEntropy;
-use dkvs_replica::{Hint, ReplicaError, Stored, Totals, merkle_rebuild};
+use dkvs_replica::{Hint, ReplicaError, Stored, merkle_rebuild};
 use tokio::time::Instant;
 
 use crate::anti_entropy;
