@@ -75,7 +75,7 @@ fn a_program_under_a_lock_runs_alone_and_gets_its_signals() {
     let mut manual = Command::new("sh");
     manual.args(["-c", &script.replace("dkvs-client", &program)]).current_dir(cluster.directory.path());
 
-    let first = holder(&cluster, "1h", "trap 'echo first >log; exit 42' HUP");
+    let first = holder(&cluster, "1h", "trap 'echo first >log; exit 42' USR1");
     ran(&mut manual).says(5, "another holds the lock");
     cluster.run("lock --wait 50ms nightly -- true").says(5, "another holds the lock");
     let [quitter, second] = ["quitter", "second"].map(|name| {
@@ -89,7 +89,7 @@ fn a_program_under_a_lock_runs_alone_and_gets_its_signals() {
         waiter
     });
     assert_eq!(quitter.end_with("TERM").status, Some(143));
-    assert_eq!((first.end_with("HUP").status, second.wait().status), (Some(42), Some(0)));
+    assert_eq!((first.end_with("USR1").status, second.wait().status), (Some(42), Some(0)));
     assert_eq!(cluster.read("log"), b"first\nsecond\n");
 
     cluster.run("lock nightly -- ./missing").says(127, "cannot run ./missing");
