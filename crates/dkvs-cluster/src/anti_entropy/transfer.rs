@@ -77,7 +77,8 @@ impl Round<'_> {
             drop((permits, in_use));
             match merged {
                 Some(()) => self.pair.moved.set(self.pair.moved.get() + entries.len() as u64),
-                // The peer permanently refuses one of them, so send them one by one.
+                // The peer permanently refuses one of them, so send them one by one. Only that tells whether the
+                // round leaves one out.
                 None => self.exchange_each(&rest_of_keys[..len]).await?,
             }
             rest_of_keys = &rest_of_keys[len..];
@@ -120,6 +121,7 @@ impl Round<'_> {
             let asked = self.next_batch(rest_of_keys);
             let in_use: Vec<_> = asked.iter().map(|key| self.owners.replica.in_use().begin(key)).collect();
             let Some((entries, len)) = self.patiently(|| self.fetch_many(asked)).await? else {
+                self.has_left_out.set(true);
                 return Ok(());
             };
             self.note_lengths(&entries);
@@ -213,6 +215,7 @@ impl Round<'_> {
         let fingerprint = ours.fingerprint();
         let ours = ours.entry().record;
         let Some(theirs) = self.patiently(|| self.fetch(&key, (fingerprint, &ours))).await? else {
+            self.has_left_out.set(true);
             return Ok(());
         };
         self.anti_entropy.pace.spend(RECORD_LEN + theirs.value_len()).await;
@@ -240,7 +243,10 @@ impl Round<'_> {
         let bytes = Bytes::from(record::to_vec(&all));
         match self.patiently(|| self.merge(&key, &bytes)).await? {
             Some(()) => self.pair.moved.set(self.pair.moved.get() + 1),
-            None => self.unwanted.borrow_mut().add(key, fingerprint),
+            None => {
+                self.has_left_out.set(true);
+                self.unwanted.borrow_mut().add(key, fingerprint);
+            }
         }
         Ok(())
     }
@@ -307,10 +313,7 @@ impl Round<'_> {
                 }
                 Err(OwnerAnswer::Refused(
                     Refusal::Invalid(_) | Refusal::TooLong { .. } | Refusal::Damaged,
-                )) => {
-                    self.has_left_out.set(true);
-                    return Ok(None);
-                }
+                )) => return Ok(None),
                 Err(other) => return Err(Halt::NotAnswered(other)),
             }
         }

@@ -189,21 +189,42 @@ fn an_extra_copy_that_cannot_be_merged_does_not_hold_up_a_change() {
     play(layout(1, "ABC"), async |stage| {
         let key = key_of("ACB");
         stage.link('C', "A", Link::Cut);
-        let mut full = VersionVector::new();
-        for incarnation in 0..VERSION_VECTOR_LEN_MAX as u64 {
-            full.add(Dot { actor: Actor { incarnation, epoch: 0 }, counter: 1 });
-        }
-        let record = record::to_vec(&Record::from_parts(full, []).unwrap()).into();
-        let durability = message::Durability::Memory;
-        let fill = Ask::Merge { key: key.clone(), record, durability, cause: Cause::Put };
-        let filled = stage.ask('A', &stage.ring('A').await, fill).await;
-        assert!(matches!(filled, Some(ReplicaAnswer::Merged { .. })), "{filled:?}");
+        fill_version_vector_at_a(stage, &key).await;
         stage.put('C', &key, 2, 1).await.unwrap();
         stage.link('C', "A", Link::Whole);
         sleep(LONG).await;
         stage.change(layout(1, "AB")).await;
         assert_eq!(stage.holders("B", &key).await, "B");
     });
+}
+
+#[test]
+fn records_that_cannot_be_merged_do_not_hold_up_a_change_with_a_distant_server() {
+    play(layout(1, "AB"), async |stage| {
+        let key = key_of("AB");
+        stage.link('B', "A", Link::Cut);
+        fill_version_vector_at_a(stage, &key).await;
+        stage.put('B', &key, 2, 1).await.unwrap();
+        stage.link('B', "A", Link::Slow(Duration::from_millis(50)));
+        // Only two slow handshakes make a server distant.
+        sleep(Duration::from_secs(120)).await;
+        stage.begin_change(layout(2, "AB")).await;
+        assert!(stage.change_ends().await);
+    });
+}
+
+/// Gives A a record that has no room for the dot of another write.
+async fn fill_version_vector_at_a(stage: &Stage, key: &Bytes) {
+    let mut full = VersionVector::new();
+    for incarnation in 0..VERSION_VECTOR_LEN_MAX as u64 {
+        // Epoch 0 would stand for an initial value, which any put covers.
+        full.add(Dot { actor: Actor { incarnation, epoch: 1 }, counter: 1 });
+    }
+    let record = record::to_vec(&Record::from_parts(full, []).unwrap()).into();
+    let durability = message::Durability::Memory;
+    let fill = Ask::Merge { key: key.clone(), record, durability, cause: Cause::Put };
+    let filled = stage.ask('A', &stage.ring('A').await, fill).await;
+    assert!(matches!(filled, Some(ReplicaAnswer::Merged { .. })), "{filled:?}");
 }
 
 #[test]
