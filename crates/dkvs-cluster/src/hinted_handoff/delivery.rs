@@ -11,7 +11,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::Entry;
 use dkvs_proto::record;
-use dkvs_replica::{Hint, ReplicaError, Target, WriteOptions};
+use dkvs_replica::{Hint, ReplicaError, TOO_MANY_VERSIONS, Target, WriteOptions};
 use tokio::time::{Instant, sleep};
 
 use crate::kind::RecordKind;
@@ -72,13 +72,22 @@ impl Courier<'_> {
         let receivers = self.receivers(&key).await?;
         // Sequential: under a tight limit on calls, concurrent copies of one hint would starve each other forever.
         for &to in &receivers {
-            if let Err(reason) = self.send(to, entry.clone(), options, receivers.len() == 1).await {
-                tracing::debug!(server = ?self.server, ?reason, "a hint was not acknowledged");
-                let delivery = Delivery::failed(&reason);
-                if delivery == Delivery::RetryLater {
-                    sleep(CAPACITY_PAUSE).await;
+            match self.send(to, entry.clone(), options, receivers.len() == 1).await {
+                Ok(()) => {}
+                // No repetition makes the two records fit, and the change that removes this server waits for its hints.
+                Err(OwnerAnswer::Refused(Refusal::Invalid(reason)))
+                    if reason == TOO_MANY_VERSIONS && self.is_leaving() =>
+                {
+                    tracing::warn!(?key, reason, "a hint is not handed over");
                 }
-                return Ok(delivery);
+                Err(reason) => {
+                    tracing::debug!(server = ?self.server, ?reason, "a hint was not acknowledged");
+                    let delivery = Delivery::failed(&reason);
+                    if delivery == Delivery::RetryLater {
+                        sleep(CAPACITY_PAUSE).await;
+                    }
+                    return Ok(delivery);
+                }
             }
         }
         // The hint stays if another write has changed it meanwhile, which the digest tells.
@@ -87,6 +96,12 @@ impl Courier<'_> {
         let commit = replica.hint_delivered(self.target, &key, Some(delivered), durability)?;
         replica.done(commit).await?;
         Ok(Delivery::Done)
+    }
+
+    /// Whether the present membership change removes this server.
+    fn is_leaving(self) -> bool {
+        let peers = &self.owners.peers;
+        matches!(peers.ring.layouts(), [_, new] if !new.has(peers.me))
     }
 
     /// The target, or the key's present owners if the ring has changed.
