@@ -344,9 +344,9 @@ impl Byzantine {
         let (record, durability, cause) = (record::to_vec(&self.record()).into(), DURABILITY, CAUSE);
         let merge = Ask::Merge { key: key.clone(), record, durability, cause };
         if let Some(answer) = self.ask(to, self.to_server(to, ring, merge)).await {
-            let refused =
-                matches!(answer, Answer::Replica(ReplicaAnswer::Refused(Refusal::WrongRing { .. })));
-            assert!(refused, "a merge for another ring was answered {answer:?}");
+            let is_refused =
+                matches!(&answer, Answer::Replica(ReplicaAnswer::Refused(why)) if suits_another_ring(why));
+            assert!(is_refused, "a merge for another ring was answered {answer:?}");
         }
         let op = OpId { client: 7, sequence: 7 };
         let (body, context) = (PutBody::Tombstone, None);
@@ -367,12 +367,9 @@ impl Byzantine {
             written: None,
         };
         if let Some(answer) = self.ask(to, Request::Client(ClientRequest::put(put, scoped))).await {
-            // A server that serves nobody says so before it looks at the ring.
             let is_refused = matches!(
-                answer,
-                Answer::Client(ClientAnswer::Failed(Failure::Refused(
-                    Refusal::WrongRing { .. } | Refusal::Storage(_)
-                )))
+                &answer,
+                Answer::Client(ClientAnswer::Failed(Failure::Refused(why))) if suits_another_ring(why)
             );
             assert!(is_refused, "a put for another ring was answered {answer:?}");
         }
@@ -440,4 +437,9 @@ impl Byzantine {
         };
         let _ = timeout(TIMEOUT / 4, listen).await;
     }
+}
+
+/// A server that serves nobody says so before it looks at the ring.
+fn suits_another_ring(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::WrongRing { .. } | Refusal::Storage(_))
 }
