@@ -184,7 +184,14 @@ impl Peers {
         }
         // A server owes a parked request no reaction before its first retransmission.
         if !question.is_parked {
-            peer.note_sent(now, to, timeout, self.retransmit_min, outbox);
+            peer.note_sent(
+                now,
+                to,
+                timeout,
+                self.retransmit_min,
+                deadline.saturating_duration_since(now),
+                outbox,
+            );
         }
         peer.calls.insert(id, call);
         self.calls_gauge.set(self.in_flight);
@@ -418,6 +425,7 @@ impl Peers {
             let before = repeated;
             let channel = channels.info(to, now);
             let mut has_probed = false;
+            let mut shortest_call = Duration::MAX;
             // Retransmissions add to a busy server's backlog, so delay them, except after a sign of life: then they
             // extend the lease.
             let delay = if peer.is_busy(now) { *retransmit_max / 2 } else { Duration::ZERO };
@@ -433,6 +441,7 @@ impl Peers {
                 } else if call.sign_of_life && call.failover_after.is_some_and(|max| peer.silence >= max) {
                     call.end(End::Silent(peer.silence), woken);
                 } else if call.is_due(now, delay) {
+                    shortest_call = shortest_call.min(call.deadline - call.began);
                     call.note_late(woken);
                     call.retransmit_interval = (call.retransmit_interval * 2).min(*retransmit_max);
                     call.repeat_at = now + call.retransmit_interval.mul_f64(jitter.random_range(0.75..1.25));
@@ -451,7 +460,7 @@ impl Peers {
             }
             if repeated > before || has_probed {
                 let timeout = peer.timeout(round_trips, now).clamp(*retransmit_min, *retransmit_max);
-                peer.note_sent(now, to, timeout, *retransmit_min, outbox);
+                peer.note_sent(now, to, timeout, *retransmit_min, shortest_call, outbox);
             }
         }
         repeated

@@ -83,13 +83,15 @@ impl Peer {
         self.busy_until.is_some_and(|until| now < until)
     }
 
-    /// Notes that a request was sent. Starts a new handshake if the server has been silent too long.
+    /// Notes that a request was sent. Starts a new handshake if the server has been silent too long. `call_max`
+    /// is the time that the request has in all.
     pub(super) fn note_sent(
         &mut self,
         now: Instant,
         to: SocketAddr,
         timeout: Duration,
         retransmit_min: Duration,
+        call_max: Duration,
         outbox: &mut Outbox,
     ) {
         let since = *self.unheard.get_or_insert(now);
@@ -98,7 +100,9 @@ impl Peer {
         } else {
             timeout * PAUSES_UNHEARD_MAX
         };
-        if now - since >= unheard_max.max(self.distance() * PAUSES_UNHEARD_MAX) {
+        // The distance may come from one slow handshake. It must not put off the hello until the call has failed.
+        let for_distance = (self.distance() * PAUSES_UNHEARD_MAX).min(call_max / 2);
+        if now - since >= unheard_max.max(for_distance) {
             outbox.greet(to);
         }
     }
