@@ -62,7 +62,7 @@ impl EntryHash {
         let mut hash = Sha256::new();
         hash.update((key.len() as u64).to_be_bytes());
         hash.update(key);
-        record.feed(&mut |bytes| hash.update(bytes));
+        record.feed(|bytes| hash.update(bytes));
         let digest: [u8; 32] = hash.finalize().into();
         let (head, _) = digest.split_at(16);
         Self(head.try_into().expect("a SHA-256 digest is longer than 16 bytes"))

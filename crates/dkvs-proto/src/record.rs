@@ -19,7 +19,6 @@ use dkvs_core::causal::hlc::Hlc;
 use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
 use dkvs_core::causal::version::{Actor, Dot, VersionVector};
 use dkvs_core::limits::{SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
-use smallvec::SmallVec;
 
 use crate::read::Reader;
 
@@ -180,17 +179,13 @@ fn read_parts(reader: &mut Reader<'_>, owner: &Bytes) -> Option<Record> {
     if entries > VERSION_VECTOR_LEN_MAX || siblings > SIBLINGS_LEN_MAX {
         return None;
     }
-    let vv = read_vector(reader, entries)?;
-    let mut values: SmallVec<[Sibling; 1]> = SmallVec::new();
+    let mut record = Record::knowing(read_vector(reader, entries)?);
     for _ in 0..siblings {
-        let sibling = read_sibling(reader, owner)?;
-        let ascending = values.last().is_none_or(|before| before.dot < sibling.dot);
-        if !ascending || !vv.covers(sibling.dot) {
+        if !record.push(read_sibling(reader, owner)?) {
             return None;
         }
-        values.push(sibling);
     }
-    if reader.0.is_empty() { Record::from_parts(vv, values) } else { None }
+    reader.0.is_empty().then_some(record)
 }
 
 /// Reads `entries` dots in ascending order of their actors.

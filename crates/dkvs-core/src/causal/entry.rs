@@ -154,12 +154,10 @@ impl Entry {
         if self.record.includes(theirs) {
             return Ok(false);
         }
-        let mut merged = self.record.clone();
-        merged.merge(theirs);
-        if !merged.fits() {
+        if !self.record.fits_with(theirs) {
             return Err(Refused::TooManyVersions);
         }
-        self.record = merged;
+        self.record.merge(theirs);
         Ok(true)
     }
 

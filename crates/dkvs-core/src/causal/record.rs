@@ -164,6 +164,24 @@ impl Record {
         distinct.then_some(Self { vv, siblings })
     }
 
+    /// A record that knows of the events in `vv`, and has no sibling yet. A decoder [pushes](Record::push) them.
+    #[must_use]
+    pub fn knowing(vv: VersionVector) -> Self {
+        Self { vv, siblings: SmallVec::new() }
+    }
+
+    /// Appends a sibling. Returns false, and does not, unless the vector covers its dot and all other dots are lower.
+    #[must_use]
+    #[inline]
+    pub fn push(&mut self, sibling: Sibling) -> bool {
+        let is_next = self.siblings.last().is_none_or(|last| last.dot < sibling.dot);
+        let fits = is_next && self.vv.covers(sibling.dot);
+        if fits {
+            self.siblings.push(sibling);
+        }
+        fits
+    }
+
     /// The record of an initial pair: older than any put, and equal on every server that is given the pair.
     #[must_use]
     pub fn initial(key: &[u8], value: Bytes) -> Self {
@@ -352,18 +370,31 @@ impl Record {
         self.vv.len() <= VERSION_VECTOR_LEN_MAX && self.siblings.len() <= SIBLINGS_LEN_MAX
     }
 
+    /// Whether the merge with `other` [fits](Record::fits). Only for huge records does it take a trial to tell.
+    pub(crate) fn fits_with(&self, other: &Self) -> bool {
+        if self.vv.len() + other.vv.len() <= VERSION_VECTOR_LEN_MAX
+            && self.siblings.len() + other.siblings.len() <= SIBLINGS_LEN_MAX
+        {
+            return true;
+        }
+        let mut merged = self.clone();
+        merged.merge(other);
+        merged.fits()
+    }
+
     /// Streams the input of the record's digest: the vector and the siblings' dots.
-    pub(crate) fn feed(&self, to: &mut dyn FnMut(&[u8])) {
-        let mut add = |dots: &mut dyn ExactSizeIterator<Item = Dot>| {
-            to(&(dots.len() as u64).to_be_bytes());
-            for Dot { actor, counter } in dots {
-                to(&actor.incarnation.to_be_bytes());
-                to(&actor.epoch.to_be_bytes());
-                to(&counter.to_be_bytes());
-            }
-        };
-        add(&mut self.vv.iter());
-        add(&mut self.siblings.iter().map(|sibling| sibling.dot));
+    pub(crate) fn feed(&self, mut to: impl FnMut(&[u8])) {
+        feed_dots(self.vv.iter(), &mut to);
+        feed_dots(self.siblings.iter().map(|sibling| sibling.dot), &mut to);
+    }
+}
+
+fn feed_dots(dots: impl ExactSizeIterator<Item = Dot>, to: &mut impl FnMut(&[u8])) {
+    to(&(dots.len() as u64).to_be_bytes());
+    for Dot { actor, counter } in dots {
+        to(&actor.incarnation.to_be_bytes());
+        to(&actor.epoch.to_be_bytes());
+        to(&counter.to_be_bytes());
     }
 }
 

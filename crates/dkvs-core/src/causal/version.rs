@@ -83,10 +83,10 @@ impl fmt::Debug for Dot {
 }
 
 /// A summary of events: for each actor, the highest counter known.
-#[derive(Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Default, PartialEq, Eq, Hash)]
 pub struct VersionVector {
-    /// Sorted by actor, without duplicates. The actors are all real or all initial. Most vectors have one entry.
-    entries: SmallVec<[Dot; 1]>,
+    /// Sorted by actor, without duplicates. The actors are all real or all initial. Most vectors have one or two.
+    entries: SmallVec<[Dot; 2]>,
 }
 
 impl VersionVector {
@@ -110,6 +110,7 @@ impl VersionVector {
 
     /// The highest counter known of `actor`; 0 for an unknown actor.
     #[must_use]
+    #[inline]
     pub fn counter(&self, actor: Actor) -> u64 {
         self.index_of(actor).map_or(0, |index| self.entries[index].counter)
     }
@@ -121,12 +122,22 @@ impl VersionVector {
 
     /// Whether the event is among those known. Any real event covers all initial ones.
     #[must_use]
+    #[inline]
     pub fn covers(&self, dot: Dot) -> bool {
         self.counter(dot.actor) >= dot.counter || (dot.actor.is_initial() && self.knows_a_put())
     }
 
     /// Adds an event, and implicitly the actor's earlier events.
+    #[inline]
     pub fn add(&mut self, dot: Dot) {
+        match self.entries.last_mut() {
+            None => self.entries.push(dot),
+            Some(last) if last.actor == dot.actor => last.counter = last.counter.max(dot.counter),
+            Some(_) => self.add_among_others(dot),
+        }
+    }
+
+    fn add_among_others(&mut self, dot: Dot) {
         if dot.actor.is_initial() && self.knows_a_put() {
             return;
         }
@@ -143,6 +154,9 @@ impl VersionVector {
 
     /// Takes the pointwise maximum with `other`.
     pub fn merge(&mut self, other: &Self) {
+        if self == other {
+            return;
+        }
         for dot in other.iter() {
             self.add(dot);
         }
@@ -161,6 +175,13 @@ impl VersionVector {
 
     fn index_of(&self, actor: Actor) -> Result<usize, usize> {
         self.entries.binary_search_by_key(&actor, |dot| dot.actor)
+    }
+}
+
+// A derived `Clone` would copy the entries one by one.
+impl Clone for VersionVector {
+    fn clone(&self) -> Self {
+        Self { entries: SmallVec::from_slice(&self.entries) }
     }
 }
 
