@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dkvs_core::quorum::route::{End, Route, RouteReply};
 use dkvs_core::quorum::scope::Scope;
+use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Answered, CallError, CallOptions, Extension, TIMER_INTERVAL};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
@@ -21,8 +22,9 @@ use crate::snapshot::{AttemptFields, Chosen, Snapshot};
 
 /// An operation for a coordinator.
 #[derive(Clone, Copy)]
-pub(crate) struct Task<'a> {
-    pub(crate) key: &'a [u8],
+pub(crate) struct Task {
+    /// That of its key.
+    pub(crate) partition: Partition,
     pub(crate) kind: QuorumKind,
     pub(crate) chosen: Chosen,
     pub(crate) sloppy: Option<bool>,
@@ -46,7 +48,7 @@ pub(crate) struct Done<A> {
 /// A task under way. `request` builds the message of each attempt, and `read` extracts the result from its answer.
 struct Coordination<'a, Q, R> {
     client: &'a ClientCore,
-    task: Task<'a>,
+    task: Task,
     request: Q,
     read: R,
     candidates: Candidates,
@@ -66,7 +68,7 @@ struct Candidates {
 impl ClientCore {
     pub(crate) async fn coordinate<A>(
         &self,
-        task: Task<'_>,
+        task: Task,
         request: impl Fn(AttemptFields) -> ClientRequest,
         read: impl Fn(ClientAnswer) -> Option<A>,
     ) -> Result<Done<A>, Error> {
@@ -82,7 +84,7 @@ impl ClientCore {
         Ok(Done { answer, is_repeated: route.maybe_done(), snapshot })
     }
 
-    fn candidates(&self, snapshot: Arc<Snapshot>, task: &Task<'_>, deadline: Instant) -> Candidates {
+    fn candidates(&self, snapshot: Arc<Snapshot>, task: &Task, deadline: Instant) -> Candidates {
         let n = snapshot.copies(task.chosen);
         let is_sloppy = self.is_sloppy(task.sloppy, &snapshot);
         let left = deadline.saturating_duration_since(Instant::now());
@@ -98,9 +100,9 @@ impl ClientCore {
         let local = if task.prefers_local { self.local_servers(&snapshot) } else { Default::default() };
         let overdue = self.overdue(&snapshot, task.kind);
         let servers = if snapshot.ring.has_datacenters() {
-            snapshot.scoped_candidates(task.key, task.chosen, is_sloppy, &local, &overdue)
+            snapshot.scoped_candidates(task.partition, task.chosen, is_sloppy, &local, &overdue)
         } else {
-            snapshot.candidates(task.key, n, &local, &overdue)
+            snapshot.candidates(task.partition, n, &local, &overdue)
         };
         let last = servers.last().copied();
         Candidates {
@@ -142,7 +144,7 @@ where
     }
 
     async fn attempt(&mut self, server: ServerIndex, attempts: &mut Attempts) -> Attempt<A> {
-        let Task { key, kind, chosen, extension, is_short_only, .. } = self.task;
+        let Task { partition, kind, chosen, extension, is_short_only, .. } = self.task;
         let deadline = attempts.deadline;
         let Candidates { snapshot, last, is_sloppy, silence, .. } = &self.candidates;
         let request = match snapshot.attempt_fields(
@@ -153,7 +155,7 @@ where
             Ok(fields) => (self.request)(fields),
             Err(error) => return Attempt::Outdated(snapshot.clone(), error),
         };
-        let is_forwarded = kind == QuorumKind::Write && !snapshot.coordinates(server, key, chosen);
+        let is_forwarded = kind == QuorumKind::Write && !snapshot.coordinates(server, partition, chosen);
         let has_failover = Some(server) != *last;
         let options = CallOptions {
             // The last server may only be busy, and there is no other to save time for.

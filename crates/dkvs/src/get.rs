@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::quorum::scope::Scope;
+use dkvs_core::ring::position::Partition;
 use dkvs_net::{Port, Socket};
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest};
 use futures::future::BoxFuture;
@@ -299,7 +300,7 @@ impl GetCore {
         };
         let read = |answer| if let ClientAnswer::Get(done) = answer { Some(done) } else { None };
         let task = Task {
-            key: &self.key,
+            partition: Partition::of_key(&self.key),
             kind: QuorumKind::Read,
             chosen,
             sloppy: self.sloppy,

@@ -10,6 +10,7 @@ use dkvs_core::causal::record::OpId;
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::RingId;
+use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{Port, Socket};
 use dkvs_proto::message::Durability;
@@ -263,7 +264,7 @@ impl PutCore {
         let read = |answer| if let ClientAnswer::Put(done) = answer { Some(done) } else { None };
         let mut permit = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;
         let task = Task {
-            key: &self.key,
+            partition: Partition::of_key(&self.key),
             kind: QuorumKind::Write,
             chosen,
             sloppy: self.sloppy,

@@ -55,14 +55,13 @@ impl Snapshot {
     /// [`Snapshot::candidates`] for a ring with datacenters.
     pub(crate) fn scoped_candidates(
         &self,
-        key: &[u8],
+        partition: Partition,
         chosen: Chosen,
         is_sloppy: bool,
         local: &[ServerIndex],
         overdue: &[SocketAddr],
     ) -> Vec<ServerIndex> {
         let ring = &*self.ring;
-        let partition = Partition::of_key(key);
         let mut owners = self.owners_in_scope(partition, chosen);
         self.nearest_first(&mut owners);
         // A coordinator that leaves cannot finish its last puts.

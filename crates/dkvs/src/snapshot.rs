@@ -305,12 +305,11 @@ impl Snapshot {
     /// owner among `local` comes first.
     pub(crate) fn candidates(
         &self,
-        key: &[u8],
+        partition: Partition,
         n: usize,
         local: &[ServerIndex],
         overdue: &[SocketAddr],
     ) -> Vec<ServerIndex> {
-        let partition = Partition::of_key(key);
         let first = self.ring.owners(partition, (n + 1).max(Ring::QUICK_OWNERS));
         // A client may reach only a few servers. Any of them can forward its operations.
         let is_slow = |server: &ServerIndex| self.is_slow(*server, overdue);
@@ -352,9 +351,8 @@ impl Snapshot {
         counts.iter().all(|(_, needed)| *needed == 0).then_some(readers)
     }
 
-    /// Whether `server` coordinates writes of this key itself. Other servers may forward them.
-    pub(crate) fn coordinates(&self, server: ServerIndex, key: &[u8], chosen: Chosen) -> bool {
-        let partition = Partition::of_key(key);
+    /// Whether `server` coordinates writes in this partition itself. Other servers may forward them.
+    pub(crate) fn coordinates(&self, server: ServerIndex, partition: Partition, chosen: Chosen) -> bool {
         if self.ring.has_datacenters() {
             return self.owners_in_scope(partition, chosen).contains(&server);
         }

@@ -44,7 +44,6 @@ use dkvs_core::quorum::scope::{Numbers, Quorums, Scoped};
 use dkvs_core::quorum::slots::Slots;
 use dkvs_core::quorum::{Answer, Quorum, QuorumError};
 use dkvs_core::ring::placement;
-use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Budget;
 use dkvs_proto::message::Refusal;
@@ -183,7 +182,7 @@ impl Coordinator {
     fn slots(&self, key: &[u8], quorums: &Quorums, is_sloppy: bool) -> Slots {
         let ring = &self.owners.peers.ring;
         let me = self.owners.peers.me;
-        Slots::of(ring, Partition::of_key(key), quorums, is_sloppy.then_some(me))
+        Slots::of(ring, self.owners.replica.partition_of(key), quorums, is_sloppy.then_some(me))
             .relayed_from(ring.datacenter_of(me))
     }
 }

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use dkvs_core::membership::features::WATCH_PROTOCOL;
 use dkvs_core::quorum::write::WriteStep;
 use dkvs_core::quorum::{Answer, Progress};
-use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::client::{ClientAnswer, Failure, PutDone, Token};
 
@@ -92,7 +91,7 @@ impl Coordinator {
         if ring.datacenters().len() < 2 {
             return Vec::new();
         }
-        let partition = Partition::of_key(&put.key);
+        let partition = self.owners.replica.partition_of(&put.key);
         let n = Some(usize::from(put.asked_n)).filter(|&n| n > 0);
         let holders = ring.layouts().iter().flat_map(|layout| layout.holders(partition, n));
         let mut outside: Vec<_> = holders.filter(|&holder| !put.write.has_owner(holder)).collect();

@@ -46,10 +46,10 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::membership::view::DiskId;
+use dkvs_core::register::DATABASES;
 use dkvs_core::register::clocks::Time;
 use dkvs_core::register::proposer::Rounds;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
-use dkvs_core::register::{DATABASES, partition_of};
 use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
@@ -147,7 +147,7 @@ impl Registers {
     }
 
     pub(crate) fn group(&self, name: &[u8]) -> &Group {
-        self.owners.peers.ring.group(partition_of(name))
+        self.owners.peers.ring.group(self.owners.replica.partition_of_register(name))
     }
 
     /// The group of a register that this server owns.

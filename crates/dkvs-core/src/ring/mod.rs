@@ -351,10 +351,15 @@ impl Ring {
     /// Whether a server owns a key in one of the layouts, at its number of copies.
     #[must_use]
     pub fn owns(&self, server: ServerIndex, key: &[u8]) -> bool {
+        self.owns_partition(server, || Partition::of_key(key))
+    }
+
+    /// [`Ring::owns`] for a caller that has a cheaper way to the key's partition.
+    pub fn owns_partition(&self, server: ServerIndex, partition: impl FnOnce() -> Partition) -> bool {
         // Servers of a small cluster own all keys, and need no hash.
         let owns_all = |layout: &Placed| layout.copies >= layout.servers() && layout.has(server);
         self.layouts.iter().any(owns_all) || {
-            let partition = Partition::of_key(key);
+            let partition = partition();
             self.layouts.iter().any(|layout| layout.is_owner(server, partition))
         }
     }

@@ -19,8 +19,8 @@ use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::Durability;
 use dkvs_proto::record::{self, RecordError};
 
-use super::PARTITION_LEN;
 use super::entry::read_dot;
+use super::{PARTITION_LEN, partition_at};
 
 const LAYOUT_VERSION: u8 = 3;
 const HAS_OWN: u8 = 1;
@@ -60,6 +60,11 @@ pub struct Hint {
 
 pub(crate) fn storage_key_of(target: Target, key: &[u8]) -> Bytes {
     [&target.0[..], &Partition::of_key(key).number().to_be_bytes(), key].concat().into()
+}
+
+/// The partition that a hint's storage key names.
+pub(crate) fn partition_in(storage_key: &[u8]) -> Partition {
+    partition_at(storage_key.get(TARGET_LEN..).unwrap_or_default())
 }
 
 /// Splits a hint's storage key into target and key; `None` if it is malformed.

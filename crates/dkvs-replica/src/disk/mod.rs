@@ -25,14 +25,35 @@ pub(crate) mod pages;
 
 pub(crate) mod register;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes, BytesMut};
 use dkvs_core::ring::position::Partition;
 
 pub(crate) const PARTITION_LEN: usize = 2;
 
 /// The storage key of a record: its partition, then its key.
 pub fn storage_key_of(key: &[u8]) -> Bytes {
-    [&Partition::of_key(key).number().to_be_bytes()[..], key].concat().into()
+    storage_key_in(Partition::of_key(key), key)
+}
+
+/// The storage key of a record or register whose partition is known.
+pub(crate) fn storage_key_in(partition: Partition, key: &[u8]) -> Bytes {
+    [&partition.number().to_be_bytes()[..], key].concat().into()
+}
+
+/// Makes the storage keys of a commit, which share one allocation.
+pub(crate) struct StorageKeys(BytesMut);
+
+impl StorageKeys {
+    /// `key_lens` has the length of each key that will come.
+    pub(crate) fn with_capacity(key_lens: impl Iterator<Item = usize>) -> Self {
+        Self(BytesMut::with_capacity(key_lens.map(|len| PARTITION_LEN + len).sum()))
+    }
+
+    pub(crate) fn make(&mut self, partition: Partition, key: &[u8]) -> Bytes {
+        self.0.put_u16(partition.number());
+        self.0.put_slice(key);
+        self.0.split().freeze()
+    }
 }
 
 /// The key within a storage key; `None` if that is too short.

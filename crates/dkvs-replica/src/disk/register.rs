@@ -27,7 +27,7 @@ pub(crate) const DUE_LEN: usize = 1 + size_of::<WallMs>();
 
 /// The storage key of the register with this name.
 pub fn storage_key_of(name: &[u8]) -> Bytes {
-    [&partition_of(name).number().to_be_bytes()[..], name].concat().into()
+    super::storage_key_in(partition_of(name), name)
 }
 
 /// The digest of a state, for the Merkle tree. A ballot names one state, and clients cannot choose it.

@@ -303,7 +303,7 @@ impl<T: Store> Replica<T> {
             }
         }
         let state = ReplicaState {
-            records: Cache::new(config.table_bytes_max, !saved.has_records),
+            records: Cache::new(config.table_bytes_max, !saved.has_records, Partition::of_key),
             hints: Hints::new(saved.hints, config.others.clone(), config.hint_bytes_max),
             registers,
             commits: Commits::new(config.durability),
@@ -388,6 +388,16 @@ impl<T: Store> Replica<T> {
         if !state.tree(kind).is_known() {
             self.tree_news.notify_one();
         }
+    }
+
+    /// The partition of a quorum key. It is cheaper than a hash if the key is cached.
+    pub fn partition_of(&self, key: &[u8]) -> Partition {
+        self.state.borrow_mut().records.partition_of(key)
+    }
+
+    /// [`Replica::partition_of`] for the register with this name.
+    pub fn partition_of_register(&self, name: &[u8]) -> Partition {
+        self.state.borrow_mut().registers.cache.partition_of(name)
     }
 
     /// The committed key and byte counts.

@@ -8,6 +8,7 @@ use dkvs_storage::Store;
 
 use super::Replica;
 use crate::disk::entry::Stored;
+use crate::disk::storage_key_in;
 use crate::kind::Kind;
 
 impl<T: Store> Replica<T> {
@@ -54,7 +55,8 @@ impl<T: Store> Replica<T> {
         if self.state.borrow().loading.has(kind.keyspace(), key) {
             return None;
         }
-        let storage_key = kind.schema().storage_key(key);
+        let partition = self.state.borrow_mut().cache(kind.keyspace()).partition_of(key);
+        let storage_key = storage_key_in(partition, key);
         let Some(bytes) = self.store.get_now(kind.keyspace(), &storage_key)? else {
             return Some(Bytes::new());
         };

@@ -10,14 +10,17 @@
 //!
 //! If the store was empty at startup and nothing has been evicted, the cache is *complete*: a miss needs no read.
 
+mod partitions;
 pub(super) mod queue;
 pub(super) mod table;
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use dkvs_core::ring::position::Partition;
 use dkvs_storage::Keyspace;
 
+use super::cache::partitions::Partitions;
 use super::cache::queue::Queue;
 use super::cache::table::{Key, Row, Table};
 
@@ -39,6 +42,8 @@ struct CacheEntry {
     staged: Option<Bytes>,
     /// The commit of the newest version; 0 if it was loaded from the store.
     commit: u64,
+    /// Set at its first use.
+    partition: Option<Partition>,
     is_used: bool,
     is_queued: bool,
 }
@@ -76,6 +81,7 @@ impl CacheKey {
 #[derive(Debug)]
 pub(crate) struct Change {
     pub(crate) key: Key,
+    pub(crate) partition: Partition,
     pub(crate) before: Bytes,
     pub(crate) after: Bytes,
 }
@@ -84,6 +90,7 @@ pub(crate) struct Change {
 #[derive(Debug)]
 pub(crate) struct Cache {
     cache: Table<CacheEntry>,
+    partitions: Partitions,
     /// The eviction queue. A dirty or pinned entry may be absent; it returns when it is committed or released.
     queue: Queue<Row>,
     /// Bytes of clean entries, and their limit. Dirty entries count against `change_bytes_max`.
@@ -101,9 +108,10 @@ pub(crate) struct Cache {
 
 impl Cache {
     /// `is_empty` says that the store has nothing in this keyspace.
-    pub(crate) fn new(len_max: usize, is_empty: bool) -> Self {
+    pub(crate) fn new(len_max: usize, is_empty: bool, partition_of: fn(&[u8]) -> Partition) -> Self {
         Self {
             cache: Table::new(),
+            partitions: Partitions::new(partition_of),
             queue: Queue::new(),
             len: 0,
             len_max,
@@ -172,6 +180,19 @@ impl Cache {
         self.cache.find(key).map_or(0, |row| self.cache[row].1.commit)
     }
 
+    /// The partition of any key. A cached one is hashed only once.
+    pub(crate) fn partition_of(&mut self, key: &[u8]) -> Partition {
+        match self.cache.find(key) {
+            Some(row) => *self.cache[row].1.partition.get_or_insert_with(|| self.partitions.of(key)),
+            None => self.partitions.of(key),
+        }
+    }
+
+    fn add(&mut self, key: &[u8], committed: Bytes) -> Row {
+        let partition = self.partitions.known(key);
+        self.cache.add(key, CacheEntry { committed, partition, ..CacheEntry::default() })
+    }
+
     fn used(&mut self, key: &[u8]) -> Option<&mut CacheEntry> {
         let row = self.cache.find(key)?;
         let (_, cell) = &mut self.cache[row];
@@ -209,7 +230,7 @@ impl Cache {
     pub(crate) fn insert(&mut self, key: &Bytes, committed: Bytes) {
         if self.cache.find(key).is_none() {
             self.evict();
-            let row = self.cache.add(key, CacheEntry { committed, ..CacheEntry::default() });
+            let row = self.add(key, committed);
             self.settled(row);
         }
     }
@@ -231,7 +252,7 @@ impl Cache {
     /// Stages a write to a [cached](Self::has) key for `commit`.
     pub(crate) fn stage(&mut self, key: &Bytes, entry: Bytes, commit: u64) {
         let found = self.cache.find(key);
-        let row = found.unwrap_or_else(|| self.cache.add(key, CacheEntry::default()));
+        let row = found.unwrap_or_else(|| self.add(key, Bytes::new()));
         let (_, cell) = &mut self.cache[row];
         if cell.is_settled() && found.is_some() {
             self.len -= cell.len(key);
@@ -257,7 +278,9 @@ impl Cache {
             let (key, cell) = &mut self.cache[row];
             cell.under_way = cell.staged.take();
             let after = cell.under_way.clone().unwrap_or_default();
-            changes.push(Change { key: Key::from_slice(key), before: cell.committed.clone(), after });
+            let partition = *cell.partition.get_or_insert_with(|| self.partitions.of(key));
+            let before = cell.committed.clone();
+            changes.push(Change { key: Key::from_slice(key), partition, before, after });
         }
         changes
     }
@@ -331,7 +354,7 @@ mod tests {
 
     #[test]
     fn readers_see_committed_entries_and_changes_build_on_the_newest() {
-        let mut cache = Cache::new(1 << 20, true);
+        let mut cache = Cache::new(1 << 20, true, Partition::of_key);
         let key = bytes("k");
         let seen = |cache: &mut Cache| (cache.committed(&key), cache.newest(&key));
         cache.stage(&key, bytes("1"), 1);
@@ -352,7 +375,7 @@ mod tests {
     #[test]
     fn entries_leave_when_there_are_too_many_but_not_changed_ones_nor_those_in_use() {
         let capacity = 20 * (CELL_LEN + 4);
-        let mut cache = Cache::new(capacity, false);
+        let mut cache = Cache::new(capacity, false, Partition::of_key);
         let key = |number: usize| bytes(&format!("{number:04}"));
         cache.stage(&key(0), Bytes::new(), 1);
         for number in 1..1_000 {
@@ -373,7 +396,7 @@ mod tests {
 
     #[test]
     fn entries_that_requests_wait_for_stay_until_they_were_used_though_there_is_no_capacity() {
-        let mut cache = Cache::new(0, false);
+        let mut cache = Cache::new(0, false, Partition::of_key);
         let keys = ["a", "b", "c"].map(bytes);
         keys.iter().for_each(|key| cache.hold(key));
         keys.iter().for_each(|key| cache.insert(key, bytes("value")));
@@ -388,8 +411,29 @@ mod tests {
     }
 
     #[test]
+    fn a_key_is_hashed_once_while_it_is_cached() {
+        thread_local!(static HASHES: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
+        let counted = |key: &[u8]| {
+            HASHES.set(HASHES.get() + 1);
+            Partition::of_key(key)
+        };
+        let mut cache = Cache::new(1 << 20, true, counted);
+        let keys = ["a", "b"].map(bytes);
+        for commit in 1..4 {
+            for key in &keys {
+                assert_eq!(cache.partition_of(key), Partition::of_key(key));
+                cache.stage(key, bytes("value"), commit);
+            }
+            let partitions: Vec<_> = cache.take_staged().iter().map(|change| change.partition).collect();
+            assert_eq!(partitions, keys.each_ref().map(|key| Partition::of_key(key)));
+            cache.committed_all();
+        }
+        assert_eq!(HASHES.get(), keys.len());
+    }
+
+    #[test]
     fn an_old_read_does_not_replace_a_newer_entry() {
-        let (mut cache, key) = (Cache::new(1 << 20, false), bytes("k"));
+        let (mut cache, key) = (Cache::new(1 << 20, false, Partition::of_key), bytes("k"));
         cache.insert(&key, bytes("old"));
         cache.stage(&key, bytes("new"), 1);
         cache.take_staged();
@@ -400,7 +444,7 @@ mod tests {
 
     #[test]
     fn every_key_is_known_until_the_first_entry_leaves() {
-        let mut cache = Cache::new(2 * CELL_LEN, true);
+        let mut cache = Cache::new(2 * CELL_LEN, true, Partition::of_key);
         assert!(cache.has(b"new"));
         (0..9).for_each(|number| cache.insert(&bytes(&number.to_string()), Bytes::new()));
         assert!(cache.has(b"new"), "those that left were nothing");

@@ -9,7 +9,7 @@
 //! value never moves, so a caller that knows its row needs no lookup.
 
 use std::cell::Cell;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::{BuildHasher, Hasher, RandomState};
 use std::ops::{Index, IndexMut};
 
 use hashbrown::HashTable;
@@ -45,7 +45,10 @@ impl<V: Default> Table<V> {
 
     /// The hash of a key, and the number of its map. The maps themselves use both ends of the hash.
     fn hash(&self, key: &[u8]) -> (u64, usize) {
-        let hash = self.hasher.hash_one(key);
+        // `hash_one` would hash the length first, which doubles the cost of a short key.
+        let mut hasher = self.hasher.build_hasher();
+        hasher.write(key);
+        let hash = hasher.finish();
         (hash, usize::try_from(hash >> 32 & (MAPS - 1)).expect("it is less than the number of maps"))
     }
 

@@ -10,7 +10,7 @@ use tokio::task::yield_now;
 
 use super::{CommitObserver, Release};
 use crate::disk::entry::Stored;
-use crate::disk::{PARTITION_LEN, expiry, storage_key_of};
+use crate::disk::{PARTITION_LEN, StorageKeys, expiry};
 use crate::replica::cache::{CacheKey, Change};
 use crate::replica::merkle::LeafChange;
 use crate::replica::metadata::totals::Totals;
@@ -82,8 +82,9 @@ impl<T: Store> Replica<T> {
         let mut batch = Batch::new();
         let leaves = Vec::with_capacity(changes.len());
         let mut under_way = CommitEffects { totals: state.totals, leaves, ..CommitEffects::default() };
-        for Change { key, before, after } in changes {
-            let storage_key = storage_key_of(&key);
+        let mut storage_keys = StorageKeys::with_capacity(changes.iter().map(|change| change.key.len()));
+        for Change { key, partition, before, after } in changes {
+            let storage_key = storage_keys.make(partition, &key);
             let before = Stored::trusted(before);
             let after = Stored::trusted(after);
             under_way.totals.replace(Totals::of(&storage_key, &before), Totals::of(&storage_key, &after));

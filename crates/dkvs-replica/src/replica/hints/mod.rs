@@ -22,7 +22,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_proto::message::Durability;
 use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, StoreError};
 
-use crate::disk::hint::{Hint, Target, split_storage_key, storage_key_of};
+use crate::disk::hint::{Hint, Target, partition_in, split_storage_key, storage_key_of};
 use crate::disk::pages;
 use crate::replica::cache::Cache;
 
@@ -107,7 +107,7 @@ impl Hints {
     pub(crate) fn new(counted: Counted, others: Vec<Target>, bytes_max: u64) -> Self {
         let Counted { tallies, is_damaged } = counted;
         Self {
-            cache: Cache::new(CELLS_LEN_MAX, tallies.is_empty() && !is_damaged),
+            cache: Cache::new(CELLS_LEN_MAX, tallies.is_empty() && !is_damaged, partition_in),
             bytes_max,
             uncounted: if is_damaged { others } else { Vec::new() },
             newest: tallies.clone(),

@@ -24,6 +24,7 @@ use bytes::Bytes;
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::register::acceptor::Promises;
+use dkvs_core::register::partition_of;
 use dkvs_proto::message::register::Voting;
 use dkvs_proto::register::Head;
 use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, Start, StoreError};
@@ -33,8 +34,9 @@ use super::ReplicaConfig;
 use super::cache::{Cache, Change};
 use super::merkle::{self, LeafChange, MerkleTree};
 use super::metadata::totals::Totals;
+use crate::disk::StorageKeys;
 use crate::disk::pages::{Corrupt, or_corrupt};
-use crate::disk::register::{Trust, VoteNote, digest, indexed, storage_key_of};
+use crate::disk::register::{Trust, VoteNote, digest, indexed};
 use crate::kind::Kind;
 
 /// What an earlier run stored.
@@ -133,7 +135,7 @@ impl Registers {
         let census =
             saved.census.filter(|census| tree_start == Start::Clean && census.counter == note.counter);
         Self {
-            cache: Cache::new(config.table_bytes_max / 2, !saved.has_states),
+            cache: Cache::new(config.table_bytes_max / 2, !saved.has_states, partition_of),
             tree: MerkleTree::new(Kind::Register, saved.leaves.as_ref(), tree_start, salt),
             census: Census::open(census, saved.has_states, batch),
             promises: Promises::new(note.highest),
@@ -173,13 +175,15 @@ impl Registers {
         // A counter that rose before it was confirmed could hide a rollback.
         let has_votes = self.has_votes() && self.voting == Voting::Yes;
         let counter = self.counter.max(self.counter_min) + u64::from(has_votes);
-        let mut under_way =
-            VoteEffects { totals: self.totals, leaves: Vec::new(), counts: Vec::new(), counter };
+        let changes = self.cache.take_staged();
+        let leaves = Vec::with_capacity(changes.len());
+        let mut under_way = VoteEffects { totals: self.totals, leaves, counts: Vec::new(), counter };
         // These come first, because a state that replaces a mark takes it off the list.
         batch.append(std::mem::take(&mut self.listed));
-        for change in self.cache.take_staged() {
+        let mut storage_keys = StorageKeys::with_capacity(changes.iter().map(|change| change.key.len()));
+        for change in changes {
             let is_rewritten = !self.rewritten.is_empty() && self.rewritten.remove(&change.key[..]);
-            under_way.add(change, is_rewritten, batch);
+            under_way.add(storage_keys.make(change.partition, &change.key), change, is_rewritten, batch);
         }
         self.note(under_way.counter, under_way.totals).stage(batch);
         self.is_note_staged = false;
@@ -234,8 +238,8 @@ impl Registers {
 }
 
 impl VoteEffects {
-    fn add(&mut self, Change { key, before, after }: Change, is_rewritten: bool, batch: &mut Batch) {
-        let storage_key = storage_key_of(&key);
+    fn add(&mut self, storage_key: Bytes, change: Change, is_rewritten: bool, batch: &mut Batch) {
+        let Change { before, after, .. } = change;
         let was = Head::trusted(&before);
         let is = Head::trusted(&after);
         // A mark says nothing about the bytes on the disk.
