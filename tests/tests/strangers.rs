@@ -248,6 +248,7 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::Quiet,
         Ask::Relay { entries: Vec::new(), durability, cause, copies: 0 },
         Ask::MergeExtra { entries: Vec::new(), durability, cause, copies: 4 },
+        Ask::MergeDigested { entries: Vec::new(), durability, cause, copies: 0 },
         Ask::Register(RegisterAsk::CountOf(disk)),
     ];
     let between_servers = |ask| Request::Replica(ReplicaRequest { ring, from: owner, to: owner, ask });
@@ -330,6 +331,7 @@ fn place(request: &Request) -> usize {
             Ask::Suspects(_) => 43,
             Ask::Relay { .. } => 52,
             Ask::Quiet => 53,
+            Ask::MergeDigested { .. } => 56,
         },
     }
 }
@@ -372,7 +374,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=55), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=56), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::Dot;
+use dkvs_core::membership::features::DIGESTS_PROTOCOL;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::placement::copies_implied;
 use dkvs_core::ring::position::Partition;
@@ -16,10 +17,9 @@ use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::LagReport;
 use dkvs_proto::message::client::OwnerAnswer;
-use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer};
-use dkvs_proto::record;
+use dkvs_proto::message::replica::{Ask, Cause, DigestedEntry, Entry, ReplicaAnswer};
 use dkvs_replica::throttle::PIECE_LEN;
-use dkvs_replica::{Clock, Merged, Replica, ReplicaError, WriteOptions};
+use dkvs_replica::{Clock, Merged, Replica, ReplicaError, WriteOptions, read_record};
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
@@ -66,28 +66,48 @@ impl Owners {
         options: WriteOptions,
         deadline: impl Into<CallDeadline>,
     ) -> Result<Vec<Dot>, OwnerAnswer> {
+        self.merge_entry(server, DigestedEntry { key, record, digest: None }, options, deadline).await
+    }
+
+    /// [`Self::merge`] for a record whose digest may be known.
+    pub(crate) async fn merge_entry(
+        &self,
+        server: ServerIndex,
+        entry: DigestedEntry,
+        options: WriteOptions,
+        deadline: impl Into<CallDeadline>,
+    ) -> Result<Vec<Dot>, OwnerAnswer> {
         if server == self.peers.me {
-            return self.here(deadline, self.merge_here(&key, &record, options)).await;
+            return self.here(deadline, self.merge_here(&entry.key, &entry.record, options)).await;
         }
-        self.merge_many(server, vec![Entry { key, record }], options, deadline).await
+        self.merge_digested(server, vec![entry], options, deadline).await
     }
 
     /// Like [`Self::merge`] for a batch in one message, to a remote server. The dots of all records come in one list.
     pub(crate) async fn merge_many(
         &self,
         server: ServerIndex,
-        mut entries: Vec<Entry>,
-        WriteOptions { durability, cause, copies }: WriteOptions,
+        entries: Vec<Entry>,
+        options: WriteOptions,
         deadline: impl Into<CallDeadline>,
     ) -> Result<Vec<Dot>, OwnerAnswer> {
-        let ask = if copies > 0 {
-            Ask::MergeExtra { entries, durability, cause, copies }
-        } else if entries.len() == 1
-            && let Some(Entry { key, record }) = entries.pop()
-        {
-            Ask::Merge { key, record, durability, cause }
+        merged(self.peers.ask(server, ask_to_merge(entries, options), deadline).await?)
+    }
+
+    /// [`Self::merge_many`] for records whose digests may be known. An older protocol leaves those out.
+    pub(crate) async fn merge_digested(
+        &self,
+        server: ServerIndex,
+        entries: Vec<DigestedEntry>,
+        options: WriteOptions,
+        deadline: impl Into<CallDeadline>,
+    ) -> Result<Vec<Dot>, OwnerAnswer> {
+        let has_digests = entries.iter().any(|entry| entry.digest.is_some());
+        let ask = if has_digests && self.peers.ring.features().speaks(DIGESTS_PROTOCOL) {
+            let WriteOptions { durability, cause, copies } = options;
+            Ask::MergeDigested { entries, durability, cause, copies }
         } else {
-            Ask::MergeMany { entries, durability, cause }
+            ask_to_merge(entries.into_iter().map(Entry::from).collect(), options)
         };
         merged(self.peers.ask(server, ask, deadline).await?)
     }
@@ -185,7 +205,7 @@ impl Owners {
         let record = read_record(record)?;
         self.replica.load(key).await?;
         self.peers.check().map_err(ReplicaError::Refused)?;
-        let options = self.options_here(key, options);
+        let options = WriteOptions { copies: self.copies_here(key, options.copies), ..options };
         let merged = self.replica.merge(key, &record, options, &Lease::unlimited())?;
         self.replica.done(merged.commit).await?;
         Ok(merged.missed)
@@ -268,61 +288,69 @@ impl Owners {
     pub(crate) fn merge_at_hand(
         &self,
         from: SocketAddr,
-        entries: &[Entry],
+        entries: &[DigestedEntry],
         options: WriteOptions,
         lease: &Lease,
     ) -> Merging {
-        entries.iter().map(|entry| self.merge_entry(from, entry, options, lease)).fold(nothing(), both)
+        if options.cause == Cause::CatchUp {
+            entries.iter().for_each(|entry| self.peers.far.caught_up(entry.record.len()));
+        }
+        self.replica.merge_all(from, entries, options, |key| self.copies_here(key, options.copies), lease)
     }
 
     /// Loads the keys and merges records received from `from`. After an error, some may have been merged.
     pub(crate) async fn merge_received(
         &self,
         from: SocketAddr,
-        entries: Vec<Entry>,
+        entries: &[DigestedEntry],
         options: WriteOptions,
         lease: &Lease,
     ) -> Merging {
-        let merge = |entry: Entry| async move {
-            self.replica.load(&entry.key).await?;
-            self.peers.check().map_err(ReplicaError::Refused)?;
-            self.merge_entry(from, &entry, options, lease)
-        };
-        let merge_all = |entries: Vec<Entry>| {
-            let merged = stream::iter(entries).map(merge).buffer_unordered(LOADS_AT_ONCE);
-            merged.fold(nothing(), |all, merged| std::future::ready(both(all, merged)))
-        };
         if entries.len() < PIECE_LEN {
-            return merge_all(entries).await;
+            return self.load_and_merge(from, entries, options, lease).await;
         }
-        let mut merged = nothing();
-        let mut entries = entries.into_iter();
-        while entries.len() > 0 && merged.is_ok() {
-            let piece = entries.by_ref().take(PIECE_LEN).collect();
-            merged = both(merged, self.replica.pieces.next(merge_all(piece)).await);
+        let mut merged = Merged::NOTHING;
+        for piece in entries.chunks(PIECE_LEN) {
+            merged.add(self.replica.pieces.next(self.load_and_merge(from, piece, options, lease)).await?);
         }
-        merged
+        Ok(merged)
     }
 
-    fn merge_entry(
+    async fn load_and_merge(
         &self,
         from: SocketAddr,
-        Entry { key, record }: &Entry,
+        entries: &[DigestedEntry],
         options: WriteOptions,
         lease: &Lease,
     ) -> Merging {
-        if options.cause == Cause::CatchUp {
-            self.peers.far.caught_up(record.len());
+        let merge_loaded = |entries| {
+            self.peers.check().map_err(ReplicaError::Refused)?;
+            self.merge_at_hand(from, entries, options, lease)
+        };
+        if self.replica.load_now(entries.iter().map(|entry| &entry.key)) {
+            return merge_loaded(entries);
         }
-        let options = self.options_here(key, options);
-        self.replica.merge(key, &self.received(from, record)?, options, lease)
+        // Each is merged as soon as it is loaded, because the next load may evict it.
+        let mut merges = stream::iter(entries)
+            .map(|entry| async move {
+                self.replica.load(&entry.key).await?;
+                merge_loaded(std::slice::from_ref(entry))
+            })
+            .buffer_unordered(LOADS_AT_ONCE);
+        let mut merged = Merged::NOTHING;
+        while let Some(one) = merges.next().await {
+            merged.add(one?);
+        }
+        Ok(merged)
     }
 
-    fn options_here(&self, key: &[u8], options: WriteOptions) -> WriteOptions {
-        match options.copies {
-            0 => WriteOptions { copies: copies_implied(&self.peers.ring, self.peers.me, key), ..options },
-            _ => options,
+    /// The copies to store with a record. If its sender has `asked` for none and this server is no owner, it infers them.
+    fn copies_here(&self, key: &[u8], asked: u16) -> u16 {
+        let Peers { ring, me, .. } = &*self.peers;
+        if asked > 0 || ring.owns_partition(*me, || self.replica.partition_of(key)) {
+            return asked;
         }
+        copies_implied(ring, *me, key)
     }
 
     /// Decodes a received record, and advances the clock past its timestamps.
@@ -350,29 +378,27 @@ pub(crate) fn len_of(entries: &[Entry]) -> usize {
     entries.iter().map(|entry| entry.key.len() + entry.record.len()).sum()
 }
 
-fn nothing() -> Merging {
-    Ok(Merged { missed: Vec::new(), commit: 0 })
+/// The records of a message that has no digests.
+pub(crate) fn without_digests(entries: Vec<Entry>) -> Vec<DigestedEntry> {
+    entries.into_iter().map(DigestedEntry::from).collect()
 }
 
-fn both(first: Merging, second: Merging) -> Merging {
-    let mut all = first?;
-    let merged = second?;
-    all.missed.extend(merged.missed);
-    Ok(Merged { commit: all.commit.max(merged.commit), ..all })
+/// The shortest message without digests that has these records and options.
+fn ask_to_merge(mut entries: Vec<Entry>, WriteOptions { durability, cause, copies }: WriteOptions) -> Ask {
+    if copies > 0 {
+        Ask::MergeExtra { entries, durability, cause, copies }
+    } else if entries.len() == 1
+        && let Some(Entry { key, record }) = entries.pop()
+    {
+        Ask::Merge { key, record, durability, cause }
+    } else {
+        Ask::MergeMany { entries, durability, cause }
+    }
 }
 
 /// The error as clients see it.
 pub(crate) fn to_owner_answer(error: ReplicaError) -> OwnerAnswer {
     OwnerAnswer::Refused(error.refusal())
-}
-
-/// Decodes a record from a message. Empty input is the empty record.
-pub(crate) fn read_record(bytes: &Bytes) -> Result<Record, ReplicaError> {
-    if bytes.is_empty() {
-        return Ok(Record::new());
-    }
-    let malformed = |error| Refusal::Invalid(format!("the record in the message cannot be read: {error}"));
-    record::decode(bytes).map_err(|error| ReplicaError::Refused(malformed(error)))
 }
 
 fn merged(answer: ReplicaAnswer) -> Result<Vec<Dot>, OwnerAnswer> {

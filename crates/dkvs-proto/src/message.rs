@@ -149,6 +149,7 @@ impl Request {
                 | Ask::Reap { .. }
                 | Ask::MergeMany { .. }
                 | Ask::MergeExtra { .. }
+                | Ask::MergeDigested { .. }
                 | Ask::Relay { .. }
                 | Ask::FetchMany(_)
                 | Ask::Register(_) => true,

@@ -36,6 +36,23 @@ pub mod bytes {
     }
 }
 
+/// An optional digest, as a byte string of 16 bytes or none. serde would read an array one byte at a time.
+pub(crate) mod digest {
+    use dkvs_core::merkle::EntryHash;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(digest: &Option<EntryHash>, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(digest.as_ref().map_or(&[], |digest| digest.as_bytes()))
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<EntryHash>, D::Error> {
+        let bytes = <&[u8]>::deserialize(from)?;
+        let digest = || bytes.try_into().map_err(|_| D::Error::invalid_length(bytes.len(), &"a digest"));
+        Ok(if bytes.is_empty() { None } else { Some(EntryHash::from_bytes(digest()?)) })
+    }
+}
+
 /// Text.
 pub mod text {
     use std::fmt;

@@ -74,11 +74,12 @@ pub use disk::{key_at, partition_at, start_of, storage_key_of};
 pub use replica::batch_read::{HashPage, KeyPage, RECORDS_MAX};
 pub use replica::group_commit::CommitObserver;
 pub use replica::hints::Tally;
+pub use replica::merge::{Merged, read_record};
 pub use replica::metadata::in_use::{InUse, UnderWay};
 pub use replica::metadata::totals::Totals;
 /// The former name of [`WriteOptions`].
 pub use replica::write::WriteOptions as Terms;
-pub use replica::write::{ClientWrite, Made, Merged, TOO_MANY_VERSIONS, WriteOptions};
+pub use replica::write::{ClientWrite, Made, TOO_MANY_VERSIONS, WriteOptions};
 pub use replica::{Replica, ReplicaConfig, ReplicaError};
 pub use siblings::SiblingLimits;
 

@@ -15,13 +15,13 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer};
 use dkvs_proto::record;
 use dkvs_replica::throttle::rest;
-use dkvs_replica::{RECORDS_MAX, ReplicaError, WriteOptions, storage_key_of};
+use dkvs_replica::{RECORDS_MAX, ReplicaError, WriteOptions, read_record, storage_key_of};
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
 use super::{Halt, Round};
-use crate::owners::{FetchedRecord, Owners, len_of, read_record};
+use crate::owners::{FetchedRecord, Owners, len_of, without_digests};
 use crate::peers::{Transfer, another_question};
 
 /// Backoff while the peer is overloaded.
@@ -133,7 +133,8 @@ impl Round<'_> {
             if self.pair.is_far {
                 self.spread(&entries).await;
             }
-            let merged = match self.owners.merge_received(from, entries, options, &forever).await {
+            let entries = without_digests(entries);
+            let merged = match self.owners.merge_received(from, &entries, options, &forever).await {
                 Ok(merged) => self.owners.replica.done(merged.commit).await.map_err(ReplicaError::from),
                 Err(error) => Err(error),
             };

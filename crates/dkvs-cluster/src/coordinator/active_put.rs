@@ -4,13 +4,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::quorum::write::Write;
 use dkvs_core::ring::Ring;
 use dkvs_metrics::Permit;
 use dkvs_net::Lease;
 use dkvs_proto::message::client::{ClientAnswer, OwnerAnswer};
-use dkvs_proto::message::replica::Entry;
+use dkvs_proto::message::replica::{DigestedEntry, Entry};
 use dkvs_replica::{Made, Target, UnderWay, WriteOptions};
 use futures::future::LocalBoxFuture;
 
@@ -24,6 +25,8 @@ pub(super) struct ActivePut {
     pub(super) key: Bytes,
     /// Its latest event, and the record with that event.
     pub(super) made: Made,
+    /// The digest of that record, if this server has it at hand.
+    pub(super) digest: Option<EntryHash>,
     /// The state machine that decides its steps.
     pub(super) write: Write<OwnerAnswer>,
     pub(super) options: WriteOptions,
@@ -70,6 +73,10 @@ impl ActivePut {
 
     pub(super) fn entry(&self) -> Entry {
         Entry { key: self.key.clone(), record: self.made.record.clone() }
+    }
+
+    pub(super) fn digested_entry(&self) -> DigestedEntry {
+        DigestedEntry { digest: self.digest, ..self.entry().into() }
     }
 
     pub(super) fn undelivered(&self) -> UndeliveredWrite {

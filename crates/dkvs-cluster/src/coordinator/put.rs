@@ -223,6 +223,7 @@ impl Coordinator {
         };
         Ok(Box::new(ActivePut {
             made: made.map_err(ReplicaError::refusal)?,
+            digest: if hint_for.is_none() { replica.newest_digest(&put.key) } else { None },
             write: Write::new(slots, Needed::in_counts(&quorums, Quorum::w), peers.me, is_blind),
             key: put.key,
             options,

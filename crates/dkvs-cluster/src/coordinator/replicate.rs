@@ -26,7 +26,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Capacity, Packed, Packer};
 use dkvs_proto::message::client::{ClientAnswer, OwnerAnswer};
 use dkvs_proto::message::replica::Entry;
-use dkvs_replica::{Made, ReplicaError};
+use dkvs_replica::{Made, ReplicaError, read_record};
 use dkvs_storage::StoreError;
 use futures::StreamExt;
 use futures::future::{LocalBoxFuture, join_all};
@@ -36,7 +36,10 @@ use tokio::time::{Instant, sleep_until};
 use super::active_put::ActivePut;
 use super::timer::{Alarm, Timer};
 use super::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX, on_one_ring};
-use crate::owners::{Owners, Relayed, read_record, to_owner_answer};
+use crate::owners::{Owners, Relayed, to_owner_answer};
+
+/// The bytes of an encoded digest.
+const DIGEST_LEN: usize = 17;
 
 /// The position of a put in [`Replication::puts`].
 type PutIndex = usize;
@@ -183,6 +186,7 @@ impl Replication {
         self.under_way.clear();
         self.merges = Packer::default();
         put.made = second;
+        put.digest = None;
         put.write.second_event_made();
         let me = self.coordinator.owners.peers.me;
         if put.hint_for.is_some() && put.write.has_owner(me) {
@@ -222,7 +226,7 @@ impl Replication {
     }
 
     fn queue_merge(&mut self, index: PutIndex, put: &ActivePut, owner: ServerIndex) {
-        let len = ENTRY_LEN + put.key.len() + put.made.record.len();
+        let len = ENTRY_LEN + DIGEST_LEN + put.key.len() + put.made.record.len();
         self.merges.add(owner, index, len, self.message_capacity);
     }
 
@@ -240,11 +244,11 @@ impl Replication {
     fn merge(&self, index: PutIndex, owner: ServerIndex) -> Option<LocalBoxFuture<'static, Reply>> {
         let put = self.puts[index].as_deref()?;
         let owners = self.coordinator.owners.clone();
-        let Entry { key, record } = put.entry();
+        let entry = put.digested_entry();
         let options = put.options;
         let deadline = put.call_deadline();
         Some(Box::pin(async move {
-            let merge = || owners.merge(owner, key.clone(), record.clone(), options, deadline);
+            let merge = || owners.merge_entry(owner, entry.clone(), options, deadline);
             Reply::Merged { put: index, owner, merged: on_one_ring(deadline.at, merge).await }
         }))
     }
@@ -255,13 +259,13 @@ impl Replication {
         let options = most_urgent.options;
         let deadline = most_urgent.call_deadline();
         let mut entries = Vec::with_capacity(puts.len());
-        entries.extend(in_message().map(ActivePut::entry));
+        entries.extend(in_message().map(ActivePut::digested_entry));
         let owners = self.coordinator.owners.clone();
         Some(Box::pin(async move {
             Reply::MergedMany {
                 puts,
                 owner,
-                merged: owners.merge_many(owner, entries, options, deadline).await,
+                merged: owners.merge_digested(owner, entries, options, deadline).await,
             }
         }))
     }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::coordinator::hints::UndeliveredWrite;
 use crate::coordinator::{CALL_LEN, Coordinator};
-use crate::owners::{Relayed, len_of};
+use crate::owners::{Relayed, len_of, without_digests};
 
 /// How long the answer waits for other owners after the relay's own commit.
 const PATIENCE: Duration = Duration::from_millis(50);
@@ -42,8 +42,9 @@ impl Coordinator {
             entries.iter().map(|entry| replica.in_use().begin_passing_on(&entry.key)).collect();
         let shares = owners.near_shares(&entries, options.copies);
         let permit = self.background_bytes.try_take(shares.len() * CALL_LEN + len_of(&entries));
+        let entries = without_digests(entries);
         // The own merge checks lease and records first.
-        let Merged { missed, commit } = match owners.merge_received(from, entries, options, &lease).await {
+        let Merged { missed, commit } = match owners.merge_received(from, &entries, options, &lease).await {
             Ok(merged) => merged,
             Err(error) => return reply(Err(error.refusal())),
         };

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use dkvs_net::{Lease, Responder};
-use dkvs_proto::message::replica::{Cause, Entry, ReplicaAnswer};
+use dkvs_proto::message::replica::{Cause, DigestedEntry, Entry, ReplicaAnswer};
 use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Merged, ReplicaError, WriteOptions};
 
@@ -18,7 +18,7 @@ impl Dispatcher {
     pub(super) fn merge_all(
         self: &Rc<Self>,
         from: SocketAddr,
-        entries: Vec<Entry>,
+        entries: Vec<DigestedEntry>,
         options: WriteOptions,
         lease: Lease,
         reply: Responder,
@@ -35,7 +35,7 @@ impl Dispatcher {
         }
         let dispatcher = self.clone();
         self.spawn(async move {
-            dispatcher.merged(dispatcher.owners.merge_received(from, entries, options, &lease).await, reply);
+            dispatcher.merged(dispatcher.owners.merge_received(from, &entries, options, &lease).await, reply);
         });
     }
 

@@ -49,7 +49,7 @@ use crate::key::check_key;
 use crate::kind::{PerKind, RecordKind};
 use crate::membership::Membership;
 use crate::metrics::{ClientReply, Metrics};
-use crate::owners::{Merging, Owners};
+use crate::owners::{Merging, Owners, without_digests};
 use crate::peers::far::fetches_records;
 use crate::register::Registers;
 use crate::status::Status;
@@ -292,7 +292,7 @@ impl Dispatcher {
             }
             Ask::Merge { key, record, durability, cause } => {
                 let options = WriteOptions { durability, cause, copies: 0 };
-                self.merge_all(address, vec![Entry { key, record }], options, lease, reply);
+                self.merge_all(address, vec![Entry { key, record }.into()], options, lease, reply);
             }
             Ask::Fetch { key, known } => {
                 if let Err(refusal) = check_key(&key) {
@@ -336,9 +336,14 @@ impl Dispatcher {
                 answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
             }),
             Ask::MergeMany { entries, durability, cause } => {
-                self.merge_all(address, entries, WriteOptions { durability, cause, copies: 0 }, lease, reply);
+                let options = WriteOptions { durability, cause, copies: 0 };
+                self.merge_all(address, without_digests(entries), options, lease, reply);
             }
             Ask::MergeExtra { entries, durability, cause, copies } => {
+                let options = WriteOptions { durability, cause, copies };
+                self.merge_all(address, without_digests(entries), options, lease, reply);
+            }
+            Ask::MergeDigested { entries, durability, cause, copies } => {
                 self.merge_all(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
             }
             Ask::Relay { entries, durability, cause, copies } => {

@@ -131,6 +131,7 @@ pub(super) fn sends_records(ask: &Ask) -> bool {
             | Ask::MergeHint { .. }
             | Ask::MergeMany { .. }
             | Ask::MergeExtra { .. }
+            | Ask::MergeDigested { .. }
             | Ask::Relay { .. }
             | Ask::Repair(_)
             | Ask::Reap { .. }

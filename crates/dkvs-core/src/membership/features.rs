@@ -31,6 +31,9 @@ pub const DATACENTERS_PROTOCOL: u16 = 5;
 /// The protocol with watches, locks that queue, and contexts that name their put.
 pub const WATCH_PROTOCOL: u16 = 6;
 
+/// The protocol in which records travel with their digests.
+pub const DIGESTS_PROTOCOL: u16 = 7;
+
 const PROTOCOL: u16 = 0xff;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;

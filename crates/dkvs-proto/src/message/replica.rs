@@ -155,6 +155,18 @@ pub enum Ask {
     },
     /// Asks how long ago the receiver was last catching up. Anti-entropy between datacenters waits for that to end.
     Quiet,
+    /// `MergeExtra` for records with their digests. It needs protocol 7.
+    MergeDigested {
+        /// The records.
+        #[serde(with = "wire::list")]
+        entries: Vec<DigestedEntry>,
+        /// The minimum durability before the acknowledgement.
+        durability: Durability,
+        /// Decides whether a nearly full disk refuses it.
+        cause: Cause,
+        /// As in [`Ask::MergeExtra`]; 0 without extra copies.
+        copies: u16,
+    },
 }
 
 impl Ask {
@@ -177,6 +189,32 @@ pub struct Entry {
     /// The whole record.
     #[serde(with = "wire::bytes")]
     pub record: Bytes,
+}
+
+/// An [`Entry`] with the digest that its sender has stored. A receiver that takes the record as it is need not hash it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DigestedEntry {
+    /// The key.
+    #[serde(with = "wire::bytes")]
+    pub key: Bytes,
+    /// The whole record.
+    #[serde(with = "wire::bytes")]
+    pub record: Bytes,
+    /// [`EntryHash::of`] both, if the sender has it at hand.
+    #[serde(with = "wire::digest")]
+    pub digest: Option<EntryHash>,
+}
+
+impl From<Entry> for DigestedEntry {
+    fn from(Entry { key, record }: Entry) -> Self {
+        Self { key, record, digest: None }
+    }
+}
+
+impl From<DigestedEntry> for Entry {
+    fn from(DigestedEntry { key, record, .. }: DigestedEntry) -> Self {
+        Self { key, record }
+    }
 }
 
 /// Why a record is sent.

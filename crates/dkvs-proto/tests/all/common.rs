@@ -19,7 +19,7 @@ use dkvs_proto::message::client::{
 use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::reap::{ForgetStep, ReapKey};
 use dkvs_proto::message::repair::RepairAnswer;
-use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::replica::{Ask, Cause, DigestedEntry, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::view::{
     DiskReport, LayoutReport, NameReport, RingServer, Standing, ViewReport, VoteAnswer,
 };
@@ -229,7 +229,17 @@ fn ask() -> impl Strategy<Value = Ask> {
         (vec(entry(), 0..5), durability(), cause(), any::<u16>()).prop_map(
             |(entries, durability, cause, copies)| Ask::MergeExtra { entries, durability, cause, copies }
         ),
+        (vec(digested_entry(), 0..5), durability(), cause(), any::<u16>()).prop_map(
+            |(entries, durability, cause, copies)| Ask::MergeDigested { entries, durability, cause, copies }
+        ),
     ]
+}
+
+fn digested_entry() -> impl Strategy<Value = DigestedEntry> {
+    (entry(), option::of(any::<[u8; 16]>())).prop_map(|(entry, digest)| DigestedEntry {
+        digest: digest.map(EntryHash::from_bytes),
+        ..entry.into()
+    })
 }
 
 fn replica_answer() -> impl Strategy<Value = ReplicaAnswer> {

@@ -32,7 +32,7 @@ use dkvs_proto::message::client::{
 use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::reap::{ForgetStep, ReapKey};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
-use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::replica::{Ask, Cause, DigestedEntry, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::view::{
     DiskReport, LayoutReport, NameReport, RingServer, Standing, ViewReport, VoteAnswer,
 };
@@ -431,6 +431,21 @@ fn messages() -> Vec<Golden> {
                 durability: Durability::Memory,
                 cause: Cause::Background,
                 copies: 5,
+            },
+        ),
+        replica_request(
+            "replica_request/merge_digested",
+            Ask::MergeDigested {
+                entries: [Some(HASH), None]
+                    .map(|digest| DigestedEntry {
+                        key: text("key"),
+                        record: record::to_vec(&Record::new()).into(),
+                        digest,
+                    })
+                    .into(),
+                durability: Durability::Memory,
+                cause: Cause::Background,
+                copies: 0,
             },
         ),
         answer(

@@ -51,11 +51,30 @@ impl Stored {
         if entry.is_nothing() {
             return Self::NOTHING;
         }
-        let Entry { record, own, is_incomplete, copies } = entry;
-        let fingerprint = match is_incomplete {
-            true => EntryHash::of(&[salt.as_bytes(), key].concat(), record),
-            false => EntryHash::of(key, record),
+        let digest = match entry.is_incomplete {
+            true => EntryHash::of(&[salt.as_bytes(), key].concat(), &entry.record),
+            false => EntryHash::of(key, &entry.record),
         };
+        Self::with_digest(entry, digest)
+    }
+
+    /// Encodes an entry whose digest is known.
+    pub(crate) fn with_digest(entry: &Entry, digest: EntryHash) -> Self {
+        let mut bytes = Self::head(entry, digest, record::encoded_len(&entry.record));
+        record::encode(&entry.record, &mut bytes);
+        Self(bytes.into())
+    }
+
+    /// Encodes an entry whose digest and encoded record are known.
+    pub(crate) fn with_record(entry: &Entry, digest: EntryHash, record: &[u8]) -> Self {
+        let mut bytes = Self::head(entry, digest, record.len());
+        bytes.extend_from_slice(record);
+        Self(bytes.into())
+    }
+
+    /// The bytes before the record, with capacity for that.
+    fn head(entry: &Entry, digest: EntryHash, record_len: usize) -> Vec<u8> {
+        let Entry { own, is_incomplete, copies, .. } = entry;
         let flags = [
             (own.is_some(), HAS_OWN),
             (*is_incomplete, IS_INCOMPLETE),
@@ -64,9 +83,9 @@ impl Stored {
             (*copies > 0, HAS_COPIES),
         ];
         let flags = flags.into_iter().filter(|(is_set, _)| *is_set).fold(0, |flags, (_, flag)| flags | flag);
-        let mut bytes = Vec::with_capacity(record_start(flags) + record::encoded_len(record));
+        let mut bytes = Vec::with_capacity(record_start(flags) + record_len);
         bytes.extend_from_slice(&[LAYOUT_VERSION, flags]);
-        bytes.extend_from_slice(fingerprint.as_bytes());
+        bytes.extend_from_slice(digest.as_bytes());
         if let Some(own) = own {
             record::write_dot(*own, &mut bytes);
         }
@@ -75,8 +94,7 @@ impl Stored {
         }
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_be_bytes());
-        record::encode(record, &mut bytes);
-        Self(bytes.into())
+        bytes
     }
 
     /// Stands in the cache for an entry that cannot be read. It is incomplete and empty. `was_live` says whether the

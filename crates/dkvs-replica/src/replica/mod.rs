@@ -11,7 +11,7 @@
 //! Everything here runs on the event loop. Syncs, and reads that need the disk, run on the store's threads.
 //!
 //! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`] and [`listing`] scan the store.
-//! - [`mod@write`] applies puts, merges and the steps of [`tombstone_gc`].
+//! - [`mod@write`] applies puts and the steps of [`tombstone_gc`], and [`merge`] the records of other servers.
 //! - [`registers`] is the acceptor. It has a cache and a Merkle tree of its own, and shares the commits.
 //! - [`kinds`] leads code that serves both records and registers to the one or the other.
 //! - [`hints`], [`merkle`], [`corruption`] and [`metadata`] hold the remaining state.
@@ -19,6 +19,8 @@
 pub(crate) mod cache;
 
 pub(crate) mod write;
+
+pub(crate) mod merge;
 
 pub(crate) mod group_commit;
 

@@ -6,9 +6,10 @@
 use bytes::Bytes;
 use dkvs_core::causal::entry::{Entry, Event, Refused, Wanted};
 use dkvs_core::causal::hlc::{Hlc, WallMs};
-use dkvs_core::causal::record::{Body, OpId, Record};
-use dkvs_core::causal::version::{Dot, VersionVector};
+use dkvs_core::causal::record::{Body, OpId};
+use dkvs_core::causal::version::VersionVector;
 use dkvs_core::limits::RECORD_LEN_MAX;
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::tombstone_gc::ForgetStep;
 use dkvs_net::Lease;
@@ -84,15 +85,6 @@ pub struct Made {
     pub event: Event,
     /// The encoded record, including the event.
     pub record: Bytes,
-    /// The commit that has it.
-    pub commit: u64,
-}
-
-/// The result of a merge.
-#[derive(Clone, Debug)]
-pub struct Merged {
-    /// Events that this server had and the incoming record lacked; see [`Record::missed_by`].
-    pub missed: Vec<Dot>,
     /// The commit that has it.
     pub commit: u64,
 }
@@ -205,6 +197,12 @@ impl<T: Store> Replica<T> {
         Made { event, record, commit: self.needed(state, state.records.commit_of(key), options) }
     }
 
+    /// The digest of a cached key's newest record, which a put has just [made](Made). `None` if that is incomplete.
+    pub fn newest_digest(&self, key: &[u8]) -> Option<EntryHash> {
+        let stored = Stored::trusted(self.state.borrow_mut().records.newest(key));
+        (!stored.is_incomplete()).then(|| stored.fingerprint())
+    }
+
     /// The commit that a reply must wait for, if its write is in commit `newest`.
     pub(super) fn needed(&self, state: &mut ReplicaState, newest: u64, options: WriteOptions) -> u64 {
         let commit = state.commits.needed(newest, level(options.durability));
@@ -233,35 +231,22 @@ impl<T: Store> Replica<T> {
         made.map_err(|refused| refusal(refused, key, entry, &self.config))
     }
 
-    /// Merges another server's record.
-    pub fn merge(
-        &self,
-        key: &Bytes,
-        theirs: &Record,
-        options: WriteOptions,
-        valid: &Lease,
-    ) -> Result<Merged, ReplicaError> {
-        self.admit(valid, options.cause)?;
-        let state = &mut *self.state.borrow_mut();
-        let mut entry = Stored::trusted(state.records.newest(key)).entry();
-        let siblings = entry.record.siblings().len();
-        let missed = entry.record.missed_by(theirs);
-        let is_news = entry.merge(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
-        if entry.ask_copies(options.copies) || is_news {
-            self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
-            self.stage(state, key, &mut entry);
-        }
-        Ok(Merged { missed, commit: self.needed(state, state.records.commit_of(key), options) })
+    pub(super) fn stage(&self, state: &mut ReplicaState, key: &Bytes, entry: &mut Entry) {
+        self.drop_expired(entry);
+        self.stage_encoded(state, key, &Stored::new(key, entry, self.salt));
     }
 
-    pub(super) fn stage(&self, state: &mut ReplicaState, key: &Bytes, entry: &mut Entry) {
-        if state.corruption.waiting > 0 {
-            state.replace_if_corrupt(key);
-        }
+    /// Each write of an entry drops the bytes of its long-expired values.
+    pub(super) fn drop_expired(&self, entry: &mut Entry) {
         if entry.record.siblings().iter().any(|sibling| sibling.write.expires.is_some()) {
             entry.record.drop_expired(self.clock.surely_long_ago());
         }
-        let stored = Stored::new(key, entry, self.salt);
+    }
+
+    pub(super) fn stage_encoded(&self, state: &mut ReplicaState, key: &Bytes, stored: &Stored) {
+        if state.corruption.waiting > 0 {
+            state.replace_if_corrupt(key);
+        }
         state.change_bytes += key.len() + stored.len();
         let commit = state.commits.next();
         state.records.stage(key, stored.bytes().clone(), commit);
@@ -292,7 +277,11 @@ impl<T: Store> Replica<T> {
         let state = &mut *self.state.borrow_mut();
         let stored = Stored::trusted(state.records.newest(&expiring.key));
         if stored.next_expiry() == Some(expiring.time) {
-            self.in_use.gc_pace.without_credit(|| self.stage(state, &expiring.key, &mut stored.entry()));
+            let mut entry = stored.entry();
+            self.drop_expired(&mut entry);
+            // A digest does not cover the bytes of values.
+            let dropped = Stored::with_digest(&entry, stored.fingerprint());
+            self.in_use.gc_pace.without_credit(|| self.stage_encoded(state, &expiring.key, &dropped));
         } else {
             state.notes.delete(Keyspace::Expiries, expiring.indexed.clone());
             self.changed();

@@ -14,7 +14,8 @@ use dkvs_storage::{Durability, Store};
 
 use super::Keeping;
 use crate::disk::hint::{Hint, Target};
-use crate::replica::write::{ClientWrite, Made, Merged, WriteOptions, level, refusal, too_many_versions};
+use crate::replica::merge::Merged;
+use crate::replica::write::{ClientWrite, Made, WriteOptions, level, refusal, too_many_versions};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
 impl<T: Store> Replica<T> {

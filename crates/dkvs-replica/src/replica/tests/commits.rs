@@ -1,5 +1,7 @@
 //! Group commit: which commit a reply waits for, and what readers see meanwhile.
 
+use dkvs_proto::message::replica::DigestedEntry;
+
 use super::*;
 
 /// Leaves one put in flight, and a second put to the same key staged.
@@ -209,5 +211,29 @@ fn a_disk_with_little_space_takes_deletions_and_a_full_one_nothing() {
             };
             assert_eq!((takes(PUT), takes(deletion)), (takes_values, takes_deletions), "{free} free");
         }
+    });
+}
+
+#[test]
+fn a_record_keeps_the_digest_that_it_came_with_only_if_it_is_the_merge() {
+    play(async {
+        let life = open(&Disk::new(1)).await;
+        let told = EntryHash::from_bytes([9; 16]);
+        let merge = async |record: &Record| {
+            let record = dkvs_proto::record::to_vec(record).into();
+            let entry = DigestedEntry { key: KEY, record, digest: Some(told) };
+            let from = "127.0.0.1:1".parse().unwrap();
+            let merged = life.merge_all(from, &[entry], PUT, |_| 0, &Lease::unlimited()).unwrap();
+            life.done(merged.commit).await.unwrap();
+            life.fetch(&KEY).await.unwrap()
+        };
+        let first = from_elsewhere(1, value("first"));
+        let stored = merge(&first).await;
+        assert_eq!((stored.entry().record, stored.fingerprint()), (first, told));
+        assert_eq!(Stored::read(stored.bytes().clone()), Ok(stored));
+
+        let stored = merge(&from_elsewhere(2, value("concurrent"))).await;
+        let both = stored.entry().record;
+        assert_eq!((both.siblings().len(), stored.fingerprint()), (2, EntryHash::of(&KEY, &both)));
     });
 }

@@ -28,7 +28,8 @@ use tokio::runtime::Builder;
 use tokio::task::{AbortHandle, LocalSet, spawn_local};
 use tokio::time::sleep;
 
-use super::write::{ClientWrite, Made, Merged, WriteOptions};
+use super::merge::Merged;
+use super::write::{ClientWrite, Made, WriteOptions};
 use super::*;
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint};
