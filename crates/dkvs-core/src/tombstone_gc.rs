@@ -28,6 +28,8 @@
 //! A disk restored from an older backup is left to rollback detection. Tombstones of initial pairs are never removed,
 //! because the next start would resurrect the values.
 
+mod keys;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -35,15 +37,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use hashbrown::HashTable;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
+use self::keys::{Digester, KeyDigest, Operations, SHARDS};
 use crate::ring::servers::ServerIndex;
 
 /// Most keys that a server watches, in all rounds together.
 pub const WATCHES_MAX: usize = 1 << 24;
-
-/// Hash tables per round. Sharding bounds the pause when a table grows and rehashes.
-const SHARDS: usize = 256;
 
 /// A round is abandoned after this long without a step, or after four message lifetimes if that is longer.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
@@ -80,8 +79,8 @@ pub struct Watches {
     message_life: Duration,
     /// The keys of this server's initial pairs.
     given: BTreeSet<Bytes>,
-    /// How many operations are under way on each key.
-    under_way: BTreeMap<Bytes, u64>,
+    digester: Digester,
+    under_way: Operations,
     /// The number of the operation or fence that began last.
     last: u64,
     /// The number of the fence that began last.
@@ -105,10 +104,6 @@ struct Round {
     draining: BTreeMap<KeyDigest, Fence>,
 }
 
-/// 16 bytes of a key's SHA-256. Two keys with one digest would share a watch, so the hash must resist collisions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct KeyDigest([u8; 16]);
-
 #[derive(Clone, Copy, Debug)]
 struct Watch {
     key: KeyDigest,
@@ -127,12 +122,12 @@ impl Watches {
     /// `message_life` comes from [`message_life`], and `given` has the keys of the server's initial pairs.
     #[must_use]
     pub fn new(message_life: Duration, given: BTreeSet<Bytes>) -> Self {
-        let under_way = BTreeMap::new();
         let rounds = BTreeMap::new();
         Self {
             message_life,
             given,
-            under_way,
+            digester: Digester::default(),
+            under_way: Operations::default(),
             last: 0,
             last_fence: 0,
             rounds,
@@ -155,23 +150,18 @@ impl Watches {
 
     /// Registers an operation that reads, holds or sends records of `key`. Returns its number for [`Watches::ended`].
     pub fn begin(&mut self, key: &Bytes) -> u64 {
-        *self.under_way.entry(key.clone()).or_default() += 1;
+        self.under_way.begin(key);
         self.last += 1;
         self.last
     }
 
     /// The operation with this number has ended. It sends no record of the key any more.
     pub fn ended(&mut self, key: &[u8], number: u64, now: Duration) {
-        if let Some(count) = self.under_way.get_mut(key) {
-            *count -= 1;
-            if *count == 0 {
-                self.under_way.remove(key);
-            }
-        }
+        self.under_way.end(key);
         if number > self.last_fence || self.rounds.values().all(|round| round.draining.is_empty()) {
             return;
         }
-        let key = KeyDigest::of(key);
+        let key = self.digester.digest(key);
         for round in self.rounds.values_mut() {
             let Some(fence) = round.draining.get_mut(&key).filter(|fence| number < fence.number) else {
                 continue;
@@ -189,7 +179,7 @@ impl Watches {
         if self.watched == 0 {
             return;
         }
-        for key in keys.into_iter().map(KeyDigest::of) {
+        for key in keys.into_iter().map(|key| self.digester.digest(key)) {
             for round in self.rounds.values_mut() {
                 self.watched -= usize::from(round.remove(key));
             }
@@ -225,7 +215,7 @@ impl Watches {
         }
         let Some(round) = self.rounds.get_mut(&from) else { return false };
         round.last_step = now;
-        let digest = KeyDigest::of(key);
+        let digest = self.digester.digest(key);
         match step {
             ForgetStep::Watch => {
                 self.watched -= usize::from(round.remove(digest));
@@ -237,7 +227,7 @@ impl Watches {
                 fits
             }
             ForgetStep::Fence => {
-                let older = self.under_way.get(key).copied().unwrap_or_default();
+                let older = self.under_way.count(key);
                 let is_watched = round.confirm_at(digest, (older == 0).then(|| now + self.message_life));
                 if is_watched && older > 0 {
                     self.last += 1;
@@ -293,20 +283,5 @@ impl Round {
         self.draining.remove(&key);
         self.len -= 1;
         true
-    }
-}
-
-impl KeyDigest {
-    fn of(key: &[u8]) -> Self {
-        let digest: [u8; 32] = Sha256::digest(key).into();
-        Self(*digest.first_chunk().expect("a SHA-256 digest is longer than 16 bytes"))
-    }
-
-    fn shard(self) -> usize {
-        usize::from(self.0[15]) % SHARDS
-    }
-
-    fn hash(self) -> u64 {
-        u64::from_le_bytes(*self.0.first_chunk().expect("a digest is longer than 8 bytes"))
     }
 }
