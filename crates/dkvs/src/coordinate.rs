@@ -147,11 +147,9 @@ where
         let Task { partition, kind, chosen, extension, is_short_only, .. } = self.task;
         let deadline = attempts.deadline;
         let Candidates { snapshot, last, is_sloppy, silence, .. } = &self.candidates;
-        let request = match snapshot.attempt_fields(
-            chosen,
-            *is_sloppy,
-            deadline.saturating_duration_since(Instant::now()),
-        ) {
+        let began = Instant::now();
+        let left = deadline.saturating_duration_since(began);
+        let request = match snapshot.attempt_fields(chosen, *is_sloppy, left) {
             Ok(fields) => (self.request)(fields),
             Err(error) => return Attempt::Outdated(snapshot.clone(), error),
         };
@@ -164,7 +162,6 @@ where
             is_short_only,
             ..CallOptions::until(deadline)
         };
-        let began = Instant::now();
         let answered =
             self.client.call_extended(snapshot, server, request, options, has_failover, extension).await;
         self.client.window(kind).heard(&answered);

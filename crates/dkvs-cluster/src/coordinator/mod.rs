@@ -90,10 +90,15 @@ pub(crate) struct Coordinator {
     pub(crate) stopping: CancellationToken,
     /// The puts of the current tick.
     arrived: RefCell<Vec<ArrivedPut>>,
+    /// The quorums of the last request. The next one mostly asks for the same.
+    last_quorums: RefCell<Option<(AskedQuorums, Quorums)>>,
     pub(crate) outbox: Outbox,
     /// The coordinator of the next ring, once there is one.
     next: RefCell<Option<Rc<Self>>>,
 }
+
+/// N, R and W as a client has sent them, and its scope.
+type AskedQuorums = ([u16; 3], Scoped);
 
 impl Coordinator {
     pub(crate) fn new(owners: Rc<Owners>, config: &ServerConfig) -> Self {
@@ -108,6 +113,7 @@ impl Coordinator {
             tasks: TaskTracker::new(),
             stopping: CancellationToken::new(),
             arrived: RefCell::default(),
+            last_quorums: RefCell::default(),
             next: RefCell::new(None),
         }
     }
@@ -125,6 +131,7 @@ impl Coordinator {
             stopping: self.stopping.clone(),
             outbox: self.outbox.follow(),
             arrived: RefCell::default(),
+            last_quorums: RefCell::default(),
             next: RefCell::new(None),
         }
     }
@@ -143,11 +150,18 @@ impl Coordinator {
     /// The quorums of a request in all active layouts. During a membership change or with datacenters, 0 selects each
     /// layout's default. Otherwise a client spells its numbers out, and 0 is refused.
     fn quorums(&self, n: u16, r: u16, w: u16, scoped: Scoped) -> Result<Quorums, Refusal> {
+        let asked = ([n, r, w], scoped);
+        let mut last = self.last_quorums.borrow_mut();
+        if let Some((_, quorums)) = last.as_ref().filter(|(before, _)| *before == asked) {
+            return Ok(quorums.clone());
+        }
         let ring = &self.owners.peers.ring;
         let zero_means_default = ring.is_changing() || ring.has_datacenters();
         let number = |number: u16| (number > 0 || !zero_means_default).then_some(usize::from(number));
         let quorums = self.quorums_of(Numbers { n: number(n), r: number(r), w: number(w) }, scoped);
-        quorums.map_err(|error| Refusal::Invalid(error.to_string()))
+        let quorums = quorums.map_err(|error| Refusal::Invalid(error.to_string()))?;
+        *last = Some((asked, quorums.clone()));
+        Ok(quorums)
     }
 
     fn quorums_of(&self, asked: Numbers, scoped: Scoped) -> Result<Quorums, QuorumError> {

@@ -220,6 +220,11 @@ impl Slots {
         self.slots.iter().find(is_it).map(|slot| slot.owner)
     }
 
+    /// Whether some slot may yet get a stand-in. None of a strict request does.
+    pub(crate) fn takes_stand_ins(&self) -> bool {
+        self.slots.iter().any(|slot| slot.stand_in == StandIn::Possible)
+    }
+
     /// Picks the next stand-in, and returns `(owner, stand-in)`. `is_away` tells which owners have failed or stay
     /// silent. `None` when each of those has a stand-in, or no server is left.
     ///

@@ -32,6 +32,8 @@
 //!
 //! Values reported in the second round are concurrent with the put, so they remain as siblings.
 
+use smallvec::SmallVec;
+
 use crate::causal::version::{Dot, VersionVector};
 use crate::quorum::slots::{Needed, Slots};
 use crate::quorum::{Answer, Progress};
@@ -72,7 +74,7 @@ pub struct Write<E> {
     /// The slots before anybody was asked. The second round begins with them.
     slots_at_start: Slots,
     /// Sorted by index. They are too few for a map.
-    owners: Vec<(ServerIndex, Owner<E>)>,
+    owners: Owners<E>,
     /// Values that the owners reported as not covered by the record.
     missed: VersionVector,
     second_event: SecondEvent,
@@ -84,6 +86,8 @@ pub struct Write<E> {
     /// The answer that the client got.
     told: Option<Progress>,
 }
+
+type Owners<E> = SmallVec<[(ServerIndex, Owner<E>); 3]>;
 
 /// One owner's state in this round.
 #[derive(Clone, Debug)]
@@ -128,14 +132,14 @@ impl<E> Write<E> {
     }
 
     /// The owners at the start of a round. The coordinator has the record already, so it counts as asked.
-    fn nobody_asked(slots: &Slots, coordinator: ServerIndex) -> Vec<(ServerIndex, Owner<E>)> {
+    fn nobody_asked(slots: &Slots, coordinator: ServerIndex) -> Owners<E> {
         let owner = |owner| Owner {
             answer: Answer::Waiting,
             is_asked: owner == coordinator,
             is_hint_requested: false,
             behind: None,
         };
-        let mut owners: Vec<_> = slots.owners().map(|server| (server, owner(server))).collect();
+        let mut owners: Owners<E> = slots.owners().map(|server| (server, owner(server))).collect();
         owners.sort_unstable_by_key(|(server, _)| *server);
         owners
     }
@@ -311,7 +315,7 @@ impl<E> Write<E> {
     }
 
     fn next_stand_in(&mut self, is_up: impl Fn(ServerIndex) -> bool) -> Option<(ServerIndex, ServerIndex)> {
-        if self.is_time_up || self.counted() != Progress::Pending {
+        if self.is_time_up || !self.slots.takes_stand_ins() || self.counted() != Progress::Pending {
             return None;
         }
         let is_away = |owner| match answer_of(&self.owners, owner) {
