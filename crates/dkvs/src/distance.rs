@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Backoff;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::lock;
@@ -61,12 +62,15 @@ impl Distances {
             return;
         }
         let measured = lock(&self.measured);
-        let distance = |server: &ServerIndex| measured.get(server).map_or(Duration::ZERO, |it| it.round_trip);
-        let nearest = servers.iter().map(distance).min().unwrap_or_default();
-        let step = (NEAR + nearest / 2).as_micros();
-        servers.sort_by_key(|server| {
-            (distance(server).saturating_sub(nearest).as_micros() / step).checked_ilog2()
-        });
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let distance = |server| measured.get(&server).map_or(0, |it| micros(it.round_trip));
+        let mut ranked: SmallVec<[_; 8]> = servers.iter().map(|&server| (distance(server), server)).collect();
+        let nearest = ranked.iter().map(|&(distance, _)| distance).min().unwrap_or_default();
+        let step = micros(NEAR) + nearest / 2;
+        ranked.sort_by_key(|(distance, _)| ((distance - nearest) / step).checked_ilog2());
+        for (slot, (_, server)) in servers.iter_mut().zip(ranked) {
+            *slot = server;
+        }
     }
 
     pub(crate) fn has_far(&self) -> bool {

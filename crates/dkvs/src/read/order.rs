@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use bytes::Bytes;
 use dkvs_core::quorum::scope::Quorums;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
@@ -22,23 +23,43 @@ pub(super) struct OwnerOrder {
     pub(super) overdue: Vec<SocketAddr>,
 }
 
+/// A key's owners in the order in which they are asked, and how many must agree.
+pub(super) type Readers = (Owners, usize);
+
 impl OwnerOrder {
-    /// A key's owners in the order in which they are asked, and how many must agree. `None` if too few can be asked.
+    /// The readers of all keys of a batch, if those have the same. That is so where each server owns every key.
+    pub(super) fn common_readers(
+        &self,
+        snapshot: &Snapshot,
+        keys: &[Bytes],
+        quorums: &Quorums,
+    ) -> Option<Readers> {
+        let ([count], [key, _, ..]) = (quorums.counts(), keys) else { return None };
+        let layout = &snapshot.ring.layouts()[count.layout];
+        let servers = count.datacenter.map_or(layout.servers(), |index| layout.datacenters()[index].servers);
+        // With R = 1, each key has its own first owner.
+        let is_common = count.quorum.n() >= servers && count.quorum.r() > 1;
+        is_common.then(|| self.readers(snapshot, key, quorums, true)).flatten()
+    }
+
+    /// `None` if too few owners can be asked.
     pub(super) fn readers(
         &self,
         snapshot: &Snapshot,
         key: &[u8],
         quorums: &Quorums,
         is_batch: bool,
-    ) -> Option<(Owners, usize)> {
+    ) -> Option<Readers> {
         let [count] = quorums.counts() else {
             return snapshot.readers(key, quorums, &self.overdue).map(|all| (all[..].into(), all.len()));
         };
         let quorum = count.quorum;
         let mut owners = Owners::from_iter(count.owners(&snapshot.ring, Partition::of_key(key)));
-        snapshot.nearest_first(&mut owners);
         // With R = 1 nothing shows that a copy is stale, so the owner that coordinates this client's puts comes first.
         let kept = usize::from(quorum.r() == 1 || !is_batch && self.local.is_empty());
+        if kept > 0 {
+            snapshot.nearest_first(&mut owners);
+        }
         let servers = snapshot.ring.servers().len();
         let (_, rest) = owners.split_at_mut(kept);
         if is_batch {

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use super::direct::{Copies, DirectRead, Question, Rules, Step, Told};
 use super::options::{ReadOptions, ReadOutcome};
-use super::order::{OwnerOrder, Owners};
+use super::order::{OwnerOrder, Owners, Readers};
 use crate::client_core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, long_answer, no_read_quorum};
 use crate::got::Got;
@@ -37,6 +37,8 @@ struct QuorumRules<'a> {
     options: ReadOptions,
     quorums: Result<Quorums, Error>,
     order: &'a OwnerOrder,
+    /// Set if all keys have the same readers.
+    common_readers: Option<Readers>,
     is_batch: bool,
     names: Names,
 }
@@ -95,10 +97,15 @@ impl ClientCore {
             deadline: options.deadline,
             is_short_only: options.is_short_only,
         };
+        let quorums = snapshot.read_quorums(options.chosen);
         let rules = QuorumRules {
             snapshot,
             options,
-            quorums: snapshot.read_quorums(options.chosen),
+            common_readers: quorums
+                .as_ref()
+                .ok()
+                .and_then(|quorums| order.common_readers(snapshot, keys, quorums)),
+            quorums,
             order: &order,
             is_batch: keys.len() > 1,
             names: Names::default(),
@@ -121,7 +128,8 @@ impl Rules for QuorumRules<'_> {
 
     fn begin(&self, key: &Bytes, mut ask: impl FnMut(Question)) -> Result<KeyRead, ReadOutcome> {
         let quorums = self.quorums.as_ref().map_err(|error| ReadOutcome::Failed(error.clone()))?;
-        let readers = self.order.readers(self.snapshot, key, quorums, self.is_batch);
+        let own_readers = || self.order.readers(self.snapshot, key, quorums, self.is_batch);
+        let readers = self.common_readers.clone().or_else(own_readers);
         let (mut spare, r) = readers.ok_or(ReadOutcome::Coordinate)?;
         // With several counts, a coordinator may find other owners.
         let has_failover = quorums.counts().len() > 1 || spare.len() > r;

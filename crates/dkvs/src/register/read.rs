@@ -17,6 +17,7 @@ use dkvs_commands::Command;
 use dkvs_core::register::partition_of;
 use dkvs_core::register::proposer::Tally;
 use dkvs_core::ring::groups::Group;
+use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::CallError;
 use dkvs_proto::message::Answer;
@@ -41,6 +42,8 @@ struct RegisterRules<'a> {
     command: &'a Bytes,
     /// All servers, the best one first. All registers prefer the same, so that a batch takes few messages.
     servers: Vec<ServerIndex>,
+    /// A group that stands for those of all registers, because each has all servers.
+    common_group: Option<&'a Group>,
 }
 
 /// One register's progress towards its quorum.
@@ -130,7 +133,11 @@ impl ClientCore {
             deadline,
             is_short_only: false,
         };
-        read.run(self, RegisterRules { snapshot, command, servers }, done).await;
+        // Such groups differ only in their proposers, which most reads do not need.
+        let may_share = names.len() > 1 && !snapshot.ring.is_changing() && *command != *FETCH_TIMED;
+        let common_group = may_share.then(|| snapshot.ring.group(Partition::new(0)));
+        let common_group = common_group.filter(|group| group.owners.len() == servers.len());
+        read.run(self, RegisterRules { snapshot, command, servers, common_group }, done).await;
     }
 }
 
@@ -147,7 +154,7 @@ impl<'a> Rules for RegisterRules<'a> {
     }
 
     fn begin(&self, name: &Bytes, mut ask: impl FnMut(Question)) -> Result<Reading<'a>, Direct> {
-        let group = self.snapshot.ring.group(partition_of(name));
+        let group = self.common_group.unwrap_or_else(|| self.snapshot.ring.group(partition_of(name)));
         // An expiry ends on time only if it counts from the proposer's own clock.
         let proposer =
             (*self.command == *FETCH_TIMED).then(|| likely_proposer(self.snapshot, group)).flatten();
