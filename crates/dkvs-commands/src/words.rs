@@ -8,13 +8,19 @@ use crate::error::{CommandError, ParseError};
 #[must_use]
 #[inline]
 pub fn integer(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let is_plain = match digits {
-        [] => false,
-        [b'0', ..] => text == b"0",
-        digits => digits.iter().all(u8::is_ascii_digit),
+    let (digits, is_negative) = match text {
+        b"0" => return Some(0),
+        [b'-', digits @ ..] => (digits, true),
+        digits => (digits, false),
     };
-    std::str::from_utf8(text).ok().filter(|_| is_plain)?.parse().ok()
+    if matches!(digits, [] | [b'0', ..]) {
+        return None;
+    }
+    let mut magnitude: u64 = 0;
+    for &digit in digits {
+        magnitude = magnitude.checked_mul(10)?.checked_add(char::from(digit).to_digit(10)?.into())?;
+    }
+    if is_negative { 0_i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
 /// Whether `argument` is `word`, in any case.

@@ -51,6 +51,13 @@ pub struct Decoder {
     is_strangers: bool,
 }
 
+/// The line before an array or an argument, such as `*3`.
+struct Header {
+    mark: u8,
+    /// `None` if no number follows the mark.
+    number: Option<i64>,
+}
+
 /// A malformed or oversized request. The messages follow Redis's.
 #[derive(Debug)]
 pub enum ProtocolError {
@@ -104,8 +111,8 @@ impl tokio_util::codec::Decoder for Decoder {
             match input.first() {
                 None => return Ok(None),
                 Some(b'*') => {
-                    let Some(line) = self.line(input, "mbulk count string")? else { return Ok(None) };
-                    let count = integer(&line[1..]).ok_or(ProtocolError::InvalidCount)?;
+                    let Some(header) = self.header(input, "mbulk count string")? else { return Ok(None) };
+                    let count = header.number.ok_or(ProtocolError::InvalidCount)?;
                     // A count below 1 is an empty request, which has no answer.
                     self.missing = usize::try_from(count).unwrap_or(0);
                     if self.missing > ARGUMENTS_MAX {
@@ -157,11 +164,11 @@ impl Decoder {
         let len = match self.bulk_len {
             Some(len) => len,
             None => {
-                let Some(line) = self.line(input, "bulk count string")? else { return Ok(None) };
-                if line[0] != b'$' {
-                    return Err(ProtocolError::NoBulk(line[0]));
+                let Some(header) = self.header(input, "bulk count string")? else { return Ok(None) };
+                if header.mark != b'$' {
+                    return Err(ProtocolError::NoBulk(header.mark));
                 }
-                let len = integer(&line[1..]).and_then(|len| usize::try_from(len).ok());
+                let len = header.number.and_then(|len| usize::try_from(len).ok());
                 let len = len.filter(|len| *len <= BULK_LEN_MAX).ok_or(ProtocolError::InvalidLength)?;
                 if self.is_strangers && len > STRANGERS_BULK_LEN_MAX {
                     return Err(ProtocolError::Stranger("bulk"));
@@ -185,8 +192,8 @@ impl Decoder {
         Ok(Some(argument))
     }
 
-    /// Takes a line that ends in CR LF. It has at least one byte.
-    fn line(&mut self, input: &mut BytesMut, what: &'static str) -> Result<Option<BytesMut>, ProtocolError> {
+    /// Takes a line that ends in CR LF.
+    fn header(&mut self, input: &mut BytesMut, what: &'static str) -> Result<Option<Header>, ProtocolError> {
         let Some(end) = self.search(input, b'\r', what)? else { return Ok(None) };
         let Some(next) = input.get(end + 1) else { return Ok(None) };
         if end == 0 {
@@ -196,9 +203,9 @@ impl Decoder {
             return Err(ProtocolError::NoEnd);
         }
         self.searched = 0;
-        let line = input.split_to(end);
-        input.advance(2);
-        Ok(Some(line))
+        let header = Header { mark: input[0], number: integer(&input[1..end]) };
+        input.advance(end + 2);
+        Ok(Some(header))
     }
 
     /// Takes an inline command, which may end in a bare LF.

@@ -3,9 +3,10 @@
 //! Commands on the same key keep their order. That includes reads: if two went out as separate requests, the later one
 //! could see the older value.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::hash::BuildHasher;
 
 use bytes::Bytes;
+use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
 
 use crate::commands::spec::{Access, Spec};
@@ -16,7 +17,7 @@ const KEYS_MAX: usize = 16;
 /// The keys that a command touches, and how.
 pub(crate) struct Footprint {
     access: Access,
-    /// Hashes of the keys. A collision only makes a command wait.
+    /// Hashes of the keys. A collision only makes a command wait for another of its connection, so they need no key.
     keys: SmallVec<[u64; 2]>,
     /// The [generation](crate::keyspace::quorum::Reads::generation) in which the command starts. `None` for a multi-key
     /// command, which issues its reads later.
@@ -30,7 +31,7 @@ impl Footprint {
     }
 
     pub(crate) fn of<'a>(access: Access, keys: impl IntoIterator<Item = &'a Bytes>) -> Self {
-        let hash = |key| BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
+        let hash = |key| FxBuildHasher.hash_one(key);
         let keys: SmallVec<_> = keys.into_iter().take(KEYS_MAX + 1).map(hash).collect();
         let access = if keys.len() > KEYS_MAX { Access::All } else { access };
         Self { access, keys, generation: None }

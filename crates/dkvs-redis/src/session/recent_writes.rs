@@ -2,15 +2,18 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
+use smallvec::SmallVec;
 
 /// How many writes `WAIT` can recheck. Older ones count with the acknowledgements they had at the time.
 const KEYS_MAX: usize = 64;
 
+/// A copy of a key, because a slice would pin the whole request buffer.
+pub(crate) type WrittenKey = SmallVec<[u8; 32]>;
+
 #[derive(Default)]
 pub(crate) struct RecentWrites {
     /// The keys, and the number of owners that had acknowledged when the write was answered.
-    pub(crate) keys: VecDeque<(Bytes, usize)>,
+    pub(crate) keys: VecDeque<(WrittenKey, usize)>,
     /// The lowest such count among the writes dropped from `keys`.
     pub(crate) fewest_before: Option<usize>,
     /// Whether the connection has changed a register. A majority of the owners holds such a write.
@@ -19,8 +22,7 @@ pub(crate) struct RecentWrites {
 
 impl RecentWrites {
     pub(super) fn add(&mut self, key: &[u8], acked: usize) {
-        // Copy the key, because a slice would pin the whole request buffer.
-        self.keys.push_back((Bytes::copy_from_slice(key), acked));
+        self.keys.push_back((WrittenKey::from_slice(key), acked));
         if self.keys.len() > KEYS_MAX
             && let Some((_, acked)) = self.keys.pop_front()
         {

@@ -46,11 +46,15 @@ pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
         let confirmed = each(written, |(key, acked)| {
             let caller = &caller;
             async move {
-                let held = if acked < wanted { confirm(caller, &key, wanted, deadline).await } else { None };
+                let held = if acked < wanted {
+                    confirm(caller, &Bytes::copy_from_slice(&key), wanted, deadline).await
+                } else {
+                    None
+                };
                 Ok((key, held.unwrap_or(acked)))
             }
         });
-        let confirmed: Vec<(Bytes, usize)> = confirmed.await.into_iter().collect::<Result<_, Failure>>()?;
+        let confirmed: Vec<(_, usize)> = confirmed.await.into_iter().collect::<Result<_, Failure>>()?;
         let fewest = confirmed.iter().map(|(_, acked)| *acked).chain(fewest_before).min().unwrap_or(copies);
         // A later `WAIT` may ask for more.
         let mut writes = caller.recent_writes();

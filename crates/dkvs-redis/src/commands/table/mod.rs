@@ -14,6 +14,8 @@ mod server;
 
 use std::sync::LazyLock;
 
+use rustc_hash::FxHashMap;
+
 use super::handlers::quorum_values::READING_SETS;
 use super::spec::Spec;
 
@@ -34,6 +36,8 @@ const GROUPS: &[(&str, &[Spec])] = &[
     ("server", server::SERVER),
 ];
 
+const NAME_LEN_MAX: usize = 32;
+
 /// Sorted by name.
 pub(crate) static COMMANDS: LazyLock<Vec<Spec>> = LazyLock::new(|| {
     let in_group =
@@ -49,17 +53,34 @@ pub(crate) fn refused_by_quorum_keys() -> impl Iterator<Item = String> {
     commands.chain(READING_SETS).chain(["eval"]).map(str::to_uppercase)
 }
 
+/// The commands by their names. Clients cannot add to it, so its hash needs no key.
+static BY_NAME: LazyLock<FxHashMap<&[u8], &Spec>> =
+    LazyLock::new(|| COMMANDS.iter().map(|spec| (spec.name.as_bytes(), spec)).collect());
+
 /// Case-insensitive lookup.
 pub(super) fn find(name: &[u8]) -> Option<&'static Spec> {
-    let lower = |byte: &u8| byte.to_ascii_lowercase();
-    let index = COMMANDS.binary_search_by(|spec| spec.name.bytes().cmp(name.iter().map(lower))).ok()?;
-    COMMANDS.get(index)
+    let mut buffer = [0; NAME_LEN_MAX];
+    let lower = buffer.get_mut(..name.len())?;
+    lower.copy_from_slice(name);
+    lower.make_ascii_lowercase();
+    BY_NAME.get(&*lower).copied()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::commands::spec::with_subcommands;
+
+    #[test]
+    fn every_command_is_found_in_any_case() {
+        for command in &*COMMANDS {
+            assert_eq!(
+                find(command.name.to_uppercase().as_bytes()).map(|spec| spec.name),
+                Some(command.name)
+            );
+        }
+        assert!(find(b"").is_none() && find(&[b'a'; NAME_LEN_MAX + 1]).is_none());
+    }
 
     #[test]
     fn the_documentation_has_every_command() {

@@ -7,6 +7,7 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
+use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -32,7 +33,21 @@ pub(crate) struct Writes {
 }
 
 /// The keys with a write in flight, each with its next round of commands.
-type UnderWay = HashMap<(Bytes, QuorumChoice), Option<Box<Round>>>;
+type UnderWay = HashMap<QueueName, Option<Box<Round>>>;
+
+/// Writes share a queue if their keys and their numbers are equal.
+#[derive(Clone, PartialEq, Eq)]
+struct QueueName {
+    key: Bytes,
+    choice: QuorumChoice,
+}
+
+// A key seldom has several queues, and its numbers would cost more to hash than its bytes.
+impl Hash for QueueName {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write(&self.key);
+    }
+}
 
 /// The commands waiting for a key. No connection has commands in both lists, so either list may run first.
 #[derive(Default)]
@@ -86,7 +101,7 @@ impl Writes {
     }
 
     fn add(self: &Arc<Self>, key: Bytes, choice: QuorumChoice, add: impl FnOnce(&mut Round)) {
-        match lock(&self.under_way).entry((key.clone(), choice)) {
+        match lock(&self.under_way).entry(QueueName { key: key.clone(), choice }) {
             Entry::Vacant(entry) => {
                 entry.insert(None);
                 let mut round = Round::default();
@@ -115,7 +130,9 @@ impl Writes {
                 .await;
             }
             let mut under_way = lock(&self.under_way);
-            let Entry::Occupied(mut entry) = under_way.entry((key.clone(), choice)) else { return };
+            let Entry::Occupied(mut entry) = under_way.entry(QueueName { key: key.clone(), choice }) else {
+                return;
+            };
             match entry.get_mut().take() {
                 Some(next) => round = *next,
                 None => return drop(entry.remove()),
