@@ -1,5 +1,6 @@
 //! A server's metrics. The server's thread updates them, and any thread may read them.
 
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -189,10 +190,17 @@ pub(crate) struct ClientReply {
     /// `None` for a forwarded request, which the forwarding server counts, and for registers, which have their own.
     operation: Option<Operation>,
     arrived: Instant,
+    /// Its background work follows the latency. Empty for a request that waits or scans by its nature.
+    replica: Weak<Replica>,
 }
 
 impl ClientReply {
-    pub(crate) fn new(reply: Responder, request: &ClientRequest, metrics: &Arc<Metrics>) -> Self {
+    pub(crate) fn new(
+        reply: Responder,
+        request: &ClientRequest,
+        metrics: &Arc<Metrics>,
+        replica: &Rc<Replica>,
+    ) -> Self {
         let operation = match request {
             ClientRequest::Put(Put { forwarded: true, .. })
             | ClientRequest::ScopedPut(Put { forwarded: true, .. }, _)
@@ -211,7 +219,10 @@ impl ClientReply {
             | ClientRequest::ReadMany(ReadMany { with_values: false, .. }) => Some(Operation::Check),
             ClientRequest::List(_) | ClientRequest::ListRegisters { .. } => Some(Operation::List),
         };
-        Self { reply, metrics: metrics.clone(), operation, arrived: Instant::now() }
+        let is_long = operation == Some(Operation::List)
+            || matches!(request, ClientRequest::Watch(_) | ClientRequest::FrontEnd(_));
+        let replica = if is_long { Weak::new() } else { Rc::downgrade(replica) };
+        Self { reply, metrics: metrics.clone(), operation, arrived: Instant::now(), replica }
     }
 
     pub(crate) fn into_responder(self) -> Responder {
@@ -227,8 +238,12 @@ impl ClientReply {
     }
 
     pub(crate) fn send(self, answer: ClientAnswer) {
+        let now = Instant::now();
+        let took = now - self.arrived;
+        if let Some(replica) = self.replica.upgrade() {
+            replica.pieces.client_answered(took, now);
+        }
         if let Some(operation) = self.operation {
-            let took = self.arrived.elapsed();
             let count = |outcome| self.metrics.requests.answered(operation, outcome, took);
             if let ClientAnswer::Copies(copies) = &answer {
                 // The client retries the missing keys, which are counted then.

@@ -4,7 +4,7 @@
 //! skew. This task then finds it in the expiry index (`disk::expiry`). Dropping is irreversible and spreads to the
 //! other replicas, so a peer's clock must agree first.
 //!
-//! The task must keep up with clients' writes. So it only yields to them between chunks, unless they are few.
+//! The task keeps up with clients' writes (`replica::keep_up`). A backlog goes only as fast as their latency allows.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -85,7 +85,7 @@ async fn drop_values<T: Store>(
                 replica.expire(entry)
             };
             for entries in piece.chunks(PIECE_LEN) {
-                replica.pieces.keep_up(try_join_all(entries.iter().map(&drop_one))).await?;
+                replica.keep_up(entries.len(), None, try_join_all(entries.iter().map(&drop_one))).await?;
             }
             replica.all_done(false).await?;
         }

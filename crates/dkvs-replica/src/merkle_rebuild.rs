@@ -6,7 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dkvs_storage::Store;
-use tokio::time::sleep;
+use futures::future::join;
+use tokio::time::{Instant, sleep};
 
 use crate::replica::Replica;
 
@@ -21,8 +22,9 @@ const ERROR_PAUSE: Duration = Duration::from_secs(1);
 /// Reads records whenever a leaf is not known, until dropped.
 pub async fn run<T: Store>(replica: Rc<Replica<T>>) {
     loop {
+        let began = Instant::now();
         match replica.read_tree_page().await {
-            Ok(true) => sleep(PAGE_PAUSE).await,
+            Ok(true) => _ = join(sleep(PAGE_PAUSE), replica.pieces.give_way(began)).await,
             Ok(false) => replica.tree_news.notified().await,
             Err(error) => {
                 tracing::warn!(%error, "cannot read records for the Merkle tree; trying again");

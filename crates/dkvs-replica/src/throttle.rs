@@ -1,11 +1,18 @@
 //! Throttles background work, so that clients' latency stays low.
+//!
+//! While clients are active, each chunk of work is followed by a pause. That grows with the number of their requests,
+//! and further for as long as these are later than usual (`latency`).
 
-use std::cell::Cell;
+mod latency;
+
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use self::latency::ClientLatency;
 
 /// Work this fast indicates idle servers, and needs no pause.
 const QUICK: Duration = Duration::from_millis(2);
@@ -14,9 +21,10 @@ const QUICK: Duration = Duration::from_millis(2);
 const REST: u32 = 15;
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// With active clients, each chunk is followed by a pause up to this many times as long. It is capped, because a chunk
-/// on a busy server mostly waits, and the work must finish.
+/// The number of requests alone makes a pause up to this many times as long as its chunk.
 const PAUSE: u32 = 16;
+
+/// Pauses are capped, because a chunk on a busy server mostly waits, and the work must finish.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Timers are no finer than this, so shorter pauses add up.
@@ -45,6 +53,7 @@ pub struct Pieces {
     period: Cell<Instant>,
     /// The requests in the period before it, and in it.
     requests: Cell<[u32; 2]>,
+    latency: RefCell<ClientLatency>,
 }
 
 impl Default for Pieces {
@@ -55,6 +64,7 @@ impl Default for Pieces {
             asked: Cell::new(None),
             period: Cell::new(Instant::now()),
             requests: Cell::default(),
+            latency: RefCell::new(ClientLatency::new(Instant::now())),
         }
     }
 }
@@ -70,6 +80,11 @@ impl Pieces {
         }
         self.period.set(now);
         self.requests.set([present, 1]);
+    }
+
+    /// Records that a client's request has been answered `now`.
+    pub fn client_answered(&self, took: Duration, now: Instant) {
+        self.latency.borrow_mut().answered(took, now);
     }
 
     fn recent_requests(&self) -> u32 {
@@ -115,18 +130,24 @@ impl Pieces {
         let owed = self.free_at.get().saturating_duration_since(began).min(PAUSE_MIN);
         let done = work.await;
         let factor = PAUSE.min(1 + self.recent_requests() / REQUESTS_PER_PAUSE);
-        self.free_at.set(Instant::now() + owed + (began.elapsed() * factor).min(PAUSE_MAX));
+        let pause = (began.elapsed() * factor).max(self.pause_for_latency(began));
+        self.free_at.set(Instant::now() + owed + pause.min(PAUSE_MAX));
         done
     }
 
-    /// Runs a chunk of work that clients' writes cause. It has to keep up with them, so it pauses only while they are
-    /// few.
-    pub(crate) async fn keep_up<A>(&self, work: impl Future<Output = A>) -> A {
-        if self.has_light_load() {
-            return self.next(work).await;
+    /// Pauses after work that has run since `began` without a turn, as long as the clients' latency asks for.
+    pub async fn give_way(&self, began: Instant) {
+        let pause = self.pause_for_latency(began).min(PAUSE_MAX);
+        if self.has_clients() && pause >= PAUSE_MIN {
+            sleep(pause).await;
         }
-        yield_now().await;
-        work.await
+    }
+
+    fn pause_for_latency(&self, began: Instant) -> Duration {
+        let now = Instant::now();
+        let mut latency = self.latency.borrow_mut();
+        latency.worked(now);
+        (now - began).mul_f64(latency.slowdown())
     }
 }
 
@@ -211,6 +232,21 @@ mod tests {
             assert_eq!(start.elapsed(), Duration::from_millis(ms));
         }
         tokio::join!(piece(), piece());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pieces_slow_down_while_the_answers_to_a_few_clients_are_late() {
+        let pieces = Pieces::default();
+        let mut gaps = Vec::new();
+        for _ in 0..200 {
+            let start = Instant::now();
+            pieces.client_asked();
+            pieces.next(sleep(Duration::from_millis(1))).await;
+            pieces.client_answered(Duration::from_millis(50), Instant::now());
+            gaps.push(start.elapsed());
+            sleep(Duration::from_millis(5)).await;
+        }
+        assert!(gaps[1] <= Duration::from_millis(1) && gaps[199] > Duration::from_millis(10), "{gaps:?}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,6 +9,7 @@ use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::replica::{Cause, DigestedEntry, Entry, ReplicaAnswer};
 use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Merged, ReplicaError, WriteOptions};
+use tokio::time::Instant;
 
 use super::{Dispatcher, answer};
 use crate::key::check_key;
@@ -26,16 +27,22 @@ impl Dispatcher {
         if let Err(refusal) = entries.iter().try_for_each(|entry| check_key(&entry.key)) {
             return answer(reply, Err(refusal));
         }
-        if options.cause == Cause::Put {
+        let client_since = (options.cause == Cause::Put).then(Instant::now);
+        if client_since.is_some() {
             self.owners.replica.pieces.client_asked();
         }
         // Only background work sends a full piece or more. Such a batch is throttled, so it needs a task.
         if entries.len() < PIECE_LEN && self.owners.replica.load_now(entries.iter().map(|entry| &entry.key)) {
-            return self.merged(self.owners.merge_at_hand(from, &entries, options, &lease), reply);
+            return self.merged(
+                self.owners.merge_at_hand(from, &entries, options, &lease),
+                client_since,
+                reply,
+            );
         }
         let dispatcher = self.clone();
         self.spawn(async move {
-            dispatcher.merged(dispatcher.owners.merge_received(from, &entries, options, &lease).await, reply);
+            let merged = dispatcher.owners.merge_received(from, &entries, options, &lease).await;
+            dispatcher.merged(merged, client_since, reply);
         });
     }
 
@@ -59,10 +66,16 @@ impl Dispatcher {
         drop(self.coordinator.tasks.spawn_local(relay));
     }
 
-    /// Replies once the commit is done.
-    pub(super) fn merged(&self, merged: Merging, reply: Responder) {
+    /// Replies once the commit is done. `client_since` is set if a client's put has waited since then.
+    pub(super) fn merged(&self, merged: Merging, client_since: Option<Instant>, reply: Responder) {
+        // Weak, because the replica keeps the closure.
+        let replica = Rc::downgrade(&self.owners.replica);
         match merged {
             Ok(Merged { missed, commit }) => self.owners.replica.after(commit, move |done| {
+                if let Some((replica, since)) = replica.upgrade().zip(client_since) {
+                    let now = Instant::now();
+                    replica.pieces.client_answered(now - since, now);
+                }
                 let merged = done.map(|()| ReplicaAnswer::Merged { missed });
                 answer(reply, merged.map_err(|error| ReplicaError::from(error).refusal()));
             }),

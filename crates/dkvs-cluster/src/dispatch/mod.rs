@@ -144,7 +144,7 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
 impl Dispatcher {
     fn refuse(&self, request: &Request, refusal: Refusal, reply: Responder) {
         match request {
-            Request::Client(request) => ClientReply::new(reply, request, &self.metrics)
+            Request::Client(request) => ClientReply::new(reply, request, &self.metrics, &self.owners.replica)
                 .send(ClientAnswer::Failed(Failure::Refused(refusal))),
             Request::Replica(_) => answer(reply, Err(refusal)),
             Request::Admin(_) => reply.send(&Answer::Admin(AdminAnswer::Refused(refusal))),
@@ -177,7 +177,7 @@ impl Dispatcher {
         if !matches!(request, ClientRequest::FrontEnd(_) | ClientRequest::Watch(_)) {
             self.owners.replica.pieces.client_asked();
         }
-        let reply = ClientReply::new(reply, &request, &self.metrics);
+        let reply = ClientReply::new(reply, &request, &self.metrics, &self.owners.replica);
         let refuse = |reply: ClientReply, refusal| {
             reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
         };
@@ -315,7 +315,7 @@ impl Dispatcher {
                     let options = WriteOptions { durability, cause, copies: 0 };
                     let merging = dispatcher.stand_in(address, &key, &record, owner, options, &lease);
                     let merged = merging.await;
-                    dispatcher.merged(merged, reply);
+                    dispatcher.merged(merged, None, reply);
                 });
             }
             Ask::FetchHints { key } => self.later(reply, async move |dispatcher| {

@@ -50,6 +50,8 @@ mod free_space;
 
 mod tombstone_gc;
 
+mod keep_up;
+
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -77,6 +79,7 @@ use self::corruption::RepairList;
 use self::free_space::Space;
 use self::group_commit::{CommitObserver, Commits};
 use self::hints::{Counted, Hints, Tally};
+use self::keep_up::Credit;
 use self::loading::Loading;
 use self::merkle::{LeafChange, MerkleTree};
 use self::metadata::identity::{self, Identity};
@@ -217,6 +220,7 @@ pub struct Replica<T = DynStore> {
     siblings: SiblingWarnings,
     /// Schedules large background tasks.
     pub pieces: Pieces,
+    credit: Credit,
     table_bytes: Gauge,
     change_bytes: Gauge,
     space: Cell<Option<Space>>,
@@ -324,6 +328,7 @@ impl<T: Store> Replica<T> {
         Ok(Rc::new(Self {
             table_bytes: Gauge::new(config.table_bytes_max),
             change_bytes: Gauge::new(config.change_bytes_max),
+            credit: Credit::new(config.others.len() + 1),
             store,
             config,
             clock,

@@ -2,12 +2,8 @@
 //! batches.
 //!
 //! GC works in slices and yields to the event loop between them. Each slice is prefetched in one store read.
-//!
-//! GC must keep up with deletes without delaying clients. So each write earns credit for more steps than its tombstone
-//! would need. Without credit, slices are spaced out while clients are active. Under a light load they take turns
-//! with all other background work.
+//! The slices [keep up](super::keep_up) with the clients' deletes.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,24 +13,13 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::tombstone_gc::ForgetStep;
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
-use tokio::task::yield_now;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::cache::CacheKey;
 use super::loading::Loaded;
 use super::{Replica, ReplicaError};
 use crate::disk::{key_at, pages, partition_at};
 use crate::throttle::PIECE_LEN;
-
-/// The steps that a write earns for each server of the ring, since a server takes part in the GC of all tombstones. One
-/// costs five steps, and the leader's scan a sixth. The rest is a margin.
-const STEPS_PER_WRITE: usize = 16;
-
-/// Most credit that can be saved up, in steps.
-const CREDIT_MAX: usize = 8_192;
-
-/// Time between two slices without credit.
-const SLICE_PERIOD: Duration = Duration::from_millis(1);
 
 /// The slices of one message are spaced out for this long at most, because its sender waits only for a second.
 const SPACED_MAX: Duration = Duration::from_millis(400);
@@ -44,46 +29,6 @@ const TOMBSTONES: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 64 << 1
 
 /// Longer entries load one at a time. They are rare: the key was rewritten, or this server missed its deletion.
 const PREFETCHED_LEN_MAX: usize = 4 << 10;
-
-/// The credit of GC, and its schedule without credit.
-#[derive(Debug, Default)]
-pub(super) struct GcPace {
-    /// Writes since the last slice.
-    writes: Cell<usize>,
-    credit: Cell<usize>,
-    next_slice: Cell<Option<Instant>>,
-}
-
-impl GcPace {
-    pub(super) fn changed(&self) {
-        self.writes.set(self.writes.get().saturating_add(1));
-    }
-
-    /// Makes a write that no client has asked for.
-    pub(super) fn without_credit<A>(&self, write: impl FnOnce() -> A) -> A {
-        let writes = self.writes.get();
-        let written = write();
-        self.writes.set(writes);
-        written
-    }
-
-    /// Pays for a slice, if there is enough credit.
-    fn pay(&self, steps: usize, servers: usize) -> bool {
-        let earned = self.writes.take().saturating_mul(STEPS_PER_WRITE * servers);
-        let credit = self.credit.get().saturating_add(earned).min(CREDIT_MAX);
-        self.credit.set(credit.checked_sub(steps).unwrap_or(credit));
-        credit >= steps
-    }
-
-    /// Books a slice without credit. Returns the time to wait for, if any.
-    fn book(&self, latest: Instant) -> Option<Instant> {
-        let at = self.next_slice.get().filter(|at| *at > Instant::now()).unwrap_or_else(Instant::now);
-        (at < latest).then(|| {
-            self.next_slice.set(Some(at + SLICE_PERIOD));
-            at
-        })
-    }
-}
 
 /// Pins cache entries until dropped.
 struct Pinned<'a, T> {
@@ -121,7 +66,7 @@ impl<T: Store> Replica<T> {
         let keys: Vec<Bytes> = wanted.filter_map(|(storage_key, _)| key_at(storage_key)).collect();
         let mut deleted = Vec::with_capacity(keys.len());
         let long_ago = self.clock.long_ago();
-        let began = Instant::now();
+        let latest = Instant::now() + SPACED_MAX;
         for keys in keys.chunks(PIECE_LEN) {
             let slice = async {
                 let _pinned = self.prefetch(keys.iter()).await;
@@ -132,7 +77,7 @@ impl<T: Store> Replica<T> {
                     }
                 }
             };
-            self.run_slice(keys.len(), began, slice).await;
+            self.keep_up(keys.len(), Some(latest), slice).await;
         }
         Ok((deleted, next))
     }
@@ -152,7 +97,7 @@ impl<T: Store> Replica<T> {
         let mut passed = Vec::with_capacity(keys.len());
         let mut indices = 0..;
         let long_ago = self.clock.long_ago();
-        let began = Instant::now();
+        let latest = Instant::now() + SPACED_MAX;
         for keys in keys.chunks(PIECE_LEN) {
             let slice = async {
                 match step {
@@ -168,31 +113,17 @@ impl<T: Store> Replica<T> {
                         for (asked, index) in keys.iter().zip(&mut indices) {
                             self.load_with_hints(&asked.key).await?;
                             check()?;
-                            let take_step = || self.forget_step(from, round, step, asked, long_ago);
-                            passed.extend(self.in_use.gc_pace.without_credit(take_step).then_some(index));
+                            passed.extend(
+                                self.forget_step(from, round, step, asked, long_ago).then_some(index),
+                            );
                         }
                     }
                 }
                 Ok::<_, ReplicaError>(())
             };
-            self.run_slice(keys.len(), began, slice).await?;
+            self.keep_up(keys.len(), Some(latest), slice).await?;
         }
         Ok(passed)
-    }
-
-    /// Runs a slice of a message that arrived at `began`, and lets other work go first.
-    async fn run_slice<A>(&self, steps: usize, began: Instant, slice: impl Future<Output = A>) -> A {
-        let pace = &self.in_use.gc_pace;
-        let latest = began + SPACED_MAX;
-        let is_paced = self.pieces.has_clients() && !pace.pay(steps, self.config.others.len() + 1);
-        if is_paced && self.pieces.has_light_load() {
-            return self.pieces.next_by(latest, slice).await;
-        }
-        match is_paced.then(|| pace.book(latest)).flatten() {
-            Some(at) if at > Instant::now() => sleep_until(at).await,
-            Some(_) | None => yield_now().await,
-        }
-        slice.await
     }
 
     /// Loads the short entries of these keys. Long, corrupt and unreadable ones are left to [`Replica::load`].
@@ -224,27 +155,5 @@ impl<T: Store> Replica<T> {
             }
         }
         pinned
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn slices_are_spaced_out_for_a_while() {
-        let (pace, now) = (GcPace::default(), Instant::now());
-        let book = || pace.book(now + SPACED_MAX);
-        assert_eq!([book(), book()], [Some(now), Some(now + SLICE_PERIOD)]);
-        assert!(std::iter::from_fn(book).all(|at| at < now + SPACED_MAX));
-    }
-
-    #[test]
-    fn only_the_writes_of_clients_pay_for_slices() {
-        let pace = GcPace::default();
-        let write = || (0..PIECE_LEN / STEPS_PER_WRITE).for_each(|_| pace.changed());
-        write();
-        pace.without_credit(write);
-        assert_eq!([pace.pay(PIECE_LEN, 1), pace.pay(PIECE_LEN, 1)], [true, false]);
     }
 }

@@ -13,14 +13,11 @@ use dkvs_core::tombstone_gc::{ForgetStep, WATCHES_MAX, Watches};
 use dkvs_metrics::Gauge;
 use tokio::time::Instant;
 
-use crate::replica::tombstone_gc::GcPace;
-
 /// The keys in use on one server. Clones share them.
 #[derive(Clone, Debug)]
 pub struct InUse {
     watches: Rc<RefCell<Watches>>,
     gauge: Arc<Gauge>,
-    pub(in crate::replica) gc_pace: Rc<GcPace>,
     start: Instant,
 }
 
@@ -44,7 +41,6 @@ impl InUse {
         Self {
             watches: Rc::new(RefCell::new(watches)),
             gauge: Arc::new(Gauge::new(WATCHES_MAX)),
-            gc_pace: Rc::default(),
             start: Instant::now(),
         }
     }
@@ -80,7 +76,6 @@ impl InUse {
 
     /// Reports a write to the key's record or hints.
     pub(crate) fn changed(&self, key: &[u8]) {
-        self.gc_pace.changed();
         self.watches.borrow_mut().changed(std::iter::once(key));
     }
 

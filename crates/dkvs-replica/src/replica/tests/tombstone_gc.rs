@@ -106,3 +106,18 @@ fn under_a_light_load_a_step_takes_turns_with_other_background_work() {
         assert!(took >= 2 * A_WHILE, "{took:?}");
     });
 }
+
+#[test]
+fn only_writes_that_leave_a_tombstone_let_gc_skip_its_turn() {
+    play(async {
+        for (body, waits) in [(value("v"), true), (Body::Tombstone, false)] {
+            let life = open(&Disk::new(1)).await;
+            life.has_put(1, body).await;
+            (0..1_000).for_each(|_| life.pieces.client_asked());
+            let start = tokio::time::Instant::now();
+            let step = life.keep_up(1, None, async { start.elapsed() });
+            let ((), took) = tokio::join!(life.pieces.next(sleep(A_WHILE)), step);
+            assert_eq!(took >= A_WHILE, waits, "{took:?}");
+        }
+    });
+}

@@ -1,0 +1,60 @@
+//! Paces expiry and tombstone GC, which must keep up with the writes that cause them.
+//!
+//! So each write of a tombstone, or of a value that expires, earns credit for more steps than it will need. Work that
+//! has credit runs at once. The rest is a backlog, and is [throttled](crate::throttle) like all background work.
+
+use std::cell::Cell;
+
+use dkvs_storage::Store;
+use tokio::task::yield_now;
+use tokio::time::Instant;
+
+use super::Replica;
+
+/// The steps that a write earns for each server of the ring, since a server takes part in the GC of all tombstones. One
+/// costs five steps, the leader's scan a sixth, and an expiry a seventh. The rest is a margin.
+const STEPS_PER_WRITE: usize = 16;
+
+/// Most credit that can be saved up, in steps.
+const CREDIT_MAX: usize = 8_192;
+
+/// The steps that may run without a pause.
+#[derive(Debug)]
+pub(super) struct Credit {
+    steps: Cell<usize>,
+    steps_per_write: usize,
+}
+
+impl Credit {
+    pub(super) fn new(servers: usize) -> Self {
+        Self { steps: Cell::new(0), steps_per_write: STEPS_PER_WRITE * servers }
+    }
+
+    pub(super) fn earn(&self) {
+        self.steps.set((self.steps.get() + self.steps_per_write).min(CREDIT_MAX));
+    }
+
+    /// Returns false, and takes nothing, if there is too little.
+    fn pay(&self, steps: usize) -> bool {
+        self.steps.get().checked_sub(steps).map(|left| self.steps.set(left)).is_some()
+    }
+}
+
+impl<T: Store> Replica<T> {
+    /// Runs some steps, and lets other work go first. They begin at `latest` even if it is not their turn.
+    pub(crate) async fn keep_up<A>(
+        &self,
+        steps: usize,
+        latest: Option<Instant>,
+        work: impl Future<Output = A>,
+    ) -> A {
+        if !self.pieces.has_clients() || self.credit.pay(steps) {
+            yield_now().await;
+            return work.await;
+        }
+        match latest {
+            Some(latest) => self.pieces.next_by(latest, work).await,
+            None => self.pieces.next(work).await,
+        }
+    }
+}

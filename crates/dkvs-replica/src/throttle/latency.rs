@@ -1,0 +1,141 @@
+//! Finds how much background work the clients' latency allows, by multiplicative increase and decrease.
+//!
+//! No fixed share suits every machine, because a chunk of work costs more than its own time. Its commits, flushes and
+//! compactions follow later, and compete with requests for the disk and the cores. Only the requests show that.
+//!
+//! ```text
+//!   usual       the latency that 199 of 200 requests keep, learned while background work cannot be to blame
+//!   late        a request that takes more than twice as long
+//!   slowdown    doubles if more than one request in 200 is late, and otherwise shrinks
+//! ```
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// One request in this many may exceed the usual latency, and with background work twice that.
+const REQUESTS_PER_OUTLIER: u32 = 200;
+
+/// An outlier raises the usual latency by this factor. The requests between two outliers together undo that.
+const USUAL_STEP: f64 = 1.1;
+
+/// A quicker request is never late. Timers and schedulers are no finer.
+const LATE_MIN: Duration = Duration::from_millis(2);
+
+/// The slowdown changes once in this time, because one stall makes many requests late.
+const PERIOD: Duration = Duration::from_millis(200);
+
+/// Background work is to blame for this long after its last chunk.
+const AFTERMATH: Duration = Duration::from_secs(1);
+
+const SLOWDOWN_MIN: f64 = 0.5;
+const SLOWDOWN_MAX: f64 = 128.0;
+
+#[derive(Debug)]
+pub(super) struct ClientLatency {
+    usual_s: f64,
+    slowdown: f64,
+    worked_at: Option<Instant>,
+    period: Period,
+}
+
+#[derive(Debug)]
+struct Period {
+    end: Instant,
+    requests: u32,
+    late: u32,
+}
+
+impl Period {
+    fn begin(now: Instant) -> Self {
+        Self { end: now + PERIOD, requests: 0, late: 0 }
+    }
+}
+
+impl ClientLatency {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { usual_s: 0.0, slowdown: SLOWDOWN_MIN, worked_at: None, period: Period::begin(now) }
+    }
+
+    /// The pause after a chunk of work, in times of that chunk.
+    pub(super) fn slowdown(&self) -> f64 {
+        self.slowdown
+    }
+
+    pub(super) fn worked(&mut self, now: Instant) {
+        self.worked_at = Some(now);
+    }
+
+    pub(super) fn answered(&mut self, took: Duration, now: Instant) {
+        if now >= self.period.end {
+            self.end_period(now);
+        }
+        let took_s = took.as_secs_f64();
+        self.period.requests += 1;
+        self.period.late += u32::from(took > LATE_MIN && took_s > 2.0 * self.usual_s);
+        // If the slowest pace does not help, the disk or the load has changed.
+        let is_blameless =
+            self.slowdown >= SLOWDOWN_MAX || self.worked_at.is_none_or(|at| now > at + AFTERMATH);
+        if is_blameless {
+            self.learn_usual(took_s);
+        }
+    }
+
+    fn learn_usual(&mut self, took_s: f64) {
+        if took_s > self.usual_s {
+            self.usual_s = (self.usual_s * USUAL_STEP).max(LATE_MIN.as_secs_f64() / 2.0);
+        } else {
+            self.usual_s *= 1.0 - (USUAL_STEP - 1.0) / f64::from(REQUESTS_PER_OUTLIER);
+        }
+    }
+
+    fn end_period(&mut self, now: Instant) {
+        let Period { requests, late, .. } = std::mem::replace(&mut self.period, Period::begin(now));
+        // Few requests prove little, so they shrink it less.
+        let evidence = (f64::from(requests) / f64::from(REQUESTS_PER_OUTLIER)).min(1.0);
+        let factor = if late > requests / REQUESTS_PER_OUTLIER { 2.0 } else { 0.5_f64.powf(evidence) };
+        self.slowdown = (self.slowdown * factor).clamp(SLOWDOWN_MIN, SLOWDOWN_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// Answers a request each millisecond for 20 s, beside background work or not. Returns the last slowdown.
+    fn play(
+        latency: &mut ClientLatency,
+        now: &mut Instant,
+        is_working: bool,
+        took: impl Fn(f64) -> Duration,
+    ) -> f64 {
+        for _ in 0..20_000 {
+            *now += MS;
+            if is_working {
+                latency.worked(*now);
+            }
+            latency.answered(took(latency.slowdown()), *now);
+        }
+        latency.slowdown()
+    }
+
+    #[test]
+    fn work_slows_down_until_requests_are_as_quick_as_usual_and_no_further() {
+        let mut now = Instant::now();
+        let mut latency = ClientLatency::new(now);
+        assert_eq!(play(&mut latency, &mut now, false, |_| 5 * MS), SLOWDOWN_MIN);
+        let hurts_below_16 = |slowdown| if slowdown < 16.0 { 50 * MS } else { 6 * MS };
+        let slowdown = play(&mut latency, &mut now, true, hurts_below_16);
+        assert!((4.0..=32.0).contains(&slowdown), "{slowdown}");
+        assert_eq!(play(&mut latency, &mut now, true, |_| 6 * MS), SLOWDOWN_MIN);
+    }
+
+    #[test]
+    fn a_disk_that_is_always_slow_does_not_hold_up_work() {
+        let mut now = Instant::now();
+        let mut latency = ClientLatency::new(now);
+        assert_eq!(play(&mut latency, &mut now, true, |_| 40 * MS), SLOWDOWN_MIN);
+    }
+}
