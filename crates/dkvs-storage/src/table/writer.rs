@@ -27,7 +27,7 @@ pub(super) const SECTOR_LEN: u64 = 4 << 10;
 const WRITE_LEN: usize = 256 << 10;
 
 /// A long table is synced in steps, so that no sync of the WAL queues behind all of it.
-const SYNC_LEN: u64 = 8 << 20;
+const SYNC_LEN: u64 = 1 << 20;
 
 /// If it is dropped, the file is removed.
 pub(crate) struct TableWriter {
@@ -91,6 +91,8 @@ impl TableWriter {
             return Ok(());
         }
         self.end_block();
+        // Even at a low priority, a thread keeps its core for milliseconds while a request's thread waits.
+        std::thread::yield_now();
         let section_start = self.footer.sections.last().map_or(0, |section| section.offset);
         if self.section_entries >= SECTION_ENTRIES || self.len() - section_start >= SECTION_LEN {
             self.end_section();
