@@ -77,6 +77,7 @@ pub use replica::hints::Tally;
 pub use replica::merge::{Merged, read_record};
 pub use replica::metadata::in_use::{InUse, UnderWay};
 pub use replica::metadata::totals::Totals;
+pub use replica::run::Run;
 /// The former name of [`WriteOptions`].
 pub use replica::write::WriteOptions as Terms;
 pub use replica::write::{ClientWrite, Made, TOO_MANY_VERSIONS, WriteOptions};

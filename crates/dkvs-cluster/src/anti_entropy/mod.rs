@@ -9,12 +9,12 @@
 //!     └──> descend into differing nodes, 16 children each ──> differing partitions
 //!            └── pause ──> recheck them, as writes in flight have landed by now
 //!                  └──> entry hashes ──┬──> key on one side only ──> copied in batches
-//!                                      └──> key on both sides ─────> merged on both
+//!                                      ├──> key on both sides ─────> merged on both
+//!                                      └──> most keys missing ─────> sorted runs, pushed in bulk
 //! ```
 //! The server listed first in the ring starts a pair's periodic rounds, with a few peers in each interval. Either side
 //! starts an extra round after it starts, when the peer comes back up, and when it had to drop a hint for the peer.
-//! Transfers are rate-limited. Under load, each is followed by a pause longer than its own work, which keeps client
-//! latency low.
+//! Transfers are rate-limited. They also [give way](dkvs_replica::throttle) to clients.
 //!
 //! Anti-entropy also moves the data in a [membership change](crate::membership). An old server confirms the change only
 //! after a complete round with each new owner of its partitions that move: all records are on the peer's disk,
@@ -27,11 +27,12 @@
 //! far, or at least 20 ms away. Distant pairs keep more messages under way, as many as the window of their path allows.
 //!
 //! Each [kind of record](crate::kind) has a Merkle tree and rounds of its own. [`schedule`] starts the rounds, this file
-//! finds the keys that differ, and [`transfer`] repairs them.
+//! finds the keys that differ, and [`transfer`] and [`runs`] repair them.
 //!
 //! Not covered: extra copies written by requests with an N above the cluster's, and unreadable partitions.
 
 mod exchanges;
+mod runs;
 pub(crate) mod schedule;
 mod transfer;
 
@@ -54,6 +55,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
+use self::runs::Pushed;
 use self::transfer::{CAPACITY_PAUSE, Differences, RECORD_LEN};
 use crate::anti_entropy::exchanges::{ExchangePermits, Halt};
 use crate::datacenters::turns::{Turn, Turns};
@@ -153,6 +155,9 @@ struct Round<'a> {
 
 impl Round<'_> {
     async fn run(&self) -> Result<Ended, Halt> {
+        if self.kind == RecordKind::QuorumKey && self.is_being_filled() {
+            return Ok(Ended::Later);
+        }
         // With many peers, even the roots are compared one at a time.
         let first = if self.owners.peers.is_large() { Some(self.exchange_lock.lock().await) } else { None };
         // Only now, so that pings never queue behind a round for each peer.
@@ -300,6 +305,17 @@ impl Round<'_> {
             match self.kind.repair() {
                 Repair::Repropose => self.repropose_all(&differences).await?,
                 Repair::Merge => {
+                    match self.push_runs(&differences, after.clone(), &last, until).await? {
+                        Pushed::Nothing => {}
+                        Pushed::Until(end) => {
+                            after = end;
+                            continue;
+                        }
+                        Pushed::All => return Ok(()),
+                    }
+                    if self.is_being_filled() {
+                        return Err(Halt::Busy);
+                    }
                     let on_both = self.copy_missing(&differences).await?;
                     if self.is_ahead.get() == Some(true) && !has_pushed && !on_both.is_empty() {
                         // The same keys are compared again, so that only those are pulled which still differ.

@@ -42,7 +42,9 @@ use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::record;
 use dkvs_replica::anti_entropy::AntiEntropy;
+use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{ReplicaError, Stored, Target, WriteOptions};
+use tokio::time::Instant;
 
 use crate::coordinator::Coordinator;
 use crate::key::check_key;
@@ -344,6 +346,10 @@ impl Dispatcher {
                 self.merge_all(address, without_digests(entries), options, lease, reply);
             }
             Ask::MergeDigested { entries, durability, cause, copies } => {
+                // The batches of puts and deletes are shorter.
+                if entries.len() >= PIECE_LEN {
+                    self.owners.peers.run_arrived_at.set(Some(Instant::now()));
+                }
                 self.merge_all(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
             }
             Ask::Relay { entries, durability, cause, copies } => {
