@@ -324,8 +324,12 @@ impl Run {
     /// Returns the time that tombstone GC needs for a few rounds.
     fn collection_takes(&self) -> Duration {
         let waits = 2 * self.shared.plan.timeout.max(Duration::from_secs(1));
+        // A leader's turn comes every so many intervals, and a few tombstones wait for as many turns.
         let turns = dkvs_core::membership::neighbors::turns(self.shared.servers.len() - 1);
-        self.shared.plan.reap_interval.map_or(Duration::ZERO, |interval| 4 * (interval * turns + waits))
+        self.shared
+            .plan
+            .reap_interval
+            .map_or(Duration::ZERO, |interval| 4 * (interval * turns * turns + waits))
     }
 
     /// Looks again and again until there is no problem.

@@ -10,6 +10,7 @@
 //! ```
 //! Nothing is collected while a server is down, or during a membership change.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,10 +25,11 @@ use dkvs_proto::message::register::{RegisterAsk, Settled, Tombstone};
 use dkvs_proto::message::replica::Ask;
 use dkvs_replica::Totals;
 use dkvs_replica::registers::Due;
-use futures::future::join_all;
+use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Registers;
+use crate::tombstone_gc::turns::{CALLS_AT_ONCE, GcTurns, batch_keys};
 
 /// Time between two sweeps while tombstone GC is off.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);
@@ -66,8 +68,10 @@ impl Registers {
     pub(super) async fn sweep(self: &Rc<Self>) {
         let peers = &self.owners.peers;
         let interval = self.config.reap_interval;
-        for count in (0..peers.intervals_per_cycle()).cycle() {
+        let mut turns = GcTurns::default();
+        loop {
             sleep(if interval.is_zero() { SWEEP_PAUSE } else { interval }).await;
+            let has_turn = turns.next_interval(peers);
             if self.owners.replica.register_totals() == Totals::default() {
                 continue;
             }
@@ -75,18 +79,29 @@ impl Registers {
             let is_proposer = |name: &Bytes| self.proposer(self.group(name)) == Some(peers.me);
             let expire = async |names: Vec<Bytes>| self.repropose(&names).await.iter().any(Option::is_some);
             self.for_each_due(Due::Expiring, self.expired_before(), is_proposer, expire).await;
-            if interval.is_zero()
-                || !peers.has_turn(count)
-                || peers.ring.is_changing()
-                || !peers.others().all(|other| peers.is_up(other))
-            {
-                continue;
+            let may_collect = !interval.is_zero() && has_turn && !peers.ring.is_changing();
+            if may_collect && peers.others().all(|other| peers.is_up(other)) {
+                self.collect_all(now, &mut turns).await;
             }
-            let until =
-                now.saturating_sub(u64::try_from(self.config.timeout_max.as_millis()).unwrap_or(u64::MAX));
-            let is_first = |name: &Bytes| self.group(name).owners.first() == Some(&peers.me);
-            self.for_each_due(Due::Deleted, until, is_first, async |names| self.collect(names, until).await)
-                .await;
+        }
+    }
+
+    /// Collects the old tombstones whose first owner is this server, if they are enough for this turn.
+    async fn collect_all(self: &Rc<Self>, now: WallMs, turns: &mut GcTurns) {
+        let peers = &self.owners.peers;
+        let until =
+            now.saturating_sub(u64::try_from(self.config.timeout_max.as_millis()).unwrap_or(u64::MAX));
+        let is_first = |name: &Bytes| self.group(name).owners.first() == Some(&peers.me);
+        let batch = RefCell::new(Vec::new());
+        let add_page = async |names: Vec<Bytes>| {
+            batch.borrow_mut().extend(names);
+            let is_full = batch.borrow().len() >= batch_keys(peers);
+            !is_full || self.collect(batch.take(), until).await
+        };
+        self.for_each_due(Due::Deleted, until, is_first, add_page).await;
+        let rest = batch.take();
+        if rest.len() >= turns.keys_min(peers) && self.collect(rest, until).await {
+            turns.has_run(peers);
         }
     }
 
@@ -129,10 +144,13 @@ impl Registers {
             Some(Tombstone { name, ballot })
         };
         let tombstones: Vec<Tombstone> = names.into_iter().zip(settled).filter_map(tombstone).collect();
+        let groups: Vec<_> = tombstones.iter().map(|tombstone| self.group(&tombstone.name)).collect();
         let of = |server: ServerIndex, is_owner: bool| -> Vec<Tombstone> {
-            let wanted =
-                |tombstone: &&Tombstone| self.group(&tombstone.name).owners.contains(&server) == is_owner;
-            tombstones.iter().filter(wanted).cloned().collect()
+            let wanted = tombstones
+                .iter()
+                .zip(&groups)
+                .filter(|(_, group)| group.owners.contains(&server) == is_owner);
+            wanted.map(|(tombstone, _)| tombstone.clone()).collect()
         };
         let erase = |server| {
             let names: Vec<Bytes> = of(server, false).into_iter().map(|tombstone| tombstone.name).collect();
@@ -163,6 +181,6 @@ impl Registers {
             }
         };
         let asks = peers.others().filter_map(|server| Some((server, ask(server)?)));
-        join_all(asks.map(call)).await.into_iter().all(|is_done| is_done)
+        stream::iter(asks).map(call).buffer_unordered(CALLS_AT_ONCE).all(std::future::ready).await
     }
 }

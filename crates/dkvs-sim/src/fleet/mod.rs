@@ -53,7 +53,7 @@ pub struct Fleet {
 }
 
 struct Process {
-    _server: Server<Port, Arc<TestDisk>>,
+    server: Server<Port, Arc<TestDisk>>,
     disk: Arc<TestDisk>,
     /// How far the server's clock is ahead.
     ahead_ms: Arc<AtomicU64>,
@@ -159,7 +159,7 @@ impl Fleet {
         ));
         self.running.insert(
             number,
-            Process { _server: server, disk, ahead_ms, client, connections, _front_end: stop.drop_guard() },
+            Process { server, disk, ahead_ms, client, connections, _front_end: stop.drop_guard() },
         );
         Ok(())
     }

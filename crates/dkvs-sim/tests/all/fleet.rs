@@ -6,7 +6,7 @@ use anyhow::Result;
 use dkvs::register::Voting;
 use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_core::ring::ServerIndex;
-use dkvs_sim::fleet::{Fleet, run};
+use dkvs_sim::fleet::{Fleet, name, run};
 use dkvs_testkit::network::Link;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, sleep};
@@ -129,6 +129,39 @@ fn a_command_that_waits_for_its_key_holds_up_no_other_key() -> Result<()> {
                 start.elapsed()
             );
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_few_tombstones_wait_for_more_and_are_collected_in_the_end() -> Result<()> {
+    const FEW_SERVERS: u16 = 13;
+    // Three intervals of ten seconds.
+    const TURN: Duration = Duration::from_secs(30);
+    // The pause within a round.
+    const ROUND: Duration = Duration::from_secs(70);
+    run(FEW_SERVERS, async |fleet| {
+        let client = fleet.client(0);
+        let ring = client.ring();
+        let is_led = |key: &String| ring.owners_of_key(key.as_bytes(), 1) == [ServerIndex::new(0)];
+        let mut keys = (0..).map(|number| format!("key {number}")).filter(is_led);
+        let mut time_to_collect = async |count| {
+            for key in keys.by_ref().take(count) {
+                client.delete(key).await?;
+            }
+            let start = Instant::now();
+            while client.status(&name(0)).await?.tombstones > 0 {
+                assert!(start.elapsed() < 4 * TURN + ROUND);
+                sleep(SECOND).await;
+            }
+            anyhow::Ok(start.elapsed())
+        };
+        assert!(time_to_collect(1).await? < TURN + ROUND, "the first round does not wait");
+        assert!(
+            time_to_collect(8 * usize::from(FEW_SERVERS)).await? < TURN + ROUND,
+            "a full round does not wait"
+        );
+        assert!(time_to_collect(1).await? > 2 * TURN + ROUND);
         Ok(())
     })
 }

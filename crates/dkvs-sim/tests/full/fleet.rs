@@ -23,6 +23,14 @@ fn four_times_the_servers_send_hardly_more_each() -> Result<()> {
 }
 
 #[test]
+fn a_delete_takes_hardly_more_messages_among_four_times_the_servers() -> Result<()> {
+    let delete = |servers| run(servers, async |fleet| fleet.delete_traffic(fleet.idle_traffic().await).await);
+    let (few, many) = (delete(12)?, delete(48)?);
+    assert!(many[0] < 1.5 * few[0], "{few:?} and {many:?}");
+    Ok(())
+}
+
+#[test]
 fn a_restarted_server_does_not_ask_far_witnesses_one_by_one() -> Result<()> {
     run(SERVERS, async |fleet| {
         // After a round of tombstone GC, the first peer that answers confirms the disk's GC count.

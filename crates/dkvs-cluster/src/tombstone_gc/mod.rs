@@ -17,7 +17,8 @@
 //! docs/internals/decisions/0013.
 //!
 //! The pause lasts about a minute, so a round must take all keys deleted during the previous one, possibly millions.
-//! They are pipelined in batches: the first batch's pause runs while later batches are being watched.
+//! They are pipelined in [`batches`]: the first batch's pause runs while later batches are being watched. In a large
+//! cluster, [`turns`] makes rounds rarer and larger.
 //!
 //! Invariants:
 //! - A proof stays true: once no older value exists, none can appear. So a round may stop at any point, and the last
@@ -26,14 +27,15 @@
 //!
 //! Nothing is collected while a server is down. Initial keys are never collected, as a restart would restore them.
 
-use std::collections::BTreeSet;
+mod batches;
+pub(crate) mod turns;
+
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use dkvs_core::limits::KEY_LEN_MAX;
-use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::tombstone_gc::{ForgetStep, WATCHES_MAX};
 use dkvs_net::Lease;
@@ -42,19 +44,16 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::membership::Views;
-use dkvs_replica::{ReplicaError, WriteOptions, storage_key_of};
+use dkvs_replica::{ReplicaError, WriteOptions};
 use dkvs_storage::StoreError;
-use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::batches::{PackedKeys, Scan, key_bytes};
+use self::turns::{CALLS_AT_ONCE, GcTurns};
 use crate::owners::Owners;
 use crate::peers::another_question;
 use crate::rollback_detection;
-
-/// A batch stops growing at this many keys or key bytes. Each step of a batch is one message.
-const BATCH_KEYS: usize = 512;
-const BATCH_BYTES: usize = 64 << 10;
 
 /// Concurrent batches overlap their waits for disks and peers.
 const BATCHES_IN_FLIGHT: usize = 4;
@@ -69,6 +68,9 @@ const WATCHED_BYTES_MIN: usize = (1 << 20) - KEY_LEN_MAX;
 /// A step is retried while the server is up, so that one slow reply does not waste a round.
 const STEP_TRIES: u32 = 5;
 const STEP_PAUSE: Duration = Duration::from_millis(100);
+
+/// For each key of a batch, whether it has passed a step on one server.
+type Passed = Vec<bool>;
 
 /// Why a round stopped early. Its remaining tombstones stay.
 #[derive(Debug, thiserror::Error)]
@@ -97,24 +99,38 @@ pub(crate) async fn run(
         return;
     }
     let mut after = None;
+    let mut turns = GcTurns::default();
     let mut is_behind = false;
-    for count in (0..owners.peers.intervals_per_cycle()).cycle() {
-        // A round calls every server. So in a large cluster rounds are rarer, and each takes more keys.
-        let is_due = is_behind || owners.peers.has_turn(count);
-        if !std::mem::take(&mut is_behind) {
+    loop {
+        let is_due = is_behind || {
             sleep(interval).await;
-        }
+            turns.next_interval(&owners.peers)
+        };
+        let keys_min = if std::mem::take(&mut is_behind) { 1 } else { turns.keys_min(&owners.peers) };
         owners.replica.in_use().expire();
-        if !is_due || !owners.peers.others().all(|server| owners.peers.is_up(server)) {
+        let are_all_up = || owners.peers.others().all(|server| owners.peers.is_up(server));
+        if !is_due || !are_all_up() || !has_tombstones(&owners, keys_min).await {
             continue;
         }
         number = number.wrapping_add(1);
         let round = Round { owners: &owners, views: &views, message_life, number };
         match round.run(&mut after).await {
-            Ok(was_full) => is_behind = was_full,
+            Ok(was_full) => {
+                is_behind = was_full;
+                turns.has_run(&owners.peers);
+            }
             Err(halt) => tracing::debug!(%halt, "cannot remove deleted keys now"),
         }
     }
+}
+
+/// Whether this server is the first owner of so many tombstones, or of a whole batch. A small cluster does not look.
+async fn has_tombstones(owners: &Owners, keys_min: usize) -> bool {
+    if !owners.peers.is_large() {
+        return true;
+    }
+    let mut scan = Scan::starting_after(None);
+    scan.next(owners).await.is_ok_and(|batch| batch.len() >= keys_min || !scan.is_over())
 }
 
 struct Round<'a> {
@@ -122,69 +138,6 @@ struct Round<'a> {
     views: &'a Views,
     message_life: Duration,
     number: u64,
-}
-
-/// Keys and digests in one allocation, which takes less than half the memory of a `Vec<ReapKey>`.
-struct PackedKeys(Bytes);
-
-impl PackedKeys {
-    fn new(keys: &[ReapKey]) -> Self {
-        let len = |asked: &ReapKey| size_of::<u32>() + asked.key.len() + size_of::<EntryHash>();
-        let mut bytes = Vec::with_capacity(keys.iter().map(len).sum());
-        for ReapKey { key, hash } in keys {
-            bytes.put_u32(u32::try_from(key.len()).expect("a key is shorter than 4 GiB"));
-            bytes.put_slice(key);
-            bytes.put_slice(hash.as_bytes());
-        }
-        Self(bytes.into())
-    }
-
-    fn unpack(self) -> Vec<ReapKey> {
-        let mut bytes = self.0;
-        let mut keys = Vec::new();
-        while bytes.has_remaining() {
-            let len = bytes.get_u32() as usize;
-            let key = bytes.split_to(len);
-            keys.push(ReapKey { key, hash: EntryHash::from_bytes(bytes.get_u128().to_be_bytes()) });
-        }
-        keys
-    }
-}
-
-/// One pass over the tombstone index. It may start anywhere, and wraps around.
-struct Scan {
-    first: Option<Bytes>,
-    after: Option<Bytes>,
-    has_wrapped: bool,
-    is_over: bool,
-}
-
-impl Scan {
-    /// The next batch; empty at the end.
-    async fn next(&mut self, owners: &Owners) -> Result<Vec<ReapKey>, StoreError> {
-        let ring = &owners.peers.ring;
-        let me = owners.peers.me;
-        let is_first = |partition| ring.owners(partition, 1) == [me];
-        let mut batch = Vec::new();
-        while !self.is_over && batch.len() < BATCH_KEYS && key_bytes(&batch) < BATCH_BYTES {
-            let (mut keys, next) = owners.replica.deleted_keys(self.after.clone(), is_first).await?;
-            match &self.first {
-                Some(first) if self.has_wrapped && next.as_ref().is_none_or(|next| next >= first) => {
-                    keys.retain(|deleted| storage_key_of(&deleted.key) <= *first);
-                    self.is_over = true;
-                }
-                Some(_) => self.has_wrapped |= next.is_none(),
-                None => self.is_over = next.is_none(),
-            }
-            self.after = next;
-            batch.extend(keys);
-        }
-        Ok(batch)
-    }
-}
-
-fn key_bytes(keys: &[ReapKey]) -> usize {
-    keys.iter().map(|asked| asked.key.len()).sum()
 }
 
 impl Round<'_> {
@@ -205,7 +158,7 @@ impl Round<'_> {
         };
         let mut confirmed: Vec<_> =
             stream::iter(fenced).map(confirm).buffered(self.batches_in_flight()).try_collect().await?;
-        confirmed.retain(|keys| !keys.0.is_empty());
+        confirmed.retain(|keys| keys.byte_len() > 0);
         if confirmed.is_empty() {
             return Ok(false);
         }
@@ -229,10 +182,10 @@ impl Round<'_> {
         everybody: &[ServerIndex],
         after: &mut Option<Bytes>,
     ) -> Result<(Vec<(Instant, PackedKeys)>, bool), Halt> {
-        let scan = Scan { first: after.clone(), after: after.clone(), has_wrapped: false, is_over: false };
+        let scan = Scan::starting_after(after.clone());
         let batches = stream::try_unfold(scan, async |mut scan| {
             let keys = scan.next(self.owners).await?;
-            Ok::<_, Halt>((!keys.is_empty()).then(|| ((keys, scan.after.clone()), scan)))
+            Ok::<_, Halt>((!keys.is_empty()).then(|| ((keys, scan.position()), scan)))
         });
         let fence = async |(mut keys, end): (Vec<ReapKey>, Option<Bytes>)| {
             let asked = (keys.len(), key_bytes(&keys));
@@ -264,7 +217,7 @@ impl Round<'_> {
             if !keys.is_empty() {
                 let packed = PackedKeys::new(&keys);
                 fenced_keys += keys.len();
-                fenced_bytes += packed.0.len();
+                fenced_bytes += packed.byte_len();
                 fenced.push((fenced_at, packed));
             }
             if fenced_keys >= keys_max || fenced_bytes >= ROUND_BYTES_MAX {
@@ -290,12 +243,12 @@ impl Round<'_> {
         if keys.is_empty() {
             return Ok(keys);
         }
-        let answers = join_all(servers.iter().map(|&server| self.ask_patiently(server, step, &keys))).await;
-        let answers: Vec<BTreeSet<usize>> = answers.into_iter().collect::<Result<_, _>>()?;
+        let asks = stream::iter(servers).map(|&server| self.ask_patiently(server, step, &keys));
+        let answers: Vec<Passed> = asks.buffered(CALLS_AT_ONCE).try_collect().await?;
         if step == ForgetStep::Watch {
             self.update_extra_copies(&keys, servers.iter().copied().zip(&answers)).await;
         }
-        let at_all = |(index, _): &(usize, ReapKey)| answers.iter().all(|indices| indices.contains(index));
+        let at_all = |(index, _): &(usize, ReapKey)| answers.iter().all(|passed| passed[*index]);
         Ok(keys.into_iter().enumerate().filter(at_all).map(|(_, key)| key).collect())
     }
 
@@ -304,13 +257,13 @@ impl Round<'_> {
     async fn update_extra_copies(
         &self,
         keys: &[ReapKey],
-        answers: impl Iterator<Item = (ServerIndex, &BTreeSet<usize>)>,
+        answers: impl Iterator<Item = (ServerIndex, &Passed)>,
     ) {
         let Owners { peers, replica, .. } = &**self.owners;
         for (server, passed) in answers {
-            let refused = keys.iter().enumerate().filter(|(index, _)| !passed.contains(index));
-            for (_, ReapKey { key, hash }) in
-                refused.filter(|(_, asked)| !peers.ring.owns(server, &asked.key))
+            let refused = keys.iter().zip(passed).filter(|(_, has_passed)| !**has_passed);
+            for (ReapKey { key, hash }, _) in
+                refused.filter(|(asked, _)| !peers.ring.owns(server, &asked.key))
             {
                 let Ok(stored) = replica.fetch(key).await else { continue };
                 if stored.fingerprint() != *hash {
@@ -335,7 +288,7 @@ impl Round<'_> {
         server: ServerIndex,
         step: ForgetStep,
         keys: &[ReapKey],
-    ) -> Result<BTreeSet<usize>, Halt> {
+    ) -> Result<Passed, Halt> {
         for _ in 1..STEP_TRIES {
             match self.ask(server, step, keys).await {
                 Err(Halt::Local(ReplicaError::Refused(Refusal::Overloaded))) => {}
@@ -347,13 +300,8 @@ impl Round<'_> {
         self.ask(server, step, keys).await
     }
 
-    /// Runs one step on one server. Returns the indices of the keys that pass.
-    async fn ask(
-        &self,
-        server: ServerIndex,
-        step: ForgetStep,
-        keys: &[ReapKey],
-    ) -> Result<BTreeSet<usize>, Halt> {
+    /// Runs one step on one server.
+    async fn ask(&self, server: ServerIndex, step: ForgetStep, keys: &[ReapKey]) -> Result<Passed, Halt> {
         let round = self.number;
         let indices = if server == self.owners.peers.me {
             take_step(self.owners, server, round, step, keys, &Lease::unlimited()).await?
@@ -364,7 +312,14 @@ impl Round<'_> {
             let ReplicaAnswer::Reap(indices) = answer else { return Err(halt((server, another_question()))) };
             indices
         };
-        Ok(indices.into_iter().filter_map(|index| usize::try_from(index).ok()).collect())
+        let mut passed = vec![false; keys.len()];
+        for index in indices {
+            // The peer has supplied it, so it may be out of range.
+            if let Some(has_passed) = passed.get_mut(index as usize) {
+                *has_passed = true;
+            }
+        }
+        Ok(passed)
     }
 }
 
