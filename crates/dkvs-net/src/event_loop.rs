@@ -100,7 +100,8 @@ impl Shared {
         mut all_taken: impl FnMut(Instant, bool) -> bool,
     ) {
         let _closing = Closing(self);
-        let mut timer = pin!(sleep_until(Instant::now() + TIMER_INTERVAL));
+        let mut check_at = Instant::now() + TIMER_INTERVAL;
+        let mut timer = pin!(sleep_until(check_at));
         let mut waited = Instant::now();
         let mut has_work = false;
         let mut was_idle = false;
@@ -121,13 +122,15 @@ impl Shared {
             has_work = all_taken(began, is_emptied);
             let due = timer.deadline();
             if began >= due && (is_emptied || began >= due + TIMER_LATE_MAX) {
-                let repeated = self.with(|Datagrams { peers, channels, outbox, .. }| {
-                    peers.check_timers(began, channels, outbox)
-                });
-                self.counters.retransmitted.fetch_add(repeated, Ordering::Relaxed);
+                if began >= check_at {
+                    self.check_timers(began);
+                    check_at = began + TIMER_INTERVAL;
+                }
+                let sooner = self.with(|Datagrams { peers, .. }| peers.check_lateness(began));
+                let next = sooner.map_or(check_at, |sooner| sooner.min(check_at));
                 // A new timer is armed only if calls wait for it. `reset` would wake an idle thread once more.
-                timer.set(sleep_until(began + TIMER_INTERVAL));
-                was_idle = began >= due + TIMER_INTERVAL;
+                timer.set(sleep_until(next));
+                was_idle = began - due >= next - began;
             }
             if has_waited {
                 waited = began;
@@ -145,6 +148,12 @@ impl Shared {
             self.counters.longest_tick_us.fetch_max(took, Ordering::Relaxed);
             self.counters.ticks_us.record(took);
         }
+    }
+
+    fn check_timers(&self, now: Instant) {
+        let repeated =
+            self.with(|Datagrams { peers, channels, outbox, .. }| peers.check_timers(now, channels, outbox));
+        self.counters.retransmitted.fetch_add(repeated, Ordering::Relaxed);
     }
 
     /// Waits for a datagram, a message to send, the port to close or, if calls are in flight, `timer`. Returns whether

@@ -1,6 +1,6 @@
 //! Hedged requests (Dean and Barroso 2013, *The Tail at Scale*): if an owner is late, a read asks one more.
 //!
-//! An answer is late when its request is first retransmitted, which follows from the owner's usual round trips. When
+//! An answer is late once it takes longer than the owner's recent round trips explain, and at least 3 ms. When
 //! all owners are slow, hedges would only add to their load, so they have a budget.
 
 use std::future::poll_fn;

@@ -109,7 +109,7 @@ pub(crate) struct Call {
     pub(super) sign_of_life: bool,
     /// Whether some transmission was answered with `Busy`.
     pub(super) is_busy: bool,
-    /// Whether a retransmission was due, and the caller could ask another server.
+    /// Whether the answer is later than usual, and the caller could ask another server.
     pub(super) is_late: bool,
     pub(super) state: CallState,
 }
@@ -249,7 +249,7 @@ impl Call {
         }
     }
 
-    /// Wakes a caller that could ask another server, the first time that a retransmission is due.
+    /// Wakes a caller that could ask another server, the first time that the answer is late.
     pub(super) fn note_late(&mut self, woken: &mut Woken) {
         if let CallState::Waiting(waker) = &mut self.state
             && self.failover_after.is_some()

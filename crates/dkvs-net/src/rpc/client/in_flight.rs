@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 use super::call::{Call, CallState, End, Ended, Heard, Lane, Woken};
 use super::distance::{Bound, Distance};
+use super::lateness::{LATENESS_INTERVAL, Lateness};
 use super::peer::Peer;
 use super::round_trip::RoundTrips;
 use super::{Body, CallOptions, Question};
@@ -67,6 +68,7 @@ pub(crate) struct Peers {
     retransmit_max: Duration,
     /// To all servers. They stand in for those of a server that was not called lately.
     round_trips: RoundTrips,
+    lateness: Lateness,
     jitter: StdRng,
     /// Callers whose calls have ended. They are woken after the lock is released.
     pub(super) woken: Woken,
@@ -89,6 +91,7 @@ impl Peers {
             retransmit_min: config.retransmit_min,
             retransmit_max: config.retransmit_max,
             round_trips: RoundTrips::default(),
+            lateness: Lateness::default(),
             jitter: StdRng::seed_from_u64(seed),
             woken: Woken::new(),
             calls_gauge: Gauge::new(config.calls_max),
@@ -170,6 +173,12 @@ impl Peers {
             is_late: false,
             state: CallState::Waiting(waker.cloned()),
         });
+        if lane == Lane::Datagram
+            && call.failover_after.is_some()
+            && let Some(usual) = peer.round_trips.timeout(now).filter(|&usual| usual < self.retransmit_min)
+        {
+            self.lateness.add(now, to, id, usual);
+        }
         if self.is_closed {
             call.end(End::Closed, &mut self.woken);
         }
@@ -403,6 +412,17 @@ impl Peers {
 
     pub(crate) fn has_calls(&self) -> bool {
         self.in_flight > 0
+    }
+
+    /// Wakes the callers whose answers are [late](super::lateness). Returns when to call this again, if that is sooner
+    /// than [`Peers::check_timers`].
+    pub(crate) fn check_lateness(&mut self, now: Instant) -> Option<Instant> {
+        for (to, id) in self.lateness.take_due(now) {
+            if let Some(call) = self.peers.get_mut(&to).and_then(|peer| peer.calls.get_mut(&id)) {
+                call.note_late(&mut self.woken);
+            }
+        }
+        self.lateness.wants_checks(now).then(|| now + LATENESS_INTERVAL)
     }
 
     /// Retransmits the requests that are due, and times out calls. Returns the number of retransmissions.

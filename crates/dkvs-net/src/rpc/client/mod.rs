@@ -15,6 +15,7 @@ mod call;
 pub(crate) mod distance;
 mod error;
 pub(crate) mod in_flight;
+mod lateness;
 mod link;
 mod link_state;
 mod options;

@@ -1,0 +1,48 @@
+//! Tells that an answer is late, so that its caller can hedge, long before the request is retransmitted.
+//!
+//! Within a datacenter a round trip takes a fraction of the shortest retransmission timeout. So while there are such
+//! calls, the event loop looks at them more often than at the others.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// No answer is late sooner. A scheduler alone may delay one for so long.
+const LATE_MIN: Duration = Duration::from_millis(3);
+
+pub(super) const LATENESS_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The frequent checks go on for this long after the last such call, because the next one does not move the timer.
+const CHECKS_STAY: Duration = Duration::from_secs(1);
+
+/// Recent calls whose callers could ask another server.
+#[derive(Debug, Default)]
+pub(super) struct Lateness {
+    calls: Vec<TimedCall>,
+    last_added: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct TimedCall {
+    late_at: Instant,
+    to: SocketAddr,
+    id: u64,
+}
+
+impl Lateness {
+    /// Adds a call that begins `now`, to a server that usually answers within `timeout`.
+    pub(super) fn add(&mut self, now: Instant, to: SocketAddr, id: u64, timeout: Duration) {
+        self.calls.push(TimedCall { late_at: now + timeout.max(LATE_MIN), to, id });
+        self.last_added = Some(now);
+    }
+
+    pub(super) fn wants_checks(&self, now: Instant) -> bool {
+        self.last_added.is_some_and(|added| now < added + CHECKS_STAY)
+    }
+
+    /// Takes out the calls that are late, unless they have ended.
+    pub(super) fn take_due(&mut self, now: Instant) -> impl Iterator<Item = (SocketAddr, u64)> {
+        self.calls.extract_if(.., move |call| call.late_at <= now).map(|call| (call.to, call.id))
+    }
+}
