@@ -52,7 +52,7 @@ use crate::socket::Socket;
 use crate::udp::datagrams::Datagrams;
 
 /// Initial capacity for a request's body in bytes, so that most need no reallocation.
-const USUAL_LEN: usize = 256;
+const USUAL_LEN: usize = 384;
 
 /// An answer, and whether its request may have been executed twice.
 #[derive(Clone, Debug)]
