@@ -31,11 +31,17 @@ const AFTERMATH: Duration = Duration::from_secs(1);
 const SLOWDOWN_MIN: f64 = 0.5;
 const SLOWDOWN_MAX: f64 = 128.0;
 
+/// If requests are still late after this long at a crawl, the disk or the load has changed.
+const CRAWL_MAX: Duration = Duration::from_secs(5);
+const CRAWL: f64 = SLOWDOWN_MAX / 4.0;
+
 #[derive(Debug)]
 pub(super) struct ClientLatency {
     usual_s: f64,
     slowdown: f64,
     worked_at: Option<Instant>,
+    /// Since when the slowdown is at least [`CRAWL`].
+    crawls_since: Option<Instant>,
     period: Period,
 }
 
@@ -54,7 +60,13 @@ impl Period {
 
 impl ClientLatency {
     pub(super) fn new(now: Instant) -> Self {
-        Self { usual_s: 0.0, slowdown: SLOWDOWN_MIN, worked_at: None, period: Period::begin(now) }
+        Self {
+            usual_s: 0.0,
+            slowdown: SLOWDOWN_MIN,
+            worked_at: None,
+            crawls_since: None,
+            period: Period::begin(now),
+        }
     }
 
     /// The pause after a chunk of work, in times of that chunk.
@@ -71,12 +83,12 @@ impl ClientLatency {
             self.end_period(now);
         }
         let took_s = took.as_secs_f64();
+        let is_late = took > LATE_MIN && took_s > 2.0 * self.usual_s;
         self.period.requests += 1;
-        self.period.late += u32::from(took > LATE_MIN && took_s > 2.0 * self.usual_s);
-        // If the slowest pace does not help, the disk or the load has changed.
-        let is_blameless =
-            self.slowdown >= SLOWDOWN_MAX || self.worked_at.is_none_or(|at| now > at + AFTERMATH);
-        if is_blameless {
+        self.period.late += u32::from(is_late);
+        let is_quiet = self.worked_at.is_none_or(|at| now > at + AFTERMATH);
+        let crawls_in_vain = is_late && self.crawls_since.is_some_and(|since| now > since + CRAWL_MAX);
+        if is_quiet || crawls_in_vain {
             self.learn_usual(took_s);
         }
     }
@@ -95,6 +107,7 @@ impl ClientLatency {
         let evidence = (f64::from(requests) / f64::from(REQUESTS_PER_OUTLIER)).min(1.0);
         let factor = if late > requests / REQUESTS_PER_OUTLIER { 2.0 } else { 0.5_f64.powf(evidence) };
         self.slowdown = (self.slowdown * factor).clamp(SLOWDOWN_MIN, SLOWDOWN_MAX);
+        self.crawls_since = (self.slowdown >= CRAWL).then(|| self.crawls_since.unwrap_or(now));
     }
 }
 
@@ -130,6 +143,20 @@ mod tests {
         let slowdown = play(&mut latency, &mut now, true, hurts_below_16);
         assert!((4.0..=32.0).contains(&slowdown), "{slowdown}");
         assert_eq!(play(&mut latency, &mut now, true, |_| 6 * MS), SLOWDOWN_MIN);
+    }
+
+    #[test]
+    fn a_stall_that_outlasts_a_few_periods_does_not_become_the_usual_latency() {
+        let mut now = Instant::now();
+        let mut latency = ClientLatency::new(now);
+        play(&mut latency, &mut now, false, |_| 5 * MS);
+        for _ in 0..3_000 {
+            now += MS;
+            latency.worked(now);
+            latency.answered(80 * MS, now);
+        }
+        let hurts_below_16 = |slowdown| if slowdown < 16.0 { 50 * MS } else { 6 * MS };
+        assert!(play(&mut latency, &mut now, true, hurts_below_16) >= 4.0);
     }
 
     #[test]
