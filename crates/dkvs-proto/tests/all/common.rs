@@ -237,7 +237,7 @@ fn ask() -> impl Strategy<Value = Ask> {
 
 fn digested_entry() -> impl Strategy<Value = DigestedEntry> {
     (entry(), option::of(any::<[u8; 16]>())).prop_map(|(entry, digest)| DigestedEntry {
-        digest: digest.map(EntryHash::from_bytes),
+        digest: digest.map(dkvs_core::merkle::EntryHash::from_bytes),
         ..entry.into()
     })
 }
