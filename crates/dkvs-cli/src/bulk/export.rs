@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use dkvs::register::DATABASES;
 use dkvs::{Bytes, Entry, Partition, ServerIndex, ServerName};
-use futures::StreamExt;
 use futures::future::try_join_all;
 use futures::stream::FuturesOrdered;
+use futures::{FutureExt, StreamExt};
 use serde::Serialize;
 
 use super::line::Origin;
@@ -225,7 +225,8 @@ async fn read_all(
         while window.has_capacity(under_way.len())
             && let Some(key) = waiting.next()
         {
-            under_way.push_back(read(cluster, db, key));
+            let began = Instant::now();
+            under_way.push_back(read(cluster, db, key).map(move |read| (read, began.elapsed())));
         }
         if waiting.len() == 0 {
             // While requests are in flight, take the next page only if it has already arrived.
@@ -237,7 +238,8 @@ async fn read_all(
                 continue;
             }
         }
-        let Some(read) = under_way.next().await else { return Ok(()) };
+        let Some((read, took)) = under_way.next().await else { return Ok(()) };
+        window.saw_read(took);
         if let Some(read) = read? {
             window.saw(read.line.len());
             take(read, done)?;

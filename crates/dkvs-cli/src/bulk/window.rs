@@ -1,7 +1,15 @@
 //! Limits the requests that a bulk operation has in flight.
 
+use std::time::Duration;
+
 /// The maximum of requests in flight. More do not raise the throughput.
 const REQUESTS_MAX: usize = 128;
+
+/// So many reads keep near servers busy. More would only queue in front of other clients' requests.
+const NEAR_READS: usize = 32;
+
+/// A distant cluster gets one more read for each such part of its round trip.
+const READ_TIME: Duration = Duration::from_micros(50);
 
 /// The initial window. The first answers show how long the values are.
 const REQUESTS_FIRST: usize = 2;
@@ -14,11 +22,12 @@ pub(super) struct Window {
     answers: usize,
     /// The length of the longest recent value. It decays slowly.
     len: usize,
+    requests_max: usize,
 }
 
 impl Window {
     pub(super) fn new() -> Self {
-        Self { answers: 0, len: 1 }
+        Self { answers: 0, len: 1, requests_max: REQUESTS_MAX }
     }
 
     /// Records the length of a value.
@@ -32,8 +41,14 @@ impl Window {
         self.len = self.len.max(len);
     }
 
+    /// Records how long a read has taken. The quickest has waited for nothing but the network.
+    pub(super) fn saw_read(&mut self, took: Duration) {
+        let on_the_way = usize::try_from(took.as_micros() / READ_TIME.as_micros()).unwrap_or(REQUESTS_MAX);
+        self.requests_max = self.requests_max.min(NEAR_READS.saturating_add(on_the_way));
+    }
+
     pub(super) fn has_capacity(&self, under_way: usize) -> bool {
-        let requests = (BYTES_MAX / self.len).min(REQUESTS_FIRST + self.answers).min(REQUESTS_MAX);
+        let requests = (BYTES_MAX / self.len).min(REQUESTS_FIRST + self.answers).min(self.requests_max);
         under_way < requests.max(1)
     }
 }
@@ -44,6 +59,17 @@ mod tests {
 
     fn capacity(window: &Window) -> usize {
         (0..).find(|&under_way| !window.has_capacity(under_way)).unwrap()
+    }
+
+    #[test]
+    fn only_a_distant_cluster_gets_the_most_reads() {
+        let mut window = Window::new();
+        (0..REQUESTS_MAX).for_each(|_| window.saw(100));
+        window.saw_read(Duration::from_millis(20));
+        assert_eq!(capacity(&window), REQUESTS_MAX);
+        window.saw_read(Duration::from_micros(200));
+        window.saw_read(Duration::from_millis(20));
+        assert_eq!(capacity(&window), NEAR_READS + 4);
     }
 
     #[test]
