@@ -26,7 +26,7 @@ use crate::disk::pages::{self, Corrupt, beyond};
 use crate::disk::{key_at, partition_at, start_of};
 use crate::kind::{Kind, Scrubbed};
 use crate::replica::Replica;
-use crate::throttle::Pace;
+use crate::throttle::{PIECE_LEN, Pace};
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 64 << 10 };
 
@@ -146,8 +146,8 @@ async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock:
                 for storage_key in &corrupt_keys {
                     replica.handle_corrupt(kind, storage_key);
                 }
-                for key in reclaimable.iter().filter_map(key_at) {
-                    reclaim(replica, &key).await;
+                for storage_keys in reclaimable.chunks(PIECE_LEN) {
+                    replica.keep_up(storage_keys.len(), None, reclaim(replica, storage_keys)).await;
                 }
                 pace.spend(bytes.max(entries * entry_len_min)).await;
                 let Some((Corrupt(reason), gap)) = unreadable_gap else { continue };
@@ -193,9 +193,11 @@ async fn read_page<T: Store>(
     }
 }
 
-async fn reclaim<T: Store>(replica: &Rc<Replica<T>>, key: &Bytes) {
-    if let Err(error) = replica.load(key).await.and_then(|()| replica.reclaim(key)) {
-        tracing::debug!(%error, "cannot free the space of an expired value now");
+async fn reclaim<T: Store>(replica: &Rc<Replica<T>>, storage_keys: &[Bytes]) {
+    for key in storage_keys.iter().filter_map(key_at) {
+        if let Err(error) = replica.load(&key).await.and_then(|()| replica.reclaim(&key)) {
+            tracing::debug!(%error, "cannot free the space of an expired value now");
+        }
     }
 }
 

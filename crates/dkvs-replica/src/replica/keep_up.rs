@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 
+use dkvs_core::causal::entry::Entry;
 use dkvs_storage::Store;
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -30,8 +31,12 @@ impl Credit {
         Self { steps: Cell::new(0), steps_per_write: STEPS_PER_WRITE * servers }
     }
 
-    pub(super) fn earn(&self) {
-        self.steps.set((self.steps.get() + self.steps_per_write).min(CREDIT_MAX));
+    /// Credits a put or a merge. The writes of expiry and of the scrub earn nothing, or a backlog would pay for itself.
+    pub(super) fn earn_for(&self, written: &Entry) {
+        let expires = written.record.siblings().iter().any(|sibling| sibling.write.expires.is_some());
+        if expires || written.is_deleted() {
+            self.steps.set((self.steps.get() + self.steps_per_write).min(CREDIT_MAX));
+        }
     }
 
     /// Returns false, and takes nothing, if there is too little.

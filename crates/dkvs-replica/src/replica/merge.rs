@@ -102,6 +102,7 @@ impl<T: Store> Replica<T> {
                 None => Stored::new(key, &entry, self.salt),
             };
             self.stage_encoded(state, key, &stored);
+            self.credit.earn_for(&entry);
         }
         Ok(Merged { missed, commit: self.needed(state, state.records.commit_of(key), options) })
     }

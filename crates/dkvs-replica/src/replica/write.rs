@@ -167,6 +167,7 @@ impl<T: Store> Replica<T> {
         self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
         if entry.ask_copies(options.copies) || entry.own != own {
             self.stage(state, key, &mut entry);
+            self.credit.earn_for(&entry);
         }
         Ok(self.made(state, key, event, options))
     }
@@ -244,13 +245,6 @@ impl<T: Store> Replica<T> {
     }
 
     pub(super) fn stage_encoded(&self, state: &mut ReplicaState, key: &Bytes, stored: &Stored) {
-        if stored.is_deleted() || stored.has_expiry() {
-            self.credit.earn();
-        }
-        self.stage_without_credit(state, key, stored);
-    }
-
-    fn stage_without_credit(&self, state: &mut ReplicaState, key: &Bytes, stored: &Stored) {
         if state.corruption.waiting > 0 {
             state.replace_if_corrupt(key);
         }
@@ -288,7 +282,7 @@ impl<T: Store> Replica<T> {
             self.drop_expired(&mut entry);
             // A digest does not cover the bytes of values.
             let dropped = Stored::with_digest(&entry, stored.fingerprint());
-            self.stage_without_credit(state, &expiring.key, &dropped);
+            self.stage_encoded(state, &expiring.key, &dropped);
         } else {
             state.notes.delete(Keyspace::Expiries, expiring.indexed.clone());
             self.changed();

@@ -108,6 +108,20 @@ fn under_a_light_load_a_step_takes_turns_with_other_background_work() {
 }
 
 #[test]
+fn the_tombstones_that_the_scrub_writes_again_earn_no_credit() {
+    play(async {
+        let life = open(&Disk::new(1)).await;
+        life.has_put(1, Body::Tombstone).await;
+        (0..1_000).for_each(|_| life.pieces.client_asked());
+        (0..100).for_each(|_| life.reclaim(&KEY).unwrap());
+        let start = tokio::time::Instant::now();
+        let steps = life.keep_up(200, None, async { start.elapsed() });
+        let ((), took) = tokio::join!(life.pieces.next(sleep(A_WHILE)), steps);
+        assert!(took >= A_WHILE, "{took:?}");
+    });
+}
+
+#[test]
 fn only_writes_that_leave_a_tombstone_let_gc_skip_its_turn() {
     play(async {
         for (body, waits) in [(value("v"), true), (Body::Tombstone, false)] {
