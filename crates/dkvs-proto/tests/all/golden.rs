@@ -765,7 +765,7 @@ fn every_message_has_a_vector() {
     for (prefix, kind, head, count) in [
         ("client_request", Kind::ClientRequest, "", 13),
         ("client_answer", Kind::ClientAnswer, "", 11),
-        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 20),
+        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 21),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 7),
         ("replica_answer", Kind::ReplicaAnswer, "", 15),
         ("admin_request", Kind::AdminRequest, "", 13),
