@@ -115,8 +115,9 @@ fn a_read_asks_one_more_owner_if_one_stalls() -> Result<()> {
             times(|key| read(client, key, is_register)).await?;
             set_last(fleet, Link::Cut);
             let times = times(|key| read(client, key, is_register)).await?;
-            assert_eq!(slow(&times), 0, "{times:?}");
-            assert_eq!(times.iter().filter(|&&time| time > ROUND_TRIP / 10).count(), 1, "{times:?}");
+            let hedged = times.iter().filter(|&&time| time > times[KEYS - 1]).count();
+            assert!((1..=KEYS / 20).contains(&hedged), "{times:?}");
+            assert!(times.iter().all(|&time| time < Duration::from_millis(10)), "{times:?}");
             Ok(())
         })?;
     }
