@@ -241,7 +241,7 @@ mod tests {
         for _ in 0..200 {
             let start = Instant::now();
             pieces.client_asked();
-            pieces.next(sleep(Duration::from_millis(1))).await;
+            pieces.next(async { sleep(Duration::from_millis(1)).await }).await;
             pieces.client_answered(Duration::from_millis(50), Instant::now());
             gaps.push(start.elapsed());
             sleep(Duration::from_millis(5)).await;
