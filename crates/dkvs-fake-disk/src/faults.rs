@@ -66,6 +66,8 @@ pub struct Script {
     pub held_reads: Option<Keyspace>,
     /// Commits do not begin while it is set.
     pub are_commits_held: bool,
+    /// Counts the reads of records by their keys.
+    pub records_read: usize,
 }
 
 /// Flips one to four bits.

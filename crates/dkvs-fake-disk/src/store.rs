@@ -61,6 +61,7 @@ impl FakeStore {
     fn readable(&self, keyspace: Keyspace, is_by_key: bool) -> Result<MutexGuard<'_, Platter>, StoreError> {
         let mut platter = self.platter()?;
         let fault = platter.conditions.read_fault;
+        platter.script.records_read += usize::from(is_by_key && keyspace == Keyspace::Records);
         let is_scripted =
             platter.script.unreadable.take_if(|failing| is_by_key && *failing == keyspace).is_some();
         if platter.random.random_bool(fault) || is_scripted {

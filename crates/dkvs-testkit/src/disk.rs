@@ -54,6 +54,11 @@ impl TestDisk {
         self.disk.lock().script.are_commits_held = are_held;
     }
 
+    /// How many records have been read by their keys, and not in a scan.
+    pub fn records_read(&self) -> usize {
+        self.disk.lock().script.records_read
+    }
+
     /// Another disk with the same contents.
     pub async fn copy(&self) -> Self {
         Self::with(self.disk.lock().visible.clone())

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_cluster::ServerConfig;
 use dkvs_storage::Keyspace;
 use futures::future::join;
 use futures::{StreamExt, TryStreamExt};
@@ -11,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::listings::{keys, set_all};
 use crate::redis_stage::Redis;
 use crate::register_stage::play;
-use crate::stage::{CLIENT, layout};
+use crate::stage::{CLIENT, layout, play_with};
 use dkvs_testkit::network::Link;
 
 /// Several times the client's timeout.
@@ -81,5 +82,28 @@ fn a_listing_gives_up_on_disks_that_hang_and_at_once_on_a_cluster_that_is_down()
         assert!((10..20).contains(&timeouts_to_fail().await));
         stage.link(CLIENT, "ABC", Link::Cut);
         assert_eq!(timeouts_to_fail().await, 0);
+    });
+}
+
+#[test]
+fn a_new_owner_gets_most_records_in_runs_and_not_by_their_keys() {
+    // Otherwise the new owner fetches all in no time, before the others have begun.
+    let pace = |config: &mut ServerConfig| config.repair_bytes_per_s_max = 8 << 10;
+    play_with(layout(3, "ABC"), pace, async |stage| {
+        let keys = Vec::from_iter((0..600).map(|number| Bytes::from(format!("key {number}"))));
+        for key in &keys {
+            stage.put('A', key, 3, 3).await.unwrap();
+        }
+        for server in "ABC".chars() {
+            stage.restart(server).await;
+        }
+        stage.change(layout(4, "ABCD")).await;
+        let stored_keys = |server| {
+            Vec::from_iter(stage.disk(server).entries(Keyspace::Records).into_iter().map(|(key, _)| key))
+        };
+        assert_eq!(stored_keys('D').len(), keys.len());
+        assert_eq!(stored_keys('D'), stored_keys('A'));
+        let read: usize = "ABC".chars().map(|server| stage.disk(server).records_read()).sum();
+        assert!(read < keys.len() / 2, "{read}");
     });
 }
