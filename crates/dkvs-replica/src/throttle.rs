@@ -39,6 +39,9 @@ const REQUESTS_PER_PAUSE: u32 = 25;
 /// Fewer requests than this within that time are a light load.
 const LIGHT_LOAD: u32 = 100;
 
+/// Work counts as slowed down from this factor on.
+const SLOWED_DOWN: f64 = 4.0;
+
 /// Keys per chunk of background work.
 pub const PIECE_LEN: usize = 64;
 
@@ -100,6 +103,11 @@ impl Pieces {
     /// Whether clients are active, and make few requests.
     pub fn has_light_load(&self) -> bool {
         self.has_clients() && self.recent_requests() < LIGHT_LOAD
+    }
+
+    /// Whether the latency of clients makes work pause for much longer than it runs.
+    pub fn is_slowed_down(&self) -> bool {
+        self.has_clients() && self.latency.borrow().slowdown() >= SLOWED_DOWN
     }
 
     /// Runs a chunk of work after those queued before it.

@@ -44,6 +44,7 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::membership::Views;
+use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{ReplicaError, WriteOptions};
 use dkvs_storage::StoreError;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -166,8 +167,12 @@ impl Round<'_> {
         counted.map_err(|(server, reason)| Halt::NotAnswered(server, reason))?;
         // This server forgets each batch right after its peers. Otherwise anti-entropy would copy the tombstones back.
         let forget = async |keys: PackedKeys| {
-            let keys = self.pass(ForgetStep::Forget, &others, keys.unpack()).await?;
-            Ok::<_, Halt>(self.pass(ForgetStep::Forget, &[me], keys).await?.len())
+            let mut forgotten = 0;
+            for keys in self.portions(keys.unpack()) {
+                let keys = self.pass(ForgetStep::Forget, &others, keys).await?;
+                forgotten += self.pass(ForgetStep::Forget, &[me], keys).await?.len();
+            }
+            Ok::<_, Halt>(forgotten)
         };
         let forgotten = stream::iter(confirmed).map(forget).buffer_unordered(self.batches_in_flight());
         let keys: usize = forgotten.try_collect::<Vec<_>>().await?.into_iter().sum();
@@ -187,11 +192,13 @@ impl Round<'_> {
             let keys = scan.next(self.owners).await?;
             Ok::<_, Halt>((!keys.is_empty()).then(|| ((keys, scan.position()), scan)))
         });
-        let fence = async |(mut keys, end): (Vec<ReapKey>, Option<Bytes>)| {
+        let fence = async |(keys, end): (Vec<ReapKey>, Option<Bytes>)| {
             let asked = (keys.len(), key_bytes(&keys));
-            for step in [ForgetStep::Watch, ForgetStep::Fence] {
-                keys = self.pass(step, everybody, keys).await?;
+            let mut watched = Vec::new();
+            for keys in self.portions(keys) {
+                watched.extend(self.pass(ForgetStep::Watch, everybody, keys).await?);
             }
+            let keys = self.pass(ForgetStep::Fence, everybody, watched).await?;
             Ok((asked, keys, Instant::now(), end))
         };
         let mut batches = pin!(batches.map_ok(fence).try_buffered(self.batches_in_flight()));
@@ -231,6 +238,15 @@ impl Round<'_> {
     /// Under a light load, batches take turns at each server. More of them would only wait until they may go together.
     fn batches_in_flight(&self) -> usize {
         if self.owners.replica.pieces.has_light_load() { BATCHES_IN_FLIGHT / 2 } else { BATCHES_IN_FLIGHT }
+    }
+
+    /// Splits a batch for a step that reads records, while clients suffer. A server has to answer a whole message soon,
+    /// so only short ones let it keep its pace.
+    fn portions(&self, keys: Vec<ReapKey>) -> Vec<Vec<ReapKey>> {
+        if !self.owners.replica.pieces.is_slowed_down() {
+            return vec![keys];
+        }
+        keys.chunks(PIECE_LEN).map(<[_]>::to_vec).collect()
     }
 
     /// Runs one step on `servers`. Returns the keys that pass on all of them.

@@ -66,7 +66,6 @@ impl<T: Store> Replica<T> {
         let keys: Vec<Bytes> = wanted.filter_map(|(storage_key, _)| key_at(storage_key)).collect();
         let mut deleted = Vec::with_capacity(keys.len());
         let long_ago = self.clock.long_ago();
-        let latest = Instant::now() + SPACED_MAX;
         for keys in keys.chunks(PIECE_LEN) {
             let slice = async {
                 let _pinned = self.prefetch(keys.iter()).await;
@@ -77,7 +76,7 @@ impl<T: Store> Replica<T> {
                     }
                 }
             };
-            self.keep_up(keys.len(), Some(latest), slice).await;
+            self.keep_up(keys.len(), None, slice).await;
         }
         Ok((deleted, next))
     }
