@@ -7,6 +7,7 @@
 //!   usual       the latency that 199 of 200 requests keep, learned while background work cannot be to blame
 //!   late        a request that takes more than twice as long
 //!   slowdown    doubles if more than one request in 200 is late, and otherwise shrinks
+//!   allowance   lets requests take longer for a while, if even a crawl does not help
 //! ```
 
 use std::time::Duration;
@@ -15,6 +16,9 @@ use tokio::time::Instant;
 
 /// One request in this many may exceed the usual latency, and with background work twice that.
 const REQUESTS_PER_OUTLIER: u32 = 200;
+
+/// The usual latency until a server has learned its own.
+const USUAL_FIRST: Duration = Duration::from_millis(5);
 
 /// An outlier raises the usual latency by this factor. The requests between two outliers together undo that.
 const USUAL_STEP: f64 = 1.1;
@@ -35,10 +39,15 @@ const SLOWDOWN_MAX: f64 = 128.0;
 const CRAWL_MAX: Duration = Duration::from_secs(5);
 const CRAWL: f64 = SLOWDOWN_MAX / 4.0;
 
+/// Each late period then raises the allowance by the first factor. A hundred good ones undo that.
+const ALLOWANCE_UP: f64 = 1.1;
+const ALLOWANCE_DOWN: f64 = 0.999;
+
 #[derive(Debug)]
 pub(super) struct ClientLatency {
     usual_s: f64,
     slowdown: f64,
+    allowance: f64,
     worked_at: Option<Instant>,
     /// Since when the slowdown is at least [`CRAWL`].
     crawls_since: Option<Instant>,
@@ -61,7 +70,8 @@ impl Period {
 impl ClientLatency {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            usual_s: 0.0,
+            usual_s: USUAL_FIRST.as_secs_f64(),
+            allowance: 1.0,
             slowdown: SLOWDOWN_MIN,
             worked_at: None,
             crawls_since: None,
@@ -83,12 +93,9 @@ impl ClientLatency {
             self.end_period(now);
         }
         let took_s = took.as_secs_f64();
-        let is_late = took > LATE_MIN && took_s > 2.0 * self.usual_s;
         self.period.requests += 1;
-        self.period.late += u32::from(is_late);
-        let is_quiet = self.worked_at.is_none_or(|at| now > at + AFTERMATH);
-        let crawls_in_vain = is_late && self.crawls_since.is_some_and(|since| now > since + CRAWL_MAX);
-        if is_quiet || crawls_in_vain {
+        self.period.late += u32::from(took > LATE_MIN && took_s > 2.0 * self.usual_s * self.allowance);
+        if self.worked_at.is_none_or(|at| now > at + AFTERMATH) {
             self.learn_usual(took_s);
         }
     }
@@ -105,7 +112,13 @@ impl ClientLatency {
         let Period { requests, late, .. } = std::mem::replace(&mut self.period, Period::begin(now));
         // Few requests prove little, so they shrink it less.
         let evidence = (f64::from(requests) / f64::from(REQUESTS_PER_OUTLIER)).min(1.0);
-        let factor = if late > requests / REQUESTS_PER_OUTLIER { 2.0 } else { 0.5_f64.powf(evidence) };
+        let is_late = late > requests / REQUESTS_PER_OUTLIER;
+        if !is_late {
+            self.allowance = (self.allowance * ALLOWANCE_DOWN).max(1.0);
+        } else if self.crawls_since.is_some_and(|since| now > since + CRAWL_MAX) {
+            self.allowance *= ALLOWANCE_UP;
+        }
+        let factor = if is_late { 2.0 } else { 0.5_f64.powf(evidence) };
         self.slowdown = (self.slowdown * factor).clamp(SLOWDOWN_MIN, SLOWDOWN_MAX);
         self.crawls_since = (self.slowdown >= CRAWL).then(|| self.crawls_since.unwrap_or(now));
     }
@@ -117,21 +130,24 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Answers a request each millisecond for 20 s, beside background work or not. Returns the last slowdown.
+    /// Answers a request each millisecond for 20 s, beside background work or not. Returns the median slowdown.
     fn play(
         latency: &mut ClientLatency,
         now: &mut Instant,
         is_working: bool,
         took: impl Fn(f64) -> Duration,
     ) -> f64 {
+        let mut slowdowns = Vec::new();
         for _ in 0..20_000 {
             *now += MS;
             if is_working {
                 latency.worked(*now);
             }
             latency.answered(took(latency.slowdown()), *now);
+            slowdowns.push(latency.slowdown());
         }
-        latency.slowdown()
+        slowdowns.sort_by(f64::total_cmp);
+        slowdowns[slowdowns.len() / 2]
     }
 
     #[test]
@@ -163,6 +179,7 @@ mod tests {
     fn a_disk_that_is_always_slow_does_not_hold_up_work() {
         let mut now = Instant::now();
         let mut latency = ClientLatency::new(now);
+        play(&mut latency, &mut now, true, |_| 40 * MS);
         assert_eq!(play(&mut latency, &mut now, true, |_| 40 * MS), SLOWDOWN_MIN);
     }
 }
