@@ -165,12 +165,14 @@ impl Record {
     }
 
     /// A record that knows of the events in `vv`, and has no sibling yet. A decoder [pushes](Record::push) them.
+    #[doc(hidden)]
     #[must_use]
     pub fn knowing(vv: VersionVector) -> Self {
         Self { vv, siblings: SmallVec::new() }
     }
 
     /// Appends a sibling. Returns false, and does not, unless the vector covers its dot and all other dots are lower.
+    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn push(&mut self, sibling: Sibling) -> bool {
