@@ -9,6 +9,9 @@
 //!
 //! A server is added on its first call, and evicted only when there are too many.
 
+mod streams;
+mod timers;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::net::SocketAddr;
@@ -24,7 +27,7 @@ use tokio::time::Instant;
 
 use super::call::{Call, CallState, End, Ended, Heard, Lane, Woken};
 use super::distance::{Bound, Distance};
-use super::lateness::{LATENESS_INTERVAL, Lateness};
+use super::lateness::Lateness;
 use super::peer::Peer;
 use super::round_trip::RoundTrips;
 use super::{Body, CallOptions, Question};
@@ -32,7 +35,7 @@ use crate::config::EndpointConfig;
 use crate::link::local::Said;
 use crate::rpc::lease::{KnownClock, expires};
 use crate::seal::channels::{ChannelInfo, Channels};
-use crate::udp::outbox::{Outbox, Pushed};
+use crate::udp::outbox::Outbox;
 
 /// Servers remembered: more than any ring has.
 pub(crate) const PEERS_MAX: usize = 1_024;
@@ -40,10 +43,6 @@ pub(crate) const PEERS_MAX: usize = 1_024;
 /// The first retransmission is due within this part of the silence timeout, so that one lost datagram causes no
 /// failover.
 const SILENCE_PART: u32 = 4;
-
-/// A link is closed if a ping has had no answer for this many times `retransmit_max`, or twice as many round trips.
-/// TCP needs a few of those after each lost packet.
-const LINK_PAUSES_UNHEARD_MAX: u32 = 4;
 
 /// A server may be silent for so many half round trips. Its first sign of life takes two, and a lease loses another
 /// two on its way.
@@ -274,62 +273,6 @@ impl Peers {
         expires(clock, until, now)
     }
 
-    /// Probes the server for a call that is on TCP, and returns how long the server has been silent beyond its
-    /// distance. The probe is the call's announcement, which a server answers at once. All calls to a server share one
-    /// probe per `interval`.
-    pub(crate) fn probe(
-        &mut self,
-        to: SocketAddr,
-        id: u64,
-        interval: Duration,
-        channels: &Channels,
-        outbox: &mut Outbox,
-    ) -> Duration {
-        let now = Instant::now();
-        let Some(peer) = self.peers.get_mut(&to) else { return Duration::ZERO };
-        let is_due = peer.probed.is_none_or(|probed| now - probed >= interval);
-        if let Some(call) = peer.calls.get_mut(&id).filter(|_| is_due) {
-            call.lane = Lane::Announced;
-            call.send(now, to, id, channels.info(to, now), false, outbox);
-            peer.probed = Some(now);
-            peer.unheard.get_or_insert(now);
-        }
-        peer.silence.saturating_sub(peer.distance())
-    }
-
-    /// Renews the lease of an extensible call that is on TCP, whenever that is due. The answer extends its deadline.
-    /// Returns when to call this again, or `None` once the deadline has passed.
-    pub(crate) fn renew(
-        &mut self,
-        to: SocketAddr,
-        id: u64,
-        channels: &Channels,
-        outbox: &mut Outbox,
-    ) -> Option<Instant> {
-        let now = Instant::now();
-        let peer = self.peers.get_mut(&to)?;
-        let call = peer.calls.get_mut(&id)?;
-        call.allow_for_stall(now, LATE_MAX);
-        if now >= call.deadline {
-            return None;
-        }
-        if now >= call.repeat_at {
-            call.retransmit_interval = (call.retransmit_interval * 2).min(self.retransmit_max);
-            call.lane = Lane::Announced;
-            call.repeat_at = now + call.retransmit_interval;
-            call.send(now, to, id, channels.info(to, now), false, outbox);
-            peer.unheard.get_or_insert(now);
-        }
-        Some(call.repeat_at.min(call.deadline))
-    }
-
-    /// Notes that a call takes a connection of its own now. Returns its deadline.
-    pub(crate) fn take_stream(&mut self, to: SocketAddr, id: u64) -> Option<Instant> {
-        let call = self.peers.get_mut(&to)?.calls.get_mut(&id)?;
-        call.is_on_stream = true;
-        Some(call.deadline)
-    }
-
     /// The oldest id that waits for an answer from `to`, apart from parked requests.
     pub(crate) fn oldest(&self, to: SocketAddr) -> u64 {
         let oldest = self.peers.get(&to).and_then(|peer| peer.calls.iter().find(|(_, call)| !call.is_parked));
@@ -412,78 +355,6 @@ impl Peers {
 
     pub(crate) fn has_calls(&self) -> bool {
         self.in_flight > 0
-    }
-
-    /// Wakes the callers whose answers are [late](super::lateness). Returns when to call this again, if that is sooner
-    /// than [`Peers::check_timers`].
-    pub(crate) fn check_lateness(&mut self, now: Instant) -> Option<Instant> {
-        for (to, id) in self.lateness.take_due(now) {
-            if let Some(call) = self.peers.get_mut(&to).and_then(|peer| peer.calls.get_mut(&id)) {
-                call.note_late(&mut self.woken);
-            }
-        }
-        self.lateness.wants_checks(now).then(|| now + LATENESS_INTERVAL)
-    }
-
-    /// Retransmits the requests that are due, and times out calls. Returns the number of retransmissions.
-    pub(crate) fn check_timers(&mut self, now: Instant, channels: &Channels, outbox: &mut Outbox) -> u64 {
-        let Self {
-            peers, jitter, retransmit_min, retransmit_max, round_trips, woken, longest_silence, ..
-        } = self;
-        let mut repeated = 0;
-        *longest_silence = Duration::ZERO;
-        for (&to, peer) in peers {
-            peer.silence = peer.unheard.map_or(Duration::ZERO, |since| now - since);
-            *longest_silence = peer.silence.max(*longest_silence);
-            let unheard_max = (peer.distance() * 2).max(*retransmit_max) * LINK_PAUSES_UNHEARD_MAX;
-            if peer.link.unanswered_since().is_some_and(|since| now - since >= unheard_max) {
-                peer.close_link(now, woken);
-            }
-            if peer.calls.is_empty() {
-                continue;
-            }
-            let before = repeated;
-            let channel = channels.info(to, now);
-            let mut has_probed = false;
-            let mut shortest_call = Duration::MAX;
-            // Retransmissions add to a busy server's backlog, so delay them, except after a sign of life: then they
-            // extend the lease.
-            let delay = if peer.is_busy(now) { *retransmit_max / 2 } else { Duration::ZERO };
-            for (&id, call) in &mut peer.calls {
-                if !call.is_waiting() {
-                    continue;
-                }
-                call.allow_for_stall(now, *retransmit_max / 2 + LATE_MAX);
-                if now >= call.deadline {
-                    call.end(End::TimedOut(now - call.began), woken);
-                } else if now >= call.silent_at && !call.sign_of_life {
-                    call.end(End::Silent(now - call.began), woken);
-                } else if call.sign_of_life && call.failover_after.is_some_and(|max| peer.silence >= max) {
-                    call.end(End::Silent(peer.silence), woken);
-                } else if call.is_due(now, delay) {
-                    shortest_call = shortest_call.min(call.deadline - call.began);
-                    call.note_late(woken);
-                    call.retransmit_interval = (call.retransmit_interval * 2).min(*retransmit_max);
-                    call.repeat_at = now + call.retransmit_interval.mul_f64(jitter.random_range(0.75..1.25));
-                    repeated += u64::from(call.times_sent > 0 && call.lane != Lane::Link);
-                    has_probed |= call.lane == Lane::Link;
-                    if std::mem::take(&mut call.has_expired) {
-                        peer.link.push(id, call.body.len(), woken);
-                    }
-                    if call.send(now, to, id, channel, peer.link.is_open(), outbox) == Some(Pushed::TooLong) {
-                        call.end(End::TooLong, woken);
-                    }
-                }
-            }
-            if has_probed {
-                peer.link.ping(now, woken);
-            }
-            if repeated > before || has_probed {
-                let timeout = peer.timeout(round_trips, now).clamp(*retransmit_min, *retransmit_max);
-                peer.note_sent(now, to, timeout, *retransmit_min, shortest_call, outbox);
-            }
-        }
-        repeated
     }
 
     /// Ends all current and future calls.
