@@ -80,28 +80,19 @@ impl Owners {
         if server == self.peers.me {
             return self.here(deadline, self.merge_here(&entry.key, &entry.record, options)).await;
         }
-        self.merge_digested(server, vec![entry], options, deadline).await
+        self.merge_many(server, vec![entry], options, deadline).await
     }
 
     /// Like [`Self::merge`] for a batch in one message, to a remote server. The dots of all records come in one list.
+    /// An older protocol leaves the digests out.
     pub(crate) async fn merge_many(
         &self,
         server: ServerIndex,
-        entries: Vec<Entry>,
+        entries: Vec<impl Into<DigestedEntry>>,
         options: WriteOptions,
         deadline: impl Into<CallDeadline>,
     ) -> Result<Vec<Dot>, OwnerAnswer> {
-        merged(self.peers.ask(server, ask_to_merge(entries, options), deadline).await?)
-    }
-
-    /// [`Self::merge_many`] for records whose digests may be known. An older protocol leaves those out.
-    pub(crate) async fn merge_digested(
-        &self,
-        server: ServerIndex,
-        entries: Vec<DigestedEntry>,
-        options: WriteOptions,
-        deadline: impl Into<CallDeadline>,
-    ) -> Result<Vec<Dot>, OwnerAnswer> {
+        let entries: Vec<DigestedEntry> = entries.into_iter().map(Into::into).collect();
         let has_digests = entries.iter().any(|entry| entry.digest.is_some());
         let ask = if has_digests && self.peers.ring.features().speaks(DIGESTS_PROTOCOL) {
             let WriteOptions { durability, cause, copies } = options;

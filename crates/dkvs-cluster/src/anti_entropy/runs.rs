@@ -79,7 +79,7 @@ impl Round<'_> {
         let _permit = self.exchanges.serial_permit().await?;
         let transfer = Transfer { to: self.server, len, work_max: owners.call_max };
         let push = async |deadline| {
-            owners.merge_digested(self.server, entries.to_vec(), owners.catch_up(), deadline).await
+            owners.merge_many(self.server, entries.to_vec(), owners.catch_up(), deadline).await
         };
         owners.peers.transfer(transfer, push).await?;
         self.pair.moved.set(self.pair.moved.get() + entries.len() as u64);

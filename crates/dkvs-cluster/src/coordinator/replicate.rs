@@ -265,7 +265,7 @@ impl Replication {
             Reply::MergedMany {
                 puts,
                 owner,
-                merged: owners.merge_digested(owner, entries, options, deadline).await,
+                merged: owners.merge_many(owner, entries, options, deadline).await,
             }
         }))
     }
