@@ -301,7 +301,7 @@ impl Owners {
             return self.load_and_merge(from, entries, options, lease).await;
         }
         let mut merged = Merged::NOTHING;
-        for piece in entries.chunks(PIECE_LEN) {
+        for piece in entries.chunks(self.replica.pieces.bulk_len()) {
             merged.add(self.replica.pieces.next(self.load_and_merge(from, piece, options, lease)).await?);
         }
         Ok(merged)

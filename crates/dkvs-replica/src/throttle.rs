@@ -45,6 +45,9 @@ const SLOWED_DOWN: f64 = 4.0;
 /// Keys per chunk of background work.
 pub const PIECE_LEN: usize = 64;
 
+/// Records per chunk of a bulk transfer on an idle server. They share a read of the store and a sync.
+const IDLE_PIECE_LEN: usize = 1_024;
+
 /// Runs large background tasks one small chunk at a time, and serves clients between the chunks.
 #[derive(Debug)]
 pub struct Pieces {
@@ -108,6 +111,11 @@ impl Pieces {
     /// Whether the latency of clients makes work pause for much longer than it runs.
     pub fn is_slowed_down(&self) -> bool {
         self.has_clients() && self.latency.borrow().slowdown() >= SLOWED_DOWN
+    }
+
+    /// How many records of a bulk transfer to store in one chunk.
+    pub fn bulk_len(&self) -> usize {
+        if self.has_clients() { PIECE_LEN } else { IDLE_PIECE_LEN }
     }
 
     /// Runs a chunk of work after those queued before it.
@@ -255,6 +263,15 @@ mod tests {
             sleep(Duration::from_millis(5)).await;
         }
         assert!(gaps[1] <= Duration::from_millis(1) && gaps[199] > Duration::from_millis(10), "{gaps:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_bulk_transfer_has_long_pieces_only_without_clients() {
+        let pieces = Pieces::default();
+        pieces.client_asked();
+        assert_eq!(pieces.bulk_len(), PIECE_LEN);
+        sleep(CLIENTS_STAY).await;
+        assert!(pieces.bulk_len() > 10 * PIECE_LEN);
     }
 
     #[tokio::test(start_paused = true)]
