@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use dkvs_storage::{Contents, Head, Keyspace, ScanLimit, StoreError};
+use dkvs_storage::{Contents, Head, KeyRange, Keyspace, ScanLimit, StoreError};
 
 /// The entries of all keyspaces.
 pub type Tree = BTreeMap<(Keyspace, Bytes), Bytes>;
@@ -29,7 +29,7 @@ impl Contents for Entries<'_> {
         after: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        self.page(keyspace, after, limit, read)
+        page(self.after(keyspace, after), limit, read)
     }
 
     fn scan_heads(
@@ -38,38 +38,46 @@ impl Contents for Entries<'_> {
         after: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Head)>, StoreError> {
-        self.page(keyspace, after, limit, |value| {
-            let bytes = if value == LOST { Bytes::new() } else { read(value)? };
-            Ok(Head { bytes, len: value.len() })
-        })
+        page(self.after(keyspace, after), limit, head)
+    }
+
+    fn scan_range(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let entries = self.0.range((keyspace, range.start.clone())..(keyspace, range.end.clone()));
+        page(range.in_order(entries).map(|((_, key), value)| (key, value)), limit, head)
     }
 }
 
 impl Entries<'_> {
-    fn page<V>(
-        &self,
-        keyspace: Keyspace,
-        after: Option<&[u8]>,
-        limit: ScanLimit,
-        read: fn(&Bytes) -> Result<V, StoreError>,
-    ) -> Result<Vec<(Bytes, V)>, StoreError> {
+    fn after(&self, keyspace: Keyspace, after: Option<&[u8]>) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         let from = match after {
             Some(key) => Bound::Excluded((keyspace, Bytes::copy_from_slice(key))),
             None => Bound::Included((keyspace, Bytes::new())),
         };
-        let (mut entries, mut len) = (Vec::new(), 0);
-        for ((space, key), value) in self.0.range((from, Bound::Unbounded)) {
-            let entry_len = key.len() + value.len();
-            let fits = entries.len() < limit.entries_max
-                && (entries.is_empty() || len + entry_len <= limit.bytes_max);
-            if *space != keyspace || !fits {
-                break;
-            }
-            len += entry_len;
-            entries.push((key.clone(), read(value)?));
-        }
-        Ok(entries)
+        let entries = self.0.range((from, Bound::Unbounded));
+        entries.map_while(move |((space, key), value)| (*space == keyspace).then_some((key, value)))
     }
+}
+
+fn page<'a, V>(
+    entries: impl Iterator<Item = (&'a Bytes, &'a Bytes)>,
+    limit: ScanLimit,
+    read: fn(&Bytes) -> Result<V, StoreError>,
+) -> Result<Vec<(Bytes, V)>, StoreError> {
+    let page = limit.page(entries.map(|(key, value)| Ok((key.clone(), value))), |value| value.len())?;
+    page.into_iter().map(|(key, value)| Ok((key, read(value)?))).collect()
+}
+
+fn head(value: &Bytes) -> Result<Head, StoreError> {
+    let bytes = if value == LOST { Bytes::new() } else { read(value)? };
+    Ok(Head { bytes, len: value.len() })
 }
 
 fn read(value: &Bytes) -> Result<Bytes, StoreError> {

@@ -5,7 +5,9 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_storage::{Batch, Contents, Durability, Head, Keyspace, ScanLimit, Start, Store, StoreError};
+use dkvs_storage::{
+    Batch, Contents, Durability, Head, KeyRange, Keyspace, ScanLimit, Start, Store, StoreError,
+};
 use rand::RngExt;
 use tokio::time::sleep;
 
@@ -156,6 +158,15 @@ impl Contents for FakeStore {
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Head)>, StoreError> {
         Entries(&self.readable(keyspace, false)?.visible).scan_heads(keyspace, after, limit)
+    }
+
+    fn scan_range(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+        Entries(&self.readable(keyspace, false)?.visible).scan_range(keyspace, range, limit)
     }
 }
 

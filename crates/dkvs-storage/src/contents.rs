@@ -8,6 +8,7 @@
 //! A key may occur in several layers, and the newest write wins. The engine needs no snapshot: a flush waits for the
 //! reads that began before its segment was full, so it only adds what a memtable above it already shows.
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,7 +19,7 @@ use crate::engine::value::Value;
 use crate::engine::{Engine, Reader};
 use crate::memtable::{LayeredMemtable, Memtable};
 use crate::merge::{Layer, merge};
-use crate::{Contents, Head, Keyspace, ScanLimit, StoreError};
+use crate::{Contents, Head, KeyRange, Keyspace, ScanLimit, StoreError};
 
 /// The contents of a [`DiskStore`](crate::DiskStore) at one moment.
 #[derive(Clone)]
@@ -50,26 +51,34 @@ impl DiskContents {
         limit: ScanLimit,
         len: fn(&Value) -> usize,
     ) -> Result<Vec<(Bytes, Value)>, StoreError> {
-        let in_memory = self.memtables().map(|memtable| -> Layer<'_, Value> {
-            let writes = memtable.after(keyspace, after);
-            Box::new(writes.map(|(key, value)| Ok((key.clone(), value.clone().map(Value::Inline)))))
-        });
-        let on_disk = reader.after(keyspace, after).map(|entry| entry.map(|(key, value)| (key, Some(value))));
-        let on_disk: Layer<'_, Value> = Box::new(on_disk);
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        // Do not read beyond the limit: the next entry may be corrupt.
-        for entry in merge(in_memory.chain([on_disk]).collect()).take(limit.entries_max) {
-            let (key, value) = entry?;
-            let entry_len = key.len() + len(&value);
-            if !limit.admits(page.len(), bytes, entry_len) {
-                break;
-            }
-            bytes += entry_len;
-            page.push((Bytes::copy_from_slice(&key), value));
-        }
-        Ok(page)
+        let in_memory = self.memtables().map(|memtable| memtable_layer(memtable.after(keyspace, after)));
+        let on_disk = engine_layer(reader.after(keyspace, after));
+        let entries = merge(in_memory.chain([on_disk]).collect(), Ordering::Less);
+        limit.page(entries.map(|entry| entry.map(|(key, value)| (Bytes::copy_from_slice(&key), value))), len)
     }
+
+    /// The entries of a range, in its direction.
+    fn range<'a>(
+        &'a self,
+        reader: &'a Reader<'_>,
+        keyspace: Keyspace,
+        range: &'a KeyRange,
+    ) -> impl Iterator<Item = Result<(Bytes, Value), StoreError>> {
+        let in_memory =
+            self.memtables().map(|memtable| memtable_layer(range.in_order(memtable.range(keyspace, range))));
+        let layers = in_memory.chain([engine_layer(reader.range(keyspace, range))]);
+        merge(layers.collect(), if range.is_reverse { Ordering::Greater } else { Ordering::Less })
+    }
+}
+
+fn memtable_layer<'a>(writes: impl Iterator<Item = (&'a Bytes, &'a Option<Bytes>)> + 'a) -> Layer<'a, Value> {
+    Box::new(writes.map(|(key, value)| Ok((key.clone(), value.clone().map(Value::Inline)))))
+}
+
+fn engine_layer<'a>(
+    entries: impl Iterator<Item = Result<(Bytes, Value), StoreError>> + 'a,
+) -> Layer<'a, Value> {
+    Box::new(entries.map(|entry| entry.map(|(key, value)| (key, Some(value)))))
 }
 
 // Keys and values are copied where they share their memory with a whole portion of the WAL or of a table.
@@ -115,5 +124,22 @@ impl Contents for DiskContents {
         let heads = || self.page(&reader, keyspace, after, limit, |value| value.head().len());
         let page = self.engine.read_with_retry(heads)?;
         Ok(page.into_iter().map(|(key, value)| (key, value.to_head())).collect())
+    }
+
+    fn scan_range(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+        let reader = self.reader()?;
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.engine.read_with_retry(|| {
+            let entries = self.range(&reader, keyspace, range);
+            let heads = entries.map(|entry| entry.map(|(key, value)| (key, value.into_head())));
+            limit.page(heads, |head| head.bytes.len())
+        })
     }
 }

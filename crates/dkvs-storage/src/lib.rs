@@ -33,6 +33,8 @@ mod error;
 
 mod batch;
 
+mod key_range;
+
 mod memory;
 
 mod any;
@@ -103,6 +105,7 @@ pub use disk_store::{DiskConfig, DiskStore};
 pub use dyn_store::DynStore;
 pub use error::StoreError;
 pub use files::{LOST_AND_FOUND, create_dir, sync_dir};
+pub use key_range::KeyRange;
 pub use legacy::{LegacyLayout, LegacyStore};
 pub use memory::MemoryStore;
 pub use usage::Usage;
@@ -185,9 +188,26 @@ pub struct ScanLimit {
 }
 
 impl ScanLimit {
-    /// Whether a scan that has found `entries` entries of `bytes` bytes may add one of `entry_len` bytes.
-    pub(crate) fn admits(self, entries: usize, bytes: usize, entry_len: usize) -> bool {
-        entries < self.entries_max && (entries == 0 || bytes.saturating_add(entry_len) <= self.bytes_max)
+    /// The first entries that fit. `len` is what a value counts against the limit.
+    ///
+    /// # Errors
+    /// The first error among them. An entry beyond `entries_max` is not read, as it may be corrupt.
+    pub fn page<V>(
+        self,
+        entries: impl Iterator<Item = Result<(Bytes, V), StoreError>>,
+        len: impl Fn(&V) -> usize,
+    ) -> Result<Vec<(Bytes, V)>, StoreError> {
+        let mut page = Vec::new();
+        let mut bytes = 0_usize;
+        for entry in entries.take(self.entries_max) {
+            let (key, value) = entry?;
+            bytes = bytes.saturating_add(key.len() + len(&value));
+            if bytes > self.bytes_max && !page.is_empty() {
+                break;
+            }
+            page.push((key, value));
+        }
+        Ok(page)
     }
 }
 
@@ -244,6 +264,20 @@ pub trait Contents {
     ) -> Result<Vec<(Bytes, Head)>, StoreError> {
         let page = self.scan(keyspace, after, limit)?;
         Ok(page.into_iter().map(|(key, bytes)| (key, Head { len: bytes.len(), bytes })).collect())
+    }
+
+    /// As [`scan_heads`](Self::scan_heads), within a range and in its direction. The entries may share their memory with
+    /// many others, so do not keep them for long.
+    ///
+    /// # Errors
+    /// As for [`scan_heads`](Self::scan_heads).
+    fn scan_range(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+        range.scan_forward_only(self, keyspace, limit)
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use crate::{Batch, Contents, Durability, Keyspace, ScanLimit, Store, StoreError};
+use crate::{Batch, Contents, Durability, Head, KeyRange, Keyspace, ScanLimit, Store, StoreError};
 
 type Trees = [BTreeMap<Bytes, Bytes>; Keyspace::ALL.len()];
 
@@ -88,17 +88,25 @@ impl Contents for MemoryStore {
         let mut state = self.lock();
         let trees = state.open()?;
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut entries = Vec::new();
-        let mut bytes = 0;
-        for (key, value) in trees[keyspace.index()].range::<[u8], _>((start, Bound::Unbounded)) {
-            let entry_len = key.len() + value.len();
-            if !limit.admits(entries.len(), bytes, entry_len) {
-                break;
-            }
-            bytes += entry_len;
-            entries.push((key.clone(), value.clone()));
+        let entries = trees[keyspace.index()].range::<[u8], _>((start, Bound::Unbounded));
+        limit.page(entries.map(|(key, value)| Ok((key.clone(), value.clone()))), Bytes::len)
+    }
+
+    fn scan_range(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+        let mut state = self.lock();
+        let trees = state.open()?;
+        if range.is_empty() {
+            return Ok(Vec::new());
         }
-        Ok(entries)
+        let entries = range.in_order(trees[keyspace.index()].range::<Bytes, _>(&range.start..&range.end));
+        let heads =
+            entries.map(|(key, value)| Ok((key.clone(), Head { bytes: value.clone(), len: value.len() })));
+        limit.page(heads, |head| head.len)
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::table::sort_prefix;
-use crate::{Batch, Keyspace};
+use crate::{Batch, KeyRange, Keyspace};
 
 /// The last write to each key. `None` stands for a removal.
 #[derive(Clone, Default)]
@@ -59,6 +59,16 @@ impl Memtable {
     ) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
         let start = after.map(Key::copied).map_or(Bound::Unbounded, Bound::Excluded);
         self.0[keyspace.index()].range((start, Bound::Unbounded)).map(|(key, value)| (&key.bytes, value))
+    }
+
+    /// The writes in a range that is not empty, in the order of their keys.
+    pub(crate) fn range(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+    ) -> impl DoubleEndedIterator<Item = (&Bytes, &Option<Bytes>)> {
+        let keys = Key::new(range.start.clone())..Key::new(range.end.clone());
+        self.0[keyspace.index()].range(keys).map(|(key, value)| (&key.bytes, value))
     }
 
     /// The last write to a key.

@@ -1,27 +1,38 @@
 //! Merges sorted layers of writes, of which the newest counts.
 
+use std::cmp::Ordering;
 use std::iter::Peekable;
 
 use bytes::Bytes;
 
 use crate::StoreError;
 
-/// Writes in the order of their keys. `None` removes the key.
+/// Writes, sorted by their keys. `None` removes the key.
 pub(crate) type Layer<'a, V> = Box<dyn Iterator<Item = Result<(Bytes, Option<V>), StoreError>> + 'a>;
 
 /// The entries that are left of these layers, newest first. It reads no entry before it is asked for.
-pub(crate) fn merge<V>(layers: Vec<Layer<'_, V>>) -> impl Iterator<Item = Result<(Bytes, V), StoreError>> {
+///
+/// `order` is how each key of a layer compares to the next one.
+pub(crate) fn merge<V>(
+    layers: Vec<Layer<'_, V>>,
+    order: Ordering,
+) -> impl Iterator<Item = Result<(Bytes, V), StoreError>> {
     let mut layers: Vec<_> = layers.into_iter().map(Iterator::peekable).collect();
-    std::iter::from_fn(move || next(&mut layers).transpose())
+    std::iter::from_fn(move || next(&mut layers, order).transpose())
         .filter_map(|write| write.map(|(key, value)| Some((key, value?))).transpose())
 }
 
 /// Takes the first key of all layers, with its newest write.
-fn next<V>(layers: &mut [Peekable<Layer<'_, V>>]) -> Result<Option<(Bytes, Option<V>)>, StoreError> {
+fn next<V>(
+    layers: &mut [Peekable<Layer<'_, V>>],
+    order: Ordering,
+) -> Result<Option<(Bytes, Option<V>)>, StoreError> {
     let mut first: Option<Bytes> = None;
     for layer in &mut *layers {
         match layer.peek() {
-            Some(Ok((key, _))) if first.as_ref().is_none_or(|first| key < first) => first = Some(key.clone()),
+            Some(Ok((key, _))) if first.as_ref().is_none_or(|first| key.cmp(first) == order) => {
+                first = Some(key.clone())
+            }
             // The key of the corrupt entry is unknown.
             Some(Err(error)) => return Err(error.clone()),
             Some(Ok(_)) | None => {}

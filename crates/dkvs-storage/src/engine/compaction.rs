@@ -3,6 +3,7 @@
 //! | a tree has | the thread merges |
 //! |---|---|
 //! | more garbage than its [budget](super::budget) | all its tables: a *major* compaction |
+//! | removals that have cost reads of ranges as much as a merge would | the same |
 //! | several tables of a similar length | these: see [`tiers`] |
 //! | a table with a corrupt block | that table alone, but [not before](super::postponed) the block's keys are replaced |
 //!
@@ -32,6 +33,9 @@ use crate::table::writer::TableWriter;
 
 /// This much garbage in a tree is never worth a major compaction.
 const SLACK: u64 = 1 << 20;
+
+/// A merge takes about as long as reads need to pass this many times its bytes in removals.
+const SKIPS_PER_MERGE: u64 = 2;
 
 /// A merge reads this much between two looks at the disk and at the other trees.
 const STEP_BYTES: u64 = 1 << 20;
@@ -118,7 +122,10 @@ impl<'a> Compactor<'a> {
             let version = self.engine.trees[tree].version();
             let taken = self.taken[tree];
             let left_out = self.postponed[tree].as_ref().map_or(0, |it| it.tables_left_out(&version));
-            let Some(inputs) = choose(&version, taken.max(left_out), bytes_max, budget) else { continue };
+            let skipped = self.engine.trees[tree].skipped();
+            let Some(inputs) = choose(&version, skipped, taken.max(left_out), bytes_max, budget) else {
+                continue;
+            };
             self.taken[tree] = version.tables.len() - inputs.start;
             let mut is_told = self.is_told[tree];
             let merged =
@@ -221,6 +228,7 @@ fn has_key(tables: &[Arc<Table>], key: &[u8]) -> Result<bool, StoreError> {
 /// The tables to merge next, without the `taken` oldest ones.
 fn choose(
     version: &TreeVersion,
+    skipped: u64,
     taken: usize,
     bytes_max: u64,
     budget: GarbageBudget,
@@ -228,8 +236,12 @@ fn choose(
     let live = version.live_bytes();
     let garbage_max = budget.garbage_max(live, TREES).max(live / COPIES_MAX) + SLACK;
     let tables = &version.tables[..version.tables.len() - taken];
-    if taken == 0
-        && (live + garbage_max..=bytes_max).contains(&version.disk_bytes())
+    let disk_bytes = version.disk_bytes();
+    let is_major_due = disk_bytes >= live + garbage_max || skipped >= SKIPS_PER_MERGE * (disk_bytes + SLACK);
+    if is_major_due
+        && taken == 0
+        && !tables.is_empty()
+        && disk_bytes <= bytes_max
         && live <= budget.free_bytes
     {
         return Some(0..tables.len());

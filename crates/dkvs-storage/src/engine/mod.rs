@@ -56,7 +56,7 @@ use self::value::Value;
 use crate::files::Dir;
 use crate::table::Table;
 use crate::table::file::Wait;
-use crate::{Keyspace, StoreError};
+use crate::{KeyRange, Keyspace, StoreError};
 
 pub(crate) const BLOBS_DIR: &str = "blobs";
 
@@ -224,6 +224,16 @@ impl Reader<'_> {
         let after = after.unwrap_or_default();
         let trees = tree_of(keyspace, after)..trees_of(keyspace).end;
         self.engine.trees[trees].iter().flat_map(move |tree| tree.after(after))
+    }
+
+    /// The entries of a range that is not empty, in its direction.
+    pub(crate) fn range(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+    ) -> impl Iterator<Item = Result<(Bytes, Value), StoreError>> {
+        let trees = tree_of(keyspace, &range.start)..=tree_of(keyspace, &range.end);
+        range.in_order(self.engine.trees[trees].iter()).flat_map(move |tree| tree.range(range))
     }
 
     /// The whole of a value.

@@ -4,17 +4,18 @@
 //! major compaction rewrites a whole tree. With shards it needs only that share of the data as free space.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 
 use super::value::Value;
 use crate::table::Table;
-use crate::table::block::Kind;
-use crate::table::cursor::MergeCursor;
+use crate::table::block::{BlockEntry, Kind};
+use crate::table::cursor::{MergeCursor, Seek};
 use crate::table::file::Wait;
 use crate::table::filter::KeyHash;
-use crate::{Keyspace, StoreError};
+use crate::{KeyRange, Keyspace, StoreError};
 
 const SHARDS: usize = 8;
 
@@ -45,8 +46,11 @@ pub(crate) fn keyspace_of(tree: usize) -> Keyspace {
     found.expect("each tree has a keyspace")
 }
 
-/// Its lock is never held during a wait for the disk.
-pub(crate) struct Tree(RwLock<Arc<TreeVersion>>);
+pub(crate) struct Tree {
+    /// Its lock is never held during a wait for the disk.
+    version: RwLock<Arc<TreeVersion>>,
+    skipped: AtomicU64,
+}
 
 /// A tree at one moment.
 #[derive(Clone)]
@@ -59,30 +63,48 @@ pub(crate) struct TreeVersion {
 
 impl Tree {
     pub(crate) fn new(version: TreeVersion) -> Self {
-        Self(RwLock::new(Arc::new(version)))
+        Self { version: RwLock::new(Arc::new(version)), skipped: AtomicU64::new(0) }
     }
 
     pub(crate) fn version(&self) -> Arc<TreeVersion> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.version.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn get(&self, key: &[u8], wait: Wait) -> Result<Option<Value>, StoreError> {
         match wait {
             Wait::ForDisk => self.version().get(key, wait),
             // The last holder of a version deletes files. Under the lock, this thread cannot be that one.
-            Wait::Never => self.0.read().unwrap_or_else(PoisonError::into_inner).get(key, wait),
+            Wait::Never => self.version.read().unwrap_or_else(PoisonError::into_inner).get(key, wait),
         }
     }
 
     /// The entries after a key, in order. They share their memory with others. It ends at an error.
-    pub(crate) fn after(
+    pub(crate) fn after(&self, after: &[u8]) -> impl Iterator<Item = Result<(Bytes, Value), StoreError>> {
+        self.entries(Seek::After(after), |_| true)
+    }
+
+    /// As [`Tree::after`], for a range in its direction.
+    pub(crate) fn range(&self, range: &KeyRange) -> impl Iterator<Item = Result<(Bytes, Value), StoreError>> {
+        let seek = if range.is_reverse { Seek::BackFrom(&range.end) } else { Seek::At(&range.start) };
+        self.entries(seek, move |entry| {
+            let is_in_range = range.contains(entry.key);
+            if is_in_range && entry.kind == Kind::Removal {
+                self.skipped.fetch_add(BlockEntry::weight(entry.key.len(), 0), Ordering::Relaxed);
+            }
+            is_in_range
+        })
+    }
+
+    /// The entries from a position, for as long as `goes_on` says. That also sees removals.
+    fn entries(
         &self,
-        after: &[u8],
-    ) -> impl Iterator<Item = Result<(Bytes, Value), StoreError>> + use<> {
-        let mut cursor = Some(MergeCursor::new(&self.version().tables, after));
+        seek: Seek<'_>,
+        goes_on: impl Fn(&BlockEntry<'_>) -> bool,
+    ) -> impl Iterator<Item = Result<(Bytes, Value), StoreError>> {
+        let mut cursor = Some(MergeCursor::seek(&self.version().tables, seek));
         let mut next = move || {
             let Some(mut open) = cursor.take().transpose()? else { return Ok(None) };
-            while let Some((entry, buffer)) = open.next()? {
+            while let Some((entry, buffer)) = open.next()?.filter(|(entry, _)| goes_on(entry)) {
                 if let Some(value) = Value::decode(entry.kind, buffer.slice_ref(entry.value)) {
                     let key = buffer.slice_ref(entry.key);
                     cursor = Some(Ok(open));
@@ -92,6 +114,11 @@ impl Tree {
             Ok(None)
         };
         std::iter::from_fn(move || next().transpose())
+    }
+
+    /// The weight of the removals that reads of ranges have passed since the last major compaction.
+    pub(super) fn skipped(&self) -> u64 {
+        self.skipped.load(Ordering::Relaxed)
     }
 
     /// Puts a table on top. It has live entries of the weight `added`, and replaces others of the weight `replaced`.
@@ -108,6 +135,7 @@ impl Tree {
             if inputs.len() == earlier.tables.len() {
                 let counted = output.as_ref().map_or(0, |table| table.weight());
                 version.live = version.live.saturating_add(counted).saturating_sub(earlier.live);
+                self.skipped.store(0, Ordering::Relaxed);
             }
             let end = version.tables.len() - (earlier.tables.len() - inputs.end);
             version.tables.splice(end - inputs.len()..end, output);
@@ -115,7 +143,7 @@ impl Tree {
     }
 
     fn change(&self, change: impl FnOnce(&mut TreeVersion)) {
-        change(Arc::make_mut(&mut self.0.write().unwrap_or_else(PoisonError::into_inner)));
+        change(Arc::make_mut(&mut self.version.write().unwrap_or_else(PoisonError::into_inner)));
     }
 }
 

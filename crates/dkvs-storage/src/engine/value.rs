@@ -65,6 +65,16 @@ impl Value {
         Head { bytes: Bytes::copy_from_slice(self.head()), len: self.len() }
     }
 
+    /// As [`Value::to_head`], without a copy.
+    pub(crate) fn into_head(self) -> Head {
+        let len = self.len();
+        let bytes = match self {
+            Self::Inline(bytes) | Self::Separated { head: bytes, .. } => bytes,
+            Self::Lost => Bytes::new(),
+        };
+        Head { bytes, len }
+    }
+
     /// The [weight](Entry::weight) of its entry.
     pub(crate) fn weight(&self, key: &[u8]) -> u64 {
         let pointer_len = if matches!(self, Self::Separated { .. }) { POINTER_LEN } else { 0 };

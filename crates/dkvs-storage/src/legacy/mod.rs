@@ -126,7 +126,7 @@ impl LegacyLayout {
                 Err(error) => Box::new(std::iter::once(Err(fjall_error(&self.dir, error)))),
             });
         }
-        merge(layers)
+        merge(layers, std::cmp::Ordering::Less)
     }
 }
 

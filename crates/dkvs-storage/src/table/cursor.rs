@@ -1,4 +1,6 @@
-//! Reads several tables as one, in the order of their keys. Scans and compactions use it.
+//! Reads several tables as one, forward or backward in the order of their keys. Scans and compactions use it.
+//!
+//! An entry tells where the next one begins, but not the one before. So a backward cursor first lists those of a block.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -14,7 +16,17 @@ use crate::StoreError;
 /// Each read of a table takes twice as many blocks as the one before, up to this many.
 const READ_AHEAD_MAX: usize = 64;
 
+/// Where a cursor begins, and in which direction it goes.
+#[derive(Clone, Copy)]
+pub(crate) enum Seek<'a> {
+    After(&'a [u8]),
+    At(&'a [u8]),
+    /// Backward, from the last key below this one.
+    BackFrom(&'a [u8]),
+}
+
 pub(crate) struct MergeCursor {
+    is_backward: bool,
     /// Newest first, without those that have ended.
     cursors: Vec<TableCursor>,
     /// The cursors that stand on the key that was returned last.
@@ -25,13 +37,15 @@ pub(crate) struct MergeCursor {
 
 struct TableCursor {
     table: Arc<Table>,
-    /// Where the next read begins, and how many blocks it takes.
+    /// Where the next read begins, and how many blocks it takes. A backward cursor reads the block before.
     section: usize,
     block: usize,
     read_ahead: usize,
     entries: Bytes,
     /// Whether they come from the key list, because their block could not be read.
     is_salvaged: bool,
+    /// Of a backward cursor: where those begin that come before the present one.
+    earlier: Option<Vec<usize>>,
     /// The present one among them.
     prefix: u64,
     key: Range<usize>,
@@ -42,8 +56,17 @@ struct TableCursor {
 impl MergeCursor {
     /// Begins after a key, in tables of which the newest is first.
     pub(crate) fn new(tables: &[Arc<Table>], after: &[u8]) -> Result<Self, StoreError> {
-        let cursors = tables.iter().filter_map(|table| TableCursor::seek(table, after).transpose());
-        Ok(Self { cursors: cursors.collect::<Result<_, _>>()?, current: Vec::new(), bytes_read: 0 })
+        Self::seek(tables, Seek::After(after))
+    }
+
+    pub(crate) fn seek(tables: &[Arc<Table>], seek: Seek<'_>) -> Result<Self, StoreError> {
+        let cursors = tables.iter().filter_map(|table| TableCursor::seek(table, seek).transpose());
+        Ok(Self {
+            is_backward: matches!(seek, Seek::BackFrom(_)),
+            cursors: cursors.collect::<Result<_, _>>()?,
+            current: Vec::new(),
+            bytes_read: 0,
+        })
     }
 
     /// The newest entry of the next key, and the buffer that it lies in. Do not go on after an error.
@@ -58,7 +81,8 @@ impl MergeCursor {
         let Some(mut first) = self.cursors.first() else { return Ok(None) };
         self.current.push(0);
         for (at, cursor) in self.cursors.iter().enumerate().skip(1) {
-            match cursor.prefix.cmp(&first.prefix).then_with(|| cursor.key().cmp(first.key())) {
+            let order = cursor.prefix.cmp(&first.prefix).then_with(|| cursor.key().cmp(first.key()));
+            match if self.is_backward { order.reverse() } else { order } {
                 Ordering::Greater => continue,
                 Ordering::Equal => {}
                 Ordering::Less => {
@@ -80,10 +104,12 @@ impl MergeCursor {
 }
 
 impl TableCursor {
-    /// A cursor on the first entry after a key, if there is one.
-    fn seek(table: &Arc<Table>, after: &[u8]) -> Result<Option<Self>, StoreError> {
-        let (section, block) = match table.footer.section_of(after) {
-            Some(section) => (section, table.index(section)?.block_of(after)),
+    /// A cursor on the first entry in its direction, if there is one.
+    fn seek(table: &Arc<Table>, seek: Seek<'_>) -> Result<Option<Self>, StoreError> {
+        let (Seek::After(key) | Seek::At(key) | Seek::BackFrom(key)) = seek;
+        let is_backward = matches!(seek, Seek::BackFrom(_));
+        let (section, block) = match table.footer.section_of(key) {
+            Some(section) => (section, table.index(section)?.block_of(key) + usize::from(is_backward)),
             None => (0, 0),
         };
         let mut cursor = Self {
@@ -93,13 +119,19 @@ impl TableCursor {
             read_ahead: 1,
             entries: Bytes::new(),
             is_salvaged: false,
+            earlier: is_backward.then(Vec::new),
             prefix: 0,
             key: 0..0,
             kind: Kind::Removal,
             value: 0..0,
         };
         while cursor.advance()? {
-            if cursor.key() > after {
+            let is_reached = match seek {
+                Seek::After(_) => cursor.key() > key,
+                Seek::At(_) => cursor.key() >= key,
+                Seek::BackFrom(_) => cursor.key() < key,
+            };
+            if is_reached {
                 return Ok(Some(cursor));
             }
         }
@@ -112,15 +144,10 @@ impl TableCursor {
 
     /// Returns `false` at the end of the table.
     fn advance(&mut self) -> Result<bool, StoreError> {
-        if self.value.end == self.entries.len() {
-            if self.section == self.table.footer.sections.len() {
-                return Ok(false);
-            }
-            self.entries = self.read()?.into();
-            self.value = 0..0;
-        }
-        let entry = BlockEntry::decode(&mut &self.entries[self.value.end..])
-            .ok_or_else(|| self.table.file.malformed())?;
+        let offset = if self.earlier.is_some() { self.previous_offset()? } else { self.next_offset()? };
+        let Some(offset) = offset else { return Ok(false) };
+        let entry =
+            BlockEntry::decode(&mut &self.entries[offset..]).ok_or_else(|| self.table.file.malformed())?;
         let range_of = |slice: &[u8]| {
             let start = slice.as_ptr().addr() - self.entries.as_ptr().addr();
             start..start + slice.len()
@@ -130,6 +157,40 @@ impl TableCursor {
         self.kind = entry.kind;
         self.value = range_of(entry.value);
         Ok(true)
+    }
+
+    /// Where the next entry begins. Reads on if the present one is the last.
+    fn next_offset(&mut self) -> Result<Option<usize>, StoreError> {
+        if self.value.end < self.entries.len() {
+            return Ok(Some(self.value.end));
+        }
+        if self.section == self.table.footer.sections.len() {
+            return Ok(None);
+        }
+        self.entries = self.read()?.into();
+        Ok(Some(0))
+    }
+
+    /// The same for the entry before.
+    fn previous_offset(&mut self) -> Result<Option<usize>, StoreError> {
+        if let Some(offset) = self.earlier.as_mut().and_then(Vec::pop) {
+            return Ok(Some(offset));
+        }
+        if self.block == 0 {
+            let Some(section) = self.section.checked_sub(1) else { return Ok(None) };
+            self.section = section;
+            self.block = self.table.index(section)?.blocks();
+        }
+        self.block -= 1;
+        let index = self.table.index(self.section)?;
+        self.entries = self.table.block(self.section, &index, self.block, Wait::ForDisk)?.into();
+        let offsets = self.earlier.get_or_insert_default();
+        let mut rest = &self.entries[..];
+        while !rest.is_empty() {
+            offsets.push(self.entries.len() - rest.len());
+            BlockEntry::decode(&mut rest).ok_or_else(|| self.table.file.malformed())?;
+        }
+        offsets.pop().map(Some).ok_or_else(|| self.table.file.malformed())
     }
 
     fn read(&mut self) -> Result<Vec<u8>, StoreError> {

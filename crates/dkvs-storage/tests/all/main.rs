@@ -6,6 +6,7 @@ mod damage;
 mod data_dir;
 mod disk_store;
 mod kit;
+mod ranges;
 mod space;
 mod store_suite;
 mod torn_log;

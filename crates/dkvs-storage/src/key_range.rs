@@ -1,0 +1,60 @@
+//! A range of keys, to be read forward or backward.
+
+use bytes::Bytes;
+
+use crate::{Contents, Head, Keyspace, ScanLimit, StoreError};
+
+/// A page of a store that can only scan forward.
+const PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 1 << 20 };
+
+/// The keys of a [`Contents::scan_range`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyRange {
+    /// The lowest key in the range.
+    pub start: Bytes,
+    /// The lowest key above it.
+    pub end: Bytes,
+    /// Whether a scan begins with the highest key.
+    pub is_reverse: bool,
+}
+
+impl KeyRange {
+    /// Whether the range has this key.
+    #[must_use]
+    pub fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && *key < *self.end
+    }
+
+    /// Whether it has no key at all.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.start >= self.end
+    }
+
+    /// Puts what is in the order of its keys into the order of the scan.
+    pub fn in_order<'a, T>(
+        &self,
+        ascending: impl DoubleEndedIterator<Item = T> + 'a,
+    ) -> Box<dyn Iterator<Item = T> + 'a> {
+        if self.is_reverse { Box::new(ascending.rev()) } else { Box::new(ascending) }
+    }
+
+    /// Reads a page by forward scans. In reverse, that takes the whole range.
+    pub(crate) fn scan_forward_only(
+        &self,
+        contents: &(impl Contents + ?Sized),
+        keyspace: Keyspace,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+        let mut entries = Vec::new();
+        // A scan begins after a key, and a prefix of the start sorts before it.
+        let mut after = self.start.slice(..self.start.len().saturating_sub(1));
+        while after < self.end && (self.is_reverse || entries.len() < limit.entries_max) {
+            let page = contents.scan_heads(keyspace, Some(&after), PAGE)?;
+            let Some((last, _)) = page.last() else { break };
+            after = last.clone();
+            entries.extend(page.into_iter().filter(|(key, _)| self.contains(key)));
+        }
+        limit.page(self.in_order(entries.into_iter()).map(Ok), |head| head.bytes.len())
+    }
+}
