@@ -61,6 +61,10 @@ const LOOK_PAUSE: Duration = Duration::from_millis(200);
 /// Time for clients to finish and for the auditor to read everything.
 const WIND_UP: Duration = Duration::from_secs(30);
 
+/// A membership change may take this much longer for each server. An old server exchanges with one new server at a
+/// time, and on the slowest links an exchange takes seconds.
+const EXCHANGE: Duration = Duration::from_secs(5);
+
 /// The result of a run.
 #[derive(Debug)]
 pub struct Report {
@@ -246,7 +250,7 @@ impl Run {
         self.shared.stopping.store(true, Ordering::Relaxed);
         let workers = self.shared.plan.workers() + self.shared.plan.register_workers();
         let all_finished = |shared: &Shared| shared.finished.load(Ordering::Relaxed) >= workers;
-        let asked = self.shared.plan.patience(WIND_UP);
+        let asked = self.shared.plan.patience(WIND_UP + EXCHANGE * u32::from(self.shared.plan.servers));
         let is_settled = |shared: &Shared| shared.is_settled.load(Ordering::Relaxed);
         if self.shared.plan.members.is_some() && !self.wait("the servers stay", asked, is_settled) {
             return false;
