@@ -22,12 +22,14 @@
 //!   votes ──Proposer──> prepare, apply, accept, answer
 //! ```
 //!
-//! Read in this order: [`ring`], [`causal`], [`quorum`], [`membership`], [`merkle`], [`tombstone_gc`], [`register`].
-//! The helpers are [`limits`], [`text`] and [`utc`]. The wire and disk formats are in `dkvs-proto`.
+//! Read in this order: [`ring`], [`causal`], [`quorum`], [`membership`], [`merkle`], [`tombstone_gc`], [`item`],
+//! [`register`]. The helpers are [`limits`], [`text`] and [`utc`]. The wire and disk formats are in `dkvs-proto`.
 
 pub mod ring;
 
 pub mod causal;
+
+pub mod item;
 
 pub mod quorum;
 

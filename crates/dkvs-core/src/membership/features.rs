@@ -34,6 +34,9 @@ pub const WATCH_PROTOCOL: u16 = 6;
 /// The protocol in which records travel with their digests.
 pub const DIGESTS_PROTOCOL: u16 = 7;
 
+/// The protocol with items and their ranges.
+pub const ITEMS_PROTOCOL: u16 = 8;
+
 const PROTOCOL: u16 = 0xff;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;

@@ -21,6 +21,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
+use crate::item::ItemName;
+
 /// How many partitions the ring is cut into. Enough that thousands of nodes rarely share one, few enough that a
 /// table with an entry for each costs 128 KiB.
 pub const PARTITIONS: usize = 1 << 16;
@@ -30,10 +32,11 @@ pub const PARTITIONS: usize = 1 << 16;
 pub struct Position([u8; 20]);
 
 impl Position {
-    /// Where a key lives: the SHA-1 of its bytes. One hash, no allocation.
+    /// Where a key lives: the SHA-1 of its bytes, or of its partition key if it names an [item](crate::item).
     #[must_use]
     pub fn of_key(key: &[u8]) -> Self {
-        Self(Sha1::digest(key).into())
+        let hashed = ItemName::of(key).map_or(key, |item| item.partition_key);
+        Self(Sha1::digest(hashed).into())
     }
 
     /// The position with these big-endian bytes.
