@@ -1,7 +1,11 @@
 //! The limits of a key in a request.
 
+use dkvs_core::item::{ItemError, ItemName, SORT_KEY_LEN_MAX, check_partition_key, has_mark};
 use dkvs_core::limits::KEY_LEN_MAX;
+use dkvs_core::membership::features::ITEMS_PROTOCOL;
+use dkvs_core::ring::Ring;
 use dkvs_proto::message::Refusal;
+use dkvs_proto::message::range::ReadRange;
 
 pub(crate) fn check_key(key: &[u8]) -> Result<(), Refusal> {
     if key.is_empty() {
@@ -13,4 +17,24 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), Refusal> {
         return Err(Refusal::TooLong { what: "key".into(), len, len_max });
     }
     Ok(())
+}
+
+/// Refuses a put with a malformed item's name, or with any while older servers would place it elsewhere.
+pub(crate) fn check_item(key: &[u8], ring: &Ring) -> Result<(), Refusal> {
+    if !has_mark(key) {
+        return Ok(());
+    }
+    let item = ItemName::of(key).filter(|_| ring.features().speaks(ITEMS_PROTOCOL));
+    item.map_or(Err(ItemError::Mark), ItemName::check).map_err(invalid)
+}
+
+pub(crate) fn check_range(range: &ReadRange) -> Result<(), Refusal> {
+    check_partition_key(&range.partition_key).map_err(invalid)?;
+    // A bound may be the successor of the longest sort key.
+    let len = range.end.as_ref().map_or(0, |end| end.0.len()).max(range.start.len());
+    if len > SORT_KEY_LEN_MAX + 1 { Err(invalid(ItemError::SortKey(len))) } else { Ok(()) }
+}
+
+fn invalid(error: ItemError) -> Refusal {
+    Refusal::Invalid(error.to_string())
 }

@@ -217,7 +217,10 @@ impl ClientReply {
             | ClientRequest::ReadMany(ReadMany { with_values: true, .. }) => Some(Operation::Read),
             ClientRequest::Read(Read { with_values: false, .. })
             | ClientRequest::ReadMany(ReadMany { with_values: false, .. }) => Some(Operation::Check),
-            ClientRequest::List(_) | ClientRequest::ListRegisters { .. } => Some(Operation::List),
+            ClientRequest::List(_)
+            | ClientRequest::ListItems(_)
+            | ClientRequest::ReadRange(_)
+            | ClientRequest::ListRegisters { .. } => Some(Operation::List),
         };
         let is_long = operation == Some(Operation::List)
             || matches!(request, ClientRequest::Watch(_) | ClientRequest::FrontEnd(_));
@@ -272,6 +275,7 @@ fn outcome(operation: Operation, answer: &ClientAnswer) -> Outcome {
         ClientAnswer::Copies(_)
         | ClientAnswer::Put(_)
         | ClientAnswer::List(_)
+        | ClientAnswer::Range(_)
         | ClientAnswer::Held(_)
         | ClientAnswer::Proposed(_)
         | ClientAnswer::Watched(_)

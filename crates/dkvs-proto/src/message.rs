@@ -8,6 +8,7 @@ pub mod client;
 mod explain;
 pub mod front_end;
 pub mod health;
+pub mod range;
 pub mod reap;
 pub mod refused;
 pub mod register;
@@ -133,6 +134,8 @@ impl Request {
                 | ClientRequest::ScopedPut(..)
                 | ClientRequest::ScopedGet(..)
                 | ClientRequest::List(_)
+                | ClientRequest::ListItems(_)
+                | ClientRequest::ReadRange(_)
                 | ClientRequest::Propose(_)
                 | ClientRequest::ListRegisters { .. }
                 | ClientRequest::FrontEnd(_),
@@ -189,6 +192,8 @@ impl Request {
                 | ClientRequest::ScopedGet(..)
                 | ClientRequest::Read(_)
                 | ClientRequest::List(_)
+                | ClientRequest::ListItems(_)
+                | ClientRequest::ReadRange(_)
                 | ClientRequest::ReadMany(_)
                 | ClientRequest::ReadRegisters(_)
                 | ClientRequest::Watch(_)

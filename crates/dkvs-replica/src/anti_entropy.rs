@@ -4,6 +4,7 @@
 //!   Hashes   root                         ──> Differing []      equal: the usual end
 //!   Hashes   children of differing nodes  ──> Differing [...]   down to partitions
 //!   Keys     entries of some partitions   ──> Keys              the keys that differ; then their records
+//!   Sum      of the next 1,024 entries    ──> Same              skips the equal parts of a large partition
 //!   Done                                  ──> Done              all is on disk; the next peer may begin
 //! ```
 //! Two peers that own a partition together with this server never descend the tree at the same time, or both would send
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 
 use crate::kind::Kind;
 use crate::throttle::Pace;
-use crate::{HashPage, Replica, ReplicaError, key_at, partition_at};
+use crate::{HashPage, HashSum, Replica, ReplicaError, key_at, partition_at};
 
 /// A silent peer loses its exchange after this time.
 const VISIT_MAX: Duration = Duration::from_secs(10);
@@ -167,7 +168,14 @@ impl AntiEntropy {
             Compare::Keys { after, until, .. } if !pair.shares(partition_at(&after), until) => {
                 invalid("a partition to compare is not owned by both")
             }
-            Compare::Keys { .. } if !self.admit(from) => Ok(RepairAnswer::Busy),
+            Compare::Sum { after, .. } if !pair.shared.contains(partition_at(&after)) => {
+                invalid("the partition to compare is not owned by both")
+            }
+            Compare::Keys { .. } | Compare::Sum { .. } if !self.admit(from) => Ok(RepairAnswer::Busy),
+            Compare::Sum { after, last, sum } => {
+                let theirs = HashSum { sum, end: Some(last).filter(|last| !last.is_empty()) };
+                Ok(RepairAnswer::Same(replica.hash_sum(self.keyspace, after).await? == theirs))
+            }
             Compare::Keys { after, until, last, entries } => {
                 let HashPage { hashes: ours, end, .. } = replica.hashes(self.keyspace, after, until).await?;
                 let last = match end {

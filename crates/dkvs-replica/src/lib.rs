@@ -71,7 +71,7 @@ pub use commit_times::CommitTimes;
 pub use disk::entry::{Stored, StoredRecord, decode_entry};
 pub use disk::hint::{Hint, Kept, Target, decode_kept};
 pub use disk::{key_at, partition_at, start_of, storage_key_of};
-pub use replica::batch_read::{HashPage, KeyPage, RECORDS_MAX};
+pub use replica::batch_read::{HashPage, HashSum, KeyPage, RECORDS_MAX};
 pub use replica::group_commit::CommitObserver;
 pub use replica::hints::Tally;
 pub use replica::merge::{Merged, read_record};

@@ -80,6 +80,7 @@ impl Coordinator {
                         ClientAnswer::Get(_)
                         | ClientAnswer::Copy(_)
                         | ClientAnswer::List(_)
+                        | ClientAnswer::Range(_)
                         | ClientAnswer::Copies(_)
                         | ClientAnswer::Held(_)
                         | ClientAnswer::Proposed(_)

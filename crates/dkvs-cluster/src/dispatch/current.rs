@@ -107,7 +107,12 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
         Request::Client(ClientRequest::ReadMany(read)) => read.ring,
         Request::Client(ClientRequest::ReadRegisters(read)) => read.ring,
         Request::Client(ClientRequest::Propose(propose)) => propose.ring,
-        Request::Client(ClientRequest::List(list) | ClientRequest::ListRegisters { list, .. }) => list.ring,
+        Request::Client(
+            ClientRequest::List(list)
+            | ClientRequest::ListItems(list)
+            | ClientRequest::ListRegisters { list, .. },
+        ) => list.ring,
+        Request::Client(ClientRequest::ReadRange(range)) => range.ring,
         Request::Client(ClientRequest::Watch(watch)) => watch.ring,
         Request::Client(ClientRequest::FrontEnd(_) | ClientRequest::CheckContext { .. })
         | Request::Admin(_) => return None,

@@ -10,7 +10,7 @@
 //!   propose, vote ──────────────────────> the registers
 //!   watch ──────────────────────────────> parked until a commit
 //!   publish ────────────────────────────> the Redis front end of this process
-//!   list, anti-entropy, GC, membership ─> a task
+//!   range, list, background work ───────> a task
 //! ```
 //! Invariants:
 //! - A merge is acknowledged only after its commit, over UDP and TCP alike.
@@ -36,6 +36,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Arrived, Lease, Responder};
 use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, NEEDS_DATACENTERS};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Put, Read, ReadMany};
+use dkvs_proto::message::range::ReadRange;
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::watch::Watch;
@@ -47,7 +48,7 @@ use dkvs_replica::{ReplicaError, Stored, Target, WriteOptions};
 use tokio::time::Instant;
 
 use crate::coordinator::Coordinator;
-use crate::key::check_key;
+use crate::key::{check_item, check_key, check_range};
 use crate::kind::{PerKind, RecordKind};
 use crate::membership::Membership;
 use crate::metrics::{ClientReply, Metrics};
@@ -101,6 +102,8 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | ClientRequest::ScopedGet(..)
             | ClientRequest::Read(_)
             | ClientRequest::List(_)
+            | ClientRequest::ListItems(_)
+            | ClientRequest::ReadRange(_)
             | ClientRequest::ReadMany(_)
             | ClientRequest::ReadRegisters(_)
             | ClientRequest::Watch(_)
@@ -184,10 +187,13 @@ impl Dispatcher {
             reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
         };
         let checked = match &request {
-            ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) => self.check(put.ring, &put.key),
+            ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) => {
+                self.check(put.ring, &put.key).and_then(|()| check_item(&put.key, &self.owners.peers.ring))
+            }
             ClientRequest::Get(get) | ClientRequest::ScopedGet(get, _) => self.check(get.ring, &get.key),
             ClientRequest::Read(read) => self.check(read.ring, &read.key),
-            ClientRequest::List(list) => self.check_ring(list.ring),
+            ClientRequest::ReadRange(range) => self.check_ring(range.ring).and_then(|()| check_range(range)),
+            ClientRequest::List(list) | ClientRequest::ListItems(list) => self.check_ring(list.ring),
             ClientRequest::ListRegisters { list, .. } => {
                 self.check_ring(list.ring).and_then(|()| self.owners.replica.check_voting())
             }
@@ -207,6 +213,8 @@ impl Dispatcher {
             ClientRequest::ScopedGet(get, scoped) => self.get(get, scoped, lease, reply),
             ClientRequest::Read(Read { owner, .. })
             | ClientRequest::List(List { owner, .. })
+            | ClientRequest::ListItems(List { owner, .. })
+            | ClientRequest::ReadRange(ReadRange { owner, .. })
             | ClientRequest::ReadMany(ReadMany { owner, .. })
             | ClientRequest::ListRegisters { list: List { owner, .. }, .. }
             | ClientRequest::ReadRegisters(ReadRegisters { owner, .. })
@@ -224,8 +232,17 @@ impl Dispatcher {
                 let contexts = self.owners.peers.endpoint.keys().contexts();
                 reply.send(ClientAnswer::Checked(contexts.decode(&key, &context.0).is_ok()));
             }
-            ClientRequest::List(list) => self.list(list, None, reply),
-            ClientRequest::ListRegisters { list, db } => self.list(list, Some(db), reply),
+            ClientRequest::ReadRange(range) => self.range(range, reply),
+            ClientRequest::List(list) => {
+                self.list(reply, async move |replica| replica.list(list, None).await)
+            }
+            ClientRequest::ListItems(list) => {
+                self.list(reply, async move |replica| replica.list_items(list).await)
+            }
+            ClientRequest::ListRegisters { list, db } => {
+                let expired_before = self.registers.expired_before();
+                self.list(reply, async move |replica| replica.list_registers(list, db, expired_before).await);
+            }
             ClientRequest::ReadRegisters(read) => {
                 self.registers.read_all(read, reply.reach(), move |held| match held {
                     Ok(held) => reply.send(ClientAnswer::Held(held)),

@@ -1,4 +1,4 @@
-//! Answers clients' direct reads and listings from this server's own copies. The caller has checked role and ring.
+//! Answers clients' direct reads, ranges and listings from this server's own copies. The caller has checked role and ring.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -7,9 +7,10 @@ use bytes::Bytes;
 use dkvs_net::Reach;
 use dkvs_proto::limits::LONG_COPY_LEN_MAX;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::client::{ClientAnswer, Failure, List, OwnCopy, Read, ReadMany};
-use dkvs_replica::Stored;
+use dkvs_proto::message::client::{ClientAnswer, Failure, Listed, OwnCopy, Read, ReadMany};
+use dkvs_proto::message::range::ReadRange;
 use dkvs_replica::client_view::own_copy;
+use dkvs_replica::{Replica, ReplicaError, Stored};
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -62,15 +63,26 @@ impl Dispatcher {
         });
     }
 
-    pub(super) fn list(&self, list: List, db: Option<u8>, reply: ClientReply) {
-        let replica = self.owners.replica.clone();
-        let registers = db.map(|db| (db, self.registers.expired_before()));
+    pub(super) fn range(&self, range: ReadRange, reply: ClientReply) {
+        let owners = self.owners.clone();
         self.spawn(async move {
-            let listed = match registers {
-                Some((db, expired_before)) => replica.list_registers(list, db, expired_before).await,
-                None => replica.list(list, None).await,
-            };
-            reply.send(match listed {
+            let read = owners.replica.range(range).await.map_err(ReplicaError::refusal);
+            // On a later ring, this server may have removed its copies.
+            reply.send(match owners.peers.check().and(read) {
+                Ok(range) => ClientAnswer::Range(range),
+                Err(refusal) => ClientAnswer::Failed(Failure::Refused(refusal)),
+            });
+        });
+    }
+
+    pub(super) fn list(
+        &self,
+        reply: ClientReply,
+        list: impl AsyncFnOnce(Rc<Replica>) -> Result<Listed, ReplicaError> + 'static,
+    ) {
+        let replica = self.owners.replica.clone();
+        self.spawn(async move {
+            reply.send(match list(replica).await {
                 Ok(listed) => ClientAnswer::List(listed),
                 Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
             });

@@ -11,6 +11,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
 use super::front_end::{FrontEndAnswer, FrontEndAsk};
+use super::range::{OwnRange, ReadRange};
 use super::register::{Held, Outcome, Propose, ReadRegisters};
 pub use super::value::{Found, PutBody, Token};
 use super::watch::{Notices, Watch};
@@ -26,7 +27,7 @@ pub enum ClientRequest {
     Get(Get),
     /// Read one owner's copy, without asking others.
     Read(Read),
-    /// List keys that one owner holds.
+    /// List the plain keys that one owner holds.
     List(List),
     /// Batch read of one owner's copies.
     ReadMany(ReadMany),
@@ -57,6 +58,10 @@ pub enum ClientRequest {
         /// The context.
         context: Token,
     },
+    /// Read one owner's copies of a range of items. Needs protocol 8.
+    ReadRange(ReadRange),
+    /// List the names of the items that one owner holds. Needs protocol 8.
+    ListItems(List),
 }
 
 impl ClientRequest {
@@ -212,6 +217,8 @@ pub enum ClientAnswer {
     Watched(Option<Notices>),
     /// Whether the context is valid.
     Checked(bool),
+    /// One owner's copies of items.
+    Range(OwnRange),
 }
 
 /// Some keys of one owner.
@@ -220,7 +227,7 @@ pub struct Listed {
     /// Keys with an unexpired value. A key whose record is corrupt is listed with [`EntryHash::ZERO`].
     #[serde(with = "wire::list")]
     pub keys: Vec<ListedKey>,
-    /// The cursor: the last key scanned, whether listed or not. `None` at the end of the range.
+    /// The cursor: the list is whole up to this key, which need not exist. `None` at the end of the range.
     pub reached: Option<Token>,
 }
 

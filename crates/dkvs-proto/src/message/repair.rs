@@ -5,6 +5,7 @@
 //!   Hashes   root                          ──> Differing []       equal: the usual end
 //!   Hashes   children of differing nodes   ──> Differing [...]    down to partitions
 //!   Keys     entries of some partitions    ──> Keys               the keys that differ; their records follow
+//!   Sum      of the next 1,024 entries     ──> Same               skips the equal parts of a large partition
 //!   Done                                   ──> Done               another server may start an exchange
 //! ```
 
@@ -42,6 +43,17 @@ pub enum Compare {
     },
     /// Ends the exchange. The receiver syncs its disk before it answers.
     Done,
+    /// The XOR of the digests of the sender's next 1,024 entries in one partition. It needs protocol 8.
+    Sum {
+        /// The start cursor, exclusive.
+        #[serde(with = "wire::bytes")]
+        after: Bytes,
+        /// The last of these entries; empty if they end with the partition.
+        #[serde(with = "wire::bytes")]
+        last: Bytes,
+        /// The XOR.
+        sum: EntryHash,
+    },
 }
 
 /// The answer to a step of anti-entropy.
@@ -67,4 +79,6 @@ pub enum RepairAnswer {
     Busy,
     /// To [`Compare::Done`].
     Done,
+    /// To [`Compare::Sum`]: whether the receiver has the same entries.
+    Same(bool),
 }

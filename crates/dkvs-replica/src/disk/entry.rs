@@ -20,7 +20,7 @@
 use bytes::Bytes;
 use dkvs_core::causal::entry::Entry;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::causal::record::Record;
+use dkvs_core::causal::record::{Record, Sibling};
 use dkvs_core::causal::version::{Actor, Dot};
 use dkvs_core::merkle::EntryHash;
 use dkvs_proto::record::{self, RecordError};
@@ -171,9 +171,15 @@ impl Stored {
         self.flags() & IS_LIVE != 0
     }
 
+    /// Whether readers find a value at this time.
+    pub(crate) fn has_value_at(&self, now: WallMs) -> bool {
+        let is_shown = |sibling: &Sibling| sibling.write.body.value().is_some() && !sibling.is_expired(now);
+        self.is_live() && (!self.has_expiry() || self.entry().record.siblings().iter().any(is_shown))
+    }
+
     /// Whether the record holds only tombstones.
     pub(crate) fn is_deleted(&self) -> bool {
-        self.flags() & IS_DELETED != 0
+        is_deleted(&self.0)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -199,6 +205,11 @@ fn record_start(flags: u8) -> usize {
 pub(crate) fn outline(start: &[u8]) -> Option<Bytes> {
     let (head, record) = start.split_at_checked(record_start(*start.get(1)?))?;
     Some([head, &record::without_value(record)?].concat().into())
+}
+
+/// Whether the first bytes of an entry say that it holds only tombstones.
+pub(crate) fn is_deleted(start: &[u8]) -> bool {
+    start.get(1).is_some_and(|flags| flags & IS_DELETED != 0)
 }
 
 /// Reads [`Entry::copies`] from the bytes of an entry.

@@ -15,9 +15,14 @@ use crate::disk::{key_at, pages, partition_at, start_of};
 use crate::kind::Kind;
 use crate::throttle::PIECE_LEN;
 
-/// Digests per page, and entries per scan. A short scan wastes little beyond the last partition.
+/// Digests per page.
 const HASHES_MAX: usize = RECORDS_MAX;
-const HASHED: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
+
+/// Digests per sum. Both servers of a comparison must use the same number.
+const SUMMED_MAX: usize = 1_024;
+
+/// A read of digests ends early once it has this many bytes for each one that it may take.
+const LEN_PER_HASH: usize = 8 << 10;
 
 const KEYS: ScanLimit = ScanLimit { entries_max: PIECE_LEN, bytes_max: 256 << 10 };
 
@@ -38,6 +43,15 @@ const AT_ONCE: usize = 32;
 pub struct HashPage {
     /// Storage keys and their digests, in order.
     pub hashes: Vec<(Bytes, EntryHash)>,
+    /// The cursor for the next page; `None` at the end.
+    pub end: Option<Bytes>,
+}
+
+/// The XOR of a page of digests.
+#[derive(Debug, PartialEq, Eq)]
+pub struct HashSum {
+    /// The XOR.
+    pub sum: EntryHash,
     /// The cursor for the next page; `None` at the end.
     pub end: Option<Bytes>,
 }
@@ -87,7 +101,20 @@ impl<T: Store> Replica<T> {
         until: Partition,
     ) -> Result<HashPage, StoreError> {
         let kind = Kind::of(keyspace);
-        self.pieces.next(self.read(move |contents| read_hashes(contents, kind, &after, until))).await
+        self.pieces
+            .next(self.read(move |contents| read_hashes(contents, kind, &after, until, HASHES_MAX)))
+            .await
+    }
+
+    /// As [`Replica::hashes`], but for a longer page within the partition of `after`, and only its XOR.
+    pub async fn hash_sum(&self, keyspace: Keyspace, after: Bytes) -> Result<HashSum, StoreError> {
+        let kind = Kind::of(keyspace);
+        let read = self.read(move |contents| {
+            let HashPage { hashes, end } =
+                read_hashes(contents, kind, &after, partition_at(&after), SUMMED_MAX)?;
+            Ok(HashSum { sum: hashes.into_iter().fold(EntryHash::ZERO, |sum, (_, hash)| sum ^ hash), end })
+        });
+        self.pieces.next(read).await
     }
 
     /// A page of the hints for `target`, after `key`. A corrupt hint is `None`.
@@ -149,15 +176,18 @@ fn read_hashes(
     kind: Kind,
     after: &Bytes,
     until: Partition,
+    hashes_max: usize,
 ) -> Result<HashPage, StoreError> {
+    // A short scan wastes little beyond the last partition.
+    let limit = ScanLimit { entries_max: hashes_max / 2, bytes_max: hashes_max * LEN_PER_HASH };
     let is_wanted = |storage_key: &Bytes| partition_at(storage_key) <= until;
     let mut read = HashPage { hashes: Vec::new(), end: Some(after.clone()) };
     let mut len = 0;
-    while read.hashes.len() < HASHES_MAX
-        && len < HASHED.bytes_max
+    while read.hashes.len() < hashes_max
+        && len < limit.bytes_max
         && let Some(after) = &read.end
     {
-        let page = kind.outlines(contents, after, HASHED)?;
+        let page = kind.outlines(contents, after, limit)?;
         len += page.byte_len();
         let end = match &page.corruption {
             Some(_) => pages::beyond(Some(page.last().unwrap_or(after))),

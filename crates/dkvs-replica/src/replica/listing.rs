@@ -9,23 +9,20 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::{Body, Record};
 use dkvs_core::merkle::EntryHash;
-use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::admin::{ScanEntry, ScanPage};
 use dkvs_proto::message::client::{List, Listed, ListedKey, Token};
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 
+use super::listed_names::{Names, Reached};
 use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
 use crate::disk::pages::{self, Page};
-use crate::disk::{key_at, partition_at, start_of, storage_key_of};
+use crate::disk::{key_at, start_of, storage_key_of};
 use crate::kind::{Kind, ListedAs, ListingTimes};
 
 /// Limits per request: records scanned, and bytes of keys returned.
 const RECORDS_MAX: usize = 4_096;
 const KEYS_LEN_MAX: usize = 256 * 1024;
-
-/// Bytes after which a request reads no more. Long values count only if their key has siblings.
-const READ_LEN_MAX: usize = 8 << 20;
 
 /// Limits per scan of the store.
 pub(super) const AT_ONCE_MAX: usize = 256;
@@ -40,7 +37,7 @@ pub(super) struct Listing {
     kind: Kind,
     times: ListingTimes,
     /// The most entries to visit.
-    visits_max: usize,
+    pub(super) visits_max: usize,
     /// Entries that were visited, also those that are not listed.
     visits: usize,
     keys: Vec<ListedKey>,
@@ -97,7 +94,7 @@ impl Listing {
 }
 
 impl<T: Store> Replica<T> {
-    /// Lists one page of the keys in a range of partitions. With `db`, it lists the registers of that database.
+    /// Lists one page of the plain keys in a range of partitions. With `db`, it lists the registers of that database.
     ///
     /// # Errors
     /// When the next records cannot be read: another owner has to be asked.
@@ -105,21 +102,33 @@ impl<T: Store> Replica<T> {
         if let Some(db) = db {
             return self.list_registers(request, db, 0).await;
         }
+        self.list_names(request, Names::PlainKeys).await
+    }
+
+    /// [`Replica::list`] for the names of items.
+    ///
+    /// # Errors
+    /// When the next records cannot be read: another owner has to be asked.
+    pub async fn list_items(self: &Rc<Self>, request: List) -> Result<Listed, ReplicaError> {
+        self.list_names(request, Names::Items).await
+    }
+
+    async fn list_names(self: &Rc<Self>, request: List, names: Names) -> Result<Listed, ReplicaError> {
         let List { from, after, last, records_max, .. } = request;
         let after = if after.is_empty() { start_of(from) } else { storage_key_of(&after) };
         let times = ListingTimes { now: self.clock.now(), expired_before: 0 };
         let mut listing = Listing::new(Kind::QuorumKey, records_max, times);
         let read = self.read(move |contents| {
-            let reached = fill(&mut listing, contents, after, last)?;
+            let reached = names.fill(&mut listing, contents, &after, last)?;
             Ok((listing, reached))
         });
         let (listing, reached) = read.await?;
-        let is_stuck = listing.visits == 0 && reached.is_some();
         let keys = listing.finish(self);
-        if is_stuck {
-            return Err(ReplicaError::Damaged);
+        match reached {
+            Reached::Key(key) => Ok(Listed { keys, reached: Some(Token(key)) }),
+            Reached::End => Ok(Listed { keys, reached: None }),
+            Reached::Corruption => Err(ReplicaError::Damaged),
         }
-        Ok(Listed { keys, reached: reached.map(Token) })
     }
 
     /// A page of all keys, with the values that a get would show if this server were alone.
@@ -161,33 +170,4 @@ fn scan_entry(key: Bytes, record: &Record, now: WallMs) -> Option<ScanEntry> {
     let Body::Value(value) = record.winner(now)?.write.body.clone() else { return None };
     let siblings = u32::try_from(record.values(now).len()).unwrap_or(u32::MAX);
     Some(ScanEntry { key, value, siblings })
-}
-
-/// Visits the records after the storage key `after`, up to partition `last`. Returns the last key that it has reached,
-/// unless the range is done.
-fn fill(
-    listing: &mut Listing,
-    contents: &dyn Contents,
-    mut after: Bytes,
-    last: Partition,
-) -> Result<Option<Bytes>, StoreError> {
-    let mut read_len = 0;
-    while !listing.is_full() && read_len < READ_LEN_MAX {
-        let page = listing.scan(contents, &after, AT_ONCE_MAX)?;
-        read_len += page.byte_len();
-        if page.entries.is_empty() && page.corruption.is_none() {
-            return Ok(None);
-        }
-        for (storage_key, outline) in page.entries {
-            if partition_at(&storage_key) > last {
-                return Ok(None);
-            }
-            listing.visit(&storage_key, &outline);
-            after = storage_key;
-        }
-        if page.corruption.is_some() {
-            break;
-        }
-    }
-    Ok(Some(key_at(&after).unwrap_or_default()))
 }

@@ -46,6 +46,10 @@ mod loading;
 
 mod listing;
 
+mod listed_names;
+
+mod range;
+
 mod kinds;
 
 mod free_space;

@@ -1,0 +1,127 @@
+//! Scans the records for a listing of either plain keys or items.
+//!
+//! Both lie in one keyspace, but the items of a partition lie together. So a scan that meets the other kind seeks past
+//! it. A million items cost a listing of plain keys as much as a few dozen, and the other way round.
+//!
+//! ```text
+//!   partition 7: plain keys, items, plain keys that begin with 0xff | partition 8: plain keys, ...
+//! ```
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use dkvs_core::item::{MARK, has_mark};
+use dkvs_core::ring::position::Partition;
+use dkvs_storage::{Contents, StoreError};
+
+use super::listing::{AT_ONCE_MAX, Listing};
+use crate::disk::{PARTITION_LEN, key_at, partition_at, storage_key_in};
+
+/// Bytes after which a request reads no more. Long values count only if their key has siblings.
+const READ_LEN_MAX: usize = 8 << 20;
+
+/// Entries of a scan after one that was mostly skipped. A seek costs about as much as reading so many.
+const AT_ONCE_MIN: usize = 32;
+
+/// A request may skip this many records for each one that it may list.
+const SKIPS_PER_VISIT: usize = 4;
+
+/// A request that ends because of its skips has its cursor in one of the last so many partitions.
+const CURSOR_PARTITIONS: u16 = 16;
+
+/// The records that a listing has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Names {
+    PlainKeys,
+    Items,
+}
+
+/// Where a request ends.
+pub(super) enum Reached {
+    /// The list is whole up to this key.
+    Key(Bytes),
+    /// It is whole.
+    End,
+    /// The next record is unreadable.
+    Corruption,
+}
+
+impl Names {
+    fn has(self, storage_key: &[u8]) -> bool {
+        has_mark(storage_key.get(PARTITION_LEN..).unwrap_or_default()) == (self == Self::Items)
+    }
+
+    /// Where a scan goes on after a record of the other kind; `None` at the end of the keyspace.
+    fn skip(self, storage_key: &[u8]) -> Option<Bytes> {
+        let partition = partition_at(storage_key);
+        let before_items = storage_key_in(partition, &MARK);
+        match self {
+            // No partition key has this length.
+            Self::PlainKeys => Some([&before_items[..], &[u8::MAX; 2]].concat().into()),
+            Self::Items if *storage_key < *before_items => Some(before_items),
+            Self::Items => Some(storage_key_in(Partition::new(partition.number().checked_add(1)?), &MARK)),
+        }
+    }
+
+    /// Visits the records after the storage key `start`, up to partition `last`.
+    pub(super) fn fill(
+        self,
+        listing: &mut Listing,
+        contents: &dyn Contents,
+        start: &Bytes,
+        last: Partition,
+    ) -> Result<Reached, StoreError> {
+        let mut after = start.clone();
+        let mut visited = None;
+        let mut at_once = AT_ONCE_MAX;
+        let mut skipped = 0;
+        let mut read_len = 0;
+        while !listing.is_full() && read_len < READ_LEN_MAX {
+            let page = listing.scan(contents, &after, at_once)?;
+            if page.entries.is_empty() && page.corruption.is_none() {
+                return Ok(Reached::End);
+            }
+            let mut visits = 0;
+            for (storage_key, outline) in &page.entries {
+                if partition_at(storage_key) > last {
+                    return Ok(Reached::End);
+                }
+                if self.has(storage_key) {
+                    listing.visit(storage_key, outline);
+                    visits += 1;
+                    read_len += storage_key.len() + outline.len();
+                    visited = key_at(storage_key).or(visited);
+                }
+            }
+            let (Some(end), None) = (page.last(), &page.corruption) else { break };
+            let next = if self.has(end) { Some(end.clone()) } else { self.skip(end) };
+            let Some(next) = next.filter(|next| partition_at(next) <= last) else { return Ok(Reached::End) };
+            after = next.max(end.clone());
+            at_once = (2 * visits).clamp(AT_ONCE_MIN, AT_ONCE_MAX);
+            skipped += page.entries.len() - visits;
+            if !self.has(end)
+                && skipped > SKIPS_PER_VISIT * listing.visits_max
+                && let Some(passed) = last_passed(start, &after)
+            {
+                return Ok(Reached::Key(plain_key_in(&passed)));
+            }
+        }
+        Ok(visited.map_or(Reached::Corruption, Reached::Key))
+    }
+}
+
+/// The last partitions that a scan has entered between two storage keys, if those are enough for a cursor.
+fn last_passed(start: &[u8], now: &[u8]) -> Option<RangeInclusive<u16>> {
+    let last = partition_at(now).number();
+    let before =
+        last.checked_sub(CURSOR_PARTITIONS).filter(|before| *before >= partition_at(start).number())?;
+    Some(before + 1..=last)
+}
+
+/// Makes up a key that sorts before the items of one of these partitions. A cursor must be a plain key, because older
+/// clients would look for an item's name in another partition.
+fn plain_key_in(partitions: &RangeInclusive<u16>) -> Bytes {
+    let mut keys = (0_u64..).map(u64::to_be_bytes);
+    let key = keys.find(|key| partitions.contains(&Partition::of_key(key).number()));
+    Bytes::copy_from_slice(&key.expect("SHA-1 reaches every partition"))
+}
