@@ -27,11 +27,12 @@
 //! far, or at least 20 ms away. Distant pairs keep more messages under way, as many as the window of their path allows.
 //!
 //! Each [kind of record](crate::kind) has a Merkle tree and rounds of its own. [`schedule`] starts the rounds, this file
-//! finds the keys that differ, and [`transfer`] and [`runs`] repair them.
+//! and [`large`] find the keys that differ, and [`transfer`] and [`runs`] repair them.
 //!
 //! Not covered: extra copies written by requests with an N above the cluster's, and unreadable partitions.
 
 mod exchanges;
+mod large;
 mod runs;
 pub(crate) mod schedule;
 mod transfer;
@@ -50,11 +51,12 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::anti_entropy::{AntiEntropy, Pair};
-use dkvs_replica::{HashPage, key_at, start_of};
+use dkvs_replica::{HashPage, key_at, partition_at, start_of};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
+use self::large::Rests;
 use self::runs::Pushed;
 use self::transfer::{CAPACITY_PAUSE, Differences, RECORD_LEN};
 use crate::anti_entropy::exchanges::{ExchangePermits, Halt};
@@ -146,7 +148,8 @@ struct Round<'a> {
     turns: &'a Turns,
     exchanges: ExchangePermits,
     unwanted: &'a RefCell<Unwanted>,
-    /// Whether a record was skipped because one side could not send or accept it.
+    rests: &'a Rests,
+    /// Whether a record was skipped because one side could not send or accept it, or because its partition rests.
     has_left_out: Cell<bool>,
     /// Whether this server had the newer record of most keys that it has last pulled from a distant peer. Hashes do not
     /// tell which of two records is newer, and a wrong guess sends a value across twice.
@@ -224,7 +227,8 @@ impl Round<'_> {
 
     /// Repairs the differences within some of the shared partitions.
     async fn exchange_all(&self, within: &PartitionSet) -> Result<(), Halt> {
-        let differing = if within.is_empty() { Vec::new() } else { self.descend(within).await? };
+        let mut differing = if within.is_empty() { Vec::new() } else { self.descend(within).await? };
+        differing.retain(|leaf| !self.lets_rest(partition_of(leaf)));
         if differing.is_empty() {
             return Ok(());
         }
@@ -241,9 +245,7 @@ impl Round<'_> {
         };
         let runs = differing.chunk_by(is_run).flat_map(|run| run.chunks(RUN_MAX));
         let compared = runs.map(|run| async move {
-            if let (Some(first), Some(last)) = (run.first(), run.last()) {
-                self.compare_keys(partition_of(first), partition_of(last)).await?;
-            }
+            self.compare_keys(run).await?;
             self.pair.differing.set(self.pair.differing.get().saturating_sub(run.len()));
             Ok(())
         });
@@ -279,9 +281,29 @@ impl Round<'_> {
         stream::iter(nodes.chunks(NODES_MAX)).map(&compare).buffered(at_once).try_concat().await
     }
 
-    /// Finds and repairs the differing keys in a range of partitions.
-    async fn compare_keys(&self, first: Partition, until: Partition) -> Result<(), Halt> {
-        let mut after = start_of(first);
+    /// Finds and repairs the differing keys in a run of partitions.
+    async fn compare_keys(&self, run: &[Node]) -> Result<(), Halt> {
+        let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(()) };
+        let until = partition_of(last);
+        let mut after = start_of(partition_of(first));
+        while let Some(reached) = self.compare_page(&after, until).await? {
+            let partition = partition_at(&reached);
+            let has_filled_page = partition == partition_at(&after);
+            after = reached;
+            if has_filled_page && self.has_sums() {
+                // Otherwise it is equal or rests, and only lies between two that differ.
+                if run.iter().any(|leaf| partition_of(leaf) == partition) {
+                    self.compare_large(after).await?;
+                }
+                let Some(next) = run.iter().map(partition_of).find(|next| *next > partition) else { break };
+                after = start_of(next);
+            }
+        }
+        Ok(())
+    }
+
+    /// Repairs a page of keys after a storage key. Returns where it ends, unless that is with partition `until`.
+    async fn compare_page(&self, after: &Bytes, until: Partition) -> Result<Option<Bytes>, Halt> {
         let mut has_pushed = false;
         loop {
             if self.exchanges.permits.is_closed() {
@@ -307,11 +329,8 @@ impl Round<'_> {
                 Repair::Merge => {
                     match self.push_runs(&differences, after.clone(), &last, until).await? {
                         Pushed::Nothing => {}
-                        Pushed::Until(end) => {
-                            after = end;
-                            continue;
-                        }
-                        Pushed::All => return Ok(()),
+                        Pushed::Until(end) => return Ok(Some(end)),
+                        Pushed::All => return Ok(None),
                     }
                     if self.is_being_filled() {
                         return Err(Halt::Busy);
@@ -327,14 +346,13 @@ impl Round<'_> {
                 }
             }
             if last.is_empty() {
-                return Ok(());
+                return Ok(None);
             }
             if last <= after {
                 let refusal = Refusal::Invalid("nothing compared".into());
                 return Err(Halt::NotAnswered(OwnerAnswer::Refused(refusal)));
             }
-            after = last;
-            has_pushed = false;
+            return Ok(Some(last));
         }
     }
 
@@ -343,6 +361,7 @@ impl Round<'_> {
         let hashes = match &compare {
             Compare::Hashes { nodes, .. } => nodes.len(),
             Compare::Keys { entries, .. } => entries.len(),
+            Compare::Sum { .. } => 1,
             Compare::Done => 0,
         };
         let work_max = if self.pair.is_far { self.owners.call_max } else { COMPARE_MAX };
@@ -392,8 +411,11 @@ fn unexpected(answer: &RepairAnswer) -> Halt {
     match answer {
         RepairAnswer::NotBuilt => Halt::NotBuilt,
         RepairAnswer::Busy => Halt::Busy,
-        RepairAnswer::Differing(_) | RepairAnswer::Keys { .. } | RepairAnswer::Done => Halt::NotAnswered(
-            OwnerAnswer::Refused(Refusal::Invalid("answered another anti-entropy request".into())),
-        ),
+        RepairAnswer::Differing(_)
+        | RepairAnswer::Keys { .. }
+        | RepairAnswer::Same(_)
+        | RepairAnswer::Done => Halt::NotAnswered(OwnerAnswer::Refused(Refusal::Invalid(
+            "answered another anti-entropy request".into(),
+        ))),
     }
 }

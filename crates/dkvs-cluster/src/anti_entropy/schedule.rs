@@ -11,6 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::exchanges::{ExchangePermits, Halt};
+use super::large::Rests;
 use super::{Ended, Round, Unwanted};
 use crate::datacenters::turns::Turns;
 use crate::kind::RecordKind;
@@ -39,6 +40,7 @@ pub(crate) struct Rounds {
 #[derive(Default)]
 struct Memory {
     unwanted: RefCell<Unwanted>,
+    rests: Rests,
     turns: Turns,
     has_failed: bool,
 }
@@ -82,13 +84,17 @@ impl Rounds {
                 needs_extra_round = again_in.is_some();
                 pause = again_in.unwrap_or(pause);
             }
-            if is_partner && !pair.is_settled.get() {
-                needs_extra_round = true;
+            let is_unsettled = is_partner && !pair.is_settled.get();
+            if is_unsettled {
                 pause = pause.min(RETRY);
             }
-            needs_extra_round |= self.is_lag_unknown();
-            extra_round.is_done.set(!needs_extra_round);
-            needs_extra_round |= timeout(pause, extra_round.requested.notified()).await.is_ok();
+            let mut needs_whole_round = is_unsettled || self.is_lag_unknown();
+            extra_round.is_done.set(!(needs_extra_round || needs_whole_round));
+            needs_whole_round |= timeout(pause, extra_round.requested.notified()).await.is_ok();
+            if needs_whole_round {
+                needs_extra_round = true;
+                memory.rests.end_all();
+            }
         }
     }
 
@@ -107,6 +113,7 @@ impl Rounds {
             // After a failed round, transfers go one at a time.
             exchanges: ExchangePermits::new(memory.has_failed),
             unwanted: &memory.unwanted,
+            rests: &memory.rests,
             has_left_out: Cell::new(false),
             is_ahead: Cell::new(None),
         };
