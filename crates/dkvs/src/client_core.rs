@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use dkvs_core::causal::record::OpId;
+use dkvs_core::item::ItemName;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
@@ -21,6 +22,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
+use crate::client::check_key;
 use crate::config::{ClientConfig, TIMEOUT_DEFAULT};
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::progress::ProgressLimits;
@@ -49,6 +51,8 @@ pub(crate) const NONSENSE: &str = "it answered another question; is it of anothe
 pub(crate) struct ClientCore {
     inner: Arc<Inner>,
     scope: Option<Scope>,
+    /// Whether a key may be the name of an item.
+    takes_item_names: bool,
 }
 
 impl std::fmt::Debug for ClientCore {
@@ -118,7 +122,7 @@ impl ClientCore {
             puts_locally: AtomicBool::new(false),
             progress_limits: OnceLock::new(),
         };
-        Ok(Self { inner: Arc::new(inner), scope: None })
+        Ok(Self { inner: Arc::new(inner), scope: None, takes_item_names: false })
     }
 
     pub(crate) fn scope(&self) -> Scope {
@@ -127,6 +131,18 @@ impl ClientCore {
 
     pub(crate) fn set_scope(&mut self, scope: Scope) {
         self.scope = Some(scope);
+    }
+
+    pub(crate) fn with_item_names(&self) -> Self {
+        Self { takes_item_names: true, ..self.clone() }
+    }
+
+    /// Checks a plain key, or the name of an item if this clone takes those.
+    pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), Error> {
+        match ItemName::of(key).filter(|_| self.takes_item_names) {
+            Some(item) => Ok(item.check()?),
+            None => check_key(key),
+        }
     }
 
     pub(crate) fn id(&self) -> u64 {

@@ -4,6 +4,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use dkvs_core::item::ItemError;
 use dkvs_core::quorum::QuorumError;
 use dkvs_core::ring::servers::{NameError, ServerName, ServersError};
 use dkvs_net::CallError;
@@ -146,6 +147,12 @@ impl Error {
 
 impl From<QuorumError> for Error {
     fn from(error: QuorumError) -> Self {
+        Self::Usage(error.to_string())
+    }
+}
+
+impl From<ItemError> for Error {
+    fn from(error: ItemError) -> Self {
         Self::Usage(error.to_string())
     }
 }

@@ -16,7 +16,7 @@ use futures::{StreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::client::{Client, check_key};
+use crate::client::Client;
 use crate::client_core::ClientCore;
 use crate::context::Context;
 use crate::coordinate::{Done, Task};
@@ -91,7 +91,8 @@ impl<S: Socket> Client<S> {
         let snapshot = self.core.snapshot();
         let start = Instant::now();
         let timeout = self.core.timeout();
-        let fits = |(_, key): &(usize, Bytes)| (1..=BATCH_KEY_LEN_MAX).contains(&key.len());
+        let fits =
+            |(_, key): &(usize, Bytes)| key.len() <= BATCH_KEY_LEN_MAX && self.core.check_key(key).is_ok();
         let (indices, keys): (Vec<_>, Vec<_>) = keys.into_iter().enumerate().filter(fits).unzip();
         if keys.len() > 1
             && !self.core.is_sloppy(None, &snapshot)
@@ -120,11 +121,23 @@ impl ClientCore {
         chosen: Chosen,
         sloppy: Option<bool>,
     ) -> Result<Got, Error> {
-        let mut get = GetCore { n: chosen.n, r: chosen.r, sloppy, ..GetCore::new(self.clone(), key) };
+        self.get_within(key, chosen, sloppy, self.timeout()).await
+    }
+
+    /// The same with a timeout of its own.
+    pub(crate) fn get_within(
+        &self,
+        key: Bytes,
+        chosen: Chosen,
+        sloppy: Option<bool>,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Got, Error>> {
+        let mut get =
+            GetCore { n: chosen.n, r: chosen.r, sloppy, timeout, ..GetCore::new(self.clone(), key) };
         if let Some(scope) = chosen.scope {
             get.client.set_scope(scope);
         }
-        get.begin().await
+        get.begin()
     }
 
     async fn send_batch(self, Batch { keys, mut waiters, .. }: Batch<(Chosen, Duration), WaitingGet>) {
@@ -260,7 +273,7 @@ impl GetCore {
     }
 
     async fn send(self, is_short_only: bool) -> Result<Got, Error> {
-        check_key(&self.key)?;
+        self.client.check_key(&self.key)?;
         let chosen = self.client.chosen(self.n, self.r, None);
         let mut permit = self.client.window(QuorumKind::Read).enter(Instant::now(), self.timeout).await?;
         let start = permit.start;

@@ -17,7 +17,7 @@ use dkvs_proto::message::client::Token;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::client::{Client, check_key};
+use crate::client::Client;
 use crate::client_core::ClientCore;
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
@@ -230,7 +230,7 @@ impl<S: Socket> Client<S> {
         key: impl IntoBytes<K>,
     ) -> Result<KeyReport, Error> {
         let key = key.into_bytes();
-        check_key(&key)?;
+        self.core.check_key(&key)?;
         let deadline = Instant::now() + self.core.timeout();
         let (mut snapshot, mut server) = self.core.find(server.into()).await?;
         loop {

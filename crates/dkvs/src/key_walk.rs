@@ -74,20 +74,20 @@ impl<S: Socket> Client<S> {
 
 impl ClientCore {
     fn walk_keys(&self, walk: KeyWalk) -> BoxStream<'static, Result<KeyPage, Error>> {
-        let step = |(client, walk, mut pace): (Self, Option<KeyWalk>, Pace)| async move {
+        let step = |(client, walk, mut after, mut pace): (Self, Option<KeyWalk>, Bytes, Pace)| async move {
             let Some(walk) = walk else { return Ok(None) };
-            let page = client.retry_page(walk, &mut pace).await?;
+            let page = client.retry_page(walk, &mut after, &mut pace).await?;
             let rest = page.next.map(|from| KeyWalk { from, awaits_quorum: true, ..walk });
-            Ok(Some((page, (client, rest, pace))))
+            Ok(Some((page, (client, rest, after, pace))))
         };
         let pace = Pace::new(walk.records, RECORDS_MAX, self.timeout());
-        stream::try_unfold((self.clone(), Some(walk), pace), step).boxed()
+        stream::try_unfold((self.clone(), Some(walk), Bytes::new(), pace), step).boxed()
     }
 
-    async fn retry_page(&self, walk: KeyWalk, pace: &mut Pace) -> Result<KeyPage, Error> {
+    async fn retry_page(&self, walk: KeyWalk, after: &mut Bytes, pace: &mut Pace) -> Result<KeyPage, Error> {
         let mut first_failure = None;
         loop {
-            let error = match self.key_page(walk.from, pace, walk.listing).await {
+            let error = match self.key_page(walk.from, after, pace, walk.listing).await {
                 Ok(page) => return Ok(page),
                 Err(error) => error,
             };

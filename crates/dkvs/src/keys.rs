@@ -6,6 +6,8 @@
 //!
 //! Registers are listed likewise: by a majority of their owners, with digests of their ballots.
 //!
+//! Items have a listing of their own, for backups.
+//!
 //! During a membership change the client asks the owners in the old layout, because they have all keys.
 //!
 //! A key's partition depends only on the key, so any client can resume a listing at any time.
@@ -21,12 +23,12 @@ use dkvs_core::register::partition_of;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallError, CallOptions, Socket};
+use dkvs_net::{CallOptions, Socket};
+use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Listed, Token};
-use dkvs_proto::message::{Answer, Request};
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::{self, FuturesUnordered};
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use tokio::time::Instant;
 
 use crate::client::Client;
@@ -57,6 +59,8 @@ pub enum Listing {
     LastWrites,
     /// The registers of a database. Servers list their names.
     Registers(u8),
+    /// The names of the items that have any value. A page may end within a partition, and the next one goes on there.
+    Items,
 }
 
 type ListCursor = (Partition, Bytes);
@@ -79,7 +83,7 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] if too few owners answer.
     pub async fn keys(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.core.key_page(from, &mut Pace::new(records, records, self.core.timeout()), Listing::Keys).await
+        self.core.one_page(from, records, Listing::Keys).await
     }
 
     /// Like [`Client::keys`], for programs that see only the last write of a key. Omits a key whose last write is a
@@ -88,9 +92,7 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// As [`Client::keys`].
     pub async fn keys_by_last_write(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.core
-            .key_page(from, &mut Pace::new(records, records, self.core.timeout()), Listing::LastWrites)
-            .await
+        self.core.one_page(from, records, Listing::LastWrites).await
     }
 
     /// [`Client::keys`] for the registers of a database.
@@ -98,17 +100,21 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] without a majority of the owners.
     pub async fn register_keys(&self, db: u8, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.core
-            .key_page(from, &mut Pace::new(records, records, self.core.timeout()), Listing::Registers(db))
-            .await
+        self.core.one_page(from, records, Listing::Registers(db)).await
     }
 }
 
 impl ClientCore {
-    /// Lists one page.
+    async fn one_page(&self, from: Partition, records: usize, listing: Listing) -> Result<KeyPage, Error> {
+        let mut pace = Pace::new(records, records, self.timeout());
+        self.key_page(from, &mut Bytes::new(), &mut pace, listing).await
+    }
+
+    /// Lists one page. It begins `after` a key of its first partition, and sets that for the next page.
     pub(crate) fn key_page<'a>(
         &'a self,
         from: Partition,
+        after: &'a mut Bytes,
         pace: &'a mut Pace,
         listing: Listing,
     ) -> BoxFuture<'a, Result<KeyPage, Error>> {
@@ -117,10 +123,12 @@ impl ClientCore {
             if let Listing::Registers(db) = listing {
                 check_db(db)?;
                 self.with_registers(pace.deadline()).await?;
+            } else if let Listing::Items = listing {
+                self.with_items(pace.deadline()).await?;
             }
             loop {
                 let snapshot = self.snapshot();
-                match self.keys_in(&snapshot, from, pace, listing).await {
+                match self.keys_in(&snapshot, from, after, pace, listing).await {
                     Ok(page) => return Ok(page),
                     Err(error) => self.follow(&snapshot, error, pace.deadline()).await?,
                 }
@@ -132,6 +140,7 @@ impl ClientCore {
         &self,
         snapshot: &Snapshot,
         from: Partition,
+        page_after: &mut Bytes,
         pace: &mut Pace,
         listing: Listing,
     ) -> Result<KeyPage, Error> {
@@ -139,7 +148,7 @@ impl ClientCore {
         let r = counts.iter().map(|count| count.quorum.r()).sum();
         let last = last_with_owners_of(&snapshot.ring, from, &counts);
         let mut keys = Vec::new();
-        let mut after = Bytes::new();
+        let mut after = page_after.clone();
         loop {
             let list = |owner| wire::List {
                 ring: snapshot.ring.id(),
@@ -152,6 +161,7 @@ impl ClientCore {
             let request = |owner| match listing {
                 Listing::Registers(db) => ClientRequest::ListRegisters { list: list(owner), db },
                 Listing::Keys | Listing::LastWrites => ClientRequest::List(list(owner)),
+                Listing::Items => ClientRequest::ListItems(list(owner)),
             };
             let lists =
                 counts.iter().map(|&count| self.lists(snapshot, from, count, &request, pace.deadline()));
@@ -168,9 +178,11 @@ impl ClientCore {
                 found.split_off(&(*partition, Bytes::new()));
             }
             keys.extend(self.existing(found, r, listing).await?);
-            match reached {
-                Some((_, key)) if !is_whole => after = key,
-                _ => return Ok(KeyPage { keys, next }),
+            after = reached.filter(|_| !is_whole).map(|(_, key)| key).unwrap_or_default();
+            // One partition may have more items than fit the memory.
+            if is_whole || matches!(listing, Listing::Items) {
+                *page_after = after;
+                return Ok(KeyPage { keys, next });
             }
             pace.begin();
         }
@@ -203,8 +215,10 @@ impl ClientCore {
         snapshot.suspects_last(&mut owners);
         let has_alternative = owners.len() > r;
         let mut owners = owners.into_iter();
-        let ask =
-            |owner, has_alternative| self.list(snapshot, owner, request(owner), deadline, has_alternative);
+        let ask = |owner, has_alternative| {
+            let answer = self.ask_owner(snapshot, owner, request(owner), deadline, has_alternative);
+            answer.map(move |answer| (owner, answer.map(|told| told.and_then(list_in))))
+        };
         let mut under_way: FuturesUnordered<_> =
             owners.by_ref().take(r).map(|owner| ask(owner, has_alternative)).collect();
         let mut lists = Vec::new();
@@ -232,38 +246,33 @@ impl ClientCore {
         Ok(lists)
     }
 
-    /// Asks one owner. The outer error means that the owner has another view.
-    async fn list(
+    /// Asks one owner for its part of a listing or a range. The outer error means that the owner has another view.
+    pub(crate) async fn ask_owner(
         &self,
         snapshot: &Snapshot,
         owner: ServerIndex,
         request: ClientRequest,
         deadline: Instant,
         has_alternative: bool,
-    ) -> (ServerIndex, Result<Result<Listed, OwnerReport>, Error>) {
+    ) -> Result<Result<ClientAnswer, OwnerReport>, Error> {
         let silence = Some(self.silence(deadline.saturating_duration_since(Instant::now())));
         let options = CallOptions { silence, ..CallOptions::until(deadline) };
-        let request = Request::Client(request);
-        let answered = match snapshot.address_of(owner) {
-            Ok(to) => self.endpoint().ask(to, &request, options).with_failover(has_alternative).await,
-            Err(error) => Err(CallError::NoAddress(error)),
-        };
-        let listed = match answered.map(|answered| answered.answer) {
-            Ok(Answer::Client(ClientAnswer::List(listed))) => Ok(listed),
+        let answered = self.call_extended(snapshot, owner, request, options, has_alternative, None).await;
+        Ok(match answered.map(|answered| answered.answer) {
             Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
                 let (_, error) = snapshot.failed(owner, QuorumKind::Read, failure);
                 if matches!(error, Error::WrongRing { .. }) {
-                    return (owner, Err(error));
+                    return Err(error);
                 }
                 Err(OwnerReport::Failed(error.reason()))
             }
+            Ok(Answer::Client(answer)) => Ok(answer),
             Ok(_) => Err(OwnerReport::Failed(NONSENSE.into())),
             Err(error) => {
                 snapshot.suspect(owner);
                 Err(silent(&error))
             }
-        };
-        (owner, Ok(listed))
+        })
     }
 
     /// The keys that have a value. Reads those on which the owners differ.
@@ -293,7 +302,8 @@ impl ClientCore {
 
     async fn exists(&self, key: &Bytes, listing: Listing) -> Result<bool, Error> {
         Ok(match listing {
-            Listing::Keys => self
+            Listing::Keys | Listing::Items => self
+                .with_item_names()
                 .get_as(key.clone(), Chosen::default(), None)
                 .await?
                 .siblings()
@@ -310,6 +320,14 @@ impl ClientCore {
                     != Reply::Whole(None)
             }
         })
+    }
+}
+
+fn list_in(answer: ClientAnswer) -> Result<Listed, OwnerReport> {
+    if let ClientAnswer::List(listed) = answer {
+        Ok(listed)
+    } else {
+        Err(OwnerReport::Failed(NONSENSE.into()))
     }
 }
 

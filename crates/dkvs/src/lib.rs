@@ -29,6 +29,18 @@
 //! # }
 //! ```
 //!
+//! # Ranges
+//! [Items](items) are quorum keys in the order of their sort keys, such as the orders of a customer:
+//!
+//! ```no_run
+//! # async fn example(client: dkvs::Client) -> Result<(), dkvs::Error> {
+//! let orders = client.items("customer:7");
+//! orders.put("2026-03-01/1042", "3 apples").await?;
+//! let of_march = orders.range().prefix("2026-03").page().await?.items;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Waiting for a key
 //! A [`Watch`] is a stream of a key's states, and a [`Lock`](register::Lock) queues its contenders. Neither polls:
 //!
@@ -119,6 +131,7 @@ mod health;
 mod home;
 mod inspect;
 mod into_bytes;
+pub mod items;
 mod key_walk;
 mod keys;
 mod local;
@@ -126,6 +139,7 @@ pub mod machines;
 mod page_pace;
 mod probe;
 mod progress;
+mod protocol;
 mod put;
 mod read;
 pub mod register;
@@ -151,6 +165,7 @@ pub use inspect::{
     SiblingReport, SiblingState, Status,
 };
 pub use into_bytes::IntoBytes;
+pub use items::Items;
 pub use keys::KeyPage;
 pub use put::{Put, TTL_MAX, Written};
 pub use register::{Register, RegisterError};

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::hlc::{Hlc, WallMs};
 use dkvs_core::causal::record::OpId;
+use dkvs_core::item::has_mark;
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::RingId;
@@ -20,7 +21,7 @@ use dkvs_proto::message::client::{
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::client::{Client, check_key};
+use crate::client::Client;
 use crate::client_core::ClientCore;
 use crate::context::Context;
 use crate::coordinate::{Done, Task};
@@ -225,7 +226,7 @@ impl PutCore {
 
     async fn send(self) -> Result<Written, Error> {
         let start = Instant::now();
-        check_key(&self.key)?;
+        self.client.check_key(&self.key)?;
         if let PutBody::Value(value) = &self.body {
             let len_max = self.client.config().value_len_max;
             if value.len() > len_max {
@@ -263,6 +264,9 @@ impl PutCore {
         };
         let read = |answer| if let ClientAnswer::Put(done) = answer { Some(done) } else { None };
         let mut permit = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;
+        if has_mark(&self.key) {
+            self.client.with_items(permit.start + self.timeout).await?;
+        }
         let task = Task {
             partition: Partition::of_key(&self.key),
             kind: QuorumKind::Write,

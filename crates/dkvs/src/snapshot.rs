@@ -330,18 +330,20 @@ impl Snapshot {
     }
 
     /// The fewest owners that form all `quorums`. Owners in both layouts come first: they count twice, and new owners
-    /// may not have the key yet. `None` if too many owners have lost their disks.
+    /// may not have the key yet. `None` if too many owners have lost their disks, or are among those to do `without`.
     pub(crate) fn readers(
         &self,
         key: &[u8],
         quorums: &Quorums,
         overdue: &[SocketAddr],
+        without: &[ServerIndex],
     ) -> Option<Vec<ServerIndex>> {
         let partition = Partition::of_key(key);
         let in_count =
             |count: &Count| (count.owners(&self.ring, partition).collect::<Vec<_>>(), count.quorum.r());
         let mut counts: Vec<_> = quorums.counts().iter().map(in_count).collect();
         let mut readers: Vec<_> = Slots::of(&self.ring, partition, quorums, None).owners().collect();
+        readers.retain(|reader| !without.contains(reader));
         self.nearest_first(&mut readers);
         self.slow_last(&mut readers, overdue);
         readers.retain(|reader| {

@@ -1,6 +1,7 @@
 //! Which owners a read asks, and in which order.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use dkvs_core::quorum::scope::Quorums;
@@ -8,12 +9,14 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use smallvec::SmallVec;
 
+use crate::client_core::ClientCore;
+use crate::error::QuorumKind;
 use crate::snapshot::Snapshot;
 
-pub(super) type Owners = SmallVec<[ServerIndex; 8]>;
+pub(crate) type Owners = SmallVec<[ServerIndex; 8]>;
 
 /// The preferences of one read, for all its keys.
-pub(super) struct OwnerOrder {
+pub(crate) struct OwnerOrder {
     /// The servers of this process. One of them sends the values, which then need no copy.
     pub(super) local: Owners,
     /// Whether one of them coordinates the puts of this client.
@@ -24,9 +27,39 @@ pub(super) struct OwnerOrder {
 }
 
 /// A key's owners in the order in which they are asked, and how many must agree.
-pub(super) type Readers = (Owners, usize);
+pub(crate) type Readers = (Owners, usize);
+
+impl ClientCore {
+    /// The preferences of the next read.
+    pub(crate) fn owner_order(&self, snapshot: &Snapshot) -> OwnerOrder {
+        OwnerOrder {
+            local: self.local_servers(snapshot),
+            turn: self.reads().fetch_add(1, Ordering::Relaxed),
+            puts_locally: self.puts_locally().load(Ordering::Relaxed),
+            overdue: self.overdue(snapshot, QuorumKind::Read),
+        }
+    }
+}
 
 impl OwnerOrder {
+    /// The readers of one key after some owners have failed. `None` if the others are too few.
+    pub(crate) fn readers_without(
+        &self,
+        snapshot: &Snapshot,
+        key: &[u8],
+        quorums: &Quorums,
+        failed: &[ServerIndex],
+    ) -> Option<Readers> {
+        if quorums.counts().len() > 1 {
+            return snapshot
+                .readers(key, quorums, &self.overdue, failed)
+                .map(|all| (all[..].into(), all.len()));
+        }
+        let (mut owners, r) = self.readers(snapshot, key, quorums, false)?;
+        owners.retain(|owner| !failed.contains(owner));
+        (owners.len() >= r).then_some((owners, r))
+    }
+
     /// The readers of all keys of a batch, if those have the same. That is so where each server owns every key.
     pub(super) fn common_readers(
         &self,
@@ -51,7 +84,7 @@ impl OwnerOrder {
         is_batch: bool,
     ) -> Option<Readers> {
         let [count] = quorums.counts() else {
-            return snapshot.readers(key, quorums, &self.overdue).map(|all| (all[..].into(), all.len()));
+            return snapshot.readers(key, quorums, &self.overdue, &[]).map(|all| (all[..].into(), all.len()));
         };
         let quorum = count.quorum;
         let mut owners = Owners::from_iter(count.owners(&snapshot.ring, Partition::of_key(key)));

@@ -11,7 +11,6 @@
 //! scope `each` R owners of each datacenter.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
@@ -82,12 +81,7 @@ impl ClientCore {
         options: ReadOptions,
         done: impl FnMut(usize, ReadOutcome),
     ) {
-        let order = OwnerOrder {
-            local: self.local_servers(snapshot),
-            turn: self.reads().fetch_add(1, Ordering::Relaxed),
-            puts_locally: self.puts_locally().load(Ordering::Relaxed),
-            overdue: self.overdue(snapshot, QuorumKind::Read),
-        };
+        let order = self.owner_order(snapshot);
         let read = DirectRead {
             snapshot,
             keys,

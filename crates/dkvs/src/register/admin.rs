@@ -1,8 +1,5 @@
 //! What a cluster and its servers tell about their registers.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use dkvs_core::membership::view::{Db0, Features};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
@@ -10,20 +7,12 @@ use dkvs_net::Socket;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_proto::message::register::{RefusedCommand, RegisterReport, RegistersReport, Voting};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::client_core::ClientCore;
-use crate::error::{Error, OwnerReport, no_server};
+use crate::error::Error;
 use crate::inspect::{ServerRef, nonsense};
 use crate::into_bytes::IntoBytes;
-use crate::snapshot::{Outcome, Snapshot};
-
-/// How often the client asks whether the cluster has registers yet.
-const ASK_PAUSE: Duration = Duration::from_millis(25);
-
-/// The protocol rises within this time of the last server's upgrade.
-const UPGRADE_MAX: Duration = Duration::from_secs(3);
 
 /// The registers of one server. Its counts of commands are those since its start, as a proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -185,62 +174,5 @@ impl<S: Socket> Client<S> {
                 view.features().recoveries() > before
             })
             .await
-    }
-}
-
-impl ClientCore {
-    /// A snapshot of a ring with registers. Waits for one while a new cluster's servers meet.
-    pub(crate) async fn with_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
-        let snapshot = self.snapshot();
-        if snapshot.ring.features().has_registers() {
-            Ok(snapshot)
-        } else {
-            Box::pin(self.await_registers(deadline)).await
-        }
-    }
-
-    async fn await_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
-        let start = Instant::now();
-        let mut has_answer = false;
-        let mut turn = 0;
-        loop {
-            // The servers take turns, because one that is cut off may not have heard of the view.
-            let known = self.snapshot();
-            let servers = known.ring.servers();
-            let server = servers.indices().nth(turn % servers.len()).expect("a ring has a server");
-            turn += 1;
-            match timeout_at(deadline, self.outcome(&known, server, deadline)).await {
-                Ok(Outcome::Newer | Outcome::Same) => has_answer = true,
-                Ok(Outcome::Foreign) => {
-                    let server = known.name(server);
-                    let ours = known.ring.id().to_string();
-                    return Err(Error::WrongRing { server, theirs: "of another cluster".into(), ours });
-                }
-                Ok(Outcome::Behind) | Err(_) => {}
-            }
-            let snapshot = self.snapshot();
-            if snapshot.ring.features().has_registers() {
-                return Ok(snapshot);
-            }
-            let has_met = snapshot.epoch > 0;
-            if Instant::now() + ASK_PAUSE < deadline && !(has_met && start.elapsed() > UPGRADE_MAX) {
-                sleep(ASK_PAUSE).await;
-                continue;
-            }
-            let reason = match (has_answer, has_met) {
-                (false, _) => {
-                    let servers = snapshot.ring.servers().iter();
-                    let silent = servers.map(|entry| (entry.name.clone(), OwnerReport::TimedOut));
-                    return Err(Error::Unavailable(no_server(silent.collect(), start)));
-                }
-                (true, false) => {
-                    "they need all servers to have met once: start the others, or upgrade older ones"
-                }
-                (true, true) => {
-                    "a server is of an older release, or was: upgrade all, and let any membership change end"
-                }
-            };
-            return Err(Error::Connect { server: "the registers".into(), reason: reason.into() });
-        }
     }
 }

@@ -54,6 +54,7 @@ use futures::future::BoxFuture;
 pub use dkvs_commands::{Class, Command, Reply, Slot};
 pub use dkvs_commands::{Collection, CommandError};
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::item::{ItemError, has_mark};
 use dkvs_core::limits::KEY_LEN_MAX;
 pub use dkvs_core::membership::view::{Db0, Features};
 use dkvs_core::register::name_of;
@@ -254,6 +255,7 @@ impl RegisterCore {
     fn check(&self) -> Result<(), Error> {
         check_db(self.name[0])?;
         match self.name.len() - 1 {
+            _ if has_mark(&self.name[1..]) => Err(ItemError::Mark.into()),
             ..=KEY_LEN_MAX => Ok(()),
             len => Err(Error::Usage(format!("the key has {len} bytes; at most {KEY_LEN_MAX} are allowed"))),
         }

@@ -24,7 +24,7 @@ use super::shared::Topic;
 use super::state::{KeyState, State};
 use super::subscription::Subscription;
 use super::{Watch, Watcher};
-use crate::client::{Client, check_key};
+use crate::client::Client;
 use crate::client_core::{ClientCore, NONSENSE, silent};
 use crate::context::Context;
 use crate::error::{Error, OwnerReport, in_words, no_server};
@@ -95,7 +95,7 @@ impl WatchedKey {
     }
 
     fn subscribe(&self) -> Result<Subscription, Error> {
-        check_key(&self.key)?;
+        self.client.check_key(&self.key)?;
         self.client.subscribe(&Topic { interest: Interest::Key(self.key.clone()), chosen: self.chosen }, None)
     }
 

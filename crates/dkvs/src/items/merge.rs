@@ -1,0 +1,112 @@
+//! Compares the owners' answers about a range.
+//!
+//! Each answer covers the range up to where its owner stopped. Only the part that all of them cover counts.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use dkvs_core::item::Direction;
+use dkvs_core::merkle::EntryHash;
+use dkvs_proto::message::client::OwnCopy;
+use dkvs_proto::message::range::OwnRange;
+
+/// The answers of a quorum, side by side.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Merged {
+    /// In the direction of the range, without the items that all owners know as deleted.
+    pub(super) items: Vec<(Bytes, Verdict)>,
+    /// The last sort key that all answers cover; `None` if they cover the whole range.
+    pub(super) reached: Option<Bytes>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// All owners hold this record.
+    Agreed(OwnCopy),
+    /// A get has to decide, and to repair the owners.
+    Differing,
+}
+
+/// The first answer has the values.
+pub(super) fn merge(answers: Vec<OwnRange>, direction: Direction) -> Merged {
+    let ends = answers.iter().filter(|answer| answer.has_more).filter_map(|answer| answer.items.last());
+    let reached = ends.map(|item| &item.sort_key).min_by(|a, b| direction.order(a, b)).cloned();
+    let is_covered =
+        |key: &Bytes| reached.as_ref().is_none_or(|end| direction.order(key, end) != Ordering::Greater);
+
+    let mut items = Vec::with_capacity(answers.first().map_or(0, |answer| answer.items.len()));
+    let mut owners: Vec<_> = answers.into_iter().map(|answer| answer.items.into_iter().peekable()).collect();
+    loop {
+        let heads = owners.iter_mut().filter_map(|owner| Some(&owner.peek()?.sort_key));
+        let Some(sort_key) = heads.min_by(|a, b| direction.order(a, b)).cloned().filter(is_covered) else {
+            break;
+        };
+        let copies = owners.iter_mut().map(|owner| owner.next_if(|item| item.sort_key == sort_key));
+        match copies.map(|item| Some(item?.copy)).reduce(agreed).flatten() {
+            Some(copy) if copy.fingerprint == EntryHash::ZERO => items.push((sort_key, Verdict::Differing)),
+            Some(copy) if copy.values.is_empty() => {}
+            Some(copy) => items.push((sort_key, Verdict::Agreed(copy))),
+            None => items.push((sort_key, Verdict::Differing)),
+        }
+    }
+    Merged { items, reached }
+}
+
+/// The copy with the values, if another owner has the same record.
+fn agreed(whole: Option<OwnCopy>, other: Option<OwnCopy>) -> Option<OwnCopy> {
+    let (whole, other) = whole.zip(other)?;
+    // An owner that has dropped the bytes of an expired value hides it, whatever another owner's clock says.
+    let hides_value = other.has_dropped && whole.values.iter().any(|found| found.expires.is_some());
+    (whole.fingerprint == other.fingerprint && !hides_value).then_some(whole)
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_proto::message::client::{Found, PutBody};
+    use dkvs_proto::message::range::OwnItem;
+
+    use super::*;
+
+    /// Each word is a sort key and a digest, with a minus for a tombstone. Dots stand for more records.
+    fn answer(text: &str) -> OwnRange {
+        let item = |word: &str| {
+            let found =
+                Found { body: PutBody::Value("v".into()), written: Default::default(), expires: None };
+            let copy = OwnCopy {
+                fingerprint: EntryHash::from_bytes([word.as_bytes()[1] - b'0'; 16]),
+                has_dropped: false,
+                values: if word.ends_with('-') { Vec::new() } else { vec![found] },
+                context: None,
+            };
+            OwnItem { sort_key: Bytes::copy_from_slice(&word.as_bytes()[..1]), copy }
+        };
+        let items = text.trim_end_matches('.').split_whitespace().map(item).collect();
+        OwnRange { items, has_more: text.ends_with('.') }
+    }
+
+    #[test]
+    fn a_page_ends_with_the_shortest_answer_and_gets_decide_where_owners_differ() {
+        use Direction::{Forward, Reverse};
+        for (direction, answers, expected) in [
+            (Forward, &["a1 b1", "a1 b1"][..], "a b"),
+            (Forward, &["a1 b1 d1", "a2 c1 d1"], "a? b? c? d"),
+            (Forward, &["a1- b1- c1", "a1- c1"], "b? c"),
+            (Forward, &["a1 b1 c1...", "b1..."], "a? b up to b"),
+            (Forward, &["a1- b1-...", "a1- b1- c1"], "up to b"),
+            (Reverse, &["d1 c1...", "d1 a1..."], "d c? up to c"),
+            (Forward, &["a1 b1", "a1 b1", "a1 b2"], "a b?"),
+            (Forward, &["a0- b1"], "a? b"),
+        ] {
+            let Merged { items, reached } = merge(answers.iter().copied().map(answer).collect(), direction);
+            let word = |(key, verdict): &(Bytes, Verdict)| {
+                format!("{}{}", char::from(key[0]), if *verdict == Verdict::Differing { "?" } else { "" })
+            };
+            let end = reached.map(|key| format!("up to {}", char::from(key[0])));
+            assert_eq!(
+                items.iter().map(word).chain(end).collect::<Vec<_>>().join(" "),
+                expected,
+                "{answers:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Items: quorum keys that are kept in order under a *partition key*, and read in ranges of their *sort keys*.
+//!
+//! ```no_run
+//! use futures::TryStreamExt;
+//!
+//! # async fn example(client: dkvs::Client) -> Result<(), dkvs::Error> {
+//! let room = client.items("room:7");
+//! room.put("2026-03-01T09:30:00Z", "good morning").await?;
+//!
+//! let mut latest = room.range().reverse().limit(50).stream();
+//! while let Some(message) = latest.try_next().await? {
+//!     println!("{:?}: {:?}", message.sort_key, message.got.latest());
+//! }
+//! room.range().below("2026").delete().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A single item has all that a quorum key has: N, R and W, siblings, contexts, a TTL and watches. Sort keys compare
+//! byte by byte. All items of a partition key lie on the same N servers, so choose keys that spread the load.
+//!
+//! A range has each item once and in order, as a get would find it. It is no snapshot: an item that is written meanwhile
+//! may be in it or not. docs/guides/items.md shows how to model data.
+
+mod cursor;
+mod delete;
+mod merge;
+mod page;
+mod range;
+
+use bytes::Bytes;
+use dkvs_core::item::ItemName;
+pub use dkvs_core::item::{PARTITION_KEY_LEN_MAX, SORT_KEY_LEN_MAX};
+use dkvs_net::{Port, Socket};
+use futures::{StreamExt, stream};
+
+pub use self::cursor::{RangeCursor, RangeCursorParseError};
+pub use self::delete::{DeleteError, DeletedPage};
+pub use self::page::{Item, ItemPage};
+pub use self::range::Range;
+use crate::client::Client;
+use crate::error::Error;
+use crate::get::Get;
+use crate::into_bytes::IntoBytes;
+use crate::put::{Put, Written};
+
+/// The writes of one call that are under way at once. More would wait for the window, and use up their timeouts there.
+const WRITES_AT_ONCE: usize = 128;
+
+/// The checked name of an item, for a client [with item names](Client::with_item_names).
+///
+/// # Errors
+/// [`Error::Usage`] if one of the keys is empty or too long.
+#[doc(hidden)]
+pub fn name_of(partition_key: &[u8], sort_key: &[u8]) -> Result<Bytes, Error> {
+    let item = ItemName { partition_key, sort_key };
+    item.check()?;
+    Ok(item.encode())
+}
+
+/// The items of one partition key.
+#[derive(Debug)]
+pub struct Items<S: Socket = Port> {
+    /// It takes the names of items as keys.
+    client: Client<S>,
+    partition_key: Bytes,
+}
+
+impl<S: Socket> Client<S> {
+    /// The [items](crate::items) of a partition key. They have nothing to do with a plain key of the same name.
+    pub fn items<K>(&self, partition_key: impl IntoBytes<K>) -> Items<S> {
+        Items { client: self.with_item_names(), partition_key: partition_key.into_bytes() }
+    }
+
+    /// A clone that takes the encoded name of an item wherever it takes a key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_item_names(&self) -> Self {
+        Self::of(self.core.with_item_names())
+    }
+}
+
+impl<S: Socket> Items<S> {
+    /// Writes an item. Await the builder to send it.
+    pub fn put<K, V>(&self, sort_key: impl IntoBytes<K>, value: impl IntoBytes<V>) -> Put<S> {
+        self.client.put(self.name(sort_key), value)
+    }
+
+    /// Reads or [watches](Get::watch) an item. Await the builder to send it.
+    pub fn get<K>(&self, sort_key: impl IntoBytes<K>) -> Get<S> {
+        self.client.get(self.name(sort_key))
+    }
+
+    /// Deletes an item; deleting one that does not exist succeeds. Await the builder to send it.
+    pub fn delete<K>(&self, sort_key: impl IntoBytes<K>) -> Put<S> {
+        self.client.delete(self.name(sort_key))
+    }
+
+    /// Writes any number of sort keys and values, which share messages and commits. Returns a result for each, in
+    /// their order. Each is a put of its own, with its own timeout: some may fail while others succeed, and two of the
+    /// same sort key are concurrent.
+    pub async fn put_many<K, V>(
+        &self,
+        items: impl IntoIterator<Item = (impl IntoBytes<K>, impl IntoBytes<V>)>,
+    ) -> Vec<Result<Written, Error>> {
+        self.send_all(items.into_iter().map(|(sort_key, value)| self.put(sort_key, value)).collect()).await
+    }
+
+    /// Like [`Items::put_many`], for puts and deletes with settings of their own, such as a TTL or a context.
+    pub async fn send_all(&self, puts: Vec<Put<S>>) -> Vec<Result<Written, Error>> {
+        stream::iter(puts).map(Put::into_future).buffered(self.writes_at_once()).collect().await
+    }
+
+    /// All items, from the lowest sort key. The builder narrows that, and then reads or deletes them.
+    pub fn range(&self) -> Range<S> {
+        Range::new(self.clone())
+    }
+
+    fn name<K>(&self, sort_key: impl IntoBytes<K>) -> Bytes {
+        ItemName { partition_key: &self.partition_key, sort_key: &sort_key.into_bytes() }.encode()
+    }
+
+    fn writes_at_once(&self) -> usize {
+        self.client.core.config().operations_max.min(WRITES_AT_ONCE)
+    }
+}
+
+// A derived `Clone` would require `S: Clone`.
+impl<S: Socket> Clone for Items<S> {
+    fn clone(&self) -> Self {
+        Self { client: self.client.clone(), partition_key: self.partition_key.clone() }
+    }
+}

@@ -1,0 +1,258 @@
+//! Reads one page of a range. It is the [quorum read](crate::read) of a get, for many keys at once.
+//!
+//! ```text
+//!   client ──> A   sort keys, digests and values ──┐
+//!          ──> B   sort keys and digests ──────────┴── equal: the item is on the page, unless it is deleted
+//!                                                      not equal: a get decides, with read repair
+//! ```
+//! So R owners hold each item as the page has it, and each deletion that it leaves out. With R + W > N no later read
+//! goes back. An owner's answer is bounded, so a page asks again until it is full or half of its time is gone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::item::{Direction, ItemName, SortRange};
+use dkvs_core::quorum::Quorum;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Token};
+use dkvs_proto::message::range::{OwnRange, ReadRange};
+use futures::future::BoxFuture;
+use futures::stream::{self, FuturesUnordered};
+use futures::{FutureExt, StreamExt};
+use tokio::time::Instant;
+
+use super::cursor::RangeCursor;
+use super::merge::{Merged, Verdict, merge};
+use crate::client_core::{ClientCore, NONSENSE};
+use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
+use crate::got::Got;
+use crate::snapshot::{Chosen, Snapshot};
+
+/// The maximum of concurrent gets for items on which the owners differ.
+const GETS_MAX: usize = 32;
+
+/// A page takes no more items once it has this many bytes of sort keys and values.
+const PAGE_LEN: usize = 1 << 20;
+
+/// An item that has a value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Item {
+    /// Its sort key.
+    pub sort_key: Bytes,
+    /// Its siblings and their context, as a get returns them.
+    pub got: Got,
+}
+
+/// The first items of a range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ItemPage {
+    /// In the direction of the range. It may be empty although the range goes on.
+    pub items: Vec<Item>,
+    /// The [cursor](super::Range::cursor) of the next page; `None` at the end of the range.
+    pub next: Option<RangeCursor>,
+}
+
+/// The read of a page, with checked bounds.
+pub(super) struct PageRead {
+    pub(super) client: ClientCore,
+    pub(super) partition_key: Bytes,
+    /// The sort keys that are not read yet.
+    pub(super) rest: SortRange,
+    pub(super) direction: Direction,
+    pub(super) items_max: usize,
+    pub(super) chosen: Chosen,
+    pub(super) timeout: Duration,
+}
+
+/// A page that is being filled.
+struct Filling {
+    items: Vec<Item>,
+    /// Bytes of their sort keys and values.
+    len: usize,
+    /// From then on, another request might not end in time.
+    half_time: Instant,
+    deadline: Instant,
+}
+
+/// What a quorum of owners has answered.
+struct Answers {
+    /// The first has the values.
+    ranges: Vec<OwnRange>,
+    owners: Arc<[ServerName]>,
+}
+
+impl PageRead {
+    pub(super) fn run(mut self) -> BoxFuture<'static, Result<ItemPage, Error>> {
+        Box::pin(async move {
+            let start = Instant::now();
+            let half_time = start + self.timeout / 2;
+            let mut page = Filling { items: Vec::new(), len: 0, half_time, deadline: start + self.timeout };
+            self.client.with_items(page.deadline).await?;
+            loop {
+                let answers = self.ask(self.items_max - page.items.len(), page.deadline).await?;
+                let Some(reached) = self.add(&mut page, answers).await? else {
+                    return Ok(ItemPage { items: page.items, next: None });
+                };
+                if page.is_full(self.items_max) || Instant::now() >= page.half_time {
+                    let next = RangeCursor::new(&self.partition_key, self.direction, &reached);
+                    return Ok(ItemPage { items: page.items, next: Some(next) });
+                }
+                self.rest = self.rest.beyond(&reached, self.direction);
+            }
+        })
+    }
+
+    /// Adds items to the page while it takes them. Returns the last sort key that it has passed, unless the range ends.
+    async fn add(
+        &self,
+        page: &mut Filling,
+        Answers { ranges, owners }: Answers,
+    ) -> Result<Option<Bytes>, Error> {
+        let Merged { items, reached } = merge(ranges, self.direction);
+        let differing = items.iter().filter(|(_, verdict)| *verdict == Verdict::Differing);
+        let names: Vec<Bytes> = differing.map(|(sort_key, _)| self.name(sort_key)).collect();
+        let deadline = page.deadline;
+        let get = |name| {
+            let left = deadline.saturating_duration_since(Instant::now());
+            self.client.get_within(name, self.chosen, Some(false), left)
+        };
+        let mut gets = stream::iter(names).map(get).buffered(GETS_MAX);
+
+        page.items.reserve(items.len().min(self.items_max));
+        let mut items = items.into_iter();
+        while let Some((sort_key, verdict)) = items.next() {
+            let (got, is_late) = match verdict {
+                Verdict::Agreed(copy) => {
+                    (Got::of(copy.values, copy.context, owners.clone(), Vec::new()), false)
+                }
+                Verdict::Differing => {
+                    let got = gets.next().await.expect("each differing item has a get")?;
+                    (got, Instant::now() >= page.half_time)
+                }
+            };
+            page.push(&sort_key, got);
+            if items.len() > 0 && (is_late || page.is_full(self.items_max)) {
+                return Ok(Some(sort_key));
+            }
+        }
+        Ok(reached)
+    }
+
+    /// Asks a quorum for the next `items_max` items. Follows a membership change.
+    async fn ask(&self, items_max: usize, deadline: Instant) -> Result<Answers, Error> {
+        let now = Instant::now();
+        let _permit =
+            self.client.window(QuorumKind::Read).enter(now, deadline.saturating_duration_since(now)).await?;
+        loop {
+            let snapshot = self.client.snapshot();
+            match self.ask_in(&snapshot, items_max, deadline).await {
+                Ok(answers) => return Ok(answers),
+                Err(error) => self.client.follow(&snapshot, error, deadline).await?,
+            }
+        }
+    }
+
+    /// Asks the fewest owners that make all quorums, and others in the place of those that fail.
+    async fn ask_in(
+        &self,
+        snapshot: &Snapshot,
+        items_max: usize,
+        deadline: Instant,
+    ) -> Result<Answers, Error> {
+        let start = Instant::now();
+        let quorums = snapshot.read_quorums(self.chosen)?;
+        let order = self.client.owner_order(snapshot);
+        let name = self.name(&[]);
+        let mut answered: Vec<(ServerIndex, OwnRange)> = Vec::new();
+        let mut has_values = false;
+        let mut failed: Vec<(ServerIndex, OwnerReport)> = Vec::new();
+        while Instant::now() < deadline {
+            let without: Vec<_> = failed.iter().map(|(owner, _)| *owner).collect();
+            let Some((owners, r)) = order.readers_without(snapshot, &name, &quorums, &without) else { break };
+            let has_failover = owners.len() > r || quorums.counts().len() > 1;
+            let for_values = owners.first().copied().filter(|_| !has_values);
+            answered.retain(|(owner, _)| Some(*owner) != for_values);
+            let ask = |&owner| {
+                let request = self.request(snapshot, owner, items_max, Some(owner) == for_values);
+                self.client
+                    .ask_owner(snapshot, owner, request, deadline, has_failover)
+                    .map(move |told| (owner, told))
+            };
+            let unasked =
+                owners[..r].iter().filter(|owner| answered.iter().all(|(other, _)| other != *owner));
+            let mut under_way: FuturesUnordered<_> = unasked.map(ask).collect();
+            while let Some((owner, told)) = under_way.next().await {
+                match told?.and_then(|answer| self.range_in(answer)) {
+                    Ok(range) if Some(owner) == for_values => {
+                        answered.insert(0, (owner, range));
+                        has_values = true;
+                    }
+                    Ok(range) => answered.push((owner, range)),
+                    Err(report) => failed.push((owner, report)),
+                }
+            }
+            if failed.len() == without.len() {
+                let owners = answered.iter().map(|(owner, _)| snapshot.name(*owner)).collect();
+                return Ok(Answers {
+                    ranges: answered.into_iter().map(|(_, range)| range).collect(),
+                    owners,
+                });
+            }
+        }
+        let reports = answered.into_iter().map(|(owner, _)| (owner, OwnerReport::Ok)).chain(failed);
+        let reports = reports.map(|(owner, report)| (snapshot.name(owner), report)).collect();
+        Err(no_read_quorum(quorums.total(Quorum::r), reports, start))
+    }
+
+    fn request(
+        &self,
+        snapshot: &Snapshot,
+        owner: ServerIndex,
+        items_max: usize,
+        with_values: bool,
+    ) -> ClientRequest {
+        ClientRequest::ReadRange(ReadRange {
+            ring: snapshot.ring.id(),
+            owner,
+            partition_key: self.partition_key.clone(),
+            start: self.rest.start.clone(),
+            end: self.rest.end.clone().map(Token),
+            direction: self.direction,
+            items_max: u32::try_from(items_max).unwrap_or(u32::MAX),
+            with_values,
+        })
+    }
+
+    /// An owner that stops early must have come forward, or the range would never end.
+    fn range_in(&self, answer: ClientAnswer) -> Result<OwnRange, OwnerReport> {
+        let has_come_forward =
+            |range: &OwnRange| range.items.last().is_some_and(|last| self.rest.contains(&last.sort_key));
+        if let ClientAnswer::Range(range) = answer
+            && (!range.has_more || has_come_forward(&range))
+        {
+            return Ok(range);
+        }
+        Err(OwnerReport::Failed(NONSENSE.into()))
+    }
+
+    fn name(&self, sort_key: &[u8]) -> Bytes {
+        ItemName { partition_key: &self.partition_key, sort_key }.encode()
+    }
+}
+
+impl Filling {
+    /// Adds an item, if it has a value.
+    fn push(&mut self, sort_key: &Bytes, got: Got) {
+        if got.live() > 0 {
+            self.len += sort_key.len() + got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();
+            self.items.push(Item { sort_key: sort_key.clone(), got });
+        }
+    }
+
+    fn is_full(&self, items_max: usize) -> bool {
+        self.items.len() == items_max || self.len >= PAGE_LEN
+    }
+}

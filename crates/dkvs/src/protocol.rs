@@ -1,0 +1,95 @@
+//! Waits until the cluster speaks the protocol of a feature.
+//!
+//! It does so once all servers have met and run a release that has the feature. A new cluster takes a moment for that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_core::membership::features::{ITEMS_PROTOCOL, REGISTERS_PROTOCOL};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::client_core::ClientCore;
+use crate::error::{Error, OwnerReport, no_server};
+use crate::snapshot::{Outcome, Snapshot};
+
+/// How often the client asks whether the cluster speaks it yet.
+const ASK_PAUSE: Duration = Duration::from_millis(25);
+
+/// The protocol rises within this time of the last server's upgrade.
+const UPGRADE_MAX: Duration = Duration::from_secs(3);
+
+impl ClientCore {
+    /// A snapshot of a cluster that has registers.
+    pub(crate) async fn with_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        self.speaking(REGISTERS_PROTOCOL, "the registers", deadline).await
+    }
+
+    /// A snapshot of a cluster that has items.
+    pub(crate) async fn with_items(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        self.speaking(ITEMS_PROTOCOL, "the items", deadline).await
+    }
+
+    async fn speaking(
+        &self,
+        protocol: u16,
+        feature: &str,
+        deadline: Instant,
+    ) -> Result<Arc<Snapshot>, Error> {
+        let snapshot = self.snapshot();
+        if snapshot.ring.features().speaks(protocol) {
+            Ok(snapshot)
+        } else {
+            Box::pin(self.await_protocol(protocol, feature, deadline)).await
+        }
+    }
+
+    async fn await_protocol(
+        &self,
+        protocol: u16,
+        feature: &str,
+        deadline: Instant,
+    ) -> Result<Arc<Snapshot>, Error> {
+        let start = Instant::now();
+        let mut has_answer = false;
+        let mut turn = 0;
+        loop {
+            // The servers take turns, because one that is cut off may not have heard of the view.
+            let known = self.snapshot();
+            let servers = known.ring.servers();
+            let server = servers.indices().nth(turn % servers.len()).expect("a ring has a server");
+            turn += 1;
+            match timeout_at(deadline, self.outcome(&known, server, deadline)).await {
+                Ok(Outcome::Newer | Outcome::Same) => has_answer = true,
+                Ok(Outcome::Foreign) => {
+                    let server = known.name(server);
+                    let ours = known.ring.id().to_string();
+                    return Err(Error::WrongRing { server, theirs: "of another cluster".into(), ours });
+                }
+                Ok(Outcome::Behind) | Err(_) => {}
+            }
+            let snapshot = self.snapshot();
+            if snapshot.ring.features().speaks(protocol) {
+                return Ok(snapshot);
+            }
+            let has_met = snapshot.epoch > 0;
+            if Instant::now() + ASK_PAUSE < deadline && !(has_met && start.elapsed() > UPGRADE_MAX) {
+                sleep(ASK_PAUSE).await;
+                continue;
+            }
+            let reason = match (has_answer, has_met) {
+                (false, _) => {
+                    let servers = snapshot.ring.servers().iter();
+                    let silent = servers.map(|entry| (entry.name.clone(), OwnerReport::TimedOut));
+                    return Err(Error::Unavailable(no_server(silent.collect(), start)));
+                }
+                (true, false) => {
+                    "they need all servers to have met once: start the others, or upgrade older ones"
+                }
+                (true, true) => {
+                    "a server is of an older release, or was: upgrade all, and let any membership change end"
+                }
+            };
+            return Err(Error::Connect { server: feature.into(), reason: reason.into() });
+        }
+    }
+}
