@@ -24,7 +24,10 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
         "/metrics" if is_on_this_machine => None,
         "/metrics" => Some(Role::Read),
         path if Api::rest_of(path, "/ring") == Some("") => Some(Role::Read),
-        path if ["/keys/", "/registers/"].iter().any(|route| Api::rest_of(path, route).is_some()) => {
+        path if ["/keys/", "/items/", "/registers/"]
+            .iter()
+            .any(|route| Api::rest_of(path, route).is_some()) =>
+        {
             Some(if is_read { Role::Read } else { Role::Write })
         }
         path if Api::rest_of(path, "/locks/").is_some() => Some(Role::Write),
@@ -89,6 +92,9 @@ mod tests {
             (&Method::HEAD, "/v1/keys/k", Some(Role::Read)),
             (&put, "/v1/keys/k", Some(Role::Write)),
             (&delete, "/v1/keys/a/b", Some(Role::Write)),
+            (&get, "/v2/items/p", Some(Role::Read)),
+            (&Method::POST, "/v2/items/p", Some(Role::Write)),
+            (&delete, "/v2/items/p/s", Some(Role::Write)),
             (&get, "/v1/registers/1", Some(Role::Read)),
             (&get, "/v1/registers/1/k", Some(Role::Read)),
             (&Method::POST, "/v1/registers/1/k", Some(Role::Write)),

@@ -30,7 +30,11 @@ pub(crate) fn failure(kind: &str, error: &str) -> Json<Json_> {
 }
 
 pub(crate) fn failed(status: StatusCode, kind: &str, error: &str) -> Response {
-    let mut answer = (status, failure(kind, error)).into_response();
+    with_failure(status, failure(kind, error))
+}
+
+pub(crate) fn with_failure(status: StatusCode, body: Json<Json_>) -> Response {
+    let mut answer = (status, body).into_response();
     if status == StatusCode::SERVICE_UNAVAILABLE {
         answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }
@@ -57,8 +61,18 @@ pub(crate) fn no_capacity() -> Early {
 /// Maps a client library error to a response. The status code tells whether anything was written; see
 /// docs/reference/http-api.md.
 pub(crate) fn error(error: &dkvs::Error) -> Early {
+    let (outcome, status, kind) = classify(error);
+    let mut answer = failed(status, kind, &error.to_string());
+    if let dkvs::Error::TooManySiblings { context, .. } = error {
+        add_context(&mut answer, context.to_string());
+    }
+    (outcome, answer)
+}
+
+/// The outcome for the metrics, the status code, and the field `kind`.
+pub(crate) fn classify(error: &dkvs::Error) -> (Outcome, StatusCode, &'static str) {
     use dkvs::Error::{Connect, Refused, Siblings, TooManySiblings, Unavailable, Unknown, Usage, WrongRing};
-    let (outcome, status, kind) = match error {
+    match error {
         Usage(_) => (Outcome::Refused, StatusCode::BAD_REQUEST, "usage"),
         Unknown(_) => (Outcome::Unknown, api::UNKNOWN, "unknown"),
         Unavailable(_) | Connect { .. } => {
@@ -68,12 +82,7 @@ pub(crate) fn error(error: &dkvs::Error) -> Early {
         WrongRing { .. } => (Outcome::Refused, StatusCode::SERVICE_UNAVAILABLE, "wrong_ring"),
         Siblings(_) => (Outcome::Refused, StatusCode::CONFLICT, "siblings"),
         TooManySiblings { .. } => (Outcome::Refused, StatusCode::CONFLICT, "too_many_siblings"),
-    };
-    let mut answer = failed(status, kind, &error.to_string());
-    if let TooManySiblings { context, .. } = error {
-        add_context(&mut answer, context.to_string());
     }
-    (outcome, answer)
 }
 
 pub(crate) fn add_context(answer: &mut Response, context: String) {

@@ -1,4 +1,4 @@
-//! The OpenAPI description. `openapi.json` has the present routes, and those of `/v1` are derived from them.
+//! The OpenAPI description. `openapi.json` has the present routes. Those of `/v1` and of a single item are derived.
 
 use std::sync::LazyLock;
 
@@ -11,6 +11,8 @@ pub(crate) fn text() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let mut description: Value = serde_json::from_str(include_str!("openapi.json")).expect("it is JSON");
         let paths = description["paths"].as_object_mut().expect("it has paths");
+        let item = for_item(&paths["/v2/keys/{key}"]);
+        paths.insert("/v2/items/{partition}/{sort}".into(), item);
         let deprecated: Vec<_> = paths.iter().filter_map(|(path, route)| in_v1(path, route)).collect();
         paths.extend(deprecated);
         format!("{description:#}")
@@ -18,9 +20,23 @@ pub(crate) fn text() -> &'static str {
     &TEXT
 }
 
+/// A single item has the operations of a quorum key.
+fn for_item(key_route: &Value) -> Value {
+    let mut route = key_route.clone();
+    route["parameters"] =
+        ["partition", "sort"].map(|name| json!({ "$ref": format!("#/components/parameters/{name}") })).into();
+    for (method, summary) in [("get", "Read an item"), ("put", "Write an item"), ("delete", "Delete an item")]
+    {
+        route[method]["operationId"] = format!("{method}Item").into();
+        route[method]["summary"] = summary.into();
+    }
+    route
+}
+
 /// The path and the description of a route's counterpart below `/v1`, if it has one.
 fn in_v1(path: &str, route: &Value) -> Option<(String, Value)> {
-    let rest = path.strip_prefix("/v2/").filter(|rest| !rest.starts_with("locks/"))?;
+    let is_newer = |rest: &&str| rest.starts_with("locks/") || rest.starts_with("items/");
+    let rest = path.strip_prefix("/v2/").filter(|rest| !is_newer(rest))?;
     let mut route = route.clone();
     for operation in route.as_object_mut()?.values_mut() {
         let Some(id) = operation["operationId"].as_str() else { continue };

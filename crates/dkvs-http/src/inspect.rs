@@ -16,8 +16,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::answer::Early;
-use crate::request::{database, key_in, settings};
+use crate::answer::{Early, usage};
+use crate::request::{bytes_in_query, database, item_name, key_in, settings};
 use crate::{FrontEnd, inspect_registers, json};
 
 /// `/v2/ring` omits the virtual nodes if there are more than this, which no screen could show.
@@ -131,6 +131,8 @@ fn ring_json(client: &Client) -> String {
 pub(crate) struct Explaining {
     /// If present, the key is a register of this database.
     db: Option<String>,
+    /// If present, the key is the partition key of an item.
+    sort: Option<String>,
 }
 
 pub(crate) async fn explain(
@@ -140,9 +142,13 @@ pub(crate) async fn explain(
 ) -> Result<Json<Value>, Response> {
     let answer = |(_, answer): Early| answer;
     let key = key_in(&uri, "/explain/").map_err(answer)?;
-    Ok(Json(match settings(query).map_err(answer)?.db {
-        Some(db) => inspect_registers::explain(&front_end.client, database(&db).map_err(answer)?, key).await,
-        None => explain_key(&front_end.client, key).await,
+    let client = &front_end.client;
+    let Explaining { db, sort } = settings(query).map_err(answer)?;
+    Ok(Json(match (db, sort.and(bytes_in_query(&uri, "sort"))) {
+        (Some(_), Some(_)) => return Err(answer(usage("a register has no sort key: leave out db or sort"))),
+        (Some(db), None) => inspect_registers::explain(client, database(&db).map_err(answer)?, key).await,
+        (None, Some(sort_key)) => explain_key(client, item_name(&key, &sort_key).map_err(answer)?).await,
+        (None, None) => explain_key(client, key).await,
     }))
 }
 

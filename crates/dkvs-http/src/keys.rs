@@ -1,4 +1,4 @@
-//! `/v2/keys/{key}`: get, put and delete.
+//! `/v2/keys/{key}` and `/v2/items/{partition}/{sort}`: get, put and delete.
 //!
 //! A key is any bytes, percent-encoded in the path, and a value is the body. The status code tells the outcome:
 //!
@@ -28,11 +28,9 @@ use crate::answer::{
     CONTEXT, Early, add_context, add_etag, error, no_value, refused, usage, with_body, with_value,
 };
 use crate::api::{Api, NO_CONTEXT};
-use crate::request::{self, check_whole, key_in, settings};
+use crate::request::{self, check_whole, quorum_key_in, settings};
 use crate::syntax::{self, Flag, Preconditions, Tags};
 use crate::watch::{self, Event};
-
-const ROUTE: &str = "/keys/";
 
 const STAND_INS: HeaderName = HeaderName::from_static("dkvs-stand-ins");
 
@@ -61,21 +59,31 @@ pub(crate) struct Writing {
     scope: Option<String>,
     sloppy: Option<Flag>,
     /// In seconds.
-    ttl: Option<f64>,
+    pub(crate) ttl: Option<f64>,
     durability: Option<DurabilityLevel>,
     /// Replace all values, whether or not the client has seen them.
-    overwrite: Flag,
+    pub(crate) overwrite: Flag,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum DurabilityLevel {
+pub(crate) enum DurabilityLevel {
     Fsync,
     Interval,
     Memory,
 }
 
-fn scope(name: &str) -> Result<Scope, Early> {
+impl From<DurabilityLevel> for Durability {
+    fn from(level: DurabilityLevel) -> Self {
+        match level {
+            DurabilityLevel::Fsync => Self::Fsync,
+            DurabilityLevel::Interval => Self::Interval,
+            DurabilityLevel::Memory => Self::Memory,
+        }
+    }
+}
+
+pub(crate) fn scope(name: &str) -> Result<Scope, Early> {
     name.parse().map_err(|error| usage(&format!("scope is {name:?}; {error}")))
 }
 
@@ -97,7 +105,7 @@ pub(crate) async fn get(
     let wants_events = watch::wants_events(&head.headers);
     let waits = wants_events || query.as_ref().is_ok_and(|query| query.wait.is_some());
     let answer = async {
-        let key = key_in(&head.uri, ROUTE)?;
+        let key = quorum_key_in(&head.uri)?;
         let settings = settings(query)?;
         let preconditions = preconditions(&head)?;
         let after =
@@ -198,7 +206,7 @@ impl Event for Got {
 }
 
 /// All siblings, latest first.
-fn siblings(api: Api, got: &Got) -> Json_ {
+pub(crate) fn siblings(api: Api, got: &Got) -> Json_ {
     let shown = got.versions().iter().filter(|version| !version.has_expired());
     let sibling = |version: &dkvs::Version| {
         let mut sibling = version
@@ -221,17 +229,13 @@ pub(crate) async fn put(
 ) -> Response {
     let answer = async {
         let (head, body) = request.into_parts();
-        let key = key_in(&head.uri, ROUTE)?;
+        let key = quorum_key_in(&head.uri)?;
         let settings = settings(query)?;
         check_unconditional(&head.headers)?;
         let context = context(&front_end, &head, &key, settings.overwrite)?;
         let (value, _permit) =
             request::value(body, &front_end.memory, front_end.value_len_max, "value_len_max").await?;
-        let mut put = front_end.client.put(key, value);
-        if let Some(ttl) = request::ttl(settings.ttl)? {
-            put = put.ttl(ttl);
-        }
-        write(Api::of(&head.uri), put, &settings, context).await
+        write(Api::of(&head.uri), settings.apply(front_end.client.put(key, value), context)?).await
     };
     front_end.count(Operation::Put, answer).await
 }
@@ -242,41 +246,46 @@ pub(crate) async fn delete(
     head: Parts,
 ) -> Response {
     let answer = async {
-        let key = key_in(&head.uri, ROUTE)?;
+        let key = quorum_key_in(&head.uri)?;
         let settings = settings(query)?;
         if settings.ttl.is_some() {
             return Err(usage("a deletion does not expire: leave out ttl"));
         }
         check_unconditional(&head.headers)?;
         let context = context(&front_end, &head, &key, settings.overwrite)?;
-        write(Api::of(&head.uri), front_end.client.delete(key), &settings, context).await
+        write(Api::of(&head.uri), settings.apply(front_end.client.delete(key), context)?).await
     };
     front_end.count(Operation::Delete, answer).await
 }
 
-async fn write(api: Api, mut put: Put, settings: &Writing, context: Option<Context>) -> Result<Early, Early> {
-    if let Some(n) = settings.n {
-        put = put.n(n);
+impl Writing {
+    pub(crate) fn apply(&self, mut put: Put, context: Option<Context>) -> Result<Put, Early> {
+        if let Some(ttl) = request::ttl(self.ttl)? {
+            put = put.ttl(ttl);
+        }
+        if let Some(n) = self.n {
+            put = put.n(n);
+        }
+        if let Some(w) = self.w {
+            put = put.w(w);
+        }
+        if let Some(name) = &self.scope {
+            put = put.scope(scope(name)?);
+        }
+        if let Some(Flag(sloppy)) = self.sloppy {
+            put = put.sloppy(sloppy);
+        }
+        if let Some(level) = self.durability {
+            put = put.durability(level.into());
+        }
+        if let Some(context) = context {
+            put = put.context(&context);
+        }
+        Ok(put)
     }
-    if let Some(w) = settings.w {
-        put = put.w(w);
-    }
-    if let Some(name) = &settings.scope {
-        put = put.scope(scope(name)?);
-    }
-    if let Some(Flag(sloppy)) = settings.sloppy {
-        put = put.sloppy(sloppy);
-    }
-    if let Some(level) = settings.durability {
-        put = put.durability(match level {
-            DurabilityLevel::Fsync => Durability::Fsync,
-            DurabilityLevel::Interval => Durability::Interval,
-            DurabilityLevel::Memory => Durability::Memory,
-        });
-    }
-    if let Some(context) = &context {
-        put = put.context(context);
-    }
+}
+
+async fn write(api: Api, put: Put) -> Result<Early, Early> {
     let written = put.await.map_err(|failure| error(&failure))?;
     let mut answer = StatusCode::NO_CONTENT.into_response();
     add_context(&mut answer, api.context(written.context()));
@@ -285,7 +294,7 @@ async fn write(api: Api, mut put: Put, settings: &Writing, context: Option<Conte
 }
 
 /// Refuses conditional and partial writes. Ignoring such a header would destroy a value that the client means to keep.
-fn check_unconditional(headers: &HeaderMap) -> Result<(), Early> {
+pub(crate) fn check_unconditional(headers: &HeaderMap) -> Result<(), Early> {
     let has = |name: &&str| headers.contains_key(*name);
     if let Some(name) = ["If-Match", "If-None-Match", "If-Unmodified-Since"].into_iter().find(has) {
         return Err(usage(&format!(
@@ -320,7 +329,7 @@ fn context(
     }
 }
 
-fn checked_context(
+pub(crate) fn checked_context(
     front_end: &FrontEnd,
     head: &Parts,
     key: &[u8],

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   connection ──> guard ──┬─> keys       get, put and delete, as bytes
-//!   (limits, time)         ├─> registers  the same with ETags and preconditions, and counters
+//!   (limits, time)         ├─> items      the same under a partition key, and ranges
+//!                          ├─> registers  the same with ETags and preconditions, and counters
 //!                          ├─> locks      take, renew and free
 //!                          ├─> inspect    the ring, the servers, one key's copies
 //!                          ├─> health     probes
@@ -41,6 +42,8 @@ mod answer;
 mod request;
 
 mod keys;
+
+mod items;
 
 mod registers;
 
@@ -111,6 +114,7 @@ pub struct Config {
 /// The state that all requests share. Each thread has a client of its own.
 #[derive(Clone, Debug)]
 struct FrontEnd {
+    /// It takes the names of items as keys. So a plain key must pass [`request::key`], which refuses such names.
     client: Client,
     servers: Vec<(ServerName, Arc<dyn Source>)>,
     front_ends: Vec<Arc<dyn Source>>,
@@ -192,10 +196,12 @@ fn start(
         )),
         page_policy: page::policy(),
         ring: Arc::default(),
-        client,
+        client: client.with_item_names(),
     });
     let limits = Limits { connections: front_end.connections.clone(), memory: front_end.memory.clone() };
-    let other = |(runtime, client)| (runtime, router(Arc::new(FrontEnd { client, ..(*front_end).clone() })));
+    let other = |(runtime, client): (Handle, Client)| {
+        (runtime, router(Arc::new(FrontEnd { client: client.with_item_names(), ..(*front_end).clone() })))
+    };
     let routers = Threads::new(router(front_end.clone()), threads.into_iter().map(other));
     Box::pin(connections::serve(listener, tls, routers, limits, stop))
 }
@@ -216,6 +222,8 @@ fn router(front_end: Arc<FrontEnd>) -> Router {
         .route("/health", get(health::health))
         .route("/ready", get(health::ready))
         .route("/metrics", get(metrics::metrics))
+        .route("/v2/items/{partition}", get(items::range).post(items::put_many).delete(items::delete_range))
+        .route("/v2/items/{partition}/{*sort}", get(keys::get).put(keys::put).delete(keys::delete))
         .route("/v2/locks/{db}/{*key}", put(locks::take).post(locks::renew).delete(locks::free))
         .route("/openapi.json", get(|| async { json(description::text()) }));
     for api in Api::ALL {

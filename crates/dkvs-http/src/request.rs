@@ -1,4 +1,4 @@
-//! The parts of a request that quorum keys and registers have in common: key, query, TTL and value.
+//! The parts of a request that quorum keys, items and registers have in common: key, query, TTL and value.
 
 use std::time::Duration;
 
@@ -24,8 +24,31 @@ pub(crate) fn key_in(uri: &Uri, route: &str) -> Result<Bytes, Early> {
 }
 
 pub(crate) fn key(escaped: &str) -> Result<Bytes, Early> {
-    let key: Bytes = percent_decode_str(escaped).collect::<Vec<u8>>().into();
+    let key = unescaped(escaped);
     check_key(&key).map(|()| key).map_err(|wrong| error(&wrong))
+}
+
+/// The key of `/keys/{key}`, or the name of the item `/items/{partition}/{sort}`.
+pub(crate) fn quorum_key_in(uri: &Uri) -> Result<Bytes, Early> {
+    match Api::rest_of(uri.path(), "/items/").and_then(|rest| rest.split_once('/')) {
+        Some((partition_key, sort_key)) => item_name(&unescaped(partition_key), &unescaped(sort_key)),
+        None => key_in(uri, "/keys/"),
+    }
+}
+
+pub(crate) fn item_name(partition_key: &[u8], sort_key: &[u8]) -> Result<Bytes, Early> {
+    dkvs::items::name_of(partition_key, sort_key).map_err(|wrong| error(&wrong))
+}
+
+pub(crate) fn unescaped(escaped: &str) -> Bytes {
+    percent_decode_str(escaped).collect()
+}
+
+/// A parameter of the query that may hold any bytes. [`Query`] would replace those that are no UTF-8.
+pub(crate) fn bytes_in_query(uri: &Uri, name: &str) -> Option<Bytes> {
+    let mut pairs = uri.query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let (_, value) = pairs.find(|(given, _)| unescaped(given) == name)?;
+    Some(unescaped(&value.replace('+', " ")))
 }
 
 /// Parses the number of a register namespace.

@@ -1,0 +1,307 @@
+//! `/v2/items/{partition}`: reads a range, deletes one, and puts many items. [`crate::keys`] serves a single item.
+//!
+//! These writes are not atomic. One that has failed after a part of its work answers 504, since every other failure
+//! promises that nothing was written.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, Request, State};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use dkvs::items::{DeletedPage, Item, ItemPage, Range};
+use dkvs::{Bytes, Error, Operation, Put, Written};
+use dkvs_commands::ReadableBytes;
+use dkvs_metrics::Outcome;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::FrontEnd;
+use crate::answer::{CONTEXT, Early, classify, error, failure, refused, usage, with_body, with_failure};
+use crate::api::{self, Api};
+use crate::keys::{DurabilityLevel, Writing, check_unconditional, checked_context, scope, siblings};
+use crate::request::{self, bytes_in_query, item_name, settings, unescaped};
+use crate::syntax::Flag;
+use crate::watch::Event;
+
+/// The delete of a range begins no further page after this time.
+const DELETE_TIME: Duration = Duration::from_secs(1);
+
+/// The most items in one POST.
+const PUT_ITEMS_MAX: usize = 1_000;
+
+/// Its body may be this long even if `value_len_max` is lower.
+const PUT_LEN_MIN: usize = 1 << 20;
+
+/// Query parameters of a range.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Ranging {
+    prefix: Option<String>,
+    min: Option<String>,
+    above: Option<String>,
+    max: Option<String>,
+    below: Option<String>,
+    reverse: Flag,
+    limit: Option<usize>,
+    cursor: Option<String>,
+    n: Option<usize>,
+    r: Option<usize>,
+    scope: Option<String>,
+    // Only for a delete.
+    w: Option<usize>,
+    durability: Option<DurabilityLevel>,
+    overwrite: Flag,
+}
+
+/// Narrows a range by a key.
+type Bound = fn(Range, Bytes) -> Range;
+
+impl Ranging {
+    /// The bounds that are given, with their names and their exact bytes.
+    fn bounds(&self, uri: &Uri) -> impl Iterator<Item = (&'static str, Bytes, Bound)> {
+        let all: [(_, _, Bound); 5] = [
+            ("prefix", &self.prefix, Range::prefix),
+            ("min", &self.min, Range::min),
+            ("above", &self.above, Range::above),
+            ("max", &self.max, Range::max),
+            ("below", &self.below, Range::below),
+        ];
+        let given = all.into_iter().filter(|(_, text, _)| text.is_some());
+        given.filter_map(|(name, _, bound)| Some((name, bytes_in_query(uri, name)?, bound)))
+    }
+
+    fn range(&self, front_end: &FrontEnd, uri: &Uri) -> Result<Range, Early> {
+        let all = front_end.client.items(partition_key_in(uri)).range();
+        let mut range = self.bounds(uri).fold(all, |range, (_, key, bound)| bound(range, key));
+        if self.reverse.0 {
+            range = range.reverse();
+        }
+        if let Some(limit) = self.limit {
+            range = range.limit(limit);
+        }
+        if let Some(text) = &self.cursor {
+            range = range.cursor(text.parse().map_err(|wrong| usage(&format!("cursor is wrong: {wrong}")))?);
+        }
+        if let Some(n) = self.n {
+            range = range.n(n);
+        }
+        if let Some(r) = self.r {
+            range = range.r(r);
+        }
+        if let Some(name) = &self.scope {
+            range = range.scope(scope(name)?);
+        }
+        if let Some(w) = self.w {
+            range = range.w(w);
+        }
+        if let Some(level) = self.durability {
+            range = range.durability(level.into());
+        }
+        Ok(range)
+    }
+}
+
+fn partition_key_in(uri: &Uri) -> Bytes {
+    unescaped(Api::rest_of(uri.path(), "/items/").unwrap_or_default())
+}
+
+/// A failure with further fields.
+fn stopped(error: &Error, has_written: bool, reason: &str, field: &str, value: Value) -> Early {
+    let (outcome, status, kind) =
+        if has_written { (Outcome::Unknown, api::UNKNOWN, "unknown") } else { classify(error) };
+    let mut body = failure(kind, reason);
+    body[field] = value;
+    (outcome, with_failure(status, body))
+}
+
+// ------------------------------------------------------------------------------------------------------ read
+
+pub(crate) async fn range(
+    State(front_end): State<Arc<FrontEnd>>,
+    query: Result<Query<Ranging>, QueryRejection>,
+    uri: Uri,
+) -> Response {
+    let answer = async {
+        let settings = settings(query)?;
+        if settings.w.is_some() || settings.durability.is_some() || settings.overwrite.0 {
+            return Err(usage("w, durability and overwrite are for DELETE: leave them out"));
+        }
+        let page = settings.range(&front_end, &uri)?.page().await;
+        let ItemPage { items, next, .. } = page.map_err(|failure| error(&failure))?;
+        let items: Vec<_> = items.iter().map(item_json).collect();
+        let page = json!({ "ok": true, "items": items, "next": next.map(|next| next.to_string()) });
+        with_body("application/json", page.to_string().into(), &front_end.memory)
+    };
+    front_end.count(Operation::List, answer).await
+}
+
+/// The latest sibling, and all of them if there are several.
+fn item_json(Item { sort_key, got, .. }: &Item) -> Value {
+    let mut all = siblings(Api::V2, got);
+    let mut item = all["values"][0].clone();
+    item["sort"] = json!(ReadableBytes(sort_key));
+    item["context"] = all["context"].take();
+    item["etag"] = got.id().into();
+    if got.siblings().len() > 1 {
+        item["values"] = all["values"].take();
+    }
+    item
+}
+
+// ---------------------------------------------------------------------------------------------------- delete
+
+pub(crate) async fn delete_range(
+    State(front_end): State<Arc<FrontEnd>>,
+    query: Result<Query<Ranging>, QueryRejection>,
+    head: Parts,
+) -> Response {
+    let answer = async {
+        let settings = settings(query)?;
+        check_without_context(&head)?;
+        // A script with an unset variable must not delete the whole partition.
+        if let Some((name, ..)) = settings.bounds(&head.uri).find(|(_, key, _)| key.is_empty()) {
+            return Err(usage(&format!("{name} is empty: give a key, or leave it out; nothing was deleted")));
+        }
+        if !settings.overwrite.0 {
+            let reason = "nothing was deleted: add ?overwrite to delete all values that the range has now";
+            return Err(refused(StatusCode::PRECONDITION_REQUIRED, "usage", reason));
+        }
+        delete_pages(settings.range(&front_end, &head.uri)?, settings.limit).await
+    };
+    front_end.count(Operation::Delete, answer).await
+}
+
+async fn delete_pages(mut range: Range, limit: Option<usize>) -> Result<Early, Early> {
+    let start = Instant::now();
+    let mut all = 0;
+    loop {
+        let DeletedPage { deleted, next, .. } = range.delete_page().await.map_err(|mut failed| {
+            failed.deleted += all;
+            stopped(&failed.error, failed.deleted > 0, &failed.to_string(), "deleted", failed.deleted.into())
+        })?;
+        all += deleted;
+        let left = limit.map_or(usize::MAX, |limit| limit - all);
+        match next {
+            Some(next) if left > 0 && start.elapsed() < DELETE_TIME => range = range.cursor(next).limit(left),
+            next => {
+                let body = json!({ "ok": true, "deleted": all, "next": next.map(|next| next.to_string()) });
+                return Ok((Outcome::Ok, Json(body).into_response()));
+            }
+        }
+    }
+}
+
+fn check_without_context(head: &Parts) -> Result<(), Early> {
+    if head.headers.contains_key(CONTEXT) {
+        return Err(usage("DKVS-Context is about one item, so leave it out here; nothing was written"));
+    }
+    check_unconditional(&head.headers)
+}
+
+// -------------------------------------------------------------------------------------------------- put many
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Many {
+    items: Vec<NewItem>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewItem {
+    sort: Text,
+    value: Text,
+    context: Option<String>,
+}
+
+/// What [`ReadableBytes`] writes.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "sort and value must be strings, or objects with the field base64")]
+enum Text {
+    Plain(String),
+    Encoded { base64: String },
+}
+
+impl Text {
+    fn into_bytes(self, field: &str) -> Result<Bytes, Early> {
+        match self {
+            Self::Plain(text) => Ok(text.into()),
+            Self::Encoded { base64 } => match BASE64_STANDARD.decode(base64) {
+                Ok(bytes) => Ok(bytes.into()),
+                Err(wrong) => Err(usage(&format!("{field} is no base64 ({wrong}); nothing was written"))),
+            },
+        }
+    }
+}
+
+pub(crate) async fn put_many(
+    State(front_end): State<Arc<FrontEnd>>,
+    query: Result<Query<Writing>, QueryRejection>,
+    request: Request,
+) -> Response {
+    let answer = async {
+        let (head, body) = request.into_parts();
+        let settings = settings(query)?;
+        check_without_context(&head)?;
+        let len_max = front_end.value_len_max.max(PUT_LEN_MIN);
+        let (body, _permit) = request::value(body, &front_end.memory, len_max, "a POST of items").await?;
+        let Many { items } = serde_json::from_slice(&body).map_err(|wrong| {
+            usage(&format!(r#"the body must be {{"items": [{{"sort": …, "value": …}}]}}: {wrong}"#))
+        })?;
+        let puts = checked_puts(&front_end, &head, &settings, items)?;
+        Ok(report(&front_end.client.items(partition_key_in(&head.uri)).send_all(puts).await))
+    };
+    front_end.count(Operation::Put, answer).await
+}
+
+/// Checks all items before any is sent.
+fn checked_puts(
+    front_end: &FrontEnd,
+    head: &Parts,
+    settings: &Writing,
+    items: Vec<NewItem>,
+) -> Result<Vec<Put>, Early> {
+    if items.len() > PUT_ITEMS_MAX {
+        return Err(usage(&format!("there are {} items: send at most {PUT_ITEMS_MAX} at once", items.len())));
+    }
+    let partition_key = partition_key_in(&head.uri);
+    let mut names = HashSet::new();
+    let put = |(index, NewItem { sort, value, context })| {
+        let field = |name| format!("items[{index}].{name}");
+        let name = item_name(&partition_key, &sort.into_bytes(&field("sort"))?)?;
+        if !names.insert(name.clone()) {
+            return Err(usage(&format!("{} repeats an earlier one; nothing was written", field("sort"))));
+        }
+        if context.is_none() && !settings.overwrite.0 {
+            let reason = format!("nothing was written: add ?overwrite, or give {}", field("context"));
+            return Err(refused(StatusCode::PRECONDITION_REQUIRED, "usage", &reason));
+        }
+        let context = context.map(|text| checked_context(front_end, head, &name, &field("context"), &text));
+        settings.apply(front_end.client.put(name, value.into_bytes(&field("value"))?), context.transpose()?)
+    };
+    items.into_iter().enumerate().map(put).collect()
+}
+
+/// The outcome of each put, in their order.
+fn report(outcomes: &[Result<Written, Error>]) -> Early {
+    let outcome_json = |outcome: &Result<Written, Error>| match outcome {
+        Ok(written) => json!({ "ok": true, "context": Api::V2.context(written.context()) }),
+        Err(error) => failure(classify(error).2, &error.to_string()).0,
+    };
+    let items: Value = outcomes.iter().map(outcome_json).collect();
+    let errors: Vec<&Error> = outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).collect();
+    let Some(first) = errors.first() else {
+        return (Outcome::Ok, Json(json!({ "ok": true, "items": items })).into_response());
+    };
+    let has_written = outcomes.iter().any(|outcome| matches!(outcome, Ok(_) | Err(Error::Unknown(_))));
+    let reason = format!("{} of {} puts have failed. The first: {first}", errors.len(), outcomes.len());
+    stopped(first, has_written, &reason, "items", items)
+}
