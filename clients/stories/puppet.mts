@@ -14,8 +14,11 @@ let end: () => void;
 
 const union = (values: Buffer[]) => [...new Set(values.join(',').split(','))].sort().join(',');
 const bytes = (text: string) => Buffer.from(text, 'latin1');
+const camelCase = (name: string) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
 const invoke = (target: object, name: string, parameters: unknown[]): unknown =>
   Reflect.apply(Reflect.get(target, name), target, parameters);
+const withBounds = (options: object) =>
+  Object.fromEntries(Object.entries(options).map(([name, key]) => [name, /prefix|min|below/.test(name) ? bytes(key) : key]));
 
 /** Each gets its options first. */
 const calls = {
@@ -23,6 +26,17 @@ const calls = {
     client = new Client(urls, { ...options, ca: caFile && readFileSync(caFile) });
   },
   key: (options: object, call: string, ...data: string[]) => invoke(client, call, [...data.map(bytes), options]),
+  item: (options: object, call: string, partitionKey: string, ...data: string[]) =>
+    invoke(client.items(bytes(partitionKey)), camelCase(call), [...data.map(bytes), withBounds(options)]),
+  put_many: (options: object, partitionKey: string, values: Record<string, string>) =>
+    client.items(partitionKey).putMany(Object.entries(values), options),
+  async range(options: object, partitionKey: string) {
+    const items = [];
+    for await (const item of client.items(bytes(partitionKey)).range(withBounds(options))) {
+      items.push([item.sortKey, item.siblings]);
+    }
+    return items;
+  },
   register: (options: object, call: string, name: string, ...rest: unknown[]) =>
     invoke(client.register(name), call, [...rest, options]),
   operation: newOperation,
@@ -64,7 +78,7 @@ const calls = {
 /** The stories have Python's names, and times in seconds. */
 function translated([name, value]: [string, unknown]): [string, unknown] {
   if (['ttl', 'wait', 'timeout'].includes(name)) return [`${name}Ms`, 1_000 * Number(value)];
-  return [name.replace(/_(.)/g, (_, letter) => letter.toUpperCase()), value];
+  return [camelCase(name), value];
 }
 
 function plain(this: Record<string, unknown>, name: string, value: unknown) {

@@ -30,6 +30,19 @@ class Puppet:
     def key(self, call, *data, **options):
         return getattr(self.client, call)(*(text.encode("latin-1") for text in data), **options)
 
+    def item(self, call, partition_key, *data, **options):
+        items = self.client.items(partition_key.encode("latin-1"))
+        bounds = {name: options[name].encode("latin-1") for name in ("prefix", "min", "below") if name in options}
+        return getattr(items, call)(*(text.encode("latin-1") for text in data), **options | bounds)
+
+    def put_many(self, partition_key, values, **options):
+        return self.client.items(partition_key).put_many(values, **options)
+
+    async def range(self, partition_key, **options):
+        items = self.item("range", partition_key, **options)
+        items = [item async for item in items] if IS_ASYNC else items
+        return [[item.sort_key, item.siblings] for item in items]
+
     def register(self, call, name, *arguments, **options):
         return getattr(self.client.register(name), call)(*arguments, **options)
 

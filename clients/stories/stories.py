@@ -101,6 +101,37 @@ class Healthy(Story):
         self.assertIsNone(client.clear("cart"))
         self.assertIsNone(client.value("cart"))
 
+    def test_items_come_in_order_with_their_siblings(self):
+        client = self.client(self.urls)
+        room = "a/\xff"
+        for sort_key, value in [("\xff b+", "1"), ("..", ""), ("\xff b+", "\xfe"), ("\xff\xff", "2")]:
+            client.item("put", room, sort_key, value, context="none")
+        self.assertEqual([key for key, _ in client.range(room, reverse=True)], ["\xff\xff", "\xff b+", ".."])
+        [(_, siblings)] = client.range(room, prefix="\xff b+", r=3)
+        self.assertEqual(sorted(siblings), ["1", "\xfe"])
+        [first] = client.item("page", room, limit=1)["items"]
+        client.item("delete", room, "..", context=first["context"])
+        self.assertEqual([client.item("get", room, "..")["siblings"], client.key("get", room)["siblings"]], [[], []])
+
+    def test_long_ranges_are_written_read_and_deleted_in_parts(self):
+        client = self.client(self.urls)
+        values = {f"{number:04}": "x" * (900 if number < 1_000 else 1) for number in range(2_100)}
+        surely(client.put_many, "log", values, ttl=600)
+        self.assertEqual(client.range("log", limit=2_050), [[key, [values[key]]] for key in values][:2_050])
+        cursor = client.item("page", "log", min="2000", limit=99)["next"]
+        self.assertEqual(client.range("log", min="2000", cursor=cursor), [["2099", ["x"]]])
+        for pattern, mistake in [
+            ("InvalidRequestError.*another range", lambda: client.range("other", cursor=cursor)),
+            ("InvalidRequestError.*swap", lambda: client.range("log", min="2", below="1")),
+            ("InvalidRequestError.*prefix is empty", lambda: client.item("delete_range", "log", prefix="")),
+            ("TypeError", lambda: client.item("delete_range", "log", max=None)),
+        ]:
+            with self.subTest(pattern), self.fails(pattern):
+                mistake()
+        self.assertEqual(client.item("delete_range", "log", limit=3), 3)
+        surely(client.item, "delete_range", "log", below="2098")
+        self.assertEqual([key for key, _ in client.range("log")], ["2098", "2099"])
+
     def test_a_mistake_gets_its_reason_and_changes_nothing(self):
         client = self.client(self.urls)
         client.key("put", "kept", "old", context="none")

@@ -1,16 +1,8 @@
-import { InvalidRequestError, SiblingsError } from './errors.js';
-import { type Data, escaped, header, POLL_MS, seconds, Servers, toBuffer } from './failover.js';
-import {
-  type Change,
-  CONTEXT,
-  Got,
-  type Merge,
-  type ReadOptions,
-  type Scope,
-  type UpdateOptions,
-  type WriteOptions,
-} from './keys.js';
+import { type Data, escaped, Servers } from './failover.js';
+import { Items } from './items.js';
+import type { Scope } from './keys.js';
 import { type Lock, type LockOptions, withLock } from './lock.js';
+import { QuorumKeys } from './quorum-keys.js';
 import { Register } from './register.js';
 
 export interface ClientOptions {
@@ -25,71 +17,21 @@ export interface ClientOptions {
 }
 
 /** A client of one cluster. */
-export class Client {
+export class Client extends QuorumKeys {
   readonly #servers: Servers;
   readonly #scope?: Scope;
 
   /** @param urls One HTTP front end or several. A request goes on to the next one when its own fails. */
   constructor(urls: string | readonly string[], { credential, ca, scope, timeoutMs = 10_000 }: ClientOptions = {}) {
-    this.#servers = new Servers(typeof urls === 'string' ? urls.split(',') : urls, timeoutMs, credential, ca);
+    const servers = new Servers(typeof urls === 'string' ? urls.split(',') : urls, timeoutMs, credential, ca);
+    super(servers, 'keys', scope);
+    this.#servers = servers;
     this.#scope = scope;
   }
 
-  /** Reads a quorum key. */
-  async get(key: Data, { signal, ...options }: ReadOptions = {}): Promise<Got> {
-    const query = { scope: this.#scope, ...options };
-    return new Got(await this.#servers.ask({ method: 'GET', path: path(key), answers: [200, 300, 404], query, signal }));
-  }
-
-  /** Writes a quorum key, and returns the new context. */
-  async put(key: Data, value: Data, options: WriteOptions = {}): Promise<string> {
-    return this.#write(key, toBuffer(value), options);
-  }
-
-  /** Deletes a quorum key, and returns the new context. */
-  async delete(key: Data, options: WriteOptions = {}): Promise<string> {
-    return this.#write(key, null, options);
-  }
-
-  /**
-   * Changes a quorum key without losing concurrent changes, and returns the new value.
-   *
-   * After a failure the same result is written again. So the change counts once if merging a value with an older one,
-   * or with itself, adds nothing.
-   */
-  async update(key: Data, change: Change, merge: Merge, options: UpdateOptions = {}): Promise<Buffer | null> {
-    const { r, w, ttlMs, durability, ...both } = options;
-    const deadline = performance.now() + this.#servers.timeoutMs;
-    for (;;) {
-      const { values, context } = await this.get(key, { ...both, r });
-      const changed = await change(values.length > 1 ? toBuffer(await merge(values)) : (values[0] ?? null));
-      const value = changed === null ? null : toBuffer(changed);
-      try {
-        await this.#write(key, value, { ...both, w, durability, context, ttlMs: value ? ttlMs : undefined });
-        return value;
-      } catch (error) {
-        // Others have added too many siblings since the get. Nothing was written.
-        if (!(error instanceof SiblingsError) || performance.now() >= deadline) throw error;
-      }
-    }
-  }
-
-  /** Yields the present state, or the first after a cursor, and then each later one. It may skip states. */
-  async *watch(key: Data, { after, signal, ...options }: ReadOptions = {}): AsyncGenerator<Got, void> {
-    if (after === undefined) {
-      const got = await this.get(key, { ...options, signal });
-      after = got.cursor;
-      yield got;
-    }
-    const query = { scope: this.#scope, ...options, wait: seconds(POLL_MS) };
-    const poll = { method: 'GET', path: path(key), answers: [200, 300, 304, 404], query, waitMs: POLL_MS, signal };
-    for (;;) {
-      const answer = await this.#servers.ask({ ...poll, headers: { 'if-none-match': `"${after}"` } });
-      if (answer.status === 304) continue;
-      const got: Got = new Got(answer);
-      after = got.cursor;
-      yield got;
-    }
+  /** The items of a partition key. They have nothing to do with a plain key of the same name. */
+  items(partitionKey: Data): Items {
+    return new Items(this.#servers, `items/${escaped(partitionKey)}`, this.#scope);
   }
 
   /** The register with this name. Redis clients see it in the same database. */
@@ -110,24 +52,4 @@ export class Client {
   close(): void {
     this.#servers.close();
   }
-
-  async #write(key: Data, value: Buffer | null, options: WriteOptions): Promise<string> {
-    const { context, ttlMs, ...rest } = options;
-    if ('context' in options && typeof context !== 'string') {
-      throw new InvalidRequestError(`the context is ${context}: pass that of a get, or leave it out to replace all values`);
-    }
-    const answer = await this.#servers.ask({
-      method: value === null ? 'DELETE' : 'PUT',
-      path: path(key),
-      answers: [204],
-      query: { scope: this.#scope, ttl: seconds(ttlMs), ...rest, overwrite: context === undefined },
-      headers: context === undefined ? {} : { [CONTEXT]: context },
-      body: value ?? undefined,
-      // A late copy of a write without a context would replace newer values. With one, it is only a sibling.
-      write: context === undefined ? 'once' : 'repeatable',
-    });
-    return header(answer, CONTEXT);
-  }
 }
-
-const path = (key: Data): string => `keys/${escaped(key)}`;

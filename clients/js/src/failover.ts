@@ -35,7 +35,7 @@ export interface Request {
   path: string;
   /** The statuses that the operation understands. */
   answers: number[];
-  query?: Record<string, string | number | bigint | boolean | undefined>;
+  query?: Record<string, string | number | bigint | boolean | Uint8Array | undefined>;
   headers?: Record<string, string>;
   body?: Uint8Array;
   /** Set for a write: whether a second copy is harmless. That of a register's change is, once it has an operation id. */
@@ -105,11 +105,10 @@ export class Servers {
     const shareMs = timeoutMs / Math.min(this.#transports.length, SHARES_MAX);
     // A request that has no second chance gets all the time.
     const silenceMs = waitMs + (request.write === 'once' ? timeoutMs : shareMs);
-    const query = new URLSearchParams();
-    for (const [name, value] of Object.entries(request.query ?? {})) {
-      if (value !== undefined) query.set(name, String(value));
-    }
-    const path = `v2/${request.path}?${query}`;
+    const query = Object.entries(request.query ?? {})
+      .filter(([, value]) => value !== undefined)
+      .map(([name, value]) => `${encoded(name)}=${encoded(value instanceof Uint8Array ? value : String(value))}`);
+    const path = `v2/${request.path}?${query.join('&')}`;
     return transport.send({ method, path, headers, body, signal, connectMs: shareMs, silenceMs });
   }
 }
@@ -122,8 +121,13 @@ export function toBuffer(data: Data): Buffer {
 
 /** A key as one segment of a path. */
 export function escaped(key: Data): string {
-  const text = toBuffer(key).toString('latin1');
+  const text = encoded(key);
   if (text === '') throw new InvalidRequestError('the key is empty');
+  return text;
+}
+
+function encoded(data: Data): string {
+  const text = toBuffer(data).toString('latin1');
   return text.replace(/[^\w~-]/g, byte => `%${byte.charCodeAt(0).toString(16).padStart(2, '0')}`);
 }
 

@@ -3,6 +3,7 @@
 export { Client, type ClientOptions } from './client.js';
 export * from './errors.js';
 export type { Data } from './failover.js';
+export { type DeleteRangeOptions, Item, Items, type Page, type RangeOptions } from './items.js';
 export {
   Got,
   type Change,

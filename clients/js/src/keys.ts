@@ -53,10 +53,10 @@ export class Got {
   readonly cursor: string;
 
   /** @internal */
-  constructor(answer: Answer) {
-    this.context = header(answer, CONTEXT);
-    this.cursor = entityTag(answer);
-    this.siblings = answer.status === 300 ? siblingsIn(answer.body) : answer.status === 200 ? [answer.body] : [];
+  constructor(siblings: (Buffer | null)[], context: string, cursor: string) {
+    this.siblings = siblings;
+    this.context = context;
+    this.cursor = cursor;
   }
 
   /** The siblings that are no deletions. */
@@ -76,14 +76,23 @@ export class Got {
   }
 }
 
-type JsonBytes = string | { base64: string };
+export type JsonBytes = string | { base64: string };
 
-function siblingsIn(body: Buffer): (Buffer | null)[] {
-  const { values }: { values: { value?: JsonBytes }[] } = JSON.parse(body.toString());
+export interface JsonSibling {
+  value?: JsonBytes;
+}
+
+export function gotIn(answer: Answer): Got {
+  const { status, body } = answer;
+  const siblings = status === 300 ? siblingsIn(JSON.parse(body.toString()).values) : status === 200 ? [body] : [];
+  return new Got(siblings, header(answer, CONTEXT), entityTag(answer));
+}
+
+export function siblingsIn(values: JsonSibling[]): (Buffer | null)[] {
   // A repeated write can leave the same value twice.
   const distinct = new Map(values.map(({ value }) => [JSON.stringify(value), value]));
-  return [...distinct.values()].map(value => {
-    if (value === undefined) return null;
-    return typeof value === 'string' ? Buffer.from(value) : Buffer.from(value.base64, 'base64');
-  });
+  return [...distinct.values()].map(value => (value === undefined ? null : fromJson(value)));
 }
+
+export const fromJson = (text: JsonBytes): Buffer =>
+  typeof text === 'string' ? Buffer.from(text) : Buffer.from(text.base64, 'base64');

@@ -4,13 +4,13 @@
     client.put("color", "green")
     client.get("color").value
 
-Every operation is written once, as a generator that yields HTTP requests and does no I/O (`_keys`, `_registers`,
-`_locks`, and `_failover` below them). `Client` runs these generators with blocking sockets, and `AsyncClient` with
-asyncio.
+Every operation is written once, as a generator that yields HTTP requests and does no I/O (`_keys`, `_items`,
+`_registers`, `_locks`, and `_failover` below them). `Client` runs these generators with blocking sockets, and
+`AsyncClient` with asyncio.
 """
 
-from ._asyncio import AsyncClient, AsyncRegister
-from ._blocking import Client, Register
+from ._asyncio import AsyncClient, AsyncItems, AsyncRegister
+from ._blocking import Client, Items, Register
 from ._errors import (
     AccessDeniedError,
     ConflictError,
@@ -21,6 +21,7 @@ from ._errors import (
     UnavailableError,
     UnknownOutcomeError,
 )
+from ._items import Item, Page
 from ._keys import Got
 from ._locks import Lock
 from ._registers import Versioned, new_operation
@@ -28,14 +29,18 @@ from ._registers import Versioned, new_operation
 __all__ = [
     "AccessDeniedError",
     "AsyncClient",
+    "AsyncItems",
     "AsyncRegister",
     "Client",
     "ConflictError",
     "DkvsError",
     "Got",
     "InvalidRequestError",
+    "Item",
+    "Items",
     "Lock",
     "LockLostError",
+    "Page",
     "Register",
     "SiblingsError",
     "UnavailableError",

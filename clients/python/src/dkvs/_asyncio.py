@@ -1,4 +1,4 @@
-"""The client for asyncio. `Client` and `Register` document the calls."""
+"""The client for asyncio. The classes in `_blocking` document the calls."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -10,26 +10,18 @@ import httpx
 
 from ._errors import LockLostError
 from ._failover import Data, Servers, Steps, T, to_bytes, transport_options
+from ._items import DeleteRangeOptions, Item, ItemSteps, NewItems, Page, RangeOptions, after_page
 from ._keys import Change, Got, Keys, Merge, ReadOptions, Scope, UpdateOptions, WriteOptions
 from ._locks import Lease, Lock
 from ._registers import Conditions, RegisterSteps, SetOptions, Versioned
 
 
-class AsyncClient:
-    """`Client` for asyncio. The outcome of a write that is cancelled is unknown."""
+class AsyncQuorumKeys:
+    """`QuorumKeys` for asyncio."""
 
-    def __init__(
-        self,
-        urls: str | Sequence[str],
-        *,
-        credential: str | None = None,
-        ca_file: str | PathLike[str] | None = None,
-        scope: Scope | None = None,
-        timeout: float = 10.0,
-    ) -> None:
-        self._servers = Servers(urls, credential, timeout)
-        self._keys = Keys(self._servers, scope)
-        self._http = httpx.AsyncClient(**transport_options(ca_file))
+    def __init__(self, keys: Keys, http: httpx.AsyncClient) -> None:
+        self._keys = keys
+        self._http = http
 
     async def get(self, key: Data, *, after: str | None = None, **options: Unpack[ReadOptions]) -> Got:
         return await self._run(self._keys.get(key, after, options))
@@ -48,6 +40,44 @@ class AsyncClient:
             got = await self._run(self._keys.next(key, after, options))
             after = got.cursor
             yield got
+
+    async def _run(self, steps: Steps[T]) -> T:
+        try:
+            step = next(steps)
+            while True:
+                if isinstance(step, httpx.Request):
+                    step = steps.send(await self._send(step))
+                else:
+                    await asyncio.sleep(step)
+                    step = next(steps)
+        except StopIteration as end:
+            value: T = end.value
+            return value
+
+    async def _send(self, request: httpx.Request) -> httpx.Response | httpx.RequestError:
+        try:
+            return await self._http.send(request)
+        except httpx.RequestError as error:
+            return error
+
+
+class AsyncClient(AsyncQuorumKeys):
+    """`Client` for asyncio. The outcome of a write that is cancelled is unknown."""
+
+    def __init__(
+        self,
+        urls: str | Sequence[str],
+        *,
+        credential: str | None = None,
+        ca_file: str | PathLike[str] | None = None,
+        scope: Scope | None = None,
+        timeout: float = 10.0,
+    ) -> None:
+        self._servers = Servers(urls, credential, timeout)
+        super().__init__(Keys(self._servers, scope), httpx.AsyncClient(**transport_options(ca_file)))
+
+    def items(self, partition_key: Data) -> "AsyncItems":
+        return AsyncItems(ItemSteps(self._keys, partition_key), self._http)
 
     def register(self, key: Data, *, db: int = 1) -> "AsyncRegister":
         return AsyncRegister(self, RegisterSteps(self._servers, key, db))
@@ -93,24 +123,30 @@ class AsyncClient:
             await asyncio.sleep(max(0.0, lease.seconds_to_renewal()))
             await self._run(lease.renew())
 
-    async def _run(self, steps: Steps[T]) -> T:
-        try:
-            step = next(steps)
-            while True:
-                if isinstance(step, httpx.Request):
-                    step = steps.send(await self._send(step))
-                else:
-                    await asyncio.sleep(step)
-                    step = next(steps)
-        except StopIteration as end:
-            value: T = end.value
-            return value
 
-    async def _send(self, request: httpx.Request) -> httpx.Response | httpx.RequestError:
-        try:
-            return await self._http.send(request)
-        except httpx.RequestError as error:
-            return error
+class AsyncItems(AsyncQuorumKeys):
+    """`Items` for asyncio."""
+
+    def __init__(self, steps: ItemSteps, http: httpx.AsyncClient) -> None:
+        super().__init__(steps.keys, http)
+        self._steps = steps
+
+    async def range(self, **options: Unpack[RangeOptions]) -> AsyncIterator[Item]:
+        rest: RangeOptions | None = options
+        while rest is not None:
+            page = await self.page(**rest)
+            for item in page.items:
+                yield item
+            rest = after_page(rest, len(page.items), page.next)
+
+    async def page(self, **options: Unpack[RangeOptions]) -> Page:
+        return await self._run(self._steps.page(options))
+
+    async def put_many(self, items: NewItems, **options: Unpack[WriteOptions]) -> None:
+        await self._run(self._steps.put_many(items, options))
+
+    async def delete_range(self, **options: Unpack[DeleteRangeOptions]) -> int:
+        return await self._run(self._steps.delete_range(options))
 
 
 class AsyncRegister:

@@ -11,30 +11,18 @@ import httpx
 
 from ._errors import LockLostError
 from ._failover import Data, Servers, Steps, T, to_bytes, transport_options
+from ._items import DeleteRangeOptions, Item, ItemSteps, NewItems, Page, RangeOptions, after_page
 from ._keys import Change, Got, Keys, Merge, ReadOptions, Scope, UpdateOptions, WriteOptions
 from ._locks import Lease, Lock
 from ._registers import Conditions, RegisterSteps, SetOptions, Versioned
 
 
-class Client:
-    """A client of one cluster. Threads may share it.
+class QuorumKeys:
+    """The calls on a single quorum key, or a single item."""
 
-    `urls` names one HTTP front end or several. A request goes on to the next one when its own fails, for `timeout`
-    seconds. `ca_file` has the authority of the servers' certificates. `scope` is the default of all requests.
-    """
-
-    def __init__(
-        self,
-        urls: str | Sequence[str],
-        *,
-        credential: str | None = None,
-        ca_file: str | PathLike[str] | None = None,
-        scope: Scope | None = None,
-        timeout: float = 10.0,
-    ) -> None:
-        self._servers = Servers(urls, credential, timeout)
-        self._keys = Keys(self._servers, scope)
-        self._http = httpx.Client(**transport_options(ca_file))
+    def __init__(self, keys: Keys, http: httpx.Client) -> None:
+        self._keys = keys
+        self._http = http
 
     def get(self, key: Data, *, after: str | None = None, **options: Unpack[ReadOptions]) -> Got:
         """Reads a quorum key. With the context of a write as `after`, the result is no older than that write."""
@@ -63,6 +51,49 @@ class Client:
             got = self._run(self._keys.next(key, after, options))
             after = got.cursor
             yield got
+
+    def _run(self, steps: Steps[T]) -> T:
+        try:
+            step = next(steps)
+            while True:
+                if isinstance(step, httpx.Request):
+                    step = steps.send(self._send(step))
+                else:
+                    time.sleep(step)
+                    step = next(steps)
+        except StopIteration as end:
+            value: T = end.value
+            return value
+
+    def _send(self, request: httpx.Request) -> httpx.Response | httpx.RequestError:
+        try:
+            return self._http.send(request)
+        except httpx.RequestError as error:
+            return error
+
+
+class Client(QuorumKeys):
+    """A client of one cluster. Threads may share it.
+
+    `urls` names one HTTP front end or several. A request goes on to the next one when its own fails, for `timeout`
+    seconds. `ca_file` has the authority of the servers' certificates. `scope` is the default of all requests.
+    """
+
+    def __init__(
+        self,
+        urls: str | Sequence[str],
+        *,
+        credential: str | None = None,
+        ca_file: str | PathLike[str] | None = None,
+        scope: Scope | None = None,
+        timeout: float = 10.0,
+    ) -> None:
+        self._servers = Servers(urls, credential, timeout)
+        super().__init__(Keys(self._servers, scope), httpx.Client(**transport_options(ca_file)))
+
+    def items(self, partition_key: Data) -> "Items":
+        """The items of a partition key. They have nothing to do with a plain key of the same name."""
+        return Items(ItemSteps(self._keys, partition_key), self._http)
 
     def register(self, key: Data, *, db: int = 1) -> "Register":
         """The register with this name. Redis clients see it in the same database."""
@@ -107,24 +138,33 @@ class Client:
                     raise
                 return
 
-    def _run(self, steps: Steps[T]) -> T:
-        try:
-            step = next(steps)
-            while True:
-                if isinstance(step, httpx.Request):
-                    step = steps.send(self._send(step))
-                else:
-                    time.sleep(step)
-                    step = next(steps)
-        except StopIteration as end:
-            value: T = end.value
-            return value
 
-    def _send(self, request: httpx.Request) -> httpx.Response | httpx.RequestError:
-        try:
-            return self._http.send(request)
-        except httpx.RequestError as error:
-            return error
+class Items(QuorumKeys):
+    """The items of one partition key. Where a call takes a key, that is the sort key."""
+
+    def __init__(self, steps: ItemSteps, http: httpx.Client) -> None:
+        super().__init__(steps.keys, http)
+        self._steps = steps
+
+    def range(self, **options: Unpack[RangeOptions]) -> Iterator[Item]:
+        """Yields each item once, in the order of the sort keys. It is no snapshot."""
+        rest: RangeOptions | None = options
+        while rest is not None:
+            page = self.page(**rest)
+            yield from page.items
+            rest = after_page(rest, len(page.items), page.next)
+
+    def page(self, **options: Unpack[RangeOptions]) -> Page:
+        """Reads the first items of a range, at most 1,000, and the cursor with which any client can go on."""
+        return self._run(self._steps.page(options))
+
+    def put_many(self, items: NewItems, **options: Unpack[WriteOptions]) -> None:
+        """Replaces all values of each item. After an `UnknownOutcomeError` some may be written, and others not."""
+        self._run(self._steps.put_many(items, options))
+
+    def delete_range(self, **options: Unpack[DeleteRangeOptions]) -> int:
+        """Deletes the items of a range, and returns their number. It is not atomic, and a concurrent put stays."""
+        return self._run(self._steps.delete_range(options))
 
 
 class Register:

@@ -77,17 +77,19 @@ class Got:
 class Keys:
     servers: Servers
     scope: Scope | None
+    route: str = "keys"
+    """The path below which the keys lie."""
 
     def get(self, key: Data, after: str | None, options: ReadOptions) -> Steps[Got]:
         query = {"scope": self.scope, "after": after, **options}
-        response = yield from self.servers.ask(Request("GET", _path(key), (200, 300, 404), query))
+        response = yield from self.servers.ask(Request("GET", self._path(key), (200, 300, 404), query))
         return _got(response)
 
     def write(self, key: Data, value: Data | None, context: str | None, options: WriteOptions) -> Steps[str]:
         """Puts a value, or deletes for `None`."""
         request = Request(
             "DELETE" if value is None else "PUT",
-            _path(key),
+            self._path(key),
             answers=(204,),
             query={"scope": self.scope, "overwrite": context is None, **options},
             headers={} if context is None else {CONTEXT: context},
@@ -119,14 +121,14 @@ class Keys:
         query = {"scope": self.scope, "wait": POLL, **options}
         headers = {} if cursor is None else {"If-None-Match": f'"{cursor}"'}
         while True:
-            request = Request("GET", _path(key), (200, 300, 304, 404), query, headers, wait=POLL if headers else 0)
+            wait = POLL if headers else 0
+            request = Request("GET", self._path(key), (200, 300, 304, 404), query, headers, wait=wait)
             response = yield from self.servers.ask(request)
             if response.status_code != 304:
                 return _got(response)
 
-
-def _path(key: Data) -> str:
-    return f"keys/{escaped(key)}"
+    def _path(self, key: Data) -> str:
+        return f"{self.route}/{escaped(key)}"
 
 
 def _without(options: UpdateOptions, *names: str) -> Any:
@@ -139,12 +141,14 @@ def _got(response: httpx.Response) -> Got:
     if response.status_code == 200:
         siblings = [response.content]
     elif response.status_code == 300:
-        # A repeated write can leave the same value twice.
-        siblings = list(dict.fromkeys(_bytes(sibling.get("value")) for sibling in response.json()["values"]))
+        siblings = siblings_in(response.json()["values"])
     return Got(siblings, context, header(response, "ETag").removeprefix("W/").strip('"'))
 
 
-def _bytes(value: str | dict[str, str] | None) -> bytes | None:
-    if isinstance(value, dict):
-        return base64.b64decode(value["base64"])
-    return None if value is None else value.encode()
+def siblings_in(values: list[dict[str, Any]]) -> list[bytes | None]:
+    # A repeated write can leave the same value twice.
+    return list(dict.fromkeys(from_json(sibling["value"]) if "value" in sibling else None for sibling in values))
+
+
+def from_json(text: str | dict[str, str]) -> bytes:
+    return base64.b64decode(text["base64"]) if isinstance(text, dict) else text.encode()
