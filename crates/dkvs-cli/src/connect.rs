@@ -41,6 +41,7 @@ const PAGE_RECORDS: usize = 4_096;
 
 /// A client, with the options of the command line applied.
 pub(crate) struct Cluster {
+    /// It takes the names of items as keys. The checks of arguments and files refuse such a name as a plain key.
     pub(crate) client: Client,
     durability: Durability,
     value_len_max: usize,
@@ -70,7 +71,7 @@ impl Cluster {
     fn of(client: Client, common: &Common) -> Result<Self, Failure> {
         client.quorum(common.n, common.r, common.w)?;
         let durability = common.durability.map(Durability::from).unwrap_or_default();
-        Ok(Self { client, durability, value_len_max: config(common).value_len_max })
+        Ok(Self { client: client.with_item_names(), durability, value_len_max: config(common).value_len_max })
     }
 
     /// Opens the cluster for the registers of a database, or without one for quorum keys.

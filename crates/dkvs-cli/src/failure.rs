@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dkvs::register::{CommandError, OperationId, RegisterError};
 use dkvs::{Got, QuorumKind, QuorumReport, Role};
 
-use crate::printable::{counted, escaped};
+use crate::printable::{counted, escaped, key_text};
 
 /// Exit status of the program. Scripts depend on the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,7 +175,7 @@ pub(crate) enum Failure {
     #[error("{error}; {keys} keys were imported. Run the same command again to go on")]
     Stopped { error: Box<dkvs::Error>, keys: u64 },
     /// Too many copies of a quorum key, or of a register in `db`, are corrupt.
-    #[error("cannot read \"{}\": {error}. {}", escaped(key), cure(*db))]
+    #[error("cannot read \"{}\": {error}. {}", key_text(key), cure(*db))]
     CorruptKey { key: Bytes, db: Option<u8>, error: Box<dkvs::Error> },
     /// A backup is corrupt or cut off, or cannot be restored.
     #[error("{file}: {reason}")]
@@ -186,6 +186,9 @@ pub(crate) enum Failure {
         counted(*changed, "key")
     )]
     PartlyRestored { cause: Box<Failure>, changed: u64 },
+    /// The delete of a range has ended before its last item.
+    #[error("{cause}. At least {} deleted before: run it again for the rest", counted(*deleted, "item"))]
+    PartlyDeleted { cause: Box<Failure>, deleted: u64 },
     /// The Redis server to import from does not answer as it should.
     #[error("{url}: {reason}")]
     Redis { url: String, reason: String },
@@ -325,7 +328,9 @@ impl Failure {
             Self::Ring { error, .. } | Self::Stopped { error, .. } | Self::CorruptKey { error, .. } => {
                 client_class(error)
             }
-            Self::PartlyRestored { cause, .. } | Self::Elsewhere { not_found: cause, .. } => cause.class(),
+            Self::PartlyRestored { cause, .. }
+            | Self::PartlyDeleted { cause, .. }
+            | Self::Elsewhere { not_found: cause, .. } => cause.class(),
             Self::Usage(_) => ("usage", Exit::Usage),
             Self::NotFound(_) | Self::SourceNotFound { .. } | Self::NoRegister => {
                 ("not_found", Exit::NotFound)

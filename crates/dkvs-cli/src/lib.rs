@@ -1,8 +1,8 @@
 //! The body of `dkvs-client`: runs one operation, prints its result, and reports the outcome as an exit status.
 //!
 //! ```text
-//!   args ──> connect ──> ops | register | bulk | inspect | cluster | bench ──> output
-//!   input    a ring      the cluster                                           OK, FAIL, tables; the exit status
+//!   args ──> connect ──> ops | item | register | bulk | inspect | cluster | bench ──> output
+//!   input    a ring      the cluster                                                  OK, FAIL, tables; the exit status
 //! ```
 //!
 //! A mistake in the command is found before anything is sent. It is a usage error: a message on stderr, status 2, and
@@ -17,6 +17,8 @@ mod connect;
 mod credential;
 
 mod ops;
+
+mod item;
 
 mod register;
 
@@ -97,6 +99,7 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
     let operation = async {
         match &args.op {
             Op::Data(op) => ops::run(op, common, out).await,
+            Op::Item(op) => item::run(&op.command, common, out).await,
             Op::Register(op) => register::run(op, common, out).await,
             Op::Watch(op) => watch::run(op, common, out).await,
             Op::Lock(_) if is_at_prompt => {

@@ -43,7 +43,7 @@ pub(crate) async fn run(op: &DataOp, common: &Common, out: &mut Output<impl Writ
                 Some(context) => cluster.get(key).after(context).await?,
                 None => cluster.get(key).await?,
             };
-            match if *siblings { show_siblings(got, out) } else { show_latest(got, out) } {
+            match if *siblings { show_siblings(key, got, out) } else { show_latest(got, out) } {
                 Err(failure @ Failure::NotFound(_)) => {
                     Err(elsewhere::with_hint(failure, &cluster.client, key, common).await)
                 }
@@ -79,9 +79,9 @@ fn show_latest(got: Got, out: &mut Output<impl Write>) -> Result<(), Failure> {
     }
 }
 
-fn show_siblings(got: Got, out: &mut Output<impl Write>) -> Result<(), Failure> {
+fn show_siblings(key: &[u8], got: Got, out: &mut Output<impl Write>) -> Result<(), Failure> {
     if got.siblings().iter().any(Option::is_some) {
-        out.siblings(&got)
+        out.siblings(key, &got)
     } else {
         Err(Failure::NotFound(Box::new(got)))
     }

@@ -2,10 +2,20 @@
 
 use std::fmt::Write as _;
 
+use dkvs_core::item::ItemName;
+
 /// Fits bytes on one line. Control characters become `\n` or `\x..`, backslashes `\\`, and bytes that are not
 /// UTF-8 `\x..`.
 pub(crate) fn escaped(bytes: &[u8]) -> String {
     escape(bytes, |c| c == '\\' || c.is_control())
+}
+
+/// A key on one line. An item is `PARTITION / SORT`.
+pub(crate) fn key_text(key: &[u8]) -> String {
+    match ItemName::of(key) {
+        Some(item) => format!("{} / {}", escaped(item.partition_key), escaped(item.sort_key)),
+        None => escaped(key),
+    }
 }
 
 /// Makes bytes safe for a terminal. Newlines and tabs stay, so that a text keeps its shape.

@@ -50,7 +50,7 @@ pub(crate) struct RestoreOp {
     /// A backup or an export, or - for stdin
     #[arg(value_hint = ValueHint::FilePath)]
     pub(crate) file: PathBuf,
-    /// Restore only the keys and registers whose names start with these bytes
+    /// Restore only the keys, partition keys and registers that start with these bytes
     #[arg(long, value_parser = bytes())]
     pub(crate) prefix: Option<Bytes>,
     /// Restore only the registers of this database, 0 to 15

@@ -27,6 +27,7 @@ const EXPORT_HELP: &str = "\
 The file has a line of JSON for each key:
   {\"key\":\"color\",\"value\":\"green\",\"written\":[1766076778123,0],\"expires\":1766080000000}
   {\"key\":\"cart\",\"siblings\":[{\"value\":\"apples\",...},{\"value\":\"pears\",...}]}
+  {\"partition\":\"room:7\",\"sort\":\"0001\",\"value\":\"hello\",...}
   {\"db\":1,\"key\":\"visits\",\"type\":\"string\",\"value\":\"7\",\"version\":1766076778123001}
   {\"db\":1,\"key\":\"jobs\",\"type\":\"list\",\"elements\":[\"a\",\"b\"],\"version\":1766076778123002}
 docs/reference/export.md explains the fields. The last two examples are registers. They need a majority of their
@@ -50,6 +51,7 @@ From a file of 'dkvs-client export':
   To replace and delete keys, use 'dkvs-client restore'.
   A register is written only if it has no value, and gets a higher version than in the file.
   A line needs only \"key\" and \"value\", so other programs can write such files too.
+  An item has \"partition\" and \"sort\" in place of \"key\".
 
 From a running Redis or Valkey:
   --check tells whether its keys and commands would fit, and how to import them. It needs no
@@ -88,7 +90,7 @@ pub(crate) enum BulkOp {
         #[arg(long, value_name = "DB", value_parser = database, allow_negative_numbers = true)]
         db: Option<u8>,
     },
-    /// Write all keys and registers, with their values, to a file
+    /// Write all keys, items and registers, with their values, to a file
     #[command(after_help = EXPORT_HELP)]
     Export {
         /// The file to write, or - for stdout
@@ -115,7 +117,7 @@ pub(crate) enum BulkOp {
         #[command(flatten)]
         tls: TlsFiles,
     },
-    /// Save all keys and registers in a compressed file with a checksum
+    /// Save all keys, items and registers in a compressed file with a checksum
     #[command(after_help = BACKUP_HELP)]
     Backup {
         /// The file to write, or - for stdout

@@ -9,6 +9,8 @@ pub(crate) mod cluster;
 
 mod data;
 
+pub(crate) mod item;
+
 pub(crate) mod register;
 
 pub(crate) mod wait;
@@ -35,6 +37,7 @@ use self::bench::BenchOp;
 use self::bulk::BulkOp;
 use self::cluster::ClusterOp;
 pub(crate) use self::data::DataOp;
+use self::item::{ItemCommand, ItemOp};
 use self::numbers::{count, database, timeout};
 use self::register::RegisterOp;
 use self::wait::{LockOp, WatchOp};
@@ -77,6 +80,7 @@ Examples:
   dkvs-client put --sloppy cart '3 apples'
   dkvs-client put -n 3 -w 3 photo @photo.jpg && dkvs-client get --raw photo > copy.jpg
   dkvs-client substr color -3 2 middle
+  dkvs-client item range room:7 --reverse --limit 50
   dkvs-client register add visits";
 
 /// The command line client of DKVS, a leaderless, replicated, durable key-value store
@@ -188,6 +192,8 @@ impl From<DurabilityLevel> for Durability {
 pub(crate) enum Op {
     #[command(flatten)]
     Data(DataOp),
+    /// Write and read items: keys that are kept in order under a partition key, and read in ranges
+    Item(ItemOp),
     /// Print each new state of a key, or run a command for it
     Watch(WatchOp),
     /// Run a program under a lock
@@ -327,12 +333,19 @@ impl Args {
         if sloppy && strict {
             return usage("--sloppy and --strict cannot be used together".into());
         }
-        let has_raw =
-            matches!(&self.op, Op::Data(_) | Op::Register(_) | Op::Watch(_) | Op::Bulk(BulkOp::Keys { .. }));
+        let has_raw = matches!(
+            &self.op,
+            Op::Data(_) | Op::Item(_) | Op::Register(_) | Op::Watch(_) | Op::Bulk(BulkOp::Keys { .. })
+        );
         if raw && !has_raw {
             return usage(format!("--raw does not apply to {}", self.op.name()));
         }
-        if let (true, Op::Data(DataOp::Get { siblings: true, .. })) = (raw, &self.op) {
+        let shows_siblings = matches!(
+            &self.op,
+            Op::Data(DataOp::Get { siblings: true, .. })
+                | Op::Item(ItemOp { command: ItemCommand::Get { siblings: true, .. } })
+        );
+        if raw && shows_siblings {
             return usage(
                 "--raw shows one value, and --siblings several: use --json to tell them apart".into(),
             );
@@ -358,6 +371,7 @@ impl Args {
                 | InspectOp::Status { .. }
                 | InspectOp::Top,
             )
+            | Op::Item(_)
             | Op::Manual(_) => Ok(()),
         }
     }
@@ -399,6 +413,7 @@ impl Op {
             Self::Bulk(BulkOp::Backup { .. }) => "backup",
             Self::Bulk(BulkOp::Verify { .. }) => "verify",
             Self::Bulk(BulkOp::Restore(_)) => "restore",
+            Self::Item(_) => "item",
             Self::Register(_) => "register",
             Self::Watch(_) => "watch",
             Self::Lock(_) => "lock",
@@ -536,6 +551,10 @@ mod tests {
             ("--sloppy get k --strict", "--sloppy and --strict cannot be used together"),
             ("--raw status", "--raw does not apply to status"),
             ("get --raw --siblings k", "--raw shows one value"),
+            ("item put p s", "<VALUE>"),
+            ("item range p --cursor x", "a cursor is an even number of hexadecimal digits"),
+            ("item delete-range p", "--all"),
+            ("item delete-range p --all --below 7", "cannot be used with"),
             ("register", "Usage:"),
             ("register get --db 16 k", "it must be a whole number from 0 to 15"),
             ("keys --db -1", "it must be a whole number from 0 to 15"),

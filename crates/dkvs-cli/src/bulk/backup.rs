@@ -40,6 +40,7 @@ pub(super) async fn run(common: &Common, path: &Path, out: &mut Output<impl Writ
         "ok": true,
         "keys": saved.exported.keys,
         "with_siblings": saved.exported.with_siblings,
+        "items": saved.exported.items,
         "registers": (!origin.registers_left_out).then_some(saved.exported.registers),
         "file_bytes": saved.file_bytes,
         "started": origin.started,

@@ -13,12 +13,13 @@ use super::blocks::{Block, read_blocks, trimmed};
 use super::checksum::Checked;
 use super::line::{Holds, Line, Origin};
 use super::partial::Cursor;
+use super::section::Section;
 use crate::failure::Failure;
 use crate::printable::one_line;
 
 const OTHER_COPY: &str = "Use another copy, or an older backup";
 
-/// A quorum key or a register. Exports and listings have them in this order.
+/// A quorum key, an item or a register. Exports and listings have them in this order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
     cursor: Cursor,
@@ -42,12 +43,16 @@ pub(super) struct Contents {
 }
 
 impl Name {
-    pub(super) fn new(db: Option<u8>, key: Bytes) -> Self {
-        Self { cursor: Cursor { db, partition: Partition::of_key(&key) }, key }
+    pub(super) fn new(section: Section, key: Bytes) -> Self {
+        Self { cursor: Cursor { section, partition: Partition::of_key(&key) }, key }
+    }
+
+    pub(super) fn section(&self) -> Section {
+        self.cursor.section
     }
 
     pub(super) fn db(&self) -> Option<u8> {
-        self.cursor.db
+        self.section().db()
     }
 }
 
@@ -129,8 +134,7 @@ impl Contents {
             (Line::Start(origin), false, _) => self.origin = Some(origin),
             (Line::End, true, false) => self.has_ended = true,
             (Line::Key { key, holds }, true, false) => {
-                let db = if let Holds::Register(register) = &holds { Some(register.db) } else { None };
-                return Ok(Some((Name::new(db, key), holds)));
+                return Ok(Some((Name::new(Section::of(&key, &holds), key), holds)));
             }
             (Line::Key { .. } | Line::End, false, _) => {
                 return Err(

@@ -1,23 +1,26 @@
-//! `export`: writes all keys with their siblings, then the registers of each database, one line for each.
+//! `export`: writes all keys with their siblings, then the items and the registers, one line for each.
 //!
-//! The first line names the format, so the export first looks for registers. Without any, older clients can read it.
+//! The first line names the format, so the export first looks for those. Without any, older clients can read it.
 
+use std::future::ready;
 use std::io::Write;
 use std::path::Path;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use dkvs::register::DATABASES;
 use dkvs::{Bytes, Entry, Partition, ServerIndex, ServerName};
 use futures::future::try_join_all;
-use futures::stream::FuturesOrdered;
-use futures::{FutureExt, StreamExt};
+use futures::stream::{self, FuturesOrdered};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
 use super::line::Origin;
 use super::partial::Cursor;
+use super::section::Section;
 use super::target::Target;
 use super::window::Window;
-use super::{PARTITIONS, has_keys, line, may_pass, now_ms, pages, persist, plain};
+use super::{PARTITIONS, has_items, has_keys, line, may_pass, now_ms, pages, persist, plain};
 use crate::args::Common;
 use crate::connect::Cluster;
 use crate::failure::Failure;
@@ -28,8 +31,10 @@ use crate::progress::{Progress, grouped};
 /// A cluster, and what there is to export.
 pub(super) struct Export {
     cluster: Cluster,
-    /// The databases that have registers. `None` if the export goes on without a majority, and cannot tell.
-    databases: Option<Vec<u8>>,
+    /// The sections that have keys.
+    sections: Vec<Section>,
+    /// Whether the export goes on without a majority, and cannot tell which databases have registers.
+    registers_left_out: bool,
     /// Whether it has the copies of one server, and reads no quorum.
     is_of_server: bool,
 }
@@ -44,6 +49,7 @@ struct Read {
 pub(super) struct Exported {
     pub(super) keys: u64,
     pub(super) with_siblings: u64,
+    pub(super) items: u64,
     pub(super) registers: u64,
     pub(super) time: Duration,
 }
@@ -54,6 +60,8 @@ struct ExportedJson {
     /// Keys that this run has written. An interrupted run before may have written others.
     keys: u64,
     with_siblings: u64,
+    /// Items among the keys.
+    items: u64,
     /// Registers among the keys. `null` if they were left out.
     registers: Option<u64>,
     has_resumed: bool,
@@ -82,9 +90,12 @@ pub(super) async fn to_file(
     let has_resumed = resume.len > 0;
     let started = resume.started.unwrap_or(now);
     if has_resumed {
-        let part = match resume.from.db {
-            None => format!("{}% of the keys", u64::from(resume.from.partition.number()) * 100 / PARTITIONS),
-            Some(db) => format!("the keys, and registers up to database {db}"),
+        let part = match resume.from.section {
+            Section::Keys => {
+                format!("{}% of the keys", u64::from(resume.from.partition.number()) * 100 / PARTITIONS)
+            }
+            Section::Items => "the keys, and some items".into(),
+            Section::Registers(db) => format!("the keys, and registers up to database {db}"),
         };
         note(&format!(
             "going on with {}, which has {part}, from an export that began {}. It may lack changes \
@@ -102,10 +113,11 @@ pub(super) async fn to_file(
     target.flush()?;
     let exported = exported?;
     target.finish()?;
-    let Exported { keys, with_siblings, registers, time } = exported;
-    let registers = export.databases.is_some().then_some(registers);
+    let Exported { keys, with_siblings, items, registers, time } = exported;
+    let registers = (!export.registers_left_out).then_some(registers);
     let seconds = time.as_secs_f64();
-    let json = ExportedJson { ok: true, keys, with_siblings, registers, has_resumed, started, seconds };
+    let json =
+        ExportedJson { ok: true, keys, with_siblings, items, registers, has_resumed, started, seconds };
     out.summary(&exported.in_words(has_resumed), &json)
 }
 
@@ -127,7 +139,10 @@ impl Export {
         note(
             "this export has the latest value of each key on one server: no other siblings, expiries or registers",
         );
-        Ok(Self { cluster: Cluster::of_server(common, server).await?, databases: None, is_of_server: true })
+        let cluster = Cluster::of_server(common, server).await?;
+        let has_items = has_item_copies(&cluster).await?;
+        let sections = [Section::Keys].into_iter().chain(has_items.then_some(Section::Items)).collect();
+        Ok(Self { cluster, sections, registers_left_out: true, is_of_server: true })
     }
 
     /// `op` is the operation that the user has typed.
@@ -149,16 +164,19 @@ impl Export {
                 return Err(error.into());
             }
         };
-        Ok(Self { cluster, databases, is_of_server: false })
+        let mut sections = vec![Section::Keys];
+        sections.extend(has_items(&cluster).await?.then_some(Section::Items));
+        sections.extend(databases.iter().flatten().copied().map(Section::Registers));
+        Ok(Self { cluster, sections, registers_left_out: databases.is_none(), is_of_server: false })
     }
 
     pub(super) fn origin(&self, started: u64) -> Origin {
-        let has_registers = self.databases.as_ref().is_some_and(|databases| !databases.is_empty());
-        let origin = Origin::of(&self.cluster.client.ring(), started, has_registers);
+        let origin = Origin::of(&self.cluster.client.ring(), started, &self.sections);
         let quorum = self.cluster.client.quorum(None, None, None);
         let may_lack_keys =
             self.is_of_server || quorum.is_ok_and(|quorum| quorum.r() + quorum.w() <= quorum.n());
-        Origin { registers_left_out: self.databases.is_none(), may_lack_keys, ..origin }
+        let with_items = self.cluster.client.has_items();
+        Origin { registers_left_out: self.registers_left_out, may_lack_keys, with_items, ..origin }
     }
 
     /// Passes the lines of the export to `write`, from this cursor on.
@@ -171,23 +189,22 @@ impl Export {
     ) -> Result<Exported, Failure> {
         let begun = Instant::now();
         let mut exported = Exported::default();
-        let databases: Vec<_> =
-            [None].into_iter().chain(self.databases.iter().flatten().copied().map(Some)).collect();
-        let mut progress = Progress::new(Some(PARTITIONS * databases.len() as u64)).hidden_if(is_hidden);
+        let mut progress = Progress::new(Some(PARTITIONS * self.sections.len() as u64)).hidden_if(is_hidden);
         if from == Cursor::FIRST {
             write(&line::start(origin))?;
         }
-        for (before, db) in (0..).zip(databases).filter(|(_, db)| *db >= from.db) {
-            let start = from.max(Cursor { db, ..Cursor::FIRST });
+        for (before, &section) in (0..).zip(&self.sections).filter(|(_, section)| **section >= from.section) {
+            let start = from.max(Cursor { section, ..Cursor::FIRST });
             let take = |Read { line, has_siblings }, done| {
                 exported.keys += 1;
                 exported.with_siblings += u64::from(has_siblings);
-                exported.registers += u64::from(db.is_some());
+                exported.items += u64::from(section == Section::Items);
+                exported.registers += u64::from(section.db().is_some());
                 progress.update(before * PARTITIONS + done, || format!("{} keys", grouped(exported.keys)));
                 write(&line)
             };
             if self.is_of_server {
-                scan(&self.cluster, start.partition, take).await?;
+                scan(&self.cluster, start, take).await?;
             } else {
                 read_all(&self.cluster, start, take).await?;
             }
@@ -206,17 +223,19 @@ pub(super) async fn databases_in_use(cluster: &Cluster) -> Result<Vec<u8>, dkvs:
     if !client.has_registers() {
         return Ok(Vec::new());
     }
-    let in_use = |db| async move { has_keys(cluster, Some(db)).await.map(|is_used| is_used.then_some(db)) };
+    let in_use = |db| async move {
+        has_keys(cluster, Section::Registers(db)).await.map(|is_used| is_used.then_some(db))
+    };
     Ok(try_join_all((0..DATABASES).map(in_use)).await?.into_iter().flatten().collect())
 }
 
-/// Reads the keys of one database in order. `take` gets each, and the number of partitions that are listed.
+/// Reads the keys of one section in order. `take` gets each, and the number of partitions that are listed.
 async fn read_all(
     cluster: &Cluster,
-    Cursor { db, partition }: Cursor,
+    Cursor { section, partition }: Cursor,
     mut take: impl FnMut(Read, u64) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut pages = pages(cluster, db, vec![partition..=Partition::new(u16::MAX)]);
+    let mut pages = pages(cluster, section, vec![partition..=Partition::new(u16::MAX)]);
     let mut waiting = Vec::new().into_iter();
     let mut done = u64::from(partition.number());
     let mut under_way = FuturesOrdered::new();
@@ -226,7 +245,7 @@ async fn read_all(
             && let Some(key) = waiting.next()
         {
             let began = Instant::now();
-            under_way.push_back(read(cluster, db, key).map(move |read| (read, began.elapsed())));
+            under_way.push_back(read(cluster, section.db(), key).map(move |read| (read, began.elapsed())));
         }
         if waiting.len() == 0 {
             // While requests are in flight, take the next page only if it has already arrived.
@@ -250,27 +269,35 @@ async fn read_all(
 /// Like [`read_all`], for the copies on the cluster's only server.
 async fn scan(
     cluster: &Cluster,
-    from: Partition,
+    from: Cursor,
     mut take: impl FnMut(Read, u64) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut after = None;
-    loop {
-        let page =
-            persist(cluster.timeout(), || cluster.client.page(ServerIndex::new(0), after.clone())).await?;
-        for Entry { key, value, .. } in page.entries {
-            let partition = Partition::of_key(&key);
-            if partition >= from {
-                take(
-                    Read { line: line::of_value(&key, &value), has_siblings: false },
-                    partition.number().into(),
-                )?;
-            }
-        }
-        after = page.next;
-        if after.is_none() {
-            return Ok(());
+    let mut copies = pin!(copies(cluster));
+    while let Some(Entry { key, value, .. }) = copies.try_next().await? {
+        let partition = Partition::of_key(&key);
+        if Section::of_quorum_key(&key) == from.section && partition >= from.partition {
+            take(
+                Read { line: line::of_value(&key, &value), has_siblings: false },
+                partition.number().into(),
+            )?;
         }
     }
+    Ok(())
+}
+
+async fn has_item_copies(cluster: &Cluster) -> Result<bool, dkvs::Error> {
+    copies(cluster).try_any(|entry| ready(Section::of_quorum_key(&entry.key) == Section::Items)).await
+}
+
+/// The quorum keys and items on the cluster's only server, by partition.
+fn copies(cluster: &Cluster) -> impl Stream<Item = Result<Entry, dkvs::Error>> {
+    let pages = stream::try_unfold(Some(None), move |after: Option<Option<Bytes>>| async move {
+        let Some(after) = after else { return Ok::<_, dkvs::Error>(None) };
+        let page =
+            persist(cluster.timeout(), || cluster.client.page(ServerIndex::new(0), after.clone())).await?;
+        Ok(Some((stream::iter(page.entries).map(Ok), page.next.map(Some))))
+    });
+    pages.try_flatten()
 }
 
 /// `None` if the key was deleted since its page was read.
@@ -289,7 +316,8 @@ async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Option<Re
 impl Exported {
     pub(super) fn in_words(&self, has_resumed: bool) -> String {
         let more = if has_resumed { " more" } else { "" };
-        let parts = [(self.with_siblings, "with siblings"), (self.registers, "registers")];
+        let parts =
+            [(self.with_siblings, "with siblings"), (self.items, "items"), (self.registers, "registers")];
         let parts = parts.iter().filter(|(count, _)| *count > 0);
         let parts: String =
             parts.map(|(count, what)| format!(", {} of them {what}", grouped(*count))).collect();

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use super::add::{Restored, restore, restore_register};
 use super::blocks::{Block, open, read_blocks, trimmed};
 use super::line::{Holds, Line};
+use super::section::Section;
 use super::window::Window;
 use super::{REFUSED_SHOWN, has_db0, is_refusal, now_ms};
 use crate::args::Common;
@@ -20,13 +21,13 @@ use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::interrupt::ctrl_c;
 use crate::output::{Output, note};
-use crate::printable::{escaped, one_line};
+use crate::printable::{key_text, one_line};
 use crate::progress::{Progress, grouped};
 
 #[derive(Default, Serialize)]
 struct Imported {
     ok: bool,
-    /// Keys in the file, registers included.
+    /// Keys in the file, items and registers included.
     keys: u64,
     written: u64,
     /// Registers among the written keys.
@@ -119,7 +120,7 @@ async fn import(
                     Err(reason) => break 'file Some((number, reason)),
                 },
             };
-            imported.saw(&holds);
+            imported.saw(Section::of(&key, &holds));
             window.saw(line.len());
             while !window.has_capacity(under_way.len())
                 && let Some((key, restored)) = under_way.next().await
@@ -190,10 +191,11 @@ async fn note_hidden(cluster: &Cluster, modes: &[Db0]) {
 }
 
 impl Imported {
-    fn saw(&mut self, holds: &Holds) {
-        let mode = match holds {
-            Holds::Siblings(_) => Some(Db0::Quorum),
-            Holds::Register(register) => (register.db == 0).then_some(Db0::Atomic),
+    fn saw(&mut self, section: Section) {
+        let mode = match section {
+            Section::Keys => Some(Db0::Quorum),
+            Section::Registers(0) => Some(Db0::Atomic),
+            Section::Items | Section::Registers(_) => None,
         };
         self.db0_modes.extend(mode.filter(|mode| !self.db0_modes.contains(mode)));
     }
@@ -223,7 +225,7 @@ impl Imported {
             Err(error) if is_refusal(&error) => {
                 self.refused += 1;
                 if self.refused <= REFUSED_SHOWN {
-                    progress.note(&format!("{} was not imported: {error}", escaped(&key)));
+                    progress.note(&format!("{} was not imported: {error}", key_text(&key)));
                 }
             }
             Err(error) => {

@@ -8,7 +8,8 @@ use std::ops::RangeInclusive;
 
 use dkvs::Partition;
 
-use super::line::KeyText;
+use super::line::name_json;
+use super::section::Section;
 use super::{PARTITIONS, pages};
 use crate::connect::Cluster;
 use crate::failure::Failure;
@@ -21,7 +22,7 @@ const RANGES: u16 = 4;
 
 pub(super) async fn run(
     cluster: &Cluster,
-    db: Option<u8>,
+    section: Section,
     prefix: &[u8],
     only_count: bool,
     out: &mut Output<impl Write>,
@@ -30,7 +31,7 @@ pub(super) async fn run(
     let mut progress = Progress::new(Some(PARTITIONS)).hidden_if(is_on_terminal);
     let mut found = 0;
     let mut done = 0;
-    let mut pages = pages(cluster, db, ranges());
+    let mut pages = pages(cluster, section, ranges());
     while let Some(page) = pages.recv().await {
         let page = page?;
         for key in page.keys.iter().filter(|key| key.starts_with(prefix)) {
@@ -65,6 +66,6 @@ fn write_key(key: &[u8], out: &mut Output<impl Write>) -> Result<(), Failure> {
             out.bytes(key)?;
             out.bytes(b"\n")
         }
-        Format::Json => out.json(&KeyText::of(key)),
+        Format::Json => out.json(&name_json(key)),
     }
 }

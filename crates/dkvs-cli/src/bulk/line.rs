@@ -4,6 +4,7 @@
 //!   {"dkvs_export":1,"ring":"…","servers":["…"],"started":MS}               the first line
 //!   {"key":"color","value":"green","written":[MS,COUNTER],"expires":MS}     a key with one value
 //!   {"key":"cart","siblings":[{"value":"apples",…},{"deleted":true,…}]}     a key with several
+//!   {"partition":"room","sort":"7","value":"hello",…}                       an item, in format 3
 //!   {"db":1,"key":"n","type":"string","value":"7","version":N}              a register, in format 2
 //!   {"db":1,"key":"l","type":"list","elements":["a","b"],"version":N}       a register with a collection
 //!   {"dkvs_export_end":true}                                                the last line
@@ -20,11 +21,13 @@ use bytes::Bytes;
 use dkvs::register::{DATABASES, Kind, Versioned};
 use dkvs::{EXPIRES_MAX, Got, Hlc, Ring, Version, WallMs};
 use dkvs_commands::{Readable, plain_text};
+use dkvs_core::item::ItemName;
 use dkvs_core::limits::SIBLINGS_LEN_MAX;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::section::Section;
 use super::{elements, line_limits};
 use crate::args::register;
 use crate::failure::Failure;
@@ -35,6 +38,9 @@ const FORMAT_KEYS: u32 = 1;
 
 /// The format that adds registers.
 const FORMAT_REGISTERS: u32 = 2;
+
+/// The format that adds items.
+const FORMAT_ITEMS: u32 = 3;
 
 /// The low bits of a timestamp, which hold its counter. The milliseconds are above them.
 const COUNTER_BITS: u32 = 16;
@@ -96,14 +102,23 @@ pub(super) struct Origin {
     /// Whether it read from too few owners to find every write. A restore then keeps quorum keys that it lacks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) may_lack_keys: bool,
+    /// Whether it has looked for items. Otherwise a restore keeps those that it lacks: older clients do not see them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) with_items: bool,
     /// The mode of Redis database 0, in a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) redis_db0: Option<String>,
 }
 
 impl Origin {
-    pub(super) fn of(ring: &Ring, started: WallMs, has_registers: bool) -> Self {
-        let format = if has_registers { FORMAT_REGISTERS } else { FORMAT_KEYS };
+    /// The format is the oldest that can hold the `sections`.
+    pub(super) fn of(ring: &Ring, started: WallMs, sections: &[Section]) -> Self {
+        let format = |section: &Section| match section {
+            Section::Keys => FORMAT_KEYS,
+            Section::Registers(_) => FORMAT_REGISTERS,
+            Section::Items => FORMAT_ITEMS,
+        };
+        let format = sections.iter().map(format).fold(FORMAT_KEYS, u32::max);
         let servers = ring.servers().iter().map(|entry| entry.name.to_string()).collect();
         Self { format, ring: ring.id().to_string(), servers, started: Some(started), ..Self::default() }
     }
@@ -137,22 +152,6 @@ struct EndJson {
     dkvs_export_end: bool,
 }
 
-/// A key as JSON.
-#[derive(Serialize)]
-pub(super) struct KeyText<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_base64: Option<String>,
-}
-
-impl<'a> KeyText<'a> {
-    pub(super) fn of(key: &'a [u8]) -> Self {
-        let (key, key_base64) = text_or_base64(key);
-        Self { key, key_base64 }
-    }
-}
-
 /// The fields of a key, a sibling and a register. A key with one value has that value's fields inline.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -163,6 +162,14 @@ struct FieldsJson<'a> {
     key: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    partition: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partition_base64: Option<String>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    sort: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sort_base64: Option<String>,
     #[serde(rename = "type", borrow, skip_serializing_if = "Option::is_none")]
     kind: Option<Cow<'a, str>>,
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
@@ -203,23 +210,22 @@ pub(super) fn end() -> Vec<u8> {
 pub(super) fn of_key(key: &[u8], got: &Got) -> Option<Vec<u8>> {
     let versions = got.versions();
     versions.iter().find(|version| version.value.is_some())?;
-    let mut fields = match versions {
+    let fields = match versions {
         [version] => sibling(version),
         versions => FieldsJson { siblings: versions.iter().map(sibling).collect(), ..FieldsJson::default() },
     };
-    let KeyText { key, key_base64 } = KeyText::of(key);
-    fields.key = key.map(Cow::Borrowed);
-    fields.key_base64 = key_base64;
-    Some(line(&fields))
+    Some(line(&fields.named(key)))
+}
+
+/// An object with only the fields that name a key or an item.
+pub(super) fn name_json(key: &[u8]) -> impl Serialize {
+    FieldsJson::default().named(key)
 }
 
 /// The line of a key of which only a value is known.
 pub(super) fn of_value(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let (key, key_base64) = text_or_base64(key);
     let (value, value_base64) = text_or_base64(value);
-    let key = key.map(Cow::Borrowed);
-    let value = value.map(Cow::Borrowed);
-    line(&FieldsJson { key, key_base64, value, value_base64, ..FieldsJson::default() })
+    line(&FieldsJson { value, value_base64, ..FieldsJson::default() }.named(key))
 }
 
 /// The line of a register.
@@ -229,10 +235,10 @@ pub(super) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Vec<u8>
     let (key, key_base64) = text_or_base64(key);
     Ok(line(&FieldsJson {
         db: Some(db.into()),
-        key: key.map(Cow::Borrowed),
+        key,
         key_base64,
         kind: Some(got.kind.name().into()),
-        value: value.map(Cow::Borrowed),
+        value,
         value_base64,
         elements,
         version: Some(got.version),
@@ -250,7 +256,7 @@ fn sibling(version: &Version) -> FieldsJson<'_> {
     let (value, value_base64) = version.value.as_deref().map(text_or_base64).unwrap_or_default();
     let counter = version.written.bits() & ((1 << COUNTER_BITS) - 1);
     FieldsJson {
-        value: value.map(Cow::Borrowed),
+        value,
         value_base64,
         deleted: version.value.is_none() && !version.has_expired(),
         written: Some((version.written.wall_ms(), u16::try_from(counter).unwrap_or(u16::MAX))),
@@ -279,9 +285,9 @@ impl Line {
                 return Ok(Self::End);
             }
             let origin: Origin = serde_json::from_slice(line).map_err(|error| error.to_string())?;
-            if !matches!(origin.format, FORMAT_KEYS | FORMAT_REGISTERS) {
+            if !(FORMAT_KEYS..=FORMAT_ITEMS).contains(&origin.format) {
                 return Err(format!(
-                    "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} and {FORMAT_REGISTERS}: use a \
+                    "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} to {FORMAT_ITEMS}: use a \
                      newer one",
                     origin.format
                 ));
@@ -295,13 +301,10 @@ impl Line {
         line_limits::check(line)?;
         let mut fields: FieldsJson<'_> = serde_json::from_slice(line)
             .map_err(|error| format!("{}. {RIGHT_LINE}", mistake(line, &error)))?;
-        let key = bytes(fields.key.take(), fields.key_base64.take(), "key")?
-            .ok_or("it has no \"key\" and no \"key_base64\"")?;
+        let key = fields.take_name()?;
         if let Some(db) = fields.db.take() {
-            register::check_key(&key).map_err(|error| error.to_string())?;
             return Ok(Self::Key { key, holds: Holds::Register(fields.register(db)?) });
         }
-        dkvs::check_key(&key).map_err(|error| error.to_string())?;
         let siblings = std::mem::take(&mut fields.siblings);
         let values = if siblings.is_empty() {
             vec![fields.value()?]
@@ -330,7 +333,8 @@ fn is_first_or_last(line: &[u8]) -> bool {
     }
 
     // Nearly all lines are keys as an export writes them, and are parsed only once.
-    if line.starts_with(b"{\"key") || line.starts_with(b"{\"db\"") || !line.starts_with(b"{") {
+    let starts = [&b"{\"key"[..], b"{\"partition", b"{\"db\""];
+    if starts.iter().any(|start| line.starts_with(start)) || !line.starts_with(b"{") {
         return false;
     }
     match serde_json::from_slice::<Marks>(line) {
@@ -340,7 +344,39 @@ fn is_first_or_last(line: &[u8]) -> bool {
     }
 }
 
-impl FieldsJson<'_> {
+impl<'a> FieldsJson<'a> {
+    fn named(mut self, key: &'a [u8]) -> Self {
+        if let Some(item) = ItemName::of(key) {
+            (self.partition, self.partition_base64) = text_or_base64(item.partition_key);
+            (self.sort, self.sort_base64) = text_or_base64(item.sort_key);
+        } else {
+            (self.key, self.key_base64) = text_or_base64(key);
+        }
+        self
+    }
+
+    /// The checked key, or the name of the item.
+    fn take_name(&mut self) -> Result<Bytes, String> {
+        let key = bytes(self.key.take(), self.key_base64.take(), "key")?;
+        let partition_key = bytes(self.partition.take(), self.partition_base64.take(), "partition")?;
+        let sort_key = bytes(self.sort.take(), self.sort_base64.take(), "sort")?;
+        let checked = match (key, partition_key, sort_key, self.db) {
+            (Some(key), None, None, None) => dkvs::check_key(&key).map(|()| key),
+            (Some(key), None, None, Some(_)) => register::check_key(&key).map(|()| key),
+            (None, Some(partition_key), Some(sort_key), None) => {
+                dkvs::items::name_of(&partition_key, &sort_key)
+            }
+            (None, None, None, _) => return Err("it has no \"key\" and no \"key_base64\"".into()),
+            _ => return Err(r#"an item needs "partition" and "sort", and has no "key" or "db""#.into()),
+        };
+        checked.map_err(|error| error.to_string())
+    }
+
+    fn has_name(&self) -> bool {
+        [&self.key, &self.partition, &self.sort].iter().any(|text| text.is_some())
+            || [&self.key_base64, &self.partition_base64, &self.sort_base64].iter().any(|text| text.is_some())
+    }
+
     fn register(mut self, db: u64) -> Result<RegisterLine, String> {
         let known = u8::try_from(db).ok().filter(|db| *db < DATABASES);
         let db = known.ok_or_else(|| format!("\"db\" is {db}, and must be from 0 to {}", DATABASES - 1))?;
@@ -374,10 +410,10 @@ impl FieldsJson<'_> {
         if self.has_fields_of_register() {
             return Err(NO_DB.into());
         }
-        let Self { db, key, key_base64, value, value_base64, deleted, written, expires, siblings, .. } = self;
-        if db.is_some() || key.is_some() || key_base64.is_some() || !siblings.is_empty() {
+        if self.db.is_some() || self.has_name() || !self.siblings.is_empty() {
             return Err("a sibling has a \"db\", a \"key\" or \"siblings\" of its own".into());
         }
+        let Self { value, value_base64, deleted, written, expires, .. } = self;
         let content = match (bytes(value, value_base64, "value")?, deleted, expires) {
             (Some(value), false, _) => Content::Value(value),
             (None, true, None) => Content::Deleted,
@@ -432,7 +468,7 @@ fn mistake(line: &[u8], error: &serde_json::Error) -> String {
         return cause.into();
     };
     let object: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
-    for name in ["key", "value"] {
+    for name in ["key", "partition", "sort", "value"] {
         let kind = match object[name] {
             serde_json::Value::Null | serde_json::Value::String(_) => continue,
             serde_json::Value::Bool(_) => "a boolean",
@@ -475,9 +511,9 @@ fn bytes(text: Option<Cow<'_, str>>, base64: Option<String>, name: &str) -> Resu
     }
 }
 
-fn text_or_base64(bytes: &[u8]) -> (Option<&str>, Option<String>) {
+fn text_or_base64(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
     match plain_text(bytes) {
-        Some(text) => (Some(text), None),
+        Some(text) => (Some(text.into()), None),
         None => (None, Some(BASE64_STANDARD.encode(bytes))),
     }
 }
@@ -537,7 +573,12 @@ mod tests {
             (r#"{"key":"k","value":"v","deleted":true}"#, "\"deleted\" does not go"),
             (r#"{"key":"k","value":"v","expire":1}"#, "unknown field `expire`"),
             (r#"{"key":"k","siblings":[{"key":"k","value":"v"}]}"#, "a sibling has"),
-            (r#"{"dkvs_export":3,"ring":""}"#, "the file has format 3"),
+            (r#"{"dkvs_export":4,"ring":""}"#, "the file has format 4"),
+            (r#"{"partition":"p","value":"v"}"#, "an item needs"),
+            (r#"{"db":1,"partition":"p","sort":"s","value":"v"}"#, "an item needs"),
+            (r#"{"partition":"p","sort":7,"value":"v"}"#, "\"sort\" is a number"),
+            (r#"{"partition":"p","sort":"","value":"v"}"#, "the sort key has 0 bytes"),
+            (r#"{"key_base64":"/+J1p+MPojUw7i93oMMxFwABcHM=","value":"v"}"#, "mark an item"),
             (r#"{"db":16,"key":"k","value":"v"}"#, "must be from 0 to 15"),
             (r#"{"db":1,"key":"k","value":"v","type":"tree"}"#, "must be string, hash"),
             (r#"{"db":1,"key":"k","value":"v","type":"list"}"#, "a list must have \"elements\""),
@@ -558,7 +599,7 @@ mod tests {
 
     #[test]
     fn text_stays_text_and_other_bytes_are_base64() {
-        assert_eq!(text_or_base64("gr\u{fc}n\n".as_bytes()), (Some("gr\u{fc}n\n"), None));
+        assert_eq!(text_or_base64("gr\u{fc}n\n".as_bytes()), (Some("gr\u{fc}n\n".into()), None));
         assert_eq!(text_or_base64(b"\xff\x01"), (None, Some("/wE=".into())));
         assert_eq!(text_or_base64(b"\x1b[0m"), (None, Some("G1swbQ==".into())));
     }

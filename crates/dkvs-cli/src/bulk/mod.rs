@@ -10,10 +10,12 @@
 //!   restore  contents and pages ──> merge ──> get, then puts or a delete if the key differs
 //! ```
 //!
-//! Registers take the same paths. Where a function has `db: Option<u8>`, `None` means the quorum keys.
+//! Items and registers take the same paths, each as a [`Section`].
 //!
 //! All may run for hours while servers restart, so each request is retried for some seconds before it fails. Each can
 //! be interrupted and run again without duplicating a value in the file or in the cluster.
+
+mod section;
 
 mod line;
 
@@ -57,13 +59,14 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use dkvs::register::{Db0, RegisterError};
-use dkvs::{Bytes, KeyPage, KeyWalk, Listing, Partition, Scope};
+use dkvs::{Bytes, KeyPage, KeyWalk, Partition, Scope};
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 
 use self::export::Export;
 use self::redis::Server;
 use self::replace::Destination;
+use self::section::Section;
 use crate::args::Common;
 use crate::args::bulk::{BulkOp, Source};
 use crate::connect::Cluster;
@@ -92,7 +95,8 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
         BulkOp::Keys { prefix, count, db } => {
             out.begin_list();
             let cluster = Cluster::open_for(common, *db).await?;
-            keys::run(&cluster, *db, prefix.as_deref().unwrap_or_default(), *count, out).await
+            let section = db.map_or(Section::Keys, Section::Registers);
+            keys::run(&cluster, section, prefix.as_deref().unwrap_or_default(), *count, out).await
         }
         BulkOp::Export { file, from } if is_stdout(file) => {
             out.begin_list();
@@ -173,18 +177,19 @@ struct Page {
 /// Lists several ranges of partitions concurrently, and prefetches pages while the caller works on one.
 fn pages(
     cluster: &Cluster,
-    db: Option<u8>,
+    section: Section,
     ranges: Vec<RangeInclusive<Partition>>,
 ) -> mpsc::Receiver<Result<Page, Failure>> {
     let (sender, pages) = mpsc::channel(1);
     for range in ranges {
-        let mut walk = cluster.client.walk_keys(KeyWalk { from: *range.start(), ..walk_of(db) });
+        let mut walk = cluster.client.walk_keys(KeyWalk { from: *range.start(), ..walk_of(section) });
         let sender = sender.clone();
         tokio::spawn(async move {
             let mut next = Some(*range.start());
             while let Some(from) = next.filter(|from| from <= range.end()) {
                 let Some(page) = walk.next().await else { return };
-                let page = page.map_err(if db.is_some() { Failure::of_registers } else { Failure::from });
+                let page =
+                    page.map_err(if section.db().is_some() { Failure::of_registers } else { Failure::from });
                 next = page.as_ref().ok().and_then(|page| page.next);
                 if sender.send(page.map(|page| within(page, from, *range.end()))).await.is_err() {
                     return;
@@ -195,14 +200,19 @@ fn pages(
     pages
 }
 
-fn walk_of(db: Option<u8>) -> KeyWalk {
-    KeyWalk { awaits_quorum: true, ..KeyWalk::of(db.map_or(Listing::Keys, Listing::Registers)) }
+fn walk_of(section: Section) -> KeyWalk {
+    KeyWalk { awaits_quorum: true, ..KeyWalk::of(section.listing()) }
 }
 
 /// Lists up to the first key.
-async fn has_keys(cluster: &Cluster, db: Option<u8>) -> Result<bool, dkvs::Error> {
-    let pages = cluster.client.walk_keys(KeyWalk { records: PROBE_RECORDS, ..walk_of(db) });
+async fn has_keys(cluster: &Cluster, section: Section) -> Result<bool, dkvs::Error> {
+    let pages = cluster.client.walk_keys(KeyWalk { records: PROBE_RECORDS, ..walk_of(section) });
     pages.try_any(|page| std::future::ready(!page.keys.is_empty())).await
+}
+
+/// Whether the cluster has an item. Its view must be fresh.
+async fn has_items(cluster: &Cluster) -> Result<bool, dkvs::Error> {
+    Ok(cluster.client.has_items() && has_keys(cluster, Section::Items).await?)
 }
 
 /// Cuts off the partitions of a page that belong to the next range.

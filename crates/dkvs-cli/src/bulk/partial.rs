@@ -1,8 +1,7 @@
 //! Finds where an interrupted export resumes.
 //!
-//! An export writes the quorum keys, then the registers of each database, one partition after another. So the last
-//! partition in the file may be incomplete. It is truncated and written again. The file is the only state, so no
-//! checkpoint can be lost or mismatched.
+//! An export writes each [`Section`] one partition after another. So the last partition in the file may be incomplete.
+//! It is truncated and written again. The file is the only state, so no checkpoint can be lost or mismatched.
 //!
 //! Keys already in the file are not read again. So only a recent export resumes: last night's would lack today's keys.
 
@@ -11,10 +10,14 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 
 use dkvs::{Partition, WallMs};
 
-use super::line::{self, Holds, Line, Origin};
+use super::line::{self, Line, Origin};
+use super::section::Section;
 
 /// Bytes first read from the end of the file. The amount doubles while it holds only one partition.
 const TAIL_LEN: u64 = 1 << 20;
+
+/// The items of one partition may not fit the memory. An export that has ended within so many begins anew.
+const TAIL_LEN_MAX: u64 = 1 << 29;
 
 /// The longest interruption after which an export resumes.
 const PAUSE_MS_MAX: u64 = 60 * 60 * 1_000;
@@ -22,15 +25,15 @@ const PAUSE_MS_MAX: u64 = 60 * 60 * 1_000;
 /// The maximum age of an export that resumes. Below a day, so that a nightly export never continues the previous one.
 const AGE_MS_MAX: u64 = 12 * PAUSE_MS_MAX;
 
-/// A partition of the quorum keys, or of a database. An export writes them in this order.
+/// A partition of a section. An export writes them in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Cursor {
-    pub(super) db: Option<u8>,
+    pub(super) section: Section,
     pub(super) partition: Partition,
 }
 
 impl Cursor {
-    pub(super) const FIRST: Self = Self { db: None, partition: Partition::new(0) };
+    pub(super) const FIRST: Self = Self { section: Section::Keys, partition: Partition::new(0) };
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -61,7 +64,7 @@ pub(super) fn resume_point(file: &mut File, origin: &Origin) -> io::Result<Resul
         return Ok(Ok(ResumePoint::BEGINNING));
     }
     let started = match Line::read(&first) {
-        // The first line cannot be changed, and its format has no registers.
+        // The first line cannot be changed, and its format has no registers, or no items.
         Ok(Line::Start(theirs)) if theirs.is_same(origin) && theirs.format < origin.format => {
             return Ok(Ok(ResumePoint::BEGINNING));
         }
@@ -82,6 +85,7 @@ pub(super) fn resume_point(file: &mut File, origin: &Origin) -> io::Result<Resul
             Ok(Some((len, from))) => return Ok(Ok(ResumePoint { len: tail_start + len, from, started })),
             // All whole lines are of one partition, or there is none.
             Ok(None) if tail_start == start => return Ok(Ok(ResumePoint::BEGINNING)),
+            Ok(None) | Err(_) if tail_len >= TAIL_LEN_MAX => return Ok(Ok(ResumePoint::BEGINNING)),
             // The tail may begin within a line.
             Ok(None) | Err(_) => tail_len = tail_len.saturating_mul(2),
         }
@@ -95,8 +99,7 @@ fn last_partition(tail: &[u8]) -> Result<Option<(u64, Cursor)>, String> {
     while end > 0 {
         let start = tail[..end - 1].iter().rposition(|&byte| byte == b'\n').map_or(0, |before| before + 1);
         if let Line::Key { key, holds } = Line::read(&tail[start..end])? {
-            let db = if let Holds::Register(register) = holds { Some(register.db) } else { None };
-            let cursor = Cursor { db, partition: Partition::of_key(&key) };
+            let cursor = Cursor { section: Section::of(&key, &holds), partition: Partition::of_key(&key) };
             if *last.get_or_insert(cursor) != cursor {
                 return Ok(last.map(|last| (end as u64, last)));
             }
@@ -151,7 +154,11 @@ mod tests {
             ends.push(content.len());
         }
         let at = |len: usize, partition| {
-            Ok(ResumePoint { len: len as u64, from: Cursor { db: None, partition }, started: None })
+            Ok(ResumePoint {
+                len: len as u64,
+                from: Cursor { section: Section::Keys, partition },
+                started: None,
+            })
         };
         assert_eq!(resume_point_in(&content), at(ends[2], second), "the tail grows to the whole partition");
         assert_eq!(resume_point_in(&content[..ends[3] + 1]), at(ends[2], second), "half a line");

@@ -11,6 +11,7 @@ use super::blocks::open;
 use super::contents::Contents;
 use super::export::ago;
 use super::line::{Content, Holds, Origin, Value};
+use super::section::Section;
 use super::{is_dash, now_ms};
 use crate::failure::Failure;
 use crate::output::{Format, Output, note};
@@ -28,8 +29,9 @@ pub(super) struct Summary {
     pub(super) databases: BTreeMap<u8, u64>,
     /// The first line whose key does not come after the one before it.
     pub(super) out_of_order: Option<u64>,
+    pub(super) items: u64,
     has_checksum: bool,
-    /// Registers included.
+    /// Items and registers included.
     keys: u64,
     with_siblings: u64,
     /// Bytes of keys and values.
@@ -113,6 +115,7 @@ impl Summary {
     fn add(&mut self, key: &[u8], holds: &Holds) {
         self.keys += 1;
         self.bytes += (key.len() + value_len(holds)) as u64;
+        self.items += u64::from(Section::of(key, holds) == Section::Items);
         match holds {
             Holds::Siblings(values) => self.with_siblings += u64::from(values.len() > 1),
             Holds::Register(register) => *self.databases.entry(register.db).or_default() += 1,
@@ -143,6 +146,7 @@ impl Summary {
             format!("{}: {}", counted(servers.len() as u64, "server"), one_line(&servers.join(", ")));
         let rows = [
             ("quorum keys", Some(keys)),
+            ("items", (self.items > 0).then(|| format!("{} of those", grouped(self.items)))),
             ("registers", Some(registers)),
             ("bytes", Some(bytes)),
             ("cluster", (!servers.is_empty()).then_some(cluster)),
@@ -160,6 +164,7 @@ impl Summary {
             "started": self.origin.started,
             "keys": self.keys,
             "with_siblings": self.with_siblings,
+            "items": self.items,
             "registers": (!self.origin.registers_left_out).then(|| self.registers()),
             "databases": self.databases,
             "bytes": self.bytes,

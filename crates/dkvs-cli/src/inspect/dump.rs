@@ -7,14 +7,16 @@
 use std::io::{self, Seek, Write};
 
 use dkvs::{Client, Partition, ServerName};
+use dkvs_core::item::ItemName;
 use serde::Serialize;
+use serde_json::json;
 use tempfile::SpooledTempFile;
 
 use super::ring::{NodesJson, write_nodes};
 use super::status::names;
 use crate::failure::Failure;
-use crate::output::{Format, Output, note};
-use crate::printable::{escaped, text_or_hex};
+use crate::output::{Format, Output, add_bytes, note};
+use crate::printable::{escaped, key_text, text_or_hex};
 use crate::progress::{Progress, grouped};
 
 /// Bytes of a dump kept in memory before a file is used.
@@ -155,10 +157,17 @@ async fn dump(client: &Client, server: &ServerName, format: Format) -> Result<Du
 fn write_entry(entry: &dkvs::Entry, first: bool, format: Format, lines: &mut impl Write) -> io::Result<()> {
     match format {
         Format::Text | Format::Raw => {
-            writeln!(lines, "{} --> {}", escaped(&entry.key), escaped(&entry.value))
+            writeln!(lines, "{} --> {}", key_text(&entry.key), escaped(&entry.value))
         }
         Format::Json => {
             lines.write_all(if first { b"" } else { b"," })?;
+            if let Some(item) = ItemName::of(&entry.key) {
+                let mut json = json!({ "siblings": entry.siblings });
+                add_bytes(&mut json, "partition", item.partition_key);
+                add_bytes(&mut json, "sort", item.sort_key);
+                add_bytes(&mut json, "value", &entry.value);
+                return Ok(serde_json::to_writer(lines, &json)?);
+            }
             let key = text_or_hex(&entry.key).map_or_else(KeyTextJson::Hex, KeyTextJson::Text);
             let value = text_or_hex(&entry.value).map_or_else(ValueTextJson::Hex, ValueTextJson::Text);
             Ok(serde_json::to_writer(lines, &EntryJson { key, value, siblings: entry.siblings })?)

@@ -1,5 +1,6 @@
 //! The objects that `--json` prints for puts, gets and failures. Programs read their fields, so none may change.
 
+use dkvs::items::Item;
 use dkvs::{Bytes, Got, ServerName, StandIn};
 use serde::Serialize;
 
@@ -13,6 +14,22 @@ pub(crate) fn state_json(got: &Got) -> serde_json::Value {
         found: got.latest().map(|value| ValueJson::of(value)),
         seen: SeenJson::of(got)
     })
+}
+
+/// An item of a range, as `get` shows it.
+pub(crate) fn item_json(item: &Item, value: &[u8]) -> serde_json::Value {
+    let seen = SeenJson::of(&item.got);
+    let mut json = serde_json::json!(GotJson { ok: true, found: Some(ValueJson::of(value)), seen });
+    add_bytes(&mut json, "sort", &item.sort_key);
+    json
+}
+
+/// Adds the field `NAME` with text, or `NAME_hex`.
+pub(crate) fn add_bytes(object: &mut serde_json::Value, name: &str, bytes: &[u8]) {
+    match text_or_hex(bytes) {
+        Ok(text) => object[name] = text.into(),
+        Err(hex) => object[format!("{name}_hex")] = hex.into(),
+    }
 }
 
 pub(crate) fn names<'a>(servers: impl IntoIterator<Item = &'a ServerName>) -> Vec<String> {

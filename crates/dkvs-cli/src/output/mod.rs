@@ -22,10 +22,11 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 
 use clap::error::ErrorKind;
 use dkvs::{Bytes, Context, Got, ServerName, StandIn, Written};
+use dkvs_core::item::has_mark;
 use serde::Serialize;
 
 use self::json::{FailJson, GotJson, HeldJson, RegisterJson, SeenJson, StandInJson, WrittenJson};
-pub(crate) use self::json::{OutcomeJson, ValueJson, names, state_json};
+pub(crate) use self::json::{OutcomeJson, ValueJson, add_bytes, item_json, names, state_json};
 use crate::args::{self, Common};
 use crate::failure::{Exit, Failure};
 use crate::printable::{counted, for_terminal};
@@ -109,7 +110,7 @@ impl<W: Write> Output<W> {
     }
 
     /// Shows all values of a key.
-    pub(crate) fn siblings(&mut self, got: &Got) -> Result<(), Failure> {
+    pub(crate) fn siblings(&mut self, key: &[u8], got: &Got) -> Result<(), Failure> {
         self.remark("answered", got.answered(), got.stand_ins(), got.context());
         match self.format {
             Format::Text | Format::Raw => {
@@ -120,8 +121,10 @@ impl<W: Write> Output<W> {
                 if got.siblings().len() > 1 {
                     self.finish()?;
                     let context = got.context();
+                    let (put, key) =
+                        if has_mark(key) { ("item put", "PARTITION SORT") } else { ("put", "KEY") };
                     note(&format!(
-                        "to replace them by one value: dkvs-client put --context {context} KEY VALUE"
+                        "to replace them by one value: dkvs-client {put} --context {context} {key} VALUE"
                     ));
                 }
                 Ok(())
@@ -205,6 +208,7 @@ impl<W: Write> Output<W> {
             | Failure::Stopped { .. }
             | Failure::BadBackup { .. }
             | Failure::PartlyRestored { .. }
+            | Failure::PartlyDeleted { .. }
             | Failure::Redis { .. }
             | Failure::UnknownType(_)
             | Failure::NotChanged(_)

@@ -31,6 +31,7 @@ mod range;
 use bytes::Bytes;
 use dkvs_core::item::ItemName;
 pub use dkvs_core::item::{PARTITION_KEY_LEN_MAX, SORT_KEY_LEN_MAX};
+use dkvs_core::membership::features::ITEMS_PROTOCOL;
 use dkvs_net::{Port, Socket};
 use futures::{StreamExt, stream};
 
@@ -70,6 +71,12 @@ impl<S: Socket> Client<S> {
     /// The [items](crate::items) of a partition key. They have nothing to do with a plain key of the same name.
     pub fn items<K>(&self, partition_key: impl IntoBytes<K>) -> Items<S> {
         Items { client: self.with_item_names(), partition_key: partition_key.into_bytes() }
+    }
+
+    /// Whether all servers have met, and are new enough for items. [`Client::refresh`] asks again.
+    #[must_use]
+    pub fn has_items(&self) -> bool {
+        self.core.snapshot().ring.features().speaks(ITEMS_PROTOCOL)
     }
 
     /// A clone that takes the encoded name of an item wherever it takes a key.

@@ -1,4 +1,4 @@
-//! Joins the keys of a file with those of the cluster. Both come by database, then partition, then key.
+//! Joins the keys of a file with those of the cluster. Both come by section, then partition, then key.
 
 use std::cmp::Ordering;
 use std::vec;
@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 
 use crate::bulk::contents::{Contents, Name};
 use crate::bulk::line::Holds;
+use crate::bulk::section::Section;
 use crate::bulk::{Page, pages};
 use crate::connect::Cluster;
 use crate::failure::Failure;
@@ -27,21 +28,21 @@ pub(super) struct Merge<'a> {
     is_file_read: bool,
 }
 
-/// The keys of some databases of the cluster.
+/// The keys of some sections of the cluster.
 struct Listing<'a> {
     cluster: &'a Cluster,
-    databases: vec::IntoIter<Option<u8>>,
-    db: Option<u8>,
+    sections: vec::IntoIter<Section>,
+    section: Section,
     pages: Option<mpsc::Receiver<Result<Page, Failure>>>,
     keys: vec::IntoIter<Bytes>,
 }
 
 impl<'a> Merge<'a> {
-    /// Lists only `databases`, which must be sorted.
-    pub(super) fn new(contents: Contents, cluster: &'a Cluster, databases: Vec<Option<u8>>) -> Self {
-        let databases = databases.into_iter();
+    /// Lists only `sections`, which must be sorted.
+    pub(super) fn new(contents: Contents, cluster: &'a Cluster, sections: Vec<Section>) -> Self {
+        let sections = sections.into_iter();
         let keys = Vec::new().into_iter();
-        let listing = Listing { cluster, databases, db: None, pages: None, keys };
+        let listing = Listing { cluster, sections, section: Section::Keys, pages: None, keys };
         Self { contents, listing, saved: None, listed: None, is_file_read: false }
     }
 
@@ -77,7 +78,7 @@ impl Listing<'_> {
     async fn next(&mut self) -> Result<Option<Name>, Failure> {
         loop {
             if let Some(key) = self.keys.next() {
-                return Ok(Some(Name::new(self.db, key)));
+                return Ok(Some(Name::new(self.section, key)));
             }
             if let Some(pages) = &mut self.pages
                 && let Some(page) = pages.recv().await
@@ -85,10 +86,10 @@ impl Listing<'_> {
                 self.keys = page?.keys.into_iter();
                 continue;
             }
-            let Some(db) = self.databases.next() else { return Ok(None) };
+            let Some(section) = self.sections.next() else { return Ok(None) };
             let all = Partition::new(0)..=Partition::new(u16::MAX);
-            self.db = db;
-            self.pages = Some(pages(self.cluster, db, vec![all]));
+            self.section = section;
+            self.pages = Some(pages(self.cluster, section, vec![all]));
         }
     }
 }

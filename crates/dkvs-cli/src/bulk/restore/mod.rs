@@ -19,6 +19,7 @@ use std::time::Instant;
 
 use dkvs::register::Db0;
 use dkvs::{Bytes, Partition, Role};
+use dkvs_core::item::ItemName;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rustyline::error::ReadlineError;
@@ -29,9 +30,10 @@ use self::key::Pass;
 use self::merge::{Merge, Pair};
 use self::tally::Tally;
 use super::export::databases_in_use;
+use super::section::Section;
 use super::verify::{MAY_LACK_KEYS, Summary, value_len};
 use super::window::Window;
-use super::{has_keys, open_strict, persist};
+use super::{has_items, has_keys, open_strict, persist};
 use crate::args::Common;
 use crate::args::backup::RestoreOp;
 use crate::connect::{Cluster, key_page, role};
@@ -124,6 +126,7 @@ impl<'a> Restore<'a> {
         }
         let restore = Self { op, archive, summary, cluster: open_strict(common).await? };
         restore.await_registers().await?;
+        restore.await_items().await?;
         restore.remark();
         Ok(restore)
     }
@@ -135,6 +138,18 @@ impl<'a> Restore<'a> {
         };
         let list = || key_page(&self.cluster.client, Some(db), Partition::new(u16::MAX));
         persist(self.cluster.timeout(), list).await.map(drop).map_err(Failure::of_registers)
+    }
+
+    /// Likewise for items.
+    async fn await_items(&self) -> Result<(), Failure> {
+        if self.summary.items > 0 && self.has_db(None) {
+            has_keys(&self.cluster, Section::Items).await?;
+        } else if !self.summary.origin.with_items && self.has_db(None) && has_items(&self.cluster).await? {
+            note(
+                "the file is of an older release, which has no items, so those of the cluster stay as they are",
+            );
+        }
+        Ok(())
     }
 
     /// Says what a user may not expect.
@@ -159,32 +174,39 @@ impl<'a> Restore<'a> {
         }
     }
 
-    /// Whether the restore covers this database, or without one the quorum keys.
+    /// Whether the restore covers this database, or without one the quorum keys and items.
     fn has_db(&self, db: Option<u8>) -> bool {
         (self.op.db.is_none() || self.op.db == db)
             && !(db.is_some() && self.summary.origin.registers_left_out)
     }
 
     fn covers(&self, Pair { name, saved, .. }: &Pair) -> bool {
-        let may_be_missed = self.summary.origin.may_lack_keys && name.db().is_none() && saved.is_none();
+        let origin = &self.summary.origin;
+        let may_be_missed = match name.section() {
+            Section::Keys => origin.may_lack_keys,
+            Section::Items => origin.may_lack_keys || !origin.with_items,
+            Section::Registers(_) => false,
+        };
+        let key = ItemName::of(&name.key).map_or(&name.key[..], |item| item.partition_key);
         self.has_db(name.db())
-            && name.key.starts_with(self.op.prefix.as_deref().unwrap_or_default())
-            && !may_be_missed
+            && key.starts_with(self.op.prefix.as_deref().unwrap_or_default())
+            && (saved.is_some() || !may_be_missed)
     }
 
-    /// The databases that have keys in the cluster and that the restore covers, in the order of the file.
-    async fn databases(&self) -> Result<Vec<Option<u8>>, Failure> {
-        let mut databases = vec![None];
+    /// The sections that may have keys in the cluster and that the restore covers, in the order of the file.
+    async fn sections(&self) -> Result<Vec<Section>, Failure> {
+        let mut sections = vec![Section::Keys];
+        sections.extend(self.cluster.client.has_items().then_some(Section::Items));
         if !self.summary.origin.registers_left_out {
             let in_use = databases_in_use(&self.cluster).await.map_err(Failure::of_registers)?;
-            databases.extend(in_use.into_iter().map(Some));
+            sections.extend(in_use.into_iter().map(Section::Registers));
         }
-        databases.retain(|db| self.has_db(*db));
-        Ok(databases)
+        sections.retain(|section| self.has_db(section.db()));
+        Ok(sections)
     }
 
     async fn is_cluster_empty(&self) -> Result<bool, Failure> {
-        let has_keys = has_keys(&self.cluster, None).await?;
+        let has_keys = has_keys(&self.cluster, Section::Keys).await? || has_items(&self.cluster).await?;
         Ok(!has_keys && databases_in_use(&self.cluster).await.map_err(Failure::of_registers)?.is_empty())
     }
 
@@ -198,8 +220,8 @@ impl<'a> Restore<'a> {
 
     /// Visits each key of the file or the cluster that the restore covers, many of them concurrently.
     async fn walk(&self, pass: Pass, tally: &mut Tally) -> Result<(), Failure> {
-        let databases = if pass == Pass::Fill { Vec::new() } else { self.databases().await? };
-        let mut merge = Merge::new(self.archive.contents()?, &self.cluster, databases);
+        let sections = if pass == Pass::Fill { Vec::new() } else { self.sections().await? };
+        let mut merge = Merge::new(self.archive.contents()?, &self.cluster, sections);
         let mut progress = Progress::new(Some(self.archive.len()));
         let mut window = Window::new();
         let mut under_way = FuturesUnordered::new();

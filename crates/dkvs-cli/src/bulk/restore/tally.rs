@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use dkvs_core::item::ItemName;
 use serde_json::json;
 
 use super::compare::Effect;
 use crate::bulk::contents::Name;
-use crate::bulk::line::KeyText;
+use crate::bulk::line::name_json;
 use crate::bulk::{REFUSED_SHOWN, is_refusal};
 use crate::failure::Failure;
 use crate::printable::{counted, escaped};
@@ -160,7 +161,7 @@ impl Group {
 
     fn json(&self) -> serde_json::Value {
         let example = |name: &Name| {
-            let mut example = json!(KeyText::of(&name.key));
+            let mut example = json!(name_json(&name.key));
             if let Some(db) = name.db() {
                 example["db"] = db.into();
             }
@@ -171,12 +172,20 @@ impl Group {
     }
 }
 
-/// A name on one short line. The quotes keep it apart from the text around it.
+/// A name on one short line.
 fn shown(name: &Name) -> String {
-    let text = |len: usize| escaped(&name.key[..len]).replace('"', "\\\"");
+    match (name.db(), ItemName::of(&name.key)) {
+        (Some(db), _) => format!("{} in database {db}", quoted(&name.key)),
+        (None, Some(item)) => format!("{} / {}", quoted(item.partition_key), quoted(item.sort_key)),
+        (None, None) => quoted(&name.key),
+    }
+}
+
+/// The quotes keep a key apart from the text around it.
+fn quoted(key: &[u8]) -> String {
+    let text = |len: usize| escaped(&key[..len]).replace('"', "\\\"");
     let fits = |len: &usize| text(*len).chars().count() <= NAME_LEN_MAX;
-    let len = (0..=name.key.len().min(NAME_LEN_MAX)).rfind(fits).unwrap_or(0);
-    let cut = if len < name.key.len() { "..." } else { "" };
-    let db = name.db().map(|db| format!(" in database {db}")).unwrap_or_default();
-    format!("\"{}\"{cut}{db}", text(len))
+    let len = (0..=key.len().min(NAME_LEN_MAX)).rfind(fits).unwrap_or(0);
+    let cut = if len < key.len() { "..." } else { "" };
+    format!("\"{}\"{cut}", text(len))
 }
