@@ -61,13 +61,17 @@ async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     assert_eq!(values("session").await, ["abc"], "{golden}");
     assert_eq!(values("gone").await, [""; 0], "{golden}");
     assert_eq!(values("siblings").await, ["two", "one"], "{golden}");
-    let has_more = has_both || golden.starts_with("store-2") || golden.starts_with("store-4");
+    let has_more = has_both || golden.starts_with("store-2") || golden >= "store-4";
     if has_more {
         assert_eq!(values("long").await, ["0123456789".repeat(7_000)], "{golden}");
         assert_eq!(values("size").await, ["XL"], "{golden}");
     }
     let status = client.status(fleet.ring().servers().indices().next().unwrap()).await.unwrap();
-    assert_eq!((status.keys, status.tombstones), (if has_more { 5 } else { 3 }, 1), "{golden}");
+    let items = client.items("color").range().page().await.unwrap().items;
+    let items: Vec<_> = items.iter().map(|item| text(&item.sort_key) + &text(item.got.latest().unwrap())).collect();
+    assert_eq!(items, ["1red", "2grey"][..if golden >= "store-5" { 2 } else { 0 }], "{golden}");
+    let keys = if has_more { 5 } else { 3 } + items.len() as u64;
+    assert_eq!((status.keys, status.tombstones), (keys, 1), "{golden}");
     if golden >= "store-3" {
         has_registers(&client).await;
     }
@@ -108,7 +112,7 @@ fn side_by_side<C: Send>(cases: impl Iterator<Item = C>, run: impl AsyncFn(C) + 
 
 #[test]
 fn data_of_every_format_opens_whole() {
-    let layouts = ["store-1-first", "store-1", "store-2", "store-3", "store-4"];
+    let layouts = ["store-1-first", "store-1", "store-2", "store-3", "store-4", "store-5"];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
     let opens = async |golden: String| {
@@ -122,12 +126,32 @@ fn data_of_every_format_opens_whole() {
             assert_eq!(has_all(&mut fleet, &golden).await, start, "{golden}");
         }
         check(&fleet);
-        assert_eq!(format_of(&fleet), "4\n");
+        assert_eq!(format_of(&fleet), "5\n");
         if before == "1\n" {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }
     };
     side_by_side(goldens.chain(["store-1-both/stopped".into()]), opens);
+}
+
+#[tokio::test]
+async fn a_key_that_items_would_hide_keeps_the_old_format_and_is_named() {
+    use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, Keyspace, Store};
+
+    for (keyspace, prefix) in [(Keyspace::Records, &b"\x12\x34"[..]), (Keyspace::Registers, b"\xff\xff\x0f")] {
+        let (_directory, mut fleet) = server_on("store-4/stopped");
+        let store = DiskStore::open(&fleet.data(0).join("store"), &DiskConfig::default()).unwrap();
+        let mut batch = Batch::new();
+        batch.put(keyspace, Bytes::from([prefix, &dkvs_core::item::MARK, b"mine"].concat()), Bytes::from("x"));
+        store.commit(batch, Durability::Fsync).await.unwrap();
+        store.close().await.unwrap();
+        drop(store);
+
+        fleet.launch(0);
+        assert_eq!(fleet.wait_ready(0).map_err(|status| status.code()), Err(Some(1)));
+        assert!(fleet.log_since(0, 0).contains("mine\" begins with the 16 bytes"), "{}", fleet.log_since(0, 0));
+        assert_eq!(format_of(&fleet), "4\n");
+    }
 }
 
 #[test]
@@ -182,7 +206,7 @@ fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
             fs::remove_dir_all(store.join("trees/meta")).unwrap();
         }
         has_all(&mut fleet, GOLDEN).await;
-        assert!(!store.join("trees").exists() && format_of(&fleet) == "4\n", "step {step}");
+        assert!(!store.join("trees").exists() && format_of(&fleet) == "5\n", "step {step}");
     };
     side_by_side(0..3, opens);
 }

@@ -1,9 +1,10 @@
-//! Migrates a data directory from format 1 before its server starts.
+//! Migrates a data directory before its server starts: from format 1 to 4, and from 4 to 5.
 
 use std::path::PathBuf;
 use std::time::Instant;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
+use dkvs_replica::marked_keys::first_marked_key;
 use dkvs_replica::migration::{self, MigrationError};
 use dkvs_storage::{DataDir, DiskConfig, DiskStore, FORMAT_VERSION, LegacyStore, Start, Store};
 use rand::SeedableRng;
@@ -23,6 +24,24 @@ pub(crate) fn run(dir: &mut DataDir, start: Start) -> anyhow::Result<Start> {
     dir.commit_staging().map_err(with_advice)?;
     tracing::warn!(%path, took_ms = millis(began.elapsed()), "migrated; older releases cannot open it any more");
     Ok(start)
+}
+
+/// Raises format 4 to 5, unless a key would be lost by that.
+pub(crate) async fn admit_items(dir: &DataDir, store: &DiskStore) -> anyhow::Result<()> {
+    if dir.has_present_format().map_err(with_advice)? {
+        return Ok(());
+    }
+    let path = dir.path().display();
+    let found = store.read(first_marked_key).await;
+    if let Some(key) = found.map_err(|error| anyhow!("cannot start on {path}: {error}{}", store_advice(&error)))? {
+        bail!(
+            "cannot start on {path}: the key {key:?} begins with the 16 bytes that now mark an item. Start release \
+             0.2.0 again, move the value to another key, delete this one, and wait until its tombstone is collected"
+        );
+    }
+    dir.raise_format().map_err(with_advice)?;
+    tracing::info!(%path, "the data directory has format {FORMAT_VERSION} now; older releases cannot open it");
+    Ok(())
 }
 
 /// Opens the directory's store if it has format 1.

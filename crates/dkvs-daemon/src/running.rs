@@ -39,7 +39,11 @@ impl Data {
     /// Opens the directory at `path` for the server called `owner`, and the store in it.
     pub(crate) async fn open(path: PathBuf, owner: String, config: DiskConfig) -> anyhow::Result<Self> {
         // Replaying the WAL may take a second.
-        spawn_blocking(move || Self::open_blocking(&path, &owner, &config)).await?
+        let data = spawn_blocking(move || Self::open_blocking(&path, &owner, &config)).await??;
+        if let Self::Disk { dir, store, .. } = &data {
+            migrate::admit_items(dir, store).await?;
+        }
+        Ok(data)
     }
 
     fn open_blocking(path: &Path, owner: &str, config: &DiskConfig) -> anyhow::Result<Self> {

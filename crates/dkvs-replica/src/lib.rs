@@ -62,6 +62,8 @@ pub mod check;
 
 pub mod migration;
 
+pub mod marked_keys;
+
 mod clock;
 mod commit_times;
 mod siblings;

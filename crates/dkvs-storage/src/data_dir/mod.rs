@@ -27,7 +27,8 @@
 //! a false alarm stops the server's votes while any other server is down. So `RUN` leaves out what changes without a
 //! copy: the device number, which a new mount may change, and the ctime, which `chown -R` does.
 //!
-//! **Formats 2 and 3** have other tables. `open` migrates them inside `store/`, and then raises the number.
+//! **Formats 2 and 3** have other tables. `open` migrates them inside `store/`, and then raises the number to 4.
+//! **Format 5** gives some keys another meaning, so the server [raises that number](DataDir::raise_format).
 //!
 //! **Invariants.** After a crash in `open` or `mark_clean`, the directory opens again. `CLEAN` is durably removed
 //! before `open` returns, unless the store has format 1. A refused directory gains at most an empty `LOCK`.
@@ -51,7 +52,10 @@ use crate::legacy::trees::{self, OldStore};
 use crate::{LegacyStore, StoreError, creation, disk_store};
 
 /// The version of the layout this program reads and writes.
-pub const FORMAT_VERSION: u32 = 4;
+pub const FORMAT_VERSION: u32 = 5;
+
+/// The version that a migration ends with. It has the same files, but any bytes could be a plain key.
+const FORMAT_BEFORE_ITEMS: u32 = 4;
 
 /// The version whose store is replaced as a whole.
 const FORMAT_LEGACY: u32 = 1;
@@ -116,10 +120,10 @@ impl DataDir {
             dir.is_legacy = format == FORMAT_LEGACY;
             dir.check_owner(owner)?;
             let start = dir.resume()?;
-            if !dir.is_legacy && format < FORMAT_VERSION {
+            if !dir.is_legacy && format < FORMAT_BEFORE_ITEMS {
                 dir.discard_staging()?;
                 trees::migrate(&dir.store_path())?;
-                dir.write(FORMAT, &format!("{FORMAT_VERSION}\n"))?;
+                dir.write_format(FORMAT_BEFORE_ITEMS)?;
             }
             start
         } else {
@@ -186,9 +190,24 @@ impl DataDir {
     pub fn commit_staging(&mut self) -> Result<(), DataDirError> {
         make_private(&self.path);
         self.remove_clean_marker()?;
-        self.write(FORMAT, &format!("{FORMAT_VERSION}\n"))?;
+        self.write_format(if self.is_legacy { FORMAT_BEFORE_ITEMS } else { FORMAT_VERSION })?;
         self.is_legacy = false;
         self.finish_swap()
+    }
+
+    /// Whether the directory has [`FORMAT_VERSION`].
+    pub fn has_present_format(&self) -> Result<bool, DataDirError> {
+        Ok(self.format()? == FORMAT_VERSION)
+    }
+
+    /// Gives a migrated directory [`FORMAT_VERSION`]. The caller has made sure that no key begins like an item's name.
+    pub fn raise_format(&self) -> Result<(), DataDirError> {
+        assert!(!self.is_legacy, "a store of format 1 has to be copied first");
+        self.write_format(FORMAT_VERSION)
+    }
+
+    fn write_format(&self, format: u32) -> Result<(), DataDirError> {
+        self.write(FORMAT, &format!("{format}\n"))
     }
 
     /// The directory itself.
