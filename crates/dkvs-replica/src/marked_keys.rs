@@ -21,7 +21,11 @@ pub fn first_marked_key(contents: &dyn Contents) -> Result<Option<Bytes>, StoreE
 }
 
 /// Keys begin after `prefix_len` bytes of their storage keys.
-fn search(contents: &dyn Contents, keyspace: Keyspace, prefix_len: usize) -> Result<Option<Bytes>, StoreError> {
+fn search(
+    contents: &dyn Contents,
+    keyspace: Keyspace,
+    prefix_len: usize,
+) -> Result<Option<Bytes>, StoreError> {
     let limit = ScanLimit { entries_max: 1, bytes_max: usize::MAX };
     let mut prefix = Some(vec![0; prefix_len]);
     while let Some(from) = prefix {

@@ -3,7 +3,7 @@
 //! ```text
 //!   u8  layout version, 3
 //!   u8  flags: 1 this server has made events on the key    2 incomplete: corruption lost part of the record
-//!              4 readers find a value                      8 only tombstones
+//!              4 the last write is a value                 8 only tombstones
 //!              32 a request has asked for more than N copies
 //!   16 bytes digest (`fingerprint`)
 //!   u64 incarnation  u32 epoch  u64 counter  of the server's last event      only with flag 1
@@ -166,15 +166,16 @@ impl Stored {
         self.flags() & IS_PLACEHOLDER != 0
     }
 
-    /// Whether readers find a value, if none has expired.
+    /// Whether the last write is a value, which may have expired.
     pub(crate) fn is_live(&self) -> bool {
         self.flags() & IS_LIVE != 0
     }
 
-    /// Whether readers find a value at this time.
+    /// Whether any sibling is a value at this time, also one beside a later deletion.
     pub(crate) fn has_value_at(&self, now: WallMs) -> bool {
         let is_shown = |sibling: &Sibling| sibling.write.body.value().is_some() && !sibling.is_expired(now);
-        self.is_live() && (!self.has_expiry() || self.entry().record.siblings().iter().any(is_shown))
+        let is_plain = self.is_live() && !self.has_expiry();
+        is_plain || !self.is_deleted() && self.entry().record.siblings().iter().any(is_shown)
     }
 
     /// Whether the record holds only tombstones.
