@@ -45,6 +45,7 @@ use rand::{Rng, RngExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::host::Host;
+use crate::names::key_of;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::socket::SimSocket;
@@ -290,7 +291,7 @@ impl Byzantine {
     }
 
     fn clients_key(&mut self) -> Bytes {
-        pick(&self.shared.plan.keys, &mut self.random).name.clone().into()
+        key_of(&pick(&self.shared.plan.keys, &mut self.random).name)
     }
 
     /// Learns the actors of servers from a record. Any peer may fetch one.

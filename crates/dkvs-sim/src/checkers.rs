@@ -7,6 +7,7 @@
 //! - [`registers`]: does some order of the operations on a register explain all answers?
 //! - [`redis`]: which calls of Redis clients count for a key?
 //! - [`causality`]: do the siblings fit the contexts?
+//! - [`ranges`]: what does a page prove by leaving an item out?
 //! - [`convergence`]: do the disks agree?
 //! - [`clocks`]: which times can a server's clock have shown?
 //! - [`cluster_time`]: which times can a register have used?
@@ -26,5 +27,6 @@ pub mod cluster_time;
 pub mod convergence;
 pub mod linearizability;
 pub mod memory;
+pub mod ranges;
 pub mod redis;
 pub mod registers;

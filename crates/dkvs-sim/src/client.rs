@@ -1,11 +1,13 @@
 //! The client of one machine: the real library on a simulated port. Each operation goes into the history.
 
+mod ranges;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use dkvs::{Client, ClientConfig, Context, Error, Get, Put, Scope, ServerName, StandIn};
+use dkvs::{Client, ClientConfig, Context, Error, Get, Got, Put, Scope, ServerName, StandIn, Written};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::causal::version::VersionVector;
 use dkvs_core::membership::features::WATCH_PROTOCOL;
@@ -13,9 +15,11 @@ use dkvs_replica::WallClock;
 use tokio::sync::Mutex;
 use tokio::time::Duration;
 
+pub(crate) use self::ranges::RangePlan;
 use crate::clock::wall_clock;
 use crate::history::{Action, Count, Counted, Operation, Outcome, ValueId};
 use crate::host::Host;
+use crate::names::key_of;
 use crate::plan::{DATACENTERS, KeyPlan, QuorumPlan};
 use crate::seed;
 use crate::shared::Shared;
@@ -92,7 +96,7 @@ impl Recorded {
         let client = Client::with_socket(socket, ring.as_ref().clone(), addresses, None, config)?;
         client.set_wall_clock(clock);
         Ok(Arc::new(Self {
-            client,
+            client: client.with_item_names(),
             host,
             writes: AtomicU64::new(0),
             is_told: AtomicBool::new(false),
@@ -206,23 +210,27 @@ impl Worker {
     pub(crate) async fn get(&mut self, key: &KeyPlan, quorum: QuorumPlan, timeout: Duration) -> bool {
         self.recorded.find_home().await;
         let (home, id) = (self.recorded.home(), self.call(key, quorum, quorum.r, timeout, Action::Read));
-        let get = self.recorded.client.get(key.name.clone()).sloppy(quorum.sloppy).timeout(timeout);
+        let get = self.recorded.client.get(key_of(&key.name)).sloppy(quorum.sloppy).timeout(timeout);
         let got = with_quorum(get, quorum, quorum.r, (Get::n, Get::r, Get::scope)).await;
         self.check_home(id, quorum, quorum.r, home);
-        let outcome = match &got {
+        self.has_read(id, key, got.as_ref());
+        got.is_ok()
+    }
+
+    fn has_read(&mut self, id: usize, key: &KeyPlan, got: Result<&Got, &Error>) {
+        let outcome = match got {
             Ok(got) => Outcome::Read {
                 values: got.siblings().iter().map(|value| value.as_ref().map(value_id)).collect(),
                 context: open(got.context()),
             },
             Err(_) => Outcome::Unavailable,
         };
-        self.note(id, &outcome, got.as_ref().err());
+        self.note(id, &outcome, got.err());
         self.recorded.shared.recorder.returned(id, now(), outcome);
-        if let Ok(got) = &got {
+        if let Ok(got) = got {
             self.counted(id, got.answered(), got.stand_ins());
             self.seen.insert(key.name.clone(), got.context().clone());
         }
-        got.is_ok()
     }
 
     /// Writes a key.
@@ -235,8 +243,7 @@ impl Worker {
         NewValue { len, ttl }: NewValue,
     ) {
         self.recorded.find_home().await;
-        let (shared, home) = (self.recorded.shared.clone(), self.recorded.home());
-        let write = shared.recorder.new_write();
+        let write = self.recorded.shared.recorder.new_write();
         let action = Action::Write {
             value: len.map(|_| write),
             write,
@@ -246,8 +253,8 @@ impl Worker {
         let id = self.call(key, quorum, quorum.w, timeout, action);
         let client = &self.recorded.client;
         let put = match len {
-            Some(len) => client.put(key.name.clone(), value(write, len)),
-            None => client.delete(key.name.clone()),
+            Some(len) => client.put(key_of(&key.name), value(write, len)),
+            None => client.delete(key_of(&key.name)),
         };
         let put = with_quorum(put, quorum, quorum.w, (Put::n, Put::w, Put::scope))
             .sloppy(quorum.sloppy)
@@ -260,6 +267,23 @@ impl Worker {
             Some(ttl) => put.ttl(ttl),
             None => put,
         };
+        match self.send(id, key, quorum, write, put).await {
+            Ok(written) => _ = self.seen.insert(key.name.clone(), written.context().clone()),
+            Err(error) => self.has_failed(&error),
+        }
+    }
+
+    /// Sends the write that was called as operation `id`, and records its outcome.
+    async fn send(
+        &self,
+        id: usize,
+        key: &KeyPlan,
+        quorum: QuorumPlan,
+        write: ValueId,
+        put: Put<SimSocket>,
+    ) -> Result<Written, Error> {
+        let Recorded { client, shared, .. } = &*self.recorded;
+        let home = self.recorded.home();
         // The client numbers its writes when they are first polled, which is now.
         let sequence = self.recorded.writes.fetch_add(1, Ordering::Relaxed);
         let op = OpId { client: client.id(), sequence };
@@ -274,16 +298,20 @@ impl Worker {
             Err(_) => Outcome::Unknown,
         };
         self.note(id, &outcome, written.as_ref().err());
-        if outcome == Outcome::Unknown {
-            self.number = shared.recorder.new_client();
-        }
         shared.recorder.returned(id, now(), outcome);
-        if let Ok(written) = written {
+        if let Ok(written) = &written {
             if names_its_put {
                 shared.last_puts().insert(key.name.clone(), (write, written.context().clone()));
             }
             self.counted(id, written.acked(), written.stand_ins());
-            self.seen.insert(key.name.clone(), written.context().clone());
+        }
+        written
+    }
+
+    /// A write with an unknown outcome may still take effect, so the worker goes on as another client.
+    fn has_failed(&mut self, error: &Error) {
+        if !error.nothing_was_written() {
+            self.number = self.recorded.shared.recorder.new_client();
         }
     }
 

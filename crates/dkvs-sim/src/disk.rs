@@ -17,6 +17,7 @@ use rand::rngs::StdRng;
 
 use self::recording::Recording;
 use crate::history::{DiskCensus, Micros};
+use crate::names::name_of;
 use crate::plan::{DISK_FREE_BYTES_MIN, KEY_PREFIX};
 use crate::recorder::Recorder;
 use crate::trace::Trace;
@@ -100,7 +101,7 @@ impl Disk {
             })
         };
         let is_wanted =
-            |key: &[u8]| only.map_or(key.starts_with(KEY_PREFIX.as_bytes()), |only| key == only.as_bytes());
+            |key: &[u8]| only.map_or(name_of(key).starts_with(KEY_PREFIX), |only| name_of(key) == only);
         let is_clients = |((keyspace, place), value): &(&(Keyspace, Bytes), &Bytes)| {
             *keyspace == Keyspace::Records && is_wanted(&place[2..]) && is_elsewhere(place, value)
         };
@@ -122,10 +123,9 @@ impl Disk {
             if *keyspace != Keyspace::Records {
                 continue;
             }
-            let text = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
             match dkvs_replica::decode_entry(store_key, value) {
-                Some(StoredRecord { key, record, .. }) => _ = records.insert(text(&key), record),
-                None => damaged.push(text(&store_key[2.min(store_key.len())..])),
+                Some(StoredRecord { key, record, .. }) => _ = records.insert(name_of(&key), record),
+                None => damaged.push(name_of(&store_key[2.min(store_key.len())..])),
             }
         }
         (records, damaged)
@@ -137,7 +137,7 @@ impl Disk {
         let platter = self.lock();
         let entries = platter.visible.iter().filter(|((keyspace, _), _)| *keyspace == Keyspace::Hints);
         let kept = entries.filter_map(|((_, place), value)| dkvs_replica::decode_kept(place, value));
-        kept.filter(|kept| kept.key.starts_with(KEY_PREFIX.as_bytes())).collect()
+        kept.filter(|kept| name_of(&kept.key).starts_with(KEY_PREFIX)).collect()
     }
 
     /// Whether the disk may delay its server's reads or writes now.

@@ -121,12 +121,27 @@ pub enum Outcome {
         /// The context returned. Empty if the key had no record.
         context: VersionVector,
     },
+    /// A [`Page`] was answered, and does not have this item.
+    NotShown,
     /// The operation certainly had no effect.
     Failed,
     /// The write may take effect now, later or never.
     Unknown,
     /// The read got no answer.
     Unavailable,
+}
+
+/// A page of a range. Each item that it could have is a get among the operations.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page {
+    /// The gets of the items up to its end, in the direction of the range.
+    pub passed: Vec<usize>,
+    /// The names of its items, as they came.
+    pub shown: Vec<String>,
+    /// The most items that it may have.
+    pub limit: usize,
+    /// Whether it has a cursor.
+    pub goes_on: bool,
 }
 
 /// The servers that count for an answer, as the answer names them.
@@ -241,6 +256,8 @@ pub type DiskCensus = BTreeMap<String, Record>;
 pub struct History {
     /// All operations, in the order of their calls.
     pub operations: Vec<Operation>,
+    /// The pages of ranges that were answered.
+    pub pages: Vec<Page>,
     /// All that happened to registers.
     pub registers: Registers,
     /// All that has waited for keys.

@@ -22,6 +22,10 @@ mod single_writers_are_linearizable;
 mod sloppy_answers_are_what_they_say;
 mod the_last_write_wins;
 
+mod ranges_are_in_order;
+mod ranges_miss_nothing;
+mod ranges_never_go_back;
+
 mod expired_registers_are_hidden;
 mod only_owners_keep_registers;
 mod register_calls_end_in_time;
@@ -52,7 +56,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 32] = [
+const ALL: [Invariant; 35] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -69,6 +73,9 @@ const ALL: [Invariant; 32] = [
     ("owners_agree_after_healing", owners_agree_after_healing::check),
     ("operations_end_in_time", operations_end_in_time::check),
     ("queues_stay_under_their_limits", queues_stay_under_their_limits::check),
+    ("ranges_are_in_order", ranges_are_in_order::check),
+    ("ranges_miss_nothing", ranges_miss_nothing::check),
+    ("ranges_never_go_back", ranges_never_go_back::check),
     ("registers_are_linearizable", registers_are_linearizable::check),
     ("expired_registers_are_hidden", expired_registers_are_hidden::check),
     ("register_calls_end_in_time", register_calls_end_in_time::check),

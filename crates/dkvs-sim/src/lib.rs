@@ -25,6 +25,8 @@ pub mod run;
 
 pub mod plan;
 
+mod names;
+
 pub mod workload;
 
 mod client;

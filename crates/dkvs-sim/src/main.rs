@@ -27,8 +27,8 @@ struct Arguments {
     /// Runs this many seeds, counting up from --seed, or from a random one.
     #[arg(long)]
     seeds: Option<u64>,
-    /// Runs the seeds listed in a file. After a seed may stand --changes, --registers, --datacenters and
-    /// --watches. Text after # is a comment.
+    /// Runs the seeds listed in a file. After a seed may stand --changes, --registers, --datacenters,
+    /// --watches and --items. Text after # is a comment.
     #[arg(long)]
     regressions: Option<PathBuf>,
     /// Starts no new seeds after this many minutes.
@@ -58,6 +58,9 @@ struct Arguments {
     /// Adds watchers, gets after a context, contenders for a lock, and blocking pops.
     #[arg(long)]
     watches: bool,
+    /// Makes all keys items, and reads and deletes ranges of them.
+    #[arg(long, conflicts_with = "registers")]
+    items: bool,
     /// Prints every event. RUST_LOG selects the logs of servers and clients.
     #[arg(long)]
     trace: bool,
@@ -72,6 +75,7 @@ impl Arguments {
             registers: self.registers,
             datacenters: self.datacenters,
             watches: self.watches,
+            items: self.items,
         }
     }
 
@@ -95,6 +99,9 @@ impl Arguments {
         }
         if wishes.watches {
             command += " --watches";
+        }
+        if wishes.items {
+            command += " --items";
         }
         command
     }
@@ -143,9 +150,9 @@ fn read_seeds(path: &Path, wishes: Wishes) -> Result<Vec<(u64, Wishes)>> {
     let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let seeds = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let seed = |line: &str| {
-        let flags = ["--changes", "--registers", "--datacenters", "--watches"];
-        let [changes, registers, datacenters, watches] = flags.map(|flag| line.contains(flag));
-        let wishes = Wishes { changes, registers, datacenters, watches, ..wishes };
+        let flags = ["--changes", "--registers", "--datacenters", "--watches", "--items"];
+        let [changes, registers, datacenters, watches, items] = flags.map(|flag| line.contains(flag));
+        let wishes = Wishes { changes, registers, datacenters, watches, items, ..wishes };
         let seed = flags.iter().fold(line.to_owned(), |line, flag| line.replace(flag, ""));
         Ok((seed.trim().parse().with_context(|| format!("{line:?} is not a seed"))?, wishes))
     };

@@ -21,7 +21,7 @@ use rand::rngs::StdRng;
 
 pub(crate) use self::datacenters::NAMES as DATACENTERS;
 pub use self::datacenters::{DatacenterPlan, ScopePlan};
-pub(crate) use self::keys::KEY_PREFIX;
+pub(crate) use self::keys::{KEY_PREFIX, SORT_KEYS};
 pub use self::keys::{KeyPlan, QuorumPlan, Rests};
 pub(crate) use self::redis::DB as REDIS_DB;
 pub use self::redis::{Form, RedisPlan};
@@ -97,6 +97,8 @@ pub struct Wishes {
     pub datacenters: bool,
     /// Whether clients also wait for keys: with watches, locks and blocking pops.
     pub watches: bool,
+    /// Whether all keys are items, and clients read and delete ranges in place of using registers.
+    pub items: bool,
 }
 
 /// Frequencies of the clients' operations, relative to each other.
@@ -393,7 +395,13 @@ impl Plan {
         }
         datacenters.into_iter().for_each(|datacenters| plan.spread_over(datacenters));
         plan.add_registers(wishes.registers);
-        plan.redis = RedisPlan::of(&plan);
+        if wishes.items {
+            keys::make_items(&mut plan.keys, &mut seed::random(seed, "items", 0));
+            plan.given.clear();
+            plan.registers.workers_per_host = 0;
+        } else {
+            plan.redis = RedisPlan::of(&plan);
+        }
         plan
     }
 

@@ -9,6 +9,7 @@ use dkvs_metrics::Level;
 
 use crate::history::registers::Call;
 use crate::history::{Counted, Damage, History, Life, Micros, Operation, Outcome, Reaped, Stored, ValueId};
+use crate::names::name_of;
 use crate::plan::KEY_PREFIX;
 
 /// The history of the run under way. Shared by clients, disks and the runner.
@@ -91,7 +92,7 @@ impl Recorder {
     /// Notes the dots of a record on some disk.
     pub(crate) fn seen(&self, key: &Bytes, record: &Record) {
         let mut state = self.state();
-        let key = String::from_utf8_lossy(key).into_owned();
+        let key = name_of(key);
         let dots = state.history.dots.entry(key.clone()).or_default();
         for sibling in record.siblings() {
             dots.entry(sibling.dot).or_default().insert(sibling.write.op);
@@ -109,8 +110,8 @@ impl Recorder {
 
     /// Notes that a server writes a record of a client's key to its disk, as its own or as a hint.
     pub(crate) fn stores(&self, server: ServerIndex, key: &Bytes, stored: Stored) {
-        if key.starts_with(KEY_PREFIX.as_bytes()) {
-            let key = String::from_utf8_lossy(key).into_owned();
+        let key = name_of(key);
+        if key.starts_with(KEY_PREFIX) {
             self.state().history.stored.entry((server, key)).or_default().push(stored);
         }
     }

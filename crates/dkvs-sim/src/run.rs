@@ -606,7 +606,7 @@ fn progress(history: &History) -> Vec<Violation> {
         let is_local = matches!(operation.counts[..], [Count { datacenter: Some(_), .. }]);
         (operation.called > settled || history.has_only_cuts && is_local)
             && match operation.outcome {
-                Outcome::Written { .. } | Outcome::Read { .. } => false,
+                Outcome::Written { .. } | Outcome::Read { .. } | Outcome::NotShown => false,
                 Outcome::Unknown if history.servers_change => false,
                 Outcome::Pending | Outcome::Failed | Outcome::Unknown | Outcome::Unavailable => true,
             }
@@ -625,7 +625,7 @@ pub fn tally(history: &History) -> [usize; 5] {
     for operation in &history.operations {
         match (&operation.action, &operation.outcome) {
             (Action::Write { .. } | Action::Read, Outcome::Written { .. }) => tally[0] += 1,
-            (_, Outcome::Read { .. }) => tally[1] += 1,
+            (_, Outcome::Read { .. } | Outcome::NotShown) => tally[1] += 1,
             (_, Outcome::Failed) => tally[2] += 1,
             (_, Outcome::Unknown) => tally[3] += 1,
             (_, Outcome::Unavailable | Outcome::Pending) => tally[4] += 1,

@@ -18,6 +18,7 @@ use crate::disk::Disk;
 use crate::history::registers::{Census, Copies, Name};
 use crate::history::{Micros, ValueId};
 use crate::host::Host;
+use crate::names::key_of;
 use crate::network_faults::NetworkFaults;
 use crate::plan::{KeyPlan, Plan, lock_name};
 use crate::recorder::Recorder;
@@ -153,7 +154,7 @@ impl Shared {
             Some(_) if self.plan.members.is_some() || n == known.copies() => None,
             Some(_) => Some(n / known.datacenters().len()),
         };
-        known.holders_in(Partition::of_key(key.as_bytes()), n).filter_map(|owner| number(&owner)).collect()
+        known.holders_in(Partition::of_key(&key_of(key)), n).filter_map(|owner| number(&owner)).collect()
     }
 
     /// The copies of each key on the known ring.

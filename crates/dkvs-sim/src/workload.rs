@@ -10,16 +10,20 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
 
-use crate::client::{Machine, NewValue, Recorded, Worker};
+use crate::client::{Machine, NewValue, RangePlan, Recorded, Worker};
 use crate::host::Host;
 use crate::plan::{ExpiryPlan, KeyPlan, Mix, Plan, QuorumPlan, ScopePlan};
 use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::trace::{micros, now};
-use crate::{byzantine, operator, redis, registers, watches};
+use crate::{byzantine, names, operator, redis, registers, watches};
 
 /// Mean pause of a worker once the faults have ended.
 const CALM_THINK: Duration = Duration::from_millis(400);
+
+/// Part of the steps on items that take a range, and part of those that delete it.
+const RANGES: f64 = 0.4;
+const RANGE_DELETES: f64 = 0.15;
 
 /// Pause of the auditor between two looks, and before it repeats a read.
 const AUDITOR_PAUSE: Duration = Duration::from_millis(50);
@@ -98,9 +102,10 @@ async fn act(
     random: &mut StdRng,
 ) {
     let quorum = QuorumPlan { sloppy, ..*pick(&key.quorums, random) };
-    // If the key has a single writer, the other workers read it instead.
-    let rests = key.rests.is_some_and(|rests| rests.at(Duration::from_micros(now())));
-    let may_write = key.writer.is_none_or(|writer| writer == index) && !rests;
+    if names::split(&key.name).is_some() && random.random_bool(RANGES) {
+        return act_on_range(plan, worker, key, index, quorum, random).await;
+    }
+    let may_write = key.may_write(index, Duration::from_micros(now()));
     let Mix { get, blind, with_context, update, .. } = plan.mix;
     let choice = random.random_range(0..get + blind + with_context + update);
     if choice < get || !may_write {
@@ -115,6 +120,25 @@ async fn act(
         }
         let what = NewValue::of(value_len(&plan.mix, random), ttl);
         worker.write(key, quorum, plan.timeout, worker.seen(key), what).await;
+    }
+}
+
+/// Reads or deletes a range in the partition of an item.
+async fn act_on_range(
+    plan: &Plan,
+    worker: &mut Worker,
+    item: &KeyPlan,
+    index: usize,
+    quorum: QuorumPlan,
+    random: &mut StdRng,
+) {
+    let range = RangePlan::draw(plan, item, QuorumPlan { sloppy: false, ..quorum }, random);
+    let time = Duration::from_micros(now());
+    let may_delete = |key: &&KeyPlan| key.may_write(index, time) && key.retires.is_none_or(|at| time < at);
+    if random.random_bool(RANGE_DELETES) && range.keys.iter().all(may_delete) {
+        worker.delete_range(&range).await;
+    } else {
+        worker.read_range(&range).await;
     }
 }
 

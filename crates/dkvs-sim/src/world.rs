@@ -18,6 +18,7 @@ use crate::clock::SkewedClock;
 use crate::disk::Copy;
 use crate::history::{Damage, Micros};
 use crate::host::Host;
+use crate::names::{key_of, name_of};
 use crate::registers::losses;
 use crate::shared::Shared;
 use crate::trace::micros;
@@ -472,7 +473,7 @@ impl World {
         let Some(key) = self.shared.servers[server].disk.flip_record(key) else {
             return false;
         };
-        let key = String::from_utf8_lossy(&key).into_owned();
+        let key = name_of(&key);
         self.damage(server, Damage::Flipped { server: index(server), at: self.now(), key });
         true
     }
@@ -481,7 +482,7 @@ impl World {
 /// Returns the owner at this place in the preference list of one of the plan's keys.
 pub(crate) fn owner(shared: &Shared, key: usize, place: usize) -> Host {
     let key = &shared.plan.keys[key];
-    let owners = shared.ring.owners_of_key(key.name.as_bytes(), key.n_max());
+    let owners = shared.ring.owners_of_key(&key_of(&key.name), key.n_max());
     owners[place].as_usize()
 }
 

@@ -235,15 +235,18 @@ impl<'a> Key<'a> {
                 | Outcome::Written { .. }
                 | Outcome::Failed
                 | Outcome::Unknown
+                | Outcome::NotShown
                 | Outcome::Unavailable,
             ) => {}
             (&Action::Write { value, write: number, ref context, ttl_ms }, outcome) => {
                 let fate = match outcome {
                     Outcome::Written { context } => Fate::Acknowledged(context),
                     Outcome::Failed => Fate::Failed,
-                    Outcome::Pending | Outcome::Read { .. } | Outcome::Unknown | Outcome::Unavailable => {
-                        Fate::Open
-                    }
+                    Outcome::Pending
+                    | Outcome::Read { .. }
+                    | Outcome::NotShown
+                    | Outcome::Unknown
+                    | Outcome::Unavailable => Fate::Open,
                 };
                 let at = self.writes.len();
                 self.by_number.insert(number, at);

@@ -11,6 +11,7 @@ use dkvs_storage::{Batch, Durability, Keyspace};
 
 use super::registers;
 use crate::history::{Reaped, Stored};
+use crate::names::name_of;
 use crate::recorder::Recorder;
 use crate::trace::{Trace, now};
 
@@ -93,7 +94,7 @@ impl Recording {
             && keyspace == Keyspace::Records
         {
             let Self { recorder, server, .. } = self;
-            let key = String::from_utf8_lossy(&key).into_owned();
+            let key = name_of(&key);
             recorder.reaps(Reaped { server: *server, at: now(), key, record });
         }
     }

@@ -11,6 +11,9 @@ use crate::seed::pick;
 /// The names of clients' keys begin with this.
 pub(crate) const KEY_PREFIX: &str = "key-";
 
+/// The sort keys of items, in order. Some begin with others.
+pub(crate) const SORT_KEYS: [&str; 6] = ["a", "aa", "b", "ba", "bb", "c"];
+
 /// A key and its use.
 #[derive(Clone, Debug)]
 pub struct KeyPlan {
@@ -72,6 +75,11 @@ pub struct QuorumPlan {
 }
 
 impl KeyPlan {
+    /// Whether this worker may write the key at this time. If it has a single writer, the others read it instead.
+    pub(crate) fn may_write(&self, worker: usize, time: Duration) -> bool {
+        self.writer.is_none_or(|writer| writer == worker) && !self.rests.is_some_and(|rests| rests.at(time))
+    }
+
     /// The largest n of all requests.
     #[must_use]
     pub fn n_max(&self) -> usize {
@@ -109,6 +117,17 @@ pub(super) fn key(number: usize, servers: u16, workers: usize, damage: bool, ran
         retires: None,
         rests: None,
         sloppy: 0.0,
+    }
+}
+
+/// Makes three or more items of the keys, under one or two partition keys. Those of a partition share their quorums.
+pub(super) fn make_items(keys: &mut Vec<KeyPlan>, random: &mut StdRng) {
+    let drawn = std::mem::take(keys);
+    let partitions = if drawn.len() > 4 { random.random_range(1..=2) } else { 1 };
+    for (number, key) in drawn.iter().cycle().take(drawn.len().max(SORT_KEYS.len() / 2)).enumerate() {
+        let partition = &drawn[number % partitions];
+        let name = format!("{}/{}", partition.name, SORT_KEYS[number]);
+        keys.push(KeyPlan { name, quorums: partition.quorums.clone(), ..key.clone() });
     }
 }
 

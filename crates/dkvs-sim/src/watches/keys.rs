@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::station::Station;
 use crate::client::{open, value_id};
 use crate::history::watches::{GetAfter, KeySeen, Watched};
+use crate::names::key_of;
 use crate::plan::KeyPlan;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
@@ -67,7 +68,7 @@ pub(super) async fn read_after_puts(station: &Station) {
 }
 
 fn get(client: &Client<SimSocket>, key: &KeyPlan) -> Get<SimSocket> {
-    let get = client.get(key.name.clone()).sloppy(false);
+    let get = client.get(key_of(&key.name)).sloppy(false);
     match key.quorums[0].scoped {
         Some(scoped) => scoped.n.into_iter().fold(get, Get::n).scope(scoped.scope),
         None => get.n(key.n_max()),
