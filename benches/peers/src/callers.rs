@@ -33,7 +33,7 @@ pub(crate) struct Tally {
 }
 
 /// Spreads the connections evenly over `servers`, in database 1. `request` gets the numbers of the connection
-/// and of its call. The reply must be an integer, `OK`, or a string of one line.
+/// and of its call. The reply must be an integer, `OK`, a string of one line, or an array of those.
 pub(crate) fn run(
     servers: &[SocketAddrV4],
     connections: usize,
@@ -115,6 +115,12 @@ async fn call(
             if reply.starts_with('$') {
                 ensure!(!reply.starts_with("$-"), "a key or a field is missing");
                 stream.read_line(&mut reply).await?;
+            } else if let Some(len) = reply.strip_prefix('*') {
+                let len: usize = len.trim_end().parse()?;
+                ensure!(len > 0, "a range is empty");
+                for _ in 0..2 * len {
+                    stream.read_line(&mut reply).await?;
+                }
             }
             now = Instant::now();
             tally.borrow_mut().record(connection, &reply, now - begun)?;
@@ -141,7 +147,7 @@ impl Tally {
 
     pub(crate) fn record(&mut self, connection: usize, reply: &str, latency: Duration) -> Result<()> {
         match reply.split_at_checked(1) {
-            Some((kind @ (":" | "+" | "$"), rest)) => {
+            Some((kind @ (":" | "+" | "$" | "*"), rest)) => {
                 self.latencies.record(u64::try_from(latency.as_nanos())?)?;
                 self.calls[connection] += 1;
                 self.nonzero += u64::from(kind == ":" && rest.trim_end() != "0");

@@ -8,6 +8,7 @@ use crate::echo::Echo;
 use crate::etcd::Etcd;
 use crate::installed::Installed;
 use crate::load::{ATOMIC_DB, Client, Data, Durability, Load, Op, Value};
+use crate::ranges;
 use crate::redis::Redis;
 use crate::report::{Name, Report, Row};
 use crate::rounds::{Contender, Schedule, System};
@@ -28,6 +29,8 @@ pub(crate) enum Part {
     Collections,
     /// A rate limiter's script on 50 keys, and on one key by 200 connections, beside Redis; part of the default run
     Scripts,
+    /// Ranges of items in a small and a large partition, beside etcd and Redis, and puts of items beside plain puts
+    Items,
     /// Pipelines of SETs, of GETs, and of two commands for each key, beside Redis
     Pipelines,
     /// GETs and SETs of 10,000,000 quorum keys, uniform and Zipfian, beside Redis; needs 12 GB of memory and 15 GB of
@@ -90,6 +93,7 @@ impl Part {
                 ];
             }
             Self::Pipelines => return vec![Trial::redis_benchmark(Data::SHORT, &[16]), Trial::pairs()],
+            Self::Items => return vec![Trial::ranges(), Trial::item_puts()],
             Self::Large => return vec![Trial::large(0)],
             Self::LargeAtomic => return vec![Trial::large(ATOMIC_DB)],
             Self::Native => {
@@ -160,6 +164,23 @@ impl Trial {
         Self { systems: &[Name::Dkvs, Name::Redis], durability: Durability::Fsync, data: Data::SHORT, loads }
     }
 
+    fn ranges() -> Self {
+        let loads = ranges::LENS.map(|len| Load { op: Op::Get, client: Client::Range { len } }).to_vec();
+        let systems = &[Name::Dkvs, Name::Redis, Name::Etcd];
+        Self { systems, durability: Durability::Fsync, data: Data::SHORT, loads }
+    }
+
+    fn item_puts() -> Self {
+        let loads =
+            [false, true].map(|are_items| Load { op: Op::Put, client: Client::Library { are_items } });
+        Self {
+            systems: &[Name::Dkvs],
+            durability: Durability::Fsync,
+            data: Data::SHORT,
+            loads: loads.to_vec(),
+        }
+    }
+
     fn large(db: u8) -> Self {
         let both =
             |is_zipfian| [Op::Put, Op::Get].map(|op| Load { op, client: Client::Large { db, is_zipfian } });
@@ -197,7 +218,7 @@ impl Trial {
         let system: Box<dyn System> = match name {
             Name::Dkvs => Box::new(Dkvs::start(Settings { durability, ..Settings::DEFAULT }, data, client)?),
             Name::Redis => Box::new(Redis::start(durability, data, client)?),
-            Name::Etcd => Box::new(Etcd::start(data)?),
+            Name::Etcd => Box::new(Etcd::start(data, client)?),
             Name::Echo => Box::new(Echo::start()?),
         };
         Contender::new(format!("{}, {} B", name.as_str(), data.value_len), system)

@@ -12,14 +12,14 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::generator::Keys;
+use crate::generator::{self, Keys};
 use crate::load::{Client, Data, Durability, Load, Op, REDIS_CLIENTS, Sample};
 use crate::process::{Process, cpu_times, data_directory, free_ports, output, retry, sibling};
 use crate::redis_benchmark::RedisBenchmark;
 use crate::registers::Registers;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
-use crate::{SERVERS, collections, counter, large, pairs, rate_limit, waiting};
+use crate::{SERVERS, collections, counter, large, pairs, ranges, rate_limit, waiting};
 
 /// All other settings keep their defaults.
 #[derive(Clone, Copy, Debug)]
@@ -110,8 +110,19 @@ impl Dkvs {
                 large::fill(db, dkvs.front_ends[0], data)?;
             }
             Client::RedisBenchmark { .. } => dkvs.benchmark.fill()?,
+            Client::Range { .. } => ranges::fill(|| dkvs.registers.connect())?,
+            Client::Library { .. } => {
+                for are_items in [false, true] {
+                    dkvs.put(are_items, Keys::Each(0..data.keys))?;
+                }
+            }
         }
         Ok(dkvs)
+    }
+
+    fn put(&self, are_items: bool, keys: Keys) -> Result<Sample> {
+        let connect = async { Ok(ranges::Puts { client: self.registers.connect().await?, are_items }) };
+        generator::run(connect, Op::Put, ranges::IN_FLIGHT, keys)
     }
 
     fn require_health(&self) -> Result<()> {
@@ -161,6 +172,10 @@ impl System for Dkvs {
             }
             Client::Register { in_flight } => {
                 self.registers.run(load.op, in_flight, Keys::Random { count: self.data.keys, time })
+            }
+            Client::Range { len } => ranges::run(self.registers.connect(), len, time),
+            Client::Library { are_items } => {
+                self.put(are_items, Keys::Random { count: self.data.keys, time })
             }
             Client::Watch { is_register } => self.registers.watch(is_register, time),
             Client::Lock { contenders } => {

@@ -9,14 +9,14 @@ use hdrhistogram::Histogram;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::task::JoinSet;
 
-use crate::load::{Data, Op, Sample};
+use crate::load::{Op, Sample};
 use crate::process::WAIT_TIME_MAX;
 
-/// A connected client. All keys have the same value, and a get checks it.
+/// A connected client. Keys have numbers. All have the same value, and a get checks it.
 pub(crate) trait Store: 'static {
-    async fn get(&self, key: &str) -> Result<()>;
+    async fn get(&self, number: u32) -> Result<()>;
 
-    async fn put(&self, key: &str) -> Result<()>;
+    async fn put(&self, number: u32) -> Result<()>;
 }
 
 /// The keys that a run asks for.
@@ -90,10 +90,10 @@ impl<S: Store> Generator<S> {
     async fn work(self: Rc<Self>) -> Result<()> {
         loop {
             let begun = self.start.elapsed();
-            let Some(key) = self.keys.borrow_mut().next(begun).map(Data::key) else { return Ok(()) };
+            let Some(number) = self.keys.borrow_mut().next(begun) else { return Ok(()) };
             match self.op {
-                Op::Get => self.store.get(&key).await?,
-                Op::Put => self.store.put(&key).await?,
+                Op::Get => self.store.get(number).await?,
+                Op::Put => self.store.put(number).await?,
             }
             self.latencies.borrow_mut().record(u64::try_from((self.start.elapsed() - begun).as_nanos())?)?;
         }

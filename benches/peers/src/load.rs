@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
+use crate::ranges::{IN_FLIGHT, RANGE_LEN};
+
 /// Commands in a pipeline of pairs.
 pub(crate) const PAIRS_PIPELINE: usize = 16;
 
@@ -39,6 +41,10 @@ pub(crate) enum Client {
     Native { in_flight: usize },
     /// The registers of DKVS, through its library. For etcd it is the same as `Native`.
     Register { in_flight: usize },
+    /// Ranges in a partition with so many items.
+    Range { len: u32 },
+    /// Puts through the library of DKVS.
+    Library { are_items: bool },
     /// A writer and a watcher of one key. For etcd both kinds are the same.
     Watch { is_register: bool },
     /// Contenders for one lock.
@@ -126,6 +132,9 @@ impl Load {
             (Client::Register { .. }, Op::Put) => "register set",
             (Client::Watch { is_register: false }, _) => "put",
             (Client::Watch { is_register: true }, _) => "register set",
+            (Client::Range { .. }, _) => "range",
+            (Client::Library { are_items: true }, _) => "put of an item",
+            (Client::Library { are_items: false }, _) => "put of a plain key",
             (Client::Lock { .. }, _) => "lock handover",
             (Client::Counter { .. }, _) => "INCR",
             (Client::Pairs { db: ATOMIC_DB }, _) => "INCR and EXPIRE",
@@ -159,6 +168,8 @@ impl fmt::Display for Load {
             Client::Native { in_flight } | Client::Register { in_flight } => {
                 write!(f, "{}, {in_flight} in flight", self.verb())
             }
+            Client::Range { len } => write!(f, "{} of {RANGE_LEN} among {len} items", self.verb()),
+            Client::Library { .. } => write!(f, "{}, {IN_FLIGHT} in flight", self.verb()),
             Client::Watch { .. } => write!(f, "{} to its watcher", self.verb()),
             Client::Lock { contenders } => write!(f, "{}, {contenders} contenders", self.verb()),
             Client::Counter { connections } => {

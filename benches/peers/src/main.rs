@@ -46,6 +46,8 @@ mod counter;
 
 mod collections;
 
+mod ranges;
+
 mod large;
 
 mod pairs;

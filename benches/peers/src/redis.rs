@@ -16,7 +16,7 @@ use crate::process::{Process, data_directory, free_ports, retry};
 use crate::redis_benchmark::RedisBenchmark;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
-use crate::{SERVERS, collections, counter, large, pairs, rate_limit};
+use crate::{SERVERS, collections, counter, large, pairs, ranges, rate_limit};
 
 pub(crate) const PROGRAM: &str = "redis-server";
 
@@ -56,7 +56,9 @@ impl Redis {
             Client::Native { .. } | Client::Resp { .. } => resp::fill(primary, data)?,
             Client::Large { db, .. } => large::fill(db, primary, data)?,
             Client::RedisBenchmark { .. } => benchmark.fill()?,
+            Client::Range { .. } => ranges::fill_redis(primary)?,
             Client::Register { .. }
+            | Client::Library { .. }
             | Client::Counter { .. }
             | Client::OwnKey(_)
             | Client::Pairs { .. }
@@ -87,6 +89,8 @@ impl System for Redis {
             Client::Large { db, is_zipfian } => {
                 return large::run(db, self.addresses[0], self.data, op, is_zipfian, time);
             }
+            Client::Range { len } => return ranges::run_redis(self.addresses[0], len, time),
+            Client::Library { .. } => bail!("the library is only for DKVS"),
             Client::Register { .. } | Client::Watch { .. } | Client::Lock { .. } => {
                 bail!("Redis has no linearizable keys")
             }

@@ -94,14 +94,15 @@ impl Contender for Client {
 }
 
 impl Store for Connected {
-    async fn get(&self, key: &str) -> Result<()> {
-        let found = self.client.register(ATOMIC_DB, key.to_owned()).get().await?;
+    async fn get(&self, number: u32) -> Result<()> {
+        let key = Data::key(number);
+        let found = self.client.register(ATOMIC_DB, key.clone()).get().await?;
         ensure!(found.is_some_and(|found| found.value == self.value), "DKVS has a wrong value for {key}");
         Ok(())
     }
 
-    async fn put(&self, key: &str) -> Result<()> {
-        self.client.register(ATOMIC_DB, key.to_owned()).set(self.value.clone()).await?;
+    async fn put(&self, number: u32) -> Result<()> {
+        self.client.register(ATOMIC_DB, Data::key(number)).set(self.value.clone()).await?;
         Ok(())
     }
 }

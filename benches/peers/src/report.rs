@@ -2,15 +2,22 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::SERVERS;
 use crate::figures::{self, Figure, OPS_PER_S, Ratio, cell, errors, median};
 use crate::load::{self, Client, Data, Durability, Load, Op, REDIS_CLIENTS};
 use crate::rounds::{Measured, Phases};
+use crate::{SERVERS, ranges};
 use dkvs_plot::digits::numbers;
 
 const P50_US: Figure = |measured| measured.sample.p50_us;
 const P99_US: Figure = |measured| measured.sample.p99_us;
 const CPU_US_OF_ALL: Figure = |measured| measured.cpu_us.iter().sum();
+
+/// Rows that are also compared with another row, which comes second.
+const PAIRS: [[Client; 2]; 3] = [
+    [Client::OwnKey(load::Value::Hash(1_000)), Client::OwnKey(load::Value::String)],
+    [Client::Range { len: ranges::LENS[1] }, Client::Range { len: ranges::LENS[0] }],
+    [Client::Library { are_items: true }, Client::Library { are_items: false }],
+];
 
 /// A system that is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,23 +72,23 @@ impl Report {
             cells
         };
         let mut text = figures::table(heading, self.0.iter().map(cells).collect());
-        let notes: Vec<String> =
-            self.hget_note().into_iter().chain(self.0.iter().filter_map(Row::shares_note)).collect();
+        let notes: Vec<String> = PAIRS
+            .into_iter()
+            .filter_map(|pair| self.pair_note(pair))
+            .chain(self.0.iter().filter_map(Row::shares_note))
+            .collect();
         if !notes.is_empty() {
             text = format!("{text}\n{}\n", notes.join("\n"));
         }
         text
     }
 
-    /// The throughput of `HGET` over that of `GET`, in DKVS.
-    fn hget_note(&self) -> Option<String> {
-        let get = self.0.iter().find(|row| row.load.client == Client::OwnKey(load::Value::String))?;
-        let is_hget = |row: &&Row| {
-            matches!(row.load, Load { op: Op::Get, client: Client::OwnKey(load::Value::Hash(_)) })
-        };
-        let hget = self.0.iter().find(is_hget)?;
-        let ratio = Ratio::new(hget.phases(Name::Dkvs), get.phases(Name::Dkvs), OPS_PER_S)?;
-        Some(format!("{}: {ratio} of the throughput of GET, in DKVS.", hget.title()))
+    /// The throughput of one row over that of another, in DKVS. Each is the first with its client.
+    fn pair_note(&self, clients: [Client; 2]) -> Option<String> {
+        let [row, base] = clients.map(|client| self.0.iter().find(|row| row.load.client == client));
+        let (row, base) = row.zip(base)?;
+        let ratio = Ratio::new(row.phases(Name::Dkvs), base.phases(Name::Dkvs), OPS_PER_S)?;
+        Some(format!("{}: {ratio} of the throughput of {}, in DKVS.", row.title(), base.title()))
     }
 
     pub(crate) fn json(&self) -> String {
@@ -131,6 +138,8 @@ impl Row {
         match self.load.client {
             Client::Native { in_flight } => format!("native {verb}, {in_flight} in flight"),
             Client::Register { .. }
+            | Client::Range { .. }
+            | Client::Library { .. }
             | Client::Watch { .. }
             | Client::Lock { .. }
             | Client::Counter { .. }
@@ -166,6 +175,8 @@ impl Row {
                 format!("{verb} {connections} × 1")
             }
             Client::OwnKey(_)
+            | Client::Range { .. }
+            | Client::Library { .. }
             | Client::Large { .. }
             | Client::Watch { .. }
             | Client::Lock { .. }

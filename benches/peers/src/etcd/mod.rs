@@ -7,6 +7,8 @@ mod grpc;
 
 mod protobuf;
 
+mod ranges;
+
 mod waiting;
 
 use std::fs::File;
@@ -18,6 +20,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
 use self::grpc::Channel;
+use self::ranges::Prefixed;
 use self::waiting::Leased;
 use crate::SERVERS;
 use crate::generator::{self, Keys, Store, block_on};
@@ -45,7 +48,7 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     /// Starts the members, and writes every key.
-    pub(crate) fn start(data: Data) -> Result<Self> {
+    pub(crate) fn start(data: Data, client: Client) -> Result<Self> {
         let directory = data_directory()?;
         let mut addresses = free_ports(2 * SERVERS)?;
         let peers = addresses.split_off(SERVERS);
@@ -71,7 +74,11 @@ impl Etcd {
         let mut etcd = Self { servers, addresses, data, value: data.value(), directory };
         retry(|| etcd.find_leader())
             .with_context(|| format!("etcd does not start: {}", etcd.last_message()))?;
-        etcd.drive(Op::Put, FILL_IN_FLIGHT, Keys::Each(0..data.keys))?;
+        if let Client::Range { .. } = client {
+            crate::ranges::fill(|| Prefixed::open(etcd.addresses[0]))?;
+        } else {
+            etcd.drive(Op::Put, FILL_IN_FLIGHT, Keys::Each(0..data.keys))?;
+        }
         Ok(etcd)
     }
 
@@ -110,6 +117,8 @@ impl System for Etcd {
             return block_on(time, waiting::watch(self.addresses[0], time));
         } else if let Client::Lock { contenders } = load.client {
             return contend(async || Leased::open(self.addresses[0]).await, contenders, time);
+        } else if let Client::Range { len } = load.client {
+            return crate::ranges::run(Prefixed::open(self.addresses[0]), len, time);
         }
         let (Client::Native { in_flight } | Client::Register { in_flight }) = load.client else {
             bail!("etcd has no Redis port")
@@ -130,7 +139,8 @@ struct Connected {
 }
 
 impl Store for Connected {
-    async fn get(&self, key: &str) -> Result<()> {
+    async fn get(&self, number: u32) -> Result<()> {
+        let key = Data::key(number);
         // RangeRequest { key = 1 } is linearizable unless it says otherwise.
         let request = protobuf::message(&[(1, key.as_bytes())]);
         let reply = self.channel.call("/etcdserverpb.KV/Range", &request).await?;
@@ -141,9 +151,9 @@ impl Store for Connected {
         Ok(())
     }
 
-    async fn put(&self, key: &str) -> Result<()> {
+    async fn put(&self, number: u32) -> Result<()> {
         // PutRequest { key = 1, value = 2 }
-        let request = protobuf::message(&[(1, key.as_bytes()), (2, &self.value)]);
+        let request = protobuf::message(&[(1, Data::key(number).as_bytes()), (2, &self.value)]);
         self.channel.call("/etcdserverpb.KV/Put", &request).await.map(drop)
     }
 }

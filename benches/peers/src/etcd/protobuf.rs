@@ -26,22 +26,27 @@ pub(super) fn integer_field(number: u64, value: u64) -> Vec<u8> {
 
 /// The first field with this number, if it is a string or a message.
 pub(super) fn bytes(message: &[u8], number: u64) -> Option<&[u8]> {
-    find(message, number << 3 | BYTES)
+    repeated(message, number).next()
+}
+
+/// All such fields.
+pub(super) fn repeated(mut message: &[u8], number: u64) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || find(&mut message, number << 3 | BYTES))
 }
 
 /// The first field with this number, if it is an integer. An integer of zero is not encoded, and so not found.
-pub(super) fn integer(message: &[u8], number: u64) -> Option<u64> {
-    take_varint(&mut find(message, number << 3 | VARINT)?)
+pub(super) fn integer(mut message: &[u8], number: u64) -> Option<u64> {
+    take_varint(&mut find(&mut message, number << 3 | VARINT)?)
 }
 
-/// The payload of the first field with this tag.
-fn find(mut rest: &[u8], tag: u64) -> Option<&[u8]> {
+/// Takes the fields up to the first with this tag, and returns its payload.
+fn find<'a>(rest: &mut &'a [u8], tag: u64) -> Option<&'a [u8]> {
     loop {
-        let found = take_varint(&mut rest)?;
+        let found = take_varint(rest)?;
         let len = match found & 7 {
             VARINT => rest.iter().position(|&byte| byte < 0x80)? + 1,
             FIXED_64 => 8,
-            BYTES => usize::try_from(take_varint(&mut rest)?).ok()?,
+            BYTES => usize::try_from(take_varint(rest)?).ok()?,
             FIXED_32 => 4,
             _ => return None,
         };
