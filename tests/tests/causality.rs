@@ -180,6 +180,7 @@ async fn a_blind_put_whose_second_write_hangs_at_its_coordinator_counts_the_othe
             | ClientAnswer::FrontEnd(_)
             | ClientAnswer::Watched(_)
             | ClientAnswer::Checked(_)
+            | ClientAnswer::Range(_)
             | ClientAnswer::Copy(_)) => panic!("{answer:?}"),
         }
         let held = cluster.stored_by(&[holder, other], "k").await;

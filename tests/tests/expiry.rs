@@ -73,6 +73,7 @@ async fn shown_of(cluster: &Cluster, server: ServerIndex, key: &str, r: u16) -> 
         | ClientAnswer::FrontEnd(_)
         | ClientAnswer::Watched(_)
         | ClientAnswer::Checked(_)
+        | ClientAnswer::Range(_)
         | ClientAnswer::List(_)
         | ClientAnswer::Failed(_) => {
             panic!("a get was answered otherwise")

@@ -45,6 +45,7 @@ mod durability;
 mod frozen;
 mod health;
 mod http;
+mod http_items;
 mod http_registers;
 mod http_v2;
 mod http_watch;

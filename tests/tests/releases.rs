@@ -68,7 +68,8 @@ async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     }
     let status = client.status(fleet.ring().servers().indices().next().unwrap()).await.unwrap();
     let items = client.items("color").range().page().await.unwrap().items;
-    let items: Vec<_> = items.iter().map(|item| text(&item.sort_key) + &text(item.got.latest().unwrap())).collect();
+    let items: Vec<_> =
+        items.iter().map(|item| text(&item.sort_key) + &text(item.got.latest().unwrap())).collect();
     assert_eq!(items, ["1red", "2grey"][..if golden >= "store-5" { 2 } else { 0 }], "{golden}");
     let keys = if has_more { 5 } else { 3 } + items.len() as u64;
     assert_eq!((status.keys, status.tombstones), (keys, 1), "{golden}");
@@ -138,18 +139,27 @@ fn data_of_every_format_opens_whole() {
 async fn a_key_that_items_would_hide_keeps_the_old_format_and_is_named() {
     use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, Keyspace, Store};
 
-    for (keyspace, prefix) in [(Keyspace::Records, &b"\x12\x34"[..]), (Keyspace::Registers, b"\xff\xff\x0f")] {
+    for (keyspace, prefix) in [(Keyspace::Records, &b"\x12\x34"[..]), (Keyspace::Registers, b"\xff\xff\x0f")]
+    {
         let (_directory, mut fleet) = server_on("store-4/stopped");
         let store = DiskStore::open(&fleet.data(0).join("store"), &DiskConfig::default()).unwrap();
         let mut batch = Batch::new();
-        batch.put(keyspace, Bytes::from([prefix, &dkvs_core::item::MARK, b"mine"].concat()), Bytes::from("x"));
+        batch.put(
+            keyspace,
+            Bytes::from([prefix, &dkvs_core::item::MARK, b"mine"].concat()),
+            Bytes::from("x"),
+        );
         store.commit(batch, Durability::Fsync).await.unwrap();
         store.close().await.unwrap();
         drop(store);
 
         fleet.launch(0);
         assert_eq!(fleet.wait_ready(0).map_err(|status| status.code()), Err(Some(1)));
-        assert!(fleet.log_since(0, 0).contains("mine\" begins with the 16 bytes"), "{}", fleet.log_since(0, 0));
+        assert!(
+            fleet.log_since(0, 0).contains("mine\" begins with the 16 bytes"),
+            "{}",
+            fleet.log_since(0, 0)
+        );
         assert_eq!(format_of(&fleet), "4\n");
     }
 }

@@ -39,6 +39,7 @@ fn refuses_as_damaged(answer: &ClientAnswer, server: ServerIndex) -> bool {
         | ClientAnswer::FrontEnd(_)
         | ClientAnswer::Watched(_)
         | ClientAnswer::Checked(_)
+        | ClientAnswer::Range(_)
         | ClientAnswer::Copy(_) => false,
     }
 }

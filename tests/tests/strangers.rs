@@ -200,6 +200,17 @@ fn requests() -> Vec<(Role, Request)> {
         Request::Client(ClientRequest::Watch(watch)),
         Request::Client(ClientRequest::CheckContext { key: key.into(), context: Token("".into()) }),
         propose(Action::Read("".into())),
+        Request::Client(ClientRequest::ReadRange(dkvs_proto::message::range::ReadRange {
+            ring: list.ring,
+            owner: list.owner,
+            partition_key: key.into(),
+            start: "".into(),
+            end: None,
+            direction: dkvs_core::item::Direction::Forward,
+            items_max: 1,
+            with_values: true,
+        })),
+        Request::Client(ClientRequest::ListItems(list.clone())),
         Request::Client(ClientRequest::ReadRegisters(registers)),
         Request::Client(ClientRequest::ListRegisters { list: list.clone(), db: 1 }),
         Request::Client(ClientRequest::ScopedGet(get.clone(), Scoped::default())),
@@ -283,6 +294,8 @@ fn place(request: &Request) -> usize {
             ClientRequest::ScopedGet(..) => 46,
             ClientRequest::Watch(_) => 54,
             ClientRequest::CheckContext { .. } => 55,
+            ClientRequest::ReadRange(_) => 57,
+            ClientRequest::ListItems(_) => 58,
             ClientRequest::Propose(propose) => match propose.orders[1].action {
                 Action::Read(_) => 30,
                 Action::Change { .. } => 31,
@@ -374,7 +387,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=56), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=58), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

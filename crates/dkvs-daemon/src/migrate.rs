@@ -33,7 +33,9 @@ pub(crate) async fn admit_items(dir: &DataDir, store: &DiskStore) -> anyhow::Res
     }
     let path = dir.path().display();
     let found = store.read(first_marked_key).await;
-    if let Some(key) = found.map_err(|error| anyhow!("cannot start on {path}: {error}{}", store_advice(&error)))? {
+    if let Some(key) =
+        found.map_err(|error| anyhow!("cannot start on {path}: {error}{}", store_advice(&error)))?
+    {
         bail!(
             "cannot start on {path}: the key {key:?} begins with the 16 bytes that now mark an item. Start release \
              0.2.0 again, move the value to another key, delete this one, and wait until its tombstone is collected"

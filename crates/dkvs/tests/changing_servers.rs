@@ -109,6 +109,8 @@ impl World {
             | ClientRequest::FrontEnd(_)
             | ClientRequest::Watch(_)
             | ClientRequest::CheckContext { .. }
+            | ClientRequest::ReadRange(_)
+            | ClientRequest::ListItems(_)
             | ClientRequest::ListRegisters { .. } => panic!("{request:?}"),
         }
     }

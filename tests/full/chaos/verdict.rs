@@ -114,6 +114,7 @@ impl Reader {
             | ClientAnswer::FrontEnd(_)
             | ClientAnswer::Watched(_)
             | ClientAnswer::Checked(_)
+            | ClientAnswer::Range(_)
             | ClientAnswer::Failed(_) => None,
         }
     }
@@ -138,6 +139,7 @@ impl Reader {
             | ClientAnswer::FrontEnd(_)
             | ClientAnswer::Watched(_)
             | ClientAnswer::Checked(_)
+            | ClientAnswer::Range(_)
             | ClientAnswer::Failed(_) => None,
         }
     }

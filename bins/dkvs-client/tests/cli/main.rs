@@ -24,6 +24,8 @@ mod backup;
 
 mod restore;
 
+mod items;
+
 mod registers;
 
 mod collections;

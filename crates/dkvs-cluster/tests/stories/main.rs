@@ -11,6 +11,7 @@ mod counts;
 
 mod full_disks;
 mod health;
+mod items;
 mod listings;
 mod long_jobs;
 mod redis_stage;

@@ -272,6 +272,7 @@ fn repair_answer() -> impl Strategy<Value = RepairAnswer> {
         Just(RepairAnswer::NotBuilt),
         Just(RepairAnswer::Busy),
         Just(RepairAnswer::Done),
+        any::<bool>().prop_map(RepairAnswer::Same),
     ]
 }
 

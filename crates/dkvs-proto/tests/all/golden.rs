@@ -2,6 +2,7 @@
 
 mod datacenters;
 mod front_ends;
+mod items;
 mod registers;
 mod watches;
 
@@ -695,6 +696,7 @@ fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
         datacenters::messages(),
         watches::messages(),
         watches::layouts(),
+        items::messages(),
     ]
     .into_iter()
     .flatten()
@@ -719,6 +721,7 @@ fn the_vectors_read_back() {
         .chain(front_ends::messages())
         .chain(datacenters::messages())
         .chain(watches::messages())
+        .chain(items::messages())
     {
         match golden {
             Golden::Request(name, request) => {
@@ -763,8 +766,8 @@ fn every_message_has_a_vector() {
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
-        ("client_request", Kind::ClientRequest, "", 13),
-        ("client_answer", Kind::ClientAnswer, "", 11),
+        ("client_request", Kind::ClientRequest, "", 15),
+        ("client_answer", Kind::ClientAnswer, "", 12),
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 21),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 7),
         ("replica_answer", Kind::ReplicaAnswer, "", 15),

@@ -80,6 +80,7 @@ pub(crate) fn compare() -> impl Strategy<Value = Compare> {
         (bytes(), partition, bytes(), vec(hash(), 0..5))
             .prop_map(|(after, until, last, entries)| Compare::Keys { after, until, last, entries }),
         Just(Compare::Done),
+        (bytes(), bytes(), hash()).prop_map(|(after, last, sum)| Compare::Sum { after, last, sum }),
     ]
 }
 

@@ -88,17 +88,20 @@ async fn removals_that_reads_keep_passing_are_merged_away_though_they_are_little
     let mut batch = Batch::new();
     (0..60_000).for_each(|number| batch.put(Keyspace::Hints, key(number), vec![0; 100]));
     store.commit(batch, Durability::Memory).await.unwrap();
+    let tables = || std::fs::read_dir(dir.path().join("tables")).unwrap().count();
+    eventually("the first flush", || tables() == 1);
     let mut batch = Batch::new();
     (0..6_000).for_each(|number| batch.delete(Keyspace::Hints, key(number)));
     store.commit(batch, Durability::Memory).await.unwrap();
-    let tables = || std::fs::read_dir(dir.path().join("tables")).unwrap().count();
-    eventually("both flushes", || tables() == 2);
+    eventually("the second flush", || tables() == 2);
 
     let queue = KeyRange { start: key(0), end: key(60_000), is_reverse: false };
     let first = ScanLimit { entries_max: 1, ..NO_LIMIT };
-    for _ in 0..300 {
-        let page = store.contents().unwrap().scan_range(Keyspace::Hints, &queue, first).unwrap();
-        assert_eq!(page[0].0, key(6_000));
-    }
-    eventually("a major compaction", || tables() == 1);
+    eventually("a major compaction", || {
+        for _ in 0..20 {
+            let page = store.contents().unwrap().scan_range(Keyspace::Hints, &queue, first).unwrap();
+            assert_eq!(page[0].0, key(6_000));
+        }
+        tables() == 1
+    });
 }
