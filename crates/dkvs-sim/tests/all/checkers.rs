@@ -14,6 +14,7 @@ mod nothing_unwritten_appears;
 mod operations_end_in_time;
 mod owners_agree_after_healing;
 mod queues_stay_under_their_limits;
+mod ranges;
 mod replaced_values_never_return;
 mod single_writers_are_linearizable;
 mod sloppy_answers_are_what_they_say;

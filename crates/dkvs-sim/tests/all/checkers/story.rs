@@ -23,7 +23,7 @@ use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Level;
 use dkvs_replica::Target;
 use dkvs_sim::history::{
-    Action, ClockState, Count, Counted, Damage, Given, History, Life, Operation, Outcome, Reaped, Stored,
+    Action, ClockState, Count, Counted, Damage, Given, History, Life, Operation, Outcome, Page, Reaped, Stored,
     ValueId,
 };
 use dkvs_sim::invariants;
@@ -92,6 +92,19 @@ impl Story {
         let value = |word: &str| (word != "x").then(|| word.parse().expect("a value's number or x"));
         let values = shown.split_whitespace().map(value).collect();
         self.add(Action::Read, Outcome::Read { values, context: dots(seen).collect() })
+    }
+
+    /// A page that leaves the key out.
+    pub(crate) fn page_without(self) -> Self {
+        self.add(Action::Read, Outcome::NotShown).page(1, "")
+    }
+
+    /// Makes a page of the last `gets` operations, which has these keys.
+    pub(crate) fn page(mut self, gets: usize, shown: &str) -> Self {
+        let end = self.history.operations.len();
+        let shown = shown.split_whitespace().map(str::to_owned).collect();
+        self.history.pages.push(Page { passed: (end - gets..end).collect(), shown, limit: 2, goes_on: true });
+        self
     }
 
     fn add(mut self, action: Action, outcome: Outcome) -> Self {
