@@ -82,11 +82,11 @@ async fn a_range_has_the_entries_of_a_sorted_map_in_both_directions() {
 #[tokio::test]
 async fn removals_that_reads_keep_passing_are_merged_away_though_they_are_little_garbage() {
     let dir = temporary();
-    let config =
-        DiskConfig { log_bytes_max: 1, log_age_max: Duration::from_millis(50), ..DiskConfig::default() };
+    let config = DiskConfig { log_age_max: Duration::from_millis(50), ..DiskConfig::default() };
     let store = DiskStore::open(dir.path(), &config).unwrap();
     let mut batch = Batch::new();
-    (0..60_000).for_each(|number| batch.put(Keyspace::Hints, key(number), vec![0; 100]));
+    // A smaller store does not flush by age.
+    (0..60_000).for_each(|number| batch.put(Keyspace::Hints, key(number), vec![0; 200]));
     store.commit(batch, Durability::Memory).await.unwrap();
     let tables = || std::fs::read_dir(dir.path().join("tables")).unwrap().count();
     eventually("the first flush", || tables() == 1);
