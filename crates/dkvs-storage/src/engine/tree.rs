@@ -85,7 +85,8 @@ impl Tree {
 
     /// As [`Tree::after`], for a range in its direction.
     pub(crate) fn range(&self, range: &KeyRange) -> impl Iterator<Item = Result<(Bytes, Value), StoreError>> {
-        let seek = if range.is_reverse { Seek::BackFrom(&range.end) } else { Seek::At(&range.start) };
+        let KeyRange { start, end, is_reverse } = range;
+        let seek = if *is_reverse { Seek::BackFrom(end) } else { Seek::At { start, end } };
         self.entries(seek, move |entry| {
             let is_in_range = range.contains(entry.key);
             if is_in_range && entry.kind == Kind::Removal {

@@ -16,11 +16,18 @@ use crate::StoreError;
 /// Each read of a table takes twice as many blocks as the one before, up to this many.
 const READ_AHEAD_MAX: usize = 64;
 
+/// A range of at most so many blocks is read at once. Of a longer one, the reader may want only the first entries.
+const SHORT_RANGE_BLOCKS: usize = 8;
+
 /// Where a cursor begins, and in which direction it goes.
 #[derive(Clone, Copy)]
 pub(crate) enum Seek<'a> {
     After(&'a [u8]),
-    At(&'a [u8]),
+    /// The cursor goes on beyond `end`, which only tells how much to read first.
+    At {
+        start: &'a [u8],
+        end: &'a [u8],
+    },
     /// Backward, from the last key below this one.
     BackFrom(&'a [u8]),
 }
@@ -51,6 +58,13 @@ struct TableCursor {
     key: Range<usize>,
     kind: Kind,
     value: Range<usize>,
+}
+
+impl<'a> Seek<'a> {
+    fn key(self) -> &'a [u8] {
+        let (Self::After(key) | Self::At { start: key, .. } | Self::BackFrom(key)) = self;
+        key
+    }
 }
 
 impl MergeCursor {
@@ -106,17 +120,17 @@ impl MergeCursor {
 impl TableCursor {
     /// A cursor on the first entry in its direction, if there is one.
     fn seek(table: &Arc<Table>, seek: Seek<'_>) -> Result<Option<Self>, StoreError> {
-        let (Seek::After(key) | Seek::At(key) | Seek::BackFrom(key)) = seek;
+        let key = seek.key();
         let is_backward = matches!(seek, Seek::BackFrom(_));
-        let (section, block) = match table.footer.section_of(key) {
-            Some(section) => (section, table.index(section)?.block_of(key) + usize::from(is_backward)),
-            None => (0, 0),
+        let (section, blocks) = match table.footer.section_of(key) {
+            Some(section) => (section, first_read(table, section, seek)?),
+            None => (0, 0..0),
         };
         let mut cursor = Self {
             table: Arc::clone(table),
             section,
-            block,
-            read_ahead: 1,
+            block: if is_backward { blocks.end } else { blocks.start },
+            read_ahead: blocks.len().max(1),
             entries: Bytes::new(),
             is_salvaged: false,
             earlier: is_backward.then(Vec::new),
@@ -128,7 +142,7 @@ impl TableCursor {
         while cursor.advance()? {
             let is_reached = match seek {
                 Seek::After(_) => cursor.key() > key,
-                Seek::At(_) => cursor.key() >= key,
+                Seek::At { .. } => cursor.key() >= key,
                 Seek::BackFrom(_) => cursor.key() < key,
             };
             if is_reached {
@@ -212,4 +226,19 @@ impl TableCursor {
         }
         Ok(entries)
     }
+}
+
+/// The blocks of a section that a cursor reads first.
+fn first_read(table: &Table, section: usize, seek: Seek<'_>) -> Result<Range<usize>, StoreError> {
+    let index = table.index(section)?;
+    let first = index.block_of(seek.key());
+    if let Seek::At { end, .. } = seek
+        && table.footer.section_of(end) == Some(section)
+    {
+        let blocks = first..index.block_of(end) + 1;
+        if blocks.len() <= SHORT_RANGE_BLOCKS {
+            return Ok(blocks);
+        }
+    }
+    Ok(first..first + 1)
 }
