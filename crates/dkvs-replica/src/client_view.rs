@@ -3,6 +3,7 @@
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::{Body, Record, Sibling};
 use dkvs_core::causal::version::VersionVector;
+use dkvs_core::merkle::EntryHash;
 use dkvs_proto::context::ContextKeys;
 use dkvs_proto::message::client::{Found, OwnCopy, PutBody, Token};
 
@@ -21,12 +22,28 @@ pub fn own_copy(
         return OwnCopy { fingerprint, has_dropped: false, values: Vec::new(), context: None };
     }
     let record = stored.entry().record;
-    OwnCopy {
-        fingerprint,
-        has_dropped: record.siblings().iter().any(Sibling::is_dropped),
-        values: if with_values { values(&record, now) } else { Vec::new() },
-        context: if with_values { seen(contexts, key, record.vv()) } else { None },
+    if with_values {
+        whole_copy(key, fingerprint, &record, now, contexts)
+    } else {
+        digest_copy(fingerprint, &record)
     }
+}
+
+/// A copy without values and context.
+pub(crate) fn digest_copy(fingerprint: EntryHash, record: &Record) -> OwnCopy {
+    let has_dropped = record.siblings().iter().any(Sibling::is_dropped);
+    OwnCopy { fingerprint, has_dropped, values: Vec::new(), context: None }
+}
+
+pub(crate) fn whole_copy(
+    key: &[u8],
+    fingerprint: EntryHash,
+    record: &Record,
+    now: WallMs,
+    contexts: &ContextKeys,
+) -> OwnCopy {
+    let context = seen(contexts, key, record.vv());
+    OwnCopy { values: values(record, now), context, ..digest_copy(fingerprint, record) }
 }
 
 /// All siblings of a record, newest first. Expired values appear as tombstones.

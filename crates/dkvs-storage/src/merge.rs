@@ -27,21 +27,21 @@ fn next<V>(
     layers: &mut [Peekable<Layer<'_, V>>],
     order: Ordering,
 ) -> Result<Option<(Bytes, Option<V>)>, StoreError> {
-    let mut first: Option<Bytes> = None;
-    for layer in &mut *layers {
+    let mut first: Option<(usize, &Bytes)> = None;
+    for (at, layer) in layers.iter_mut().enumerate() {
         match layer.peek() {
-            Some(Ok((key, _))) if first.as_ref().is_none_or(|first| key.cmp(first) == order) => {
-                first = Some(key.clone())
+            Some(Ok((key, _))) if first.is_none_or(|(_, first)| key.cmp(first) == order) => {
+                first = Some((at, key))
             }
             // The key of the corrupt entry is unknown.
             Some(Err(error)) => return Err(error.clone()),
             Some(Ok(_)) | None => {}
         }
     }
-    let Some(first) = first else { return Ok(None) };
-    let is_first = |entry: &Result<(Bytes, _), _>| entry.as_ref().is_ok_and(|(key, _)| *key == first);
-    let mut writes = layers.iter_mut().filter_map(|layer| layer.next_if(is_first));
-    let newest = writes.next();
-    writes.for_each(drop);
-    newest.transpose()
+    let Some((at, _)) = first else { return Ok(None) };
+    let Some((key, newest)) = layers[at].next().transpose()? else { return Ok(None) };
+    for older in &mut layers[at + 1..] {
+        older.next_if(|entry| entry.as_ref().is_ok_and(|(other, _)| *other == key));
+    }
+    Ok(Some((key, newest)))
 }

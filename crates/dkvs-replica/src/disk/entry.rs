@@ -20,7 +20,7 @@
 use bytes::Bytes;
 use dkvs_core::causal::entry::Entry;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::causal::record::{Record, Sibling};
+use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::{Actor, Dot};
 use dkvs_core::merkle::EntryHash;
 use dkvs_proto::record::{self, RecordError};
@@ -108,8 +108,13 @@ impl Stored {
 
     /// Verifies bytes from the disk.
     pub(crate) fn read(bytes: Bytes) -> Result<Self, RecordError> {
-        decode(&bytes)?;
-        Ok(Self(bytes))
+        Self::read_decoded(bytes).map(|(stored, _)| stored)
+    }
+
+    /// The same, with the entry that the check has decoded.
+    pub(crate) fn read_decoded(bytes: Bytes) -> Result<(Self, Entry), RecordError> {
+        let entry = decode(&bytes)?;
+        Ok((Self(bytes), entry))
     }
 
     /// Takes bytes that came from a [`Stored`], without another check.
@@ -169,13 +174,6 @@ impl Stored {
     /// Whether the last write is a value, which may have expired.
     pub(crate) fn is_live(&self) -> bool {
         self.flags() & IS_LIVE != 0
-    }
-
-    /// Whether any sibling is a value at this time, also one beside a later deletion.
-    pub(crate) fn has_value_at(&self, now: WallMs) -> bool {
-        let is_shown = |sibling: &Sibling| sibling.write.body.value().is_some() && !sibling.is_expired(now);
-        let is_plain = self.is_live() && !self.has_expiry();
-        is_plain || !self.is_deleted() && self.entry().record.siblings().iter().any(is_shown)
     }
 
     /// Whether the record holds only tombstones.

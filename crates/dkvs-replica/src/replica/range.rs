@@ -10,7 +10,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dkvs_core::causal::entry::Entry;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::record::{Record, Sibling};
 use dkvs_core::item::{Direction, ItemName, SORT_KEY_LEN_MAX};
 use dkvs_core::merkle::EntryHash;
 use dkvs_proto::context::ContextKeys;
@@ -19,7 +21,7 @@ use dkvs_proto::message::range::{OwnItem, OwnRange, ReadRange};
 use dkvs_storage::{Contents, Head, KeyRange, Keyspace, ScanLimit, Store, StoreError};
 
 use super::{Replica, ReplicaError};
-use crate::client_view::own_copy;
+use crate::client_view::{digest_copy, whole_copy};
 use crate::disk::entry::{self, Stored};
 use crate::disk::pages::or_corrupt;
 use crate::disk::{PARTITION_LEN, storage_key_of};
@@ -126,12 +128,9 @@ impl RangeReader {
             return Ok(false);
         }
         let copy = match self.load(contents, storage_key, head)? {
-            Some(stored) if stored.is_incomplete() => unreadable(),
-            Some(stored) => {
-                let has_value = stored.has_value_at(self.now);
-                self.shown += usize::from(has_value);
-                let with_values = self.with_values && has_value;
-                own_copy(&storage_key[PARTITION_LEN..], &stored, with_values, self.now, &self.contexts)
+            Some((_, entry)) if entry.is_incomplete => unreadable(),
+            Some((stored, entry)) => {
+                self.copy(&storage_key[PARTITION_LEN..], stored.fingerprint(), &entry.record)
             }
             None => {
                 self.corrupt.push(Bytes::copy_from_slice(storage_key));
@@ -142,13 +141,26 @@ impl RangeReader {
         Ok(true)
     }
 
+    fn copy(&mut self, key: &[u8], fingerprint: EntryHash, record: &Record) -> OwnCopy {
+        // A value counts beside a later deletion, too.
+        let is_shown =
+            |sibling: &Sibling| sibling.write.body.value().is_some() && !sibling.is_expired(self.now);
+        let has_value = record.siblings().iter().any(is_shown);
+        self.shown += usize::from(has_value);
+        if self.with_values && has_value {
+            whole_copy(key, fingerprint, record, self.now, &self.contexts)
+        } else {
+            digest_copy(fingerprint, record)
+        }
+    }
+
     /// An entry, or only its outline if the values are not wanted. `None` if it is corrupt.
     fn load(
         &self,
         contents: &dyn Contents,
         storage_key: &[u8],
         head: Head,
-    ) -> Result<Option<Stored>, StoreError> {
+    ) -> Result<Option<(Stored, Entry)>, StoreError> {
         let bytes = if head.is_whole() {
             Some(head.bytes)
         } else if !self.with_values
@@ -158,7 +170,7 @@ impl RangeReader {
         } else {
             or_corrupt(contents.get(Keyspace::Records, storage_key))?.ok().flatten()
         };
-        Ok(bytes.and_then(|bytes| Stored::read(bytes).ok()))
+        Ok(bytes.and_then(|bytes| Stored::read_decoded(bytes).ok()))
     }
 }
 

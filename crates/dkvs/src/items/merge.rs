@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dkvs_core::item::Direction;
 use dkvs_core::merkle::EntryHash;
 use dkvs_proto::message::client::OwnCopy;
-use dkvs_proto::message::range::OwnRange;
+use dkvs_proto::message::range::{OwnItem, OwnRange};
 
 /// The answers of a quorum, side by side.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,12 +37,17 @@ pub(super) fn merge(answers: Vec<OwnRange>, direction: Direction) -> Merged {
     let mut items = Vec::with_capacity(answers.first().map_or(0, |answer| answer.items.len()));
     let mut owners: Vec<_> = answers.into_iter().map(|answer| answer.items.into_iter().peekable()).collect();
     loop {
-        let heads = owners.iter_mut().filter_map(|owner| Some(&owner.peek()?.sort_key));
-        let Some(sort_key) = heads.min_by(|a, b| direction.order(a, b)).cloned().filter(is_covered) else {
-            break;
-        };
-        let copies = owners.iter_mut().map(|owner| owner.next_if(|item| item.sort_key == sort_key));
-        match copies.map(|item| Some(item?.copy)).reduce(agreed).flatten() {
+        let heads =
+            owners.iter_mut().enumerate().filter_map(|(at, owner)| Some((at, &owner.peek()?.sort_key)));
+        let next = heads.min_by(|(_, a), (_, b)| direction.order(a, b));
+        let Some((at, _)) = next.filter(|(_, sort_key)| is_covered(sort_key)) else { break };
+        let Some(OwnItem { sort_key, copy }) = owners[at].next() else { break };
+        // The owners before this one lack the item.
+        let mut shared = (at == 0).then_some(copy);
+        for owner in &mut owners[at + 1..] {
+            shared = agreed(shared, owner.next_if(|item| item.sort_key == sort_key).map(|item| item.copy));
+        }
+        match shared {
             Some(copy) if copy.fingerprint == EntryHash::ZERO => items.push((sort_key, Verdict::Differing)),
             Some(copy) if copy.values.is_empty() => {}
             Some(copy) => items.push((sort_key, Verdict::Agreed(copy))),
@@ -63,7 +68,6 @@ fn agreed(whole: Option<OwnCopy>, other: Option<OwnCopy>) -> Option<OwnCopy> {
 #[cfg(test)]
 mod tests {
     use dkvs_proto::message::client::{Found, PutBody};
-    use dkvs_proto::message::range::OwnItem;
 
     use super::*;
 
