@@ -106,6 +106,7 @@ async fn call(
     end: Instant,
 ) -> Result<()> {
     let (mut reply, mut now) = (String::new(), Instant::now());
+    let mut element = Vec::new();
     for number in 0..u32::MAX {
         let begun = now;
         stream.write_all(&request(connection, number)).await?;
@@ -119,7 +120,8 @@ async fn call(
                 let len: usize = len.trim_end().parse()?;
                 ensure!(len > 0, "a range is empty");
                 for _ in 0..2 * len {
-                    stream.read_line(&mut reply).await?;
+                    element.clear();
+                    stream.read_until(b'\n', &mut element).await?;
                 }
             }
             now = Instant::now();

@@ -93,7 +93,8 @@ impl Part {
                 ];
             }
             Self::Pipelines => return vec![Trial::redis_benchmark(Data::SHORT, &[16]), Trial::pairs()],
-            Self::Items => return vec![Trial::ranges(), Trial::item_puts()],
+            // The puts come first: syncs are slow for some seconds after the large partitions are removed.
+            Self::Items => return vec![Trial::item_puts(), Trial::ranges()],
             Self::Large => return vec![Trial::large(0)],
             Self::LargeAtomic => return vec![Trial::large(ATOMIC_DB)],
             Self::Native => {

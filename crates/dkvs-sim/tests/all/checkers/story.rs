@@ -23,8 +23,8 @@ use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Level;
 use dkvs_replica::Target;
 use dkvs_sim::history::{
-    Action, ClockState, Count, Counted, Damage, Given, History, Life, Operation, Outcome, Page, Reaped, Stored,
-    ValueId,
+    Action, ClockState, Count, Counted, Damage, Given, History, Life, Operation, Outcome, Page, Reaped,
+    Stored, ValueId,
 };
 use dkvs_sim::invariants;
 
