@@ -8,6 +8,7 @@
 //! So R owners hold each item as the page has it, and each deletion that it leaves out. With R + W > N no later read
 //! goes back. An owner's answer is bounded, so a page asks again until it is full or half of its time is gone.
 
+use std::mem::replace;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -166,17 +167,27 @@ impl PageRead {
         let quorums = snapshot.read_quorums(self.chosen)?;
         let order = self.client.owner_order(snapshot);
         let name = self.name(&[]);
+        let readers_without =
+            |owners: &[ServerIndex]| order.readers_without(snapshot, &name, &quorums, owners);
         let mut answered: Vec<(ServerIndex, OwnRange)> = Vec::new();
         let mut has_values = false;
         let mut failed: Vec<(ServerIndex, OwnerReport)> = Vec::new();
+        let mut is_second_pass = false;
         while Instant::now() < deadline {
             let without: Vec<_> = failed.iter().map(|(owner, _)| *owner).collect();
-            let Some((owners, r)) = order.readers_without(snapshot, &name, &quorums, &without) else { break };
-            let has_failover = owners.len() > r || quorums.counts().len() > 1;
+            let Some((owners, r)) = readers_without(&without) else {
+                if replace(&mut is_second_pass, true) {
+                    break;
+                }
+                // An owner that has restarted is silent until the client's new handshake.
+                failed.retain(|(_, report)| *report != OwnerReport::TimedOut);
+                continue;
+            };
             let for_values = owners.first().copied().filter(|_| !has_values);
             answered.retain(|(owner, _)| Some(*owner) != for_values);
             let ask = |&owner| {
                 let request = self.request(snapshot, owner, items_max, Some(owner) == for_values);
+                let has_failover = readers_without(&[&without[..], &[owner]].concat()).is_some();
                 self.client
                     .ask_owner(snapshot, owner, request, deadline, has_failover)
                     .map(move |told| (owner, told))
