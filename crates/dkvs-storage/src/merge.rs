@@ -31,7 +31,7 @@ fn next<V>(
     for (at, layer) in layers.iter_mut().enumerate() {
         match layer.peek() {
             Some(Ok((key, _))) if first.is_none_or(|(_, first)| key.cmp(first) == order) => {
-                first = Some((at, key))
+                first = Some((at, key));
             }
             // The key of the corrupt entry is unknown.
             Some(Err(error)) => return Err(error.clone()),
