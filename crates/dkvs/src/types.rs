@@ -4,6 +4,7 @@ pub use dkvs_auth::{Changes, CredentialError, KeyFileError, LineProblem, Secrets
 pub use dkvs_commands::TimedCommand;
 pub use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
 pub use dkvs_core::causal::version::{Actor, VersionVector};
+pub use dkvs_core::item::ItemError;
 pub use dkvs_core::membership::view::{ClusterSettings, DiskId, Wish};
 pub use dkvs_core::merkle::EntryHash;
 pub use dkvs_core::quorum::QuorumError;
