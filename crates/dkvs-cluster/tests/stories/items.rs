@@ -58,6 +58,21 @@ fn a_range_repairs_a_deletion_that_only_one_owner_has() {
 }
 
 #[test]
+fn a_range_returns_to_silent_owners_if_the_others_are_too_few() {
+    play(layout(3, "ABC"), async |stage| {
+        let items = stage.client().items("room");
+        fill(&items, 0..1).await;
+        stage.link(CLIENT, "ABC", Link::Cut);
+        let heal = async {
+            sleep(3 * A_MOMENT).await;
+            stage.link(CLIENT, "ABC", Link::Whole);
+        };
+        let (found, ()) = tokio::join!(read(items.range().timeout(LONG)), heal);
+        assert_eq!(found, sort_keys(0..1));
+    });
+}
+
+#[test]
 fn a_put_that_a_later_delete_has_not_seen_stays_in_the_range() {
     play(layout(3, "ABC"), async |stage| {
         let items = stage.client().items("room");
