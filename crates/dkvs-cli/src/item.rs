@@ -8,6 +8,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use dkvs::Bytes;
 use dkvs::items::{DeletedPage, Item, ItemPage, Range, RangeCursor};
 use serde_json::json;
 
@@ -147,7 +148,7 @@ fn write_item(item: &Item, out: &mut Output<impl Write>) -> Result<(), Failure> 
 
 async fn delete(args: &RangeArgs, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     // An unset variable of a script must not delete the whole partition.
-    if [&args.sort_prefix, &args.min, &args.above].into_iter().flatten().any(|key| key.is_empty()) {
+    if [&args.sort_prefix, &args.min, &args.above].into_iter().flatten().any(Bytes::is_empty) {
         return Err(Failure::Usage("a bound or the prefix is empty: to delete all items, say --all".into()));
     }
     let mut range = open(args, common).await?;

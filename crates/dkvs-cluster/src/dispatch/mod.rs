@@ -234,10 +234,10 @@ impl Dispatcher {
             }
             ClientRequest::ReadRange(range) => self.range(range, reply),
             ClientRequest::List(list) => {
-                self.list(reply, async move |replica| replica.list(list, None).await)
+                self.list(reply, async move |replica| replica.list(list, None).await);
             }
             ClientRequest::ListItems(list) => {
-                self.list(reply, async move |replica| replica.list_items(list).await)
+                self.list(reply, async move |replica| replica.list_items(list).await);
             }
             ClientRequest::ListRegisters { list, db } => {
                 let expired_before = self.registers.expired_before();
