@@ -137,7 +137,7 @@ impl Record {
             let outcome = match operation.outcome {
                 Outcome::Pending => "pending",
                 Outcome::Written { .. } => "writes acknowledged",
-                Outcome::Read { .. } => "reads answered",
+                Outcome::Read { .. } | Outcome::NotShown => "reads answered",
                 Outcome::Failed => "writes failed",
                 Outcome::Unknown => "writes unknown",
                 Outcome::Unavailable => "reads unavailable",

@@ -339,6 +339,7 @@ fn acknowledgement(operation: &Operation) -> Option<(Micros, &VersionVector)> {
         | Outcome::Pending
         | Outcome::Failed
         | Outcome::Unknown
+        | Outcome::NotShown
         | Outcome::Unavailable => None,
     }
 }
@@ -400,6 +401,7 @@ impl Story<'_> {
                     | Outcome::Written { .. }
                     | Outcome::Failed
                     | Outcome::Unknown
+                    | Outcome::NotShown
                     | Outcome::Unavailable => true,
                 };
                 meets && in_time && !shows
@@ -428,7 +430,11 @@ impl Story<'_> {
     fn was_seen_before(&self, context: &VersionVector, at: Micros) -> bool {
         let seen = |operation: &&Operation| match &operation.outcome {
             Outcome::Written { context: seen } | Outcome::Read { context: seen, .. } => seen == context,
-            Outcome::Pending | Outcome::Failed | Outcome::Unknown | Outcome::Unavailable => false,
+            Outcome::Pending
+            | Outcome::Failed
+            | Outcome::Unknown
+            | Outcome::NotShown
+            | Outcome::Unavailable => false,
         };
         let before = |operation: &&&Operation| operation.returned.is_some_and(|returned| returned < at);
         self.operations.iter().filter(before).any(seen)
@@ -479,6 +485,7 @@ impl Story<'_> {
                 | Outcome::Pending
                 | Outcome::Failed
                 | Outcome::Unknown
+                | Outcome::NotShown
                 | Outcome::Unavailable => {}
             }
             old
