@@ -5,6 +5,11 @@ import { type Data, type Request, seconds, type Servers, toBuffer } from './fail
 import { fromJson, Got, type JsonBytes, type JsonSibling, type Scope, siblingsIn, type WriteOptions } from './keys.js';
 import { QuorumKeys } from './quorum-keys.js';
 
+interface DeletedPage {
+  deleted: number;
+  next: string | null;
+}
+
 /** What every server takes in one request. */
 const PUT_ITEMS_MAX = 1_000;
 const PUT_LEN_MAX = 1_000_000;
@@ -108,9 +113,9 @@ export class Items extends QuorumKeys {
     if (unset) throw new TypeError(`${unset[0]} is undefined: give a key, or leave it out`);
     let all = 0;
     for (let rest: DeleteRangeOptions | null = options; rest; ) {
-      const query = { ...queryOf(rest), overwrite: true };
-      const page = this.#ask<{ deleted: number; next: string | null }>({ method: 'DELETE', query, write: 'once' });
-      const { deleted, next } = await page.catch(after(all, 'deleted'));
+      const query: Request['query'] = { ...queryOf(rest), overwrite: true };
+      const page: Promise<DeletedPage> = this.#ask({ method: 'DELETE', query, write: 'once' });
+      const { deleted, next }: DeletedPage = await page.catch(after(all, 'deleted'));
       all += deleted;
       rest = afterPage(rest, deleted, next);
     }
