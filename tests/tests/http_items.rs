@@ -58,6 +58,7 @@ fn a_range_goes_on_at_any_server_and_a_wrong_request_changes_nothing() {
             "items[1].sort repeats",
         ),
         ("POST items/p%2Fq?overwrite".into(), item(r#"{"sort": "n", "value": 7}"#), 400, "must be strings"),
+        ("POST items/p%2Fq?overwrite".into(), r#"{"items": []}"#.into(), 400, "there are 0 items"),
     ] {
         let answer = ask_at(0, &request, &body);
         assert!(

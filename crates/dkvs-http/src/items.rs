@@ -269,8 +269,8 @@ fn checked_puts(
     settings: &Writing,
     items: Vec<NewItem>,
 ) -> Result<Vec<Put>, Early> {
-    if items.len() > PUT_ITEMS_MAX {
-        return Err(usage(&format!("there are {} items: send at most {PUT_ITEMS_MAX} at once", items.len())));
+    if !(1..=PUT_ITEMS_MAX).contains(&items.len()) {
+        return Err(usage(&format!("there are {} items: send 1 to {PUT_ITEMS_MAX} at once", items.len())));
     }
     let partition_key = partition_key_in(&head.uri);
     let mut names = HashSet::new();
