@@ -12,7 +12,7 @@ use dkvs::{Bytes, Client, ClientConfig};
 use dkvs_proto::PROTOCOL;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
-use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
+use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually};
 use tempfile::TempDir;
 
 /// Data directories of each format. README.md there says what they hold.
@@ -51,7 +51,8 @@ fn server_on(golden: &str) -> (TempDir, Fleet) {
 /// counted by a register in the directory.
 async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     fleet.start(&[0]);
-    let client = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
+    let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
+    let client = fleet.client(config).await;
     let values = async |key: &str| {
         let got = client.get(key.to_owned()).await.unwrap();
         got.siblings().iter().flatten().map(text).collect::<Vec<_>>()
