@@ -77,9 +77,32 @@ async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     if golden >= "store-3" {
         has_registers(&client).await;
     }
+    if golden >= "store-6" {
+        has_paged_collections(&client).await;
+    }
     let starts = client.register(1, "starts").add(1).await.unwrap().result;
     assert!(fleet.terminate(0).success());
     starts
+}
+
+/// A lookup by name also pins the hash that orders the pages.
+async fn has_paged_collections(client: &Client) {
+    use dkvs::register::{Collection, Command, Reply};
+
+    let names = || (0..300).rev().map(|number| Bytes::from(format!("element-{number:04}")));
+    let table = [
+        ("list", Collection::List(names().collect()), "LPOS", 292),
+        ("hash", Collection::Hash(names().zip(names()).collect()), "HSTRLEN", 12),
+        ("set", Collection::Set(names().rev().collect()), "SISMEMBER", 1),
+        ("zset", Collection::SortedSet(names().zip((-100..).map(f64::from)).collect()), "ZRANK", 292),
+    ];
+    for (key, collection, lookup, found) in table {
+        let register = client.register(3, key);
+        assert_eq!(register.get().await.unwrap().unwrap().collection(), Some(collection));
+        let lookup = Command::parse(lookup.as_bytes(), &["element-0007".into()]).unwrap();
+        assert_eq!(register.run(&lookup).await.unwrap().result, Reply::Integer(found));
+    }
+    assert_eq!(client.largest_collections().await.unwrap().collections.len(), 4);
 }
 
 async fn has_registers(client: &Client) {
@@ -114,7 +137,7 @@ fn side_by_side<C: Send>(cases: impl Iterator<Item = C>, run: impl AsyncFn(C) + 
 
 #[test]
 fn data_of_every_format_opens_whole() {
-    let layouts = ["store-1-first", "store-1", "store-2", "store-3", "store-4", "store-5"];
+    let layouts = ["store-1-first", "store-1", "store-2", "store-3", "store-4", "store-5", "store-6"];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
     let opens = async |golden: String| {
@@ -128,7 +151,7 @@ fn data_of_every_format_opens_whole() {
             assert_eq!(has_all(&mut fleet, &golden).await, start, "{golden}");
         }
         check(&fleet);
-        assert_eq!(format_of(&fleet), "5\n");
+        assert_eq!(format_of(&fleet), "6\n");
         if before == "1\n" {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }
@@ -217,7 +240,7 @@ fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
             fs::remove_dir_all(store.join("trees/meta")).unwrap();
         }
         has_all(&mut fleet, GOLDEN).await;
-        assert!(!store.join("trees").exists() && format_of(&fleet) == "5\n", "step {step}");
+        assert!(!store.join("trees").exists() && format_of(&fleet) == "6\n", "step {step}");
     };
     side_by_side(0..3, opens);
 }

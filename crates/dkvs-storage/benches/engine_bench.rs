@@ -12,7 +12,7 @@ use std::error::Error;
 use std::time::Duration;
 use std::{env, fs};
 
-use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, Keyspace, Store};
+use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store};
 use xxhash_rust::xxh3::xxh3_64;
 
 #[global_allocator]
@@ -21,6 +21,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const VALUE_LEN: usize = 200;
 const BATCH_LEN: u32 = 100;
 const READS: u32 = 300_000;
+
+const PAGES: u32 = 400_000;
+const PAGE_LEN: usize = 750;
+const PAGES_PER_SWEEP: u32 = 40_000;
 
 /// The store is quiet if it takes less CPU time than this in a second.
 const QUIET_US: u64 = 20_000;
@@ -37,7 +41,8 @@ async fn main() -> Outcome<()> {
     let any = |salt: u32| move |step: u32| hash(step ^ salt) % u64::from(keys);
     measure("fillrandom", keys, write(&store, keys, u64::from)).await?;
     measure("overwrite", keys, write(&store, keys, any(1 << 30))).await?;
-    measure("readrandom", READS, read(&store, any(1 << 31))).await
+    measure("readrandom", READS, read(&store, any(1 << 31))).await?;
+    measure("pages", PAGES, write_and_sweep(&store)).await
 }
 
 fn hash(number: u32) -> u64 {
@@ -57,6 +62,24 @@ async fn write(store: &DiskStore, count: u32, number: impl Fn(u32) -> u64) -> Ou
             batch.put(Keyspace::Records, key(number(step)), hash(step).to_be_bytes().repeat(VALUE_LEN / 8));
         }
         store.commit(batch, Durability::Interval).await?;
+    }
+    Ok(())
+}
+
+/// The pattern of a large collection under steady changes: each page is written, scanned and deleted.
+async fn write_and_sweep(store: &DiskStore) -> Outcome<()> {
+    for first in (0..PAGES).step_by(BATCH_LEN as usize) {
+        let mut batch = Batch::new();
+        for page in first..first + BATCH_LEN {
+            batch.put(Keyspace::Pages, format!("{page:032}"), vec![0; PAGE_LEN]);
+        }
+        if first % PAGES_PER_SWEEP == 0 {
+            let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
+            for (key, _) in store.read(move |contents| contents.scan(Keyspace::Pages, None, all)).await? {
+                batch.delete(Keyspace::Pages, key);
+            }
+        }
+        store.commit(batch, Durability::Fsync).await?;
     }
     Ok(())
 }

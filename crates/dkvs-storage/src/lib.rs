@@ -131,11 +131,13 @@ pub enum Keyspace {
     Registers,
     /// An index of the registers that need attention: corrupt, expiring and deleted ones.
     RegistersDue,
+    /// The pages of large collections.
+    Pages,
 }
 
 impl Keyspace {
     /// Every keyspace, in order. A store opens all of them.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Records,
         Self::Meta,
         Self::Hints,
@@ -143,6 +145,7 @@ impl Keyspace {
         Self::Expiries,
         Self::Registers,
         Self::RegistersDue,
+        Self::Pages,
     ];
 
     /// The keyspace's name on disk. A new name would orphan the data under the old one.
@@ -156,6 +159,7 @@ impl Keyspace {
             Self::Expiries => "expiries",
             Self::Registers => "registers",
             Self::RegistersDue => "registers-due",
+            Self::Pages => "pages",
         }
     }
 

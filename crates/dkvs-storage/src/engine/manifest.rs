@@ -12,14 +12,18 @@ use std::collections::BTreeMap;
 
 use bytes::Buf;
 
-use super::tree::{TREES, TreeVersion};
+use super::tree::{TREES, TREES_BEFORE_PAGES, TreeVersion};
 use crate::StoreError;
 use crate::files::{self, Dir};
 use crate::table::Table;
 
 pub(crate) const NAME: &str = "MANIFEST";
 
-const MAGIC: &[u8; 8] = b"DKVSMAN\x04";
+const MAGIC: &[u8; 8] = b"DKVSMAN\x06";
+
+/// A store without pages leaves out their trees. So a server that refuses to raise the format of a directory leaves it
+/// readable for the release that wrote it.
+const MAGIC_WITHOUT_PAGES: &[u8; 8] = b"DKVSMAN\x04";
 
 /// No store counts this far, so the numbers of later commits and blob files cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
@@ -76,23 +80,31 @@ impl Manifest {
     }
 
     pub(crate) fn write(&self, dir: &Dir) -> Result<(), StoreError> {
+        let has_pages = self.trees[TREES_BEFORE_PAGES..].iter().any(|tree| !tree.tables.is_empty());
+        let (magic, trees) =
+            if has_pages { (MAGIC, TREES) } else { (MAGIC_WITHOUT_PAGES, TREES_BEFORE_PAGES) };
         let mut numbers = vec![self.next_commit];
-        for ListedTree { live, tables } in &self.trees {
+        for ListedTree { live, tables } in &self.trees[..trees] {
             numbers.extend([*live, tables.len() as u64]);
             numbers.extend(tables.iter().flat_map(|table| [table.id, table.len]));
         }
         numbers.extend(self.blobs.iter().flat_map(|(&id, file)| [id, file.len, file.live]));
-        let bytes = MAGIC.iter().copied().chain(numbers.into_iter().flat_map(u64::to_le_bytes)).collect();
+        let bytes = magic.iter().copied().chain(numbers.into_iter().flat_map(u64::to_le_bytes)).collect();
         let path = dir.join(NAME);
         files::replace(&*dir.fs, &path, &files::with_checksum(bytes))
             .map_err(|e| StoreError::io("write", path, e))
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut bytes = bytes.strip_prefix(MAGIC)?;
+        let (magic, mut bytes) = bytes.split_first_chunk()?;
+        let trees = match magic {
+            MAGIC => TREES,
+            MAGIC_WITHOUT_PAGES => TREES_BEFORE_PAGES,
+            _ => return None,
+        };
         let mut number = || bytes.try_get_u64_le().ok();
         let mut manifest = Self::new(number().filter(|commit| *commit <= NUMBER_MAX)?);
-        for tree in &mut manifest.trees {
+        for tree in &mut manifest.trees[..trees] {
             tree.live = number()?;
             for _ in 0..number()? {
                 tree.tables.push(ListedTable { id: number()?, len: number()? });

@@ -1,6 +1,6 @@
 //! One LSM tree of the engine: a stack of tables, of which the newest with a key counts.
 //!
-//! Each keyspace has a tree, and records and registers have [`SHARDS`] of them, by the first bits of their keys. A
+//! Each keyspace has a tree. Records, registers and pages have [`SHARDS`] of them, by the first bits of their keys. A
 //! major compaction rewrites a whole tree. With shards it needs only that share of the data as free space.
 
 use std::ops::Range;
@@ -22,7 +22,9 @@ const SHARDS: usize = 8;
 /// The trees of format 2, which had no registers.
 pub(crate) const TREES_BEFORE_REGISTERS: usize = SHARDS + 4;
 const REGISTERS_DUE_TREE: usize = TREES_BEFORE_REGISTERS + SHARDS;
-pub(crate) const TREES: usize = REGISTERS_DUE_TREE + 1;
+/// The trees of formats 3 to 5, which had no pages.
+pub(crate) const TREES_BEFORE_PAGES: usize = REGISTERS_DUE_TREE + 1;
+pub(crate) const TREES: usize = TREES_BEFORE_PAGES + SHARDS;
 
 /// The trees of a keyspace, in the order of their keys.
 pub(crate) fn trees_of(keyspace: Keyspace) -> Range<usize> {
@@ -33,6 +35,7 @@ pub(crate) fn trees_of(keyspace: Keyspace) -> Range<usize> {
         }
         Keyspace::Registers => TREES_BEFORE_REGISTERS..REGISTERS_DUE_TREE,
         Keyspace::RegistersDue => REGISTERS_DUE_TREE..REGISTERS_DUE_TREE + 1,
+        Keyspace::Pages => TREES_BEFORE_PAGES..TREES,
     }
 }
 

@@ -20,7 +20,7 @@ use super::check::{check_tree, read_error};
 use crate::engine::BLOBS_DIR;
 use crate::engine::manifest::{self, ListedTable, ListedTree, Manifest};
 use crate::engine::tables::Tables;
-use crate::engine::tree::{TREES, TREES_BEFORE_REGISTERS, keyspace_of, trees_of};
+use crate::engine::tree::{TREES_BEFORE_PAGES, TREES_BEFORE_REGISTERS, keyspace_of, trees_of};
 use crate::files::{self, Dir};
 use crate::table::Table;
 use crate::table::block::{BlockEntry, Kind};
@@ -30,7 +30,8 @@ use crate::{StoreError, wal};
 const DIR: &str = "trees";
 
 /// The magic of each format's manifest, and the trees that it lists.
-const FORMATS: [(&[u8], usize); 2] = [(b"DKVSMAN\x02", TREES_BEFORE_REGISTERS), (b"DKVSMAN\x03", TREES)];
+const FORMATS: [(&[u8], usize); 2] =
+    [(b"DKVSMAN\x02", TREES_BEFORE_REGISTERS), (b"DKVSMAN\x03", TREES_BEFORE_PAGES)];
 
 const OPEN_TABLES_MAX: usize = 64;
 
