@@ -9,7 +9,7 @@
 //!   until every `match` handles it.
 //! - [`frame`] and [`datagram`] are laid out by hand, and depend on no serialisation library.
 //! - [`codec`] turns the enums into bodies and back. It is the only module that names `bincode`.
-//! - [`record`], [`register`] and [`context`] have their own versioned formats, because disks and clients store them.
+//! - [`record`], [`register`], [`page`] and [`context`] have their own formats, because disks and clients store them.
 //!
 //! Decoders treat all input as untrusted. They never panic, and allocate at most a small multiple of the input's size.
 //!
@@ -18,7 +18,7 @@
 
 /// The newest protocol that this release speaks. Each message that older servers do not know raises it. Such a message
 /// is not sent until [the view](message::view::ViewReport::protocol) has reached that number.
-pub const PROTOCOL: u16 = dkvs_core::membership::features::ITEMS_PROTOCOL;
+pub const PROTOCOL: u16 = dkvs_core::membership::features::PAGES_PROTOCOL;
 
 pub mod limits;
 
@@ -35,6 +35,8 @@ pub mod record;
 pub mod context;
 
 pub mod register;
+
+pub mod page;
 
 pub mod wire;
 

@@ -8,6 +8,7 @@ pub mod client;
 mod explain;
 pub mod front_end;
 pub mod health;
+pub mod pages;
 pub mod range;
 pub mod reap;
 pub mod refused;
@@ -136,6 +137,9 @@ impl Request {
                 | ClientRequest::List(_)
                 | ClientRequest::ListItems(_)
                 | ClientRequest::ReadRange(_)
+                | ClientRequest::ReadPages(_)
+                | ClientRequest::WritePages(_)
+                | ClientRequest::LargestCollections
                 | ClientRequest::Propose(_)
                 | ClientRequest::ListRegisters { .. }
                 | ClientRequest::FrontEnd(_),
@@ -194,6 +198,9 @@ impl Request {
                 | ClientRequest::List(_)
                 | ClientRequest::ListItems(_)
                 | ClientRequest::ReadRange(_)
+                | ClientRequest::ReadPages(_)
+                | ClientRequest::WritePages(_)
+                | ClientRequest::LargestCollections
                 | ClientRequest::ReadMany(_)
                 | ClientRequest::ReadRegisters(_)
                 | ClientRequest::Watch(_)

@@ -10,7 +10,7 @@ impl<'a> Reader<'a> {
         Some(head)
     }
 
-    fn array<const LEN: usize>(&mut self) -> Option<[u8; LEN]> {
+    pub(crate) fn array<const LEN: usize>(&mut self) -> Option<[u8; LEN]> {
         let (head, rest) = self.0.split_first_chunk::<LEN>()?;
         self.0 = rest;
         Some(*head)

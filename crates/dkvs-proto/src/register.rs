@@ -17,6 +17,7 @@ use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::{Answer, CHANGES_MAX, Change, State};
 use dkvs_core::register::{Ballot, Kind, Round, Value};
 
+use crate::page::Descriptor;
 use crate::read::Reader;
 use crate::record::RecordError;
 
@@ -24,6 +25,7 @@ const LAYOUT_VERSION: u8 = 1;
 const HAS_VALUE: u8 = 1;
 const EXPIRES: u8 = 2;
 const IS_CORRUPT: u8 = 4;
+const KIND_AT: usize = 2;
 const CRC_LEN: usize = 4;
 const HEAD_LEN: usize = 3 + 6 * 8 + CRC_LEN;
 const BODY_LEN_MIN: usize = 2 * 8 + 1 + CRC_LEN;
@@ -155,6 +157,20 @@ impl Accepted {
     pub fn value(&self) -> Option<Value> {
         let Head { kind, expires, .. } = self.head();
         Some(Value { kind: kind?, bytes: self.0.slice_ref(value_in(self.body())?), expires })
+    }
+
+    /// The value, if it is a collection with pages.
+    #[must_use]
+    pub fn descriptor(&self) -> Option<Descriptor> {
+        Self::descriptor_in(&self.0)
+    }
+
+    /// The same for bytes that came from an [`Accepted`], or are empty. Strings cost one comparison.
+    #[must_use]
+    #[inline]
+    pub fn descriptor_in(bytes: &Bytes) -> Option<Descriptor> {
+        bytes.get(KIND_AT).filter(|kind| **kind > Kind::STRING.0)?;
+        Descriptor::of(&Self(bytes.clone()).value()?)
     }
 
     /// Decodes the whole state.

@@ -37,6 +37,9 @@ pub const DIGESTS_PROTOCOL: u16 = 7;
 /// The protocol with items and their ranges.
 pub const ITEMS_PROTOCOL: u16 = 8;
 
+/// The protocol in which large collections are trees of pages.
+pub const PAGES_PROTOCOL: u16 = 9;
+
 const PROTOCOL: u16 = 0xff;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;

@@ -52,8 +52,11 @@ use crate::ring::position::Partition;
 /// The number of namespaces. They are the databases of Redis clients.
 pub const DATABASES: u8 = 16;
 
-/// Longest value, in bytes. Each change writes the whole value.
+/// Longest value that is read or written as a whole, in bytes.
 pub const VALUE_LEN_MAX: usize = 1 << 20;
+
+/// Largest hash, list, set or sorted set, in bytes of its flat encoding.
+pub const COLLECTION_LEN_MAX: usize = 1 << 30;
 
 /// Longest answer that a state keeps for a repeated command, in bytes.
 pub const ANSWER_LEN_MAX: usize = 32;

@@ -11,11 +11,13 @@ use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
 use super::front_end::{FrontEndAnswer, FrontEndAsk};
+use super::pages::{CollectionSize, ReadPages, WritePages};
 use super::range::{OwnRange, ReadRange};
 use super::register::{Held, Outcome, Propose, ReadRegisters};
 pub use super::value::{Found, PutBody, Token};
 use super::watch::{Notices, Watch};
 use super::{Durability, Refusal};
+use crate::page::Page;
 use crate::wire;
 
 /// A client's operation.
@@ -62,6 +64,12 @@ pub enum ClientRequest {
     ReadRange(ReadRange),
     /// List the names of the items that one owner holds. Needs protocol 8.
     ListItems(List),
+    /// Read pages of a large collection. This and the next two need protocol 9.
+    ReadPages(ReadPages),
+    /// Upload pages of a large collection.
+    WritePages(WritePages),
+    /// List the server's largest collections.
+    LargestCollections,
 }
 
 impl ClientRequest {
@@ -219,6 +227,12 @@ pub enum ClientAnswer {
     Checked(bool),
     /// One owner's copies of items.
     Range(OwnRange),
+    /// Pages of a large collection.
+    Pages(#[serde(with = "wire::list")] Vec<Page>),
+    /// The pages are stored.
+    PagesWritten,
+    /// The server's largest collections, the largest first.
+    LargestCollections(#[serde(with = "wire::list")] Vec<CollectionSize>),
 }
 
 /// Some keys of one owner.

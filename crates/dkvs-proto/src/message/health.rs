@@ -53,7 +53,7 @@ pub enum HealthState {
     /// All is well.
     #[default]
     Ok,
-    /// It has joined, and is receiving its keys from the others. It serves meanwhile.
+    /// It has joined and is receiving its keys, or it pulls a large collection. It serves meanwhile.
     Filling,
     /// The certificate of its process expires soon.
     CertExpiring,
@@ -89,12 +89,15 @@ pub enum HealthState {
     VoteWithheld,
     /// Its data is not of the cluster that runs under the same server names.
     OtherCluster,
+    /// It holds a collection that nears the limit of its size.
+    KeyNearlyFull,
 }
 
 impl HealthState {
     /// The states that a server of this release reports, from the best to the worst.
     pub const REPORTED: &[Self] = &[
         Self::Ok,
+        Self::KeyNearlyFull,
         Self::Filling,
         Self::CertExpiring,
         Self::ClockOff,
@@ -119,6 +122,7 @@ impl HealthState {
         match self {
             Self::Ok => "ok",
             Self::Filling => "filling",
+            Self::KeyNearlyFull => "key_nearly_full",
             Self::CertExpiring => "cert_expiring",
             Self::ClockOff => "clock_off",
             Self::Db0Differs => "db0_differs",
@@ -145,6 +149,7 @@ impl HealthState {
         match self {
             Self::Ok => "is healthy",
             Self::Filling => "is being filled",
+            Self::KeyNearlyFull => "holds a collection that is nearly full",
             Self::CertExpiring => "has a certificate that expires soon",
             Self::ClockOff => "has a clock that is off",
             Self::Db0Differs => "refuses Redis database 0",
@@ -170,6 +175,9 @@ impl HealthState {
     pub fn advice(self) -> Option<&'static str> {
         Some(match self {
             Self::Ok | Self::Filling => return None,
+            Self::KeyNearlyFull => {
+                "Remove elements, or spread them over several keys. 'dkvs-client largest' lists such keys"
+            }
             Self::CertExpiring | Self::CertExpired => "Renew the certificate, and send the server SIGHUP",
             Self::ClockOff => "Synchronize its clock, as by NTP",
             Self::Db0Differs => "Give all servers the same redis_db0, or leave it out on this one",
@@ -199,7 +207,7 @@ impl HealthState {
     /// Whether something does not work now. A warning is no fault.
     #[must_use]
     pub fn is_fault(self) -> bool {
-        !matches!(self, Self::Ok | Self::Filling | Self::CertExpiring | Self::ClockOff)
+        !matches!(self, Self::Ok | Self::Filling | Self::CertExpiring | Self::ClockOff | Self::KeyNearlyFull)
     }
 
     /// Whether the server accepts puts.
@@ -209,6 +217,7 @@ impl HealthState {
             self,
             Self::Ok
                 | Self::Filling
+                | Self::KeyNearlyFull
                 | Self::CertExpiring
                 | Self::ClockOff
                 | Self::TcpBlocked

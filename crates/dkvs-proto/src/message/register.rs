@@ -18,7 +18,9 @@ use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
 use super::Refusal;
+use super::pages::{Delta, ReadPages};
 use super::repair::Compare;
+use crate::page::Descriptor;
 use crate::wire;
 
 /// A direct read of one acceptor's states.
@@ -124,6 +126,13 @@ pub enum Action {
         /// Whether the transaction took its time from the receiver. Otherwise a new expiry gets the grace.
         has_your_time: bool,
     },
+    /// Like `Reserve`, for a client that reads pages: it gets the descriptor of a large collection. Needs protocol 9.
+    ReserveStored {
+        /// The transaction.
+        op: OpId,
+        /// As in `Reserve`.
+        hold_ms: u16,
+    },
 }
 
 impl Action {
@@ -132,7 +141,11 @@ impl Action {
     pub fn stamp(&self) -> Option<Stamp> {
         match self {
             Self::Change { stamp, .. } | Self::Commit { stamp, .. } => Some(*stamp),
-            Self::Read(_) | Self::Reserve { .. } | Self::Release(_) | Self::Settle => None,
+            Self::Read(_)
+            | Self::Reserve { .. }
+            | Self::ReserveStored { .. }
+            | Self::Release(_)
+            | Self::Settle => None,
         }
     }
 
@@ -231,6 +244,8 @@ pub enum RegisterAsk {
     Erase(#[serde(with = "wire::keys")] Vec<Bytes>),
     /// Tombstone GC: remove these tombstones, if they are unchanged.
     Forget(#[serde(with = "wire::list")] Vec<Tombstone>),
+    /// A step of a pull. Needs protocol 9.
+    Pages(Box<ReadPages>),
 }
 
 /// How many commits with votes a disk has synced.
@@ -276,6 +291,8 @@ pub enum Phase {
     Accept(#[serde(with = "wire::bytes")] Bytes),
     /// Like `Accept`, for a state that may use the reserved space of a full disk. Protocol 3.
     AcceptFor(Purpose, #[serde(with = "wire::bytes")] Bytes),
+    /// Like `AcceptFor`, for a descriptor with its new pages. Protocol 9.
+    AcceptPages(Option<Purpose>, #[serde(with = "wire::bytes")] Bytes, Box<Delta>),
 }
 
 /// Why a state is proposed, if not for a client's new value.
@@ -306,6 +323,8 @@ pub enum Voted {
     TooLate(Round),
     /// It does not vote. After `Overloaded` it may be asked again.
     Refused(Refusal),
+    /// It lacks pages of the proposed tree, and pulls them. It may be asked again. Protocol 9.
+    Behind,
 }
 
 /// Whether a server is an acceptor.
@@ -425,7 +444,7 @@ impl RegisterReport {
                 ballot: head.ballot,
                 version: head.version,
                 kind: head.kind,
-                len: state.value.map_or(0, |value| value.bytes.len() as u64),
+                len: state.value.map_or(0, |value| Descriptor::flat_len_of(&value) as u64),
                 expires: head.expires,
                 changes: u32::try_from(state.changes.len()).unwrap_or(u32::MAX),
             }

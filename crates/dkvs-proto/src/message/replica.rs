@@ -14,6 +14,7 @@ use super::register::{RegisterAsk, VoteCount, Voted};
 use super::repair::{Compare, RepairAnswer};
 use super::view::{Standing, ViewReport, VoteAnswer};
 use super::{Durability, Refusal};
+use crate::page::Page;
 use crate::wire;
 
 /// A request of one server of the ring to another.
@@ -297,4 +298,6 @@ pub enum ReplicaAnswer {
     },
     /// To [`Ask::Quiet`], in milliseconds.
     Quiet(u32),
+    /// Pages of a large collection.
+    Pages(#[serde(with = "wire::list")] Vec<Page>),
 }

@@ -3,6 +3,7 @@
 mod datacenters;
 mod front_ends;
 mod items;
+mod pages;
 mod registers;
 mod watches;
 
@@ -697,6 +698,8 @@ fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
         watches::messages(),
         watches::layouts(),
         items::messages(),
+        pages::messages(),
+        pages::layouts(),
     ]
     .into_iter()
     .flatten()
@@ -722,6 +725,7 @@ fn the_vectors_read_back() {
         .chain(datacenters::messages())
         .chain(watches::messages())
         .chain(items::messages())
+        .chain(pages::messages())
     {
         match golden {
             Golden::Request(name, request) => {
@@ -746,7 +750,7 @@ fn the_vectors_read_back() {
 #[test]
 fn health_states_keep_their_names_and_one_of_a_later_release_is_read() {
     let names: Vec<_> = HealthState::REPORTED.iter().map(|state| state.name()).collect();
-    let released = "ok filling cert_expiring clock_off db0_differs tcp_blocked vote_withheld no_vote cert_expired \
+    let released = "ok key_nearly_full filling cert_expiring clock_off db0_differs tcp_blocked vote_withheld no_vote cert_expired \
                     disk_full older_copy other_disk other_cluster empty_disk disk_hangs store_failed left";
     assert_eq!(names.join(" "), released);
     let later = Answer::Admin(AdminAnswer::Health(Health::new(HealthState::Unknown, "bad")));
@@ -766,11 +770,11 @@ fn every_message_has_a_vector() {
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
-        ("client_request", Kind::ClientRequest, "", 15),
-        ("client_answer", Kind::ClientAnswer, "", 12),
+        ("client_request", Kind::ClientRequest, "", 18),
+        ("client_answer", Kind::ClientAnswer, "", 15),
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 21),
-        ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 7),
-        ("replica_answer", Kind::ReplicaAnswer, "", 15),
+        ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 8),
+        ("replica_answer", Kind::ReplicaAnswer, "", 16),
         ("admin_request", Kind::AdminRequest, "", 13),
         ("admin_answer", Kind::AdminAnswer, "", 14),
     ] {

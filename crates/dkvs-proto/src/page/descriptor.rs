@@ -1,0 +1,78 @@
+//! The value of a register whose collection is a tree of pages.
+//!
+//! ```text
+//!   u32 0 | u8 layout version, 1 | the root, as a child | u32 flat length | u64 insertions | u32 garbage | u32 generation
+//! ```
+//! A flat collection begins with the number of its elements, which is never 0.
+
+use bytes::Bytes;
+use dkvs_core::register::{Kind, Value};
+
+use super::{CHILD_LEN, Child, PageId, number};
+use crate::read::Reader;
+
+const PREFIX: [u8; 5] = [0, 0, 0, 0, 1];
+
+/// What Paxos decides about a large collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Descriptor {
+    /// The whole tree.
+    pub root: Child,
+    /// The bytes that the collection would have as one value. Limits and totals count these.
+    pub flat_len: usize,
+    /// How many fields a hash has ever gained. Each field keeps its number, which orders the replies.
+    pub insertions: u64,
+    /// About how many bytes of pages were replaced in this generation.
+    pub garbage: usize,
+    /// Changes whenever there is enough garbage. An owner that sees it change sweeps the register's pages.
+    pub generation: u32,
+}
+
+impl Descriptor {
+    /// `None` for a string and for a flat collection.
+    #[must_use]
+    #[inline]
+    pub fn of(value: &Value) -> Option<Self> {
+        if value.kind == Kind::STRING {
+            return None;
+        }
+        let mut reader = Reader(value.bytes.strip_prefix(&PREFIX)?);
+        let descriptor = Self {
+            root: Child::decode(reader.bytes(CHILD_LEN)?)?,
+            flat_len: reader.u32()? as usize,
+            insertions: reader.u64()?,
+            garbage: reader.u32()? as usize,
+            generation: reader.u32()?,
+        };
+        reader.0.is_empty().then_some(descriptor)
+    }
+
+    /// The root of a value, if it has pages.
+    #[must_use]
+    #[inline]
+    pub fn root_of(value: Option<&Value>) -> Option<PageId> {
+        Some(Self::of(value?)?.root.id)
+    }
+
+    /// The length of any value as users see it.
+    #[must_use]
+    #[inline]
+    pub fn flat_len_of(value: &Value) -> usize {
+        Self::of(value).map_or(value.bytes.len(), |descriptor| descriptor.flat_len)
+    }
+
+    /// The bytes of the value.
+    #[must_use]
+    #[inline]
+    pub fn encode(&self) -> Bytes {
+        let parts = [
+            &PREFIX[..],
+            &self.root.encode(),
+            &number(self.flat_len),
+            &self.insertions.to_be_bytes(),
+            &number(self.garbage),
+            &self.generation.to_be_bytes(),
+        ];
+        parts.concat().into()
+    }
+}

@@ -1,0 +1,277 @@
+//! The pages of a large collection. They are the same on disk, in caches and on the wire.
+//!
+//! A large collection is a copy-on-write counted B-tree. Its register holds only a [`Descriptor`], which names the root.
+//! Pages never change, so an id names the same bytes everywhere.
+//!
+//! ```text
+//!   page    u128 id | u16 entries | for each entry: u32 offset of its end | the entries | u32 CRC-32
+//!   child   u64 key | u128 id | u32 leaf entries below it | u32 their bytes          an entry of an inner page
+//! ```
+//! Integers are big-endian. The *key* of an entry is its first eight bytes, and a child has the key of its first entry.
+//! This module does not know what the entries of leaves mean.
+
+mod descriptor;
+mod walk;
+
+use std::fmt;
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub use self::descriptor::Descriptor;
+pub use self::walk::{Walk, WalkStep, reachable};
+use crate::read::Reader;
+use crate::wire;
+
+const ID_LEN: usize = 16;
+const HEADER_LEN: usize = ID_LEN + 2;
+const CRC_LEN: usize = 4;
+const CHILD_LEN: usize = 8 + ID_LEN + 4 + 4;
+
+/// Bytes that a page adds to each entry.
+pub const ENTRY_OVERHEAD: usize = 4;
+
+const LEVEL_SHIFT: u32 = 120;
+
+/// Names a page. Its first byte is 255 less its level, so parents sort before their children.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct PageId(u128);
+
+/// Makes the ids of one proposal: 42 bits of time, 54 random bits, and a counter.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PageIds(u128);
+
+/// An encoded page, verified. It has at least one entry, and its children are one level below it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page(Bytes);
+
+/// What a parent knows of a subtree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Child {
+    /// The key of its first entry.
+    pub key: u64,
+    /// Its top page.
+    pub id: PageId,
+    /// The entries in its leaves.
+    pub count: usize,
+    /// Their bytes.
+    pub len: usize,
+}
+
+impl PageId {
+    /// 0 for a leaf.
+    #[must_use]
+    #[inline]
+    pub fn level(self) -> u8 {
+        !self.to_bytes()[0]
+    }
+
+    /// Bytes in the order of the ids.
+    #[must_use]
+    #[inline]
+    pub fn to_bytes(self) -> [u8; ID_LEN] {
+        self.0.to_be_bytes()
+    }
+
+    /// Undoes [`to_bytes`](Self::to_bytes).
+    #[must_use]
+    #[inline]
+    pub fn from_bytes(bytes: [u8; ID_LEN]) -> Self {
+        Self(u128::from_be_bytes(bytes))
+    }
+}
+
+impl fmt::Debug for PageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl PageIds {
+    /// Ids that nobody else makes. The time also keeps pages of the same age together on disk.
+    #[must_use]
+    pub fn new(now: WallMs, random: u64) -> Self {
+        Self((u128::from(now) << 54 | u128::from(random % (1 << 54))) << 24)
+    }
+
+    /// The id of a new page.
+    pub fn next(&mut self, level: u8) -> PageId {
+        self.0 = (self.0 + 1) % (1 << LEVEL_SHIFT);
+        PageId(u128::from(!level) << LEVEL_SHIFT | self.0)
+    }
+}
+
+impl Page {
+    /// Encodes entries. Above level 0 they must be [encoded children](Child::encode).
+    ///
+    /// # Panics
+    /// Unless there are 1 to 65,535 entries.
+    #[must_use]
+    pub fn new(id: PageId, entries: &[impl AsRef<[u8]>]) -> Self {
+        let count = u16::try_from(entries.len()).ok().filter(|count| *count > 0);
+        let data_len: usize = entries.iter().map(|entry| entry.as_ref().len()).sum();
+        let mut end = HEADER_LEN + entries.len() * ENTRY_OVERHEAD;
+        let mut bytes = Vec::with_capacity(end + data_len + CRC_LEN);
+        bytes.extend_from_slice(&id.to_bytes());
+        bytes.extend_from_slice(&count.expect("a page has 1 to 65,535 entries").to_be_bytes());
+        for entry in entries {
+            end += entry.as_ref().len();
+            bytes.extend_from_slice(&number(end));
+        }
+        for entry in entries {
+            bytes.extend_from_slice(entry.as_ref());
+        }
+        let crc = crc32fast::hash(&bytes);
+        bytes.extend_from_slice(&crc.to_be_bytes());
+        Self(bytes.into())
+    }
+
+    /// Verifies bytes from a disk or a network. `None` if they are corrupt.
+    #[must_use]
+    pub fn read(bytes: Bytes) -> Option<Self> {
+        let (body, crc) = bytes.split_last_chunk()?;
+        if *crc != crc32fast::hash(body).to_be_bytes() {
+            return None;
+        }
+        let mut reader = Reader(body);
+        let level = PageId::from_bytes(reader.array()?).level();
+        let count = usize::from(reader.u16()?);
+        let mut start = HEADER_LEN + count * ENTRY_OVERHEAD;
+        for _ in 0..count {
+            let end = reader.u32()? as usize;
+            let entry = body.get(start..end)?;
+            if level > 0 && Child::decode(entry)?.id.level() != level - 1 {
+                return None;
+            }
+            start = end;
+        }
+        (count > 0 && start == body.len()).then_some(Self(bytes))
+    }
+
+    /// The encoding.
+    #[must_use]
+    #[inline]
+    pub fn bytes(&self) -> &Bytes {
+        &self.0
+    }
+
+    /// Its id.
+    #[must_use]
+    #[inline]
+    pub fn id(&self) -> PageId {
+        PageId::from_bytes(*self.0.first_chunk().expect("verified bytes"))
+    }
+
+    /// The number of its entries.
+    #[must_use]
+    #[inline]
+    pub fn count(&self) -> usize {
+        u16::from_be_bytes([self.0[ID_LEN], self.0[ID_LEN + 1]]).into()
+    }
+
+    /// Its entries, in order.
+    #[inline]
+    pub fn entries(&self) -> impl Iterator<Item = &[u8]> {
+        let bytes = &self.0[..];
+        let mut start = self.data_start();
+        bytes[HEADER_LEN..start].as_chunks().0.iter().map(move |end| {
+            let entry = &bytes[start..u32::from_be_bytes(*end) as usize];
+            start += entry.len();
+            entry
+        })
+    }
+
+    /// The entry at an index.
+    #[must_use]
+    #[inline]
+    pub fn entry(&self, index: usize) -> Option<&[u8]> {
+        let ends = self.0[HEADER_LEN..self.data_start()].as_chunks().0;
+        let end = |index: usize| Some(u32::from_be_bytes(*ends.get(index)?) as usize);
+        let start = if index == 0 { self.data_start() } else { end(index - 1)? };
+        Some(&self.0[start..end(index)?])
+    }
+
+    /// Its children, in order. A leaf has none.
+    #[inline]
+    pub fn children(&self) -> impl Iterator<Item = Child> {
+        let data = if self.id().level() == 0 { &[] } else { self.data() };
+        data.as_chunks::<CHILD_LEN>().0.iter().filter_map(|entry| Child::decode(entry))
+    }
+
+    /// Its entry in a parent.
+    #[must_use]
+    #[inline]
+    pub fn as_child(&self) -> Child {
+        let id = self.id();
+        let key = self.entry(0).map_or(0, key_of);
+        if id.level() == 0 {
+            return Child { key, id, count: self.count(), len: self.data().len() };
+        }
+        let count = self.children().map(|child| child.count).sum();
+        Child { key, id, count, len: self.children().map(|child| child.len).sum() }
+    }
+
+    #[inline]
+    fn data_start(&self) -> usize {
+        HEADER_LEN + self.count() * ENTRY_OVERHEAD
+    }
+
+    #[inline]
+    fn data(&self) -> &[u8] {
+        &self.0[self.data_start()..self.0.len() - CRC_LEN]
+    }
+}
+
+impl Serialize for Page {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        wire::bytes::serialize(&self.0, to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Page {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Self::read(wire::bytes::deserialize(from)?).ok_or_else(|| serde::de::Error::custom("a corrupt page"))
+    }
+}
+
+impl Child {
+    /// As an entry of an inner page.
+    #[must_use]
+    #[inline]
+    pub fn encode(self) -> Vec<u8> {
+        [&self.key.to_be_bytes()[..], &self.id.to_bytes(), &number(self.count), &number(self.len)].concat()
+    }
+
+    /// Undoes [`encode`](Self::encode).
+    #[must_use]
+    #[inline]
+    pub fn decode(entry: &[u8]) -> Option<Self> {
+        let (key, rest) = entry.split_first_chunk()?;
+        let (id, rest) = rest.split_first_chunk()?;
+        let (count, len) = rest.split_first_chunk()?;
+        Some(Self {
+            key: u64::from_be_bytes(*key),
+            id: PageId::from_bytes(*id),
+            count: u32::from_be_bytes(*count) as usize,
+            len: u32::from_be_bytes(len.try_into().ok()?) as usize,
+        })
+    }
+}
+
+/// The key of an entry; 0 if it is too short to have one.
+#[must_use]
+#[inline]
+pub fn key_of(entry: &[u8]) -> u64 {
+    entry.first_chunk().map_or(0, |key| u64::from_be_bytes(*key))
+}
+
+/// The bytes of all these pages.
+pub fn total_len<'a>(pages: impl IntoIterator<Item = &'a Page>) -> usize {
+    pages.into_iter().map(|page| page.0.len()).sum()
+}
+
+#[inline]
+fn number(number: usize) -> [u8; 4] {
+    u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes()
+}

@@ -1,0 +1,59 @@
+//! Visits the pages of a tree so that children are stored before their parents.
+
+use std::collections::BTreeMap;
+
+use super::{Page, PageId};
+
+/// Most pages in one step.
+const STEP_LEN: usize = 256;
+
+/// Copies a tree from the top down, and stores it from the bottom up. It holds one step's pages for each level.
+#[derive(Debug)]
+pub struct Walk(Vec<WalkStep>);
+
+/// What the caller of a [`Walk`] does next.
+#[derive(Debug)]
+pub enum WalkStep {
+    /// Get those of these pages that the destination lacks, and report them with [`Walk::fetched`].
+    Fetch(Vec<PageId>),
+    /// Store these pages. The destination has all their children.
+    Store(Vec<Page>),
+}
+
+impl Walk {
+    /// A walk over the tree below `root`.
+    #[must_use]
+    pub fn new(root: PageId) -> Self {
+        Self(vec![WalkStep::Fetch(vec![root])])
+    }
+
+    /// `None` when the root is stored.
+    pub fn step(&mut self) -> Option<WalkStep> {
+        self.0.pop()
+    }
+
+    /// Takes some of the `wanted` pages. The others come up in a later step.
+    pub fn fetched(&mut self, mut wanted: Vec<PageId>, pages: Vec<Page>) {
+        let mut fetched: Vec<_> = pages.iter().map(Page::id).collect();
+        fetched.sort_unstable();
+        wanted.retain(|id| fetched.binary_search(id).is_err());
+        if !wanted.is_empty() {
+            self.0.push(WalkStep::Fetch(wanted));
+        }
+        let children: Vec<_> = pages.iter().flat_map(Page::children).map(|child| child.id).collect();
+        self.0.push(WalkStep::Store(pages));
+        self.0.extend(children.rchunks(STEP_LEN).map(|ids| WalkStep::Fetch(ids.to_vec())));
+    }
+}
+
+/// Takes out the pages that `root` reaches without leaving `pages`, children first.
+pub fn reachable(root: PageId, pages: &mut BTreeMap<PageId, Page>) -> Vec<Page> {
+    let mut found = Vec::new();
+    let mut open = Vec::from_iter(pages.remove(&root));
+    while let Some(page) = open.pop() {
+        open.extend(page.children().filter_map(|child| pages.remove(&child.id)));
+        found.push(page);
+    }
+    found.reverse();
+    found
+}
