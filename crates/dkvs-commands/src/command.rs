@@ -1,15 +1,20 @@
 //! All commands in one enum, with their encoding.
 
 use bytes::Bytes;
-use dkvs_core::register::{VALUE_LEN_MAX, Value};
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_proto::codec;
+use dkvs_proto::page::Descriptor;
 use serde::{Deserialize, Serialize};
 
 use crate::bits::BitCommand;
-use crate::collections::CollectionCommand;
+use crate::collections::{CollectionCommand, whole};
 use crate::error::{CommandError, ParseError};
+use crate::items::Items;
 use crate::keys::KeyCommand;
 use crate::lock::LockCommand;
+use crate::pages::pager::Pager;
+use crate::pages::{CHANGE_LEN_MAX, UNPAGED_LEN_MAX};
 use crate::reply::{Class, Reply};
 use crate::slot::{Slot, optional_value};
 use crate::strings::StringCommand;
@@ -56,6 +61,15 @@ pub enum Command {
     FetchTimed,
     /// A command for a lock with a queue.
     Lock(LockCommand),
+    /// Like [`FetchTimed`](Self::FetchTimed), but a large collection comes as its descriptor. Needs protocol 9.
+    FetchStored,
+    /// Repeats the changes of a transaction on a large collection, all or none. Replies `OK`. Needs protocol 9.
+    Replay {
+        /// The encoded commands.
+        changes: Items,
+        /// The time that they have seen.
+        now: WallMs,
+    },
 }
 
 impl Command {
@@ -103,7 +117,7 @@ impl Command {
     #[must_use]
     pub fn seeded(mut self, seed: u64) -> Self {
         if let Self::Collection(command) = &mut self {
-            command.seed = seed;
+            command.seed(seed);
         }
         self
     }
@@ -112,8 +126,8 @@ impl Command {
     #[must_use]
     pub fn class(&self) -> Class {
         match self {
-            Self::Fetch | Self::FetchShort(_) | Self::FetchTimed => Class::Read,
-            Self::Store { .. } | Self::Add { .. } | Self::Create(_) => Class::Short,
+            Self::Fetch | Self::FetchShort(_) | Self::FetchTimed | Self::FetchStored => Class::Read,
+            Self::Store { .. } | Self::Add { .. } | Self::Create(_) | Self::Replay { .. } => Class::Short,
             Self::Key(command) => command.class(),
             Self::String(command) => command.class(),
             Self::Collection(command) => command.class(),
@@ -126,13 +140,16 @@ impl Command {
     #[must_use]
     pub fn needs_time(&self) -> bool {
         match self {
-            Self::FetchTimed | Self::Lock(_) => true,
+            Self::FetchStored | Self::FetchTimed | Self::Lock(_) => true,
             Self::Store { ttl_ms, .. } | Self::Add { ttl_ms, .. } => ttl_ms.is_some(),
             Self::Key(command) => matches!(command, KeyCommand::Ttl(_) | KeyCommand::Expire(..)),
             Self::String(command) => command.needs_time(),
-            Self::Fetch | Self::FetchShort(_) | Self::Create(_) | Self::Collection(_) | Self::Bits(_) => {
-                false
-            }
+            Self::Fetch
+            | Self::FetchShort(_)
+            | Self::Create(_)
+            | Self::Replay { .. }
+            | Self::Collection(_)
+            | Self::Bits(_) => false,
         }
     }
 
@@ -146,7 +163,9 @@ impl Command {
             Self::String(command) => command.carried_len(),
             Self::Collection(command) => command.carried_len(),
             Self::Bits(command) => command.carried_len(),
+            Self::Replay { changes, .. } => changes.bytes().len(),
             Self::Fetch
+            | Self::FetchStored
             | Self::FetchShort(_)
             | Self::FetchTimed
             | Self::Add { .. }
@@ -161,16 +180,35 @@ impl Command {
         self.carried_len() > VALUE_LEN_MAX
     }
 
-    /// Runs the command on `slot`.
+    /// The value that it stores as a whole.
+    #[must_use]
+    pub fn stored_value(&self) -> Option<&Value> {
+        if let Self::Store { value, .. } | Self::Create(value) = self { value.as_ref() } else { None }
+    }
+
+    /// Whether it is the commit of a transaction whose result will be stored in pages.
+    fn fits_pages(&self) -> bool {
+        let is_collection = self.stored_value().is_some_and(|value| value.kind != Kind::STRING);
+        (is_collection || matches!(self, Self::Replay { .. })) && self.carried_len() <= UNPAGED_LEN_MAX
+    }
+
+    /// Runs the command on `slot`, which holds a whole value. [`pages`](crate::pages) runs it on a descriptor.
     pub fn run(&self, slot: &mut Slot) -> Reply {
+        self.run_with(slot, None)
+    }
+
+    pub(crate) fn run_with(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Reply {
+        let value = slot.value.as_ref();
         let reply = match self {
-            _ if self.is_too_long() => Err(CommandError::TooLong),
-            Self::Fetch => Ok(Reply::Whole(slot.value.clone())),
-            Self::FetchTimed => Ok(Reply::Timed(slot.value.clone(), slot.now)),
-            Self::FetchShort(len_max) => Ok(match &slot.value {
-                Some(value) if value.bytes.len() > *len_max as usize => Reply::length(value.bytes.len()),
-                value => Reply::Whole(value.clone()),
-            }),
+            _ if self.is_too_long() && !(pager.is_some() && self.fits_pages()) => Err(CommandError::TooLong),
+            Self::Fetch => whole(value, pager).map(Reply::Whole),
+            Self::FetchTimed => whole(value, pager).map(|value| Reply::Timed(value, slot.now)),
+            Self::FetchStored => Ok(Reply::Timed(value.cloned(), slot.now)),
+            Self::FetchShort(len_max) => match value.map(Descriptor::flat_len_of) {
+                Some(len) if len > *len_max as usize => Ok(Reply::length(len)),
+                Some(_) | None => whole(value, pager).map(Reply::Whole),
+            },
+            Self::Replay { changes, now } => replay(slot, changes, *now, pager),
             Self::Create(_) if slot.value.is_some() => Ok(Reply::Integer(0)),
             Self::Create(value) => {
                 slot.replace(value.clone());
@@ -180,7 +218,7 @@ impl Command {
             Self::Add { by, ttl_ms } => add(slot, *by, *ttl_ms),
             Self::Key(command) => command.run(slot),
             Self::String(command) => command.run(slot),
-            Self::Collection(command) => command.run(slot),
+            Self::Collection(command) => command.run(slot, pager),
             Self::Bits(command) => command.run(slot),
             Self::Lock(command) => command.run(slot),
         };
@@ -198,6 +236,28 @@ impl Command {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         codec::decode(bytes).ok()
     }
+}
+
+/// The commands have run without an error in a client, so one that fails here fails them all.
+fn replay(
+    slot: &mut Slot,
+    changes: &Items,
+    now: WallMs,
+    pager: Option<&Pager<'_>>,
+) -> Result<Reply, CommandError> {
+    let pager = pager.ok_or(CommandError::Malformed)?;
+    let mut copy = Slot { now, ..slot.clone() };
+    for change in changes.words() {
+        let is_edit = |change: &Command| matches!(change, Command::Collection(_) | Command::Key(_));
+        let change = Command::decode(change).filter(is_edit).ok_or(CommandError::Malformed)?;
+        if let Reply::Error(error) = change.run_with(&mut copy, Some(pager)) {
+            return Err(error);
+        }
+        pager.check()?;
+        pager.prune(slot.value.as_ref(), copy.value.as_ref(), 2 * CHANGE_LEN_MAX)?;
+    }
+    *slot = Slot { now: slot.now, ..copy };
+    Ok(Reply::Ok)
 }
 
 fn store(slot: &mut Slot, value: Option<Value>, ttl_ms: Option<u64>) -> Reply {

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The limit for a reply that a client makes of the pages of a large collection.
+pub(crate) const LONG_REPLY_LEN_MAX: usize = 64 << 20;
+
 /// Why a command changed nothing. It holds no text, so that it fits a short reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
@@ -27,7 +30,8 @@ pub enum CommandError {
     /// The expiry is out of range.
     #[error("ERR invalid expire time in '{}' command", .0.name())]
     ExpireTime(TimedCommand),
-    /// The collection would be longer than [`VALUE_LEN_MAX`](dkvs_core::register::VALUE_LEN_MAX), or the arguments are.
+    /// A combination, or a collection in a cluster without pages, would be longer than
+    /// [`VALUE_LEN_MAX`](dkvs_core::register::VALUE_LEN_MAX).
     #[error("ERR collection exceeds maximum allowed size (1 MiB)")]
     CollectionTooLong,
     /// The value's bytes are no collection of its kind.
@@ -66,6 +70,32 @@ pub enum CommandError {
     /// `SORT` without `ALPHA` has found an element that is no number.
     #[error("ERR One or more scores can't be converted into double")]
     NotSortable,
+    /// The collection would be longer than [`COLLECTION_LEN_MAX`](dkvs_core::register::COLLECTION_LEN_MAX).
+    #[error(
+        "ERR collection exceeds maximum allowed size (1 GiB): remove elements, or spread them over several keys"
+    )]
+    CollectionFull,
+    /// The arguments of a command on a collection are longer than a value may be.
+    #[error(
+        "ERR arguments exceed maximum allowed size (1 MiB): send fewer or shorter elements in each command"
+    )]
+    ArgumentsTooLong,
+    /// One command or transaction would write too much.
+    #[error(
+        "ERR change exceeds maximum allowed size (16 MiB of pages, 4 MiB of new elements): make it in several steps"
+    )]
+    ChangeTooLarge,
+    /// One command or transaction would read too many pages.
+    #[error("ERR the command reads more than 256 MiB of the collection: work on a smaller range")]
+    ReadTooLarge,
+    /// A reply with elements of a large collection would be too long.
+    #[error("ERR reply exceeds maximum allowed size (64 MiB): ask for a range, or use HSCAN, SSCAN or ZSCAN")]
+    LongReplyTooLong,
+    /// The command needs a large collection as one value.
+    #[error(
+        "ERR the collection is too large to be read as one value (1 MiB): ask for a range, or use HSCAN, SSCAN or ZSCAN"
+    )]
+    TooLongToFetch,
 }
 
 /// Why words are no command, whatever the key holds.
@@ -119,6 +149,13 @@ pub enum TimedCommand {
     Pexpire,
     Expireat,
     Pexpireat,
+}
+
+impl CommandError {
+    /// The error for a reply that passes this limit.
+    pub(crate) fn reply_beyond(len_max: usize) -> Self {
+        if len_max < LONG_REPLY_LEN_MAX { Self::ReplyTooLong } else { Self::LongReplyTooLong }
+    }
 }
 
 impl ParseError {

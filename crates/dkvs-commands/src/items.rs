@@ -13,8 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::CommandError;
 
-/// Any collection fits as a whole. Only repeated elements can make a reply longer.
+/// Any flat collection fits as a whole. Only repeated elements can make a reply longer.
 pub(crate) const ITEMS_LEN_MAX: usize = 2 * VALUE_LEN_MAX;
+
+/// The bytes of a string's tag and length.
+pub(crate) const BULK_OVERHEAD: usize = 5;
 
 const NIL: u8 = 0;
 const INTEGER: u8 = 1;
@@ -43,8 +46,15 @@ pub enum Item<'a> {
 pub(crate) struct Word(#[serde(with = "wire::bytes")] Bytes);
 
 impl Items {
-    /// Fails as soon as the items pass [`ITEMS_LEN_MAX`], so there may be any number of them.
     pub(crate) fn pack<'a>(items: impl IntoIterator<Item = Item<'a>>) -> Result<Self, CommandError> {
+        Self::pack_within(items, ITEMS_LEN_MAX)
+    }
+
+    /// Fails as soon as the items pass `len_max`, so there may be any number of them.
+    pub(crate) fn pack_within<'a>(
+        items: impl IntoIterator<Item = Item<'a>>,
+        len_max: usize,
+    ) -> Result<Self, CommandError> {
         let mut bytes = Vec::new();
         for item in items {
             match item {
@@ -58,8 +68,8 @@ impl Items {
                     bytes.extend_from_slice(text);
                 }
             }
-            if bytes.len() > ITEMS_LEN_MAX {
-                return Err(CommandError::ReplyTooLong);
+            if bytes.len() > len_max {
+                return Err(CommandError::reply_beyond(len_max));
             }
         }
         Ok(Self(bytes.into()))
@@ -67,7 +77,7 @@ impl Items {
 
     /// Packs the arguments of a command.
     pub(crate) fn arguments<'a>(items: impl IntoIterator<Item = Item<'a>>) -> Result<Self, CommandError> {
-        Self::pack(items).map_err(|_| CommandError::CollectionTooLong)
+        Self::pack(items).map_err(|_| CommandError::ArgumentsTooLong)
     }
 
     pub(crate) fn of_words(words: &[Bytes]) -> Result<Self, CommandError> {

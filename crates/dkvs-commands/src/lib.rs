@@ -24,6 +24,8 @@ mod keys;
 mod lock;
 mod strings;
 
+pub mod pages;
+
 mod double;
 mod error;
 mod expiry;

@@ -63,6 +63,8 @@ pub enum Shape {
     Pairs,
     /// The last page of a scan. Its scores are strings in every protocol.
     Page,
+    /// Any other page of a scan. The first item is the next cursor.
+    Part,
 }
 
 impl Reply {

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use serde::{Deserialize, Serialize};
 
-use super::edit::Edit;
-use super::lookup::Shown;
-use super::table::{Element, Table, set_order};
+use super::flat::{Element, Flat, set_order};
+use super::shown::Shown;
+use super::table::Table;
 use crate::double;
 use crate::error::CommandError;
-use crate::items::{Item, Items};
+use crate::items::{ITEMS_LEN_MAX, Item, Items};
 use crate::reply::{Reply, Shape};
 use crate::slot::Slot;
 use crate::words::{integer, is};
@@ -72,8 +72,10 @@ impl Combination {
             self.members(values.iter().copied()).and_then(|(members, options)| match options.counts {
                 Some(0) => Ok(Reply::length(members.len())),
                 Some(limit) => Ok(Reply::length(members.len().min(limit))),
-                None if self.has_scores => Shown::scores_if(options.with_scores).list(members.into_iter()),
-                None => Shown::Names.shaped(Shape::Set, members.into_iter()),
+                None if self.has_scores => {
+                    Shown::scores_if(options.with_scores).list(members.into_iter(), ITEMS_LEN_MAX)
+                }
+                None => Shown::Names.shaped(Shape::Set, members.into_iter(), ITEMS_LEN_MAX),
             });
         reply.unwrap_or_else(Reply::Error)
     }
@@ -93,7 +95,8 @@ impl Combination {
         let (members, _) = self.members(std::iter::repeat_n(slot.value.as_ref(), copies))?;
         let kind = self.kinds()[0];
         let reply = Reply::length(members.len());
-        let value = Edit::build(kind, members)?.map(|bytes| Value { kind, bytes, expires: None });
+        let value =
+            Flat::encode(kind, members, VALUE_LEN_MAX)?.map(|bytes| Value { kind, bytes, expires: None });
         slot.replace_if_different(value);
         Ok(reply)
     }
@@ -195,16 +198,20 @@ struct Source<'a> {
     weight: f64,
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    fn entries(self) -> impl Iterator<Item = Element<'a>> {
+        self.table.directed(0..self.table.len(), false)
+    }
+
     fn score(self, entry: Element<'_>) -> f64 {
-        self.weight * if self.table.kind == Kind::SET { 1.0 } else { entry.score }
+        self.weight * if self.table.kind() == Kind::SET { 1.0 } else { entry.score }
     }
 }
 
 fn union<'a>(sources: &[Source<'a>], aggregate: Aggregate) -> Vec<Element<'a>> {
     let mut scores = BTreeMap::new();
     for source in sources {
-        for entry in source.table.all() {
+        for entry in source.entries() {
             let score = or_zero(source.score(entry));
             scores
                 .entry(entry.name)
@@ -222,18 +229,18 @@ fn intersection<'a>(first: Source<'a>, others: &[Source<'a>], aggregate: Aggrega
         });
         Some(Element::scored(entry.name, score?))
     };
-    first.table.all().filter_map(common).collect()
+    first.entries().filter_map(common).collect()
 }
 
 /// Walks the others once, because searching each of many small ones for each member would be quadratic.
 fn difference<'a>(first: Source<'a>, others: &[Source<'a>]) -> Vec<Element<'a>> {
     let mut is_kept = vec![true; first.table.len()];
-    for entry in others.iter().flat_map(|other| other.table.all()) {
+    for entry in others.iter().flat_map(|other| other.entries()) {
         if let Some(position) = first.table.position(entry.name) {
             is_kept[position] = false;
         }
     }
-    let kept = first.table.all().zip(is_kept).filter(|(_, is_kept)| *is_kept);
+    let kept = first.entries().zip(is_kept).filter(|(_, is_kept)| *is_kept);
     kept.map(|(entry, _)| Element::scored(entry.name, first.score(entry))).collect()
 }
 

@@ -11,18 +11,21 @@ use super::lists::ListCommand;
 use super::sets::SetCommand;
 use super::sort::Sort;
 use super::sorted_sets::SortedSetCommand;
+use super::whole::whole;
 use crate::command::Command;
 use crate::error::{CommandError, ParseError};
+use crate::pages::pager::Pager;
 use crate::reply::{Class, Reply};
 use crate::slot::Slot;
+use crate::words::cursor;
 
 /// A Redis command for a hash, a list, a set or a sorted set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CollectionCommand {
     /// Boxed, so that the commands for strings stay small.
     operation: Box<Operation>,
-    /// Decides what a random command draws.
-    pub(crate) seed: u64,
+    /// Decides what a random command draws. For a scan it is the cursor.
+    seed: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +49,26 @@ impl CollectionCommand {
             [b'z', ..] => Operation::SortedSet(SortedSetCommand::parse(name, arguments)?),
             _ => return Err(ParseError::Unknown),
         };
-        operation.into_command()
+        let mut command = operation.into_command()?;
+        if let (Command::Collection(scan), [from, ..]) = (&mut command, arguments)
+            && name.ends_with("scan")
+        {
+            scan.seed = cursor(from).unwrap_or(0);
+        }
+        Ok(command)
+    }
+
+    /// Gives a random command its seed.
+    pub(crate) fn seed(&mut self, seed: u64) {
+        let is_random = matches!(
+            *self.operation,
+            Operation::Hash(HashCommand::Random(_))
+                | Operation::Set(SetCommand::Random(_) | SetCommand::Pop(_))
+                | Operation::SortedSet(SortedSetCommand::Random(_))
+        );
+        if is_random {
+            self.seed = seed;
+        }
     }
 
     /// Whether it is a read whose reply may well be as long as the value.
@@ -85,17 +107,32 @@ impl CollectionCommand {
         }
     }
 
-    pub(crate) fn run(&self, slot: &mut Slot) -> Result<Reply, CommandError> {
+    pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
         let seed = self.seed;
         match &*self.operation {
-            Operation::Hash(command) => Draft::with(slot, Kind::HASH, |draft| command.run(draft, seed)),
-            Operation::List(command) => Draft::with(slot, Kind::LIST, |draft| command.run(draft)),
-            Operation::Set(command) => Draft::with(slot, Kind::SET, |draft| command.run(draft, seed)),
-            Operation::SortedSet(command) => {
-                Draft::with(slot, Kind::SORTED_SET, |draft| command.run(draft, seed))
+            Operation::Hash(command) => {
+                Draft::with(slot, pager, &[Kind::HASH], |draft| command.run(draft, seed))
             }
-            Operation::Sort(sort) => sort.run(slot.value.as_ref()),
-            Operation::Store(combination, copies) => combination.store(slot, *copies),
+            Operation::List(command) => Draft::with(slot, pager, &[Kind::LIST], |draft| command.run(draft)),
+            Operation::Set(command) => {
+                Draft::with(slot, pager, &[Kind::SET], |draft| command.run(draft, seed))
+            }
+            Operation::SortedSet(command) => {
+                Draft::with(slot, pager, &[Kind::SORTED_SET], |draft| command.run(draft, seed))
+            }
+            Operation::Sort(sort) => {
+                Draft::with(slot, pager, &[Kind::LIST, Kind::SET, Kind::SORTED_SET], |draft| {
+                    sort.run(draft.table)
+                })
+            }
+            Operation::Store(combination, copies) => {
+                let mut flat = Slot::new(whole(slot.value.as_ref(), pager)?, slot.now);
+                let reply = combination.store(&mut flat, *copies)?;
+                if flat.is_changed {
+                    slot.replace(flat.value);
+                }
+                Ok(reply)
+            }
         }
     }
 }
@@ -103,6 +140,6 @@ impl CollectionCommand {
 impl Operation {
     pub(super) fn into_command(self) -> Result<Command, ParseError> {
         let command = Command::Collection(CollectionCommand { operation: Box::new(self), seed: 0 });
-        if command.is_too_long() { Err(CommandError::CollectionTooLong.into()) } else { Ok(command) }
+        if command.is_too_long() { Err(CommandError::ArgumentsTooLong.into()) } else { Ok(command) }
     }
 }

@@ -3,12 +3,16 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use dkvs_core::register::{Kind, Value};
+use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 
 use super::edit::Edit;
-use super::table::{Element, Table};
+use super::flat::Element;
+use super::paged::Paged;
+use super::table::Table;
 use crate::error::CommandError;
 use crate::items::Items;
+use crate::pages::UNPAGED_LEN_MAX;
+use crate::pages::pager::Pager;
 use crate::reply::Reply;
 use crate::slot::Slot;
 
@@ -18,16 +22,24 @@ pub(super) struct Draft<'a> {
     /// `Some(None)` if the last element is gone.
     written: Option<Option<Bytes>>,
     keeps_expiry: bool,
+    /// Whether the cluster has pages, so that a flat result may be longer than a stored value.
+    has_pages: bool,
 }
 
 impl Draft<'_> {
     pub(super) fn with(
         slot: &mut Slot,
-        kind: Kind,
+        pager: Option<&Pager<'_>>,
+        kinds: &[Kind],
         command: impl FnOnce(&mut Draft<'_>) -> Result<Reply, CommandError>,
     ) -> Result<Reply, CommandError> {
-        let table = Table::of(slot.value.as_ref(), &[kind])?;
-        let mut draft = Draft { table, written: None, keeps_expiry: true };
+        let paged = Paged::of(slot.value.as_ref(), pager).filter(|paged| kinds.contains(&paged.kind));
+        let table = match &paged {
+            Some(paged) => Table::Paged(paged),
+            None => Table::of(slot.value.as_ref(), kinds)?,
+        };
+        let kind = table.kind();
+        let mut draft = Draft { table, written: None, keeps_expiry: true, has_pages: pager.is_some() };
         let reply = command(&mut draft)?;
         if let Some(bytes) = draft.written {
             let expires = slot.expires().filter(|_| draft.keeps_expiry);
@@ -39,7 +51,7 @@ impl Draft<'_> {
     /// A command applies at most one edit.
     pub(super) fn apply(&mut self, edit: Edit<'_>) -> Result<(), CommandError> {
         if !edit.added.is_empty() || edit.removed.iter().any(|removed| !removed.is_empty()) {
-            self.written = Some(edit.apply(self.table)?);
+            self.write(edit)?;
         }
         Ok(())
     }
@@ -67,7 +79,7 @@ impl Draft<'_> {
     /// Like [`keep`](Self::keep), for a command that writes a new value, which has no expiry.
     pub(super) fn store(&mut self, kept: Range<usize>) -> Result<(), CommandError> {
         let removed = vec![0..kept.start, kept.end..self.table.len()];
-        self.written = Some(Edit { removed, added: Vec::new() }.apply(self.table)?);
+        self.write(Edit { removed, added: Vec::new() })?;
         self.keeps_expiry = false;
         Ok(())
     }
@@ -79,6 +91,19 @@ impl Draft<'_> {
         positions.dedup();
         self.remove(positions.iter().copied().map(one))?;
         Ok(Reply::length(positions.len()))
+    }
+
+    fn write(&mut self, edit: Edit<'_>) -> Result<(), CommandError> {
+        let written = match self.table {
+            Table::Paged(paged) => paged.apply(edit),
+            Table::Flat(flat) if !self.has_pages => edit.apply(flat, VALUE_LEN_MAX),
+            Table::Flat(flat) => match edit.apply(flat, UNPAGED_LEN_MAX) {
+                Err(CommandError::CollectionTooLong) => Err(CommandError::ChangeTooLarge),
+                written => written,
+            },
+        };
+        self.written = Some(written?);
+        Ok(())
     }
 }
 

@@ -1,11 +1,10 @@
-//! Writes a changed [table](super::table) in one pass, however many entries change.
+//! Writes a changed [flat table](super::flat) in one pass, however many entries change.
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use dkvs_core::register::{Kind, VALUE_LEN_MAX};
 
-use super::table::{Element, Number, Table, has_index, number, read};
+use super::flat::{Element, Flat, Number, has_index, number, read};
 use crate::error::CommandError;
 
 /// Changes to a table. All positions are those of the old table.
@@ -24,17 +23,8 @@ enum Part<'a> {
 }
 
 impl<'a> Edit<'a> {
-    /// A table with these entries, which are in the order of their kind. `None` if there are none.
-    pub(super) fn build(
-        kind: Kind,
-        entries: impl IntoIterator<Item = Element<'a>>,
-    ) -> Result<Option<Bytes>, CommandError> {
-        let added = entries.into_iter().map(|entry| (0, entry)).collect();
-        Self { removed: Vec::new(), added }.apply(Table::empty(kind))
-    }
-
     /// The new table. `None` if no entry is left.
-    pub(super) fn apply(self, old: Table<'_>) -> Result<Option<Bytes>, CommandError> {
+    pub(super) fn apply(self, old: Flat<'_>, len_max: usize) -> Result<Option<Bytes>, CommandError> {
         let old = old.checked()?;
         let parts = self.parts(old.len());
         let span = |kept: &Range<usize>| old.start(kept.start)..old.start(kept.end);
@@ -46,7 +36,7 @@ impl<'a> Edit<'a> {
         let len = numbers * size_of::<Number>() + data_len;
         if count == 0 {
             return Ok(None);
-        } else if len > VALUE_LEN_MAX {
+        } else if len > len_max {
             return Err(CommandError::CollectionTooLong);
         }
 
@@ -93,7 +83,7 @@ impl<'a> Edit<'a> {
     }
 }
 
-fn write_ends(old: Table<'_>, parts: &[Part<'_>], ends: &mut [Number]) {
+fn write_ends(old: Flat<'_>, parts: &[Part<'_>], ends: &mut [Number]) {
     let mut position = 0;
     let mut offset = 0;
     for part in parts {
@@ -116,7 +106,7 @@ fn write_ends(old: Table<'_>, parts: &[Part<'_>], ends: &mut [Number]) {
 }
 
 /// Merges the added names into the old index, without comparing the old ones. `None` if that index is junk.
-fn write_index(old: Table<'_>, parts: &[Part<'_>], index: &mut [Number]) -> Option<()> {
+fn write_index(old: Flat<'_>, parts: &[Part<'_>], index: &mut [Number]) -> Option<()> {
     const REMOVED: Number = [u8::MAX; 4];
     let mut moved = vec![REMOVED; old.len()];
     let mut added = Vec::new();

@@ -1,4 +1,4 @@
-//! The stored form of a collection, which a lookup reads without decoding it.
+//! A collection as one value, which a lookup reads without decoding it.
 //!
 //! Disks hold these bytes, so they never change. Numbers are little-endian, and have 32 bits unless they are scores.
 //!
@@ -17,11 +17,12 @@
 //! positions of the entries in the byte order of their fields or members. The count is never 0.
 //!
 //! Opening a table checks only its outline. An entry that lies outside it reads as empty, so junk gives wrong answers
-//! but no panic. Entries of junk may overlap, so work that has no other bound starts with [`Table::checked`].
+//! but no panic. Entries of junk may overlap, so work that has no other bound starts with [`Flat::checked`].
 
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use bytes::Bytes;
 use dkvs_core::register::Kind;
 
 use crate::error::CommandError;
@@ -33,9 +34,9 @@ pub(super) type Number = [u8; 4];
 /// No 64-bit integer has a longer text.
 const INTEGER_LEN_MAX: usize = 20;
 
-/// A view of a stored collection.
+/// A view of a flat collection.
 #[derive(Clone, Copy)]
-pub(super) struct Table<'a> {
+pub(super) struct Flat<'a> {
     pub(super) kind: Kind,
     pub(super) ends: &'a [Number],
     pub(super) index: &'a [Number],
@@ -53,9 +54,33 @@ pub(super) struct Element<'a> {
     pub(super) score: f64,
 }
 
-impl<'a> Table<'a> {
+impl<'a> Flat<'a> {
     pub(super) fn empty(kind: Kind) -> Self {
         Self { kind, ends: &[], index: &[], data: &[] }
+    }
+
+    /// Encodes elements that are in the order of their kind. `None` if there are none.
+    pub(super) fn encode(
+        kind: Kind,
+        elements: impl IntoIterator<Item = Element<'a>>,
+        len_max: usize,
+    ) -> Result<Option<Bytes>, CommandError> {
+        let numbers_len =
+            |count: usize| size_of::<Number>() * (1 + count + if has_index(kind) { count } else { 0 });
+        let mut data = Vec::new();
+        let mut ends = Vec::new();
+        for element in elements {
+            element.write(kind, &mut data);
+            ends.push(number(data.len()));
+            if numbers_len(ends.len()) + data.len() > len_max {
+                return Err(CommandError::CollectionTooLong);
+            }
+        }
+        let unindexed = Flat { kind, ends: &ends, index: &[], data: &data };
+        let mut index: Vec<_> = (0..if has_index(kind) { ends.len() } else { 0 }).map(number).collect();
+        index.sort_by_cached_key(|position| unindexed.entry(read(position)).name);
+        let parts = [&number(ends.len()), ends.as_flattened(), index.as_flattened(), &data];
+        Ok((!ends.is_empty()).then(|| parts.concat().into()))
     }
 
     /// Takes constant time.
@@ -90,12 +115,27 @@ impl<'a> Table<'a> {
         bytes.and_then(|bytes| Element::read(self.kind, bytes)).unwrap_or_default()
     }
 
-    pub(super) fn entries(self, positions: Range<usize>) -> impl DoubleEndedIterator<Item = Element<'a>> {
-        positions.map(move |position| self.entry(position))
+    pub(super) fn all(self) -> impl Iterator<Item = Element<'a>> {
+        (0..self.len()).map(move |position| self.entry(position))
     }
 
-    pub(super) fn all(self) -> impl DoubleEndedIterator<Item = Element<'a>> {
-        self.entries(0..self.len())
+    /// The position of a field or member.
+    pub(super) fn position(self, name: &[u8]) -> Option<usize> {
+        let position = match self.kind {
+            Kind::SET => self.rank(Element::named(name)),
+            _ => read(self.index.get(self.rank_by_name(name))?),
+        };
+        (position < self.len() && self.entry(position).name == name).then_some(position)
+    }
+
+    /// The position at which a set or sorted set has `member`, or would have it.
+    pub(super) fn rank(self, member: Element<'_>) -> usize {
+        if self.kind == Kind::SET {
+            let order = set_order(member.name);
+            partition_point(0..self.len(), |position| set_order(self.entry(position).name) < order)
+        } else {
+            partition_point(0..self.len(), |position| self.entry(position).by_score(&member).is_lt())
+        }
     }
 
     /// The position in the index at which `name` is, or would be.
@@ -145,7 +185,7 @@ impl<'a> Element<'a> {
         self.score + 0.0
     }
 
-    fn read(kind: Kind, bytes: &'a [u8]) -> Option<Self> {
+    pub(super) fn read(kind: Kind, bytes: &'a [u8]) -> Option<Self> {
         match kind {
             Kind::HASH => {
                 let (len, rest) = bytes.split_first_chunk()?;
@@ -174,4 +214,13 @@ pub(super) fn read(number: &Number) -> usize {
 
 pub(super) fn number(number: usize) -> Number {
     u32::try_from(number).unwrap_or(u32::MAX).to_le_bytes()
+}
+
+/// The first of these positions that is not before something, by binary search.
+pub(super) fn partition_point(mut positions: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
+    while !positions.is_empty() {
+        let middle = positions.start.midpoint(positions.end);
+        positions = if is_before(middle) { middle + 1..positions.end } else { positions.start..middle };
+    }
+    positions.start
 }

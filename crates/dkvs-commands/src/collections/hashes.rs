@@ -5,11 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use super::draft::{Draft, one};
 use super::edit::Edit;
-use super::lookup::Shown;
+use super::flat::Element;
 use super::plain::merged;
 use super::random::Sample;
 use super::scan::Scan;
-use super::table::Element;
+use super::shown::Shown;
 use crate::error::{CommandError, ParseError};
 use crate::float;
 use crate::items::{Item, Items, Word};
@@ -101,20 +101,22 @@ impl HashCommand {
 
     pub(super) fn run(&self, draft: &mut Draft<'_>, seed: u64) -> Result<Reply, CommandError> {
         let hash = draft.table;
+        let len_max = hash.reply_len_max();
         let value = |field| hash.find(field).map(|entry| entry.value);
         match self {
             Self::Get(field) => Ok(Reply::copy_or_nil(value(field))),
             Self::GetMany(fields) => {
-                Reply::array(fields.words().map(|field| value(field).map_or(Item::Nil, Item::Bulk)))
+                let values = fields.words().map(|field| value(field).map_or(Item::Nil, Item::Bulk));
+                Ok(Reply::Items(Shape::Array, Items::pack_within(values, len_max)?))
             }
             Self::Exists(field) => Ok(Reply::Integer(value(field).is_some().into())),
             Self::ValueLen(field) => Ok(Reply::length(value(field).map_or(0, <[u8]>::len))),
             Self::Len => Ok(Reply::length(hash.len())),
-            Self::All => Shown::WithValues.shaped(Shape::Map, hash.all()),
-            Self::Fields => Shown::Names.list(hash.all()),
-            Self::Values => Reply::array(hash.all().map(|entry| Item::Bulk(entry.value))),
+            Self::All => Shown::WithValues.shaped(Shape::Map, hash.all()?, len_max),
+            Self::Fields => Shown::Names.list(hash.all()?, len_max),
+            Self::Values => Shown::Names.list(hash.all()?.map(|entry| Element::named(entry.value)), len_max),
             Self::Random(sample) => sample.run(hash, Shown::WithValues, seed),
-            Self::Scan(scan) => scan.run(hash, Shown::WithValues),
+            Self::Scan(scan) => scan.run(hash, Shown::WithValues, seed),
             Self::Set { pairs, replies_ok } => {
                 set(draft, pairs).map(|added| if *replies_ok { Reply::Ok } else { Reply::length(added) })
             }

@@ -5,9 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::draft::{Draft, one};
 use super::edit::Edit;
-use super::lookup::{Shown, directed, size};
+use super::flat::Element;
 use super::ranges::is_few;
-use super::table::{Element, Table};
+use super::shown::Shown;
+use super::table::{Table, size};
 use crate::error::{CommandError, ParseError};
 use crate::items::{Item, Items, Word};
 use crate::reply::{Class, Reply};
@@ -126,7 +127,9 @@ impl ListCommand {
 
             Self::Len => Ok(Reply::length(list.len())),
             Self::Get(index) => Ok(Reply::copy_or_nil(position(list, *index)?.map(|at| list.entry(at).name))),
-            Self::Range(first, last) => Shown::Names.list(list.entries(list.span(*first, *last))),
+            Self::Range(first, last) => {
+                Shown::Names.list(list.range(list.span(*first, *last), false)?, list.reply_len_max())
+            }
             Self::Find(element, search) => search.run(list, element),
             Self::Push { end, elements, .. } => push(draft, *end, elements),
             Self::Insert { pivot, element, is_after } => {
@@ -149,7 +152,9 @@ impl ListCommand {
                 let popped = list.end(count.unwrap_or(1), *end == End::Last);
                 draft.remove([popped.clone()])?;
                 match count {
-                    Some(_) => Shown::Names.list(list.directed(popped, *end == End::Last)),
+                    Some(_) => {
+                        Shown::Names.list(list.range(popped, *end == End::Last)?, list.reply_len_max())
+                    }
                     None => Ok(Reply::copy_or_nil(Some(list.entry(popped.start).name))),
                 }
             }
@@ -233,8 +238,18 @@ fn matches<'a>(
     is_reversed: bool,
     compared_max: usize,
 ) -> Result<impl Iterator<Item = usize>, CommandError> {
-    let positions = directed(0..list.checked()?.len(), is_reversed).take(limit(compared_max));
-    Ok(positions.filter(move |position| list.entry(*position).name == element))
+    let len = list.checked()?.len();
+    let compared = len.min(limit(compared_max));
+    // Growing windows read few pages for an early match, and few times for a late one.
+    let windows = std::iter::successors(Some(0..compared.min(1)), move |last| {
+        (last.end < compared).then(|| last.end..compared.min(2 * last.end))
+    });
+    let entries = windows.take_while(move |_| !list.is_void()).flat_map(move |window| {
+        let positions = if is_reversed { len - window.end..len - window.start } else { window.clone() };
+        window.zip(list.directed(positions, is_reversed))
+    });
+    let found = entries.filter(move |(_, entry)| entry.name == element);
+    Ok(found.map(move |(index, _)| if is_reversed { len - 1 - index } else { index }))
 }
 
 fn limit(count: usize) -> usize {

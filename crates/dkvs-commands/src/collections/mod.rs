@@ -1,8 +1,8 @@
 //! Hashes, lists, sets and sorted sets.
 //!
-//! A collection is one value: a [`table`] of offsets and entries. Reads search the stored bytes. A change lists what it
-//! removes and adds, and [`edit`] writes the new value in one pass. So a lookup takes logarithmic time, and a change
-//! costs a copy of the value. A collection without elements is no value.
+//! Commands see a collection as a [`table`] of entries at positions. Reads search the stored bytes, and a change lists
+//! what it removes and adds. A small collection is one [`flat`] value, which [`edit`] writes anew in one pass. A large
+//! one is [`paged`], and a change writes only the pages that it touches. A collection without elements is no value.
 
 mod command;
 mod several_keys;
@@ -21,15 +21,20 @@ mod sort;
 
 mod draft;
 mod edit;
-mod lookup;
+mod flat;
+mod paged;
 mod plain;
+mod shown;
 mod table;
+mod whole;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use blocking::BlockingPop;
 pub use combine::Combination;
 pub use command::CollectionCommand;
+pub(crate) use paged::Paged;
 pub use plain::Collection;
 pub use several_keys::SeveralKeys;
+pub(crate) use whole::whole;

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dkvs_core::register::Kind;
+use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
 
-use super::edit::Edit;
-use super::table::{Element, Table, set_order};
+use super::flat::{Element, Flat, set_order};
 use crate::error::CommandError;
 
 /// The elements of a value that is no string.
@@ -26,7 +25,7 @@ impl Collection {
     /// Undoes [`encode`](Self::encode). `None` for any other bytes, and for other kinds.
     #[must_use]
     pub fn decode(kind: Kind, bytes: &Bytes) -> Option<Self> {
-        let entries = Table::open(kind, bytes).and_then(Table::checked).ok()?.all();
+        let entries = Flat::open(kind, bytes).and_then(Flat::checked).ok()?.all();
         let part = |part| bytes.slice_ref(part);
         let collection = match kind {
             Kind::HASH => Self::Hash(entries.map(|entry| (part(entry.name), part(entry.value))).collect()),
@@ -38,7 +37,7 @@ impl Collection {
             _ => return None,
         };
         // A collection has only one encoding, so this checks order, index and uniqueness.
-        (collection.encode().ok()? == bytes).then_some(collection)
+        (collection.encode_within(bytes.len()).ok()? == bytes).then_some(collection)
     }
 
     /// The kind of the value.
@@ -55,9 +54,33 @@ impl Collection {
     /// The bytes of the value. A field or member that is repeated counts once, with its last value or score.
     ///
     /// # Errors
-    /// [`TooLong`](CommandError::TooLong) if no register can hold it, [`NotFloat`](CommandError::NotFloat) if a score
+    /// [`TooLong`](CommandError::TooLong) beyond 1 MiB, [`NotFloat`](CommandError::NotFloat) if a score
     /// is NaN, and [`Malformed`](CommandError::Malformed) if it is empty.
     pub fn encode(&self) -> Result<Bytes, CommandError> {
+        self.encode_within(VALUE_LEN_MAX)
+    }
+
+    /// Like [`encode`](Self::encode), up to the largest collection that a register holds.
+    ///
+    /// # Errors
+    /// As for `encode`, with a limit of 1 GiB, and of 1 MiB for each element.
+    pub fn encode_large(&self) -> Result<Bytes, CommandError> {
+        if self.longest_element() > VALUE_LEN_MAX {
+            return Err(CommandError::TooLong);
+        }
+        self.encode_within(COLLECTION_LEN_MAX)
+    }
+
+    fn longest_element(&self) -> usize {
+        let longest = match self {
+            Self::Hash(fields) => fields.iter().map(|(name, value)| name.len() + value.len()).max(),
+            Self::List(elements) | Self::Set(elements) => elements.iter().map(Bytes::len).max(),
+            Self::SortedSet(members) => members.iter().map(|(name, _)| name.len()).max(),
+        };
+        longest.unwrap_or(0)
+    }
+
+    fn encode_within(&self, len_max: usize) -> Result<Bytes, CommandError> {
         let entries = match self {
             Self::Hash(fields) => merged(fields.iter().map(|(name, value)| Element::field(name, value))),
             Self::List(elements) => elements.iter().map(|element| Element::named(element)).collect(),
@@ -75,7 +98,9 @@ impl Collection {
                 entries
             }
         };
-        Edit::build(self.kind(), entries).map_err(|_| CommandError::TooLong)?.ok_or(CommandError::Malformed)
+        Flat::encode(self.kind(), entries, len_max)
+            .map_err(|_| CommandError::TooLong)?
+            .ok_or(CommandError::Malformed)
     }
 }
 
@@ -95,8 +120,6 @@ pub(super) fn merged<'a>(entries: impl Iterator<Item = Element<'a>>) -> Vec<Elem
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::register::VALUE_LEN_MAX;
-
     use super::*;
 
     fn words(text: &'static str) -> Vec<Bytes> {

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::lookup::{FEW, Shown, size};
-use super::table::Table;
+use super::shown::{FEW, Shown};
+use super::table::{Table, size};
 use crate::error::{CommandError, ParseError};
+use crate::items::BULK_OVERHEAD;
 use crate::reply::Reply;
 use crate::words::{is, negatable};
 
@@ -50,20 +51,26 @@ impl Sample {
         let mut generator = Generator(seed);
         let entry = |position| table.entry(position);
         let mut any = std::iter::from_fn(|| (!table.is_empty()).then(|| entry(generator.below(table.len()))));
+        let len_max = table.reply_len_max();
         match self.count {
             None => Ok(Reply::copy_or_nil(any.next().map(|entry| entry.name))),
             // The limit of a reply ends a count that is too large.
-            Some(count @ ..0) => shown.list(any.take(size(count))),
-            Some(count) => shown.list(generator.distinct(size(count), table.len()).into_iter().map(entry)),
+            Some(count @ ..0) => shown.list(any.take(size(count)), len_max),
+            Some(count) if size(count) >= table.len() => shown.list(table.all()?, len_max),
+            Some(count) => {
+                shown.list(generator.distinct(size(count), table)?.into_iter().map(entry), len_max)
+            }
         }
     }
 }
 
 impl Generator {
-    /// `count` different positions below `len` in random order, or all of them in their order.
-    pub(super) fn distinct(&mut self, count: usize, len: usize) -> Vec<usize> {
-        if count >= len {
-            return (0..len).collect();
+    /// `count` different positions in random order, or all of them.
+    pub(super) fn distinct(&mut self, count: usize, table: Table<'_>) -> Result<Vec<usize>, CommandError> {
+        let len = table.len();
+        let count = count.min(len);
+        if count > table.reply_len_max() / BULK_OVERHEAD {
+            return Err(CommandError::reply_beyond(table.reply_len_max()));
         }
         // A Fisher-Yates shuffle that stores only what it has moved, so that a small sample is cheap.
         let mut moved = BTreeMap::new();
@@ -72,7 +79,7 @@ impl Generator {
             let displaced = moved.remove(&next).unwrap_or(next);
             if drawn == next { displaced } else { moved.insert(drawn, displaced).unwrap_or(drawn) }
         };
-        (0..count).map(draw).collect()
+        Ok((0..count).map(draw).collect())
     }
 
     /// `end` is not 0.

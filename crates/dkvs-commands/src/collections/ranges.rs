@@ -5,8 +5,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::lookup::{FEW, Shown, size};
-use super::table::Table;
+use super::shown::{FEW, Shown};
+use super::table::{Table, size};
 use crate::double::{self, Double};
 use crate::error::{CommandError, ParseError};
 use crate::items::Word;
@@ -132,7 +132,8 @@ impl Selection {
     }
 
     pub(super) fn list(&self, set: Table<'_>) -> Result<Reply, CommandError> {
-        Shown::scores_if(self.with_scores).list(set.directed(self.positions(set), self.is_reversed))
+        let members = set.range(self.positions(set), self.is_reversed)?;
+        Shown::scores_if(self.with_scores).list(members, set.reply_len_max())
     }
 }
 
@@ -158,10 +159,7 @@ impl Cut {
         match self {
             Self::Start => 0,
             Self::End => set.len(),
-            Self::Score { score, is_after } => {
-                let score = f64::from(*score);
-                set.partition_point(|entry| entry.score < score || (*is_after && entry.score == score))
-            }
+            Self::Score { score, is_after } => set.rank_of_score((*score).into(), *is_after),
             Self::Member { member, is_after } => {
                 set.partition_point(|entry| *entry.name < **member || (*is_after && *entry.name == **member))
             }

@@ -1,20 +1,26 @@
 //! `HSCAN`, `SSCAN` and `ZSCAN`.
 //!
-//! The first page has all elements, as with a small collection of Redis. So no change can come between two pages.
+//! Up to 1 MiB, one reply has all elements, as with a small collection of Redis. A larger collection comes in parts, in
+//! the order of the hashes of its names. So an element that stays throughout a scan is returned, whatever else changes.
 
 use bytes::Bytes;
+use dkvs_core::register::VALUE_LEN_MAX;
 use serde::{Deserialize, Serialize};
 
-use super::lookup::Shown;
+use super::shown::Shown;
 use super::table::Table;
 use crate::error::{CommandError, ParseError};
 use crate::glob;
-use crate::items::{Items, Word};
+use crate::items::{Item, Items, Word};
 use crate::reply::{Reply, Shape};
 use crate::words::{cursor, is, number};
 
 /// Bounds the time that a pattern takes on a server's thread. `*text*` needs about two steps for each byte.
 const MATCH_STEPS_MAX: usize = 8 << 20;
+
+/// The elements and the bytes of one part. `COUNT` is only a hint in Redis too.
+const PART_COUNT: usize = 1_000;
+const PART_LEN: usize = 128 << 10;
 
 /// Redis reports wrong options only if there is a collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,20 +43,33 @@ impl Scan {
         self.0.as_ref().ok().and_then(|options| options.pattern.as_deref()).map_or(0, <[u8]>::len)
     }
 
-    pub(super) fn run(&self, table: Table<'_>, shown: Shown) -> Result<Reply, CommandError> {
+    pub(super) fn run(&self, table: Table<'_>, shown: Shown, cursor: u64) -> Result<Reply, CommandError> {
         if table.is_empty() {
             return Ok(Reply::Items(Shape::Page, Items::default()));
         }
         let Options { pattern, has_only_names } = self.0.as_ref().map_err(|error| *error)?;
         let mut steps = MATCH_STEPS_MAX;
         let mut has_given_up = false;
-        let found = table.all().filter(|entry| {
+        let (entries, next): (Vec<_>, _) = match table {
+            Table::Paged(paged) if paged.descriptor.flat_len > VALUE_LEN_MAX => {
+                let (part, next) = paged.scan(cursor, PART_COUNT, PART_LEN);
+                (part.collect(), next)
+            }
+            Table::Paged(_) | Table::Flat(_) => (table.all()?.collect(), 0),
+        };
+        let found = entries.into_iter().filter(|entry| {
             let Some(pattern) = pattern else { return true };
             let is_match = glob::matches_within(pattern, entry.name, &mut steps);
             has_given_up |= is_match.is_none();
             is_match == Some(true)
         });
-        let page = if *has_only_names { Shown::Names } else { shown }.shaped(Shape::Page, found);
+        let shown = if *has_only_names { Shown::Names } else { shown };
+        let page = if next == 0 {
+            shown.shaped(Shape::Page, found, table.reply_len_max())
+        } else {
+            let items = std::iter::once(Item::Integer(next.cast_signed())).chain(shown.items(found));
+            Items::pack(items).map(|items| Reply::Items(Shape::Part, items))
+        };
         if has_given_up { Err(CommandError::TooMuchWork) } else { page }
     }
 }

@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::draft::{Draft, one};
 use super::edit::Edit;
-use super::lookup::Shown;
+use super::flat::{Element, set_order};
 use super::random::{Generator, Sample};
 use super::scan::Scan;
-use super::table::{Element, set_order};
+use super::shown::Shown;
 use crate::error::{CommandError, ParseError};
 use crate::items::{Item, Items, Word};
 use crate::reply::{Class, Reply, Shape};
@@ -77,17 +77,21 @@ impl SetCommand {
             Self::Has(member) => Ok(Reply::Integer(has(member))),
             Self::HasMany(members) => Reply::array(members.words().map(has).map(Item::Integer)),
             Self::Len => Ok(Reply::length(set.len())),
-            Self::All => Shown::Names.shaped(Shape::Set, set.all()),
+            Self::All => Shown::Names.shaped(Shape::Set, set.all()?, set.reply_len_max()),
             Self::Random(sample) => sample.run(set, Shown::Names, seed),
-            Self::Scan(scan) => scan.run(set, Shown::Names),
+            Self::Scan(scan) => scan.run(set, Shown::Names, seed),
             Self::Add(members) => add(draft, members),
             Self::Remove(members) => draft.remove_named(members),
+            Self::Pop(Some(count)) if *count >= set.len() => {
+                draft.keep(0..0)?;
+                Shown::Names.shaped(Shape::Set, set.all()?, set.reply_len_max())
+            }
             Self::Pop(count) => {
-                let positions = Generator(seed).distinct(count.unwrap_or(1), set.len());
+                let positions = Generator(seed).distinct(count.unwrap_or(1), set)?;
                 draft.remove(positions.iter().copied().map(one))?;
                 let mut popped = positions.into_iter().map(|position| set.entry(position));
                 match count {
-                    Some(_) => Shown::Names.shaped(Shape::Set, popped),
+                    Some(_) => Shown::Names.shaped(Shape::Set, popped, set.reply_len_max()),
                     None => Ok(Reply::copy_or_nil(popped.next().map(|entry| entry.name))),
                 }
             }
@@ -100,6 +104,7 @@ fn add(draft: &mut Draft<'_>, members: &Items) -> Result<Reply, CommandError> {
     let mut new: Vec<_> = members.words().filter(|member| set.position(member).is_none()).collect();
     new.sort_by_cached_key(|member| set_order(member));
     new.dedup();
-    let added = new.iter().map(|member| (set.rank_in_set(member), Element::named(member))).collect();
+    let added =
+        new.iter().map(|member| Element::named(member)).map(|member| (set.rank(member), member)).collect();
     draft.apply(Edit { removed: Vec::new(), added }).map(|()| Reply::length(new.len()))
 }

@@ -1,11 +1,12 @@
 //! `SORT` and `SORT_RO`, without the options that reach other keys.
 
 use bytes::Bytes;
-use dkvs_core::register::{Kind, Value};
+use dkvs_core::register::Kind;
 use serde::{Deserialize, Serialize};
 
-use super::lookup::Shown;
-use super::table::{Element, Table};
+use super::flat::Element;
+use super::shown::Shown;
+use super::table::Table;
 use crate::double;
 use crate::error::{CommandError, ParseError};
 use crate::reply::Reply;
@@ -50,21 +51,21 @@ impl Sort {
         Ok(sort)
     }
 
-    pub(super) fn run(self, value: Option<&Value>) -> Result<Reply, CommandError> {
-        let table = Table::of(value, &[Kind::LIST, Kind::SET, Kind::SORTED_SET])?.checked()?;
+    pub(super) fn run(self, table: Table<'_>) -> Result<Reply, CommandError> {
         let scored = |Element { name, .. }| {
             let score = if self.is_textual || self.keeps_order { Some(0.0) } else { score(name) };
             score.map(|score| Element::scored(name, score)).ok_or(CommandError::NotSortable)
         };
-        let mut entries = table.all().map(scored).collect::<Result<Vec<_>, _>>()?;
+        let mut entries = table.checked()?.all()?.map(scored).collect::<Result<Vec<_>, _>>()?;
         if !self.keeps_order {
             entries.sort_unstable_by(Element::by_score);
         }
         // A set has no order that could be reversed.
-        if self.is_descending && !(self.keeps_order && table.kind == Kind::SET) {
+        if self.is_descending && !(self.keeps_order && table.kind() == Kind::SET) {
             entries.reverse();
         }
-        Shown::Names.list(entries.into_iter().skip(self.offset).take(self.count.unwrap_or(usize::MAX)))
+        let shown = entries.into_iter().skip(self.offset).take(self.count.unwrap_or(usize::MAX));
+        Shown::Names.list(shown, table.reply_len_max())
     }
 }
 

@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use super::draft::{Draft, one};
 use super::edit::Edit;
+use super::flat::Element;
 use super::lists::End;
-use super::lookup::Shown;
 use super::random::Sample;
 use super::ranges::{By, Selection};
 use super::scan::Scan;
-use super::table::{Element, Table};
+use super::shown::Shown;
+use super::table::Table;
 use crate::double;
 use crate::error::{CommandError, ParseError};
 use crate::items::{Item, Items, Word};
@@ -140,7 +141,7 @@ impl SortedSetCommand {
             Self::Count(selection) => Ok(Reply::length(selection.positions(set).len())),
             Self::Range(selection) => selection.list(set),
             Self::Random(sample) => sample.run(set, Shown::WithScores, seed),
-            Self::Scan(scan) => scan.run(set, Shown::WithScores),
+            Self::Scan(scan) => scan.run(set, Shown::WithScores, seed),
             Self::Add(pairs, flags) => add(draft, pairs, *flags),
             Self::Remove(members) => draft.remove_named(members),
             Self::RemoveRange(selection) => {
@@ -155,7 +156,7 @@ impl SortedSetCommand {
                 let popped = set.end(count.unwrap_or(1), *end == End::Last);
                 draft.remove([popped.clone()])?;
                 let shape = if count.is_some() { Shape::Pairs } else { Shape::Array };
-                Shown::WithScores.shaped(shape, set.directed(popped, *end == End::Last))
+                Shown::WithScores.shaped(shape, set.range(popped, *end == End::Last)?, set.reply_len_max())
             }
         }
     }
@@ -223,7 +224,9 @@ fn add(draft: &mut Draft<'_>, pairs: &Items, flags: Flags) -> Result<Reply, Comm
     let mut entries: Vec<_> =
         scores.into_iter().map(|(member, score)| Element::scored(member, score)).collect();
     entries.sort_unstable_by(Element::by_score);
-    let index = |entry| set.partition_point(|other| other.by_score(&entry).is_lt());
-    draft.apply(Edit { removed, added: entries.into_iter().map(|entry| (index(entry), entry)).collect() })?;
+    draft.apply(Edit {
+        removed,
+        added: entries.into_iter().map(|entry| (set.rank(entry), entry)).collect(),
+    })?;
     Ok(if flags.incr { Reply::double_or_nil(last) } else { Reply::Integer(counted) })
 }

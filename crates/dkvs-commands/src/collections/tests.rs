@@ -14,7 +14,7 @@ use crate::{Class, Collection, Command, ParseError, Reply, SeveralKeys, Slot};
 const TOO_LONG: &str = "ERR collection exceeds maximum allowed size (1 MiB)";
 
 /// Only commands with several keys name them.
-fn parse(line: &str) -> Result<Command, ParseError> {
+pub(crate) fn parse(line: &str) -> Result<Command, ParseError> {
     let words: Vec<Bytes> = line.split(' ').map(|word| word.replace("''", "").into()).collect();
     match SeveralKeys::parse(&words[0], &words[1..]) {
         Ok(SeveralKeys::Same(_, command)) => Ok(command),
@@ -137,7 +137,7 @@ fn a_sorted_set_is_ordered_by_score_and_member() {
 fn values_replies_and_work_have_limits() {
     let full = "a".repeat(VALUE_LEN_MAX - 8);
     story(&[
-        (&format!("SADD {full}{full}"), TOO_LONG),
+        (&format!("SADD {full}{full}"), &crate::CommandError::ArgumentsTooLong.to_string()),
         (&format!("SADD {full}"), ":1 !"),
         ("SADD ''", TOO_LONG),
         ("SSCAN 0 MATCH *ab*", "Page[]"),

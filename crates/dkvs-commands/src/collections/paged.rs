@@ -1,0 +1,294 @@
+//! A collection as a [tree of pages](crate::pages): how its elements become entries, and in which order.
+//!
+//! Disks hold these bytes, so they never change. The first eight bytes of an entry are its key.
+//!
+//! | kind | an entry | order |
+//! |---|---|---|
+//! | list | element | the list's |
+//! | set | hash of the member, member | by key, then by name |
+//! | hash | hash of the field, u64 number of its insertion, the [flat](super::flat) entry | the same |
+//! | sorted set, first half | score in an encoding that sorts, member | the same |
+//! | sorted set, second half | hash of the member, the flat entry | the same |
+//!
+//! Entries with equal keys are searched by name. So colliding names cost no more than equal scores, and the hash needs
+//! no secret. It is also the cursor of a scan.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use dkvs_core::register::{Kind, Value};
+use dkvs_proto::page::{Child, Descriptor, key_of};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::edit::Edit;
+use super::flat::{Element, Flat, partition_point, set_order};
+use crate::error::CommandError;
+use crate::pages::pager::Pager;
+use crate::pages::splice::{Splice, build};
+use crate::pages::tree::Tree;
+
+const KEY_LEN: usize = size_of::<u64>();
+const SIGN: u64 = 1 << 63;
+
+/// A view of a paged collection.
+pub(crate) struct Paged<'a> {
+    pub(super) kind: Kind,
+    pub(super) pager: &'a Pager<'a>,
+    pub(super) descriptor: Descriptor,
+    tree: Tree<'a>,
+}
+
+impl<'a> Paged<'a> {
+    /// `None` unless the value is a descriptor.
+    pub(crate) fn of(value: Option<&Value>, pager: Option<&'a Pager<'a>>) -> Option<Self> {
+        let (value, pager) = value.zip(pager)?;
+        let descriptor = Descriptor::of(value)?;
+        Some(Self { kind: value.kind, pager, descriptor, tree: Tree::new(descriptor.root, pager) })
+    }
+
+    /// Makes the pages of a flat collection, and returns its descriptor.
+    pub(crate) fn from_flat(value: &Value, pager: &Pager<'_>) -> Result<Bytes, CommandError> {
+        let kind = value.kind;
+        let flat = Flat::open(kind, &value.bytes)?.checked()?;
+        let mut by_name: Vec<_> = match kind {
+            Kind::LIST => Vec::new(),
+            Kind::HASH | Kind::SET | Kind::SORTED_SET => {
+                flat.all().map(|element| hash(element.name)).zip(0..).collect()
+            }
+            _ => return Err(CommandError::Malformed),
+        };
+        by_name.sort_unstable_by(|a, b| {
+            a.0.cmp(&b.0).then_with(|| flat.entry(a.1).name.cmp(flat.entry(b.1).name))
+        });
+        let by_position = flat.all().filter_map(|element| ordered_entry(kind, element));
+        let by_name = by_name.into_iter().map(|(_, at)| hashed_entry(kind, flat.entry(at), at as u64));
+        let root = build(by_position.chain(by_name), pager).ok_or(CommandError::Malformed)?;
+        let insertions = flat.len() as u64;
+        Ok(Descriptor { root, flat_len: flat_len(kind, root), insertions, garbage: 0, generation: 0 }
+            .encode())
+    }
+
+    /// The same collection as one value.
+    pub(crate) fn to_flat(&self) -> Result<Bytes, CommandError> {
+        let elements = self.in_flat_order();
+        self.pager.check()?;
+        Flat::encode(self.kind, elements, self.descriptor.flat_len)?.ok_or(CommandError::Malformed)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.descriptor.root.count / if self.kind == Kind::SORTED_SET { 2 } else { 1 }
+    }
+
+    pub(super) fn element(&self, position: usize) -> Element<'_> {
+        self.decode(self.tree.entry(position), self.hashed().contains(&position))
+    }
+
+    /// The positions must all be [`hashed`](Self::hashed), or none.
+    pub(super) fn elements(&self, positions: Range<usize>) -> impl DoubleEndedIterator<Item = Element<'_>> {
+        let is_hashed = self.hashed().contains(&positions.start);
+        self.tree.entries(&positions).into_iter().map(move |entry| self.decode(entry, is_hashed))
+    }
+
+    pub(super) fn in_flat_order(&self) -> impl DoubleEndedIterator<Item = Element<'_>> {
+        let mut entries = self.tree.entries(&(0..self.len()));
+        match self.kind {
+            Kind::HASH => entries.sort_by_cached_key(|entry| insertion(entry)),
+            Kind::SET => entries.sort_by_cached_key(|entry| set_order(self.decode(entry, true).name)),
+            _ => {}
+        }
+        entries.into_iter().map(|entry| self.decode(entry, self.hashed().contains(&0)))
+    }
+
+    /// Fails if these entries are too long for any reply. An entry is at most twice as long as its items.
+    pub(super) fn check_reply(&self, positions: &Range<usize>) -> Result<(), CommandError> {
+        let len_max = self.pager.reply_len_max();
+        if self.tree.is_longer(positions, 2 * len_max) {
+            Err(CommandError::reply_beyond(len_max))
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn find(&self, name: &[u8]) -> Option<Element<'_>> {
+        self.lookup(name).map(|(_, element)| element)
+    }
+
+    pub(super) fn position(&self, name: &[u8]) -> Option<usize> {
+        let (position, element) = self.lookup(name)?;
+        if self.kind == Kind::SORTED_SET {
+            Some(self.rank(element)).filter(|rank| *rank < self.len())
+        } else {
+            Some(position)
+        }
+    }
+
+    pub(super) fn rank(&self, member: Element<'_>) -> usize {
+        match self.kind {
+            Kind::SORTED_SET => self.seek(0..self.len(), score_key(member.score), member.name),
+            _ => self.rank_by_name(member.name),
+        }
+    }
+
+    pub(super) fn rank_of_score(&self, score: f64, counts_equal: bool) -> usize {
+        self.tree.seek(&(0..self.len()), score_key(score).saturating_add(counts_equal.into()))
+    }
+
+    /// The elements from a cursor on, and the next cursor, which is 0 at the end.
+    pub(super) fn scan(
+        &self,
+        cursor: u64,
+        count_max: usize,
+        len_max: usize,
+    ) -> (impl Iterator<Item = Element<'_>>, u64) {
+        let hashed = self.hashed();
+        let start = self.tree.seek(&hashed, cursor);
+        let mut next = 0;
+        let mut end = start;
+        let mut len = 0;
+        let mut last_key = None;
+        while end < hashed.end && !self.pager.is_void() {
+            let entry = self.tree.entry(end);
+            len += entry.len();
+            // A cursor cannot point between equal keys.
+            if (end - start >= count_max || len > len_max)
+                && last_key.is_some_and(|last| last < key_of(entry))
+            {
+                next = key_of(entry);
+                break;
+            }
+            last_key = Some(key_of(entry));
+            end += 1;
+        }
+        (self.elements(start..end), next)
+    }
+
+    /// The new descriptor. `None` if no element is left.
+    pub(super) fn apply(&self, Edit { removed, added }: Edit<'_>) -> Result<Option<Bytes>, CommandError> {
+        if added.is_empty() && removed.contains(&(0..self.len())) {
+            return Ok(None);
+        }
+        let mut splice = Splice { removed, added: Vec::new() };
+        if self.kind == Kind::SORTED_SET {
+            let members = splice.removed.iter().flat_map(|positions| self.elements(positions.clone()));
+            let by_name: Vec<_> = members.map(|member| self.rank_by_name(member.name)).collect();
+            splice.removed.extend(by_name.into_iter().map(|position| position..position + 1));
+        }
+        let ordered = |&(position, element)| Some((position, ordered_entry(self.kind, element)?));
+        splice.added.extend(added.iter().filter_map(ordered));
+
+        let mut insertions = self.descriptor.insertions;
+        if self.kind != Kind::LIST {
+            let mut hashed = Vec::with_capacity(added.len());
+            for (position, element) in added {
+                let (position, number) = if self.kind == Kind::HASH && position < self.len() {
+                    (position, insertion(self.tree.entry(position)))
+                } else {
+                    insertions = insertions.wrapping_add(1);
+                    (self.rank_by_name(element.name), insertions)
+                };
+                hashed.push((
+                    hash(element.name),
+                    element.name,
+                    position,
+                    hashed_entry(self.kind, element, number),
+                ));
+            }
+            hashed.sort_unstable();
+            splice.added.extend(hashed.into_iter().map(|(_, _, position, entry)| (position, entry)));
+        }
+        let describe =
+            |root| Descriptor { root, flat_len: flat_len(self.kind, root), insertions, ..self.descriptor };
+        Ok(splice.apply(&self.tree)?.map(|root| describe(root).encode()))
+    }
+
+    /// The positions of the entries that are ordered by the hashes of their names.
+    fn hashed(&self) -> Range<usize> {
+        match self.kind {
+            Kind::LIST => 0..0,
+            Kind::SORTED_SET => self.len()..2 * self.len(),
+            _ => 0..self.len(),
+        }
+    }
+
+    fn lookup(&self, name: &[u8]) -> Option<(usize, Element<'_>)> {
+        let position = Some(self.rank_by_name(name)).filter(|position| *position < self.hashed().end)?;
+        let element = self.element(position);
+        (element.name == name).then_some((position, element))
+    }
+
+    fn rank_by_name(&self, name: &[u8]) -> usize {
+        self.seek(self.hashed(), hash(name), name)
+    }
+
+    /// The first of these positions whose entry is not before this key and name.
+    fn seek(&self, positions: Range<usize>, key: u64, name: &[u8]) -> usize {
+        let is_before = |position| {
+            let entry = self.tree.entry(position);
+            key_of(entry) == key && self.decode(entry, self.hashed().contains(&position)).name < name
+        };
+        let first = self.tree.seek(&positions, key);
+        if first == positions.end || !is_before(first) {
+            return first;
+        }
+        partition_point(first + 1..self.tree.seek(&positions, key.saturating_add(1)), is_before)
+    }
+
+    fn decode<'e>(&self, entry: &'e [u8], is_hashed: bool) -> Element<'e> {
+        let after = |len| entry.get(len..).unwrap_or_default();
+        match self.kind {
+            Kind::LIST => Element::named(entry),
+            Kind::SORTED_SET if !is_hashed => Element::scored(after(KEY_LEN), score_of(key_of(entry))),
+            Kind::HASH => Element::read(Kind::HASH, after(2 * KEY_LEN)).unwrap_or_default(),
+            kind => Element::read(kind, after(KEY_LEN)).unwrap_or_default(),
+        }
+    }
+}
+
+/// The entry of a list, or that in the first half of a sorted set.
+fn ordered_entry(kind: Kind, element: Element<'_>) -> Option<Vec<u8>> {
+    match kind {
+        Kind::LIST => Some(element.name.to_vec()),
+        Kind::SORTED_SET => Some([&score_key(element.score).to_be_bytes(), element.name].concat()),
+        _ => None,
+    }
+}
+
+fn hashed_entry(kind: Kind, element: Element<'_>, insertion: u64) -> Vec<u8> {
+    let mut entry = Vec::with_capacity(2 * KEY_LEN + element.stored_len(kind));
+    entry.extend_from_slice(&hash(element.name).to_be_bytes());
+    if kind == Kind::HASH {
+        entry.extend_from_slice(&insertion.to_be_bytes());
+    }
+    element.write(kind, &mut entry);
+    entry
+}
+
+fn insertion(entry: &[u8]) -> u64 {
+    key_of(entry.get(KEY_LEN..).unwrap_or_default())
+}
+
+/// It has 52 bits, so that JavaScript and Lua keep a cursor exactly.
+fn hash(name: &[u8]) -> u64 {
+    xxh3_64(name) >> 12
+}
+
+/// Keys are in the order of their scores. -0 becomes 0.
+fn score_key(score: f64) -> u64 {
+    let bits = (score + 0.0).to_bits();
+    if bits & SIGN == 0 { bits | SIGN } else { !bits }
+}
+
+fn score_of(key: u64) -> f64 {
+    f64::from_bits(if key & SIGN == 0 { !key } else { key & !SIGN })
+}
+
+/// The two forms differ by a fixed number of bytes for each entry.
+fn flat_len(kind: Kind, Child { count, len, .. }: Child) -> usize {
+    let elements_len = match kind {
+        Kind::LIST => len + 4 * count,
+        Kind::SET => len.saturating_sub(4 * count),
+        Kind::HASH => len.saturating_sub(8 * count),
+        _ => (len + 4 * count) / 2,
+    };
+    size_of::<u32>() + elements_len
+}

@@ -1,0 +1,165 @@
+//! A collection as commands see it: entries at positions, whether it is [flat](super::flat) or [paged](super::paged).
+//!
+//! Lists and sorted sets have the same positions in both forms. Hashes and sets do not, so a reply with all their
+//! elements comes from [`Table::all`].
+
+use std::ops::Range;
+
+use dkvs_core::register::{Kind, Value};
+
+use super::flat::{Element, Flat, partition_point};
+use super::paged::Paged;
+use crate::error::CommandError;
+use crate::items::ITEMS_LEN_MAX;
+
+/// A view of a stored collection.
+#[derive(Clone, Copy)]
+pub(super) enum Table<'a> {
+    Flat(Flat<'a>),
+    Paged(&'a Paged<'a>),
+}
+
+type Elements<'a> = Box<dyn DoubleEndedIterator<Item = Element<'a>> + 'a>;
+
+impl<'a> Table<'a> {
+    /// Opens a flat value of one of `kinds`. No value is an empty table of the first.
+    pub(super) fn of(value: Option<&'a Value>, kinds: &[Kind]) -> Result<Self, CommandError> {
+        match value {
+            None => Ok(Self::Flat(Flat::empty(kinds[0]))),
+            Some(value) if kinds.contains(&value.kind) => {
+                Flat::open(value.kind, &value.bytes).map(Self::Flat)
+            }
+            Some(_) => Err(CommandError::WrongType),
+        }
+    }
+
+    /// See [`Flat::checked`]. Pages are verified when they are read.
+    pub(super) fn checked(self) -> Result<Self, CommandError> {
+        match self {
+            Self::Flat(flat) => flat.checked().map(Self::Flat),
+            Self::Paged(_) => Ok(self),
+        }
+    }
+
+    pub(super) fn kind(self) -> Kind {
+        match self {
+            Self::Flat(flat) => flat.kind,
+            Self::Paged(paged) => paged.kind,
+        }
+    }
+
+    pub(super) fn len(self) -> usize {
+        match self {
+            Self::Flat(flat) => flat.len(),
+            Self::Paged(paged) => paged.len(),
+        }
+    }
+
+    pub(super) fn is_empty(self) -> bool {
+        self.len() == 0
+    }
+
+    /// The limit for a reply with its elements. A flat collection always fits as a whole.
+    pub(super) fn reply_len_max(self) -> usize {
+        match self {
+            Self::Flat(flat) => ITEMS_LEN_MAX.max(flat.data.len() + 2 * size_of_val(flat.ends)),
+            Self::Paged(paged) => paged.pager.reply_len_max(),
+        }
+    }
+
+    /// Whether a page was missing, so that nothing that the command finds will count.
+    pub(super) fn is_void(self) -> bool {
+        matches!(self, Self::Paged(paged) if paged.pager.is_void())
+    }
+
+    pub(super) fn entry(self, position: usize) -> Element<'a> {
+        match self {
+            Self::Flat(flat) => flat.entry(position),
+            Self::Paged(paged) => paged.element(position),
+        }
+    }
+
+    /// The entries at `positions`, from the last to the first if `is_reversed`.
+    pub(super) fn directed(self, positions: Range<usize>, is_reversed: bool) -> Elements<'a> {
+        let forward: Elements<'a> = match self {
+            Self::Flat(flat) => Box::new(positions.map(move |position| flat.entry(position))),
+            Self::Paged(paged) => Box::new(paged.elements(positions)),
+        };
+        if is_reversed { Box::new(forward.rev()) } else { forward }
+    }
+
+    /// Like [`directed`](Self::directed), for a reply. A range that is far too long for one is not even read.
+    pub(super) fn range(
+        self,
+        positions: Range<usize>,
+        is_reversed: bool,
+    ) -> Result<Elements<'a>, CommandError> {
+        if let Self::Paged(paged) = self {
+            paged.check_reply(&positions)?;
+        }
+        Ok(self.directed(positions, is_reversed))
+    }
+
+    /// All entries in the order of the flat form, for a reply.
+    pub(super) fn all(self) -> Result<Elements<'a>, CommandError> {
+        let Self::Paged(paged) = self else { return self.range(0..self.len(), false) };
+        paged.check_reply(&(0..self.len()))?;
+        Ok(Box::new(paged.in_flat_order()))
+    }
+
+    /// The position of a field or member.
+    pub(super) fn position(self, name: &[u8]) -> Option<usize> {
+        match self {
+            Self::Flat(flat) => flat.position(name),
+            Self::Paged(paged) => paged.position(name),
+        }
+    }
+
+    pub(super) fn find(self, name: &[u8]) -> Option<Element<'a>> {
+        match self {
+            Self::Flat(flat) => flat.position(name).map(|position| flat.entry(position)),
+            Self::Paged(paged) => paged.find(name),
+        }
+    }
+
+    /// The position at which a set or sorted set has `member`, or would have it.
+    pub(super) fn rank(self, member: Element<'_>) -> usize {
+        match self {
+            Self::Flat(flat) => flat.rank(member),
+            Self::Paged(paged) => paged.rank(member),
+        }
+    }
+
+    /// The number of members with a lower score, or also with an equal one.
+    pub(super) fn rank_of_score(self, score: f64, counts_equal: bool) -> usize {
+        match self {
+            Self::Flat(_) => {
+                self.partition_point(|entry| entry.score < score || (counts_equal && entry.score == score))
+            }
+            Self::Paged(paged) => paged.rank_of_score(score, counts_equal),
+        }
+    }
+
+    /// The number of entries that are before something, by binary search.
+    pub(super) fn partition_point(self, is_before: impl Fn(Element<'a>) -> bool) -> usize {
+        partition_point(0..self.len(), |position| is_before(self.entry(position)))
+    }
+
+    /// The positions from `first` to `last`, inclusive. Negative ones count from the end.
+    pub(super) fn span(self, first: i64, last: i64) -> Range<usize> {
+        let len = self.len();
+        let end = if last < 0 { len.saturating_sub(size(last) - 1) } else { size(last).saturating_add(1) };
+        let start = if first < 0 { len.saturating_sub(size(first)) } else { size(first) };
+        if start < end.min(len) { start..end.min(len) } else { 0..0 }
+    }
+
+    /// Up to `count` positions at one end.
+    pub(super) fn end(self, count: usize, is_last: bool) -> Range<usize> {
+        if is_last { self.len().saturating_sub(count)..self.len() } else { 0..count.min(self.len()) }
+    }
+}
+
+/// A number without its sign.
+pub(super) fn size(number: i64) -> usize {
+    usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,16 @@
+//! Collections as one value, for callers that know nothing of pages.
+
+use dkvs_core::register::{VALUE_LEN_MAX, Value};
+
+use super::paged::Paged;
+use crate::error::CommandError;
+use crate::pages::pager::Pager;
+
+/// The value itself, or the flat form of a paged one.
+pub(crate) fn whole(value: Option<&Value>, pager: Option<&Pager<'_>>) -> Result<Option<Value>, CommandError> {
+    match value.zip(Paged::of(value, pager)) {
+        None => Ok(value.cloned()),
+        Some((_, paged)) if paged.descriptor.flat_len > VALUE_LEN_MAX => Err(CommandError::TooLongToFetch),
+        Some((value, paged)) => Ok(Some(Value { bytes: paged.to_flat()?, ..*value })),
+    }
+}

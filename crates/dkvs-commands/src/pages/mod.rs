@@ -1,0 +1,32 @@
+//! Commands on large collections, which are copy-on-write counted B-trees of [pages](dkvs_proto::page).
+//!
+//! ```text
+//!   descriptor 7 ──> root ──┬──> leaf a              HSET writes a new leaf and a new path to it.
+//!                           └──> leaf b <──┐         The old tree stays whole, so Paxos may still
+//!   descriptor 8 ──> root' ─┬──> leaf a'   │         choose either descriptor.
+//!                           └──────────────┘
+//! ```
+//! A command reads pages from a [`PageSource`]. A page that is not at hand reads as empty and *voids* the run. The
+//! caller gets the missing pages, and runs the command again.
+//!
+//! - A server runs commands with a [`Runner`]. Only it turns a flat collection into pages, and back.
+//! - A transaction runs them with a [`Journal`]. Its pages are scratch: the proposer replays its commands. Positions do
+//!   not depend on how entries are divided into pages, so both get the same result.
+
+mod runner;
+
+mod journal;
+
+pub(crate) mod pager;
+
+pub(crate) mod tree;
+
+pub(crate) mod splice;
+
+#[cfg(test)]
+mod tests;
+
+pub use self::journal::{Changes, Journal, Miss, prefetch};
+pub(crate) use self::pager::{CHANGE_LEN_MAX, UNPAGED_LEN_MAX};
+pub use self::pager::{PageLimits, PageMap, PageSource};
+pub use self::runner::{Runner, flatten, paginate};

@@ -1,0 +1,189 @@
+//! The pages of one run: those that it reads, makes and misses.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+
+use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, Value};
+use dkvs_proto::page::{Child, Descriptor, Page, PageId, PageIds, reachable};
+
+use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
+use crate::reply::Reply;
+use crate::slot::Slot;
+
+/// Most bytes of new pages in one proposal.
+pub(crate) const CHANGE_LEN_MAX: usize = 16 << 20;
+
+/// Most bytes that a transaction commits, as a flat collection or as commands.
+pub(crate) const UNPAGED_LEN_MAX: usize = 4 << 20;
+
+/// Most bytes of pages that one command reads.
+pub(super) const READ_LEN_MAX: usize = 256 << 20;
+
+/// A new page counts as at least this long, so that the pages of a proposal fit a list in a message.
+const PAGE_LEN_MIN: usize = 256;
+
+/// Where a run finds stored pages.
+pub trait PageSource {
+    /// `None` if the page is not at hand.
+    fn page(&self, id: PageId) -> Option<Page>;
+}
+
+/// Pages in memory.
+pub type PageMap = BTreeMap<PageId, Page>;
+
+impl PageSource for PageMap {
+    fn page(&self, id: PageId) -> Option<Page> {
+        self.get(&id).cloned()
+    }
+}
+
+/// The sizes of trees. Tests lower them, so that a few elements make a deep tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PageLimits {
+    /// A longer collection gets pages. Below a quarter of this it becomes flat again.
+    pub flat_len_max: usize,
+    /// Most entries in a page; at least 2.
+    pub entries_max: usize,
+    /// No collection grows beyond this many bytes.
+    pub collection_len_max: usize,
+    /// Whether each change makes a sweep due, however little garbage it leaves.
+    pub sweeps_always: bool,
+}
+
+impl Default for PageLimits {
+    fn default() -> Self {
+        Self {
+            flat_len_max: 4 << 10,
+            entries_max: 256,
+            collection_len_max: COLLECTION_LEN_MAX,
+            sweeps_always: false,
+        }
+    }
+}
+
+pub(crate) struct Pager<'a> {
+    source: &'a dyn PageSource,
+    pub(super) limits: PageLimits,
+    ids: Cell<PageIds>,
+    pub(super) made: RefCell<PageMap>,
+    pub(super) made_len: Cell<usize>,
+    pub(super) missing: RefCell<BTreeSet<PageId>>,
+    /// Why the present command does not count.
+    fault: Cell<Option<CommandError>>,
+    /// The bytes of pages that it may still read.
+    read_len_left: Cell<usize>,
+    reply_len_max: Cell<usize>,
+}
+
+impl<'a> Pager<'a> {
+    pub(super) fn new(source: &'a dyn PageSource, limits: PageLimits, ids: PageIds) -> Self {
+        Self {
+            source,
+            limits,
+            ids: Cell::new(ids),
+            made: RefCell::default(),
+            made_len: Cell::new(0),
+            missing: RefCell::default(),
+            fault: Cell::new(None),
+            read_len_left: Cell::new(usize::MAX),
+            reply_len_max: Cell::new(LONG_REPLY_LEN_MAX),
+        }
+    }
+
+    /// Runs one command within the limits. If it fails, the slot stays as it was.
+    pub(super) fn guard(
+        &self,
+        slot: &mut Slot,
+        reply_len_max: usize,
+        command: impl FnOnce(&mut Slot) -> Reply,
+    ) -> Reply {
+        self.fault.set(None);
+        self.read_len_left.set(READ_LEN_MAX);
+        self.reply_len_max.set(reply_len_max);
+        let before = slot.clone();
+        let reply = command(slot);
+        if collection_len(slot) > self.limits.collection_len_max.max(collection_len(&before)) {
+            self.fail(CommandError::CollectionFull);
+        }
+        let Some(fault) = self.fault.get() else { return reply };
+        *slot = before;
+        Reply::Error(fault)
+    }
+
+    pub(crate) fn reply_len_max(&self) -> usize {
+        self.reply_len_max.get()
+    }
+
+    pub(crate) fn is_void(&self) -> bool {
+        self.fault.get().is_some()
+    }
+
+    pub(crate) fn check(&self) -> Result<(), CommandError> {
+        self.fault.get().map_or(Ok(()), Err)
+    }
+
+    /// Voids the present command. The first reason counts.
+    pub(super) fn fail(&self, error: CommandError) {
+        self.fault.set(self.fault.get().or(Some(error)));
+    }
+
+    pub(super) fn read(&self, id: PageId) -> Option<Page> {
+        if let Some(page) = self.made.borrow().get(&id) {
+            return Some(page.clone());
+        }
+        if self.read_len_left.get() == 0 {
+            self.fail(CommandError::ReadTooLarge);
+            return None;
+        }
+        let Some(page) = self.source.page(id) else {
+            self.missing.borrow_mut().insert(id);
+            self.fail(CommandError::Malformed);
+            return None;
+        };
+        self.read_len_left.update(|left| left.saturating_sub(page.bytes().len()));
+        Some(page)
+    }
+
+    pub(super) fn make(&self, level: u8, entries: &[impl AsRef<[u8]>]) -> Child {
+        let mut ids = self.ids.get();
+        let page = Page::new(ids.next(level), entries);
+        self.ids.set(ids);
+        let child = page.as_child();
+        self.made_len.update(|len| len + weight(&page));
+        self.made.borrow_mut().insert(child.id, page);
+        child
+    }
+
+    /// If the new pages have more than `slack` bytes, drops those that neither value reaches. Fails if the others are
+    /// too many for a proposal.
+    pub(crate) fn prune(
+        &self,
+        before: Option<&Value>,
+        after: Option<&Value>,
+        slack: usize,
+    ) -> Result<(), CommandError> {
+        if self.made_len.get() <= slack {
+            return Ok(());
+        }
+        let mut made = self.made.take();
+        let roots = [before, after].into_iter().filter_map(Descriptor::root_of);
+        let kept: PageMap =
+            roots.flat_map(|root| reachable(root, &mut made)).map(|page| (page.id(), page)).collect();
+        self.made_len.set(kept.values().map(weight).sum());
+        self.made.replace(kept);
+        if self.made_len.get() > CHANGE_LEN_MAX { Err(CommandError::ChangeTooLarge) } else { Ok(()) }
+    }
+
+    /// Whether further commands should wait for the next proposal, and so keep most of its limit for themselves.
+    pub(super) fn is_full(&self) -> bool {
+        self.made_len.get() > CHANGE_LEN_MAX / 4
+    }
+}
+
+fn weight(page: &Page) -> usize {
+    page.bytes().len().max(PAGE_LEN_MIN)
+}
+
+fn collection_len(slot: &Slot) -> usize {
+    slot.value.as_ref().filter(|value| value.kind != Kind::STRING).map_or(0, Descriptor::flat_len_of)
+}

@@ -1,0 +1,133 @@
+//! Runs commands in a server, and gives each collection the form that fits its size.
+
+use std::cell::Cell;
+
+use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
+use dkvs_proto::message::pages::Delta;
+use dkvs_proto::page::{Descriptor, Page, PageId, PageIds, reachable, total_len};
+
+use super::pager::{CHANGE_LEN_MAX, PageLimits, PageMap, PageSource, Pager};
+use crate::collections::Paged;
+use crate::command::Command;
+use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
+use crate::items::ITEMS_LEN_MAX;
+use crate::reply::Reply;
+use crate::slot::Slot;
+
+/// A sweep is due when the garbage has this many bytes, and half as many as the collection.
+const GARBAGE_MIN: usize = 32 << 10;
+
+/// Runs the commands of one read or proposal. If its source lacks a page, no result counts.
+pub struct Runner<'a> {
+    pager: Pager<'a>,
+    /// The stored tree on which the changes build.
+    base: Cell<Option<Descriptor>>,
+}
+
+impl<'a> Runner<'a> {
+    /// `value` is that before the first command.
+    pub fn new(source: &'a dyn PageSource, limits: PageLimits, ids: PageIds, value: Option<&Value>) -> Self {
+        Self { pager: Pager::new(source, limits, ids), base: Cell::new(value.and_then(Descriptor::of)) }
+    }
+
+    /// A runner that makes no pages.
+    pub fn for_reads(source: &'a dyn PageSource) -> Self {
+        Self::new(source, PageLimits::default(), PageIds::default(), None)
+    }
+
+    /// Runs a command that changes nothing. A reply beyond 2 MiB is left to the client.
+    pub fn read(&self, command: &Command, slot: &mut Slot) -> Reply {
+        self.pager.guard(slot, ITEMS_LEN_MAX, |slot| command.run_with(slot, Some(&self.pager)))
+    }
+
+    /// Runs a change. If that stores a descriptor, the caller must have its whole tree.
+    pub fn change(&self, command: &Command, slot: &mut Slot) -> Reply {
+        let pager = &self.pager;
+        let reply = pager.guard(slot, LONG_REPLY_LEN_MAX, |slot| {
+            let before = slot.value.clone();
+            let reply = command.run_with(slot, Some(pager));
+            if slot.is_changed
+                && !pager.is_void()
+                && let Some(value) = &mut slot.value
+            {
+                let reshaped = self
+                    .reshape(value)
+                    .and_then(|()| pager.prune(before.as_ref(), Some(value), CHANGE_LEN_MAX));
+                reshaped.unwrap_or_else(|error| pager.fail(error));
+            }
+            reply
+        });
+        if slot.is_changed
+            && let Some(stored) = command.stored_value()
+        {
+            self.base.set(Descriptor::of(stored));
+        }
+        reply
+    }
+
+    /// Whether further changes should wait for the next proposal.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.pager.is_full()
+    }
+
+    /// Ends a proposal whose last command has left `value`, and counts its garbage there. `None` if it has no pages.
+    pub fn finish(self, value: &mut Value) -> Option<Delta> {
+        let mut descriptor = Descriptor::of(value)?;
+        let pages = reachable(descriptor.root.id, &mut self.pager.made.take());
+        let is_all_new = pages.iter().flat_map(Page::children).count() + 1 == pages.len();
+        let base = self.base.get().filter(|_| !is_all_new);
+        if let Some(base) = base.filter(|base| base.root != descriptor.root) {
+            descriptor.garbage += (base.root.len + total_len(&pages)).saturating_sub(descriptor.root.len);
+            if descriptor.garbage > GARBAGE_MIN.max(descriptor.root.len / 2)
+                || self.pager.limits.sweeps_always
+            {
+                descriptor.garbage = 0;
+                descriptor.generation = descriptor.generation.wrapping_add(1);
+            }
+            value.bytes = descriptor.encode();
+        }
+        Some(Delta { base: base.map(|base| base.root.id), pages })
+    }
+
+    fn reshape(&self, value: &mut Value) -> Result<(), CommandError> {
+        let len = Descriptor::flat_len_of(value);
+        let flat_len_max = self.pager.limits.flat_len_max;
+        match Paged::of(Some(value), Some(&self.pager)) {
+            Some(paged) if len < flat_len_max / 4 => value.bytes = paged.to_flat()?,
+            None if len > flat_len_max && value.kind != Kind::STRING => {
+                match Paged::from_flat(value, &self.pager) {
+                    Ok(descriptor) => value.bytes = descriptor,
+                    // A register stores bytes of any kind, also of one that no command knows.
+                    Err(_) if len <= VALUE_LEN_MAX => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Some(_) | None => {}
+        }
+        Ok(())
+    }
+}
+
+/// Turns a flat collection of any size into a descriptor. Returns its root and all its pages.
+///
+/// # Errors
+/// If the value is no collection.
+pub fn paginate(value: &mut Value, ids: PageIds) -> Result<(PageId, PageMap), CommandError> {
+    let source = PageMap::new();
+    let pager = Pager::new(&source, PageLimits::default(), ids);
+    value.bytes = Paged::from_flat(value, &pager)?;
+    Ok((Descriptor::root_of(Some(value)).ok_or(CommandError::Malformed)?, pager.made.take()))
+}
+
+/// Undoes [`paginate`]. Any other value stays as it is.
+///
+/// # Errors
+/// If `pages` lacks a part of the tree.
+pub fn flatten(value: &mut Value, pages: &PageMap) -> Result<(), CommandError> {
+    let pager = Pager::new(pages, PageLimits::default(), PageIds::default());
+    if let Some(paged) = Paged::of(Some(value), Some(&pager)) {
+        value.bytes = paged.to_flat()?;
+    }
+    Ok(())
+}

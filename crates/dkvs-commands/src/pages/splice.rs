@@ -1,0 +1,199 @@
+//! Changes a [tree](super::tree) by copying: writes the touched leaves and the paths to them, each once.
+//!
+//! A subtree that is removed as a whole is not even read. A page that overflows is split evenly, and one that becomes
+//! sparse joins its right neighbor.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use dkvs_proto::page::{Child, ENTRY_OVERHEAD};
+
+use super::pager::Pager;
+use super::tree::{Node, Tree, covers, overlap};
+use crate::error::CommandError;
+
+/// Most bytes of entries in a page, unless it has only one. The store keeps values below 1 KiB out of blob files.
+const FILL_MAX: usize = 1_000;
+
+/// A new tree's entries are packed in groups of this many, so that they need not all be in memory.
+const BUILD_STEP: usize = 4_096;
+
+type Entries<'a> = Vec<Cow<'a, [u8]>>;
+
+/// Changes to a tree. All positions are those of the old tree.
+pub(crate) struct Splice {
+    /// In any order. They may overlap.
+    pub(crate) removed: Vec<Range<usize>>,
+    /// Each goes before its position. Those with the same position keep their order.
+    pub(crate) added: Vec<(usize, Vec<u8>)>,
+}
+
+/// A splice on its way through the tree, from left to right.
+struct Rewrite<'a> {
+    tree: &'a Tree<'a>,
+    removed: &'a [Range<usize>],
+    added: &'a [(usize, Vec<u8>)],
+}
+
+impl Splice {
+    /// The new root, which is the old one if no entry differs. `None` if no entry is left.
+    pub(crate) fn apply(mut self, tree: &Tree<'_>) -> Result<Option<Child>, CommandError> {
+        tree.pager.check()?;
+        self.removed.retain(|removed| !removed.is_empty());
+        self.removed.sort_unstable_by_key(|removed| removed.start);
+        self.added.sort_by_key(|(position, _)| *position);
+        let mut rewrite = Rewrite { tree, removed: &self.removed, added: &self.added };
+        let entries = tree.top().and_then(|top| rewrite.node(top, 0));
+        tree.pager.check()?;
+        Ok(entries.map_or(Some(tree.root), |entries| root(tree.root.id.level(), entries, tree.pager)))
+    }
+}
+
+/// Makes a tree of entries. `None` if there are none.
+pub(crate) fn build(mut entries: impl Iterator<Item = Vec<u8>>, pager: &Pager<'_>) -> Option<Child> {
+    let mut leaves = Entries::new();
+    loop {
+        let mut step: Entries<'_> = entries.by_ref().take(BUILD_STEP).map(Cow::Owned).collect();
+        if step.is_empty() {
+            return root(1, leaves, pager);
+        }
+        pack(0, &mut step, &mut leaves, pager);
+    }
+}
+
+impl<'a> Rewrite<'a> {
+    /// The new entries of a node whose first position is `start`. `None` if they are the old ones.
+    fn node(&mut self, node: &'a Node, start: usize) -> Option<Entries<'a>> {
+        let entries = if node.is_leaf() { self.leaf(node, start) } else { self.inner(node, start) };
+        let is_same = entries.len() == node.page.count()
+            && entries.iter().map(|entry| &**entry).eq(node.page.entries());
+        (!is_same).then_some(entries)
+    }
+
+    fn leaf(&mut self, leaf: &'a Node, start: usize) -> Entries<'a> {
+        let mut entries = Entries::with_capacity(leaf.page.count() + 1);
+        for (entry, position) in leaf.page.entries().zip(start..) {
+            self.add_until(position, &mut entries);
+            if !self.next_removal(position).is_some_and(|removed| removed.contains(&position)) {
+                entries.push(entry.into());
+            }
+        }
+        if start + leaf.page.count() == self.tree.root.count {
+            self.add_until(usize::MAX, &mut entries);
+        }
+        entries
+    }
+
+    fn inner(&mut self, node: &'a Node, start: usize) -> Entries<'a> {
+        let tree = self.tree;
+        let level_below = node.page.id().level() - 1;
+        let mut entries = Entries::with_capacity(node.page.count() + 1);
+        // The entries of adjacent children that have changed.
+        let mut loose = Entries::new();
+        for (branch, entry) in node.branches(start).zip(node.page.entries()) {
+            let positions = &branch.positions;
+            let is_last = positions.end == tree.root.count;
+            let gains = self.added.first().is_some_and(|(position, _)| *position < positions.end || is_last);
+            let removal = self.next_removal(positions.start).filter(|removed| overlap(removed, positions));
+            if !gains && removal.is_some_and(|removed| covers(removed, positions)) {
+                continue;
+            }
+            if gains || removal.is_some() {
+                match tree.child(node, &branch).map(|child| self.node(child, positions.start)) {
+                    Some(Some(changed)) => {
+                        loose.extend(changed);
+                        continue;
+                    }
+                    Some(None) => {}
+                    // The run is void, and goes on only to find the other missing pages.
+                    None => self.add_until(positions.end.saturating_sub(1), &mut Entries::new()),
+                }
+            }
+            if !loose.is_empty() {
+                let has_long_entry = level_below == 0 && branch.child.len > FILL_MAX;
+                if is_sparse(&loose, tree.pager)
+                    && !has_long_entry
+                    && let Some(neighbor) = tree.child(node, &branch)
+                {
+                    loose.extend(neighbor.page.entries().map(Cow::Borrowed));
+                    continue;
+                }
+                pack(level_below, &mut loose, &mut entries, tree.pager);
+            }
+            entries.push(entry.into());
+        }
+        pack(level_below, &mut loose, &mut entries, tree.pager);
+        entries
+    }
+
+    fn add_until(&mut self, position: usize, entries: &mut Entries<'a>) {
+        while let [(before, entry), rest @ ..] = self.added
+            && *before <= position
+        {
+            entries.push(entry.into());
+            self.added = rest;
+        }
+    }
+
+    /// The first removal that ends after `position`.
+    fn next_removal(&mut self, position: usize) -> Option<&'a Range<usize>> {
+        while let [removed, rest @ ..] = self.removed
+            && removed.end <= position
+        {
+            self.removed = rest;
+        }
+        self.removed.first()
+    }
+}
+
+/// The root above the entries of one level. A root with a single child gives way to that.
+fn root(mut level: u8, mut entries: Entries<'_>, pager: &Pager<'_>) -> Option<Child> {
+    while level == 0 || entries.len() > 1 {
+        let mut parents = Entries::new();
+        pack(level, &mut entries, &mut parents, pager);
+        entries = parents;
+        let Some(above) = level.checked_add(1) else {
+            pager.fail(CommandError::Malformed);
+            return None;
+        };
+        level = above;
+    }
+    let mut root = Child::decode(entries.first()?)?;
+    while root.id.level() > 0
+        && let Some(page) = pager.read(root.id).filter(|page| page.count() == 1)
+    {
+        root = page.children().next()?;
+    }
+    Some(root)
+}
+
+/// Moves entries into pages of about equal length, and adds those to `parent`.
+fn pack(level: u8, entries: &mut Entries<'_>, parent: &mut Entries<'_>, pager: &Pager<'_>) {
+    let mut rest = &entries[..];
+    let mut rest_len = fill(rest);
+    while !rest.is_empty() {
+        let target = rest_len / rest_len.div_ceil(FILL_MAX);
+        let mut count = 0;
+        let mut len = 0;
+        for entry in rest.iter().take(rest.len().div_ceil(rest.len().div_ceil(pager.limits.entries_max))) {
+            let longer = len + entry.len() + ENTRY_OVERHEAD;
+            if count > 0 && (len >= target || longer > FILL_MAX) {
+                break;
+            }
+            count += 1;
+            len = longer;
+        }
+        parent.push(pager.make(level, &rest[..count]).encode().into());
+        rest = &rest[count..];
+        rest_len -= len;
+    }
+    entries.clear();
+}
+
+fn is_sparse(entries: &[Cow<'_, [u8]>], pager: &Pager<'_>) -> bool {
+    fill(entries) < FILL_MAX / 4 && 2 * entries.len() < pager.limits.entries_max
+}
+
+fn fill(entries: &[Cow<'_, [u8]>]) -> usize {
+    entries.iter().map(|entry| entry.len() + ENTRY_OVERHEAD).sum()
+}

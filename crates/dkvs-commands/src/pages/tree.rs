@@ -1,0 +1,167 @@
+//! Reads a counted B-tree: finds entries by their positions, and positions by keys.
+//!
+//! A missing page voids the run, and reads as empty. Other subtrees are still visited, so that one run finds many of
+//! the pages that it lacks.
+
+use std::cell::OnceCell;
+use std::ops::Range;
+
+use dkvs_proto::page::{Child, Page, PageId, key_of};
+
+use super::pager::Pager;
+use crate::error::CommandError;
+
+/// A tree during one command. It keeps the pages that it has read, so that entries can borrow from them.
+pub(crate) struct Tree<'a> {
+    pub(super) pager: &'a Pager<'a>,
+    pub(super) root: Child,
+    top: LazyNode,
+}
+
+pub(super) struct Node {
+    pub(super) page: Page,
+    children: Box<[LazyNode]>,
+}
+
+type LazyNode = OnceCell<Box<Node>>;
+
+/// A child, with its place in its parent and in the tree.
+pub(super) struct Branch {
+    pub(super) index: usize,
+    pub(super) child: Child,
+    pub(super) positions: Range<usize>,
+}
+
+impl Node {
+    pub(super) fn is_leaf(&self) -> bool {
+        self.children.is_empty()
+    }
+
+    /// `start` is the position of this node's first entry.
+    pub(super) fn branches(&self, mut start: usize) -> impl Iterator<Item = Branch> {
+        self.page.children().enumerate().map(move |(index, child)| {
+            let positions = start..start + child.count;
+            start = positions.end;
+            Branch { index, child, positions }
+        })
+    }
+}
+
+impl<'a> Tree<'a> {
+    pub(crate) fn new(root: Child, pager: &'a Pager<'a>) -> Self {
+        Self { pager, root, top: LazyNode::new() }
+    }
+
+    pub(crate) fn entry(&self, position: usize) -> &[u8] {
+        let leaf = self.descend(|branch| branch.positions.start <= position);
+        let entry = leaf.and_then(|(leaf, start)| leaf.entry(position - start));
+        entry.unwrap_or_else(|| {
+            self.pager.fail(CommandError::Malformed);
+            &[]
+        })
+    }
+
+    /// Empty if the run is void.
+    pub(crate) fn entries(&self, positions: &Range<usize>) -> Vec<&[u8]> {
+        let mut entries = Vec::new();
+        if !positions.is_empty()
+            && let Some(top) = self.top()
+        {
+            self.collect(top, 0, positions, &mut entries);
+        }
+        if entries.len() != positions.len() {
+            self.pager.fail(CommandError::Malformed);
+            entries.clear();
+        }
+        entries
+    }
+
+    /// The first of these positions whose key is at least `key`, or else their end. Their keys must be in order.
+    pub(crate) fn seek(&self, positions: &Range<usize>, key: u64) -> usize {
+        let is_before =
+            |position, found| position < positions.start || (position < positions.end && found < key);
+        let Some((leaf, start)) = self.descend(|branch| is_before(branch.positions.start, branch.child.key))
+        else {
+            return positions.end;
+        };
+        let before =
+            leaf.entries().zip(start..).take_while(|(entry, position)| is_before(*position, key_of(entry)));
+        (start + before.count()).clamp(positions.start, positions.end)
+    }
+
+    /// Whether the entries at these positions have more than `len_max` bytes. It reads only the pages at their ends.
+    pub(crate) fn is_longer(&self, positions: &Range<usize>, len_max: usize) -> bool {
+        self.root.len > len_max && self.top().is_some_and(|top| self.len_within(top, 0, positions) > len_max)
+    }
+
+    pub(super) fn top(&self) -> Option<&Node> {
+        self.load(&self.top, self.root.id)
+    }
+
+    pub(super) fn child<'n>(&self, parent: &'n Node, branch: &Branch) -> Option<&'n Node> {
+        self.load(&parent.children[branch.index], branch.child.id)
+    }
+
+    /// Follows the last branch that `is_passed` on each level, or else the first. Returns the leaf and its position.
+    fn descend(&self, is_passed: impl Fn(&Branch) -> bool) -> Option<(&Page, usize)> {
+        let mut node = self.top()?;
+        let mut start = 0;
+        while !node.is_leaf() {
+            let branch =
+                node.branches(start).take_while(|branch| branch.index == 0 || is_passed(branch)).last()?;
+            node = self.child(node, &branch)?;
+            start = branch.positions.start;
+        }
+        Some((&node.page, start))
+    }
+
+    fn collect<'n>(&self, node: &'n Node, start: usize, wanted: &Range<usize>, into: &mut Vec<&'n [u8]>) {
+        if node.is_leaf() {
+            return into.extend(within(&node.page, start, wanted));
+        }
+        for branch in node.branches(start).filter(|branch| overlap(&branch.positions, wanted)) {
+            if let Some(child) = self.child(node, &branch) {
+                self.collect(child, branch.positions.start, wanted, into);
+            }
+        }
+    }
+
+    fn len_within(&self, node: &Node, start: usize, wanted: &Range<usize>) -> usize {
+        if node.is_leaf() {
+            return within(&node.page, start, wanted).map(<[u8]>::len).sum();
+        }
+        let len = |branch: Branch| {
+            if covers(wanted, &branch.positions) {
+                return branch.child.len;
+            }
+            self.child(node, &branch)
+                .map_or(0, |child| self.len_within(child, branch.positions.start, wanted))
+        };
+        node.branches(start).filter(|branch| overlap(&branch.positions, wanted)).map(len).sum()
+    }
+
+    fn load<'n>(&self, lazy: &'n LazyNode, id: PageId) -> Option<&'n Node> {
+        if let Some(node) = lazy.get() {
+            return Some(node);
+        }
+        let page = self.pager.read(id)?;
+        let children = (0..if id.level() == 0 { 0 } else { page.count() }).map(|_| LazyNode::new()).collect();
+        Some(lazy.get_or_init(|| Box::new(Node { page, children })))
+    }
+}
+
+fn within<'p>(
+    leaf: &'p Page,
+    start: usize,
+    wanted: &Range<usize>,
+) -> impl Iterator<Item = &'p [u8]> + use<'p> {
+    leaf.entries().take(wanted.end.saturating_sub(start)).skip(wanted.start.saturating_sub(start))
+}
+
+pub(super) fn overlap(a: &Range<usize>, b: &Range<usize>) -> bool {
+    a.start < b.end && b.start < a.end
+}
+
+pub(super) fn covers(outer: &Range<usize>, inner: &Range<usize>) -> bool {
+    outer.start <= inner.start && inner.end <= outer.end
+}
