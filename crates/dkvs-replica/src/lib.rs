@@ -38,8 +38,12 @@ pub mod scrub;
 pub mod registers {
     //! This server as an acceptor of registers; see [`dkvs_core::register`].
 
+    pub use crate::disk::collection::PageKeys;
     pub use crate::disk::register::{Due, Trust, VoteNote, storage_key_of};
     pub use crate::replica::registers::acceptor::Promised;
+    pub use crate::replica::registers::pages::pins::Pin;
+    pub use crate::replica::registers::pages::source::PagesRead;
+    pub use crate::replica::registers::pages::sweep::{Sweep, Swept};
 
     /// The storage key of the register with this name.
     #[deprecated(note = "use `storage_key_of`")]

@@ -2,7 +2,7 @@
 //!
 //! A copy that nobody reads can rot unnoticed until the other copies are gone too. The scrub bypasses the cache and
 //! verifies checksums while a repair is still possible. It also finds expired values and tombstones that are missing
-//! from their indexes.
+//! from their indexes. The pages of a large collection are verified by a sweep, which the scrub asks for.
 //!
 //! A pass over a large disk takes weeks, so the next start goes on from the saved position.
 //!
@@ -66,6 +66,8 @@ struct ScrubbedPage {
     corrupt_keys: Vec<Bytes>,
     /// Those with [`Scrubbed::Reclaim`].
     reclaimable: Vec<Bytes>,
+    /// Those with [`Scrubbed::Sweep`], and its bytes.
+    paged: Vec<(Bytes, usize)>,
 }
 
 impl ScrubbedPage {
@@ -84,12 +86,14 @@ impl ScrubbedPage {
             unreadable_gap: page.corruption.zip(gap),
             corrupt_keys: Vec::new(),
             reclaimable: Vec::new(),
+            paged: Vec::new(),
         };
         for (storage_key, entry) in page.entries {
             match kind.schema().scrub(contents, &storage_key, entry, long_ago)? {
                 Scrubbed::Nothing => {}
                 Scrubbed::Repair => scrubbed.corrupt_keys.push(storage_key),
                 Scrubbed::Reclaim => scrubbed.reclaimable.push(storage_key),
+                Scrubbed::Sweep(len) => scrubbed.paged.push((storage_key, len)),
             }
         }
         Ok(scrubbed)
@@ -140,7 +144,7 @@ async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock:
         let after = &mut position.after;
         let reason = match read_page(replica, kind, after.as_deref(), clock).await {
             Ok(ScrubbedPage { last: None, unreadable_gap: None, .. }) => break,
-            Ok(ScrubbedPage { last, entries, bytes, unreadable_gap, corrupt_keys, reclaimable }) => {
+            Ok(ScrubbedPage { last, entries, bytes, unreadable_gap, corrupt_keys, reclaimable, paged }) => {
                 is_logged &= last.is_none();
                 *after = last.map(Vec::from).or(after.take());
                 for storage_key in &corrupt_keys {
@@ -148,6 +152,10 @@ async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock:
                 }
                 for storage_keys in reclaimable.chunks(PIECE_LEN) {
                     replica.keep_up(storage_keys.len(), None, reclaim(replica, storage_keys)).await;
+                }
+                for (storage_key, len) in paged {
+                    pace.spend(len).await;
+                    replica.ask_for_sweep(&key_at(&storage_key).unwrap_or_default());
                 }
                 pace.spend(bytes.max(entries * entry_len_min)).await;
                 let Some((Corrupt(reason), gap)) = unreadable_gap else { continue };

@@ -150,7 +150,9 @@ impl Finding {
             Keyspace::Hints => Self::HintsUnreadable { reason },
             Keyspace::Tombstones => Self::TombstonesUnreadable { reason },
             Keyspace::Expiries => Self::ExpiriesUnreadable { reason },
-            Keyspace::Registers | Keyspace::RegistersDue => Self::RegistersUnreadable { keyspace, reason },
+            Keyspace::Registers | Keyspace::RegistersDue | Keyspace::Pages => {
+                Self::RegistersUnreadable { keyspace, reason }
+            }
         }
     }
 }

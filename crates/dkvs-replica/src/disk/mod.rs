@@ -6,10 +6,13 @@
 //!   expiries/    time, partition, key    the entry's length: indexes values that expire    [expiry]
 //!   hints/       target, partition, key  a record that another server has missed           [hint]
 //!   registers/   partition, name         an accepted state; `registers-due/` indexes them  [register]
+//!   pages/       name's hash, page id    a page of a large collection                      [collection]
 //!   meta/        a name                  server metadata                                   [note]
 //! ```
 //! The partition prefix keeps a partition's records contiguous. Entries, hints and notes have a version and checksums,
 //! so a corrupt one is never mistaken for another or for a missing one. [`pages`] reports corruption as a value.
+
+pub(crate) mod collection;
 
 pub(crate) mod entry;
 

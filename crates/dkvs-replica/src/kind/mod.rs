@@ -113,6 +113,8 @@ pub(crate) enum Scrubbed {
     Repair,
     /// Drop its expired values, and enter its tombstones in their index.
     Reclaim,
+    /// Have a sweep verify its pages, which have about this many bytes.
+    Sweep(usize),
 }
 
 impl Kind {
@@ -129,7 +131,7 @@ impl Kind {
     /// The kind whose entries, hints or index a keyspace holds.
     pub(crate) fn of(keyspace: Keyspace) -> Self {
         match keyspace {
-            Keyspace::Registers | Keyspace::RegistersDue => Self::Register,
+            Keyspace::Registers | Keyspace::RegistersDue | Keyspace::Pages => Self::Register,
             Keyspace::Records
             | Keyspace::Hints
             | Keyspace::Tombstones

@@ -79,7 +79,7 @@ impl Schema for RegisterSchema {
         {
             return Ok(Scrubbed::Repair);
         }
-        Ok(Scrubbed::Nothing)
+        Ok(accepted.descriptor().map_or(Scrubbed::Nothing, |descriptor| Scrubbed::Sweep(descriptor.root.len)))
     }
 
     fn check(&self, storage_key: &Bytes, entry: Bytes, report: &mut Report<'_>) {

@@ -479,9 +479,12 @@ impl<T: Store> Replica<T> {
         self.next_expiry.set(self.next_expiry.get().min(time));
     }
 
-    /// Divides the cache's capacity between records and registers.
+    /// Divides the cache's capacity between records and registers. Pages take up to half of it first.
     fn balance(&self, ReplicaState { records, registers, .. }: &mut ReplicaState) {
-        records.share(&mut registers.cache, self.config.table_bytes_max);
+        records.share(
+            &mut registers.cache,
+            self.config.table_bytes_max.saturating_sub(registers.pages.cache.len()),
+        );
     }
 
     fn changed(&self) {

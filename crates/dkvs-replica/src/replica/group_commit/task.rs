@@ -138,7 +138,9 @@ impl<T: Store> Replica<T> {
                     state.tree.committed(under_way.leaves);
                     state.registers.committed();
                     self.balance(state);
-                    self.table_bytes.set(state.records.len() + state.registers.cache.len());
+                    self.table_bytes.set(
+                        state.records.len() + state.registers.cache.len() + state.registers.pages.cache.len(),
+                    );
                 }
                 Err(error) => {
                     tracing::error!(%error, "a write to disk failed: this server takes no more writes until a restart");

@@ -9,6 +9,7 @@ use dkvs_core::register::Round;
 use dkvs_core::register::acceptor::{Highest, Promises};
 use dkvs_core::ring::groups::GroupId;
 use dkvs_net::Lease;
+use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Purpose, RegisterReport, Voted, Voting};
 use dkvs_proto::message::replica::Cause;
 use dkvs_proto::message::{Durability, Refusal};
@@ -130,6 +131,21 @@ impl<T: Store> Replica<T> {
         name: &Bytes,
         proposed: &Accepted,
     ) -> Result<u64, Voted> {
+        self.accept_with(purpose, group, name, proposed, None)
+    }
+
+    /// Like [`Replica::accept_for`], for a state that may come with new pages.
+    ///
+    /// # Errors
+    /// The answer of an acceptor that does not accept.
+    pub fn accept_with(
+        &self,
+        purpose: Option<Purpose>,
+        group: GroupId,
+        name: &Bytes,
+        proposed: &Accepted,
+        delta: Option<&Delta>,
+    ) -> Result<u64, Voted> {
         self.check_voting().map_err(Voted::Refused)?;
         let held = Accepted::trusted(self.state.borrow_mut().registers.cache.newest(name));
         let held = held.map(|held| held.head()).filter(|held| !held.is_damaged);
@@ -141,11 +157,16 @@ impl<T: Store> Replica<T> {
                 if purpose == Some(Purpose::Read) && self.has_space_for_read(proposed) => {}
             admitted => admitted.map_err(|error| Voted::Refused(error.refusal()))?,
         }
+        let has_pages = self.has_pages_for(name, proposed, delta);
         let state = &mut *self.state.borrow_mut();
         let held = held.map(|held| held.ballot);
         self.change_promises(state, |promises| promises.accept(group, head.ballot, held))
             .map_err(too_late)?;
+        if !has_pages {
+            return Err(Voted::Behind);
+        }
         if held != Some(head.ballot) {
+            self.stage_tree(state, name, proposed.bytes(), delta);
             self.stage_register(state, name, proposed.bytes().clone());
         }
         Ok(state.registers.note_commit.max(state.registers.cache.commit_of(name)))

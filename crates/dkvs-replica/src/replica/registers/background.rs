@@ -75,6 +75,7 @@ impl<T: Store> Replica<T> {
         self.admit(&Lease::unlimited(), Cause::Background)?;
         let state = &mut *self.state.borrow_mut();
         if !state.registers.cache.newest(name).is_empty() {
+            self.stage_tree(state, name, &Bytes::new(), None);
             self.stage_register(state, name, Bytes::new());
         }
         Ok(state.registers.cache.commit_of(name))

@@ -3,8 +3,11 @@
 //! Votes go through the replica's group commit, and every commit that has one is synced. [`acceptor`] casts them,
 //! [`trust`] decides whether this disk may, [`corruption`] tracks unreadable states, and [`background`] removes old
 //! ones. [`listing`] serves clients, with the help of the [`census`] and its [`occupancy`].
+//! [`pages`] holds the trees of large collections.
 
 pub(crate) mod acceptor;
+
+pub(crate) mod pages;
 
 mod trust;
 
@@ -26,10 +29,11 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::register::acceptor::Promises;
 use dkvs_core::register::partition_of;
 use dkvs_proto::message::register::Voting;
-use dkvs_proto::register::Head;
+use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, Start, StoreError};
 
 use self::census::{Census, SavedCensus, is_counted};
+use self::pages::Pages;
 use super::ReplicaConfig;
 use super::cache::{Cache, Change};
 use super::merkle::{self, LeafChange, MerkleTree};
@@ -64,6 +68,7 @@ pub(super) struct Registers {
     pub(super) cache: Cache,
     pub(super) tree: MerkleTree,
     pub(super) census: Census,
+    pub(super) pages: Pages,
     promises: Promises,
     /// The epoch of the view whose groups `promises` has.
     epoch: Option<u64>,
@@ -138,6 +143,7 @@ impl Registers {
             cache: Cache::new(config.table_bytes_max / 2, !saved.has_states, partition_of),
             tree: MerkleTree::new(Kind::Register, saved.leaves.as_ref(), tree_start, salt),
             census: Census::open(census, saved.has_states, batch),
+            pages: Pages::new(config.table_bytes_max / 2),
             promises: Promises::new(note.highest),
             epoch: None,
             voting,
@@ -160,7 +166,7 @@ impl Registers {
     }
 
     pub(super) fn has_staged(&self) -> bool {
-        self.has_votes() || self.must_store_heard || !self.listed.is_empty()
+        self.has_votes() || self.must_store_heard || !self.listed.is_empty() || !self.pages.staged.is_empty()
     }
 
     fn has_votes(&self) -> bool {
@@ -180,6 +186,7 @@ impl Registers {
         let mut under_way = VoteEffects { totals: self.totals, leaves, counts: Vec::new(), counter };
         // These come first, because a state that replaces a mark takes it off the list.
         batch.append(std::mem::take(&mut self.listed));
+        batch.append(std::mem::take(&mut self.pages.staged));
         let mut storage_keys = StorageKeys::with_capacity(changes.iter().map(|change| change.key.len()));
         for change in changes {
             let is_rewritten = !self.rewritten.is_empty() && self.rewritten.remove(&change.key[..]);
@@ -245,7 +252,9 @@ impl VoteEffects {
         // A mark says nothing about the bytes on the disk.
         let is_rewritten = is_rewritten || was.is_some_and(|head| head.is_damaged);
         let share = |head: Option<Head>, bytes: &Bytes| {
-            let of = |head: Head| Totals::of_one(is_counted(head), storage_key.len() + bytes.len());
+            let paged_len = Accepted::descriptor_in(bytes).map_or(0, |descriptor| descriptor.flat_len);
+            let of =
+                |head: Head| Totals::of_one(is_counted(head), storage_key.len() + bytes.len() + paged_len);
             head.map(of).unwrap_or_default()
         };
         self.totals.replace(share(was, &before), share(is, &after));

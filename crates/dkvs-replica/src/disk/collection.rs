@@ -1,0 +1,83 @@
+//! Large collections on disk.
+//!
+//! ```text
+//!   pages/          16 bytes of the name's SHA-256, page id     ->  the page, as in `dkvs_proto::page`
+//!   registers-due/  u8 3, name                                  ->  empty: its pages need a sweep
+//!                   u8 4, u8 size class, name                   ->  empty: lists collections, the largest first
+//! ```
+//! The rows of the index change in the same commits as the pages and the states.
+
+use bytes::Bytes;
+use dkvs_proto::page::{Descriptor, Page, PageId};
+use dkvs_storage::{Contents, KeyRange, Keyspace, StoreError};
+use sha2::{Digest, Sha256};
+
+use super::pages::{Corrupt, or_corrupt};
+
+/// These follow the reasons of [`Due`](super::register::Due).
+pub(crate) const UNSWEPT: u8 = 3;
+pub(crate) const SIZED: u8 = 4;
+
+/// The storage keys of one register's pages. A name may have 32 KiB, so they begin with its hash.
+#[derive(Clone, Copy, Debug)]
+pub struct PageKeys([u8; 16]);
+
+impl PageKeys {
+    /// Those of the register with this name.
+    #[must_use]
+    pub fn of(name: &[u8]) -> Self {
+        Self(*Sha256::digest(name).first_chunk().expect("a digest has 32 bytes"))
+    }
+
+    /// The storage key of a page.
+    #[must_use]
+    pub fn key(self, id: PageId) -> Bytes {
+        [self.0, id.to_bytes()].concat().into()
+    }
+
+    /// The pages after this one, or all.
+    pub(crate) fn after(self, id: Option<PageId>) -> KeyRange {
+        let start = id.map_or(self.0.to_vec(), |id| [&self.key(id)[..], &[0]].concat());
+        KeyRange {
+            start: start.into(),
+            end: [&self.0[..], &[u8::MAX; 17]].concat().into(),
+            is_reverse: false,
+        }
+    }
+
+    /// Reads and verifies a page.
+    pub(crate) fn read(
+        self,
+        contents: &dyn Contents,
+        id: PageId,
+    ) -> Result<Result<Option<Page>, Corrupt>, StoreError> {
+        let found = or_corrupt(contents.get(Keyspace::Pages, &self.key(id)))?;
+        let verify = |bytes| verified(id, bytes).ok_or_else(|| Corrupt("wrong checksum".into()));
+        Ok(found.and_then(|bytes| bytes.map(verify).transpose()))
+    }
+
+    /// Whether all pages of a tree can be read.
+    pub(crate) fn has_tree(self, contents: &dyn Contents, root: PageId) -> bool {
+        let page = self.read(contents, root);
+        matches!(page, Ok(Ok(Some(page))) if page.children().all(|child| self.has_tree(contents, child.id)))
+    }
+}
+
+pub(crate) fn verified(id: PageId, bytes: Bytes) -> Option<Page> {
+    Page::read(bytes).filter(|page| page.id() == id)
+}
+
+pub(crate) fn unswept_row(name: &[u8]) -> Bytes {
+    [&[UNSWEPT], name].concat().into()
+}
+
+/// There are eight classes for each power of two, so a row moves only when its collection has changed by about a tenth.
+pub(crate) fn size_class(descriptor: Descriptor) -> u8 {
+    let len = descriptor.flat_len.max(8);
+    let eighths = len >> (len.ilog2() - 3) & 7;
+    !u8::try_from(8 * len.ilog2() as usize + eighths).unwrap_or(u8::MAX)
+}
+
+pub(crate) fn sized_row(name: &[u8], class: u8) -> Bytes {
+    [&[SIZED, class], name].concat().into()
+}

@@ -1,0 +1,197 @@
+//! The pages of this server's large collections.
+//!
+//! # Invariants
+//! 1. **Children first.** A page is stored only after its children, and deleted before them. So a stored page is a
+//!    whole subtree, also after a crash.
+//! 2. **No vote without the tree.** A state is accepted only if its root is stored, or arrives with it.
+//! 3. **Only the [`sweep`] deletes pages.** It keeps the held tree, the [pinned](pins) ones, and what is stored meanwhile.
+//! 4. A register with more garbage than its descriptor counts has a row in the index, which only a sweep removes.
+//!
+//! [`source`] gives commands their pages, and [`sizes`] lists the largest collections.
+
+pub(crate) mod source;
+
+pub(crate) mod pins;
+
+pub(crate) mod sweep;
+
+mod sizes;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+
+use bytes::Bytes;
+use dkvs_net::Lease;
+use dkvs_proto::message::pages::Delta;
+use dkvs_proto::message::replica::Cause;
+use dkvs_proto::page::{Descriptor, Page, PageId, total_len};
+use dkvs_proto::register::{Accepted, Head};
+use dkvs_storage::{Batch, Keyspace, Store, StoreError};
+
+use self::pins::Pin;
+use self::source::PageCache;
+use self::sweep::Marks;
+use crate::disk::collection::{PageKeys, size_class, sized_row, unswept_row};
+use crate::replica::{Replica, ReplicaError, ReplicaState};
+
+/// A disk for which more bytes of pages wait does not keep up with the proposers.
+const STAGED_LEN_MAX: usize = 4 << 20;
+
+pub(in crate::replica) struct Pages {
+    pub(in crate::replica) cache: PageCache,
+    /// Pages and rows of the index, for the next commit.
+    pub(super) staged: Batch,
+    /// The last commit that has any of them.
+    commit: u64,
+    /// Bytes of pages in that commit.
+    commit_len: usize,
+    /// By register and root.
+    pins: BTreeMap<(Bytes, PageId), Rc<Pin>>,
+    /// The sweeps under way.
+    sweeps: BTreeMap<Bytes, Weak<RefCell<Marks>>>,
+    /// Whether the index has changed since it was last asked for.
+    has_news: bool,
+}
+
+impl Pages {
+    pub(super) fn new(cache_len_max: usize) -> Self {
+        Self {
+            cache: PageCache::new(cache_len_max),
+            staged: Batch::new(),
+            commit: 0,
+            commit_len: 0,
+            pins: BTreeMap::new(),
+            sweeps: BTreeMap::new(),
+            has_news: false,
+        }
+    }
+
+    fn sweep_of(&self, name: &[u8]) -> Option<Rc<RefCell<Marks>>> {
+        self.sweeps.get(name)?.upgrade()
+    }
+}
+
+impl<T: Store> Replica<T> {
+    /// Whether the whole tree below `root` is known to be stored. The register must be cached.
+    pub fn has_tree(&self, name: &Bytes, root: PageId) -> bool {
+        held_root(&mut self.state.borrow_mut(), name) == Some(root) || self.whole_pin(name, root).is_some()
+    }
+
+    /// Whether a sweep has become due, or a collection has changed its size much, since the last call.
+    pub fn take_page_news(&self) -> bool {
+        std::mem::take(&mut self.state.borrow_mut().registers.pages.has_news)
+    }
+
+    /// Whether so many pages wait for the disk that it is cheaper to miss proposals, and to pull their result.
+    pub fn lags_on_pages(&self) -> bool {
+        let state = self.state.borrow();
+        let pages = &state.registers.pages;
+        pages.commit == state.commits.next() && pages.commit_len > STAGED_LEN_MAX
+    }
+
+    /// Has a register's pages swept, which also verifies them.
+    pub(crate) fn ask_for_sweep(&self, name: &[u8]) {
+        if self.admit_background().is_ok() {
+            self.stage_unswept(&mut self.state.borrow_mut(), name);
+        }
+    }
+
+    /// Whether a proposed state may be accepted, with these new pages.
+    pub(super) fn has_pages_for(&self, name: &Bytes, proposed: &Accepted, delta: Option<&Delta>) -> bool {
+        let has_base = |delta: &Delta| delta.base.is_none_or(|base| self.has_tree(name, base));
+        proposed
+            .descriptor()
+            .is_none_or(|descriptor| delta.is_some_and(has_base) || self.has_tree(name, descriptor.root.id))
+    }
+
+    /// Stages the pages and rows for a register whose state is about to become `after`.
+    pub(super) fn stage_tree(
+        &self,
+        state: &mut ReplicaState,
+        name: &[u8],
+        after: &Bytes,
+        delta: Option<&Delta>,
+    ) {
+        let before = state.registers.cache.newest(name);
+        let was = Accepted::descriptor_in(&before);
+        let is = Accepted::descriptor_in(after);
+        let needs_sweep = match (was, is) {
+            (Some(was), Some(is)) => {
+                let is_descendant =
+                    was.root == is.root || delta.is_some_and(|delta| delta.base == Some(was.root.id));
+                !is_descendant || was.generation != is.generation
+            }
+            (Some(_), None) => true,
+            // A corrupt state may have had pages.
+            (None, _) => Head::trusted(&before).is_some_and(|head| head.is_damaged),
+        };
+        if needs_sweep {
+            self.stage_unswept(state, name);
+        }
+        if was.map(size_class) != is.map(size_class) {
+            state.registers.pages.has_news = true;
+            let batch = self.page_batch(state);
+            if let Some(was) = was {
+                batch.delete(Keyspace::RegistersDue, sized_row(name, size_class(was)));
+            }
+            if let Some(is) = is {
+                batch.put(Keyspace::RegistersDue, sized_row(name, size_class(is)), Bytes::new());
+            }
+        }
+        let is_needed = |is: Descriptor| was.is_none_or(|was| was.root != is.root);
+        if let Some(delta) = delta.filter(|_| is.is_some_and(is_needed)) {
+            self.stage_pages(state, name, &delta.pages);
+            state.registers.pages.cache.insert(&delta.pages);
+        }
+    }
+
+    /// The children of the pages must be safe from a sweep.
+    fn stage_pages(&self, state: &mut ReplicaState, name: &[u8], pages: &[Page]) {
+        if pages.is_empty() {
+            return;
+        }
+        let keys = PageKeys::of(name);
+        state.change_bytes += total_len(pages);
+        let batch = self.page_batch(state);
+        for page in pages {
+            batch.put(Keyspace::Pages, keys.key(page.id()), page.bytes().clone());
+        }
+        state.registers.pages.commit_len += total_len(pages);
+        if let Some(marks) = state.registers.pages.sweep_of(name) {
+            marks.borrow_mut().keep_new(pages);
+        }
+    }
+
+    fn stage_unswept(&self, state: &mut ReplicaState, name: &[u8]) {
+        self.page_batch(state).put(Keyspace::RegistersDue, unswept_row(name), Bytes::new());
+        state.registers.pages.has_news = true;
+        if let Some(marks) = state.registers.pages.sweep_of(name) {
+            marks.borrow_mut().leaves_garbage = true;
+        }
+    }
+
+    fn page_batch<'a>(&self, state: &'a mut ReplicaState) -> &'a mut Batch {
+        self.changed();
+        let pages = &mut state.registers.pages;
+        if pages.commit != state.commits.next() {
+            pages.commit = state.commits.next();
+            pages.commit_len = 0;
+        }
+        &mut pages.staged
+    }
+
+    /// Waits until reads of the store see all pages that were staged so far, and none that were deleted.
+    async fn pages_committed(&self) -> Result<(), StoreError> {
+        let commit = self.state.borrow().registers.pages.commit;
+        self.done(commit).await
+    }
+
+    fn admit_background(&self) -> Result<(), ReplicaError> {
+        self.admit(&Lease::unlimited(), Cause::Background)
+    }
+}
+
+fn held_root(state: &mut ReplicaState, name: &[u8]) -> Option<PageId> {
+    Accepted::descriptor_in(&state.registers.cache.newest(name)).map(|descriptor| descriptor.root.id)
+}

@@ -1,0 +1,158 @@
+//! Pins keep a tree from the sweep while it is read, pulled or uploaded.
+//!
+//! A page is pinned *before* it is looked up, and a sweep marks from all pins before each of its deletions. So a page
+//! that a lookup has found stays, with its whole subtree, and its parent may be stored later. No rule depends on time:
+//! whoever returns after a pin has ended looks its pages up again.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_net::Lease;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::replica::Cause;
+use dkvs_proto::page::{Page, PageId};
+use dkvs_storage::Store;
+use tokio::time::Instant;
+
+use super::Pages;
+use crate::disk::collection::PageKeys;
+use crate::replica::{Replica, ReplicaError};
+
+/// A pin that nobody holds lasts this long after its last use.
+const LINGER: Duration = Duration::from_secs(10);
+
+/// Most pins of a server.
+const PINS_MAX: usize = 65_536;
+
+/// Keeps the stored parts of one tree.
+#[derive(Debug)]
+pub struct Pin {
+    name: Bytes,
+    root: PageId,
+    used: Cell<Instant>,
+    /// The pinned subtrees, and whether each is known to be stored.
+    tops: RefCell<BTreeMap<PageId, bool>>,
+}
+
+impl Pin {
+    /// The register.
+    pub fn name(&self) -> &Bytes {
+        &self.name
+    }
+
+    /// The root of the tree.
+    pub fn root(&self) -> PageId {
+        self.root
+    }
+
+    fn has(&self, id: PageId) -> bool {
+        self.tops.borrow().get(&id) == Some(&true)
+    }
+}
+
+impl Pages {
+    /// The tops of all pinned subtrees of a register.
+    pub(super) fn pinned(&self, name: &Bytes) -> Vec<PageId> {
+        let from = (name.clone(), PageId::from_bytes([0; _]));
+        let pins = self.pins.range(from..).take_while(|((other, _), _)| other == name);
+        pins.flat_map(|(_, pin)| Vec::from_iter(pin.tops.borrow().keys().copied())).collect()
+    }
+
+    fn add_tops(&self, pin: &Pin, ids: &[PageId]) {
+        pin.used.set(Instant::now());
+        for id in ids {
+            pin.tops.borrow_mut().entry(*id).or_insert(false);
+        }
+        if let Some(marks) = self.sweep_of(&pin.name) {
+            marks.borrow_mut().keep_pinned(ids);
+        }
+    }
+}
+
+impl<T: Store> Replica<T> {
+    /// Pins the tree below `root`, which need not be stored yet.
+    pub fn pin(&self, name: &Bytes, root: PageId) -> Result<Rc<Pin>, ReplicaError> {
+        let pages = &mut self.state.borrow_mut().registers.pages;
+        let key = (name.clone(), root);
+        if pages.pins.len() >= PINS_MAX && !pages.pins.contains_key(&key) {
+            return Err(ReplicaError::Refused(Refusal::Overloaded));
+        }
+        let new = || {
+            Rc::new(Pin {
+                name: name.clone(),
+                root,
+                used: Cell::new(Instant::now()),
+                tops: RefCell::default(),
+            })
+        };
+        let pin = pages.pins.entry(key).or_insert_with(new).clone();
+        pages.add_tops(&pin, &[root]);
+        Ok(pin)
+    }
+
+    /// Pins a page that could not be read, whatever an earlier lookup has found.
+    pub fn pin_lost(&self, name: &Bytes, id: PageId) -> Result<Rc<Pin>, ReplicaError> {
+        let pin = self.pin(name, id)?;
+        pin.tops.borrow_mut().insert(id, false);
+        Ok(pin)
+    }
+
+    /// The pin of a tree that a pull or an upload has completed.
+    pub fn whole_pin(&self, name: &Bytes, root: PageId) -> Option<Rc<Pin>> {
+        self.state
+            .borrow()
+            .registers
+            .pages
+            .pins
+            .get(&(name.clone(), root))
+            .filter(|pin| pin.has(root))
+            .cloned()
+    }
+
+    /// Ends the pins that were not used for a while.
+    pub fn release_pins(&self) {
+        let pages = &mut self.state.borrow_mut().registers.pages;
+        pages.pins.retain(|_, pin| Rc::strong_count(pin) > 1 || pin.used.get().elapsed() < LINGER);
+        pages.sweeps.retain(|_, marks| marks.strong_count() > 0);
+    }
+
+    /// Pins these pages, and returns those that are absent or corrupt.
+    pub async fn lacking_pages(&self, pin: &Pin, mut ids: Vec<PageId>) -> Result<Vec<PageId>, ReplicaError> {
+        ids.retain(|id| !pin.has(*id));
+        self.state.borrow().registers.pages.add_tops(pin, &ids);
+        if ids.is_empty() {
+            return Ok(ids);
+        }
+        self.pages_committed().await?;
+        let keys = PageKeys::of(&pin.name);
+        let lookups = self.read(move |contents| {
+            ids.into_iter().map(|id| Ok((id, matches!(keys.read(contents, id)?, Ok(Some(_)))))).collect()
+        });
+        let lookups: Vec<_> = lookups.await?;
+        pin.tops.borrow_mut().extend(lookups.iter().copied().filter(|(_, is_stored)| *is_stored));
+        Ok(lookups.into_iter().filter(|(_, is_stored)| !is_stored).map(|(id, _)| id).collect())
+    }
+
+    /// Stores pages whose children were found or stored under this pin. Returns the commit.
+    pub fn store_pages(&self, pin: &Pin, pages: &[Page], cause: Cause) -> Result<u64, ReplicaError> {
+        self.admit(&Lease::unlimited(), cause)?;
+        let children = || pages.iter().flat_map(Page::children).map(|child| child.id);
+        if !children().all(|child| pin.has(child)) {
+            return Err(ReplicaError::Refused(Refusal::Invalid("a page came before its children".into())));
+        }
+        let mut tops = pin.tops.borrow_mut();
+        for child in children() {
+            tops.remove(&child);
+        }
+        tops.extend(pages.iter().map(|page| (page.id(), true)));
+        pin.used.set(Instant::now());
+        let state = &mut *self.state.borrow_mut();
+        self.stage_pages(state, &pin.name, pages);
+        // No state may ever name these pages.
+        self.stage_unswept(state, &pin.name);
+        Ok(state.registers.pages.commit)
+    }
+}
