@@ -148,6 +148,16 @@ groups:
           summary: "The certificate of {{ $labels.server }} expires within 14 days"
           description: Renew the certificate, and send the server SIGHUP.
 
+      - alert: DkvsKeyNearlyFull
+        expr: max by (key) (dkvs_collection_largest_bytes{key!=""})
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The collection {{ $labels.key }} has three quarters of its 1 GiB"
+          description: >-
+            At the limit it takes no more elements, and a job queue may lose jobs. Remove elements, or spread them over
+            several keys.
+
       - alert: DkvsClockOff
         expr: dkvs_health{state="clock_off"} == 1
         for: 1m

@@ -140,6 +140,18 @@ tests:
           - { labels: '{alertname="DkvsVoteWithheld", server="v"}', value: 1 }
           - { labels: '{alertname="DkvsOtherCluster", server="w"}', value: 1 }
 
+  - name: a collection that is nearly full
+    interval: 1m
+    input_series:
+      - { series: 'dkvs_collection_largest_bytes{server="a", key="1/retry"}', values: '900000000x20' }
+      - { series: 'dkvs_collection_largest_bytes{server="b", key="1/retry"}', values: '900000000x20' }
+      - { series: 'dkvs_collection_largest_bytes{server="c"}', values: '5000x20' }
+    promql_expr_test:
+      - expr: count by (key) (ALERTS{alertname="DkvsKeyNearlyFull", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{key="1/retry"}', value: 1 }
+
   - name: a cut between datacenters
     interval: 1m
     input_series:

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs_commands::pages::PageLimits;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
 use dkvs_core::membership::view::{Db0, Wish};
@@ -76,6 +77,8 @@ pub struct ServerConfig {
     pub background_bytes_max: usize,
     /// The newest protocol version that this server speaks. Only tests set it to anything but [`PROTOCOL`].
     pub protocol: u16,
+    /// The sizes of large collections and of their pages. Only tests change them.
+    pub page_limits: PageLimits,
     /// The mode of Redis database 0 that this server asks for; `None` follows the cluster.
     pub redis_db0: Option<Db0>,
     /// The commands that the process's Redis front end has refused in database 0, and how often.
@@ -139,6 +142,7 @@ impl ServerConfig {
             change_bytes_max: 256 << 20,
             background_bytes_max: 256 << 20,
             protocol: PROTOCOL,
+            page_limits: PageLimits::default(),
             redis_db0: None,
             refused_commands: Arc::new(Vec::new),
             front_end: None,

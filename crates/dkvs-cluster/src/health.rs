@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::view::Db0;
+use dkvs_core::register::COLLECTION_LEN_MAX;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::utc;
@@ -36,7 +37,7 @@ use crate::exclusion::Exclusion;
 use crate::owners::Owners;
 use crate::peers::Peers;
 use crate::peers::far::AWAITS_VIEWS;
-use crate::register::Registers;
+use crate::register::{Largest, Registers};
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -103,6 +104,9 @@ struct Facts<'a> {
     /// How far this server's clock is ahead of the others'.
     clock_error_ms: i64,
     is_filling: bool,
+    /// Whether it has been pulling a large collection for long.
+    is_catching_up: bool,
+    largest: Largest,
     has_lost_votes: bool,
     /// The servers that have long failed to confirm this one's disk, so that it does not vote.
     overdue_witnesses: Vec<&'a ServerName>,
@@ -159,6 +163,8 @@ impl Monitor {
                     && peers.now() > VOTE_TIME
                     && self.config.redis_db0.is_some_and(|own| own != *db0)
             }),
+            is_catching_up: self.registers.is_catching_up(),
+            largest: self.registers.largest_collection(),
             is_filling: is_joining || !peers.ring.layouts()[0].has(peers.me),
         };
         let health = facts.judge();
@@ -283,6 +289,15 @@ impl Facts<'_> {
             Health::new(HealthState::CertExpiring, format!("it is valid until {}", expiry()))
         } else if self.is_filling {
             Health::new(HealthState::Filling, "it serves, and gets its keys from the other servers")
+        } else if self.is_catching_up {
+            Health::new(
+                HealthState::Filling,
+                "it serves, and pulls a large collection. Stop no other server meanwhile",
+            )
+        } else if let Largest { len, nearly_full: Some(name) } = &self.largest {
+            let reason =
+                format!("the register {name} has about {} of {} MiB", len >> 20, COLLECTION_LEN_MAX >> 20);
+            Health::new(HealthState::KeyNearlyFull, reason)
         } else {
             Health::default()
         }

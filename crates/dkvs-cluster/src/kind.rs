@@ -32,7 +32,7 @@ impl RecordKind {
     /// The kind that a keyspace belongs to.
     pub(crate) fn of(keyspace: Keyspace) -> Self {
         match keyspace {
-            Keyspace::Registers | Keyspace::RegistersDue => Self::Register,
+            Keyspace::Registers | Keyspace::RegistersDue | Keyspace::Pages => Self::Register,
             Keyspace::Records
             | Keyspace::Hints
             | Keyspace::Tombstones

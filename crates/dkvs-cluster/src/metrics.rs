@@ -208,6 +208,9 @@ impl ClientReply {
             | ClientRequest::Propose(_)
             | ClientRequest::Watch(_)
             | ClientRequest::CheckContext { .. }
+            | ClientRequest::ReadPages(_)
+            | ClientRequest::WritePages(_)
+            | ClientRequest::LargestCollections
             | ClientRequest::FrontEnd(_) => None,
             ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) => {
                 Some(if put.body == PutBody::Tombstone { Operation::Delete } else { Operation::Put })
@@ -276,6 +279,9 @@ fn outcome(operation: Operation, answer: &ClientAnswer) -> Outcome {
         | ClientAnswer::Put(_)
         | ClientAnswer::List(_)
         | ClientAnswer::Range(_)
+        | ClientAnswer::Pages(_)
+        | ClientAnswer::PagesWritten
+        | ClientAnswer::LargestCollections(_)
         | ClientAnswer::Held(_)
         | ClientAnswer::Proposed(_)
         | ClientAnswer::Watched(_)

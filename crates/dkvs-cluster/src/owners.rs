@@ -256,6 +256,7 @@ impl Owners {
             | ReplicaAnswer::Voted { .. }
             | ReplicaAnswer::Relayed { .. }
             | ReplicaAnswer::Quiet(_)
+            | ReplicaAnswer::Pages(_)
             | ReplicaAnswer::Count { .. } => Err(another_question()),
         }
     }

@@ -1,4 +1,4 @@
-//! Migrates a data directory before its server starts: from format 1 to 4, and from 4 to 5.
+//! Migrates a data directory before its server starts: from format 1 to 4, and from 4 or 5 to 6.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -26,13 +26,14 @@ pub(crate) fn run(dir: &mut DataDir, start: Start) -> anyhow::Result<Start> {
     Ok(start)
 }
 
-/// Raises format 4 to 5, unless a key would be lost by that.
-pub(crate) async fn admit_items(dir: &DataDir, store: &DiskStore) -> anyhow::Result<()> {
+/// Raises format 4 or 5 to the present one, unless a key would be lost by that.
+pub(crate) async fn raise_format(dir: &DataDir, store: &DiskStore) -> anyhow::Result<()> {
     if dir.has_present_format().map_err(with_advice)? {
         return Ok(());
     }
     let path = dir.path().display();
-    let found = store.read(first_marked_key).await;
+    let predates_items = dir.predates_items().map_err(with_advice)?;
+    let found = if predates_items { store.read(first_marked_key).await } else { Ok(None) };
     if let Some(key) =
         found.map_err(|error| anyhow!("cannot start on {path}: {error}{}", store_advice(&error)))?
     {

@@ -41,7 +41,7 @@ impl Data {
         // Replaying the WAL may take a second.
         let data = spawn_blocking(move || Self::open_blocking(&path, &owner, &config)).await??;
         if let Self::Disk { dir, store, .. } = &data {
-            migrate::admit_items(dir, store).await?;
+            migrate::raise_format(dir, store).await?;
         }
         Ok(data)
     }

@@ -81,6 +81,9 @@ impl Coordinator {
                         | ClientAnswer::Copy(_)
                         | ClientAnswer::List(_)
                         | ClientAnswer::Range(_)
+                        | ClientAnswer::Pages(_)
+                        | ClientAnswer::PagesWritten
+                        | ClientAnswer::LargestCollections(_)
                         | ClientAnswer::Copies(_)
                         | ClientAnswer::Held(_)
                         | ClientAnswer::Proposed(_)

@@ -114,7 +114,13 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
         ) => list.ring,
         Request::Client(ClientRequest::ReadRange(range)) => range.ring,
         Request::Client(ClientRequest::Watch(watch)) => watch.ring,
-        Request::Client(ClientRequest::FrontEnd(_) | ClientRequest::CheckContext { .. })
+        Request::Client(
+            ClientRequest::FrontEnd(_)
+            | ClientRequest::CheckContext { .. }
+            | ClientRequest::ReadPages(_)
+            | ClientRequest::WritePages(_)
+            | ClientRequest::LargestCollections,
+        )
         | Request::Admin(_) => return None,
     };
     (arrived.role >= Role::Admin).then_some(ring)

@@ -104,6 +104,8 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | ClientRequest::List(_)
             | ClientRequest::ListItems(_)
             | ClientRequest::ReadRange(_)
+            | ClientRequest::ReadPages(_)
+            | ClientRequest::LargestCollections
             | ClientRequest::ReadMany(_)
             | ClientRequest::ReadRegisters(_)
             | ClientRequest::Watch(_)
@@ -113,7 +115,9 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
         | Request::Admin(
             AdminRequest::Ring | AdminRequest::Aware(AboutView::Ring) | AdminRequest::Scan { .. },
         ) => Role::Read,
-        Request::Client(ClientRequest::Put(_) | ClientRequest::ScopedPut(..)) => Role::Write,
+        Request::Client(
+            ClientRequest::Put(_) | ClientRequest::ScopedPut(..) | ClientRequest::WritePages(_),
+        ) => Role::Write,
         Request::Client(ClientRequest::FrontEnd(ask)) if ask.is_publish() => Role::Write,
         Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,
         Request::Client(ClientRequest::Propose(propose)) => {
@@ -122,6 +126,7 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
                 Action::Change { .. }
                 | Action::Commit { .. }
                 | Action::Reserve { .. }
+                | Action::ReserveStored { .. }
                 | Action::Release(_) => Role::Write,
                 Action::Settle => Role::Server,
             };
@@ -202,6 +207,9 @@ impl Dispatcher {
             | ClientRequest::Propose(Propose { ring, .. }) => self.check_ring(*ring),
             ClientRequest::ReadMany(read) => self.check_ring(read.ring),
             ClientRequest::FrontEnd(_) | ClientRequest::CheckContext { .. } => Ok(()),
+            ClientRequest::ReadPages(_)
+            | ClientRequest::WritePages(_)
+            | ClientRequest::LargestCollections => self.registers.check(),
         };
         if let Err(refusal) = self.for_datacenters(&request, checked) {
             return refuse(reply, refusal);
@@ -249,6 +257,9 @@ impl Dispatcher {
                     Err(refusal) => refuse(reply, refusal),
                 });
             }
+            ClientRequest::ReadPages(read) => self.read_pages(read, reply),
+            ClientRequest::WritePages(write) => self.write_pages(write, reply),
+            ClientRequest::LargestCollections => self.largest_collections(reply),
             // Its client sends it again, marked as repeated.
             ClientRequest::Propose(propose) if reply.may_be_repeated() => {
                 reply.send(ClientAnswer::Proposed(vec![Outcome::Interrupted; propose.orders.len()]));

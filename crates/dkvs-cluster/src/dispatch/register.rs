@@ -5,6 +5,8 @@ use std::rc::Rc;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Responder;
 use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::{ClientAnswer, Failure};
+use dkvs_proto::message::pages::{LARGEST_MAX, ReadPages, WritePages};
 use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
@@ -12,6 +14,7 @@ use dkvs_replica::ReplicaError;
 
 use super::{Dispatcher, answer};
 use crate::kind::RecordKind;
+use crate::metrics::ClientReply;
 
 impl Dispatcher {
     pub(super) fn register(self: &Rc<Self>, from: ServerIndex, ask: RegisterAsk, reply: Responder) {
@@ -27,6 +30,9 @@ impl Dispatcher {
                     answer(reply, voted);
                 });
             }
+            RegisterAsk::Pages(read) => self.later(reply, async |dispatcher| {
+                dispatcher.registers.read_pages(*read).await.map(ReplicaAnswer::Pages)
+            }),
             RegisterAsk::CountOf(disk) => {
                 answer(reply, Ok(ReplicaAnswer::Count { disk, count: replica.counter_of(disk) }));
             }
@@ -69,6 +75,35 @@ impl Dispatcher {
                 self.confirm(reply, async move |dispatcher| dispatcher.registers.forget(&tombstones).await);
             }
         }
+    }
+
+    pub(super) fn read_pages(&self, read: ReadPages, reply: ClientReply) {
+        let registers = self.registers.clone();
+        self.answer_client(reply, async move { registers.read_pages(read).await.map(ClientAnswer::Pages) });
+    }
+
+    pub(super) fn write_pages(&self, write: WritePages, reply: ClientReply) {
+        let registers = self.registers.clone();
+        self.answer_client(reply, async move {
+            registers.write_pages(write).await.map(|()| ClientAnswer::PagesWritten)
+        });
+    }
+
+    pub(super) fn largest_collections(&self, reply: ClientReply) {
+        let replica = self.owners.replica.clone();
+        self.answer_client(reply, async move {
+            let largest = replica.largest_collections(LARGEST_MAX).await;
+            largest.map(ClientAnswer::LargestCollections).map_err(ReplicaError::refusal)
+        });
+    }
+
+    fn answer_client(
+        &self,
+        reply: ClientReply,
+        work: impl Future<Output = Result<ClientAnswer, Refusal>> + 'static,
+    ) {
+        let refused = |refusal| ClientAnswer::Failed(Failure::Refused(refusal));
+        self.spawn(async move { reply.send(work.await.unwrap_or_else(refused)) });
     }
 
     fn confirm(

@@ -267,7 +267,7 @@ impl Peers {
         }
         // The time of a far server's answer shows its distance, not its load.
         let is_quick = is_quick(&ask) && !self.is_far(to);
-        let is_relay = matches!(ask, Ask::Relay { .. });
+        let wants_link = matches!(ask, Ask::Relay { .. } | Ask::Register(RegisterAsk::Pages(_)));
         let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
         let address = self.addresses.current(to).ok();
         let answer = match address {
@@ -275,7 +275,7 @@ impl Peers {
                 .endpoint
                 .ask_owned(address, request, CallOptions::until(deadline))
                 .with_extension(extension)
-                .over_link(is_relay)
+                .over_link(wants_link)
                 .await
                 .map(|answered| answered.answer),
             // A server without an address counts as a silent one.

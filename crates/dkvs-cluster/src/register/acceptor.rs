@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_commands::{Class, Command};
+use dkvs_commands::{Class, Command, Slot};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_net::Reach;
 use dkvs_proto::limits::LONG_COPY_LEN_MAX;
@@ -17,7 +17,7 @@ use dkvs_proto::register::Accepted;
 use dkvs_replica::ReplicaError;
 use futures::stream::{self, StreamExt};
 
-use super::apply::read;
+use super::pages::catch_up::Deferred;
 use super::queue::decode;
 use super::votes::VOTES_MAX;
 use super::{Registers, check_name};
@@ -29,6 +29,14 @@ const LOADS_AT_ONCE: usize = 32;
 const STATES_LEN_MAX: usize = 4 << 20;
 
 type Answered<A> = Result<A, Refusal>;
+
+/// A direct read that needs a thread of the store.
+pub(crate) struct SlowRead {
+    /// The answer, without its reply.
+    held: Held,
+    command: Command,
+    slot: Slot,
+}
 
 impl Registers {
     /// Answers a proposer.
@@ -64,18 +72,22 @@ impl Registers {
     }
 
     /// Votes on a cached register. Returns the commit that the answer must wait for.
-    fn vote(&self, Vote { name, phase }: &Vote, len: &Cell<usize>) -> (Voted, u64) {
+    fn vote(self: &Rc<Self>, Vote { name, phase }: &Vote, len: &Cell<usize>) -> (Voted, u64) {
         let replica = &self.owners.replica;
         let cast = || {
             let group = self.check().and_then(|()| self.own_group(name)).map_err(Voted::Refused)?.id;
-            let accept = |purpose, state: &Bytes| {
+            let accept = |purpose, state: &Bytes, delta| {
                 let malformed =
                     || Voted::Refused(Refusal::Invalid("the proposed state cannot be read".into()));
                 let state = Accepted::read(state.clone()).ok().filter(|state| !state.head().is_damaged);
-                Ok((
-                    Voted::Accepted,
-                    replica.accept_for(purpose, group, name, &state.ok_or_else(malformed)?)?,
-                ))
+                let state = state.ok_or_else(malformed)?;
+                let accepted = replica.accept_with(purpose, group, name, &state, delta);
+                if matches!(accepted, Err(Voted::Behind))
+                    && let Some(descriptor) = state.descriptor()
+                {
+                    self.defer(name, Deferred { purpose, state, root: descriptor.root.id }, delta);
+                }
+                Ok((Voted::Accepted, accepted?))
             };
             match phase {
                 Phase::Prepare { .. } if len.get() > STATES_LEN_MAX => {
@@ -89,8 +101,11 @@ impl Registers {
                     len.set(len.get() + state.len());
                     Ok((Voted::Promised { ballot, state, floor: promised.floor }, promised.commit))
                 }
-                Phase::Accept(state) => accept(None, state),
-                Phase::AcceptFor(purpose, state) => accept(Some(*purpose), state),
+                Phase::Accept(state) => accept(None, state, None),
+                Phase::AcceptFor(purpose, state) => accept(Some(*purpose), state, None),
+                // A majority does not wait for the slowest disk, whose commits would grow until it counts as hung.
+                Phase::AcceptPages(..) if replica.lags_on_pages() => Err(Voted::Refused(Refusal::Overloaded)),
+                Phase::AcceptPages(purpose, state, delta) => accept(*purpose, state, Some(delta)),
             }
         };
         cast().unwrap_or_else(|refused| (refused, 0))
@@ -137,12 +152,24 @@ impl Registers {
         let len = Cell::new(0);
         let now = self.confirmed_time().map(|time| time.now);
         if replica.load_registers_now(&names) {
-            let held = names.iter().map(|name| self.show(name, command.as_ref(), now));
-            return answer(Ok(held.take_while(|held| fits(held.as_ref(), &len, len_max)).collect()));
+            let shown = names.iter().map(|name| self.show(name, command.as_ref(), now).transpose());
+            let fitting = shown
+                .take_while(|shown| shown.as_ref().map_or(true, |held| fits(held.as_ref(), &len, len_max)));
+            if let Ok(held) = fitting.collect() {
+                return answer(Ok(held));
+            }
+            len.set(0);
         }
         self.spawn(async move {
-            let show = |name: &Bytes| Ok(registers.show(name, command.as_ref(), now));
-            let held = registers.loaded(&names, |name| name, show).map(|held| held.ok().flatten());
+            let show = async |name: &Bytes| {
+                registers.load_checked(name).await.ok()?;
+                let SlowRead { held, command, slot } = match registers.show(name, command.as_ref(), now)? {
+                    Ok(held) => return Some(held),
+                    Err(slow) => *slow,
+                };
+                Some(Held { reply: registers.read_slowly(name, command, slot).await?, ..held })
+            };
+            let held = stream::iter(&names).map(show).buffered(LOADS_AT_ONCE);
             let held = held.take_while(|held| std::future::ready(fits(held.as_ref(), &len, len_max)));
             answer(Ok(held.collect().await));
         });
@@ -150,23 +177,25 @@ impl Registers {
 
     /// The synced state of a cached register. `None` if only the proposer can tell: it is corrupt or may have expired,
     /// or this server does not know the time yet.
-    pub(crate) fn show(&self, name: &[u8], command: Option<&Command>, now: Option<WallMs>) -> Option<Held> {
-        let held = self.owners.replica.synced_register(name)?.ok()?;
-        let head = held.as_ref().map(Accepted::head);
-        let reply = match command {
-            Some(command) => {
-                let now = now?;
-                if head.and_then(|head| head.expires).is_some_and(|expires| now > expires) {
-                    return None;
-                }
-                read(command, held.and_then(|held| held.value()), now)
-            }
-            None => Bytes::new(),
-        };
-        Some(Held {
-            ballot: head.map(|head| head.ballot),
-            version: head.map_or(0, |head| head.version),
-            reply,
+    pub(crate) fn show(
+        &self,
+        name: &[u8],
+        command: Option<&Command>,
+        now: Option<WallMs>,
+    ) -> Option<Result<Held, Box<SlowRead>>> {
+        let accepted = self.owners.replica.synced_register(name)?.ok()?;
+        let head = accepted.as_ref().map(Accepted::head);
+        let version = head.map_or(0, |head| head.version);
+        let held = Held { ballot: head.map(|head| head.ballot), version, reply: Bytes::new() };
+        let Some(command) = command else { return Some(Ok(held)) };
+        let now = now?;
+        if head.and_then(|head| head.expires).is_some_and(|expires| now > expires) {
+            return None;
+        }
+        let mut slot = Slot::new(accepted.and_then(|accepted| accepted.value()), now);
+        Some(match self.read_now(name, command, &mut slot) {
+            Some(reply) => Ok(Held { reply, ..held }),
+            None => Err(Box::new(SlowRead { held, command: command.clone(), slot })),
         })
     }
 
@@ -199,29 +228,22 @@ impl Registers {
         self.owners.replica.done(last).await.map_err(|error| ReplicaError::from(error).refusal())
     }
 
+    /// Runs `work` for each item as soon as its register is cached.
     async fn for_each_loaded<I, A>(
         &self,
         items: &[I],
         name: fn(&I) -> &Bytes,
         work: impl Fn(&I) -> Answered<A>,
     ) -> Vec<Answered<A>> {
-        self.loaded(items, name, &work).collect().await
+        let one = async |item| self.load_checked(name(item)).await.and_then(|()| work(item));
+        stream::iter(items).map(one).buffered(LOADS_AT_ONCE).collect().await
     }
 
-    /// Runs `work` for each item as soon as its register is cached, unless this server has left the ring by then.
-    fn loaded<'a, I, A>(
-        &'a self,
-        items: &'a [I],
-        name: fn(&I) -> &Bytes,
-        work: impl Fn(&I) -> Answered<A> + Copy + 'a,
-    ) -> impl futures::Stream<Item = Answered<A>> {
-        let one = move |item| async move {
-            check_name(name(item))?;
-            self.owners.replica.load_register(name(item)).await.map_err(ReplicaError::refusal)?;
-            self.check()?;
-            work(item)
-        };
-        stream::iter(items).map(one).buffered(LOADS_AT_ONCE)
+    /// Caches a register. Fails if this server has left the ring by then.
+    async fn load_checked(&self, name: &Bytes) -> Answered<()> {
+        check_name(name)?;
+        self.owners.replica.load_register(name).await.map_err(ReplicaError::refusal)?;
+        self.check()
     }
 }
 

@@ -1,13 +1,19 @@
 //! Runs a batch of commands on a register's state, and notes the outcome that each gets if the result is decided.
 
 use bytes::Bytes;
+use dkvs_commands::pages::{PageSource, Runner};
 use dkvs_commands::{Command, Slot};
-use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::register::state::{Answer, Applied, NO_TIMEKEEPER, Now, Proposal, Ran, State};
-use dkvs_core::register::{Kind, Value};
+use dkvs_core::register::Kind;
+use dkvs_core::register::state::{Answer, Applied, COMMANDS_MAX, NO_TIMEKEEPER, Now, Proposal, Ran, State};
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Outcome, Purpose};
+use dkvs_proto::page::{Descriptor, PageIds};
+use dkvs_replica::ReplicaError;
 
-use super::queue::{Job, QueuedCommand};
+use super::Registers;
+use super::pages::INLINE_LEN_MAX;
+use super::queue::{Change, Job, QueuedCommand};
 
 /// The result of a batch. It has an entry for each command.
 #[derive(Default)]
@@ -15,6 +21,8 @@ pub(super) struct Run {
     pub(super) state: State,
     pub(super) must_write: bool,
     pub(super) purpose: Option<Purpose>,
+    /// The new pages, if the state is a large collection.
+    pub(super) delta: Option<Delta>,
     entries: Vec<AppliedCommand>,
 }
 
@@ -24,21 +32,98 @@ struct AppliedCommand {
     is_listed: bool,
 }
 
+impl Registers {
+    /// Runs the commands at once. `None` if their pages need the disk, or are many.
+    pub(super) fn apply_now(&self, name: &[u8], state: State, commands: &[QueuedCommand]) -> Option<Run> {
+        let (proposal, now) = self.begin_proposal(state);
+        let jobs = commands.iter().map(QueuedCommand::job_in_time);
+        let has_collection =
+            collection_len(&proposal.state).is_some() || jobs.clone().flatten().any(makes_collection);
+        if !has_collection || !self.has_pages() {
+            return Some(Run::of(jobs, proposal, now, None));
+        }
+        let ids = PageIds::new(now.wall_ms, self.views.random());
+        self.owners.replica.with_pages_now(name, INLINE_LEN_MAX * COMMANDS_MAX / 2, |source| {
+            let runner = Runner::new(source, self.config.page_limits, ids, proposal.state.value.as_ref());
+            Run::of(jobs, proposal, now, Some(runner))
+        })
+    }
+
+    /// Runs them on a thread of the store, and repairs the pages that they cannot read.
+    pub(super) async fn apply_slowly(
+        &self,
+        name: &Bytes,
+        state: State,
+        commands: &[QueuedCommand],
+    ) -> Result<Run, Refusal> {
+        let in_time = || commands.iter().filter_map(QueuedCommand::job_in_time).count();
+        let mut repaired = Vec::new();
+        loop {
+            let (proposal, now) = self.begin_proposal(state.clone());
+            let jobs: Vec<_> = commands.iter().map(|command| command.job_in_time().cloned()).collect();
+            let in_time_before = jobs.iter().flatten().count();
+            let ids = PageIds::new(now.wall_ms, self.views.random());
+            let limits = self.config.page_limits;
+            let run = move |source: &dyn PageSource| {
+                let runner = Runner::new(source, limits, ids, proposal.state.value.as_ref());
+                Run::of(jobs.iter().map(Option::as_ref), proposal, now, Some(runner))
+            };
+            let read =
+                self.owners.replica.with_pages(name, usize::MAX, run).await.map_err(ReplicaError::refusal)?;
+            if !read.is_complete {
+                if read.unreadable == repaired || !self.repair_pages(name, read.unreadable.clone()).await {
+                    return Err(Refusal::Damaged);
+                }
+                repaired = read.unreadable;
+                continue;
+            }
+            self.owners.replica.load_register(name).await.map_err(ReplicaError::refusal)?;
+            // No change may begin after its lease.
+            if in_time() == in_time_before {
+                return self.check().map(|()| read.result);
+            }
+        }
+    }
+
+    fn begin_proposal(&self, state: State) -> (Proposal, Now) {
+        let listed_ms_max = u64::try_from(self.config.timeout_max.as_millis()).unwrap_or(u64::MAX);
+        let time = self.clock.time();
+        let timekeeper = if time.is_own() { self.disk().bits() } else { NO_TIMEKEEPER };
+        let now = Now { wall_ms: time.now, timekeeper, listed_ms_max };
+        (Proposal::expiring_by(state, now, time.earliest), now)
+    }
+}
+
 impl Run {
-    pub(super) fn of(commands: &[QueuedCommand], mut proposal: Proposal, now: Now) -> Self {
+    /// A job is `None` if it is late. Without a runner, no value has or gets pages.
+    fn of<'a>(
+        jobs: impl Iterator<Item = Option<&'a Job>> + Clone,
+        mut proposal: Proposal,
+        now: Now,
+        runner: Option<Runner<'_>>,
+    ) -> Self {
         let len_before = collection_len(&proposal.state);
-        let entries: Vec<_> = commands.iter().map(|command| apply(&mut proposal, command, now)).collect();
-        let must_write = proposal.is_changed || commands.iter().any(QueuedCommand::is_reproposal);
+        let entries: Vec<_> =
+            jobs.clone().map(|job| apply(&mut proposal, job, now, runner.as_ref())).collect();
+        let delta =
+            runner.zip(proposal.state.value.as_mut()).and_then(|(runner, value)| runner.finish(value));
+        let has_reproposal = jobs.clone().any(|job| matches!(job, Some(Job::Repropose)));
         // The purpose decides whether a nearly full disk takes the state. Removing elements must work there.
         let purpose = if entries.iter().any(|entry| entry.is_listed) {
             let has_shrunk = collection_len(&proposal.state).is_some_and(|len| Some(len) < len_before);
             has_shrunk.then_some(Purpose::Background)
-        } else if commands.iter().any(|command| matches!(command.job, Job::Read(_) | Job::Reserve(..))) {
+        } else if jobs.flatten().any(|job| matches!(job, Job::Read(_) | Job::Reserve(..))) {
             Some(Purpose::Read)
         } else {
-            commands.iter().any(QueuedCommand::is_reproposal).then_some(Purpose::Background)
+            has_reproposal.then_some(Purpose::Background)
         };
-        Self { state: proposal.state, must_write, purpose, entries }
+        Self {
+            state: proposal.state,
+            must_write: proposal.is_changed || has_reproposal,
+            purpose,
+            delta,
+            entries,
+        }
     }
 
     /// Marks the commands that are in the state, once that was proposed. They may take effect from now on, so another
@@ -60,43 +145,56 @@ impl Run {
 }
 
 fn collection_len(state: &State) -> Option<usize> {
-    state.value.as_ref().filter(|value| value.kind != Kind::STRING).map(|value| value.bytes.len())
+    state.value.as_ref().filter(|value| value.kind != Kind::STRING).map(Descriptor::flat_len_of)
+}
+
+fn makes_collection(job: &Job) -> bool {
+    let Job::Change(Change { command, .. }) = job else { return false };
+    matches!(command, Command::Collection(_))
+        || command.stored_value().is_some_and(|value| value.kind != Kind::STRING)
 }
 
 fn apply(
     proposal: &mut Proposal,
-    command: &QueuedCommand,
+    job: Option<&Job>,
     Now { wall_ms: now, timekeeper, .. }: Now,
+    runner: Option<&Runner<'_>>,
 ) -> AppliedCommand {
     let State { value, version, .. } = &proposal.state;
     let done = |Answer { version, reply }| Outcome::Done { version, reply: Bytes::copy_from_slice(&reply) };
-    let outcome = match &command.job {
-        _ if command.is_late() => Outcome::Late,
-        Job::Read(command) => Outcome::Done { version: *version, reply: read(command, value.clone(), now) },
-        Job::Reserve(..) => {
-            Outcome::Reserved { version: *version, reply: read(&Command::Fetch, value.clone(), now), now }
-        }
-        Job::Change(change) => {
+    let read = |command| read(command, Slot::new(value.clone(), now), runner);
+    let outcome = match job {
+        None => Outcome::Late,
+        Some(Job::Read(command)) => Outcome::Done { version: *version, reply: read(command) },
+        Some(Job::Reserve(_, _, fetch)) => Outcome::Reserved { version: *version, reply: read(fetch), now },
+        // Its client sends it again at once.
+        Some(Job::Change(_)) if runner.is_some_and(Runner::is_full) => Outcome::Late,
+        Some(Job::Change(change)) => {
             let timekeeper = if change.has_own_time { timekeeper } else { NO_TIMEKEEPER };
-            let run = |value| run(&change.command, value, now);
+            let run = |value| run(&change.command, Slot::new(value, now), runner);
             match proposal.apply_timed_by(timekeeper, change.stamp, change.condition, run) {
                 Applied::Listed(answer) => return AppliedCommand { outcome: done(answer), is_listed: true },
                 Applied::Answered(answer) => done(answer),
                 Applied::Forgotten => Outcome::Forgotten,
             }
         }
-        Job::Release(_) | Job::Repropose => Outcome::Interrupted,
+        Some(Job::Release(_) | Job::Repropose) => Outcome::Interrupted,
     };
     AppliedCommand { outcome, is_listed: false }
 }
 
 /// The encoded reply of a command that changes nothing.
-pub(super) fn read(command: &Command, value: Option<Value>, now: WallMs) -> Bytes {
-    command.run(&mut Slot::new(value, now)).encode()
+fn read(command: &Command, mut slot: Slot, runner: Option<&Runner<'_>>) -> Bytes {
+    match runner {
+        Some(runner) => runner.read(command, &mut slot).encode(),
+        None => command.run(&mut slot).encode(),
+    }
 }
 
-fn run(command: &Command, value: Option<Value>, now: WallMs) -> Ran {
-    let mut slot = Slot::new(value, now);
-    let reply = command.run(&mut slot).encode()[..].into();
-    Ran { value: slot.value, is_changed: slot.is_changed, reply }
+fn run(command: &Command, mut slot: Slot, runner: Option<&Runner<'_>>) -> Ran {
+    let reply = match runner {
+        Some(runner) => runner.change(command, &mut slot),
+        None => command.run(&mut slot),
+    };
+    Ran { value: slot.value, is_changed: slot.is_changed, reply: reply.encode()[..].into() }
 }

@@ -8,6 +8,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use dkvs_metrics::Permit;
 use dkvs_proto::message::register::Outcome;
+use dkvs_proto::register::Accepted;
 use tokio::time::timeout_at;
 
 use super::Registers;
@@ -18,6 +19,12 @@ pub(super) const PROPOSAL_BYTES_MAX: usize = 4 << 20;
 
 /// States up to this length bypass the budget.
 pub(super) const SHORT_LEN: usize = 32 << 10;
+
+/// About how many bytes a proposal on this state will have. That of a large collection follows its commands.
+pub(super) fn proposal_len(state: &Accepted, commands: &[QueuedCommand]) -> usize {
+    let pages_len = state.descriptor().map_or(0, |_| commands.iter().map(QueuedCommand::carried_len).sum());
+    state.bytes().len() + pages_len
+}
 
 impl Registers {
     /// Waits until a state of `len` bytes may be proposed. `None` if all commands have timed out meanwhile.

@@ -1,6 +1,7 @@
 //! The metrics of registers. The server's thread updates them, and any thread may read them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use dkvs_metrics::{Budget, Gauge, Level, Metric, Value, to_f64};
@@ -10,6 +11,8 @@ use tokio::time::sleep;
 
 use super::Registers;
 use super::backpressure::PROPOSAL_BYTES_MAX;
+use super::pages::catch_up::{BACKLOG_BYTES_MAX, CATCH_UPS_MAX};
+use super::pages::largest::Largest;
 use super::queue::WAITING_MAX;
 use super::votes::BYTES_MAX;
 
@@ -30,6 +33,11 @@ pub(crate) struct RegisterMetrics {
     pub(super) vote_bytes: Gauge,
     /// The long states that are being proposed.
     pub(super) proposal_bytes: Budget,
+    /// The large collections that are being pulled, and the pages that wait for them.
+    pub(super) catch_ups: Budget,
+    pub(super) backlog_bytes: Budget,
+    pulled_bytes: AtomicU64,
+    largest: Mutex<Largest>,
 }
 
 impl RegisterMetrics {
@@ -48,6 +56,10 @@ impl RegisterMetrics {
             waiting,
             vote_bytes,
             proposal_bytes: Budget::new(PROPOSAL_BYTES_MAX),
+            catch_ups: Budget::new(CATCH_UPS_MAX),
+            backlog_bytes: Budget::new(BACKLOG_BYTES_MAX),
+            pulled_bytes: AtomicU64::new(0),
+            largest: Mutex::default(),
         }
     }
 
@@ -71,17 +83,32 @@ impl RegisterMetrics {
         self.refused_rounds.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn levels(&self) -> [Level; 3] {
+    pub(super) fn count_pulled(&self, len: usize) {
+        self.pulled_bytes.fetch_add(len as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn largest(&self) -> Largest {
+        self.largest.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_largest(&self, largest: Largest) {
+        *self.largest.lock().unwrap_or_else(PoisonError::into_inner) = largest;
+    }
+
+    pub(crate) fn levels(&self) -> [Level; 5] {
         [
             self.waiting.level("register_waiting"),
             self.vote_bytes.level("register_vote_bytes"),
             self.proposal_bytes.level("register_proposal_bytes"),
+            self.catch_ups.level("collection_pulls"),
+            self.backlog_bytes.level("collection_backlog_bytes"),
         ]
     }
 
     pub(crate) fn list(&self, into: &mut Vec<Metric>) {
         let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(to_f64(value)));
         let counter = |name, help, count| Metric::new(name, help, Value::count(count));
+        let largest = self.largest();
         let outcomes = [("done", &self.done), ("not_done", &self.not_done), ("unknown", &self.unknown)];
         into.extend(outcomes.map(|(outcome, count)| {
             counter(
@@ -117,6 +144,16 @@ impl RegisterMetrics {
                 "Paxos rounds of this server that a higher one has ended.",
                 &self.refused_rounds,
             ),
+            counter(
+                "collection_pulled_bytes",
+                "Pages of large collections that this server has pulled from others.",
+                &self.pulled_bytes,
+            ),
+            gauge(
+                "collection_largest_bytes",
+                "The largest collection on this server, to within an eighth. It is named if it is nearly full.",
+                largest.len,
+).label("key", largest.nearly_full.unwrap_or_default()),
         ]);
     }
 }

@@ -10,6 +10,7 @@
 //! - [`acceptor`] answers proposers and direct reads.
 //! - [`repropose`] has a state accepted again. That is the only repair: [`crate::anti_entropy`] and [`sweep`] use it.
 //! - [`sweep`] expires values, collects tombstones and repairs corruption.
+//! - [`pages`] moves and collects the pages of large collections.
 //! - [`rollback`] keeps a disk that has lost votes from casting more.
 //!
 //! A [`Registers`] belongs to one ring. A new view ends its rounds and its commands, and clients repeat those.
@@ -27,6 +28,8 @@ mod apply;
 mod votes;
 
 mod acceptor;
+
+mod pages;
 
 mod repropose;
 
@@ -60,6 +63,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::metrics::RegisterMetrics;
+use self::pages::catch_up::CatchUps;
+pub(crate) use self::pages::largest::Largest;
 pub(crate) use self::queue::decode;
 use self::queue::{Queue, QueuedCommand};
 use self::rollback::DiskCheck;
@@ -89,6 +94,7 @@ pub(crate) struct Registers {
     /// Indexed by `ServerIndex`.
     outboxes: Vec<Outbox>,
     disk_check: DiskCheck,
+    catch_ups: CatchUps,
     start: Instant,
 }
 
@@ -105,6 +111,7 @@ impl Registers {
         Self {
             outboxes: owners.peers.ring.servers().iter().map(|_| Outbox::default()).collect(),
             disk_check: DiskCheck::new(&owners.peers.ring, &views.view()),
+            catch_ups: CatchUps::new(config.repair_bytes_per_s_max),
             owners,
             views,
             config,
@@ -125,7 +132,7 @@ impl Registers {
             self.confirm_disk().await;
             tokio::join!(biased; self.tell_counter(), self.repair_corrupt(), self.sweep());
         };
-        tokio::join!(biased; self.publish_totals(), others);
+        tokio::join!(biased; self.publish_totals(), self.maintain_pages(), others);
     }
 
     /// Fails unless the ring has registers, and this server is still on it. Call it again after every wait.

@@ -9,12 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::membership::features::THIRD_PROTOCOL;
 use dkvs_core::register::proposer::{Base, Promise, Proposer, ProposerStep};
-use dkvs_core::register::state::{NO_TIMEKEEPER, Now, Proposal, State};
+use dkvs_core::register::state::State;
 use dkvs_core::register::{Ballot, Round};
 use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{Outcome, Phase, Purpose, Settled, Vote, Voted};
+use dkvs_proto::message::register::{Outcome, Phase, Settled, Vote, Voted};
+use dkvs_proto::page::PageId;
 use dkvs_proto::register::Accepted;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -23,8 +24,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Registers;
 use super::apply::Run;
-use super::backpressure::SHORT_LEN;
+use super::backpressure::{SHORT_LEN, proposal_len};
 use super::queue::{Job, QueuedCommand};
+use super::votes::accept_phase;
 
 /// A proposer that seems cut off tries for this long, so that its clients have time for another one.
 const CUT_OFF_MAX: Duration = Duration::from_millis(200);
@@ -38,6 +40,8 @@ enum Failure {
     Outbid,
     /// The state has this many bytes, and needs a share of the budget first.
     Long(usize),
+    /// The newest state has this root, and this server lacks pages below it.
+    Lacks(PageId),
     /// This server cannot propose.
     Refused(Refusal),
     /// As in [`ProposerStep::NoQuorum`].
@@ -59,23 +63,31 @@ impl Registers {
     ) -> Option<Hold> {
         let mut missed = Outcome::Late;
         let mut permit = None;
+        let mut lost_roots = Vec::new();
         loop {
             let deadline = self.end_overdue(name, &mut commands, &missed)?;
-            let outcome = match self.attempt(name, &mut commands, deadline, permit.is_some()).await {
-                Ok(hold) => return hold,
-                Err(Failure::Outbid) => continue,
-                Err(Failure::Long(len)) => {
-                    // Boxed, so that this rare path does not enlarge every register's task.
-                    permit = Some(Box::pin(self.await_budget(name, len, &mut commands)).await?);
-                    continue;
-                }
-                Err(Failure::NoQuorum { outcome, is_final: false }) => {
-                    missed = outcome;
-                    continue;
-                }
-                Err(Failure::NoQuorum { outcome, is_final: true }) => outcome,
-                Err(Failure::Refused(refusal)) => Outcome::Refused(refusal),
-            };
+            let outcome =
+                match self.attempt(name, &mut commands, deadline, permit.is_some(), &lost_roots).await {
+                    Ok(hold) => return hold,
+                    Err(Failure::Outbid) => continue,
+                    Err(Failure::Lacks(root)) => {
+                        if !Box::pin(self.pull_base(name, root, &mut commands)).await {
+                            lost_roots.push(root);
+                        }
+                        continue;
+                    }
+                    Err(Failure::Long(len)) => {
+                        // Boxed, so that this rare path does not enlarge every register's task.
+                        permit = Some(Box::pin(self.await_budget(name, len, &mut commands)).await?);
+                        continue;
+                    }
+                    Err(Failure::NoQuorum { outcome, is_final: false }) => {
+                        missed = outcome;
+                        continue;
+                    }
+                    Err(Failure::NoQuorum { outcome, is_final: true }) => outcome,
+                    Err(Failure::Refused(refusal)) => Outcome::Refused(refusal),
+                };
             // A full disk that refuses the changes may still serve the reads beside them.
             let is_change = |command: &QueuedCommand| matches!(command.job, Job::Change(_));
             let spares_reads = has_full_disk(&outcome) && commands.iter().any(is_change);
@@ -85,13 +97,15 @@ impl Registers {
         }
     }
 
-    /// Takes out and answers all `commands`, or none.
+    /// Takes out and answers all `commands`, or none. An owner that tells a state with one of the `lost_roots` counts
+    /// as failed: if that state was never decided, the others are a quorum without it.
     async fn attempt(
         self: &Rc<Self>,
         name: &Bytes,
         commands: &mut Vec<QueuedCommand>,
         deadline: Instant,
         has_permit: bool,
+        lost_roots: &[PageId],
     ) -> Result<Option<Hold>, Failure> {
         let peers = &self.owners.peers;
         let group = self.group(name);
@@ -99,7 +113,10 @@ impl Registers {
         let round = self.round(name, group).await?;
         // Also when the first phase is skipped: this reads the own state, and fails if a rival has outbid the round.
         let (promise, mut own_vote) = self.promise_here(group, name, round)?.unzip();
-        let len = promise.as_ref().and_then(|own| own.state.as_ref()).map_or(0, |state| state.bytes().len());
+        let len = promise
+            .as_ref()
+            .and_then(|own| own.state.as_ref())
+            .map_or(0, |state| proposal_len(state, commands));
         if len > SHORT_LEN && !has_permit {
             return Err(Failure::Long(len));
         }
@@ -121,24 +138,20 @@ impl Registers {
                     votes = self.ask_owners(group, &vote, own_vote.take(), deadline);
                 }
                 ProposerStep::Apply(base) => {
-                    // The register may have left the cache during the first phase.
-                    self.load(name).await?;
-                    run = self.apply(base, commands);
+                    run = self.apply(name, base, commands).await?;
                     proposer.applied(run.must_write);
                 }
                 ProposerStep::Accept(ballot) => {
                     let proposal = Accepted::new(ballot, &run.state);
-                    let own_vote = self.accept_here(run.purpose, group, name, &proposal)?;
+                    let own_vote = self.accept_here(&run, group, name, &proposal)?;
                     run.mark_proposed(commands);
                     settled = Some(summary(ballot, &run.state, &proposal));
                     refusals.clear();
                     if is_cut_off {
                         timer.as_mut().reset(deadline);
                     }
-                    let phase = match run.purpose.filter(|_| peers.ring.features().speaks(THIRD_PROTOCOL)) {
-                        Some(purpose) => Phase::AcceptFor(purpose, proposal.bytes().clone()),
-                        None => Phase::Accept(proposal.bytes().clone()),
-                    };
+                    let purpose = run.purpose.filter(|_| peers.ring.features().speaks(THIRD_PROTOCOL));
+                    let phase = accept_phase(purpose, proposal.bytes().clone(), run.delta.take());
                     votes =
                         self.ask_owners(group, &Vote { name: name.clone(), phase }, Some(own_vote), deadline);
                 }
@@ -149,7 +162,7 @@ impl Registers {
                             self.check().map_err(Failure::Refused)?;
                             refusals.push((owner, refusal.clone()));
                         }
-                        report(&mut proposer, owner, voted);
+                        report(&mut proposer, owner, voted, lost_roots);
                     }
                     () = &mut timer => match self.prolong(name, commands, &refusals, timer.deadline()) {
                         // An earlier timer is that of a proposer that seems cut off.
@@ -193,16 +206,54 @@ impl Registers {
         self.check().map_err(Failure::Refused)
     }
 
-    fn apply(&self, base: Base<Accepted>, commands: &[QueuedCommand]) -> Run {
-        let state = match base {
+    async fn apply(
+        &self,
+        name: &Bytes,
+        base: Base<Accepted>,
+        commands: &[QueuedCommand],
+    ) -> Result<Run, Failure> {
+        // The register may have left the cache during the first phase.
+        self.load(name).await?;
+        if let Base::Held(accepted) = &base
+            && let Some(descriptor) = accepted.descriptor()
+            && !self.owners.replica.has_tree(name, descriptor.root.id)
+        {
+            return Err(Failure::Lacks(descriptor.root.id));
+        }
+        let state = || match &base {
             Base::Held(accepted) => accepted.state(),
-            Base::Absent { floor } => State::absent(floor),
+            Base::Absent { floor } => State::absent(*floor),
         };
-        let listed_ms_max = u64::try_from(self.config.timeout_max.as_millis()).unwrap_or(u64::MAX);
-        let time = self.clock.time();
-        let timekeeper = if time.is_own() { self.disk().bits() } else { NO_TIMEKEEPER };
-        let now = Now { wall_ms: time.now, timekeeper, listed_ms_max };
-        Run::of(commands, Proposal::expiring_by(state, now, time.earliest), now)
+        match self.apply_now(name, state(), commands) {
+            Some(run) => Ok(run),
+            // Boxed, so that this rare path does not enlarge every register's task.
+            None => Box::pin(self.apply_slowly(name, state(), commands)).await.map_err(Failure::Refused),
+        }
+    }
+
+    /// Waits while a tree is pulled, and ends the commands that another owner should take or whose time is up. Returns
+    /// `false` if no owner gives the tree.
+    async fn pull_base(
+        self: &Rc<Self>,
+        name: &Bytes,
+        root: PageId,
+        commands: &mut Vec<QueuedCommand>,
+    ) -> bool {
+        while self.owners.replica.whole_pin(name, root).is_none() {
+            let yields = |command: &mut QueuedCommand| {
+                self.should_yield(self.group(name), &command.request.passed_over)
+            };
+            for command in commands.extract_if(.., yields) {
+                self.end(command, Outcome::Refused(Refusal::NoVote));
+            }
+            if self.end_overdue(name, commands, &Outcome::Late).is_none() {
+                break;
+            }
+            if !self.await_tree(name, root).await {
+                return false;
+            }
+        }
+        true
     }
 
     // ------------------------------------------------------------------------------------------------- votes
@@ -227,7 +278,7 @@ impl Registers {
 
     fn accept_here(
         &self,
-        purpose: Option<Purpose>,
+        run: &Run,
         group: &Group,
         name: &Bytes,
         proposal: &Accepted,
@@ -235,7 +286,7 @@ impl Registers {
         let replica = &self.owners.replica;
         replica.admit_client().map_err(|error| Failure::Refused(error.refusal()))?;
         let commit = replica
-            .accept_for(purpose, group.id, name, proposal)
+            .accept_with(run.purpose, group.id, name, proposal, run.delta.as_ref())
             .map_err(|voted| self.own_failure(group, voted))?;
         Ok(OwnVote { voted: Voted::Accepted, commit })
     }
@@ -296,7 +347,7 @@ impl Registers {
         let mut hold = None;
         let mut reproposals = Vec::new();
         for (command, outcome) in commands.into_iter().zip(run.into_outcomes()) {
-            if let Job::Reserve(op, time) = command.job {
+            if let Job::Reserve(op, time, _) = command.job {
                 hold = Some((time, self.reserve(name, op, outcome.clone())));
             }
             if command.is_reproposal() { reproposals.push(command) } else { self.end(command, outcome) }
@@ -305,15 +356,17 @@ impl Registers {
     }
 }
 
-fn report(proposer: &mut Proposer<'_, Accepted>, owner: ServerIndex, voted: Voted) {
+fn report(proposer: &mut Proposer<'_, Accepted>, owner: ServerIndex, voted: Voted, lost_roots: &[PageId]) {
     match voted {
         Voted::Promised { ballot, state, floor } => {
             let state = Accepted::read(state).ok().filter(|state| Some(state.head().ballot) == ballot);
-            proposer.promised(owner, Promise { ballot, state, floor });
+            let is_lost =
+                |state: &Accepted| state.descriptor().is_some_and(|it| lost_roots.contains(&it.root.id));
+            proposer.promised(owner, Promise { ballot, state: state.filter(|state| !is_lost(state)), floor });
         }
         Voted::Accepted => proposer.accepted(owner),
         Voted::TooLate(_) => proposer.outbid(),
-        Voted::Refused(_) => proposer.failed(owner),
+        Voted::Refused(_) | Voted::Behind => proposer.failed(owner),
     }
 }
 

@@ -17,9 +17,12 @@ use bytes::Bytes;
 use dkvs_commands::{Class, Command};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::{COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp};
+use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
+use dkvs_proto::page::Descriptor;
+use dkvs_replica::registers::Pin;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -53,14 +56,17 @@ struct Reservation {
 }
 
 /// A decoded [`Action`].
+#[derive(Clone)]
 pub(super) enum Job {
     Read(Command),
     Change(Change),
-    Reserve(OpId, Duration),
+    /// With the command that fetches the value.
+    Reserve(OpId, Duration, &'static Command),
     Release(OpId),
     Repropose,
 }
 
+#[derive(Clone)]
 pub(super) struct Change {
     pub(super) command: Command,
     pub(super) condition: Condition,
@@ -84,6 +90,10 @@ pub(super) struct Request {
     /// The deadline with the overtime so far.
     pub(super) due: Cell<Instant>,
     pub(super) lease: Lease,
+    /// The owners that have failed the client.
+    pub(super) passed_over: Vec<ServerIndex>,
+    /// Keeps the trees that its commands store.
+    uploads: RefCell<Vec<Rc<Pin>>>,
     outcomes: RefCell<Vec<Outcome>>,
     answer: Cell<Option<OnOutcomes>>,
     _end: oneshot::Sender<()>,
@@ -110,9 +120,15 @@ impl QueuedCommand {
         self.request.due.get()
     }
 
-    /// Whether it is the first copy of a change whose client may have gone elsewhere.
-    pub(super) fn is_late(&self) -> bool {
-        matches!(&self.job, Job::Change(change) if !change.stamp.is_repeated) && !self.request.lease.holds()
+    /// `None` if it is the first copy of a change whose client may have gone elsewhere.
+    pub(super) fn job_in_time(&self) -> Option<&Job> {
+        let is_first_copy = matches!(&self.job, Job::Change(change) if !change.stamp.is_repeated);
+        (!is_first_copy || self.request.lease.holds()).then_some(&self.job)
+    }
+
+    /// The bytes that it may add to the register.
+    pub(super) fn carried_len(&self) -> usize {
+        if let Job::Change(change) = &self.job { change.command.carried_len() } else { 0 }
     }
 
     pub(super) fn is_reproposal(&self) -> bool {
@@ -124,7 +140,7 @@ impl Job {
     fn transaction(&self) -> Option<OpId> {
         match self {
             Self::Change(change) => Some(change.stamp.op),
-            Self::Reserve(op, _) | Self::Release(op) => Some(*op),
+            Self::Reserve(op, ..) | Self::Release(op) => Some(*op),
             Self::Read(_) | Self::Repropose => None,
         }
     }
@@ -152,6 +168,8 @@ impl Registers {
             deadline,
             due,
             lease,
+            passed_over,
+            uploads: RefCell::default(),
             outcomes,
             answer: Cell::new(Some(Box::new(answer))),
             _end,
@@ -159,7 +177,7 @@ impl Registers {
         let is_batch = commands.len() > 1;
         let mut waits = false;
         for (index, Order { name, action }) in commands.into_iter().enumerate() {
-            match self.admit(&name, action) {
+            match self.admit(&name, action, &request) {
                 Ok(job) => {
                     waits |= self.enqueue(
                         name,
@@ -183,11 +201,14 @@ impl Registers {
         }
     }
 
-    fn admit(&self, name: &[u8], action: Action) -> Result<Job, Outcome> {
+    fn admit(&self, name: &Bytes, action: Action, request: &Request) -> Result<Job, Outcome> {
         self.check().and_then(|()| self.owners.replica.check_voting()).map_err(Outcome::Refused)?;
         let group = self.own_group(name).map_err(Outcome::Refused)?;
         if let Some(other) = self.proposer(group).filter(|proposer| *proposer != self.owners.peers.me) {
             return Err(Outcome::Elsewhere(other));
+        }
+        if self.should_yield(group, &request.passed_over) {
+            return Err(Outcome::Refused(Refusal::NoVote));
         }
         let now = self.confirmed_time().ok_or(Outcome::Refused(Refusal::NoVote))?.now;
         let change = |command: Bytes, condition, stamp: Stamp, has_own_time| {
@@ -199,17 +220,23 @@ impl Registers {
                 return Err(Outcome::Refused(Refusal::Invalid(reason)));
             }
             let command = decode(&command, Class::Short).map_err(Outcome::Refused)?;
+            if let Some(root) = Descriptor::root_of(command.stored_value()) {
+                // The client goes on to an owner that has got all of its upload.
+                let pin =
+                    self.owners.replica.whole_pin(name, root).ok_or(Outcome::Refused(Refusal::NoVote))?;
+                request.uploads.borrow_mut().push(pin);
+            }
             Ok(Job::Change(Change { command, condition, stamp, has_own_time }))
         };
+        let hold = |hold_ms: u16| Duration::from_millis(hold_ms.into()).min(HOLD_MAX);
         Ok(match action {
             Action::Read(command) => Job::Read(decode(&command, Class::Read).map_err(Outcome::Refused)?),
             Action::Change { command, condition, stamp } => change(command, condition, stamp, true)?,
             Action::Commit { command, version, stamp, has_your_time } => {
                 change(command, Condition::Unchanged(version), stamp, has_your_time)?
             }
-            Action::Reserve { op, hold_ms } => {
-                Job::Reserve(op, Duration::from_millis(hold_ms.into()).min(HOLD_MAX))
-            }
+            Action::Reserve { op, hold_ms } => Job::Reserve(op, hold(hold_ms), &Command::Fetch),
+            Action::ReserveStored { op, hold_ms } => Job::Reserve(op, hold(hold_ms), &Command::FetchStored),
             Action::Release(op) => Job::Release(op),
             Action::Settle => Job::Repropose,
         })
@@ -228,7 +255,7 @@ impl Registers {
             }
         };
         let is_its = |holder: &Reservation| command.job.transaction() == Some(holder.op);
-        if let Job::Reserve(op, _) = command.job
+        if let Job::Reserve(op, ..) = command.job
             && let Some(outcome) = queue
                 .holder
                 .as_ref()

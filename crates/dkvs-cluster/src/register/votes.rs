@@ -12,8 +12,10 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Capacity, Extension, Packed, Packer, others_first};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
-use dkvs_proto::message::register::{Phase, RegisterAsk, Vote, Voted};
+use dkvs_proto::message::pages::Delta;
+use dkvs_proto::message::register::{Phase, Purpose, RegisterAsk, Vote, Voted};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_proto::page::total_len;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
@@ -31,6 +33,8 @@ pub(super) const VOTES_MAX: usize = 128;
 /// Bytes of a question or its answer beside the name and the state.
 const PREPARE_LEN: usize = 42;
 const ACCEPT_LEN: usize = 7;
+const DELTA_LEN: usize = 24;
+const PAGE_LEN: usize = 5;
 
 /// Limits for the messages under way to one acceptor. One that is down gets a few, to notice its return.
 pub(super) const BYTES_MAX: usize = 64 << 20;
@@ -60,12 +64,18 @@ struct Question {
 
 impl Registers {
     /// Asks an acceptor, and again after a failure that may pass. Only the caller's timeout ends that.
-    pub(super) async fn ask(self: &Rc<Self>, to: ServerIndex, vote: Vote, deadline: Instant) -> Voted {
+    pub(super) async fn ask(self: &Rc<Self>, to: ServerIndex, mut vote: Vote, deadline: Instant) -> Voted {
         loop {
             if let Some(answer) = self.post(to, vote.clone(), deadline)
                 && let Ok(voted) = answer.await
             {
-                return voted;
+                if voted != Voted::Behind {
+                    return voted;
+                }
+                // The acceptor keeps the pages, or pulls them.
+                if let Phase::AcceptPages(purpose, state, _) = vote.phase {
+                    vote.phase = accept_phase(purpose, state, None);
+                }
             }
             if let Err(refusal) = self.check() {
                 return Voted::Refused(refusal);
@@ -86,6 +96,10 @@ impl Registers {
             Phase::Prepare { .. } => (false, vote.name.len() + PREPARE_LEN),
             Phase::Accept(state) | Phase::AcceptFor(_, state) => {
                 (true, vote.name.len() + state.len() + ACCEPT_LEN)
+            }
+            Phase::AcceptPages(_, state, delta) => {
+                let pages_len = total_len(&delta.pages) + PAGE_LEN * delta.pages.len();
+                (true, vote.name.len() + state.len() + ACCEPT_LEN + DELTA_LEN + pages_len)
             }
         };
         let messages_max = if self.owners.peers.is_up(to) { MESSAGES_MAX } else { MESSAGES_WHILE_DOWN_MAX };
@@ -148,7 +162,7 @@ impl Registers {
             match &voted {
                 Voted::Refused(Refusal::Overloaded | Refusal::WrongRing { .. }) => continue,
                 Voted::Refused(Refusal::Damaged) => {}
-                Voted::Refused(_) => outbox.is_suspected.set(true),
+                Voted::Refused(_) | Voted::Behind => outbox.is_suspected.set(true),
                 Voted::TooLate(later) => {
                     outbox.is_suspected.set(false);
                     self.rounds.borrow_mut().measured(asked_at.elapsed());
@@ -159,5 +173,14 @@ impl Registers {
             // The quorum may have been reached.
             let _ = waiting.send(voted);
         }
+    }
+}
+
+/// The second phase, in the oldest form that can carry it.
+pub(super) fn accept_phase(purpose: Option<Purpose>, state: Bytes, delta: Option<Delta>) -> Phase {
+    match (purpose, delta) {
+        (_, Some(delta)) => Phase::AcceptPages(purpose, state, Box::new(delta)),
+        (Some(purpose), None) => Phase::AcceptFor(purpose, state),
+        (None, None) => Phase::Accept(state),
     }
 }

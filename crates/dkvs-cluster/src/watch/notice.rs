@@ -165,6 +165,10 @@ impl Copies {
             return Some(Reading { notice: Notice::Unread, digest: digest(head?.version), again: None });
         };
         let again = head.and_then(|head| head.expires).map(|at| TimerClock::Cluster.at(at.saturating_add(1)));
+        let Ok(held) = held else {
+            // The client reads a large collection itself.
+            return Some(Reading { notice: Notice::Unread, digest: !digest(head?.version), again });
+        };
         let ballot = held.ballot.map(|ballot| (ballot.round.number, ballot.round.random, ballot.step));
         let digest = if subject.is_reply_only { digest(&held.reply) } else { digest(ballot) };
         Some(Reading { notice: Notice::Register(held), digest, again })

@@ -12,6 +12,7 @@ mod counts;
 mod full_disks;
 mod health;
 mod items;
+mod large_collections;
 mod listings;
 mod long_jobs;
 mod redis_stage;

@@ -20,7 +20,7 @@ async fn spoil(stage: &Stage, server: char, keyspace: Keyspace, place: Bytes) {
     stage.disk(server).commit(garbage, Durability::Fsync).await.unwrap();
 }
 
-async fn damage(stage: &Stage, server: char, keyspace: Keyspace, place: Bytes) {
+pub(crate) async fn damage(stage: &Stage, server: char, keyspace: Keyspace, place: Bytes) {
     stage.kill(server);
     spoil(stage, server, keyspace, place).await;
     stage.restart(server).await;

@@ -1,0 +1,29 @@
+//! A server's largest collection, for its health and its metrics.
+
+use dkvs_proto::message::pages::CollectionSize;
+
+/// Caps the bytes of a key that are shown, so that a report of health fits a datagram.
+const KEY_SHOWN_MAX: usize = 64;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Largest {
+    pub(crate) len: u64,
+    /// Its name as `DB/KEY`, if it has three quarters of the limit.
+    pub(crate) nearly_full: Option<String>,
+}
+
+impl Largest {
+    pub(super) fn of(CollectionSize { name, len, .. }: &CollectionSize, len_max: usize) -> Self {
+        let name = name.split_first().filter(|_| *len >= len_max as u64 / 4 * 3);
+        Self { len: *len, nearly_full: name.map(|(db, key)| format!("{db}/{}", percent_encoded(key))) }
+    }
+}
+
+/// It is safe in labels, logs and terminals.
+fn percent_encoded(key: &[u8]) -> String {
+    let encode = |&byte: &u8| {
+        let is_plain = byte.is_ascii_alphanumeric() || b":_-./".contains(&byte);
+        if is_plain { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+    };
+    key.iter().take(KEY_SHOWN_MAX).map(encode).collect()
+}

@@ -1,0 +1,25 @@
+//! Large collections: Paxos decides the root of a tree, and these modules see to it that owners have its pages.
+//!
+//! ```text
+//!   proposer ──accept: descriptor, base, new pages──> an owner with the base: stores the pages, and votes
+//!                                                 └─> an owner without it: `Behind`, pulls the base, then votes
+//! ```
+//! - [`serve`] runs reads, and answers requests for pages.
+//! - [`pull`] copies a tree from the other owners. It moves pages, never states.
+//! - [`catch_up`] brings an acceptor or a proposer to the newest tree, while changes go on.
+//! - [`maintenance`] runs the sweeps, and watches the [`largest`] collection.
+//!
+//! docs/internals/decisions/0038 has the rules and their reasons.
+
+mod serve;
+
+mod pull;
+
+pub(super) mod catch_up;
+
+mod maintenance;
+
+pub(super) mod largest;
+
+/// A command runs on the event loop until it has read this many bytes of pages.
+pub(super) const INLINE_LEN_MAX: usize = 96 << 10;
