@@ -306,8 +306,13 @@ impl<'a> Writing<'a> {
         if let [only] = &versions[..] {
             return Ok(*only);
         }
-        let present =
-            self.register.get().await.map_err(|failed| not_done(&failed))?.map(|found| found.version);
+        let present = match self.register.get().await {
+            // A collection that is too large to be read can still be replaced.
+            Err(RegisterError::Rejected(_)) => {
+                Some(self.register.version().await.map_err(|cause| error(&cause))?)
+            }
+            found => found.map_err(|failed| not_done(&failed))?.map(|found| found.version),
+        };
         let matching = present.filter(|present| versions.contains(present));
         matching.or(versions.first().copied()).ok_or_else(|| conflict(present))
     }
@@ -372,6 +377,11 @@ fn rejected(error: &CommandError) -> Early {
             (StatusCode::UNPROCESSABLE_ENTITY, "rejected", "the sum does not fit a signed 64-bit integer")
         }
         CommandError::TooLong => (StatusCode::PAYLOAD_TOO_LARGE, "too_long", "the value is too long"),
+        CommandError::TooLongToFetch => (
+            StatusCode::CONFLICT,
+            "rejected",
+            "the collection has more than 1 MiB: read it with a Redis client, or with 'dkvs-client register get'",
+        ),
         // Only Redis commands cause these.
         CommandError::NotFloat | CommandError::NotFinite | CommandError::ExpireTime(_) | _ => {
             return usage(&error.to_string());

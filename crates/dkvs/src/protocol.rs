@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::membership::features::{ITEMS_PROTOCOL, REGISTERS_PROTOCOL};
+use dkvs_core::membership::features::{ITEMS_PROTOCOL, PAGES_PROTOCOL, REGISTERS_PROTOCOL};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client_core::ClientCore;
@@ -27,6 +27,15 @@ impl ClientCore {
     /// A snapshot of a cluster that has items.
     pub(crate) async fn with_items(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
         self.speaking(ITEMS_PROTOCOL, "the items", deadline).await
+    }
+
+    /// A snapshot of a cluster that has large collections.
+    pub(crate) async fn with_pages(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        self.speaking(PAGES_PROTOCOL, "large collections", deadline).await
+    }
+
+    pub(crate) fn has_pages(&self) -> bool {
+        self.snapshot().ring.features().speaks(PAGES_PROTOCOL)
     }
 
     async fn speaking(

@@ -110,6 +110,9 @@ impl World {
             | ClientRequest::Watch(_)
             | ClientRequest::CheckContext { .. }
             | ClientRequest::ReadRange(_)
+            | ClientRequest::ReadPages(_)
+            | ClientRequest::WritePages(_)
+            | ClientRequest::LargestCollections
             | ClientRequest::ListItems(_)
             | ClientRequest::ListRegisters { .. } => panic!("{request:?}"),
         }

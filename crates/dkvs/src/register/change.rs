@@ -64,9 +64,10 @@ impl<S: Socket> Register<S> {
     }
 
     /// Replaces the value and its expiry by a hash, list, set or sorted set. One that is empty, too long or has a
-    /// score of NaN is [rejected](RegisterError::Rejected).
+    /// score of NaN is [rejected](RegisterError::Rejected). One above 1 MiB is uploaded first, with the timeout for each
+    /// step, and still replaces the value at once.
     pub fn set_collection(&self, collection: &Collection) -> Change<S, ()> {
-        match collection.encode() {
+        match collection.encode_large() {
             Ok(bytes) => self.set_encoded(collection.kind(), bytes),
             Err(error) => self.edit(Edit::Rejected(error), drop),
         }
@@ -192,9 +193,26 @@ impl ChangeCore {
         }
     }
 
+    /// An upload that fails says nothing about an earlier change with the same id.
+    fn unless_sent(&self, error: RegisterError) -> RegisterError {
+        if self.id.is_some_and(|id| self.register.client.is_used(id))
+            && let RegisterError::Failed(Error::Unavailable(report)) = error
+        {
+            return Error::Unknown(report).into();
+        }
+        error
+    }
+
     fn send(self) -> BoxFuture<'static, Result<Changed<i64>, RegisterError>> {
         Box::pin(async move {
-            let decided = self.register.change(&self.command()?, self.condition, self.id, self.above).await?;
+            let mut command = self.command()?;
+            if command.is_too_long()
+                && let Command::Store { value: Some(value), .. } = &mut command
+                && value.kind != Kind::STRING
+            {
+                Box::pin(self.register.upload_value(value)).await.map_err(|error| self.unless_sent(error))?;
+            }
+            let decided = self.register.change(&command, self.condition, self.id, self.above).await?;
             if decided.reply.is_empty() {
                 return Err(RegisterError::Conflict {
                     version: Some(decided.version).filter(|version| *version > 0),

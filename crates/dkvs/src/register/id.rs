@@ -81,11 +81,16 @@ impl<S: Socket> Client<S> {
 }
 
 impl ClientCore {
-    /// An id for a place in a lock's queue. The client's own is random, so others have other ones.
-    pub(super) fn contender_id(&self) -> u64 {
+    /// An id for a place in a lock's queue, or for an upload. The client's own is random, so others have other ones.
+    pub(super) fn unique_id(&self) -> u64 {
         let mut numbers = lock(&self.registers().numbers);
         numbers.last += 1;
         self.id().wrapping_add(numbers.last)
+    }
+
+    /// Whether a change with this id may have been sent before.
+    pub(super) fn is_used(&self, OperationId { op, .. }: OperationId) -> bool {
+        op.client != self.id() || !lock(&self.registers().numbers).unused.contains(&op.sequence)
     }
 
     /// The stamp of a change of the register `name` that begins now.

@@ -114,7 +114,7 @@ impl Lease {
 
 impl Contender {
     pub(super) fn new(register: RegisterCore, ttl: Duration) -> Self {
-        Self { id: register.client.contender_id(), register, ttl, has_left: false }
+        Self { id: register.client.unique_id(), register, ttl, has_left: false }
     }
 
     /// A contender in another process. Only that process may give up its place.

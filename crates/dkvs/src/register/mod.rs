@@ -31,6 +31,8 @@ mod update;
 
 mod transaction;
 
+mod pages;
+
 mod read;
 
 mod propose;
@@ -59,7 +61,7 @@ use dkvs_core::limits::KEY_LEN_MAX;
 pub use dkvs_core::membership::view::{Db0, Features};
 use dkvs_core::register::name_of;
 use dkvs_core::register::state::Condition;
-pub use dkvs_core::register::{Ballot, DATABASES, Kind, Round, VALUE_LEN_MAX, Value};
+pub use dkvs_core::register::{Ballot, COLLECTION_LEN_MAX, DATABASES, Kind, Round, VALUE_LEN_MAX, Value};
 use dkvs_net::{Port, Socket};
 pub use dkvs_proto::message::refused::RefusalReason;
 pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};
@@ -69,6 +71,9 @@ pub use self::change::{Change, Changed};
 pub use self::id::OperationId;
 pub use self::lease::LockGuard;
 pub use self::lock::Lock;
+pub use self::pages::largest::{LargeCollection, LargestCollections};
+#[doc(hidden)]
+pub use self::pages::{Opened, reader::PageReader};
 use self::shared::Hint;
 #[doc(hidden)]
 pub use self::transaction::{Basis, Forecast, Transaction};
@@ -109,7 +114,7 @@ pub struct Versioned {
 impl Versioned {
     /// From the reply to [`Command::Fetch`].
     fn of(version: u64, reply: Reply) -> Result<Option<Self>, Error> {
-        let Reply::Whole(value) = reply else { return Err(nonsense()) };
+        let Reply::Whole(value) = reply else { return Err(unexpected(&reply)) };
         Ok(value.map(|Value { kind, bytes, expires }| Self { value: bytes, kind, version, expires }))
     }
 
@@ -202,7 +207,8 @@ impl<S: Socket> Register<S> {
     /// Reads the value.
     ///
     /// # Errors
-    /// [`RegisterError::Failed`] without a majority of the owners.
+    /// [`RegisterError::Failed`] without a majority of the owners. A collection above 1 MiB is
+    /// [rejected](RegisterError::Rejected): [`get_large`](Self::get_large) reads it.
     pub async fn get(&self) -> Result<Option<Versioned>, RegisterError> {
         self.core.get().await
     }
@@ -229,7 +235,11 @@ impl RegisterCore {
     fn get(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
         Box::pin(async move {
             let decided = self.read(&Command::Fetch).await?;
-            Ok(Versioned::of(decided.version, decided.reply()?)?)
+            let reply = decided.reply()?;
+            if let Reply::Error(error) = reply {
+                return Err(RegisterError::Rejected(error));
+            }
+            Ok(Versioned::of(decided.version, reply)?)
         })
     }
 
@@ -243,9 +253,8 @@ impl RegisterCore {
                 Class::Read => self.read(command).await?,
                 Class::Short => self.change(command, Condition::Always, None, 0).await?,
                 Class::Long => {
-                    let run = |mut slot: Slot, _| std::future::ready((command.run(&mut slot), slot));
                     // Boxed, so that this rare path does not enlarge every operation's future.
-                    return Box::pin(self.transact(run)).await;
+                    return Box::pin(self.run_in_transaction(command)).await;
                 }
             };
             Ok(Changed { version: decided.version, result: decided.reply()? })
@@ -288,6 +297,15 @@ pub(crate) fn check_db(db: u8) -> Result<(), Error> {
 
 fn found(version: Option<u64>) -> String {
     version.map_or("there is no value".into(), |version| format!("the value has version {version}"))
+}
+
+/// For a reply of another type than its command has.
+fn unexpected(reply: &Reply) -> Error {
+    if let Reply::Error(error) = reply { rejected(*error) } else { nonsense() }
+}
+
+fn rejected(error: CommandError) -> Error {
+    Error::Usage(error.to_string().trim_start_matches("ERR ").into())
 }
 
 fn nonsense() -> Error {

@@ -36,6 +36,7 @@ use crate::read::direct::{Copies, DirectRead, Question, Rules, Step, Told};
 use crate::snapshot::Snapshot;
 
 static FETCH_TIMED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchTimed.encode());
+static FETCH_STORED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchStored.encode());
 
 struct RegisterRules<'a> {
     snapshot: &'a Snapshot,
@@ -134,7 +135,7 @@ impl ClientCore {
             is_short_only: false,
         };
         // Such groups differ only in their proposers, which most reads do not need.
-        let may_share = names.len() > 1 && !snapshot.ring.is_changing() && *command != *FETCH_TIMED;
+        let may_share = names.len() > 1 && !snapshot.ring.is_changing() && !tells_time(command);
         let common_group = may_share.then(|| snapshot.ring.group(Partition::new(0)));
         let common_group = common_group.filter(|group| group.owners.len() == servers.len());
         read.run(self, RegisterRules { snapshot, command, servers, common_group }, done).await;
@@ -156,8 +157,7 @@ impl<'a> Rules for RegisterRules<'a> {
     fn begin(&self, name: &Bytes, mut ask: impl FnMut(Question)) -> Result<Reading<'a>, Direct> {
         let group = self.common_group.unwrap_or_else(|| self.snapshot.ring.group(partition_of(name)));
         // An expiry ends on time only if it counts from the proposer's own clock.
-        let proposer =
-            (*self.command == *FETCH_TIMED).then(|| likely_proposer(self.snapshot, group)).flatten();
+        let proposer = tells_time(self.command).then(|| likely_proposer(self.snapshot, group)).flatten();
         let others =
             self.servers.iter().filter(|&&server| group.owners.contains(&server) && Some(server) != proposer);
         let mut owners = proposer.iter().chain(others);
@@ -179,7 +179,7 @@ impl<'a> Rules for RegisterRules<'a> {
         late: Question,
         is_allowed: impl FnOnce() -> bool,
     ) -> Option<Question> {
-        let needs_proposer = late.with_values && *self.command == *FETCH_TIMED;
+        let needs_proposer = late.with_values && tells_time(self.command);
         let owner = reading.spare.take_if(|_| !needs_proposer && is_allowed())?;
         Some(Question { owner, ..late })
     }
@@ -235,6 +235,11 @@ impl<'a> Rules for RegisterRules<'a> {
         let is_decided = |(held, _): &(Held, Hint)| reading.tally.has_decided(reading.group, held.ballot);
         Step::Done(reading.held.take().filter(is_decided).ok_or(None))
     }
+}
+
+/// Whether a transaction takes its time from this read.
+fn tells_time(command: &Bytes) -> bool {
+    *command == *FETCH_TIMED || *command == *FETCH_STORED
 }
 
 fn likely_proposer(snapshot: &Snapshot, group: &Group) -> Option<ServerIndex> {

@@ -14,6 +14,9 @@
 //! | a reservation, which holds other commands back | a proposal | after a conflict, so that no transaction starves |
 //! | a guess: what this client wrote last | nothing | while no other client changes the register |
 //!
+//! The copy of a large collection is its descriptor. A run that lacks pages is repeated once they are fetched, and its
+//! commit carries the commands, which the proposer replays.
+//!
 //! # Invariants
 //! - A basis has the value and the time of a moment after [`Transaction::read`] was called. A guess has only the
 //!   client's own time.
@@ -22,21 +25,25 @@
 //! - The proposer ends an expiry without grace only if it told the time from which that counts.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use dkvs_commands::pages::{Changes, Miss, PageLimits, PageMap};
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_core::membership::features::THIRD_PROTOCOL;
-use dkvs_core::register::Value;
 use dkvs_core::register::state::{Condition, Stamp};
+use dkvs_core::register::{Kind, Value};
 use dkvs_net::Socket;
 use dkvs_proto::message::register::{Action, Outcome};
+use dkvs_proto::page::Descriptor;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::id::PendingChange;
+use super::pages::reader::PageReader;
 use super::propose::{Executed, FORGOTTEN};
 use super::shared::Hint;
-use super::{Register, RegisterCore, nonsense};
+use super::{Register, RegisterCore, nonsense, rejected, unexpected};
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::window::WindowPermit;
 
@@ -59,6 +66,8 @@ pub(super) struct TransactionCore {
     /// For the next run. Once the transaction is done, it is for the register's next one.
     forecast: Forecast,
     is_contended: bool,
+    /// Whether the caller can work with a descriptor.
+    takes_pages: bool,
     start: Instant,
     hold_ms: u16,
     runs: usize,
@@ -105,6 +114,10 @@ struct Run {
     /// The owner that has told the value and the time. `None` for a guess.
     timekeeper: Option<Hint>,
     reservation: Option<Reservation>,
+    /// Whether a collection may grow beyond 1 MiB.
+    has_pages: bool,
+    /// Only for a descriptor.
+    reader: Option<Box<PageReader>>,
 }
 
 struct Reservation {
@@ -158,6 +171,7 @@ impl RegisterCore {
             register: self.clone(),
             is_contended: matches!(forecast.source, Source::Reservation),
             forecast,
+            takes_pages: false,
             start: Instant::now(),
             hold_ms: HOLD_MS,
             runs: 0,
@@ -169,6 +183,12 @@ impl RegisterCore {
 }
 
 impl<S: Socket> Transaction<S> {
+    /// Lets a large collection come as its descriptor. Commands must then run in a journal, on [`pages`](Self::pages).
+    #[must_use]
+    pub fn with_pages(self) -> Self {
+        Self { core: self.core.with_pages(), ..self }
+    }
+
     /// Begins a run.
     ///
     /// # Errors
@@ -183,7 +203,29 @@ impl<S: Socket> Transaction<S> {
     /// # Errors
     /// [`Error::Unknown`] if the run may still take effect. After other errors nothing was done.
     pub async fn end(&mut self, slot: Slot) -> Result<Option<u64>, Error> {
-        self.core.end(slot).await
+        self.end_with(slot, Changes::default()).await
+    }
+
+    /// Like [`end`](Self::end), for a run in a journal.
+    ///
+    /// # Errors
+    /// As for `end`.
+    pub async fn end_with(&mut self, slot: Slot, changes: Changes) -> Result<Option<u64>, Error> {
+        self.core.end(slot, changes).await
+    }
+
+    /// The pages for the journal of the present run.
+    #[must_use]
+    pub fn pages(&self) -> Option<Arc<PageMap>> {
+        self.core.pages()
+    }
+
+    /// Fetches pages, so that the run can be repeated on its basis. Returns `false` if it needs a new one.
+    ///
+    /// # Errors
+    /// If no owner gives them. Nothing was done.
+    pub async fn fetch(&mut self, miss: Miss) -> Result<bool, Error> {
+        self.core.fetch(miss).await
     }
 
     /// Whether the outcome of the last run is unknown, and [`repeat`](Self::repeat) may yet learn it.
@@ -208,23 +250,51 @@ impl<S: Socket> Transaction<S> {
 }
 
 impl TransactionCore {
+    pub(super) fn with_pages(self) -> Self {
+        Self { takes_pages: true, ..self }
+    }
+
+    pub(super) fn pages(&self) -> Option<Arc<PageMap>> {
+        let run = self.run.as_ref().filter(|run| run.has_pages)?;
+        Some(run.reader.as_ref().map(|reader| reader.pages()).unwrap_or_default())
+    }
+
+    pub(super) async fn fetch(&mut self, miss: Miss) -> Result<bool, Error> {
+        let reader = self.run.as_mut().and_then(|run| run.reader.as_mut()).ok_or_else(nonsense)?;
+        match reader.fetch(miss).await {
+            // The owners may have swept the basis away while this client was held up.
+            Err(Error::Unavailable(_)) if self.runs == 0 => {
+                self.runs += 1;
+                self.start = Instant::now();
+                Ok(false)
+            }
+            fetched => fetched.map(|()| true),
+        }
+    }
+
     pub(super) fn read(&mut self) -> BoxFuture<'_, Result<Basis, Error>> {
         Box::pin(async move {
             self.register.check()?;
+            let RegisterCore { client, timeout, .. } = &self.register;
+            client.with_registers(client.allow_for_start(self.start + *timeout)).await?;
+            let has_pages = self.takes_pages && client.has_pages();
             let (slot, run) = match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
                 (Source::Guess(value), Some(version)) => {
                     (Slot::new(value, self.register.client.wall_ms()), Run::new(version, None))
                 }
-                (Source::Read, _) if self.has_third_protocol() => self.read_directly().await?,
-                (Source::Read | Source::Reservation | Source::Guess(_), _) => self.reserve().await?,
+                (Source::Read, _) if self.has_third_protocol() => self.read_directly(has_pages).await?,
+                (Source::Read | Source::Reservation | Source::Guess(_), _) => self.reserve(has_pages).await?,
             };
             let basis = Basis { slot, version: run.version, is_guess: run.timekeeper.is_none() };
-            self.run = Some(run);
+            let value = basis.slot.value.as_ref();
+            let reader =
+                Descriptor::root_of(value).map(|_| Box::new(PageReader::new(self.register.clone(), value)));
+            self.run = Some(Run { has_pages, reader, ..run });
             Ok(basis)
         })
     }
 
-    pub(super) fn end(&mut self, slot: Slot) -> BoxFuture<'_, Result<Option<u64>, Error>> {
+    pub(super) fn end(&mut self, slot: Slot, changes: Changes) -> BoxFuture<'_, Result<Option<u64>, Error>> {
         Box::pin(async move {
             let mut run =
                 self.run.take().ok_or_else(|| Error::Usage("a transaction reads before it ends".into()))?;
@@ -236,7 +306,7 @@ impl TransactionCore {
             if !slot.is_changed {
                 return Ok(self.end_unchanged(run).await);
             }
-            let Some(version) = self.commit(&mut run, slot.value.clone()).await? else {
+            let Some(version) = self.commit(&mut run, &changes.into_commit(&slot)).await? else {
                 let worked_ms = worked.as_millis().try_into().unwrap_or(u16::MAX);
                 let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
                 self.hold_ms = held_ms.max(worked_ms).saturating_mul(2);
@@ -244,7 +314,9 @@ impl TransactionCore {
                 self.forecast.source = Source::Reservation;
                 return Ok(None);
             };
-            let source = if self.forecast.written == Some(run.version) {
+            let source = if self.forecast.written == Some(run.version)
+                && slot.value.as_ref().is_none_or(stays_whole)
+            {
                 // Copy the value, because a slice would pin the buffer that it came in.
                 Source::Guess(
                     slot.value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value }),
@@ -274,19 +346,25 @@ impl TransactionCore {
         })
     }
 
-    async fn read_directly(&self) -> Result<(Slot, Run), Error> {
-        let decided = self.register.read(&Command::FetchTimed).await?;
-        let Reply::Timed(value, now) = decided.reply()? else { return Err(nonsense()) };
+    async fn read_directly(&self, has_pages: bool) -> Result<(Slot, Run), Error> {
+        let decided =
+            self.register.read(if has_pages { &Command::FetchStored } else { &Command::FetchTimed }).await?;
+        let reply = decided.reply()?;
+        let Reply::Timed(value, now) = reply else { return Err(unexpected(&reply)) };
         Ok((Slot::new(value, now), Run::new(decided.version, Some(decided.source))))
     }
 
-    async fn reserve(&mut self) -> Result<(Slot, Run), Error> {
+    async fn reserve(&mut self, has_pages: bool) -> Result<(Slot, Run), Error> {
         self.enter_window().await?;
         let (stamp, waiting) = self.register.client.stamp(&self.register.name, None);
-        let action = Action::Reserve { op: stamp.op, hold_ms: self.hold_ms };
+        let op = stamp.op;
+        let hold_ms = self.hold_ms;
+        let action =
+            if has_pages { Action::ReserveStored { op, hold_ms } } else { Action::Reserve { op, hold_ms } };
         let reserved = self.submit(action, false, None).await?;
         let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
-        let Some(Reply::Whole(value)) = Reply::decode(reply) else { return Err(nonsense()) };
+        let reply = Reply::decode(reply).ok_or_else(nonsense)?;
+        let (Reply::Whole(value) | Reply::Timed(value, _)) = reply else { return Err(unexpected(&reply)) };
         let slot = Slot::new(value, *now);
         let run = Run::new(*version, Some(reserved.hint()));
         Ok((slot, Run { reservation: Some(Reservation { reserved, stamp, waiting }), ..run }))
@@ -303,7 +381,7 @@ impl TransactionCore {
     }
 
     /// Returns the new version, or `None` after a conflict.
-    async fn commit(&mut self, run: &mut Run, value: Option<Value>) -> Result<Option<u64>, Error> {
+    async fn commit(&mut self, run: &mut Run, command: &Command) -> Result<Option<u64>, Error> {
         let has_company = self.enter_window().await?;
         let client = &self.register.client;
         let (stamp, _waiting) = match &mut run.reservation {
@@ -312,7 +390,7 @@ impl TransactionCore {
             }
             None => client.stamp(&self.register.name, None),
         };
-        let command = Command::Store { value, ttl_ms: None }.encode();
+        let command = command.encode();
         let action = if self.has_third_protocol() {
             // Each attempt says whether it goes to the timekeeper.
             Action::Commit { command, version: run.version, stamp, has_your_time: false }
@@ -340,7 +418,7 @@ impl TransactionCore {
             return Ok(None);
         }
         if let Reply::Error(error) = stored.reply()? {
-            return Err(Error::Usage(error.to_string()));
+            return Err(rejected(error));
         }
         Ok(Some(stored.version))
     }
@@ -371,9 +449,15 @@ impl TransactionCore {
     }
 }
 
+/// Whether the proposer stores this value as it is. Only the proposer knows the ids of new pages.
+fn stays_whole(value: &Value) -> bool {
+    value.kind == Kind::STRING
+        || (Descriptor::of(value).is_none() && value.bytes.len() <= PageLimits::default().flat_len_max)
+}
+
 impl Run {
     fn new(version: u64, timekeeper: Option<Hint>) -> Self {
-        Self { version, began: Instant::now(), timekeeper, reservation: None }
+        Self { version, began: Instant::now(), timekeeper, reservation: None, has_pages: false, reader: None }
     }
 }
 

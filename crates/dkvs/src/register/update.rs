@@ -3,10 +3,12 @@
 use std::future::ready;
 
 use bytes::Bytes;
-use dkvs_commands::{CommandError, Slot};
+use dkvs_commands::pages::{Changes, Journal};
+use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_net::Socket;
 
+use super::transaction::TransactionCore;
 use super::{Changed, Forecast, Register, RegisterCore, RegisterError};
 use crate::error::Error;
 
@@ -35,7 +37,8 @@ impl<S: Socket> Register<S> {
             Ok(after)
         };
         let Changed { version, result } =
-            self.core.transact(|mut slot, _| ready((update(&mut slot), slot))).await?;
+            transact(self.core.contended().with_pages(), |mut slot, _| ready((update(&mut slot), slot)))
+                .await?;
         Ok(Changed { version, result: result.map_err(RegisterError::Rejected)? })
     }
 
@@ -49,23 +52,53 @@ impl<S: Socket> Register<S> {
         &self,
         work: impl FnMut(Slot, u64) -> F,
     ) -> Result<Changed<T>, Error> {
-        self.core.transact(work).await
+        transact(self.core.contended(), work).await
     }
 }
 
 impl RegisterCore {
-    pub(super) async fn transact<T, F: Future<Output = (T, Slot)>>(
-        &self,
-        mut work: impl FnMut(Slot, u64) -> F,
-    ) -> Result<Changed<T>, Error> {
-        // Nothing is known about rivals, and a reservation keeps `work` from running twice.
-        let mut transaction = self.transaction(Forecast::CONTENDED);
+    /// Runs a change whose reply may be long.
+    pub(super) async fn run_in_transaction(&self, command: &Command) -> Result<Changed<Reply>, Error> {
+        let mut transaction = self.contended().with_pages();
+        let mut basis = transaction.read().await?;
         loop {
-            let basis = transaction.read().await?;
-            let (result, slot) = work(basis.slot, basis.version).await;
-            if let Some(version) = transaction.end(slot).await? {
-                return Ok(Changed { version, result });
+            let mut slot = basis.slot.clone();
+            let (result, journaled) = {
+                let pages = transaction.pages();
+                let mut journal = Journal::new(pages.as_deref());
+                (journal.run(command, &mut slot), journal.finish())
+            };
+            match journaled {
+                Err(miss) => {
+                    if transaction.fetch(miss).await? {
+                        continue;
+                    }
+                }
+                Ok(changes) => {
+                    if let Some(version) = transaction.end(slot, changes).await? {
+                        return Ok(Changed { version, result });
+                    }
+                }
             }
+            basis = transaction.read().await?;
+        }
+    }
+
+    /// Nothing is known about rivals, and a reservation keeps the work from running twice.
+    fn contended(&self) -> TransactionCore {
+        self.transaction(Forecast::CONTENDED)
+    }
+}
+
+async fn transact<T, F: Future<Output = (T, Slot)>>(
+    mut transaction: TransactionCore,
+    mut work: impl FnMut(Slot, u64) -> F,
+) -> Result<Changed<T>, Error> {
+    loop {
+        let basis = transaction.read().await?;
+        let (result, slot) = work(basis.slot, basis.version).await;
+        if let Some(version) = transaction.end(slot, Changes::default()).await? {
+            return Ok(Changed { version, result });
         }
     }
 }

@@ -1,0 +1,96 @@
+//! Lists the cluster's largest collections.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use dkvs_core::register::Kind;
+use dkvs_core::ring::servers::ServerName;
+use dkvs_net::Socket;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::pages::{CollectionSize, LARGEST_MAX};
+use futures::future::{BoxFuture, join_all};
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::client_core::{ClientCore, NONSENSE};
+use crate::error::{Error, OwnerReport, no_server};
+
+/// The largest collections of the servers that have answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LargestCollections {
+    /// At most 100, the largest first. Those up to 4 KiB are not listed.
+    pub collections: Vec<LargeCollection>,
+    /// The other servers.
+    pub unanswered: Vec<ServerName>,
+}
+
+/// A hash, list, set or sorted set with its size.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LargeCollection {
+    /// Its database.
+    pub db: u8,
+    /// Its key.
+    pub key: Bytes,
+    /// Its type.
+    pub kind: Kind,
+    /// Its bytes, as [`COLLECTION_LEN_MAX`](crate::register::COLLECTION_LEN_MAX) counts them.
+    pub len: u64,
+}
+
+impl<S: Socket> Client<S> {
+    /// Asks each server for its largest collections. They keep an index, so this scans nothing.
+    ///
+    /// # Errors
+    /// If no server answers, or some are of an older release.
+    pub async fn largest_collections(&self) -> Result<LargestCollections, Error> {
+        self.core.largest_collections().await
+    }
+
+    /// Whether the cluster takes collections above 1 MiB, as far as the client knows.
+    #[must_use]
+    pub fn has_large_collections(&self) -> bool {
+        self.core.has_pages()
+    }
+}
+
+impl ClientCore {
+    fn largest_collections(&self) -> BoxFuture<'_, Result<LargestCollections, Error>> {
+        Box::pin(async move {
+            let start = Instant::now();
+            let snapshot = self.with_pages(start + self.register_timeout()).await?;
+            let servers = snapshot.ring.servers();
+            let deadline = Instant::now() + self.register_timeout();
+            let ask =
+                |server| self.ask_owner(&snapshot, server, ClientRequest::LargestCollections, deadline, true);
+            let mut sizes = Vec::new();
+            let mut reports = Vec::new();
+            let answers = join_all(servers.indices().map(ask)).await;
+            for (server, answer) in servers.indices().zip(answers) {
+                match answer? {
+                    Ok(ClientAnswer::LargestCollections(own)) => sizes.extend(own),
+                    Ok(_) => reports.push((snapshot.name(server), OwnerReport::Failed(NONSENSE.into()))),
+                    Err(report) => reports.push((snapshot.name(server), report)),
+                }
+            }
+            if reports.len() == servers.len() {
+                return Err(Error::Unavailable(no_server(reports, start)));
+            }
+            let unanswered = reports.into_iter().map(|(server, _)| server).collect();
+            Ok(LargestCollections { collections: merged(sizes), unanswered })
+        })
+    }
+}
+
+/// Of the owners of one collection, the one that tells the largest size counts.
+fn merged(mut sizes: Vec<CollectionSize>) -> Vec<LargeCollection> {
+    sizes.sort_by_key(|size| Reverse(size.len));
+    let mut seen = BTreeSet::new();
+    sizes.retain(|size| seen.insert(size.name.clone()));
+    let named = |CollectionSize { name, kind, len }| {
+        Some(LargeCollection { db: *name.first()?, key: name.slice(1..), kind, len })
+    };
+    sizes.into_iter().filter_map(named).take(LARGEST_MAX).collect()
+}

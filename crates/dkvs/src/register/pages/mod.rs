@@ -1,0 +1,106 @@
+//! Large collections in the client: reads of one version in several steps, and uploads.
+//!
+//! Pages never change. So once a descriptor is known to be decided, any owner may give its pages, at any later time.
+//!
+//! - [`reader`] fetches the pages that a command needs, or all of them.
+//! - [`upload`] gives a tree to a register's owners, before one change stores its descriptor.
+//! - [`largest`] lists the largest collections.
+
+pub(super) mod reader;
+
+pub(super) mod upload;
+
+pub(super) mod largest;
+
+use dkvs_commands::pages::flatten;
+use dkvs_commands::{Command, CommandError, Reply, Slot};
+use dkvs_core::register::Value;
+use dkvs_net::Socket;
+use dkvs_proto::page::Descriptor;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use self::reader::PageReader;
+use super::{Changed, Register, RegisterCore, RegisterError, Versioned, unexpected};
+use crate::error::Error;
+
+/// A register's value as it is stored, with the way to its pages.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Opened {
+    /// The value or its descriptor.
+    pub slot: Slot,
+    /// Its version.
+    pub version: u64,
+    /// Fetches its pages.
+    pub reader: PageReader,
+}
+
+impl Opened {
+    /// The result of a read of this version.
+    pub fn with_result<T>(&self, result: T) -> Changed<T> {
+        Changed { version: self.version, result }
+    }
+}
+
+impl<S: Socket> Register<S> {
+    /// Like [`get`](Self::get), but also for a collection above 1 MiB. It reads one version, while changes go on, and
+    /// needs about four times the collection's size in memory. The timeout applies to each step.
+    ///
+    /// # Errors
+    /// [`RegisterError::Failed`] without a majority of the owners.
+    pub async fn get_large(&self) -> Result<Option<Versioned>, RegisterError> {
+        self.core.get_large().await
+    }
+
+    /// Reads the value, or the descriptor of a large collection.
+    ///
+    /// # Errors
+    /// Without a majority of the owners.
+    #[doc(hidden)]
+    pub async fn open(&self) -> Result<Opened, Error> {
+        self.core.open().await
+    }
+
+    /// Copies the pages of another register's value to this one's owners, if it has any. A command may then store that
+    /// value here, within ten seconds.
+    ///
+    /// # Errors
+    /// Without a majority of the owners. No value was changed.
+    #[doc(hidden)]
+    pub async fn copy_pages(&self, source: &mut Opened) -> Result<(), Error> {
+        let Some(root) = Descriptor::root_of(source.slot.value.as_ref()) else { return Ok(()) };
+        self.core.upload(root, upload::Source::Owners(&mut source.reader)).await
+    }
+}
+
+impl RegisterCore {
+    fn open(&self) -> BoxFuture<'_, Result<Opened, Error>> {
+        Box::pin(async move {
+            self.client.with_registers(self.client.allow_for_start(Instant::now() + self.timeout)).await?;
+            let decided = self
+                .read(if self.client.has_pages() { &Command::FetchStored } else { &Command::Fetch })
+                .await?;
+            let reply = decided.reply()?;
+            let (Reply::Timed(value, _) | Reply::Whole(value)) = reply else {
+                return Err(unexpected(&reply));
+            };
+            let reader = PageReader::new(self.clone(), value.as_ref());
+            Ok(Opened { slot: Slot::new(value, self.client.wall_ms()), version: decided.version, reader })
+        })
+    }
+
+    fn get_large(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
+        Box::pin(async move {
+            match self.get().await {
+                Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
+                found => return found,
+            }
+            let Opened { slot, version, reader } = self.open().await?;
+            let Some(mut value) = slot.value else { return Ok(None) };
+            flatten(&mut value, &reader.fetch_all().await?).map_err(RegisterError::Rejected)?;
+            let Value { kind, bytes, expires } = value;
+            Ok(Some(Versioned { value: bytes, kind, version, expires }))
+        })
+    }
+}

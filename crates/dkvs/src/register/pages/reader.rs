@@ -1,0 +1,201 @@
+//! Fetches the pages of one version of a collection, from any of its owners.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_commands::CommandError;
+use dkvs_commands::pages::{Miss, PageMap};
+use dkvs_core::register::{Value, partition_of};
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::CallOptions;
+use dkvs_proto::message::Answer;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
+use dkvs_proto::message::pages::{IDS_MAX, ReadPages};
+use dkvs_proto::page::{Descriptor, Page, PageId, Walk, WalkStep, total_len};
+use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep};
+
+use crate::client_core::{NONSENSE, silent};
+use crate::error::{Error, OwnerReport, in_words, no_server};
+use crate::progress::OVERLOAD_PAUSE;
+use crate::register::{RegisterCore, rejected};
+use crate::snapshot::Snapshot;
+
+/// Owners keep a replaced tree for two seconds. A reader that is older than this has them keep it longer.
+const PIN_AFTER: Duration = Duration::from_millis(200);
+
+/// A script stops at each page that it lacks. So each further run gets this many pages more than the one before.
+const READ_AHEAD_STEP: usize = 16;
+
+/// Most bytes of pages that one transaction or read keeps.
+const FETCHED_LEN_MAX: usize = 256 << 20;
+
+/// How often each owner is asked for the same pages.
+const TRIES: usize = 3;
+
+/// The pages of one tree that were fetched so far.
+#[derive(Debug)]
+pub struct PageReader {
+    register: RegisterCore,
+    root: Option<PageId>,
+    pages: Arc<PageMap>,
+    fetched_len: usize,
+    /// Children of the fetched pages, those of the latest last.
+    nearby: Vec<PageId>,
+    misses: usize,
+    began: Instant,
+    /// The owner that has answered last, and so has the pin.
+    source: Option<ServerName>,
+}
+
+impl PageReader {
+    pub(in crate::register) fn new(register: RegisterCore, value: Option<&Value>) -> Self {
+        Self {
+            register,
+            root: Descriptor::root_of(value),
+            pages: Arc::default(),
+            fetched_len: 0,
+            nearby: Vec::new(),
+            misses: 0,
+            began: Instant::now(),
+            source: None,
+        }
+    }
+
+    /// The pages for the next run. Drop them before the next fetch, or that has to copy them.
+    #[must_use]
+    pub fn pages(&self) -> Arc<PageMap> {
+        self.pages.clone()
+    }
+
+    /// Fetches what a run has missed.
+    ///
+    /// # Errors
+    /// If no owner gives a page, or the pages are too many.
+    pub fn fetch(&mut self, Miss { mut ids, mut prefetch }: Miss) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let nearby = std::iter::from_fn(|| self.nearby.pop()).filter(|id| !self.pages.contains_key(id));
+            ids.extend(nearby.take(READ_AHEAD_STEP * self.misses.saturating_sub(1)));
+            self.misses += 1;
+            for ids in ids.chunks(IDS_MAX) {
+                loop {
+                    let lacking: Vec<_> =
+                        ids.iter().copied().filter(|id| !self.pages.contains_key(id)).collect();
+                    if lacking.is_empty() {
+                        break;
+                    }
+                    let mut pages = self.ask(&lacking, std::mem::take(&mut prefetch)).await?;
+                    pages.retain(|page| !self.pages.contains_key(&page.id()));
+                    self.keep(pages)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Fetches the whole tree.
+    pub(super) async fn fetch_all(mut self) -> Result<PageMap, Error> {
+        let mut all = PageMap::new();
+        let Some(mut walk) = self.root.map(Walk::new) else { return Ok(all) };
+        while let Some(step) = walk.step() {
+            match step {
+                WalkStep::Fetch(ids) => {
+                    let pages = self.ask(&ids, Bytes::new()).await?;
+                    walk.fetched(ids, pages);
+                }
+                WalkStep::Store(pages) => all.extend(pages.into_iter().map(|page| (page.id(), page))),
+            }
+        }
+        Ok(all)
+    }
+
+    /// At least one of these pages.
+    pub(super) async fn ask(&mut self, ids: &[PageId], prefetch: Bytes) -> Result<Vec<Page>, Error> {
+        let start = Instant::now();
+        let pin = self.root.filter(|_| prefetch.is_empty() || self.began.elapsed() > PIN_AFTER);
+        let request = ReadPages { name: self.register.name.clone(), pin, ids: ids.to_vec(), prefetch };
+        let mut reports = Vec::new();
+        for _ in 0..TRIES {
+            reports.clear();
+            let snapshot = self.register.client.snapshot();
+            for owner in self.owners(&snapshot) {
+                let report = match self
+                    .register
+                    .call_owner(&snapshot, owner, ClientRequest::ReadPages(request.clone()))
+                    .await
+                {
+                    Ok(ClientAnswer::Pages(pages)) if pages.iter().any(|page| ids.contains(&page.id())) => {
+                        self.source = Some(snapshot.name(owner));
+                        return Ok(pages);
+                    }
+                    Ok(_) => OwnerReport::Failed("it lacks pages of the collection".into()),
+                    Err(report) => report,
+                };
+                reports.push((snapshot.name(owner), report));
+            }
+            if start.elapsed() > self.register.timeout {
+                break;
+            }
+            sleep(OVERLOAD_PAUSE).await;
+        }
+        Err(Error::Unavailable(no_server(reports, start)))
+    }
+
+    fn keep(&mut self, pages: Vec<Page>) -> Result<(), Error> {
+        self.fetched_len += total_len(&pages);
+        if self.fetched_len > FETCHED_LEN_MAX {
+            return Err(rejected(CommandError::ReadTooLarge));
+        }
+        self.nearby.extend(pages.iter().flat_map(Page::children).map(|child| child.id));
+        Arc::make_mut(&mut self.pages).extend(pages.into_iter().map(|page| (page.id(), page)));
+        Ok(())
+    }
+
+    /// The best one first.
+    fn owners(&self, snapshot: &Snapshot) -> Vec<ServerIndex> {
+        let local = self.register.client.local_servers(snapshot);
+        let mut owners = snapshot.ring.group(partition_of(&self.register.name)).owners.to_vec();
+        owners.sort_by_key(|owner| !local.contains(owner));
+        snapshot.nearest_first(&mut owners);
+        snapshot.suspects_last(&mut owners);
+        if let Some(source) = &self.source {
+            owners.sort_by_key(|owner| snapshot.name(*owner) != *source);
+        }
+        owners
+    }
+}
+
+impl RegisterCore {
+    /// Sends a request about pages. It takes the link, since it or its answer is too long for a datagram.
+    pub(super) async fn call_owner(
+        &self,
+        snapshot: &Snapshot,
+        owner: ServerIndex,
+        request: ClientRequest,
+    ) -> Result<ClientAnswer, OwnerReport> {
+        let now = Instant::now();
+        let options = CallOptions {
+            silence: Some(self.client.silence(self.timeout)),
+            ..CallOptions::until(now + self.timeout)
+        };
+        let call = async {
+            let call = self.client.call(snapshot, owner, request, options, true)?;
+            call.with_extension(self.client.extension(now, self.timeout)).over_link(true).await
+        };
+        match call.await.map(|answered| answered.answer) {
+            Ok(Answer::Client(ClientAnswer::Failed(Failure::Refused(refusal)))) => {
+                Err(OwnerReport::Failed(in_words(&refusal)))
+            }
+            Ok(Answer::Client(answer)) => Ok(answer),
+            Ok(Answer::Replica(_) | Answer::Admin(_)) => Err(OwnerReport::Failed(NONSENSE.into())),
+            Err(error) => {
+                let report = silent(&error);
+                if report == OwnerReport::TimedOut {
+                    snapshot.suspect(owner);
+                }
+                Err(report)
+            }
+        }
+    }
+}
