@@ -125,6 +125,19 @@ fn words(placeholder: char, is_old: bool) -> &'static str {
 
 #[tokio::test]
 async fn random_commands_on_collections_get_the_replies_of_redis() {
+    compare_with_redis(Plan::of(3)).await;
+}
+
+#[tokio::test]
+async fn they_also_do_while_collections_go_from_flat_to_paged_and_back() {
+    let configure = |config: &mut dkvs_cluster::ServerConfig| {
+        config.page_limits.flat_len_max = 20;
+        config.page_limits.entries_max = 2;
+    };
+    compare_with_redis(Plan { configure, ..Plan::of(3) }).await;
+}
+
+async fn compare_with_redis(plan: Plan) {
     let output = Command::new("redis-server").arg("--version").output();
     let version =
         output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
@@ -133,7 +146,7 @@ async fn random_commands_on_collections_get_the_replies_of_redis() {
     }
     let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
     let _redis = Process::redis(directory.path(), port, &[]);
-    let cluster = Cluster::start(Plan::of(3)).await;
+    let cluster = Cluster::start(plan).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
 
     for protocol in [2, 3] {

@@ -181,6 +181,9 @@ async fn a_blind_put_whose_second_write_hangs_at_its_coordinator_counts_the_othe
             | ClientAnswer::Watched(_)
             | ClientAnswer::Checked(_)
             | ClientAnswer::Range(_)
+            | ClientAnswer::Pages(_)
+            | ClientAnswer::PagesWritten
+            | ClientAnswer::LargestCollections(_)
             | ClientAnswer::Copy(_)) => panic!("{answer:?}"),
         }
         let held = cluster.stored_by(&[holder, other], "k").await;

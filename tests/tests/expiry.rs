@@ -74,6 +74,9 @@ async fn shown_of(cluster: &Cluster, server: ServerIndex, key: &str, r: u16) -> 
         | ClientAnswer::Watched(_)
         | ClientAnswer::Checked(_)
         | ClientAnswer::Range(_)
+        | ClientAnswer::Pages(_)
+        | ClientAnswer::PagesWritten
+        | ClientAnswer::LargestCollections(_)
         | ClientAnswer::List(_)
         | ClientAnswer::Failed(_) => {
             panic!("a get was answered otherwise")

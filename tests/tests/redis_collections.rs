@@ -65,3 +65,37 @@ async fn a_collection_of_each_kind_is_read_through_another_front_end() {
     ];
     far.select(1).await.check(&reads).await;
 }
+
+#[tokio::test]
+async fn a_collection_above_a_megabyte_takes_scripts_transactions_scans_and_copies() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(1).await;
+    let fill = "EVAL \"for i = ARGV[1], ARGV[2] do redis.call('ZADD', KEYS[1], i, string.rep('x', 9000) .. i) end\" 1";
+    let pop_some = "EVAL \"local n = 0 for i = 1, 20 do n = n + redis.call('ZREM', KEYS[1], \
+                    redis.call('ZRANDMEMBER', KEYS[1])) end return n\" 1 c";
+    let table = [
+        (&format!("{fill} z 1 150; {fill} z 151 300; ZCARD z")[..], "300"),
+        ("ZADD z 0 first 999 last; ZRANK z last", "301"),
+        ("MULTI; ZINCRBY z 1 last; ZPOPMAX z; EXEC", "[1000, [last, 1000]]"),
+        ("BZPOPMIN z 0", "[z, first, 0]"),
+        ("EVAL \"redis.call('ZPOPMIN', KEYS[1]) redis.call('GET', 'other')\" 1 z", "ERR a script may touch…"),
+        ("ZUNION 1 z", "ERR the collection is too large to be read as one value…"),
+        ("LCS z z", "ERR The specified keys must contain string values"),
+        ("PEXPIREAT z 33177117420000; COPY z b; RENAME b c; PEXPIRETIME c", "33177117420000"),
+        (pop_some, "20"),
+        ("EXISTS b", "0"),
+        ("ZCARD c", "280"),
+    ];
+    client.check(&table).await;
+    assert_eq!(client.ask("ZRANGE z 0 -1").await.split(", ").count(), 300);
+    let mut scanned = 0;
+    let mut cursor = "0".to_owned();
+    while scanned == 0 || cursor != "0" {
+        let part = client.ask(&format!("ZSCAN z {cursor}")).await;
+        assert!(part.len() < 1 << 20);
+        cursor = part[1..].split(',').next().unwrap().to_owned();
+        scanned += part.split(", ").count() / 2;
+    }
+    assert_eq!(scanned, 300);
+}

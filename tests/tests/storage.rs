@@ -40,6 +40,9 @@ fn refuses_as_damaged(answer: &ClientAnswer, server: ServerIndex) -> bool {
         | ClientAnswer::Watched(_)
         | ClientAnswer::Checked(_)
         | ClientAnswer::Range(_)
+        | ClientAnswer::Pages(_)
+        | ClientAnswer::PagesWritten
+        | ClientAnswer::LargestCollections(_)
         | ClientAnswer::Copy(_) => false,
     }
 }

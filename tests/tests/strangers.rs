@@ -21,6 +21,7 @@ use dkvs_proto::frame::{FRAME_HEADER_LEN, Frame, FrameHeader, Kind, OLDEST_LEN};
 use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Read, ReadMany, Token};
 use dkvs_proto::message::front_end::FrontEndAsk;
+use dkvs_proto::message::pages::{ReadPages, WritePages};
 use dkvs_proto::message::reap::ForgetStep;
 use dkvs_proto::message::register::{Action, Order, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::Compare;
@@ -28,6 +29,7 @@ use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::view::{LayoutReport, ViewReport};
 use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Durability, Refusal, Request};
+use dkvs_proto::page::PageIds;
 use dkvs_tests::PATIENCE;
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::keys::{secrets, write_key};
@@ -193,7 +195,16 @@ fn requests() -> Vec<(Role, Request)> {
     let stamp = Stamp { op, acknowledged: 0, sent_ms: 0, is_repeated: false };
     let change = Action::Change { command: "".into(), condition: Condition::Always, stamp };
     let commit = Action::Commit { command: "".into(), version: 0, stamp, has_your_time: true };
-    let changes = [change, commit, Action::Reserve { op, hold_ms: 1 }, Action::Release(op)];
+    let changes = [
+        change,
+        commit,
+        Action::Reserve { op, hold_ms: 1 },
+        Action::ReserveStored { op, hold_ms: 1 },
+        Action::Release(op),
+    ];
+    let root = PageIds::default().next(0);
+    let read_pages = ReadPages { name: key.into(), pin: None, ids: vec![root], prefetch: "".into() };
+    let write_pages = WritePages { name: key.into(), root, pages: Vec::new() };
     let watch =
         Watch { ring, owner, session: 1, sequence: 1, revision: 1, heard: 0, add: vec![], remove: vec![] };
     let reads = [
@@ -211,6 +222,8 @@ fn requests() -> Vec<(Role, Request)> {
             with_values: true,
         })),
         Request::Client(ClientRequest::ListItems(list.clone())),
+        Request::Client(ClientRequest::ReadPages(read_pages)),
+        Request::Client(ClientRequest::LargestCollections),
         Request::Client(ClientRequest::ReadRegisters(registers)),
         Request::Client(ClientRequest::ListRegisters { list: list.clone(), db: 1 }),
         Request::Client(ClientRequest::ScopedGet(get.clone(), Scoped::default())),
@@ -268,6 +281,7 @@ fn requests() -> Vec<(Role, Request)> {
     requests.push((Role::Write, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Spread(Vec::new())))));
     let Request::Client(ClientRequest::Put(plain)) = put(ring, 2) else { panic!("it is a put") };
     requests.push((Role::Write, Request::Client(ClientRequest::ScopedPut(plain, Scoped::default()))));
+    requests.push((Role::Write, Request::Client(ClientRequest::WritePages(write_pages))));
     requests.extend(changes.map(|action| (Role::Write, propose(action))));
     requests.extend(reads.into_iter().map(|request| (Role::Read, request)));
     requests.extend(admin.into_iter().map(|request| (Role::Admin, Request::Admin(request))));
@@ -296,6 +310,9 @@ fn place(request: &Request) -> usize {
             ClientRequest::CheckContext { .. } => 55,
             ClientRequest::ReadRange(_) => 57,
             ClientRequest::ListItems(_) => 58,
+            ClientRequest::ReadPages(_) => 59,
+            ClientRequest::WritePages(_) => 60,
+            ClientRequest::LargestCollections => 61,
             ClientRequest::Propose(propose) => match propose.orders[1].action {
                 Action::Read(_) => 30,
                 Action::Change { .. } => 31,
@@ -303,6 +320,7 @@ fn place(request: &Request) -> usize {
                 Action::Release(_) => 33,
                 Action::Settle => 34,
                 Action::Commit { .. } => 41,
+                Action::ReserveStored { .. } => 62,
             },
         },
         Request::Admin(request) => match request {
@@ -387,7 +405,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=58), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=62), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

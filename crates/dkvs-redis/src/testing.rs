@@ -18,7 +18,7 @@ use crate::config::Config;
 pub use crate::connection::transport::ByteStream;
 use crate::connection::transport::Transport;
 use crate::front_end::FrontEnd;
-use crate::keyspace::atomic::ScriptRun;
+use crate::keyspace::atomic::{ScriptRun, WorkingCopy};
 use crate::listener::{Accepted, serve_all};
 use crate::machine;
 pub use crate::machine::Machine;
@@ -64,7 +64,11 @@ pub fn run_script(
         version: Version::Two,
         role: None,
         db: 1,
+        seed: 0,
         subscriptions: Arc::new(Subscriptions::new(Budget::new(0), String::new())),
     };
-    Ok(invocation.run(key, slot, &mut false)?.reply)
+    let mut copy = WorkingCopy::new(slot.clone(), None);
+    let returned = invocation.run(key, &mut copy);
+    *slot = copy.slot;
+    Ok(returned?.reply)
 }

@@ -106,8 +106,9 @@ pub(crate) fn answer(reply: &StepReply) -> Result<Reply, Failure> {
 fn shaped(shape: Shape, items: &Items) -> Reply {
     let mut replies = items.iter().map(|item| match item {
         Item::Nil => Reply::Null,
+        Item::Integer(cursor) if shape == Shape::Part => Reply::text(cursor.to_string()),
         Item::Integer(number) => Reply::Integer(number),
-        Item::Double(score) if shape == Shape::Page => Reply::text(double_text(score)),
+        Item::Double(score) if matches!(shape, Shape::Page | Shape::Part) => Reply::text(double_text(score)),
         Item::Double(score) => Reply::Double(score),
         Item::Bulk(text) => Reply::Bulk(items.bytes().slice_ref(text)),
     });
@@ -117,6 +118,9 @@ fn shaped(shape: Shape, items: &Items) -> Reply {
         Shape::Pairs => Reply::Pairs(iter::from_fn(pair).collect()),
         Shape::Array => Reply::Array(replies.collect()),
         Shape::Set => Reply::Set(replies.collect()),
+        Shape::Part => {
+            Reply::Array(vec![replies.next().unwrap_or(Reply::Null), Reply::Array(replies.collect())])
+        }
         Shape::Page => Reply::Array(vec![Reply::text("0"), Reply::Array(replies.collect())]),
     }
 }

@@ -13,6 +13,7 @@ use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::keyspace::atomic::Job;
 use crate::keyspace::databases::Keyspace;
+use crate::machine;
 use crate::requests::RegisterName;
 use crate::session::{Caller, Session};
 
@@ -46,6 +47,7 @@ pub(crate) async fn parse_eval(
         version: session.version,
         role: session.role,
         db,
+        seed: machine::random(),
         subscriptions: front_end.subscriptions.clone(),
     }))
 }

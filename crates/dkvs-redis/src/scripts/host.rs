@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
-use dkvs_commands::Slot;
+use dkvs_commands::{Command, Reply as StepReply};
 use dkvs_proto::message::front_end::Published;
 use dkvs_resp::Reply;
 
@@ -13,16 +13,17 @@ use crate::commands::handlers::{pubsub, server};
 use crate::commands::lookup::checked;
 use crate::commands::spec::{Answer, Run, Spec};
 use crate::failure::Failure;
+use crate::keyspace::atomic::WorkingCopy;
 use crate::keyspace::databases;
-use crate::machine;
 use crate::pubsub::{MESSAGE_LEN_MAX, message_len};
 
-pub(super) struct Host<'a> {
+pub(super) struct Host<'a, 'p> {
     invocation: &'a Invocation,
-    /// The key of `slot`. `None` in a run that looks for it.
+    /// The key of `copy`. `None` in a run that looks for it.
     key: Option<&'a Bytes>,
-    slot: &'a mut Slot,
-    uses_time: &'a mut bool,
+    copy: &'a mut WorkingCopy<'p>,
+    /// How many commands the script has run.
+    calls: u64,
     /// The key that such a run has found.
     pub(super) touched: Option<Bytes>,
     pub(super) messages: Vec<Published>,
@@ -31,18 +32,17 @@ pub(super) struct Host<'a> {
     refusal: Option<Failure>,
 }
 
-impl<'a> Host<'a> {
+impl<'a, 'p> Host<'a, 'p> {
     pub(super) fn new(
         invocation: &'a Invocation,
         key: Option<&'a Bytes>,
-        slot: &'a mut Slot,
-        uses_time: &'a mut bool,
+        copy: &'a mut WorkingCopy<'p>,
     ) -> Self {
         Self {
             invocation,
             key,
-            slot,
-            uses_time,
+            copy,
+            calls: 0,
             touched: None,
             messages: Vec::new(),
             messages_len: 0,
@@ -55,14 +55,17 @@ impl<'a> Host<'a> {
         if let Some(plan) = spec.planner() {
             let plan = plan(words)?;
             plan.steps.iter().try_for_each(|step| self.touch(&step.key))?;
-            *self.uses_time |= plan.steps.iter().any(|step| step.command.needs_time());
-            let replies: Vec<_> = plan.steps.iter().map(|step| step.command.run(self.slot)).collect();
+            let replies = plan
+                .steps
+                .into_iter()
+                .map(|step| self.run_step(step.command))
+                .collect::<Result<Vec<_>, _>>()?;
             return (plan.finish)(&replies);
         }
         match (spec.name, words) {
             ("time", _) => {
-                *self.uses_time = true;
-                Ok(server::time_reply(Duration::from_millis(self.slot.now)))
+                self.copy.uses_time = true;
+                Ok(server::time_reply(Duration::from_millis(self.copy.slot.now)))
             }
             // Nothing is written before the script ends.
             ("wait", _) => Ok(Reply::Integer(0)),
@@ -78,6 +81,15 @@ impl<'a> Host<'a> {
             }
             _ => Err(Failure::fixed("ERR This Redis command is not allowed from script")),
         }
+    }
+
+    fn run_step(&mut self, command: Command) -> Result<StepReply, Failure> {
+        self.calls += 1;
+        let reply = self.copy.run(&command.seeded(self.invocation.seed.wrapping_add(self.calls)));
+        if self.copy.is_last_void() {
+            return Err(self.refusal.insert(Failure::other("the script runs again with more pages")).clone());
+        }
+        Ok(reply)
     }
 
     fn check(&self, words: &[Bytes]) -> Result<&'static Spec, Failure> {
@@ -137,7 +149,7 @@ impl<'a> Host<'a> {
     }
 }
 
-impl dkvs_lua::Host for Host<'_> {
+impl dkvs_lua::Host for Host<'_, '_> {
     fn call(&mut self, words: &[Bytes]) -> Result<Reply, String> {
         let answer = self.run(words);
         match self.refusal.take() {
@@ -147,7 +159,7 @@ impl dkvs_lua::Host for Host<'_> {
     }
 
     fn random(&self) -> u64 {
-        machine::random()
+        self.invocation.seed
     }
 
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {

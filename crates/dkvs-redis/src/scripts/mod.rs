@@ -20,7 +20,7 @@ use dkvs_resp::Version;
 
 use self::host::Host;
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Returned, ScriptRun};
+use crate::keyspace::atomic::{Returned, ScriptRun, WorkingCopy};
 use crate::machine::time;
 use crate::pubsub::Subscriptions;
 
@@ -33,6 +33,8 @@ pub(crate) struct Invocation {
     pub(crate) version: Version,
     pub(crate) role: Option<Role>,
     pub(crate) db: u8,
+    /// Each run draws the same numbers, so that it needs the pages that were fetched for the one before.
+    pub(crate) seed: u64,
     pub(crate) subscriptions: Arc<Subscriptions>,
 }
 
@@ -55,14 +57,13 @@ impl Invocation {
 
     /// Runs the script until it touches a key. Only for workers.
     pub(crate) fn run_keyless(&self) -> Result<Keyless, Failure> {
-        let mut slot = Slot::new(None, time::now().unsigned_abs());
-        let mut uses_time = false;
-        let mut host = Host::new(self, None, &mut slot, &mut uses_time);
+        let mut copy = WorkingCopy::new(Slot::new(None, time::now().unsigned_abs()), None);
+        let mut host = Host::new(self, None, &mut copy);
         let returned = self.run_in(&mut host);
         host.touched.map_or(returned.map(Keyless::Returned), |key| Ok(Keyless::Touched(key)))
     }
 
-    fn run_in(&self, host: &mut Host<'_>) -> Result<Returned, Failure> {
+    fn run_in(&self, host: &mut Host<'_, '_>) -> Result<Returned, Failure> {
         let run = |sandbox: &mut Sandbox| {
             sandbox.run(&self.script, &self.keys, &self.arguments, self.version, host)
         };
@@ -76,7 +77,7 @@ impl ScriptRun for Invocation {
         self.arguments.iter().map(Bytes::len).max().unwrap_or(0)
     }
 
-    fn run(&self, key: &Bytes, slot: &mut Slot, uses_time: &mut bool) -> Result<Returned, Failure> {
-        self.run_in(&mut Host::new(self, Some(key), slot, uses_time))
+    fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
+        self.run_in(&mut Host::new(self, Some(key), copy))
     }
 }

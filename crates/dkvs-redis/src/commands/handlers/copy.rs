@@ -1,7 +1,7 @@
 //! `COPY` of a register: a read, and then a write of the value with its expiry.
 
 use bytes::Bytes;
-use dkvs_commands::{Command, Reply as StepReply, is};
+use dkvs_commands::{Command, is};
 use dkvs_resp::Reply;
 
 use crate::commands::plan::answer;
@@ -33,11 +33,8 @@ pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Runni
         if to.db == 0 && front_end.databases.await_db0().await? == Keyspace::Quorum {
             return Err(front_end.refuse("COPY"));
         }
-        let (StepReply::Whole(value @ Some(_)), _charge) =
-            front_end.registers.run(from, Command::Fetch).await?
-        else {
-            return Ok(Reply::Integer(0));
-        };
+        let (fetched, _charge) = front_end.registers.fetch_for(&from, &to).await?;
+        let value @ Some(_) = fetched.value else { return Ok(Reply::Integer(0)) };
         let write = if replaces { Command::Store { value, ttl_ms: None } } else { Command::Create(value) };
         let created = answer(&front_end.registers.run(to, write).await?.0)?;
         Ok(if replaces { Reply::Integer(1) } else { created })

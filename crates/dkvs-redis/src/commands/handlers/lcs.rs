@@ -39,8 +39,10 @@ pub(crate) fn lcs(arguments: &[Bytes]) -> Result<Plan, Failure> {
 }
 
 fn string(reply: &StepReply) -> Result<&[u8], Failure> {
-    let StepReply::Whole(Some(value)) = reply else { return Ok(&[]) };
     let wrong = Failure::fixed("ERR The specified keys must contain string values");
+    // Only a large collection cannot be fetched.
+    let StepReply::Whole(value) = reply else { return Err(wrong) };
+    let Some(value) = value else { return Ok(&[]) };
     if value.kind == Kind::STRING { Ok(&value.bytes) } else { Err(wrong) }
 }
 

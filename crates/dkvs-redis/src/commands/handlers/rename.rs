@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use dkvs::register::RegisterError;
-use dkvs_commands::{Command, Reply as StepReply};
+use dkvs_commands::Command;
 use dkvs_resp::Reply;
 
 use crate::commands::plan::answer;
@@ -41,8 +41,8 @@ fn move_value(
     let cluster = caller.front_end.cluster.clone();
     caller.changed_register();
     async move {
-        let (fetched, _charge) = registers.run_directly(&from, &Command::Fetch).await?;
-        let StepReply::Whole(value @ Some(_)) = fetched.result else { return Err(NO_KEY) };
+        let (fetched, _charge) = registers.fetch_for(&from, &to).await?;
+        let value @ Some(_) = fetched.value else { return Err(NO_KEY) };
         if from == to {
             return Ok(false);
         }

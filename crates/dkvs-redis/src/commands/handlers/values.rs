@@ -33,6 +33,9 @@ pub(crate) fn several(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(match SeveralKeys::parse(&arguments[0], &arguments[1..])? {
         SeveralKeys::Same(key, command) => Plan::one(key, command, answer),
         SeveralKeys::Combined(keys, combination) => Plan::each(keys, &Command::Fetch, move |replies| {
+            if let Some(error) = replies.iter().find(|reply| matches!(reply, StepReply::Error(_))) {
+                return answer(error);
+            }
             let values = replies
                 .into_iter()
                 .map(|reply| if let StepReply::Whole(value) = reply { value.as_ref() } else { None });
@@ -95,9 +98,7 @@ pub(crate) fn bitop(_: &[Bytes]) -> Result<Plan, Failure> {
 /// `XADD` and its kin.
 pub(crate) fn stream(arguments: &[Bytes]) -> Result<Plan, Failure> {
     let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();
-    Err(Failure::other(format_args!(
-        "{name} is not supported: DKVS has no streams, because a value has at most 1 MiB"
-    )))
+    Err(Failure::other(format_args!("{name} is not supported: DKVS has no streams")))
 }
 
 /// `MGET key [key …]`: a value that is no string is nil.

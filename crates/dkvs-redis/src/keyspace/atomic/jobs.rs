@@ -11,10 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_commands::pages::{Changes, Miss, PageMap};
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_proto::message::front_end::Published;
 use tokio::time::Instant;
 
+use super::working_copy::WorkingCopy;
 use crate::failure::Failure;
 use crate::reply_budget::VALUES_LEN_MAX;
 
@@ -32,6 +34,8 @@ pub(super) struct Batch {
     pub(super) transactions: Vec<Arc<Transaction>>,
     /// How many of them are older than the copy. The others are latecomers.
     pub(super) older_len: usize,
+    /// The pages of the copy that were fetched so far. `None` in a cluster without pages.
+    pub(super) pages: Option<Arc<PageMap>>,
 }
 
 /// Jobs that run in one step.
@@ -54,9 +58,8 @@ pub(crate) trait ScriptRun: Send + Sync {
     /// The length of the longest argument, which the script may store.
     fn carried_len(&self) -> usize;
 
-    /// Runs the script on the value of `key`, and sets `uses_time` if its result depends on the slot's time. After an
-    /// error, the caller must undo its changes. Only for workers.
-    fn run(&self, key: &Bytes, slot: &mut Slot, uses_time: &mut bool) -> Result<Returned, Failure>;
+    /// Runs the script on the value of `key`. After an error, the caller must undo its changes. Only for workers.
+    fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure>;
 }
 
 /// A script's result.
@@ -70,6 +73,7 @@ pub(crate) struct Returned {
 /// The result of a [`Batch`].
 pub(super) struct Ran {
     pub(super) slot: Slot,
+    pub(super) changes: Changes,
     /// For a prefix of the transactions. It is empty only if all are latecomers.
     pub(super) outcomes: Vec<Outcome>,
     pub(super) has_used_time: bool,
@@ -91,7 +95,8 @@ pub(crate) enum Done {
 }
 
 impl Batch {
-    pub(super) fn run(&self, mut slot: Slot) -> Ran {
+    pub(super) fn run(self, slot: Slot) -> Result<Ran, Miss> {
+        let mut copy = WorkingCopy::new(slot, self.pages.as_deref());
         let start = Instant::now();
         let mut outcomes = Vec::new();
         let mut has_used_time = false;
@@ -100,44 +105,50 @@ impl Batch {
         for (index, transaction) in self.transactions.iter().enumerate() {
             let is_latecomer = index >= self.older_len;
             // If the older ones only read, they must not wait for a write.
-            if is_latecomer && self.older_len > 0 && !slot.is_changed {
+            if is_latecomer && self.older_len > 0 && !copy.slot.is_changed && !copy.has_missed {
                 break;
             }
-            let mut copy = slot.clone();
-            let mut uses_time = false;
-            let outcome = transaction.run(&self.key, &mut copy, self.version, &mut uses_time);
-            has_used_time |= uses_time;
-            if is_latecomer && uses_time {
+            let savepoint = copy.savepoint();
+            copy.uses_time = false;
+            let outcome = transaction.run(&self.key, &mut copy, self.version);
+            has_used_time |= copy.uses_time;
+            if is_latecomer && copy.uses_time {
+                copy.roll_back(savepoint);
                 break;
             }
-            if outcome.is_ok() {
-                slot = copy;
+            if outcome.is_err() {
+                copy.roll_back(savepoint);
             }
             jobs += transaction.jobs.len();
             replies_len += outcome.as_ref().map_or(0, |(_, len)| *len);
             outcomes.push(outcome);
-            if jobs >= JOBS_MAX || replies_len >= REPLIES_LEN_MAX || start.elapsed() >= TIME_MAX {
+            if jobs >= JOBS_MAX
+                || replies_len >= REPLIES_LEN_MAX
+                || copy.is_full()
+                || start.elapsed() >= TIME_MAX
+            {
                 break;
             }
         }
+        let (slot, changes) = copy.finish()?;
         if !slot.is_changed {
             outcomes.truncate(self.older_len);
         }
-        Ran { slot, outcomes, has_used_time }
+        Ok(Ran { slot, changes, outcomes, has_used_time })
     }
 }
 
 impl Transaction {
     /// `version` is that of the slot before any transaction changed it. After an error, the caller must undo its
     /// changes.
-    fn run(&self, key: &Bytes, slot: &mut Slot, version: u64, uses_time: &mut bool) -> Outcome {
-        if self.watched.is_some_and(|watched| watched != version || slot.is_changed) {
+    fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>, version: u64) -> Outcome {
+        if self.watched.is_some_and(|watched| watched != version || copy.slot.is_changed) {
             return Ok((None, 0));
         }
         let mut results = Vec::with_capacity(self.jobs.len());
         let mut replies_len = 0;
         for job in &self.jobs {
-            let (done, len) = job.run(key, slot, uses_time);
+            let (done, len) = job.run(key, copy);
             replies_len += len;
             if replies_len > VALUES_LEN_MAX {
                 let reason = format_args!("its replies have more than {VALUES_LEN_MAX} bytes");
@@ -158,24 +169,25 @@ impl Job {
         }
     }
 
-    fn run(&self, key: &Bytes, slot: &mut Slot, uses_time: &mut bool) -> (Done, usize) {
+    fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> (Done, usize) {
         match self {
             Self::Command(command, count) => {
-                *uses_time |= command.needs_time();
-                let reply = command.run(slot);
+                let reply = copy.run(command);
                 let len = reply.carried_len() * count;
                 (Done::Command(reply), len)
             }
             Self::Script(invocation) => {
-                let mut copy = slot.clone();
-                match invocation.run(key, &mut copy, uses_time) {
+                let savepoint = copy.savepoint();
+                match invocation.run(key, copy) {
                     Ok(returned) => {
-                        *slot = copy;
                         let messages = returned.messages.iter().map(|message| message.payload.len());
                         let len = returned.reply.payload_len() + messages.sum::<usize>();
                         (Done::Script(returned), len)
                     }
-                    Err(failure) => (Done::Refused(failure), 0),
+                    Err(failure) => {
+                        copy.roll_back(savepoint);
+                        (Done::Refused(failure), 0)
+                    }
                 }
             }
         }
@@ -199,7 +211,9 @@ mod tests {
     }
 
     fn run(transactions: Vec<Arc<Transaction>>, older_len: usize, value: Option<Value>) -> Ran {
-        Batch { key: Bytes::new(), version: 7, transactions, older_len }.run(Slot::new(value, 0))
+        Batch { key: Bytes::new(), version: 7, transactions, older_len, pages: None }
+            .run(Slot::new(value, 0))
+            .unwrap()
     }
 
     // With paused time, no batch ends because the machine is slow.

@@ -9,6 +9,10 @@ mod transactions;
 
 mod jobs;
 
+mod working_copy;
+
+mod large;
+
 mod forecasts;
 
 mod work_queue;
@@ -16,14 +20,16 @@ mod work_queue;
 use std::sync::{Arc, Mutex};
 
 use dkvs::Client;
-use dkvs::register::Changed;
+use dkvs::register::{Changed, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
+use tokio::sync::Semaphore;
 
 use self::forecasts::Forecasts;
 pub(crate) use self::jobs::{Done, Job, Returned, ScriptRun};
 use self::transactions::Arrivals;
 use self::work_queue::WorkQueue;
+pub(crate) use self::working_copy::WorkingCopy;
 use crate::failure::Failure;
 use crate::keyspace::backpressure::{Backpressure, SHORT_LEN};
 use crate::machine::workers::Workers;
@@ -40,6 +46,8 @@ pub(crate) struct Registers {
     /// The budget of replies.
     budget: Budget,
     work_queue: Arc<WorkQueue>,
+    /// The turns of long reads, each of which may hold many pages.
+    long_reads: Semaphore,
     arrivals: Arc<Arrivals>,
     forecasts: Arc<Mutex<Forecasts>>,
     /// The length of the values that recent transactions have found.
@@ -61,6 +69,7 @@ impl Registers {
             backpressure,
             budget,
             work_queue: WorkQueue::new(workers),
+            long_reads: Semaphore::new(large::LONG_READS_MAX),
             arrivals: Arc::default(),
             forecasts: Arc::default(),
             transacted_len: LenEstimate::new(0),
@@ -113,6 +122,9 @@ impl Registers {
             let turn = self.backpressure.write_turn(command.carried_len()).await;
             name.register(&self.cluster, turn.as_ref().map(|turn| turn.timeout)).run(command).await?
         };
+        let is_too_long = matches!(ran.result, Reply::Error(CommandError::ReplyTooLong));
+        // Boxed, so that this rare path does not enlarge every command's future.
+        let ran = if is_too_long { Box::pin(self.read_long(name, command)).await? } else { ran };
         let charge = reply_budget::charge(&self.budget, ran.result.carried_len());
         Ok((ran, charge))
     }
@@ -125,7 +137,7 @@ impl Registers {
             return Ok(read);
         }
         let Reply::Integer(len) = read.result else { return Ok(read) };
-        let turn = self.backpressure.read_turn(usize::try_from(len).unwrap_or(0)).await?;
+        let turn = self.backpressure.read_turn(usize::try_from(len).unwrap_or(0).min(VALUE_LEN_MAX)).await?;
         Ok(name.register(&self.cluster, Some(turn.timeout)).run(command).await?)
     }
 }

@@ -15,7 +15,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs::register::Basis;
+use dkvs_commands::pages::{Changes, Miss, PageMap};
 use dkvs_commands::{Command, Reply};
+use dkvs_proto::page::total_len;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -32,6 +34,9 @@ const INLINE_LEN_MAX: usize = 1 << 20;
 
 /// What a job counts as, beside the bytes that it touches.
 const JOB_LEN: usize = 4 << 10;
+
+/// How often a batch is taken to touch each fetched page.
+const PAGE_PASSES: usize = 4;
 
 /// Some failures return at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -133,7 +138,7 @@ impl Registers {
         };
         let forecast = lock(&self.forecasts).take(name);
         let timeout = turn.as_ref().map(|turn| turn.timeout);
-        let mut transaction = name.register(&self.cluster, timeout).transaction(forecast);
+        let mut transaction = name.register(&self.cluster, timeout).transaction(forecast).with_pages();
         loop {
             self.take_arrivals(name, queue);
             let before_read = queue.len();
@@ -143,8 +148,18 @@ impl Registers {
             };
             self.take_arrivals(name, queue);
             let older_len = if basis.is_guess { 0 } else { before_read };
-            let Ran { slot, outcomes, has_used_time } = self.run_batch(name, queue, basis, older_len).await;
-            let mut ended = transaction.end(slot).await;
+            let ran = loop {
+                match self.run_batch(name, queue, &basis, transaction.pages(), older_len).await {
+                    Ok(ran) => break Some(ran),
+                    Err(miss) => match transaction.fetch(miss).await {
+                        Ok(true) => {}
+                        Ok(false) => break None,
+                        Err(error) => return vec![Err(error.into()); before_read],
+                    },
+                }
+            };
+            let Some(Ran { slot, changes, outcomes, has_used_time }) = ran else { continue };
+            let mut ended = transaction.end_with(slot, changes).await;
             while transaction.is_undecided() && must_be_known(queue, &outcomes) {
                 self.refuse_behind(name, queue, outcomes.len());
                 sleep(RETRY_PAUSE).await;
@@ -192,26 +207,31 @@ impl Registers {
         &self,
         name: &RegisterName,
         queue: &VecDeque<Queued>,
-        basis: Basis,
+        basis: &Basis,
+        pages: Option<Arc<PageMap>>,
         older_len: usize,
-    ) -> Ran {
+    ) -> Result<Ran, Miss> {
         let value_len = basis.slot.value.as_ref().map_or(0, |value| value.bytes.len());
         self.transacted_len.saw(value_len);
         let transactions = queue.iter().take(JOBS_MAX).map(|queued| queued.transaction.clone()).collect();
-        let batch = Batch { key: name.key.clone(), version: basis.version, transactions, older_len };
+        let pages_len = pages.as_ref().map_or(0, |pages| total_len(pages.values()));
+        let batch = Batch { key: name.key.clone(), version: basis.version, transactions, older_len, pages };
         let cost = |job: &Job| {
             if matches!(job, Job::Script(_)) { usize::MAX } else { JOB_LEN + value_len + job.carried_len() }
         };
         let jobs = batch.transactions.iter().flat_map(|transaction| &transaction.jobs);
-        if jobs.map(cost).fold(0, usize::saturating_add) <= INLINE_LEN_MAX {
-            return batch.run(basis.slot);
+        if jobs.map(cost).fold(PAGE_PASSES * pages_len, usize::saturating_add) <= INLINE_LEN_MAX {
+            return batch.run(basis.slot.clone());
         }
         let slot = basis.slot.clone();
         let ran = self.work_queue.run(move || batch.run(slot)).await;
-        ran.unwrap_or_else(|failure| Ran {
-            slot: basis.slot,
-            outcomes: vec![Err(failure)],
-            has_used_time: false,
+        ran.unwrap_or_else(|failure| {
+            Ok(Ran {
+                slot: basis.slot.clone(),
+                changes: Changes::default(),
+                outcomes: vec![Err(failure)],
+                has_used_time: false,
+            })
         })
     }
 }

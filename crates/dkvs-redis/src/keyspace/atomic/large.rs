@@ -1,0 +1,62 @@
+//! Work on large collections that is too much for one request: long replies, and copies.
+
+use dkvs::register::{Changed, Value};
+use dkvs_commands::{Command, Reply};
+
+use super::{Charged, Registers, WorkingCopy};
+use crate::failure::Failure;
+use crate::reply_budget;
+use crate::requests::RegisterName;
+
+/// Most long reads at a time.
+pub(super) const LONG_READS_MAX: usize = 2;
+
+impl Registers {
+    /// Makes a reply that is too long for a server, from the pages of one version. It holds up no change.
+    pub(super) async fn read_long(
+        &self,
+        name: &RegisterName,
+        command: &Command,
+    ) -> Result<Changed<Reply>, Failure> {
+        let _turn = self.long_reads.acquire().await;
+        reply_budget::admit(&self.budget).await?;
+        let mut opened = name.register(&self.cluster, None).open().await?;
+        loop {
+            let pages = opened.reader.pages();
+            let slot = opened.slot.clone();
+            let command = command.clone();
+            let run = move || {
+                let mut copy = WorkingCopy::new(slot, Some(&pages));
+                let reply = copy.run(&command);
+                copy.finish().map(|_| reply)
+            };
+            match self.work_queue.run(run).await? {
+                Ok(reply) => return Ok(opened.with_result(reply)),
+                Err(miss) => opened.reader.fetch(miss).await?,
+            }
+        }
+    }
+
+    /// Reads a value so that a command can store it under the name `to`. The pages of a large collection are copied
+    /// to the owners of that name.
+    pub(crate) async fn fetch_for(
+        &self,
+        from: &RegisterName,
+        to: &RegisterName,
+    ) -> Result<Charged<Fetched>, Failure> {
+        reply_budget::admit(&self.budget).await?;
+        let mut opened = from.register(&self.cluster, None).open().await?;
+        if from != to {
+            to.register(&self.cluster, None).copy_pages(&mut opened).await?;
+        }
+        let value = opened.slot.value;
+        let charge = reply_budget::charge(&self.budget, value.as_ref().map_or(0, |value| value.bytes.len()));
+        Ok((Fetched { value, version: opened.version }, charge))
+    }
+}
+
+/// The source of a copy.
+pub(crate) struct Fetched {
+    pub(crate) value: Option<Value>,
+    pub(crate) version: u64,
+}

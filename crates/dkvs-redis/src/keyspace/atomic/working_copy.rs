@@ -1,0 +1,55 @@
+//! The copy of a register's value on which transactions run.
+
+use dkvs_commands::pages::{Changes, Journal, Miss, PageMap};
+use dkvs_commands::{Command, Reply, Slot};
+
+/// A value, with the commands that have changed it.
+pub(crate) struct WorkingCopy<'a> {
+    pub(crate) slot: Slot,
+    journal: Journal<'a>,
+    /// Set when a result depends on the slot's time.
+    pub(crate) uses_time: bool,
+    /// Whether some command has lacked a page. The run then goes on only to find the other pages that it needs.
+    pub(super) has_missed: bool,
+}
+
+pub(super) struct Savepoint {
+    slot: Slot,
+    journal: usize,
+}
+
+impl<'a> WorkingCopy<'a> {
+    pub(crate) fn new(slot: Slot, pages: Option<&'a PageMap>) -> Self {
+        Self { slot, journal: Journal::new(pages), uses_time: false, has_missed: false }
+    }
+
+    pub(crate) fn run(&mut self, command: &Command) -> Reply {
+        self.uses_time |= command.needs_time();
+        let reply = self.journal.run(command, &mut self.slot);
+        self.has_missed |= self.is_last_void();
+        reply
+    }
+
+    /// Whether the last command has lacked a page.
+    pub(crate) fn is_last_void(&self) -> bool {
+        self.journal.is_last_void()
+    }
+
+    /// Whether further transactions should wait for the next commit.
+    pub(super) fn is_full(&self) -> bool {
+        self.journal.is_full()
+    }
+
+    pub(super) fn savepoint(&self) -> Savepoint {
+        Savepoint { slot: self.slot.clone(), journal: self.journal.savepoint() }
+    }
+
+    pub(super) fn roll_back(&mut self, savepoint: Savepoint) {
+        self.slot = savepoint.slot;
+        self.journal.roll_back(savepoint.journal);
+    }
+
+    pub(super) fn finish(self) -> Result<(Slot, Changes), Miss> {
+        Ok((self.slot, self.journal.finish()?))
+    }
+}
