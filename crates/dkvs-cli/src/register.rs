@@ -95,7 +95,7 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
     match &op.command {
         RegisterCommand::Get { key, with_version } => {
             let (register, client) = open().await?;
-            let Some(got) = register.get().await? else {
+            let Some(got) = register.get_large().await? else {
                 return Err(elsewhere::with_hint(Failure::NoRegister, &client, key, common).await);
             };
             let collection = collection_of(key, &got)?;

@@ -149,7 +149,7 @@ fn collections_come_with_their_expiries_and_binary_elements() {
 }
 
 #[test]
-fn long_collections_are_named_without_being_downloaded() {
+fn large_collections_are_copied_and_giant_elements_are_named_without_being_downloaded() {
     let Some(redis) = Redis::start(&["--list-compress-depth", "1"]) else { return };
     let cluster = Cluster::start_with(1, 1, Vec::new());
     let sent = || {
@@ -158,23 +158,29 @@ fn long_collections_are_named_without_being_downloaded() {
         bytes.unwrap_or(u64::MAX)
     };
     redis.eval("redis.call('HSET','giant','a',string.rep('x',2e7))");
-    redis.eval("for i=1,2000 do redis.call('RPUSH','packed',string.rep('x',1e4)) end");
     let import = |login: &str| {
         let ran = cluster.run(&format!("import --json --db 1 redis://{login}@127.0.0.1:{}", redis.port));
         assert_eq!(ran.code, 4, "{ran:?}");
-        ran.json()["left_out"]["whose values have more than 1048576 bytes"]["keys"].clone()
+        ran.json()["left_out"]["which have an element of more than 1048576 bytes"]["keys"].clone()
     };
-    assert_eq!(import(":secret"), 2);
+    assert_eq!(import(":secret"), 1);
     assert!(sent() < 5_000_000, "{}", sent());
 
-    // A list of one element has 8 bytes besides it. The limit is the same for a user who cannot ask for the memory.
+    // The limit is the same for a user who cannot ask for the memory.
     redis.ask("DEL giant");
+    redis.eval("for i=1,2000 do redis.call('RPUSH','packed',string.rep('x',1e4)) end");
     redis.eval(
-        "redis.call('RPUSH','full',string.rep('x',2^20-8)) redis.call('RPUSH','over',string.rep('x',2^20-7))",
+        "redis.call('RPUSH','full',string.rep('x',2^20)) redis.call('RPUSH','over',string.rep('x',2^20+1))",
     );
     redis.ask("ACL SETUSER ann on >pass ~* +@read +@connection +multi +exec -memory");
-    assert_eq!([import("ann:pass"), import(":secret")], [2, 2]);
-    cluster.run("keys --db 1").is(0, "full\n", "");
+    assert_eq!([import("ann:pass"), import(":secret")], [1, 1]);
+    let largest = cluster.run("largest --json").json();
+    let sizes = largest["collections"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|size| format!("{} {}", size["key"], size["bytes"]));
+    assert_eq!(Vec::from_iter(sizes), ["\"packed\" 20008004", "\"full\" 1048584"]);
 }
 
 #[test]

@@ -240,6 +240,14 @@ pub(crate) enum InspectOp {
     /// equal to theirs, DIFFERING the partitions that are not, and COPIED the records that it has repaired. TICK is
     /// the longest step of its event loop, during which requests wait.
     Top,
+    /// List the largest hashes, lists, sets and sorted sets
+    ///
+    /// FULL is the share of their limit, 1 GiB. Servers keep an index, so this scans nothing.
+    Largest {
+        /// How many to list, up to 100
+        #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=100))]
+        limit: u8,
+    },
     /// Compare the copies of a key on all servers: versions, times and sizes, but not the values
     Explain {
         /// The key to look at
@@ -368,6 +376,7 @@ impl Args {
             Op::Inspect(
                 InspectOp::Ring { key: None }
                 | InspectOp::DumpRing
+                | InspectOp::Largest { .. }
                 | InspectOp::Status { .. }
                 | InspectOp::Top,
             )
@@ -406,6 +415,7 @@ impl Op {
             Self::Inspect(InspectOp::Ring { .. }) => "ring",
             Self::Inspect(InspectOp::Status { .. }) => "status",
             Self::Inspect(InspectOp::Top) => "top",
+            Self::Inspect(InspectOp::Largest { .. }) => "largest",
             Self::Inspect(InspectOp::Explain { .. }) => "explain",
             Self::Bulk(BulkOp::Keys { .. }) => "keys",
             Self::Bulk(BulkOp::Export { .. }) => "export",

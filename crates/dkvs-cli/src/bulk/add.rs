@@ -75,7 +75,7 @@ pub(super) async fn restore(
 pub(super) async fn restore_register(
     cluster: &Cluster,
     key: &Bytes,
-    RegisterLine { db, kind, value, version, expires }: RegisterLine,
+    RegisterLine { db, kind, value, version, expires, .. }: RegisterLine,
     now_ms: u64,
 ) -> Result<Restored, dkvs::Error> {
     if expires.is_some_and(|expires| expires <= now_ms) {

@@ -13,6 +13,7 @@ use super::blocks::{Block, read_blocks, trimmed};
 use super::checksum::Checked;
 use super::line::{Holds, Line, Origin};
 use super::partial::Cursor;
+use super::parts::Joiner;
 use super::section::Section;
 use crate::failure::Failure;
 use crate::printable::one_line;
@@ -35,6 +36,7 @@ pub(super) struct Contents {
     offset: usize,
     /// The number of the last line that was read.
     number: u64,
+    joiner: Joiner,
     origin: Option<Origin>,
     has_ended: bool,
     /// What is wrong with a line. The rest is still read, because a wrong checksum would explain it better.
@@ -66,6 +68,7 @@ impl Contents {
             block: Block { lines: Vec::new(), first: 1, read: 0 },
             offset: 0,
             number: 0,
+            joiner: Joiner::default(),
             origin: None,
             has_ended: false,
             mistake: None,
@@ -130,7 +133,8 @@ impl Contents {
         if line.is_empty() {
             return Ok(None);
         }
-        match (Line::read(line)?, self.origin.is_some(), self.has_ended) {
+        let Some(line) = self.joiner.read(line)? else { return Ok(None) };
+        match (line, self.origin.is_some(), self.has_ended) {
             (Line::Start(origin), false, _) => self.origin = Some(origin),
             (Line::End, true, false) => self.has_ended = true,
             (Line::Key { key, holds }, true, false) => {

@@ -33,8 +33,8 @@ pub(super) fn encode(kind: Kind, elements: &Json) -> Result<Bytes, String> {
         }
         _ => return Err(format!("a {} has no \"elements\"", kind.name())),
     };
-    let too_long = |_| format!("the {} has more than a register's {VALUE_LEN_MAX} bytes", kind.name());
-    collection.encode().map_err(too_long)
+    let too_long = |_| format!("the {} has more than {VALUE_LEN_MAX} bytes in one element", kind.name());
+    collection.encode_large().map_err(too_long)
 }
 
 fn each<T>(elements: &[Json], read: impl Fn(&Json) -> Result<T, String>) -> Result<Vec<T>, String> {

@@ -2,31 +2,33 @@
 //!
 //! The first line names the format, so the export first looks for those. Without any, older clients can read it.
 
+use std::collections::VecDeque;
 use std::future::ready;
 use std::io::Write;
 use std::path::Path;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use dkvs::register::DATABASES;
+use dkvs::register::{CommandError, DATABASES, RegisterError, VALUE_LEN_MAX};
 use dkvs::{Bytes, Entry, Partition, ServerIndex, ServerName};
 use futures::future::try_join_all;
 use futures::stream::{self, FuturesOrdered};
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
-use super::line::Origin;
+use super::line::{Origin, Part};
 use super::partial::Cursor;
 use super::section::Section;
 use super::target::Target;
 use super::window::Window;
-use super::{PARTITIONS, has_items, has_keys, line, may_pass, now_ms, pages, persist, plain};
+use super::{PARTITIONS, has_items, has_keys, line, may_pass, now_ms, pages, parts, persist, plain};
 use crate::args::Common;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::interrupt::ctrl_c;
 use crate::output::{Output, note};
 use crate::progress::{Progress, grouped};
+use crate::register::collection_of;
 
 /// A cluster, and what there is to export.
 pub(super) struct Export {
@@ -37,12 +39,22 @@ pub(super) struct Export {
     registers_left_out: bool,
     /// Whether it has the copies of one server, and reads no quorum.
     is_of_server: bool,
+    /// Whether some collection is known to take several lines.
+    has_parts: bool,
 }
 
-/// The line of a key that has been read.
+/// The line or lines of a key that has been read.
 struct Read {
     line: Vec<u8>,
     has_siblings: bool,
+}
+
+/// What the first read of a key has found.
+enum Found {
+    /// `None` if the key was deleted since its page was read.
+    Whole(Option<Read>),
+    /// A collection above 1 MiB, with its database. To bound the memory, these are read one at a time.
+    Large(u8, Bytes),
 }
 
 #[derive(Default)]
@@ -142,7 +154,7 @@ impl Export {
         let cluster = Cluster::of_server(common, server).await?;
         let has_items = has_item_copies(&cluster).await?;
         let sections = [Section::Keys].into_iter().chain(has_items.then_some(Section::Items)).collect();
-        Ok(Self { cluster, sections, registers_left_out: true, is_of_server: true })
+        Ok(Self { cluster, sections, registers_left_out: true, is_of_server: true, has_parts: false })
     }
 
     /// `op` is the operation that the user has typed.
@@ -167,7 +179,14 @@ impl Export {
         let mut sections = vec![Section::Keys];
         sections.extend(has_items(&cluster).await?.then_some(Section::Items));
         sections.extend(databases.iter().flatten().copied().map(Section::Registers));
-        Ok(Self { cluster, sections, registers_left_out: databases.is_none(), is_of_server: false })
+        let has_parts = sections.iter().any(|section| section.db().is_some()) && has_parts(&cluster).await?;
+        Ok(Self {
+            cluster,
+            sections,
+            registers_left_out: databases.is_none(),
+            is_of_server: false,
+            has_parts,
+        })
     }
 
     pub(super) fn origin(&self, started: u64) -> Origin {
@@ -176,7 +195,8 @@ impl Export {
         let may_lack_keys =
             self.is_of_server || quorum.is_ok_and(|quorum| quorum.r() + quorum.w() <= quorum.n());
         let with_items = self.cluster.client.has_items();
-        Origin { registers_left_out: self.registers_left_out, may_lack_keys, with_items, ..origin }
+        let format = if self.has_parts { line::FORMAT_PARTS } else { origin.format };
+        Origin { format, registers_left_out: self.registers_left_out, may_lack_keys, with_items, ..origin }
     }
 
     /// Passes the lines of the export to `write`, from this cursor on.
@@ -229,6 +249,14 @@ pub(super) async fn databases_in_use(cluster: &Cluster) -> Result<Vec<u8>, dkvs:
     Ok(try_join_all((0..DATABASES).map(in_use)).await?.into_iter().flatten().collect())
 }
 
+async fn has_parts(cluster: &Cluster) -> Result<bool, dkvs::Error> {
+    if !cluster.client.has_large_collections() {
+        return Ok(false);
+    }
+    let largest = persist(cluster.timeout(), || cluster.client.largest_collections()).await?;
+    Ok(largest.collections.iter().any(|collection| collection.len > VALUE_LEN_MAX as u64))
+}
+
 /// Reads the keys of one section in order. `take` gets each, and the number of partitions that are listed.
 async fn read_all(
     cluster: &Cluster,
@@ -239,9 +267,11 @@ async fn read_all(
     let mut waiting = Vec::new().into_iter();
     let mut done = u64::from(partition.number());
     let mut under_way = FuturesOrdered::new();
+    // Reads that were completed early, because nothing polls them during that of a large collection.
+    let mut ended = VecDeque::new();
     let mut window = Window::new();
     loop {
-        while window.has_capacity(under_way.len())
+        while window.has_capacity(under_way.len() + ended.len())
             && let Some(key) = waiting.next()
         {
             let began = Instant::now();
@@ -257,9 +287,17 @@ async fn read_all(
                 continue;
             }
         }
-        let Some((read, took)) = under_way.next().await else { return Ok(()) };
+        let next = if ended.is_empty() { under_way.next().await } else { ended.pop_front() };
+        let Some((read, took)) = next else { return Ok(()) };
         window.saw_read(took);
-        if let Some(read) = read? {
+        let read = match read? {
+            Found::Whole(read) => read,
+            Found::Large(db, key) => {
+                ended.extend(under_way.by_ref().collect::<Vec<_>>().await);
+                read_large(cluster, db, key).await?
+            }
+        };
+        if let Some(read) = read {
             window.saw(read.line.len());
             take(read, done)?;
         }
@@ -300,17 +338,37 @@ fn copies(cluster: &Cluster) -> impl Stream<Item = Result<Entry, dkvs::Error>> {
     pages.try_flatten()
 }
 
-/// `None` if the key was deleted since its page was read.
-async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Option<Read>, Failure> {
+async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Found, Failure> {
     let Some(db) = db else {
         let got = persist(cluster.timeout(), || cluster.get(&key)).await;
         let got = got.map_err(|error| Failure::of_key(None, &key, error))?;
-        return Ok(line::of_key(&key, &got).map(|line| Read { line, has_siblings: got.siblings().len() > 1 }));
+        let has_siblings = got.siblings().len() > 1;
+        return Ok(Found::Whole(line::of_key(&key, &got).map(|line| Read { line, has_siblings })));
     };
     let register = cluster.client.register(db, key.clone());
-    let got = persist(cluster.timeout(), async || register.get().await.map_err(plain)).await;
-    let got = got.map_err(|error| Failure::of_key(Some(db), &key, error))?;
-    got.map(|got| Ok(Read { line: line::of_register(db, &key, &got)?, has_siblings: false })).transpose()
+    let get = async || match register.get().await {
+        Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => Ok(None),
+        got => got.map(Some).map_err(plain),
+    };
+    let got =
+        persist(cluster.timeout(), get).await.map_err(|error| Failure::of_key(Some(db), &key, error))?;
+    let Some(got) = got else { return Ok(Found::Large(db, key)) };
+    let line = got.map(|got| line::of_register(db, &key, &got)).transpose()?;
+    Ok(Found::Whole(line.map(|line| Read { line, has_siblings: false })))
+}
+
+async fn read_large(cluster: &Cluster, db: u8, key: Bytes) -> Result<Option<Read>, Failure> {
+    let register = cluster.client.register(db, key.clone());
+    let got = persist(cluster.timeout(), async || register.get_large().await.map_err(plain)).await;
+    let Some(got) = got.map_err(|error| Failure::of_key(Some(db), &key, error))? else { return Ok(None) };
+    let parts = collection_of(&key, &got)?.map(parts::split).unwrap_or_default();
+    let count = parts.len();
+    // It may have become a string meanwhile.
+    let mut lines = if count == 0 { line::of_register(db, &key, &got)? } else { Vec::new() };
+    for (elements, number) in parts.into_iter().zip(1..) {
+        lines.extend(line::of_part(db, &key, &got, Some(&elements), Some(Part(number, count))));
+    }
+    Ok(Some(Read { line: lines, has_siblings: false }))
 }
 
 impl Exported {

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use super::add::{Restored, restore, restore_register};
 use super::blocks::{Block, open, read_blocks, trimmed};
 use super::line::{Holds, Line};
+use super::parts::Joiner;
 use super::section::Section;
 use super::window::Window;
 use super::{REFUSED_SHOWN, has_db0, is_refusal, now_ms};
@@ -85,6 +86,7 @@ async fn import(
     let mut starts = 0_u64;
     let mut ends = 0_u64;
     let mut last_number = 0;
+    let mut joiner = Joiner::default();
     let bad_line = 'file: loop {
         // Keep polling requests while the next block is read, which may take longer than their timeouts.
         let block = tokio::select! {
@@ -96,7 +98,7 @@ async fn import(
             block = blocks.recv() => block,
         };
         let Block { lines, first, read } = match block {
-            None => break None,
+            None => break joiner.check_end().err().map(|reason| (last_number + 1, reason)),
             Some(Ok(block)) => block,
             Some(Err(error)) if last_number == 0 && error.raw_os_error().is_some() => {
                 return Err(Failure::Usage(format!("cannot read {name}: {error}")));
@@ -107,16 +109,23 @@ async fn import(
             last_number = number;
             let (key, holds) = match trimmed(line) {
                 b"" => continue,
-                line => match Line::read(line) {
-                    Ok(Line::Start { .. }) => {
+                line => match joiner.read(line) {
+                    Ok(Some(Line::Start { .. })) => {
                         starts += 1;
                         continue;
                     }
-                    Ok(Line::End) => {
+                    Ok(Some(Line::End)) => {
                         ends += 1;
                         continue;
                     }
-                    Ok(Line::Key { key, holds }) => (key, holds),
+                    Ok(Some(Line::Key { key, holds })) => (key, holds),
+                    Ok(None) => {
+                        // Joining the parts may take longer than the timeouts of other keys.
+                        while let Some((key, restored)) = under_way.next().await {
+                            imported.add(key, restored, &progress)?;
+                        }
+                        continue;
+                    }
                     Err(reason) => break 'file Some((number, reason)),
                 },
             };

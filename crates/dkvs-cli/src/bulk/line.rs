@@ -18,7 +18,7 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use dkvs::register::{DATABASES, Kind, Versioned};
+use dkvs::register::{Collection, DATABASES, Kind, Versioned};
 use dkvs::{EXPIRES_MAX, Got, Hlc, Ring, Version, WallMs};
 use dkvs_commands::{Readable, plain_text};
 use dkvs_core::item::ItemName;
@@ -41,6 +41,9 @@ const FORMAT_REGISTERS: u32 = 2;
 
 /// The format that adds items.
 const FORMAT_ITEMS: u32 = 3;
+
+/// The format that adds collections in [several lines](super::parts).
+pub(super) const FORMAT_PARTS: u32 = 4;
 
 /// The low bits of a timestamp, which hold its counter. The milliseconds are above them.
 const COUNTER_BITS: u32 = 16;
@@ -83,7 +86,13 @@ pub(super) struct RegisterLine {
     /// 0 in files of other programs.
     pub(super) version: u64,
     pub(super) expires: Option<WallMs>,
+    /// Set if the value has only some of the elements.
+    pub(super) part: Option<Part>,
 }
+
+/// The number of a line among those of its collection, from 1, and their count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Part(pub(super) usize, pub(super) usize);
 
 /// The format, the cluster and the time of an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,6 +186,8 @@ struct FieldsJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    part: Option<Part>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     elements: Option<serde_json::Value>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     deleted: bool,
@@ -230,21 +241,33 @@ pub(super) fn of_value(key: &[u8], value: &[u8]) -> Vec<u8> {
 
 /// The line of a register.
 pub(super) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Vec<u8>, Failure> {
-    let elements = collection_of(key, got)?.map(|collection| json!(Readable(&collection)));
+    Ok(of_part(db, key, got, collection_of(key, got)?.as_ref(), None))
+}
+
+/// The line of a register with these of its elements.
+pub(super) fn of_part(
+    db: u8,
+    key: &[u8],
+    got: &Versioned,
+    elements: Option<&Collection>,
+    part: Option<Part>,
+) -> Vec<u8> {
+    let elements = elements.map(|elements| json!(Readable(elements)));
     let (value, value_base64) = if elements.is_some() { (None, None) } else { text_or_base64(&got.value) };
     let (key, key_base64) = text_or_base64(key);
-    Ok(line(&FieldsJson {
+    line(&FieldsJson {
         db: Some(db.into()),
         key,
         key_base64,
         kind: Some(got.kind.name().into()),
         value,
         value_base64,
+        part,
         elements,
         version: Some(got.version),
         expires: expiry_in_file(got),
         ..FieldsJson::default()
-    }))
+    })
 }
 
 /// Redis commands can give a register any expiry. A file has none after [`EXPIRES_MAX`], in the year 10889.
@@ -285,9 +308,9 @@ impl Line {
                 return Ok(Self::End);
             }
             let origin: Origin = serde_json::from_slice(line).map_err(|error| error.to_string())?;
-            if !(FORMAT_KEYS..=FORMAT_ITEMS).contains(&origin.format) {
+            if !(FORMAT_KEYS..=FORMAT_PARTS).contains(&origin.format) {
                 return Err(format!(
-                    "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} to {FORMAT_ITEMS}: use a \
+                    "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} to {FORMAT_PARTS}: use a \
                      newer one",
                     origin.format
                 ));
@@ -399,11 +422,14 @@ impl<'a> FieldsJson<'a> {
                 (false, ..) => return Err(format!("a {name} must have \"elements\", and no \"value\"")),
             };
         self.expires.map_or(Ok(()), check_expiry)?;
-        Ok(RegisterLine { db, kind, value, version, expires: self.expires })
+        if self.part.is_some_and(|Part(number, count)| !(1..=count).contains(&number)) {
+            return Err("\"part\" must be [NUMBER, COUNT], with a number from 1 to the count".into());
+        }
+        Ok(RegisterLine { db, kind, value, version, expires: self.expires, part: self.part })
     }
 
     fn has_fields_of_register(&self) -> bool {
-        self.kind.is_some() || self.elements.is_some() || self.version.is_some()
+        self.kind.is_some() || self.elements.is_some() || self.version.is_some() || self.part.is_some()
     }
 
     fn value(self) -> Result<Value, String> {
@@ -573,7 +599,7 @@ mod tests {
             (r#"{"key":"k","value":"v","deleted":true}"#, "\"deleted\" does not go"),
             (r#"{"key":"k","value":"v","expire":1}"#, "unknown field `expire`"),
             (r#"{"key":"k","siblings":[{"key":"k","value":"v"}]}"#, "a sibling has"),
-            (r#"{"dkvs_export":4,"ring":""}"#, "the file has format 4"),
+            (r#"{"dkvs_export":5,"ring":""}"#, "the file has format 5"),
             (r#"{"partition":"p","value":"v"}"#, "an item needs"),
             (r#"{"db":1,"partition":"p","sort":"s","value":"v"}"#, "an item needs"),
             (r#"{"partition":"p","sort":7,"value":"v"}"#, "\"sort\" is a number"),

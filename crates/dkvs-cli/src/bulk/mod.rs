@@ -28,6 +28,7 @@ mod window;
 mod keys;
 
 mod partial;
+mod parts;
 
 mod target;
 
@@ -115,6 +116,10 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
                 note(
                     "Redis clients will not see these keys, because database 0 is atomic in this cluster: add --db 0",
                 );
+            }
+            if db.is_some() {
+                // A list of servers from a file does not tell how large a collection may be.
+                persist(cluster.timeout(), || cluster.client.refresh()).await?;
             }
             redis::import::run(Destination { cluster: &cluster, db: *db }, &seed, out).await
         }

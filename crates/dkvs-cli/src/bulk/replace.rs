@@ -1,6 +1,6 @@
 //! Writes a value from Redis over the cluster's value, unless the two are equal.
 
-use dkvs::register::{Kind, VALUE_LEN_MAX};
+use dkvs::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs::{Bytes, WallMs};
 
 use super::add::{put, set};
@@ -25,7 +25,7 @@ pub(super) struct ImportedKey {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keyspace {
     Quorum { value_len_max: usize },
-    Registers,
+    Registers { collection_len_max: usize },
 }
 
 /// The quorum keys of a cluster, or one of its databases of registers.
@@ -36,27 +36,35 @@ pub(super) struct Destination<'a> {
 }
 
 impl Keyspace {
+    /// Those of this release.
+    pub(super) const REGISTERS: Self = Self::Registers { collection_len_max: COLLECTION_LEN_MAX };
+
     pub(super) fn takes(self, kind: Kind) -> bool {
-        self == Self::Registers || kind == Kind::STRING
+        self.is_registers() || kind == Kind::STRING
     }
 
-    pub(super) fn value_len_max(self) -> usize {
+    pub(super) fn is_registers(self) -> bool {
+        matches!(self, Self::Registers { .. })
+    }
+
+    pub(super) fn value_len_max(self, kind: Kind) -> usize {
         match self {
             Self::Quorum { value_len_max } => value_len_max,
-            Self::Registers => VALUE_LEN_MAX,
+            Self::Registers { .. } if kind == Kind::STRING => VALUE_LEN_MAX,
+            Self::Registers { collection_len_max } => collection_len_max,
         }
     }
 
     /// The reason for a value that is too long.
-    pub(super) fn too_long(self) -> String {
-        format!("whose values have more than {} bytes", self.value_len_max())
+    pub(super) fn too_long(self, kind: Kind) -> String {
+        format!("whose values have more than {} bytes", self.value_len_max(kind))
     }
 
     /// The reason why no key can have this name, if there is one.
     pub(super) fn misfit_of_name(self, key: &[u8]) -> Option<String> {
         let (checked, names) = match self {
             Self::Quorum { .. } => (dkvs::check_key(key), "empty or too long"),
-            Self::Registers => (register::check_key(key), "too long"),
+            Self::Registers { .. } => (register::check_key(key), "too long"),
         };
         checked.is_err().then(|| format!("whose names are {names}"))
     }
@@ -66,7 +74,8 @@ impl Destination<'_> {
     pub(super) fn keyspace(self) -> Keyspace {
         match self.db {
             None => Keyspace::Quorum { value_len_max: self.cluster.value_len_max() },
-            Some(_) => Keyspace::Registers,
+            Some(_) if self.cluster.client.has_large_collections() => Keyspace::REGISTERS,
+            Some(_) => Keyspace::Registers { collection_len_max: VALUE_LEN_MAX },
         }
     }
 
@@ -78,7 +87,7 @@ impl Destination<'_> {
         let is_equal = |ours: Option<&Bytes>, until| ours == Some(&value) && is_same_time(expires, until);
         if let Some(db) = self.db {
             let register = cluster.client.register(db, key);
-            let got = persist(timeout, async || register.get().await.map_err(plain)).await?;
+            let got = persist(timeout, async || register.get_large().await.map_err(plain)).await?;
             if got.is_some_and(|got| got.kind == kind && is_equal(Some(&got.value), got.expires)) {
                 return Ok(false);
             }

@@ -21,6 +21,8 @@ mod explain;
 
 mod acceptors;
 
+mod largest;
+
 mod top;
 
 use std::io::Write;
@@ -65,6 +67,7 @@ pub(crate) async fn run(
         InspectOp::Ring { key: None } => ring::nodes(&cluster.client.ring(), out),
         InspectOp::Ring { key: Some(key) } => ring::preference_list(&cluster, key, out),
         InspectOp::Status { .. } => status::run(&cluster.client, has_waited_in_vain, out).await,
+        InspectOp::Largest { limit } => largest::run(&cluster.client, *limit, out).await,
         InspectOp::Top => top::run(&cluster.client).await,
         InspectOp::Explain { key, db: None } => explain::run(&cluster, key, out).await,
         InspectOp::Explain { key, db: Some(db) } => acceptors::run(&cluster.client, *db, key, out).await,

@@ -157,7 +157,11 @@ fn unsettled(Answers { reports, registers, change, .. }: &Answers) -> Option<Str
     if is_checking || peers.any(|peer| peer.liveness != Liveness::Up) {
         Some("not all servers have heard from each other yet".into())
     } else {
-        change.clone()
+        let is_filling = reports
+            .iter()
+            .flat_map(|report| &report.health)
+            .any(|health| health.state == HealthState::Filling);
+        change.clone().or_else(|| is_filling.then(|| "a server still pulls a large collection".into()))
     }
 }
 

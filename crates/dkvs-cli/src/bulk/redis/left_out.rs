@@ -13,6 +13,9 @@ const NAMES_SHOWN: usize = 3;
 /// The reason for a key that had another type when it was read than when it was measured.
 pub(super) const CHANGED: &str = "whose type changed during the import";
 
+/// The reason for a collection that no command could have made.
+pub(super) const LONG_ELEMENT: &str = "which have an element of more than 1048576 bytes";
+
 /// A reason is the end of "3 keys, …".
 #[derive(Default, Serialize)]
 pub(super) struct LeftOut(BTreeMap<String, Keys>);

@@ -4,15 +4,13 @@
 //! may be far more or less than their length. That settles most collections. The others are read piece by piece, until
 //! they end or have become too long.
 
-use std::collections::BTreeMap;
-
 use dkvs::Bytes;
 use dkvs::register::{Kind, VALUE_LEN_MAX};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use redis::Value as Reply;
 
 use super::connection::Redis;
-use super::read::collection;
+use super::left_out::LONG_ELEMENT;
 use crate::bulk::replace::Keyspace;
 use crate::failure::Failure;
 use crate::printable::one_line;
@@ -20,8 +18,8 @@ use crate::printable::one_line;
 /// The least that an element adds to the encoding of a collection.
 const ELEMENT_LEN_MIN: usize = 4;
 
-/// A collection with more elements cannot fit.
-const ELEMENTS_MAX: usize = VALUE_LEN_MAX / ELEMENT_LEN_MIN;
+/// The memory of a collection with more elements is only sampled.
+const SUMMED_MAX: usize = 1 << 18;
 
 /// A collection with less memory fits, although Redis packs small numbers into two bytes.
 const SHORT_MEMORY: usize = VALUE_LEN_MAX / 16;
@@ -29,8 +27,8 @@ const SHORT_MEMORY: usize = VALUE_LEN_MAX / 16;
 /// The same for a list, which Redis may compress to about a ninetieth.
 const SHORT_LIST_MEMORY: usize = VALUE_LEN_MAX / 128;
 
-/// A collection with more memory, besides that for its elements' bookkeeping, is too long.
-const LONG_MEMORY: usize = 4 * VALUE_LEN_MAX;
+/// A collection is too long if its memory, besides that for bookkeeping, is this many times the limit.
+const LONG_MEMORY: usize = 4;
 
 /// More than Redis needs to keep track of an element.
 const BOOKKEEPING_MAX: usize = 256;
@@ -52,6 +50,7 @@ pub(super) struct Measured {
     /// The length of a string. Of other types it is an estimate, or 0 if the keyspace does not take them.
     pub(super) len: usize,
     is_too_long: bool,
+    has_long_element: bool,
 }
 
 impl Measured {
@@ -66,10 +65,11 @@ impl Measured {
             return Err(format!("which have the type {}", self.type_name));
         };
         let is_too_long =
-            if kind == Kind::STRING { self.len > into.value_len_max() } else { self.is_too_long };
+            if kind == Kind::STRING { self.len > into.value_len_max(kind) } else { self.is_too_long };
         match into.misfit_of_name(&self.key) {
             Some(reason) => Err(reason),
-            None if is_too_long => Err(into.too_long()),
+            None if self.has_long_element => Err(LONG_ELEMENT.into()),
+            None if is_too_long => Err(into.too_long(kind)),
             None => Ok(kind),
         }
     }
@@ -82,7 +82,7 @@ pub(super) async fn measure(
     into: Keyspace,
 ) -> Result<Vec<Measured>, Failure> {
     let mut measured = types(redis, keys).await?;
-    let is_wanted = |found: &&mut Measured| into == Keyspace::Registers || found.kind() == Some(Kind::STRING);
+    let is_wanted = |found: &&mut Measured| into.is_registers() || found.kind() == Some(Kind::STRING);
     let mut others = Vec::new();
     let wanted: Vec<_> = measured.iter_mut().filter(is_wanted).collect();
     let counts = counts(redis, &wanted).await?;
@@ -93,8 +93,9 @@ pub(super) async fn measure(
             others.push((found, count));
         }
     }
-    let unsure = settle_by_memory(redis, others).await?;
-    let probes = stream::iter(unsure).map(|(found, kind)| probe(redis, found, kind));
+    let unsure = settle_by_memory(redis, others, into).await?;
+    let probes =
+        stream::iter(unsure).map(|(found, kind)| probe(redis, found, kind, into.value_len_max(kind)));
     probes.buffer_unordered(PROBES_MAX).try_collect::<()>().await?;
     Ok(measured)
 }
@@ -106,7 +107,13 @@ async fn types(redis: &Redis, keys: Vec<Bytes>) -> Result<Vec<Measured>, Failure
     for (key, reply) in keys.into_iter().zip(replies) {
         let Reply::SimpleString(name) = reply else { return Err(redis.unreadable(&key, &[reply])) };
         if name != "none" {
-            measured.push(Measured { key, type_name: one_line(&name), len: 0, is_too_long: false });
+            measured.push(Measured {
+                key,
+                type_name: one_line(&name),
+                len: 0,
+                is_too_long: false,
+                has_long_element: false,
+            });
         }
     }
     Ok(measured)
@@ -137,10 +144,11 @@ async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Fai
 async fn settle_by_memory<'a>(
     redis: &Redis,
     keys: Vec<(&'a mut Measured, usize)>,
+    into: Keyspace,
 ) -> Result<Vec<(&'a mut Measured, Kind)>, Failure> {
     // A sample could miss the one giant element. But Redis blocks while it adds up all elements.
     let samples =
-        |found: &Measured, count| if found.kind().is_some() && count <= ELEMENTS_MAX { b"0" } else { b"5" };
+        |found: &Measured, count| if found.kind().is_some() && count <= SUMMED_MAX { b"0" } else { b"5" };
     let commands = keys
         .iter()
         .map(|(found, count)| vec![&b"MEMORY"[..], b"USAGE", &found.key, b"SAMPLES", samples(found, *count)]);
@@ -152,52 +160,44 @@ async fn settle_by_memory<'a>(
         found.len = memory.unwrap_or(0);
         let Some(kind) = found.kind() else { continue };
         let short = if kind == Kind::LIST { SHORT_LIST_MEMORY } else { SHORT_MEMORY };
-        found.is_too_long = count > ELEMENTS_MAX || found.len > LONG_MEMORY + count * BOOKKEEPING_MAX;
-        if !found.is_too_long && memory.is_none_or(|memory| memory > short) {
+        let len_max = into.value_len_max(kind);
+        found.is_too_long =
+            count > len_max / ELEMENT_LEN_MIN || found.len > LONG_MEMORY * len_max + count * BOOKKEEPING_MAX;
+        found.has_long_element = found.len > count.max(1) * LONG_MEMORY * VALUE_LEN_MAX;
+        if !found.is_too_long && !found.has_long_element && memory.is_none_or(|memory| memory > short) {
             unsure.push((found, kind));
         }
     }
     Ok(unsure)
 }
 
-/// Reads a collection piece by piece, until it ends or is too long.
-async fn probe(redis: &Redis, found: &mut Measured, kind: Kind) -> Result<(), Failure> {
-    // By name, because a scan may return an element twice. Those of a list are told apart by their places.
-    let mut elements = BTreeMap::new();
+/// Reads a collection piece by piece, until it ends or is too long. An element that a scan returns twice counts twice.
+async fn probe(redis: &Redis, found: &mut Measured, kind: Kind, len_max: usize) -> Result<(), Failure> {
+    let (width, overhead) = match kind {
+        Kind::HASH => (2, 3 * ELEMENT_LEN_MIN),
+        Kind::SORTED_SET => (2, 2 * ELEMENT_LEN_MIN + size_of::<f64>()),
+        _ => (1, ELEMENT_LEN_MIN),
+    };
     let mut cursor = 0;
     let mut count = PIECE_FIRST;
-    let mut len = 0;
-    let width = if matches!(kind, Kind::HASH | Kind::SORTED_SET) { 2 } else { 1 };
+    let mut len = ELEMENT_LEN_MIN;
     loop {
         // If its type has changed, the read of its value will tell.
         let Some((next, words)) = piece(redis, &found.key, kind, cursor, count).await? else { return Ok(()) };
         for element in words.chunks_exact(width) {
-            let index = if kind == Kind::LIST { elements.len() } else { 0 };
-            if elements.insert((index, element[0].clone()), element.get(1).cloned()).is_none() {
-                let value_len = element.get(1).filter(|_| kind == Kind::HASH).map_or(0, Bytes::len);
-                len += ELEMENT_LEN_MIN + element[0].len() + value_len;
-            }
+            let element_len =
+                element[0].len() + element.get(1).filter(|_| kind == Kind::HASH).map_or(0, Bytes::len);
+            found.has_long_element |= element_len > VALUE_LEN_MAX;
+            len += overhead + element_len;
         }
-        if len > VALUE_LEN_MAX {
-            found.len = found.len.max(len);
-            found.is_too_long = true;
+        found.is_too_long = len > len_max;
+        if next == 0 || found.is_too_long || found.has_long_element {
+            found.len = if next == 0 { len } else { found.len.max(len) };
             return Ok(());
-        }
-        if next == 0 {
-            break;
         }
         cursor = next;
         count = PIECE_MAX.min(2 * count);
     }
-    let words = elements.into_iter().flat_map(|((_, first), second)| [first].into_iter().chain(second));
-    match collection(kind, words.collect()).ok_or_else(|| redis.nonsense())?.encode() {
-        Ok(bytes) => found.len = bytes.len(),
-        Err(_) => {
-            found.len = found.len.max(len);
-            found.is_too_long = len > 0;
-        }
-    }
-    Ok(())
 }
 
 /// The next cursor, and about `count` elements. `None` if the key has another type by now.

@@ -8,7 +8,7 @@ use dkvs::{Bytes, EXPIRES_MAX};
 use redis::Value as Reply;
 
 use super::connection::{Redis, error_in};
-use super::left_out::{CHANGED, LeftOut};
+use super::left_out::{CHANGED, LONG_ELEMENT, LeftOut};
 use crate::bulk::now_ms;
 use crate::bulk::replace::{ImportedKey, Keyspace};
 use crate::failure::Failure;
@@ -37,18 +37,19 @@ pub(super) async fn read(
         let value = if *kind == Kind::STRING {
             redis.of_key(key, value)?.map(Some)
         } else if let Some(words) = redis.of_key(key, value)? {
-            Some(collection(*kind, words).ok_or_else(|| redis.nonsense())?.encode().ok())
+            Some(collection(*kind, words).ok_or_else(|| redis.nonsense())?.encode_large().ok())
         } else {
             None
         };
         // It may have grown since it was measured.
-        match value.map(|value| value.filter(|value: &Bytes| value.len() <= into.value_len_max())) {
-            Some(Some(value)) => {
+        match value {
+            Some(Some(value)) if Bytes::len(&value) <= into.value_len_max(*kind) => {
                 let expires =
                     u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms.saturating_add(ttl_ms).min(EXPIRES_MAX));
                 entries.push(ImportedKey { key: key.clone(), kind: *kind, value, expires });
             }
-            Some(None) => left_out.add(&into.too_long(), key),
+            Some(Some(_)) => left_out.add(&into.too_long(*kind), key),
+            Some(None) => left_out.add(LONG_ELEMENT, key),
             None => left_out.add(CHANGED, key),
         }
     }
@@ -56,7 +57,7 @@ pub(super) async fn read(
 }
 
 /// Makes a collection of the words that Redis lists it with. `None` if they are no such list.
-pub(super) fn collection(kind: Kind, words: Vec<Bytes>) -> Option<Collection> {
+fn collection(kind: Kind, words: Vec<Bytes>) -> Option<Collection> {
     let pairs = || words.len().is_multiple_of(2).then(|| words.chunks_exact(2));
     match kind {
         Kind::HASH => {
@@ -93,7 +94,7 @@ fn results(
     let results = match (replies.first().and_then(error_in), replies.as_mut_slice()) {
         (None, [.., Reply::Array(results)]) => results.as_mut_slice(),
         // A lock must not get the expiry of another holder, so registers insist on the transaction.
-        (Some(reason), _) if into == Keyspace::Registers => {
+        (Some(reason), _) if into.is_registers() => {
             return Err(redis.failed(&format!(
                 "allow this user MULTI and EXEC, to read a value together with its expiry: {reason}"
             )));

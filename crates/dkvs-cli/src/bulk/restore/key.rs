@@ -98,7 +98,7 @@ impl Visit<'_> {
         let timeout = self.cluster.timeout();
         let register = cluster.client.register(db, self.key.clone());
         let found = if self.is_listed {
-            persist(timeout, async || register.get().await.map_err(plain)).await?
+            persist(timeout, async || register.get_large().await.map_err(plain)).await?
         } else {
             None
         };

@@ -116,7 +116,7 @@ impl Survey {
         loop {
             let (next, keys) = redis.scan(cursor).await?;
             seen += keys.len() as u64;
-            for found in measure(redis, keys, Keyspace::Registers).await? {
+            for found in measure(redis, keys, Keyspace::REGISTERS).await? {
                 self.databases.entry(redis.url.database).or_default().add(&found, quorum);
             }
             progress.update(seen, || format!("{} keys of database {}", grouped(seen), redis.url.database));
@@ -133,7 +133,7 @@ impl Database {
         let amount = self.types.entry(found.type_name.clone()).or_default();
         amount.keys += 1;
         amount.bytes = amount.bytes.saturating_add(found.len as u64);
-        if let Err(reason) = found.fit(Keyspace::Registers) {
+        if let Err(reason) = found.fit(Keyspace::REGISTERS) {
             self.left_out.add(&reason, &found.key);
         }
         self.needs_registers |= found.fit(quorum).is_err();

@@ -1,0 +1,38 @@
+//! `largest`: the collections that are nearest to the limit of their size.
+
+use std::io::Write;
+
+use dkvs::Client;
+use dkvs::register::{COLLECTION_LEN_MAX, LargeCollection};
+use dkvs_commands::ReadableBytes;
+use serde_json::json;
+
+use crate::failure::Failure;
+use crate::output::{Format, Output, note};
+use crate::printable::escaped;
+use crate::progress::grouped;
+use crate::table;
+
+pub(super) async fn run(client: &Client, count: u8, out: &mut Output<impl Write>) -> Result<(), Failure> {
+    let mut largest = client.largest_collections().await?;
+    largest.collections.truncate(count.into());
+    for server in &largest.unanswered {
+        note(&format!("{server} has not answered, so the list may lack keys"));
+    }
+    if matches!(out.format(), Format::Json) {
+        let json = |LargeCollection { db, key, kind, len, .. }: &LargeCollection| json!({"db": db, "key": ReadableBytes(key), "type": kind.name(), "bytes": len});
+        let collections: Vec<_> = largest.collections.iter().map(json).collect();
+        return out.json(&json!({"ok": true, "bytes_max": COLLECTION_LEN_MAX, "collections": collections}));
+    }
+    if largest.collections.is_empty() {
+        note("no hash, list, set or sorted set has grown beyond 4 KiB");
+        return Ok(());
+    }
+    let row = |LargeCollection { db, key, kind, len, .. }: &LargeCollection| {
+        let percent = len.saturating_mul(100) / COLLECTION_LEN_MAX as u64;
+        vec![grouped(*len), format!("{percent}%"), db.to_string(), kind.name().into(), escaped(key)]
+    };
+    let header = ["BYTES", "FULL", "DB", "TYPE", "KEY"].map(String::from).to_vec();
+    let rows: Vec<_> = [header].into_iter().chain(largest.collections.iter().map(row)).collect();
+    table::aligned(&rows, &[0, 1, 2]).try_for_each(|line| out.text(format_args!("{line}\n")))
+}
