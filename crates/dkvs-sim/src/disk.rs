@@ -1,5 +1,6 @@
 //! The disk of a simulated server: a [fake disk](dkvs_fake_disk) whose records the checkers can read.
 
+mod pages;
 mod recording;
 mod registers;
 

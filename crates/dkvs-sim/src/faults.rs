@@ -74,6 +74,8 @@ pub enum DiskFault {
     Flip(Host),
     /// A copy of a register is damaged.
     SpoilRegister(Host, Spoil),
+    /// A page of a large collection is damaged.
+    SpoilPage(Host, Spoil),
     /// Commits take up to this long.
     Slow(Host, Duration),
     /// A read fails with the first probability, and succeeds when repeated. A commit fails with the second

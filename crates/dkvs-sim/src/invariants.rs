@@ -28,11 +28,13 @@ mod ranges_never_go_back;
 
 mod expired_registers_are_hidden;
 mod only_owners_keep_registers;
+mod pages_never_change;
 mod register_calls_end_in_time;
 mod register_calls_succeed_after_healing;
 mod register_owners_agree;
 mod register_tombstones_are_collected;
 mod registers_are_linearizable;
+mod trees_are_whole;
 
 mod redis_calls_get_proper_replies;
 mod redis_journals_are_linearizable;
@@ -56,7 +58,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 35] = [
+const ALL: [Invariant; 37] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -88,6 +90,8 @@ const ALL: [Invariant; 35] = [
     ("redis_locks_never_end_early", redis_locks_never_end_early::check),
     ("redis_times_lie_within_their_calls", redis_times_lie_within_their_calls::check),
     ("redis_calls_get_proper_replies", redis_calls_get_proper_replies::check),
+    ("trees_are_whole", trees_are_whole::check),
+    ("pages_never_change", pages_never_change::check),
     ("watchers_never_go_back", watchers_never_go_back::check),
     ("watchers_end_on_the_final_state", watchers_end_on_the_final_state::check),
     ("gets_are_no_older_than_their_context", gets_are_no_older_than_their_context::check),

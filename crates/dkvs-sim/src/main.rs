@@ -28,7 +28,7 @@ struct Arguments {
     #[arg(long)]
     seeds: Option<u64>,
     /// Runs the seeds listed in a file. After a seed may stand --changes, --registers, --datacenters,
-    /// --watches and --items. Text after # is a comment.
+    /// --watches, --items and --collections. Text after # is a comment.
     #[arg(long)]
     regressions: Option<PathBuf>,
     /// Starts no new seeds after this many minutes.
@@ -61,6 +61,9 @@ struct Arguments {
     /// Makes all keys items, and reads and deletes ranges of them.
     #[arg(long, conflicts_with = "registers")]
     items: bool,
+    /// Gives Redis clients lists, hashes and sorted sets, with two or three entries in a page.
+    #[arg(long, conflicts_with = "items")]
+    collections: bool,
     /// Prints every event. RUST_LOG selects the logs of servers and clients.
     #[arg(long)]
     trace: bool,
@@ -76,6 +79,7 @@ impl Arguments {
             datacenters: self.datacenters,
             watches: self.watches,
             items: self.items,
+            collections: self.collections,
         }
     }
 
@@ -99,6 +103,9 @@ impl Arguments {
         }
         if wishes.watches {
             command += " --watches";
+        }
+        if wishes.collections {
+            command += " --collections";
         }
         if wishes.items {
             command += " --items";
@@ -150,9 +157,10 @@ fn read_seeds(path: &Path, wishes: Wishes) -> Result<Vec<(u64, Wishes)>> {
     let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let seeds = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let seed = |line: &str| {
-        let flags = ["--changes", "--registers", "--datacenters", "--watches", "--items"];
-        let [changes, registers, datacenters, watches, items] = flags.map(|flag| line.contains(flag));
-        let wishes = Wishes { changes, registers, datacenters, watches, items, ..wishes };
+        let flags = ["--changes", "--registers", "--datacenters", "--watches", "--items", "--collections"];
+        let [changes, registers, datacenters, watches, items, collections] =
+            flags.map(|flag| line.contains(flag));
+        let wishes = Wishes { changes, registers, datacenters, watches, items, collections, ..wishes };
         let seed = flags.iter().fold(line.to_owned(), |line, flag| line.replace(flag, ""));
         Ok((seed.trim().parse().with_context(|| format!("{line:?} is not a seed"))?, wishes))
     };

@@ -24,7 +24,7 @@ pub use self::datacenters::{DatacenterPlan, ScopePlan};
 pub(crate) use self::keys::{KEY_PREFIX, SORT_KEYS};
 pub use self::keys::{KeyPlan, QuorumPlan, Rests};
 pub(crate) use self::redis::DB as REDIS_DB;
-pub use self::redis::{Form, RedisPlan};
+pub use self::redis::{Form, RedisPlan, Shape};
 pub(crate) use self::registers::lock_name;
 pub use self::registers::{RegisterPlan, Work};
 use crate::faults::Strike;
@@ -99,6 +99,8 @@ pub struct Wishes {
     pub watches: bool,
     /// Whether all keys are items, and clients read and delete ranges in place of using registers.
     pub items: bool,
+    /// Whether only Redis clients work, on collections with tiny pages.
+    pub collections: bool,
 }
 
 /// Frequencies of the clients' operations, relative to each other.
@@ -394,10 +396,13 @@ impl Plan {
             plan.let_servers_change(&mut seed::random(seed, "members", 0));
         }
         datacenters.into_iter().for_each(|datacenters| plan.spread_over(datacenters));
-        plan.add_registers(wishes.registers);
+        plan.add_registers(wishes.registers || wishes.collections);
         if wishes.items {
             keys::make_items(&mut plan.keys, &mut seed::random(seed, "items", 0));
             plan.given.clear();
+            plan.registers.workers_per_host = 0;
+        } else if wishes.collections {
+            plan.redis = RedisPlan::of(&plan).with_collections(&plan);
             plan.registers.workers_per_host = 0;
         } else {
             plan.redis = RedisPlan::of(&plan);

@@ -178,7 +178,9 @@ impl Run {
         let is_quiet = self.chaos() && self.calm() && self.audit_watches() && self.damage_goes();
         if is_quiet {
             self.census();
-            self.audit_registers();
+            if self.audit_registers() {
+                self.audit_pages();
+            }
         }
         (self.world.sim.elapsed(), self.violations)
     }

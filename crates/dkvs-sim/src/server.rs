@@ -111,6 +111,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             // Tombstones stay for longer than that.
             config.timeout_max = shared.plan.timeout;
         }
+        config.page_limits = shared.plan.redis.page_limits.unwrap_or_default();
         config.is_original = parts.disk.is_original();
         config.ping_interval = shared.plan.ping_interval;
         if let Some(expiry) = &shared.plan.expiry {

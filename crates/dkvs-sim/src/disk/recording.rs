@@ -9,7 +9,7 @@ use dkvs_fake_disk::{Observer, Tree};
 use dkvs_replica::{Kept, StoredRecord};
 use dkvs_storage::{Batch, Durability, Keyspace};
 
-use super::registers;
+use super::{pages, registers};
 use crate::history::{Reaped, Stored};
 use crate::names::name_of;
 use crate::recorder::Recorder;
@@ -28,6 +28,7 @@ impl Observer for Recording {
     }
 
     fn begins(&self, visible: &Tree, batch: &Batch) {
+        self.note_pages(visible, batch);
         for (keyspace, key, value) in batch.writes() {
             let Some(value) = value else {
                 self.replaces(visible, keyspace, key, &Record::new());
@@ -48,6 +49,7 @@ impl Observer for Recording {
                 Keyspace::Meta
                 | Keyspace::Registers
                 | Keyspace::RegistersDue
+                | Keyspace::Pages
                 | Keyspace::Tombstones
                 | Keyspace::Expiries => continue,
             };
@@ -81,6 +83,16 @@ impl Observer for Recording {
 }
 
 impl Recording {
+    fn note_pages(&self, visible: &Tree, batch: &Batch) {
+        let dangling = pages::dangling(visible, batch);
+        self.recorder.with(|history| {
+            history.registers.dangling.extend(dangling.into_iter().map(|id| (self.server, now(), id)));
+            for page in pages::written(batch) {
+                history.registers.pages.entry(page.id()).or_default().extend(page.bytes().last_chunk());
+            }
+        });
+    }
+
     /// Notes in the history when an entry is forgotten. An entry is forgotten if the one that replaces it
     /// knows none of its events. One batch may forget a key and write it anew.
     fn replaces(&self, visible: &Tree, keyspace: Keyspace, key: &Bytes, by: &Record) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dkvs::register::Ballot;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::page::PageId;
 
 pub use super::register_name::Name;
 use super::register_operation::{Operation, Time};
@@ -76,4 +77,8 @@ pub struct Registers {
     pub is_scarce: bool,
     /// The disks before and after the audit.
     pub censuses: Vec<Census>,
+    /// The checksums that each page had on any disk.
+    pub pages: BTreeMap<PageId, BTreeSet<[u8; 4]>>,
+    /// The pages that a disk lacked after a commit, although a state or another page there named them.
+    pub dangling: Vec<(ServerIndex, Time, PageId)>,
 }

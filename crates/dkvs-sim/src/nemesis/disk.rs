@@ -65,6 +65,12 @@ impl DiskFault {
                 }
                 false
             }
+            Self::SpoilPage(server, spoil) => {
+                if let Some(id) = losses::spoil_page(&world.shared, server, spoil) {
+                    world.note(format_args!("damage: page {id:?} on server {server}"));
+                }
+                false
+            }
             Self::Slow(server, longest) => world.set_disk(server, |disk| {
                 (disk.write_max, disk.flush_max) = (longest, longest);
             }),
@@ -81,7 +87,7 @@ impl DiskFault {
     pub(super) fn end(&self, world: &mut World) {
         let healthy = DiskConditions::healthy();
         match *self {
-            Self::Copy | Self::SpoilRegister(..) => {}
+            Self::Copy | Self::SpoilRegister(..) | Self::SpoilPage(..) => {}
             Self::Restore(server) | Self::Flip(server) => world.start(server),
             Self::Slow(server, _) => {
                 world.set_disk(server, |disk| {

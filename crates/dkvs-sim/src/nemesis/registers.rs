@@ -12,6 +12,9 @@ use crate::seed::{self, pick};
 /// Part of the runs in which copies are damaged.
 const RUNS: f64 = 0.3;
 
+/// Part of the damage that hits pages, in runs with collections.
+const PAGES: f64 = 0.8;
+
 /// The longest time for which a server is down after the damage.
 const DOWN_MAX: Duration = Duration::from_millis(200);
 
@@ -25,7 +28,9 @@ pub(super) fn plan(plan: &Plan) -> Vec<Strike> {
     let mut strikes = Vec::new();
     for _ in 0..random.random_range(1..=12) {
         let (at, server) = (QUIET + plan.chaos.mul_f64(random.random_range(0.0..1.0)), server(plan, random));
-        let spoil = DiskFault::SpoilRegister(
+        let hits_page = plan.redis.page_limits.is_some() && random.random_bool(PAGES);
+        let fault = if hits_page { DiskFault::SpoilPage } else { DiskFault::SpoilRegister };
+        let spoil = fault(
             server,
             *pick(&[Spoil::Flipped, Spoil::Lost, Spoil::Unreadable, Spoil::Unreadable], random),
         );

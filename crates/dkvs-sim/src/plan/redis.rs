@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use dkvs_commands::pages::PageLimits;
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
@@ -44,6 +45,22 @@ pub enum Form {
     Multi,
     /// `WATCH`, a read, and `MULTI`. Only appends have this form; other requests become plain.
     Watch,
+    /// `COPY` to a key of its own, and a read of that. Only reads have this form.
+    Copy,
+}
+
+/// The type that holds the tokens of a journal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Shape {
+    /// They follow each other.
+    #[default]
+    String,
+    /// Each is an element.
+    List,
+    /// Each is a field.
+    Hash,
+    /// Each is a member, whose score is its place.
+    SortedSet,
 }
 
 /// The Redis side of a run. By default there is none.
@@ -75,6 +92,10 @@ pub struct RedisPlan {
     /// A server whose clock is a little behind, and which dies while scripts take the first locks of the second rush.
     /// Their expiries then come from one clock, and end by another.
     pub slow_timekeeper: Option<Host>,
+    /// The type of journals.
+    pub shape: Shape,
+    /// Set in runs with collections.
+    pub page_limits: Option<PageLimits>,
 }
 
 impl RedisPlan {
@@ -108,12 +129,42 @@ impl RedisPlan {
             think,
             ttl_max: think * *pick(&[1, 4], random),
             work_time_max: Duration::from_millis(*pick(&[0, 0, 5, 150], random)),
-            slow_timekeeper: None,
+            ..Self::default()
         };
         let without_front_end = (0..usize::from(plan.servers)).find(|host| !redis.front_ends.contains(host));
         match without_front_end {
             Some(server) if random.random_bool(SLOW_TIMEKEEPERS) => redis.with_slow_timekeeper(server),
             Some(_) | None => redis,
+        }
+    }
+
+    /// All keys become collections, which get pages at once or after a few elements.
+    pub(super) fn with_collections(self, plan: &Plan) -> Self {
+        let random = &mut seed::random(plan.seed, "collections", 0);
+        let keys = (0..*pick(&[1, 2], random))
+            .map(|number| (name(number), *pick(&[Kind::Journal, Kind::Queue], random)))
+            .collect();
+        let page_limits = PageLimits {
+            flat_len_max: *pick(&[0, 0, 64], random),
+            entries_max: *pick(&[2, 3], random),
+            sweeps_always: true,
+            ..PageLimits::default()
+        };
+        let mut forms = vec![Form::Plain];
+        for form in [Form::Plain, Form::Script, Form::Multi, Form::Copy] {
+            forms.extend(std::iter::repeat_n(form, *pick(&[0, 1, 2], random)));
+        }
+        Self {
+            keys,
+            forms,
+            pipeline_max: *pick(&[1, 2], random),
+            // Sweeps begin two seconds after a change, and should meet further ones.
+            think: self.think * 3,
+            rush: self.rush * 2,
+            shape: *pick(&[Shape::List, Shape::Hash, Shape::SortedSet], random),
+            page_limits: Some(page_limits),
+            slow_timekeeper: None,
+            ..self
         }
     }
 

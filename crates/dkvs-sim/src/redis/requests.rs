@@ -7,7 +7,7 @@ use dkvs_resp::Reply;
 use super::connection::Words;
 use crate::history::redis::{Answer, Kind, Outcome, Request, Token};
 use crate::history::registers::Name;
-use crate::plan::Form;
+use crate::plan::{Form, Shape};
 
 /// The digits of a token.
 const TOKEN_LEN: usize = 6;
@@ -15,6 +15,8 @@ const TOKEN_LEN: usize = 6;
 /// An append as a read-modify-write.
 const APPEND: &str = "(function() local new = (redis.call('GET', KEYS[1]) or '') .. ARGV[1] \
                       redis.call('SET', KEYS[1], new) return #new end)()";
+
+const APPEND_MEMBER: &str = "redis.call('ZADD', KEYS[1], redis.call('ZCARD', KEYS[1]), ARGV[1])";
 
 const UNLOCK: &str = "redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
 
@@ -25,6 +27,9 @@ pub(super) struct Order {
     pub(super) kind: Kind,
     pub(super) request: Request,
     pub(super) form: Form,
+    pub(super) shape: Shape,
+    /// Unique to this order.
+    pub(super) token: Token,
     /// With [`Form::Watch`]: the journal that the client has read. Without it, the order is that read.
     pub(super) watched: Option<Vec<Token>>,
 }
@@ -33,6 +38,7 @@ impl Order {
     /// The commands to send. The last one's reply tells the outcome.
     pub(super) fn commands(&self) -> Vec<Words> {
         let (name, arguments) = self.main();
+        let (probe, probe_arguments) = self.probe();
         let key = || self.name.key.clone();
         let on_key = |name: &str, arguments: Words| [vec![name.to_owned(), key()], arguments].concat();
         let multi =
@@ -40,7 +46,12 @@ impl Order {
         match (self.form, &self.watched) {
             (Form::Plain, _) => vec![on_key(name, arguments)],
             (Form::Blocking, _) => vec![on_key("BLPOP", vec!["0.2".into()])],
-            (Form::Multi, _) => multi(vec![on_key(name, arguments), on_key(self.probe(), vec![])]),
+            (Form::Multi, _) => multi(vec![on_key(name, arguments), on_key(probe, probe_arguments)]),
+            (Form::Copy, _) => {
+                let copy = format!("copy-{}", self.token);
+                let read = [vec![name.to_owned(), copy.clone()], arguments].concat();
+                vec![on_key("COPY", vec![copy.clone()]), read, vec!["DEL".into(), copy]]
+            }
             (Form::Watch, None) => vec![on_key("WATCH", vec![]), on_key(name, arguments)],
             (Form::Watch, Some(before)) => {
                 let after = before.iter().map(|token| text(*token)).chain(arguments).collect();
@@ -55,9 +66,13 @@ impl Order {
     /// The main command, and its arguments after the key.
     fn main(&self) -> (&'static str, Words) {
         match self.request {
-            Request::Read if self.kind == Kind::Queue => ("LRANGE", vec!["0".into(), "-1".into()]),
-            Request::Read => ("GET", vec![]),
-            Request::Append(token) => ("APPEND", vec![text(token)]),
+            Request::Read => self.read(),
+            Request::Append(token) => match self.shape {
+                Shape::String => ("APPEND", vec![text(token)]),
+                Shape::List => ("RPUSH", vec![text(token)]),
+                Shape::Hash => ("HSET", vec![text(token), text(token)]),
+                Shape::SortedSet => ("ZADD", vec![text(token)]),
+            },
             Request::Push(token) => ("RPUSH", vec![text(token)]),
             Request::Pop => ("LPOP", vec![]),
             Request::Lock(token, ttl_ms) => {
@@ -67,30 +82,46 @@ impl Order {
         }
     }
 
-    fn probe(&self) -> &'static str {
+    fn read(&self) -> (&'static str, Words) {
+        let all = vec!["0".into(), "-1".into()];
+        match (self.kind, self.shape) {
+            (Kind::Queue, _) | (Kind::Journal, Shape::List) => ("LRANGE", all),
+            (Kind::Lock, _) | (Kind::Journal, Shape::String) => ("GET", vec![]),
+            (Kind::Journal, Shape::Hash) => ("HVALS", vec![]),
+            (Kind::Journal, Shape::SortedSet) => ("ZRANGE", all),
+        }
+    }
+
+    fn probe(&self) -> (&'static str, Words) {
         match self.kind {
-            Kind::Journal => "GET",
-            Kind::Queue => "LLEN",
-            Kind::Lock => "PEXPIRETIME",
+            Kind::Journal => self.read(),
+            Kind::Queue => ("LLEN", vec![]),
+            Kind::Lock => ("PEXPIRETIME", vec![]),
         }
     }
 
     /// The random number is there for the trace, which shows whether it follows from the seed.
     fn script(&self, name: &str) -> String {
         let main = match self.request {
-            Request::Append(_) => APPEND.to_owned(),
+            Request::Append(_) if self.shape == Shape::String => APPEND.to_owned(),
+            Request::Append(_) if self.shape == Shape::SortedSet => APPEND_MEMBER.to_owned(),
             Request::Unlock(_) => UNLOCK.to_owned(),
-            Request::Read | Request::Push(_) | Request::Pop | Request::Lock(..) => {
+            Request::Read | Request::Push(_) | Request::Append(_) | Request::Pop | Request::Lock(..) => {
                 format!("redis.call('{name}', KEYS[1], unpack(ARGV))")
             }
         };
         let timed =
             if self.form == Form::TimedScript { ", redis.call('TIME'), math.random(1000)" } else { "" };
-        format!("return {{{main}, redis.call('{}', KEYS[1]){timed}}}", self.probe())
+        let (probe, arguments) = self.probe();
+        let arguments = arguments.iter().flat_map(|argument| [", ", argument]).collect::<String>();
+        format!("return {{{main}, redis.call('{probe}', KEYS[1]{arguments}){timed}}}")
     }
 
     /// The outcome that the replies to [`commands`](Self::commands) stand for.
     pub(super) fn outcome(&self, replies: &[Reply]) -> Outcome {
+        if self.form == Form::Copy {
+            return self.outcome_of_copy(replies);
+        }
         let is_error = |reply: &&Reply| matches!(reply, Reply::Error(_));
         // A read after a failed `WATCH` is of no use.
         let failed_watch = replies.first().filter(|_| self.form == Form::Watch).filter(is_error);
@@ -104,6 +135,16 @@ impl Order {
         }
         let answer = self.answer(reply).filter(|_| !replies.iter().any(|reply| is_error(&reply)));
         answer.map_or_else(|| Outcome::Malformed(format!("{replies:?}")), Outcome::Done)
+    }
+
+    /// The checkers do not know which faults excuse the copy's own key. So only a copy that can be read counts.
+    fn outcome_of_copy(&self, replies: &[Reply]) -> Outcome {
+        match replies {
+            [Reply::Integer(1), read @ Reply::Array(elements), _] if !elements.is_empty() => self
+                .main_answer(read)
+                .map_or_else(|| Outcome::Malformed(format!("{replies:?}")), Outcome::Done),
+            _ => Outcome::Aborted,
+        }
     }
 
     fn answer(&self, reply: &Reply) -> Option<Answer> {
@@ -137,7 +178,13 @@ impl Order {
         match (self.request, reply) {
             (Request::Read | Request::Pop, _) => answer.tokens = Some(tokens(reply)?),
             (Request::Append(_), Reply::Integer(len)) => {
-                answer.len = Some(usize::try_from(*len).ok()? / TOKEN_LEN);
+                let len = usize::try_from(*len).ok()?;
+                answer.len = match self.shape {
+                    Shape::String => Some(len / TOKEN_LEN),
+                    Shape::List => Some(len),
+                    Shape::Hash | Shape::SortedSet if len == 1 => None,
+                    Shape::Hash | Shape::SortedSet => return None,
+                };
             }
             (Request::Push(_), Reply::Integer(1..))
             | (Request::Lock(..), Reply::Null)
@@ -156,8 +203,9 @@ impl Order {
         match (self.kind, probe) {
             (Kind::Journal, _) => {
                 let after = tokens(probe)?;
-                (found.or(answer.len) == Some(after.len()))
-                    .then_some(Answer { tokens: Some(after), ..answer })
+                let is_consistent = found.or(answer.len).is_none_or(|len| len == after.len());
+                let len = found.is_none().then_some(after.len());
+                is_consistent.then_some(Answer { tokens: Some(after), len, ..answer })
             }
             (Kind::Queue, Reply::Integer(len)) => {
                 found.is_none_or(|found| usize::try_from(*len) == Ok(found)).then_some(answer)

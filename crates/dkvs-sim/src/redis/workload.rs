@@ -17,7 +17,7 @@ use crate::history::SETTLE;
 use crate::history::redis::{Call, Kind, Outcome, Request, Token};
 use crate::history::registers::Name;
 use crate::host::Host;
-use crate::plan::{Form, REDIS_DB};
+use crate::plan::{Form, REDIS_DB, Shape};
 use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::trace::{micros, now};
@@ -116,6 +116,8 @@ impl Worker {
             request: Request::Read,
             form: Form::Plain,
             watched: None,
+            shape: self.shared.plan.redis.shape,
+            token: 0,
         };
         let orders: Vec<_> = self.shared.plan.redis.keys.iter().map(read).collect();
         for _ in 0..LAST_READS {
@@ -139,6 +141,8 @@ impl Worker {
             (Kind::Journal, _) => Request::Append(token),
             // More pops than pushes keep a queue short, and often empty.
             (Kind::Queue, 1..5) if !is_consumer => Request::Push(token),
+            // A tree needs some more elements.
+            (Kind::Queue, 5..7) if plan.page_limits.is_some() => Request::Push(token),
             (Kind::Queue, _) => Request::Pop,
             (Kind::Lock, 2..4) if self.locks.contains_key(&name) => Request::Unlock(self.locks[&name]),
             (Kind::Lock, _) => Request::Lock(token, random.random_range(1..=micros(plan.ttl_max) / 1_000)),
@@ -147,9 +151,13 @@ impl Worker {
             (Form::Plain | Form::Multi | Form::Watch, Request::Unlock(_)) => Form::Script,
             (Form::Watch, _) if !matches!(request, Request::Append(_)) => Form::Plain,
             (Form::Plain, Request::Pop) if self.shared.plan.watches => Form::Blocking,
+            // Only a script can give the next score, and the reply to `HSET` tells no place.
+            (_, Request::Append(_)) if plan.shape == Shape::SortedSet => Form::Script,
+            (Form::Plain | Form::Copy, Request::Append(_)) if plan.shape == Shape::Hash => Form::Multi,
+            (Form::Copy, _) if request != Request::Read => Form::Plain,
             (form, _) => form,
         };
-        Order { name, kind, request, form, watched: None }
+        Order { name, kind, request, form, watched: None, shape: plan.shape, token }
     }
 
     /// Sends a pipeline, and returns the outcomes. There are none if no front end takes a connection.

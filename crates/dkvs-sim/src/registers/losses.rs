@@ -8,6 +8,8 @@
 //!
 //! It stands still, but never goes back, while a majority of its owners do not vote or have damaged copies.
 
+use dkvs_proto::page::PageId;
+
 use crate::disk::Copy;
 use crate::faults::Spoil;
 use crate::history::Micros;
@@ -23,6 +25,17 @@ pub(crate) fn spoil(shared: &Shared, server: Host, how: Spoil) -> Option<Name> {
         return None;
     }
     shared.servers[server].disk.spoil_register(how)
+}
+
+/// Damages a page of a server that two others hold intact.
+pub(crate) fn spoil_page(shared: &Shared, server: Host, how: Spoil) -> Option<PageId> {
+    let live: Vec<_> = shared.members().map(|(_, parts)| parts.disk.live_pages()).collect();
+    let disk = &shared.servers[server].disk;
+    let common = disk
+        .live_pages()
+        .into_iter()
+        .filter(|key| live.iter().filter(|pages| pages.contains(key)).count() >= 3);
+    disk.spoil_page(&Vec::from_iter(common), how)
 }
 
 /// Puts an older copy on the disk of a stopped server.

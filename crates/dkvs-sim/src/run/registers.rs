@@ -42,6 +42,30 @@ impl Run {
         sweep(self) && (0..2).all(|_| is_at_rest(self) || sweep(self)) && self.note_census(wanted, longest)
     }
 
+    /// Waits until each member holds exactly the pages that its states reach. With anti-entropy, all owners must have
+    /// caught up too.
+    pub(super) fn audit_pages(&mut self) {
+        let plan = &self.shared.plan;
+        let is_scrubbed = plan.scrub.0 > 0;
+        let is_repaired = plan.repair_interval.is_some() && plan.redis.page_limits.is_some();
+        let longest = 2 * plan.patience(WIND_UP) + self.scrub_takes();
+        let wrong_page = |shared: &Shared| {
+            shared.members().find_map(|(server, parts)| {
+                Some(format!("server {server}: {}", parts.disk.wrong_page(is_scrubbed)?))
+            })
+        };
+        let lagging = |shared: &Shared| {
+            let mut census = Census { is_repaired: true, ..shared.register_census() };
+            census.registers.retain(|name, copies| {
+                name.db == REDIS_DB && copies.held.values().all(|held| *held != Held::Damaged)
+            });
+            (!are_registers_at_rest(&census)).then(|| format!("{:?}", census.registers))
+        };
+        if !is_repaired || self.until_none("owners_catch_up", longest, lagging) {
+            self.until_none("pages_are_swept", longest, wrong_page);
+        }
+    }
+
     fn have_done(&mut self, task: Task, what: &str) -> bool {
         *self.shared.register_task() = Some(task);
         self.wait(what, self.shared.plan.patience(WIND_UP), |shared: &Shared| {
