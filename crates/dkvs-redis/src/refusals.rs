@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dkvs_proto::message::refused::RefusalReason::{self, FlushOff, Limit, SeveralKeys, Unsupported};
 
 /// The first phrase that an error contains tells its reason.
-const PHRASES: [(&str, RefusalReason); 19] = [
+const PHRASES: [(&str, RefusalReason); 21] = [
     ("several keys in one step", SeveralKeys),
     ("deleting all keys is switched off", FlushOff),
     (" is not supported: DKVS ", Unsupported),
@@ -16,7 +16,9 @@ const PHRASES: [(&str, RefusalReason); 19] = [
     ("Unknown option or number of arguments for CONFIG SET", Unsupported),
     ("can't set immutable config", Unsupported),
     ("Unknown Redis command called from script", Unsupported),
-    ("exceeds maximum allowed size", Limit),
+    (" maximum allowed size", Limit),
+    ("the command reads more than", Limit),
+    ("too large to be read as one value", Limit),
     (" bytes; at most ", Limit),
     ("the key is empty", Limit),
     ("a script has at most", Limit),
