@@ -155,8 +155,8 @@ groups:
         annotations:
           summary: "The collection {{ $labels.key }} has three quarters of its 1 GiB"
           description: >-
-            At the limit it takes no more elements, and a job queue may lose jobs. Remove elements, or spread them over
-            several keys.
+            Its owners have the health key_nearly_full. At the limit it takes no more elements, and a job queue may lose
+            jobs. Remove elements, or spread them over several keys.
 
       - alert: DkvsClockOff
         expr: dkvs_health{state="clock_off"} == 1

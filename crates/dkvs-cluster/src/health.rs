@@ -353,6 +353,7 @@ mod tests {
             change(&mut facts, &other);
             states.push(facts.judge().state);
         };
+        then(&|facts, _| facts.largest.nearly_full = Some("1/retry".into()));
         then(&|facts, _| facts.is_filling = true);
         then(&|facts, _| facts.now += 1);
         then(&|facts, _| facts.clock_error_ms = -501);
