@@ -130,11 +130,12 @@ async fn random_commands_on_collections_get_the_replies_of_redis() {
 
 #[tokio::test]
 async fn they_also_do_while_collections_go_from_flat_to_paged_and_back() {
-    let configure = |config: &mut dkvs_cluster::ServerConfig| {
+    let mut plan = Plan::of(3);
+    plan.configure = |config| {
         config.page_limits.flat_len_max = 20;
         config.page_limits.entries_max = 2;
     };
-    compare_with_redis(Plan { configure, ..Plan::of(3) }).await;
+    compare_with_redis(plan).await;
 }
 
 async fn compare_with_redis(plan: Plan) {

@@ -115,6 +115,9 @@ impl Reader {
             | ClientAnswer::Watched(_)
             | ClientAnswer::Checked(_)
             | ClientAnswer::Range(_)
+            | ClientAnswer::Pages(_)
+            | ClientAnswer::PagesWritten
+            | ClientAnswer::LargestCollections(_)
             | ClientAnswer::Failed(_) => None,
         }
     }
@@ -140,6 +143,9 @@ impl Reader {
             | ClientAnswer::Watched(_)
             | ClientAnswer::Checked(_)
             | ClientAnswer::Range(_)
+            | ClientAnswer::Pages(_)
+            | ClientAnswer::PagesWritten
+            | ClientAnswer::LargestCollections(_)
             | ClientAnswer::Failed(_) => None,
         }
     }
