@@ -232,7 +232,9 @@ impl Run {
         }
         self.nemesis.heal_but_clocks(&mut self.world);
         let is_whole = |shared: &Shared| !shared.is_disk_lost.load(Ordering::Relaxed);
-        if !self.wait("the lost disk is replaced", self.shared.plan.patience(2 * WIND_UP), is_whole) {
+        // The replacement is a membership change, which may add many servers too.
+        let longest = shared.plan.patience(2 * WIND_UP + EXCHANGE * u32::from(shared.plan.servers));
+        if !self.wait("the lost disk is replaced", longest, is_whole) {
             return false;
         }
         if !self.second_rush() {
