@@ -86,15 +86,18 @@ impl Sandbox {
         self.with_vm(|vm| vm.run(script, keys, arguments, version, host))
     }
 
-    /// Keeps the VM only after a clean end, so that neither a limit nor a panic leaves it in an odd state.
+    /// Drops the VM after a limit or a panic, which may leave it in an odd state. A stop by the host is routine: it
+    /// happens for each page that a script lacks.
     fn with_vm<T>(&mut self, work: impl FnOnce(&mut Vm) -> Result<T, String>) -> Result<T, String> {
         let mut vm = match self.vm.take() {
             Some(vm) => vm,
             None => Vm::new(Meter::new(self.cpu_time_max))
                 .map_err(|error| format!("ERR Lua failed to start: {error}"))?,
         };
-        let outcome = work(&mut vm)?;
-        self.vm = vm.recycle();
-        Ok(outcome)
+        let outcome = work(&mut vm);
+        if outcome.is_ok() || vm.meter().resume() {
+            self.vm = vm.recycle();
+        }
+        outcome
     }
 }

@@ -40,6 +40,7 @@ pub(crate) struct Meter {
     cpu_time_max: Duration,
     cpu_deadline: Cell<Option<Duration>>,
     reason: RefCell<Option<String>>,
+    has_passed_limit: Cell<bool>,
 }
 
 impl Meter {
@@ -51,6 +52,7 @@ impl Meter {
             next_cpu_check: Cell::new(Instant::now()),
             cpu_deadline: Cell::new(None),
             reason: RefCell::new(None),
+            has_passed_limit: Cell::new(false),
         }
     }
 
@@ -99,7 +101,18 @@ impl Meter {
         self.reason.borrow().clone()
     }
 
+    /// Undoes a stop that only the host has asked for. Returns whether there was one.
+    pub(crate) fn resume(&self) -> bool {
+        !self.has_passed_limit.get() && self.reason.take().is_some()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn steps(&self) -> usize {
+        self.steps.get()
+    }
+
     fn stop_at_limit(&self, limit: std::fmt::Arguments<'_>) -> Stopped {
+        self.has_passed_limit.set(true);
         self.stop(format!("ERR the script passed its limit of {limit}, and had no effect"))
     }
 

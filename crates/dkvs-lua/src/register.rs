@@ -20,9 +20,21 @@ pub(crate) fn register(
 
 pub(crate) fn native_function(lua: &Lua, state: &Rc<NativeState>, native: Native) -> mlua::Result<Function> {
     let state = Rc::clone(state);
-    lua.create_function(move |lua, arguments: MultiValue| {
-        let call = Call { lua, state: &state, meter: &state.meter, arguments };
-        let charged = call.meter.charge(CALL_STEPS + call.len() * VALUE_STEPS).map_err(Failure::from);
-        charged.and_then(|()| native(&call)).map_err(|failure| errors::raise(&call, failure))
+    lua.create_function(move |lua, arguments| run(lua, &state, native, arguments))
+}
+
+/// A message handler for `xpcall`. It does nothing once the meter has stopped, because Lua calls a handler that fails
+/// again and again, until the stack is full.
+pub(crate) fn error_handler(lua: &Lua, state: &Rc<NativeState>, native: Native) -> mlua::Result<Function> {
+    let state = Rc::clone(state);
+    lua.create_function(move |lua, arguments| match state.meter.reason() {
+        Some(_) => Ok(MultiValue::new()),
+        None => run(lua, &state, native, arguments),
     })
+}
+
+fn run(lua: &Lua, state: &NativeState, native: Native, arguments: MultiValue) -> mlua::Result<MultiValue> {
+    let call = Call { lua, state, meter: &state.meter, arguments };
+    let charged = call.meter.charge(CALL_STEPS + call.len() * VALUE_STEPS).map_err(Failure::from);
+    charged.and_then(|()| native(&call)).map_err(|failure| errors::raise(&call, failure))
 }

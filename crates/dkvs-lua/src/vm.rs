@@ -12,7 +12,7 @@ use crate::host::{Host, HostLink};
 use crate::libraries::load;
 use crate::meter::{HOOK_INSTRUCTIONS, MEMORY_BYTES_MAX, Meter};
 use crate::native::{Call, Failure, NativeState, Outcome, excerpt};
-use crate::register::native_function;
+use crate::register::error_handler;
 use crate::settings::Settings;
 use crate::{Script, convert, environment, errors};
 
@@ -43,7 +43,7 @@ impl Vm {
             pcall: lua.globals().raw_get("pcall")?,
         });
         let xpcall = lua.globals().raw_get("xpcall")?;
-        let uncaught = native_function(&lua, &state, errors::uncaught)?;
+        let uncaught = error_handler(&lua, &state, errors::uncaught)?;
         let globals = environment::build(&lua, &state)?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
         Ok(Self { state, globals, xpcall, uncaught, compiled: HashMap::new(), lua })
@@ -73,6 +73,10 @@ impl Vm {
             Err(error) => Ok(Reply::Error(error.into())),
         });
         self.conclude(outcome)
+    }
+
+    pub(crate) fn meter(&self) -> &Meter {
+        &self.state.meter
     }
 
     /// Prepares for the next run. `None` if the VM holds too much memory, be it in compiled scripts or in stacks.

@@ -101,6 +101,15 @@ fn no_command_follows_the_hosts_abort() {
 }
 
 #[test]
+fn the_hosts_abort_raises_one_error_and_keeps_the_vm() {
+    let mut sandbox = patient();
+    assert_eq!(outcome(&mut sandbox, "redis.call('abort')", Version::Two), "limit: ABORT by the host");
+    let steps = sandbox.vm.as_ref().expect("it is kept").meter().steps();
+    assert!(steps < 4_000, "{steps}");
+    assert_eq!(outcome(&mut sandbox, "return redis.call('ping')", Version::Two), "+PONG");
+}
+
+#[test]
 fn a_script_stops_at_the_same_step_in_a_new_and_in_a_used_sandbox() {
     let script = Script::new("local s = ('x'):rep(1000) while true do redis.call('echo', s) end".into());
     let mut sandbox = patient();
