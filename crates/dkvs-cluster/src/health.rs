@@ -296,7 +296,7 @@ impl Facts<'_> {
             )
         } else if let Largest { len, nearly_full: Some(name) } = &self.largest {
             let reason =
-                format!("the register {name} has about {} of {} MiB", len >> 20, COLLECTION_LEN_MAX >> 20);
+                format!("the register {name} has reached {} of {} MiB", len >> 20, COLLECTION_LEN_MAX >> 20);
             Health::new(HealthState::KeyNearlyFull, reason)
         } else {
             Health::default()

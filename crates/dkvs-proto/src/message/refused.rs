@@ -45,7 +45,8 @@ impl RefusalReason {
             }
             Self::SeveralKeys => "DKVS changes one key in a step, so keep this data in one key, or in Redis",
             Self::Limit => {
-                "something was too large, such as a value above 1 MiB for a register. That key keeps its old value"
+                "something was too large, such as a register above 1 MiB or a collection above 1 GiB. That key keeps \
+                 its old value"
             }
             Self::FlushOff => "no key was deleted. To allow that, set redis_flush = true on all servers",
             Self::Unsupported => "DKVS lacks that command or option, so this part of the program needs Redis",
