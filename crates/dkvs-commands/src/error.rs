@@ -96,6 +96,15 @@ pub enum CommandError {
         "ERR the collection is too large to be read as one value (1 MiB): ask for a range, or use HSCAN, SSCAN or ZSCAN"
     )]
     TooLongToFetch,
+    /// A collection that merges would grow too large.
+    #[error(
+        "ERR collection exceeds maximum allowed size (1,024 elements or 1 MiB for a key that merges): use several keys, \
+         or a register"
+    )]
+    MergingFull,
+    /// The command was sent to a key that merges.
+    #[error("ERR the command needs agreement, which a key that merges does not have: use a register")]
+    NeedsAgreement,
 }
 
 /// Why words are no command, whatever the key holds.

@@ -24,6 +24,7 @@ mod keys;
 mod lock;
 mod strings;
 
+mod merging;
 pub mod pages;
 
 mod double;
@@ -50,6 +51,7 @@ pub use expiry::{Conditions, Lifetime, Time, Unit};
 pub use items::{Item, Items};
 pub use keys::KeyCommand;
 pub use lock::{LockCommand, LockStanding};
+pub use merging::{MergingRun, merged_value};
 pub use readable::{Readable, ReadableBytes, plain_text};
 pub use reply::{Class, Reply, Shape};
 pub use slot::Slot;

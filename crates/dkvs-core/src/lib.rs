@@ -23,13 +23,18 @@
 //! ```
 //!
 //! Read in this order: [`ring`], [`causal`], [`quorum`], [`membership`], [`merkle`], [`tombstone_gc`], [`item`],
-//! [`register`]. The helpers are [`limits`], [`text`] and [`utc`]. The wire and disk formats are in `dkvs-proto`.
+//! [`merging`], [`register`]. The helpers are [`eviction`], [`limits`], [`text`] and [`utc`]. The wire and disk formats
+//! are in `dkvs-proto`.
 
 pub mod ring;
 
 pub mod causal;
 
 pub mod item;
+
+pub mod merging;
+
+pub mod eviction;
 
 pub mod quorum;
 

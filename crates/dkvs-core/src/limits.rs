@@ -24,6 +24,12 @@ pub const VERSION_VECTOR_LEN_MAX: usize = 4_096;
 /// Most siblings in a record.
 pub const SIBLINGS_LEN_MAX: usize = 4_096;
 
+/// Most parts in a record.
+pub const PARTS_LEN_MAX: usize = 65_535;
+
+/// No edit grows a collection that merges beyond this many elements, because each sends the whole record. Merges may.
+pub const ELEMENTS_MAX: usize = 1_024;
+
 const _: () = assert!(VALUE_LEN_MAX_DEFAULT <= RECORD_LEN_MAX, "one value must fit a record");
 const _: () =
     assert!(KEY_LEN_MAX < u16::MAX as usize, "a key and its partition must fit an engine's 64 KiB key");

@@ -20,8 +20,9 @@ use dkvs_core::causal::version::{Dot, VersionVector};
 use dkvs_core::limits::VERSION_VECTOR_LEN_MAX;
 use siphasher::sip::SipHasher24;
 
+use crate::dot::{read_dot, write_dot};
 use crate::read::Reader;
-use crate::record::{DOT_LEN, read_dot, read_vector, write_dot};
+use crate::record::{DOT_LEN, read_vector};
 
 const PLAIN: u8 = 2;
 /// The vector could not cover the put.

@@ -5,6 +5,7 @@
 
 pub mod admin;
 pub mod client;
+pub mod edit;
 mod explain;
 pub mod front_end;
 pub mod health;
@@ -131,6 +132,7 @@ impl Request {
             Self::Client(ClientRequest::Watch(_)) => false,
             Self::Client(
                 ClientRequest::Put(_)
+                | ClientRequest::Edit(_)
                 | ClientRequest::Get(_)
                 | ClientRequest::ScopedPut(..)
                 | ClientRequest::ScopedGet(..)
@@ -159,6 +161,7 @@ impl Request {
                 | Ask::MergeDigested { .. }
                 | Ask::Relay { .. }
                 | Ask::FetchMany(_)
+                | Ask::Digests(_)
                 | Ask::Register(_) => true,
             },
             Self::Admin(
@@ -186,7 +189,9 @@ impl Request {
     #[must_use]
     pub fn is_idempotent(&self) -> bool {
         match self {
-            Self::Client(ClientRequest::Put(_) | ClientRequest::ScopedPut(..)) => false,
+            Self::Client(ClientRequest::Put(_) | ClientRequest::ScopedPut(..) | ClientRequest::Edit(_)) => {
+                false
+            }
             Self::Client(ClientRequest::FrontEnd(ask)) => !ask.is_publish(),
             Self::Client(ClientRequest::Propose(propose)) => {
                 !propose.orders.iter().any(|order| order.action.is_first_copy())

@@ -1,7 +1,7 @@
 //! The record format. It is the same on disk and on the wire, and equal records have equal bytes.
 //!
 //! ```text
-//!   u8   layout version, 1
+//!   u8   layout version: 1, or 2 if the record has parts
 //!   u16  entries of the version vector
 //!   u16  siblings
 //!   per entry, by actor:    u64 incarnation  u32 epoch  u64 counter
@@ -10,6 +10,7 @@
 //!                           u8  flags: 1 tombstone, 2 expires
 //!                           u64 expiry in ms since 1970      only with flag 2
 //!                           u32 length, then the value       only without flag 1
+//!   u16  parts, then each part by dot                         only in layout 2; see `part.rs`
 //!   u32  CRC-32 of everything before it
 //! ```
 //! Integers are big-endian. There is exactly one encoding of a record: a decoder refuses any other order.
@@ -17,12 +18,16 @@
 use bytes::Bytes;
 use dkvs_core::causal::hlc::Hlc;
 use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
-use dkvs_core::causal::version::{Actor, Dot, VersionVector};
+use dkvs_core::causal::version::VersionVector;
 use dkvs_core::limits::{SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
 
+use crate::dot::read_dot;
+pub use crate::dot::write_dot;
+use crate::part;
 use crate::read::Reader;
 
-const LAYOUT_VERSION: u8 = 1;
+const PLAIN_LAYOUT: u8 = 1;
+const PARTS_LAYOUT: u8 = 2;
 const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_EXPIRES: u8 = 2;
 const CRC_LEN: usize = 4;
@@ -35,7 +40,7 @@ pub enum RecordError {
     #[error("record checksum mismatch")]
     Checksum,
     /// Written by a later release.
-    #[error("record layout version {0} is unknown, this release knows {LAYOUT_VERSION}")]
+    #[error("record layout version {0} is unknown, this release knows up to {PARTS_LAYOUT}")]
     Version(u8),
     /// The checksum holds, but the structure does not.
     #[error("malformed record")]
@@ -49,7 +54,7 @@ pub enum RecordError {
 pub fn encode(record: &Record, into: &mut Vec<u8>) {
     let start = into.len();
     let count = |len: usize| u16::try_from(len).expect("a record within its limits").to_be_bytes();
-    into.push(LAYOUT_VERSION);
+    into.push(if record.parts().is_empty() { PLAIN_LAYOUT } else { PARTS_LAYOUT });
     into.extend_from_slice(&count(record.vv().len()));
     into.extend_from_slice(&count(record.siblings().len()));
     for dot in record.vv().iter() {
@@ -57,6 +62,12 @@ pub fn encode(record: &Record, into: &mut Vec<u8>) {
     }
     for sibling in record.siblings() {
         write_sibling(sibling, into);
+    }
+    if !record.parts().is_empty() {
+        into.extend_from_slice(&count(record.parts().len()));
+        for one in record.parts() {
+            part::write(one, into);
+        }
     }
     let crc = crc32fast::hash(&into[start..]);
     into.extend_from_slice(&crc.to_be_bytes());
@@ -78,15 +89,16 @@ pub fn encoded_len(record: &Record) -> usize {
     HEAD_AND_CRC
         + record.vv().len() * DOT_LEN
         + record.siblings().len() * SIBLING_HEAD_MAX
+        + record.parts().len() * part::OVERHEAD_MAX
         + record.value_len()
 }
 
-/// Whether any sibling has an expiry, without a full decode. `bytes` must be a valid record.
+/// Whether any sibling has an expiry, without a full decode. Parts may have one. `bytes` must be a valid record.
 #[must_use]
 pub fn has_expiry(bytes: &[u8]) -> bool {
     let mut reader = Reader(bytes);
     let mut skip_siblings = || {
-        reader.u8()?;
+        reader.u8().filter(|layout| *layout == PLAIN_LAYOUT)?;
         let entries = reader.u16()?;
         let siblings = reader.u16()?;
         reader.bytes(usize::from(entries) * DOT_LEN)?;
@@ -111,7 +123,7 @@ pub fn has_expiry(bytes: &[u8]) -> bool {
 #[must_use]
 pub fn without_value(start: &[u8]) -> Option<Vec<u8>> {
     let mut reader = Reader(start);
-    let (LAYOUT_VERSION, entries, 1) = (reader.u8()?, reader.u16()?, reader.u16()?) else { return None };
+    let (PLAIN_LAYOUT, entries, 1) = (reader.u8()?, reader.u16()?, reader.u16()?) else { return None };
     reader.bytes(usize::from(entries) * DOT_LEN + DOT_LEN + 3 * size_of::<u64>())?;
     match reader.u8()? {
         0 => {}
@@ -121,13 +133,6 @@ pub fn without_value(start: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = [&start[..start.len() - reader.0.len()], &0_u32.to_be_bytes()].concat();
     bytes.extend_from_slice(&crc32fast::hash(&bytes).to_be_bytes());
     Some(bytes)
-}
-
-/// Appends a dot's 20 bytes.
-pub fn write_dot(dot: Dot, into: &mut Vec<u8>) {
-    into.extend_from_slice(&dot.actor.incarnation.to_be_bytes());
-    into.extend_from_slice(&dot.actor.epoch.to_be_bytes());
-    into.extend_from_slice(&dot.counter.to_be_bytes());
 }
 
 fn write_sibling(sibling: &Sibling, into: &mut Vec<u8>) {
@@ -168,12 +173,14 @@ pub fn decode_trusted(bytes: &Bytes) -> Result<Record, RecordError> {
     let (body, _) = bytes.split_last_chunk::<CRC_LEN>().ok_or(RecordError::Malformed)?;
     let mut reader = Reader(body);
     match reader.u8().ok_or(RecordError::Malformed)? {
-        LAYOUT_VERSION => read_parts(&mut reader, bytes).ok_or(RecordError::Malformed),
+        layout @ (PLAIN_LAYOUT | PARTS_LAYOUT) => {
+            read_record(&mut reader, layout, bytes).ok_or(RecordError::Malformed)
+        }
         other => Err(RecordError::Version(other)),
     }
 }
 
-fn read_parts(reader: &mut Reader<'_>, owner: &Bytes) -> Option<Record> {
+fn read_record(reader: &mut Reader<'_>, layout: u8, owner: &Bytes) -> Option<Record> {
     let entries = usize::from(reader.u16()?);
     let siblings = usize::from(reader.u16()?);
     if entries > VERSION_VECTOR_LEN_MAX || siblings > SIBLINGS_LEN_MAX {
@@ -184,6 +191,9 @@ fn read_parts(reader: &mut Reader<'_>, owner: &Bytes) -> Option<Record> {
         if !record.push(read_sibling(reader, owner)?) {
             return None;
         }
+    }
+    if layout == PARTS_LAYOUT {
+        part::read_all(reader, owner, &mut record)?;
     }
     reader.0.is_empty().then_some(record)
 }
@@ -201,12 +211,6 @@ pub(crate) fn read_vector(reader: &mut Reader<'_>, entries: usize) -> Option<Ver
         vv.add(dot);
     }
     (vv.len() == entries).then_some(vv)
-}
-
-pub(crate) fn read_dot(reader: &mut Reader<'_>) -> Option<Dot> {
-    let actor = Actor { incarnation: reader.u64()?, epoch: reader.u32()? };
-    let counter = reader.u64()?;
-    (counter > 0).then_some(Dot { actor, counter })
 }
 
 fn read_sibling(reader: &mut Reader<'_>, owner: &Bytes) -> Option<Sibling> {

@@ -23,7 +23,7 @@ use crate::words::cursor;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CollectionCommand {
     /// Boxed, so that the commands for strings stay small.
-    operation: Box<Operation>,
+    pub(super) operation: Box<Operation>,
     /// Decides what a random command draws. For a scan it is the cursor.
     seed: u64,
 }

@@ -96,6 +96,8 @@ impl Draft<'_> {
     fn write(&mut self, edit: Edit<'_>) -> Result<(), CommandError> {
         let written = match self.table {
             Table::Paged(paged) => paged.apply(edit),
+            // Merges may leave a quorum key beyond the limit, and it must be able to shrink.
+            Table::Flat(flat) if edit.added.is_empty() => edit.apply(flat, usize::MAX),
             Table::Flat(flat) if !self.has_pages => edit.apply(flat, VALUE_LEN_MAX),
             Table::Flat(flat) => match edit.apply(flat, UNPAGED_LEN_MAX) {
                 Err(CommandError::CollectionTooLong) => Err(CommandError::ChangeTooLarge),

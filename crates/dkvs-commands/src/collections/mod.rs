@@ -22,6 +22,7 @@ mod sort;
 mod draft;
 mod edit;
 mod flat;
+pub(crate) mod members;
 mod paged;
 mod plain;
 mod shown;

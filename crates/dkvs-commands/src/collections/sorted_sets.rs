@@ -55,6 +55,13 @@ pub(super) struct Flags {
     incr: bool,
 }
 
+impl Flags {
+    /// Whether the new scores do not depend on the old ones.
+    pub(super) fn only_sets(self) -> bool {
+        Self { ch: false, ..self } == Self::default()
+    }
+}
+
 impl SortedSetCommand {
     pub(super) fn parse(name: &str, arguments: &[Bytes]) -> Result<Self, ParseError> {
         let is_reversed = name.starts_with("zrev");

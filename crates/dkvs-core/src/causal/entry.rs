@@ -15,6 +15,7 @@ use crate::causal::hlc::{Hlc, WallMs};
 use crate::causal::record::{Body, OpId, Record, Sibling, Write};
 use crate::causal::version::{Dot, VersionVector};
 use crate::limits::{RECORD_LEN_MAX, SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
+use crate::merging::Reading;
 
 /// The entry that one server keeps for a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,7 +86,8 @@ impl Entry {
         let record = &self.record;
         // A failed coordinator may have applied this put already. With a context, that attempt replaced all it had to.
         // Without one, it replaced only the values that its coordinator held.
-        let nothing_to_replace = || record.siblings().iter().all(|sibling| sibling.write.op == op);
+        let nothing_to_replace =
+            || record.parts().is_empty() && record.siblings().iter().all(|sibling| sibling.write.op == op);
         let begun = record.written_by(op);
         if let Some(begun) = begun
             && (context.is_some() || nothing_to_replace())
@@ -194,7 +196,10 @@ impl Entry {
     /// depend on the clock.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.record.winner(0).is_some_and(|winner| winner.write.body != Body::Tombstone)
+        match Reading::of(&self.record, 0) {
+            Some(reading) => !reading.has_expired(),
+            None => self.record.winner(0).is_some_and(|winner| winner.write.body != Body::Tombstone),
+        }
     }
 
     /// Refuses a put that would leave too many siblings, unless it reduces their number.

@@ -40,6 +40,17 @@ impl Hlc {
         self.0 >> COUNTER_BITS
     }
 
+    /// The next later timestamp.
+    pub(crate) const fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+
+    /// The next earlier timestamp.
+    #[must_use]
+    pub const fn previous(self) -> Self {
+        Self(self.0.saturating_sub(1))
+    }
+
     const fn at(wall_ms: WallMs) -> Self {
         Self(if wall_ms > WALL_MS_MAX { WALL_MS_MAX } else { wall_ms } << COUNTER_BITS)
     }
@@ -74,7 +85,7 @@ impl HybridClock {
 
     /// Returns a timestamp later than any made or observed before. A counter overflow carries into the milliseconds.
     pub fn tick(&mut self, now_ms: WallMs) -> Hlc {
-        self.last = Hlc(self.last.0.saturating_add(1)).max(Hlc::at(now_ms));
+        self.last = self.last.next().max(Hlc::at(now_ms));
         self.last
     }
 

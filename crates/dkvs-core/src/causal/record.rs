@@ -23,119 +23,23 @@
 //! ignore the clock, so replicas with skewed clocks still hold equal records. Long after the expiry,
 //! [`Record::drop_expired`] turns the value into a tombstone with the same dot, which wins over it in every merge.
 //!
+//! # Parts
+//! A counter or a set has [parts](crate::causal::part) beside the plain siblings. They have dots too, and the same
+//! merge. An [edit](crate::merging::Editor) is a write that replaces only some of them.
+//!
 //! A record never drops a tombstone by itself: see [`crate::tombstone_gc`].
 
 use std::cmp::Reverse;
 use std::fmt;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
 use crate::causal::hlc::{Hlc, WallMs};
+use crate::causal::part::{Head, Part, PartBody, united_heads};
+pub use crate::causal::sibling::{Body, OpId, Sibling, Write};
 use crate::causal::version::{Actor, Dot, VersionVector};
-use crate::limits::{SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
-
-/// Identifies a client's operation, so that retries can be deduplicated. 16 bytes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct OpId {
-    /// Drawn at random by each client.
-    pub client: u64,
-    /// Counted by the client.
-    pub sequence: u64,
-}
-
-impl fmt::Debug for OpId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}/{}", self.client, self.sequence)
-    }
-}
-
-/// The result of a put or delete.
-#[derive(Clone, PartialEq, Eq, Hash)]
-pub enum Body {
-    /// A value, possibly empty.
-    Value(Bytes),
-    /// A deletion, kept as a sibling so that replicas can tell "deleted" from "never written".
-    Tombstone,
-}
-
-impl Body {
-    /// The value's bytes, if it is one.
-    #[must_use]
-    pub fn value(&self) -> Option<&Bytes> {
-        match self {
-            Self::Value(bytes) => Some(bytes),
-            Self::Tombstone => None,
-        }
-    }
-
-    /// Length of the value in bytes; 0 for a tombstone.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.value().map_or(0, Bytes::len)
-    }
-
-    /// Whether there are no value bytes.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-}
-
-impl fmt::Debug for Body {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Value(bytes) if bytes.len() <= 32 => write!(f, "{bytes:?}"),
-            Self::Value(bytes) => write!(f, "{} bytes", bytes.len()),
-            Self::Tombstone => f.write_str("tombstone"),
-        }
-    }
-}
-
-/// The contents of a put or delete, before it gets a dot.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Write {
-    /// The operation, so that a retry writes one value.
-    pub op: OpId,
-    /// The coordinator's timestamp.
-    pub hlc: Hlc,
-    /// Absolute wall time from which the value is hidden, chosen once by the coordinator.
-    pub expires: Option<WallMs>,
-    /// The value or tombstone. A tombstone with an expiry is an expired value whose bytes were dropped.
-    pub body: Body,
-}
-
-/// A value or tombstone that no later write has replaced.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sibling {
-    /// The event that wrote it.
-    pub dot: Dot,
-    /// The value or deletion.
-    pub write: Write,
-}
-
-impl Sibling {
-    /// Concurrent siblings are shown latest first.
-    ///
-    /// A change of the expiry keeps the timestamp of its value, so concurrent ones tie. The longest life wins then, or
-    /// a session would end although it was renewed. The dot breaks the remaining ties, so that all replicas agree.
-    fn recency(&self) -> (Hlc, WallMs, Dot) {
-        (self.write.hlc, self.write.expires.unwrap_or(WallMs::MAX), self.dot)
-    }
-
-    /// Whether the sibling has expired at `now`. One whose bytes were dropped has expired at any time.
-    #[must_use]
-    pub fn is_expired(&self, now: WallMs) -> bool {
-        self.write.expires.is_some_and(|at| at <= now) || self.is_dropped()
-    }
-
-    /// Whether this is an expired value whose bytes were dropped.
-    #[must_use]
-    pub fn is_dropped(&self) -> bool {
-        self.write.expires.is_some() && self.write.body == Body::Tombstone
-    }
-}
+use crate::limits::{PARTS_LEN_MAX, SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
 
 /// One replica's state of one key.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -143,6 +47,8 @@ pub struct Record {
     vv: VersionVector,
     /// Sorted by dot, without duplicates, all covered by `vv`.
     siblings: SmallVec<[Sibling; 1]>,
+    /// Likewise. No part has the dot of a sibling.
+    parts: Vec<Part>,
 }
 
 impl Record {
@@ -161,14 +67,14 @@ impl Record {
             vv.add(sibling.dot);
         }
         let distinct = siblings.windows(2).all(|pair| matches!(pair, [a, b] if a.dot != b.dot));
-        distinct.then_some(Self { vv, siblings })
+        distinct.then_some(Self { vv, siblings, parts: Vec::new() })
     }
 
     /// A record that knows of the events in `vv`, and has no sibling yet. A decoder [pushes](Record::push) them.
     #[doc(hidden)]
     #[must_use]
     pub fn knowing(vv: VersionVector) -> Self {
-        Self { vv, siblings: SmallVec::new() }
+        Self { vv, siblings: SmallVec::new(), parts: Vec::new() }
     }
 
     /// Appends a sibling. Returns false, and does not, unless the vector covers its dot and all other dots are lower.
@@ -184,6 +90,18 @@ impl Record {
         fits
     }
 
+    /// Like [`Record::push`], for a part. The siblings come first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn push_part(&mut self, part: Part) -> bool {
+        let is_next = self.parts.last().is_none_or(|last| last.dot < part.dot);
+        let fits = is_next && self.vv.covers(part.dot) && !self.holds_sibling(part.dot);
+        if fits {
+            self.parts.push(part);
+        }
+        fits
+    }
+
     /// The record of an initial pair: older than any put, and equal on every server that is given the pair.
     #[must_use]
     pub fn initial(key: &[u8], value: Bytes) -> Self {
@@ -191,7 +109,11 @@ impl Record {
         let dot = Dot { actor, counter: 1 };
         let op = OpId { client: actor.incarnation, sequence: 0 };
         let write = Write { op, hlc: Hlc::default(), expires: None, body: Body::Value(value) };
-        Self { vv: VersionVector::from_iter([dot]), siblings: smallvec![Sibling { dot, write }] }
+        Self {
+            vv: VersionVector::from_iter([dot]),
+            siblings: smallvec![Sibling { dot, write }],
+            parts: Vec::new(),
+        }
     }
 
     /// The record's version vector.
@@ -204,6 +126,31 @@ impl Record {
     #[must_use]
     pub fn siblings(&self) -> &[Sibling] {
         &self.siblings
+    }
+
+    /// The parts, sorted by dot.
+    #[must_use]
+    pub fn parts(&self) -> &[Part] {
+        &self.parts
+    }
+
+    /// All copies of all heads.
+    pub fn heads(&self) -> impl Iterator<Item = &Head> {
+        self.parts.iter().filter_map(Part::head)
+    }
+
+    /// The latest timestamp in the record. No element is later than its head.
+    #[must_use]
+    pub fn last_written(&self) -> Option<Hlc> {
+        let plain = self.siblings.iter().map(|sibling| sibling.write.hlc).max();
+        plain.max(self.heads().map(|head| head.written).max())
+    }
+
+    /// Whether a sibling or a head has an expiry, which may have passed.
+    #[must_use]
+    pub fn has_expiry(&self) -> bool {
+        self.siblings.iter().any(|sibling| sibling.write.expires.is_some())
+            || self.heads().any(|head| head.expires.is_some())
     }
 
     /// The siblings that a reader sees at `now`: unexpired, latest first, one per operation.
@@ -244,10 +191,11 @@ impl Record {
         self.siblings.iter().find(|sibling| sibling.write.op == op)
     }
 
-    /// Bytes of values over all siblings.
+    /// Bytes of values over all siblings and parts.
     #[must_use]
     pub fn value_len(&self) -> usize {
-        self.siblings.iter().map(|sibling| sibling.write.body.len()).sum()
+        let plain: usize = self.siblings.iter().map(|sibling| sibling.write.body.len()).sum();
+        plain + self.parts.iter().map(Part::value_len).sum::<usize>()
     }
 
     /// Adds a put or delete. It replaces initial values and those that `context` covers. The others remain siblings.
@@ -263,18 +211,42 @@ impl Record {
         self.siblings.insert(at, Sibling { dot, write });
     }
 
-    /// Drops the siblings that `context` covers, and merges `context` into the vector.
+    /// Adds a part under a new dot.
+    pub(crate) fn add_part(&mut self, part: Part) {
+        assert!(!self.vv.covers(part.dot), "dot {:?} was used before: {:?} knows it", part.dot, self.vv);
+        self.vv.add(part.dot);
+        self.parts.insert(self.parts.partition_point(|other| other.dot < part.dot), part);
+    }
+
+    /// The vector still covers these parts, so merges spread their removal.
+    pub(crate) fn remove_parts(&mut self, is_removed: impl Fn(&Part) -> bool) {
+        self.parts.retain(|part| !is_removed(part));
+    }
+
+    /// Drops the siblings and parts that `context` covers, and merges `context` into the vector.
     pub fn discard(&mut self, context: &VersionVector) {
         self.siblings.retain(|sibling| !context.covers(sibling.dot));
+        self.remove_parts(|part| context.covers(part.dot));
         self.vv.merge(context);
     }
 
     /// Drops the bytes of values that expired before `long_ago`, and returns whether any did. The digest is unchanged.
+    ///
+    /// Heads are only marked. Their elements stay, because another datacenter may have extended them.
     pub fn drop_expired(&mut self, long_ago: WallMs) -> bool {
         let mut dropped = false;
         for Sibling { write, .. } in &mut self.siblings {
             if write.body != Body::Tombstone && write.expires.is_some_and(|at| at < long_ago) {
                 write.body = Body::Tombstone;
+                dropped = true;
+            }
+        }
+        for part in &mut self.parts {
+            if let PartBody::Head(head) = &mut part.body
+                && !head.is_marked
+                && head.expires.is_some_and(|at| at < long_ago)
+            {
+                head.is_marked = true;
                 dropped = true;
             }
         }
@@ -287,48 +259,35 @@ impl Record {
         let is_over = |Sibling { write, .. }: &Sibling| {
             write.body == Body::Tombstone || write.expires.is_some_and(|at| at < long_ago)
         };
-        !self.vv.is_empty() && self.siblings.iter().all(is_over)
+        let is_head_over = |head: &Head| head.is_marked || head.end() < long_ago;
+        !self.vv.is_empty()
+            && self.siblings.iter().all(is_over)
+            && united_heads(&self.parts).iter().all(is_head_over)
     }
 
     /// Merges `other`. A sibling survives if both records have it, or if the record without it does not cover its dot.
     /// Bytes that either side has dropped stay dropped.
     pub fn merge(&mut self, other: &Self) {
         let ours = std::mem::take(&mut self.siblings);
-        let mut theirs = other.siblings.iter().peekable();
-        for sibling in ours {
-            while let Some(new) = theirs.next_if(|new| new.dot < sibling.dot) {
-                self.keep_unless_covered(new);
-            }
-            match theirs.next_if(|new| new.dot == sibling.dot) {
-                Some(same) if same.is_dropped() => self.siblings.push(same.clone()),
-                Some(_) => self.siblings.push(sibling),
-                None if !other.vv.covers(sibling.dot) => self.siblings.push(sibling),
-                None => {}
-            }
-        }
-        for new in theirs {
-            self.keep_unless_covered(new);
+        survivors(ours, &self.vv, &other.siblings, &other.vv, |sibling| self.siblings.push(sibling));
+        if !self.parts.is_empty() || !other.parts.is_empty() {
+            let ours = std::mem::take(&mut self.parts);
+            survivors(ours, &self.vv, &other.parts, &other.vv, |part| self.parts.push(part));
         }
         self.vv.merge(&other.vv);
-    }
-
-    fn keep_unless_covered(&mut self, sibling: &Sibling) {
-        if !self.vv.covers(sibling.dot) {
-            self.siblings.push(sibling.clone());
-        }
     }
 
     /// Whether merging `other` would change nothing, apart from dropping expired bytes.
     #[must_use]
     pub fn includes(&self, other: &Self) -> bool {
         self.vv.descends_from(&other.vv)
-            && self.siblings.iter().all(|ours| other.holds(ours.dot) || !other.vv.covers(ours.dot))
+            && self.dots().all(|ours| other.holds(ours) || !other.vv.covers(ours))
     }
 
-    /// The dots of the siblings that `vv` does not cover.
+    /// The dots of the siblings and parts that `vv` does not cover.
     #[must_use]
     pub fn dots_unknown_to(&self, vv: &VersionVector) -> Vec<Dot> {
-        self.siblings.iter().map(|sibling| sibling.dot).filter(|&dot| !vv.covers(dot)).collect()
+        self.dots().filter(|&dot| !vv.covers(dot)).collect()
     }
 
     /// The dots that an owner reports to a coordinator that sent it `sent`. A blind put covers them in a second event.
@@ -356,26 +315,37 @@ impl Record {
     pub fn seen_after(&self, before: &VersionVector, dot: Dot) -> VersionVector {
         let mut seen = before.clone();
         seen.add(dot);
-        let covers_unseen = self.siblings.iter().any(|other| other.dot != dot && seen.covers(other.dot));
+        let covers_unseen = self.dots().any(|other| other != dot && seen.covers(other));
         if covers_unseen { before.clone() } else { seen }
     }
 
-    /// Whether a sibling has this dot.
+    /// Whether a sibling or a part has this dot.
     #[must_use]
     pub fn holds(&self, dot: Dot) -> bool {
+        self.holds_sibling(dot) || self.parts.binary_search_by_key(&dot, |part| part.dot).is_ok()
+    }
+
+    fn holds_sibling(&self, dot: Dot) -> bool {
         self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot).is_ok()
+    }
+
+    fn dots(&self) -> impl Iterator<Item = Dot> {
+        self.siblings.iter().map(Dotted::dot).chain(self.parts.iter().map(Dotted::dot))
     }
 
     /// Whether the record is within the limits of its format. Only a faulty peer can make a merge exceed them.
     #[must_use]
     pub fn fits(&self) -> bool {
-        self.vv.len() <= VERSION_VECTOR_LEN_MAX && self.siblings.len() <= SIBLINGS_LEN_MAX
+        self.vv.len() <= VERSION_VECTOR_LEN_MAX
+            && self.siblings.len() <= SIBLINGS_LEN_MAX
+            && self.parts.len() <= PARTS_LEN_MAX
     }
 
     /// Whether the merge with `other` [fits](Record::fits). Only for huge records does it take a trial to tell.
     pub(crate) fn fits_with(&self, other: &Self) -> bool {
         if self.vv.len() + other.vv.len() <= VERSION_VECTOR_LEN_MAX
             && self.siblings.len() + other.siblings.len() <= SIBLINGS_LEN_MAX
+            && self.parts.len() + other.parts.len() <= PARTS_LEN_MAX
         {
             return true;
         }
@@ -384,10 +354,68 @@ impl Record {
         merged.fits()
     }
 
-    /// Streams the input of the record's digest: the vector and the siblings' dots.
+    /// Streams the input of the record's digest: the vector, and the dots of siblings and parts.
     pub(crate) fn feed(&self, mut to: impl FnMut(&[u8])) {
         feed_dots(self.vv.iter(), &mut to);
         feed_dots(self.siblings.iter().map(|sibling| sibling.dot), &mut to);
+        if !self.parts.is_empty() {
+            feed_dots(self.parts.iter().map(|part| part.dot), &mut to);
+        }
+    }
+}
+
+/// A sibling or a part, as a merge sees it.
+trait Dotted: Clone {
+    fn dot(&self) -> Dot;
+
+    /// Whether a server has found it long expired.
+    fn is_over(&self) -> bool;
+}
+
+impl Dotted for Sibling {
+    fn dot(&self) -> Dot {
+        self.dot
+    }
+
+    fn is_over(&self) -> bool {
+        self.is_dropped()
+    }
+}
+
+impl Dotted for Part {
+    fn dot(&self) -> Dot {
+        self.dot
+    }
+
+    fn is_over(&self) -> bool {
+        self.head().is_some_and(|head| head.is_marked)
+    }
+}
+
+/// Passes to `keep`, in the order of their dots, what both sides have and what the other side has not heard of.
+fn survivors<T: Dotted>(
+    ours: impl IntoIterator<Item = T>,
+    our_vv: &VersionVector,
+    theirs: &[T],
+    their_vv: &VersionVector,
+    mut keep: impl FnMut(T),
+) {
+    let mut theirs = theirs.iter().peekable();
+    for own in ours {
+        while let Some(new) = theirs.next_if(|new| new.dot() < own.dot()) {
+            if !our_vv.covers(new.dot()) {
+                keep(new.clone());
+            }
+        }
+        match theirs.next_if(|new| new.dot() == own.dot()) {
+            Some(same) if same.is_over() => keep(same.clone()),
+            Some(_) => keep(own),
+            None if !their_vv.covers(own.dot()) => keep(own),
+            None => {}
+        }
+    }
+    for new in theirs.filter(|new| !our_vv.covers(new.dot())) {
+        keep(new.clone());
     }
 }
 
@@ -403,9 +431,11 @@ fn feed_dots(dots: impl ExactSizeIterator<Item = Dot>, to: &mut impl FnMut(&[u8]
 impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let siblings = self.siblings.iter().map(|sibling| (sibling.dot, &sibling.write.body));
-        f.debug_struct("Record")
-            .field("vv", &self.vv)
-            .field("siblings", &siblings.collect::<Vec<_>>())
-            .finish()
+        let mut record = f.debug_struct("Record");
+        record.field("vv", &self.vv).field("siblings", &siblings.collect::<Vec<_>>());
+        if !self.parts.is_empty() {
+            record.field("parts", &self.parts);
+        }
+        record.finish()
     }
 }

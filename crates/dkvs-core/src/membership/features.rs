@@ -40,6 +40,9 @@ pub const ITEMS_PROTOCOL: u16 = 8;
 /// The protocol in which large collections are trees of pages.
 pub const PAGES_PROTOCOL: u16 = 9;
 
+/// The protocol with counters and collections that merge.
+pub const MERGING_PROTOCOL: u16 = 10;
+
 const PROTOCOL: u16 = 0xff;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;

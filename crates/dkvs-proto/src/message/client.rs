@@ -10,6 +10,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
+use super::edit::{Edit, EditDone};
 use super::front_end::{FrontEndAnswer, FrontEndAsk};
 use super::pages::{CollectionSize, ReadPages, WritePages};
 use super::range::{OwnRange, ReadRange};
@@ -70,6 +71,8 @@ pub enum ClientRequest {
     WritePages(WritePages),
     /// List the server's largest collections.
     LargestCollections,
+    /// Change a counter or a collection that merges. Executed at most once. Needs protocol 10.
+    Edit(Edit),
 }
 
 impl ClientRequest {
@@ -233,6 +236,8 @@ pub enum ClientAnswer {
     PagesWritten,
     /// The server's largest collections, the largest first.
     LargestCollections(#[serde(with = "wire::list")] Vec<CollectionSize>),
+    /// The end of an edit. The error is a missed read quorum, so nothing was written.
+    Edited(Result<EditDone, QuorumMissed>),
 }
 
 /// Some keys of one owner.
@@ -275,7 +280,7 @@ impl OwnCopy {
     pub fn len_max(&self) -> usize {
         const FIXED: usize = 24;
         let value = |found: &Found| match &found.body {
-            PutBody::Value(value) => FIXED + value.len(),
+            PutBody::Value(value) | PutBody::Collection(_, value) => FIXED + value.len(),
             PutBody::Tombstone => FIXED,
         };
         let context = self.context.as_ref().map_or(0, |Token(context)| context.len());

@@ -168,6 +168,8 @@ pub enum Ask {
         /// As in [`Ask::MergeExtra`]; 0 without extra copies.
         copies: u16,
     },
+    /// The read before edits: tell the digests of these keys' newest records, committed or not. Needs protocol 10.
+    Digests(#[serde(with = "wire::keys")] Vec<Bytes>),
 }
 
 impl Ask {
@@ -300,4 +302,6 @@ pub enum ReplicaAnswer {
     Quiet(u32),
     /// Pages of a large collection.
     Pages(#[serde(with = "wire::list")] Vec<Page>),
+    /// A digest for each key; `None` if its record is corrupt, or would have to come from the disk.
+    Digests(#[serde(with = "wire::list")] Vec<Option<EntryHash>>),
 }

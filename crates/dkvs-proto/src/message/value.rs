@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::register::Kind;
 use serde::{Deserialize, Serialize};
 
 use crate::wire;
@@ -17,6 +18,8 @@ pub enum PutBody {
     Value(#[serde(with = "wire::bytes")] Bytes),
     /// A deletion.
     Tombstone,
+    /// Only in answers: a hash, set or sorted set that merges, encoded as in a register. Protocol 10.
+    Collection(Kind, #[serde(with = "wire::bytes")] Bytes),
 }
 
 /// A value of a key, as a get finds it.

@@ -3,6 +3,7 @@
 mod datacenters;
 mod front_ends;
 mod items;
+mod merging;
 mod pages;
 mod registers;
 mod watches;
@@ -700,6 +701,8 @@ fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
         items::messages(),
         pages::messages(),
         pages::layouts(),
+        merging::messages(),
+        merging::layouts(),
     ]
     .into_iter()
     .flatten()
@@ -726,6 +729,7 @@ fn the_vectors_read_back() {
         .chain(watches::messages())
         .chain(items::messages())
         .chain(pages::messages())
+        .chain(merging::messages())
     {
         match golden {
             Golden::Request(name, request) => {
@@ -770,11 +774,11 @@ fn every_message_has_a_vector() {
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
-        ("client_request", Kind::ClientRequest, "", 18),
-        ("client_answer", Kind::ClientAnswer, "", 15),
-        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 21),
+        ("client_request", Kind::ClientRequest, "", 19),
+        ("client_answer", Kind::ClientAnswer, "", 16),
+        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 22),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 8),
-        ("replica_answer", Kind::ReplicaAnswer, "", 16),
+        ("replica_answer", Kind::ReplicaAnswer, "", 17),
         ("admin_request", Kind::AdminRequest, "", 13),
         ("admin_answer", Kind::AdminAnswer, "", 14),
     ] {

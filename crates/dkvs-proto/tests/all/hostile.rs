@@ -341,8 +341,8 @@ fn a_record_that_claims_more_than_the_limits_is_refused() {
 
 #[test]
 fn a_record_of_another_layout_is_named() {
-    let record = with_crc(vec![2, 0, 0, 0, 0]);
-    assert_eq!(layout::decode(&record.into()), Err(RecordError::Version(2)));
+    let record = with_crc(vec![3, 0, 0, 0, 0]);
+    assert_eq!(layout::decode(&record.into()), Err(RecordError::Version(3)));
 }
 
 #[test]

@@ -1,0 +1,132 @@
+//! Collections as the members of a [record that merges](dkvs_core::merging), and commands as edits of those.
+//!
+//! The value of a member is that of a hash's field, the bits of a score, or empty in a set.
+
+use bytes::Bytes;
+use dkvs_core::limits::{ELEMENTS_MAX, PARTS_LEN_MAX};
+use dkvs_core::merging::{Editor, Member};
+use dkvs_core::register::{Kind, Value};
+
+use super::command::{CollectionCommand, Operation};
+use super::flat::{Element, Flat, set_order};
+use super::hashes::HashCommand;
+use super::plain::{Collection, merged};
+use super::sets::SetCommand;
+use super::sorted_sets::SortedSetCommand;
+use crate::error::CommandError;
+use crate::reply::Class;
+
+/// A restore stores a whole collection, which merges may have grown beyond what edits allow.
+const STORED_ELEMENTS_MAX: usize = PARTS_LEN_MAX / 4;
+
+/// What a command does, in terms that merge.
+enum Intent<'a> {
+    Read,
+    /// Writes these names.
+    Insert(Vec<&'a [u8]>),
+    Add(&'a [u8], i64),
+    Remove,
+}
+
+impl CollectionCommand {
+    pub(crate) fn merges(&self) -> bool {
+        self.intent().is_some()
+    }
+
+    pub(crate) fn adds(&self) -> bool {
+        matches!(self.intent(), Some(Intent::Insert(_) | Intent::Add(..)))
+    }
+
+    /// Repeats on a record what the command has done to its value.
+    pub(crate) fn edit(
+        &self,
+        editor: &mut Editor<'_>,
+        before: Option<&Value>,
+        after: &Value,
+    ) -> Result<(), CommandError> {
+        let kind = after.kind;
+        let len_before = before.map_or(Ok(0), |value| Flat::open(kind, &value.bytes).map(Flat::len))?;
+        let after = Flat::open(kind, &after.bytes)?;
+        if after.len() > ELEMENTS_MAX.max(len_before) {
+            return Err(CommandError::MergingFull);
+        }
+        match self.intent() {
+            Some(Intent::Insert(names)) => {
+                let written =
+                    names.into_iter().filter_map(|name| after.position(name)).map(|at| after.entry(at));
+                editor
+                    .insert(kind, merged(written).into_iter().map(|element| member(kind, element)).collect());
+            }
+            Some(Intent::Add(name, by)) => editor.add(kind, name, by),
+            Some(Intent::Remove) if after.len() < len_before => {
+                editor.remove(kind, |name| after.position(name).is_none());
+            }
+            Some(Intent::Remove | Intent::Read) | None => {}
+        }
+        Ok(())
+    }
+
+    /// `None` if it needs agreement.
+    fn intent(&self) -> Option<Intent<'_>> {
+        match &*self.operation {
+            Operation::Hash(HashCommand::Set { pairs, .. }) => {
+                Some(Intent::Insert(pairs.words().step_by(2).collect()))
+            }
+            Operation::Set(SetCommand::Add(members)) => Some(Intent::Insert(members.words().collect())),
+            Operation::SortedSet(SortedSetCommand::Add(members, flags)) if flags.only_sets() => {
+                Some(Intent::Insert(members.words().collect()))
+            }
+            Operation::Hash(HashCommand::Add(field, by)) => Some(Intent::Add(field, *by)),
+            Operation::Hash(HashCommand::Delete(_))
+            | Operation::Set(SetCommand::Remove(_))
+            | Operation::SortedSet(SortedSetCommand::Remove(_) | SortedSetCommand::RemoveRange(_)) => {
+                Some(Intent::Remove)
+            }
+            Operation::Hash(_) | Operation::Set(_) | Operation::SortedSet(_) | Operation::Sort(_) => {
+                (self.class() == Class::Read).then_some(Intent::Read)
+            }
+            Operation::List(_) | Operation::Store(..) => None,
+        }
+    }
+}
+
+/// The bytes of a value with these members. `None` if there are none.
+pub(crate) fn encode(kind: Kind, mut members: Vec<Member>) -> Option<Bytes> {
+    if kind == Kind::STRING {
+        return members.pop().map(|counter| counter.value);
+    }
+    let mut elements: Vec<_> = members.iter().map(|member| element(kind, member)).collect();
+    match kind {
+        Kind::SET => elements.sort_by_cached_key(|element| set_order(element.name)),
+        Kind::SORTED_SET => elements.sort_unstable_by(Element::by_score),
+        _ => {}
+    }
+    Flat::encode(kind, elements, usize::MAX).ok()?
+}
+
+/// The members of a collection that a client has encoded.
+pub(crate) fn decode(Value { kind, bytes, .. }: &Value) -> Result<Vec<Member>, CommandError> {
+    let flat = Flat::open(*kind, bytes)?;
+    if flat.len() > STORED_ELEMENTS_MAX {
+        return Err(CommandError::MergingFull);
+    }
+    Collection::decode(*kind, bytes).ok_or(CommandError::Malformed)?;
+    Ok(flat.all().map(|element| member(*kind, element)).collect())
+}
+
+fn member(kind: Kind, element: Element<'_>) -> Member {
+    let score = element.score.to_be_bytes();
+    let value = if kind == Kind::SORTED_SET { &score } else { element.value };
+    Member { name: Bytes::copy_from_slice(element.name), value: Bytes::copy_from_slice(value) }
+}
+
+fn element(kind: Kind, Member { name, value }: &Member) -> Element<'_> {
+    match kind {
+        Kind::HASH => Element::field(name, value),
+        Kind::SORTED_SET => {
+            let score = value.first_chunk().map(|bits| f64::from_be_bytes(*bits));
+            Element::scored(name, score.filter(|score| !score.is_nan()).unwrap_or_default())
+        }
+        _ => Element::named(name),
+    }
+}

@@ -1,0 +1,165 @@
+//! Commands on quorum keys that merge.
+//!
+//! A command runs on the value that the record shows, as it would on a register. That gives its reply. Then its intent
+//! is written into the record's [parts](dkvs_core::merging): an increment stays an increment, whatever sum it has seen.
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::record::{Body, Record};
+use dkvs_core::limits::EXPIRES_MAX;
+use dkvs_core::merging::{Editor, Reading};
+use dkvs_core::register::{Kind, Value};
+
+use crate::collections::members;
+use crate::command::Command;
+use crate::error::CommandError;
+use crate::expiry::Lifetime;
+use crate::reply::{Class, Reply};
+use crate::slot::Slot;
+use crate::strings::StringCommand;
+
+/// Runs commands on one record.
+pub struct MergingRun<'a> {
+    editor: Editor<'a>,
+    /// What the record shows.
+    slot: Slot,
+}
+
+impl Command {
+    /// Whether it keeps its meaning without agreement. No command does whose reply is a claim, such as `SETNX` or a pop.
+    #[must_use]
+    pub fn merges(&self) -> bool {
+        match self {
+            Self::Fetch | Self::FetchShort(_) | Self::Add { .. } | Self::Key(_) => true,
+            Self::Store { value, .. } => value.as_ref().is_none_or(|value| {
+                matches!(value.kind, Kind::STRING | Kind::HASH | Kind::SET | Kind::SORTED_SET)
+            }),
+            Self::String(StringCommand::Set { only_if: None, get: false, lifetime, .. }) => {
+                *lifetime != Lifetime::Keep
+            }
+            Self::String(StringCommand::GetEx(_)) => true,
+            Self::String(_) | Self::Bits(_) => self.class() == Class::Read,
+            Self::Collection(command) => command.merges(),
+            Self::Create(_) | Self::FetchTimed | Self::FetchStored | Self::Lock(_) | Self::Replay { .. } => {
+                false
+            }
+        }
+    }
+
+    /// Whether a command that merges may need more disk space.
+    #[must_use]
+    pub fn may_grow(&self) -> bool {
+        if let Self::Collection(command) = self {
+            return command.adds();
+        }
+        self.stored_value().is_some()
+            || matches!(self, Self::Add { .. } | Self::String(StringCommand::Set { .. }))
+    }
+}
+
+impl<'a> MergingRun<'a> {
+    /// Reads the editor's record.
+    #[must_use]
+    pub fn new(editor: Editor<'a>) -> Self {
+        let slot = Slot::new(shown(editor.record(), editor.now()), editor.now());
+        Self { editor, slot }
+    }
+
+    /// Runs a command. One that does not [merge](Command::merges) is refused.
+    pub fn run(&mut self, command: &Command) -> Reply {
+        let mut slot = Slot::new(self.slot.value.clone(), self.slot.now);
+        let edited = reply_to(command, &mut slot).and_then(|reply| self.edit(command, &slot).map(|()| reply));
+        if edited.is_ok() {
+            self.slot = slot;
+        }
+        edited.unwrap_or_else(Reply::Error)
+    }
+
+    /// Makes the record show `after`, which is the command's result.
+    fn edit(&mut self, command: &Command, after: &Slot) -> Result<(), CommandError> {
+        let replaces = matches!(command, Command::Store { .. } | Command::String(StringCommand::Set { .. }));
+        let expires = after.expires().map(|at| at.min(EXPIRES_MAX));
+        let Some(value) = &after.value else {
+            // Also an absent key gets a tombstone, since its value may be on the way from another datacenter.
+            if replaces || after.is_changed {
+                self.editor.replace(Body::Tombstone, None);
+            }
+            return Ok(());
+        };
+        if replaces {
+            self.store(value, expires)?;
+        } else if let Command::Collection(command) = command {
+            command.edit(&mut self.editor, self.slot.value.as_ref(), value)?;
+        } else if let Command::Add { by, .. } = command {
+            self.editor.add(Kind::STRING, &[], *by);
+            if after.expires() != self.slot.expires() {
+                self.editor.expire(Kind::STRING, expires);
+            }
+        } else if after.is_changed {
+            self.editor.expire(value.kind, expires);
+        }
+        Ok(())
+    }
+
+    fn store(&mut self, value: &Value, expires: Option<WallMs>) -> Result<(), CommandError> {
+        if value.kind == Kind::STRING {
+            self.editor.replace(Body::Value(value.bytes.clone()), expires);
+            return Ok(());
+        }
+        let members = members::decode(value)?;
+        self.editor.replace(Body::Tombstone, None);
+        self.editor.insert(value.kind, members);
+        self.editor.expire(value.kind, expires);
+        Ok(())
+    }
+}
+
+/// The value of a counter or a collection. `None` if it has expired.
+#[must_use]
+pub fn merged_value(reading: &Reading<'_>) -> Option<Value> {
+    let bytes = members::encode(reading.kind(), reading.members())?;
+    Some(Value { kind: reading.kind(), bytes, expires: reading.expires() })
+}
+
+/// Of plain siblings, commands see the last write.
+fn shown(record: &Record, now: WallMs) -> Option<Value> {
+    if let Some(reading) = Reading::of(record, now) {
+        return merged_value(&reading);
+    }
+    let last = record.latest_first(now).first().copied().filter(|last| !last.is_expired(now))?;
+    Some(Value { expires: last.write.expires, ..Value::string(last.write.body.value()?.clone()) })
+}
+
+fn reply_to(command: &Command, slot: &mut Slot) -> Result<Reply, CommandError> {
+    if !command.merges() {
+        return Err(CommandError::NeedsAgreement);
+    }
+    let reply = match without_value(command) {
+        // A quorum key takes longer values than a register does.
+        Some((command, bytes)) => {
+            let reply = command.run(slot);
+            slot.value = slot.value.take().map(|value| Value { bytes, ..value });
+            reply
+        }
+        None => command.run(slot),
+    };
+    // A register lives to the end of its last millisecond, and a quorum key does not.
+    slot.value.take_if(|value| value.expires.is_some_and(|at| at <= slot.now));
+    let Reply::Error(error) = reply else { return Ok(reply) };
+    Err(if error == CommandError::CollectionTooLong { CommandError::MergingFull } else { error })
+}
+
+/// Takes the bytes out of a command that stores a whole value.
+fn without_value(command: &Command) -> Option<(Command, Bytes)> {
+    let mut command = command.clone();
+    let (Command::String(StringCommand::Set { value: bytes, .. })
+    | Command::Store { value: Some(Value { bytes, .. }), .. }) = &mut command
+    else {
+        return None;
+    };
+    let bytes = std::mem::take(bytes);
+    Some((command, bytes))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,70 @@
+//! Which keys are caches, and how large they may grow.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::membership::features::Db0;
+use crate::register::DATABASES;
+
+/// Keys whose values may be deleted before they expire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cache {
+    /// All quorum keys, with the items.
+    QuorumKeys,
+    /// A database of Redis clients.
+    Database(u8),
+}
+
+/// The settings of eviction. By default there are no caches.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Eviction {
+    /// The caches, which share the budget.
+    pub caches: Vec<Cache>,
+    /// The budget: their live bytes on one server.
+    pub bytes_max: u64,
+}
+
+/// A text that names no cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a cache is quorum, or the number of a database from 0 to 15")]
+pub struct CacheError;
+
+impl Eviction {
+    /// The caches by the kind of their keys: a database that remains has registers.
+    #[must_use]
+    pub fn resolved(&self, db0: Db0) -> Vec<Cache> {
+        self.caches.iter().map(|cache| cache.resolved(db0)).collect()
+    }
+
+    /// Whether Redis clients may lose values of this database.
+    #[must_use]
+    pub fn covers(&self, db: u8, db0: Db0) -> bool {
+        self.resolved(db0).contains(&Cache::Database(db).resolved(db0))
+    }
+}
+
+impl Cache {
+    fn resolved(self, db0: Db0) -> Self {
+        if self == Self::Database(0) && db0 == Db0::Quorum { Self::QuorumKeys } else { self }
+    }
+}
+
+impl FromStr for Cache {
+    type Err = CacheError;
+
+    fn from_str(text: &str) -> Result<Self, CacheError> {
+        if text == "quorum" {
+            return Ok(Self::QuorumKeys);
+        }
+        text.parse().ok().filter(|db| *db < DATABASES).map(Self::Database).ok_or(CacheError)
+    }
+}
+
+impl fmt::Display for Cache {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::QuorumKeys => f.write_str("quorum"),
+            Self::Database(db) => write!(f, "{db}"),
+        }
+    }
+}

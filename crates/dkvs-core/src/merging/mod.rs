@@ -1,0 +1,28 @@
+//! Counters, hashes and sets that merge: CRDTs on top of dotted version vectors (Shapiro et al. 2011).
+//!
+//! A record's merge keeps each sibling that the other side has not removed. That is already an add-wins set (Bieniusa
+//! et al. 2012, *An Optimized Conflict-free Replicated Set*). So these types need no merge of their own. They are
+//! [parts](crate::causal::part) of a record, which a [`Reading`] combines and an [`Editor`] changes.
+//!
+//! ```text
+//!   datacenter A: add 2         datacenter B: add 5         merged
+//!   head                        head                        two copies of the head
+//!   element "10"                element "10"                element "10"
+//!   A's share +2                B's share +5                both shares                 reads as 17
+//! ```
+//!
+//! # Invariants
+//! - An increment is in one share, and only the share's actor changes that. So no merge counts it twice.
+//! - A share counts only while its element does. A reset thus also voids the concurrent increments of what it has seen.
+//! - An edit keeps all plain siblings, or replaces the whole record. Otherwise it could remove the first event of a
+//!   blind put, whose second event would then not replace the parts.
+//! - No clock removes an element. Only an edit or tombstone GC does.
+//!
+//! This module does not know commands, nor how values are encoded.
+
+mod reading;
+
+mod editor;
+
+pub use self::editor::{Editor, NextDot};
+pub use self::reading::{Member, Reading};

@@ -1,0 +1,178 @@
+//! What the parts of a record add up to. That depends only on the record and the time.
+//!
+//! 1. The latest string or head decides the type, even if it has expired. Tombstones hide no parts.
+//! 2. Elements count while their head has not expired. Those of concurrent creators are united.
+//! 3. A name's value is that of its latest element, plus the shares of all its elements.
+//! 4. In a counter, the latest plain sibling competes with the elements. A deleted or expired one is zero.
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+
+use crate::causal::hlc::{Hlc, WallMs};
+use crate::causal::part::{Element, Head, Part, united_heads};
+use crate::causal::record::{Record, Sibling};
+use crate::causal::version::Dot;
+use crate::register::Kind;
+
+/// A counter or a collection at one time.
+#[derive(Clone, Debug)]
+pub struct Reading<'a> {
+    record: &'a Record,
+    now: WallMs,
+    /// The head of its type that was written last. It may have expired.
+    latest: Head,
+    /// The heads of its type that have not expired, the one that lives longest first.
+    pub(super) heads: Vec<Head>,
+    /// The plain sibling that is later than all elements of a counter.
+    base: Option<&'a Sibling>,
+}
+
+/// A name with its value. A counter has one member, without a name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// The field or member.
+    pub name: Bytes,
+    /// A sum is in decimal digits, and may pass 64 bits.
+    pub value: Bytes,
+}
+
+/// An element that counts, and the sum of its shares.
+struct Counted<'a> {
+    dot: Dot,
+    element: &'a Element,
+    added: i128,
+}
+
+impl<'a> Reading<'a> {
+    /// `None` if the key is a plain one, whose siblings say everything.
+    #[must_use]
+    #[inline]
+    pub fn of(record: &'a Record, now: WallMs) -> Option<Self> {
+        if record.parts().is_empty() { None } else { Self::of_parts(record, now) }
+    }
+
+    fn of_parts(record: &'a Record, now: WallMs) -> Option<Self> {
+        let mut heads = united_heads(record.parts());
+        let is_string = |sibling: &&Sibling| sibling.write.body.value().is_some() || sibling.is_dropped();
+        let last_string = record.siblings().iter().filter(is_string).map(|sibling| sibling.write.hlc).max();
+        let last_head = heads.iter().max_by_key(|head| head.written)?;
+        let kind = if last_string > Some(last_head.written) { Kind::STRING } else { last_head.id.kind };
+        heads.retain(|head| head.id.kind == kind);
+        let latest = *heads.iter().max_by_key(|head| head.written)?;
+        heads.retain(|head| !head.is_expired(now));
+        heads.sort_by_key(|head| Reverse(head.end()));
+        let base = last_plain(record).filter(|plain| kind == Kind::STRING && beats_elements(plain, record));
+        let is_plain = heads.is_empty() && base.is_some();
+        (!is_plain).then_some(Self { record, now, latest, heads, base })
+    }
+
+    /// The type. That of a counter is [`Kind::STRING`].
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        self.latest.id.kind
+    }
+
+    /// Whether no element counts any more.
+    #[must_use]
+    pub fn has_expired(&self) -> bool {
+        self.heads.is_empty()
+    }
+
+    /// When the last of it expires, or has expired.
+    #[must_use]
+    pub fn expires(&self) -> Option<WallMs> {
+        let of_parts = self.heads.first().unwrap_or(&self.latest).expires?;
+        match self.live_base() {
+            Some(base) => Some(base.write.expires?.max(of_parts)),
+            None => Some(of_parts),
+        }
+    }
+
+    /// The timestamp that clients are told. A counter's is just before its start. So a sum that is written back with
+    /// it, as by an import, loses against this counter, and the shares are not added to it again.
+    #[must_use]
+    pub fn written(&self) -> Hlc {
+        let start = counter_elements(self.record).map(|element| element.written).max();
+        start.filter(|_| self.kind() == Kind::STRING).map_or(self.latest.written, Hlc::previous)
+    }
+
+    /// The members, in the order of their insertion.
+    #[must_use]
+    pub fn members(&self) -> Vec<Member> {
+        let mut counted: Vec<_> =
+            self.elements().map(|(dot, element)| Counted { dot, element, added: 0 }).collect();
+        for share in self.record.parts().iter().filter_map(Part::share) {
+            if let Ok(index) = counted.binary_search_by_key(&share.element, |counted| counted.dot) {
+                counted[index].added = counted[index].added.saturating_add(share.total);
+            }
+        }
+        // The sort is stable, so dots break the remaining ties.
+        counted.sort_by_key(|counted| (&counted.element.name, Reverse(precedence(counted.element))));
+        let mut by_name: Vec<_> =
+            counted.chunk_by(|one, other| one.element.name == other.element.name).collect();
+        by_name.sort_by_key(|rivals| rivals[0].element.position);
+        by_name.into_iter().map(|rivals| self.member(rivals)).collect()
+    }
+
+    /// `rivals` are the elements of one name, the latest first.
+    fn member(&self, rivals: &[Counted<'_>]) -> Member {
+        let Element { name, value, .. } = rivals[0].element;
+        let start = match self.base {
+            Some(_) => self.live_base().and_then(|base| base.write.body.value()),
+            None => value.as_ref(),
+        };
+        let added = rivals.iter().map(|rival| rival.added).fold(0, i128::saturating_add);
+        Member { name: name.clone(), value: sum(start, added) }
+    }
+
+    /// The elements that count, in the order of their dots.
+    fn elements(&self) -> impl Iterator<Item = (Dot, &'a Element)> {
+        let all = self.record.parts().iter().filter_map(|part| Some((part.dot, part.element()?)));
+        all.filter(|(_, element)| self.heads.iter().any(|head| head.id == element.head))
+    }
+
+    /// The plain value to which a counter's shares are added.
+    pub(super) fn live_base(&self) -> Option<&'a Sibling> {
+        self.base.filter(|base| is_live(base, self.now))
+    }
+}
+
+/// The plain sibling that was written last, even if it is a deletion or has expired.
+pub(super) fn last_plain(record: &Record) -> Option<&Sibling> {
+    record.siblings().iter().max_by_key(|sibling| sibling.recency())
+}
+
+pub(super) fn is_live(sibling: &Sibling, now: WallMs) -> bool {
+    sibling.write.body.value().is_some() && !sibling.is_expired(now)
+}
+
+/// A number as Redis takes it: 64 bits, in its shortest form.
+pub(super) fn number(text: &[u8]) -> Option<i64> {
+    let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
+    (number.to_string().as_bytes() == text).then_some(number)
+}
+
+/// A string loses against the element that was made from it. Expired elements compete too, or the string would return.
+fn beats_elements(plain: &Sibling, record: &Record) -> bool {
+    Some((plain.write.hlc, true)) > counter_elements(record).map(precedence).max()
+}
+
+fn counter_elements(record: &Record) -> impl Iterator<Item = &Element> {
+    record.parts().iter().filter_map(Part::element).filter(|element| element.head.kind == Kind::STRING)
+}
+
+/// Zero loses a tie.
+fn precedence(element: &Element) -> (Hlc, bool) {
+    (element.written, element.value.is_some())
+}
+
+/// A value that is no number stays as it is.
+fn sum(start: Option<&Bytes>, added: i128) -> Bytes {
+    match start {
+        None => added.to_string().into(),
+        Some(text) if added == 0 => text.clone(),
+        Some(text) => number(text)
+            .map_or_else(|| text.clone(), |start| added.saturating_add(start.into()).to_string().into()),
+    }
+}

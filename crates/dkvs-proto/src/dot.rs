@@ -1,0 +1,18 @@
+//! The encoding of a dot, which records, parts and contexts share.
+
+use dkvs_core::causal::version::{Actor, Dot};
+
+use crate::read::Reader;
+
+/// Appends a dot's 20 bytes.
+pub fn write_dot(dot: Dot, into: &mut Vec<u8>) {
+    into.extend_from_slice(&dot.actor.incarnation.to_be_bytes());
+    into.extend_from_slice(&dot.actor.epoch.to_be_bytes());
+    into.extend_from_slice(&dot.counter.to_be_bytes());
+}
+
+pub(crate) fn read_dot(reader: &mut Reader<'_>) -> Option<Dot> {
+    let actor = Actor { incarnation: reader.u64()?, epoch: reader.u32()? };
+    let counter = reader.u64()?;
+    (counter > 0).then_some(Dot { actor, counter })
+}

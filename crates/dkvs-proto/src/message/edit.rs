@@ -1,0 +1,49 @@
+//! Edits of counters and collections that merge. They need protocol 10.
+
+use bytes::Bytes;
+use dkvs_core::quorum::scope::Scoped;
+use dkvs_core::ring::RingId;
+use serde::{Deserialize, Serialize};
+
+use super::Durability;
+use crate::wire;
+
+/// Most commands in an edit.
+pub const COMMANDS_MAX: usize = 256;
+
+/// Commands for one quorum key, which an owner runs in one step. It is never forwarded, and never sloppy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Edit {
+    /// The ring the client knows.
+    pub ring: RingId,
+    /// 1..=32,768 bytes.
+    #[serde(with = "wire::bytes")]
+    pub key: Bytes,
+    /// Encoded as those of registers.
+    #[serde(with = "wire::keys")]
+    pub commands: Vec<Bytes>,
+    /// Whether the commands after one that fails are skipped. They then reply with its error.
+    pub stops_at_error: bool,
+    /// The number of copies.
+    pub n: u16,
+    /// Owners that are read first.
+    pub r: u16,
+    /// Owners that must hold the result before the answer.
+    pub w: u16,
+    /// Where these count, on a ring with datacenters.
+    pub scoped: Option<Scoped>,
+    /// As in a put.
+    pub durability: Durability,
+    /// How long the coordinator may take, in milliseconds.
+    pub timeout_ms: u32,
+}
+
+/// An edit that succeeded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EditDone {
+    /// The encoded reply to each command.
+    #[serde(with = "wire::keys")]
+    pub replies: Vec<Bytes>,
+    /// How many owners had acknowledged it when the answer was sent.
+    pub acked: u16,
+}
