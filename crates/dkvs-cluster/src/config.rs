@@ -1,10 +1,12 @@
 //! The settings of one server.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use dkvs_commands::pages::PageLimits;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::eviction::Eviction;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
 use dkvs_core::membership::view::{Db0, Wish};
 use dkvs_core::quorum::scope::Scope;
@@ -81,6 +83,10 @@ pub struct ServerConfig {
     pub page_limits: PageLimits,
     /// The mode of Redis database 0 that this server asks for; `None` follows the cluster.
     pub redis_db0: Option<Db0>,
+    /// The caches, and their budget.
+    pub eviction: Eviction,
+    /// Counts the keys that the servers of the process have evicted, for its Redis front end.
+    pub evicted_keys: Arc<AtomicU64>,
     /// The commands that the process's Redis front end has refused in database 0, and how often.
     pub refused_commands: Arc<dyn Fn() -> Vec<(String, u64)> + Send + Sync>,
     /// The way to the process's Redis front end. Only one server of a process has it.
@@ -144,6 +150,8 @@ impl ServerConfig {
             protocol: PROTOCOL,
             page_limits: PageLimits::default(),
             redis_db0: None,
+            eviction: Eviction::default(),
+            evicted_keys: Arc::default(),
             refused_commands: Arc::new(Vec::new),
             front_end: None,
             is_original: false,

@@ -20,6 +20,7 @@
 //! | `datacenters`        | §4.6   | carries each record across to another datacenter once           |
 //! | `membership`         | §4.9   | adds, removes and replaces servers                              |
 //! | `tombstone_gc`       |        | removes a tombstone once no older value can return              |
+//! | `eviction`           |        | keeps caches within their budget                                |
 //! | `corruption_repair`  |        | restores corrupt records from the other owners                  |
 //! | `rollback_detection` |        | excludes a server that starts on an older copy of its disk      |
 //! | `kind`               |        | what these tasks need to know of quorum keys and of registers   |
@@ -52,6 +53,8 @@ mod datacenters;
 mod membership;
 
 mod tombstone_gc;
+
+mod eviction;
 
 mod corruption_repair;
 

@@ -17,6 +17,7 @@ use dkvs_storage::Usage;
 use tokio::time::Instant;
 
 use crate::cluster_clock::ClusterClock;
+use crate::eviction::metrics::EvictionMetrics;
 use crate::health::Published;
 use crate::register::metrics::RegisterMetrics;
 
@@ -41,6 +42,7 @@ pub struct Metrics {
     pub(crate) registers: Arc<RegisterMetrics>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) watches: WatchBudgets,
+    pub(crate) eviction: Arc<EvictionMetrics>,
     commits: Arc<CommitTimes>,
     /// `None` without a disk.
     disk: Option<Arc<Usage>>,
@@ -53,7 +55,12 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new(replica: &Replica, network: Arc<Counters>, clock: Arc<ClusterClock>) -> Self {
+    pub(crate) fn new(
+        replica: &Replica,
+        network: Arc<Counters>,
+        clock: Arc<ClusterClock>,
+        eviction: EvictionMetrics,
+    ) -> Self {
         Self {
             requests: Requests::new(FRONT_END, &Operation::ALL),
             health: Arc::default(),
@@ -63,6 +70,7 @@ impl Metrics {
                 keys: Budget::new(WATCHED_KEYS_MAX),
                 bytes: Budget::new(WATCH_BYTES_MAX),
             },
+            eviction: eviction.into(),
             commits: replica.commit_times.clone(),
             disk: replica.usage(),
             network,
@@ -79,6 +87,7 @@ impl Source for Metrics {
         let mut metrics = self.requests.metrics();
         self.commits.list(&mut metrics);
         self.registers.list(&mut metrics);
+        metrics.extend(self.eviction.list());
         metrics.extend(self.disk.iter().flat_map(|usage| disk_metrics(usage)));
         let Counters { received, sent, junk, greeted, unsent, overloaded, expired, .. } = &*self.network;
         let datagrams = |direction: &str, count| {
@@ -215,6 +224,7 @@ impl ClientReply {
             ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) => {
                 Some(if put.body == PutBody::Tombstone { Operation::Delete } else { Operation::Put })
             }
+            ClientRequest::Edit(_) => Some(Operation::Put),
             ClientRequest::Get(_) | ClientRequest::ScopedGet(..) => Some(Operation::Get),
             ClientRequest::Read(Read { with_values: true, .. })
             | ClientRequest::ReadMany(ReadMany { with_values: true, .. }) => Some(Operation::Read),
@@ -263,7 +273,7 @@ impl ClientReply {
 }
 
 fn found(values: &[Found]) -> Outcome {
-    let has_value = values.iter().any(|found| matches!(found.body, PutBody::Value(_)));
+    let has_value = values.iter().any(|found| found.body != PutBody::Tombstone);
     if has_value { Outcome::Ok } else { Outcome::NotFound }
 }
 
@@ -282,11 +292,13 @@ fn outcome(operation: Operation, answer: &ClientAnswer) -> Outcome {
         | ClientAnswer::Pages(_)
         | ClientAnswer::PagesWritten
         | ClientAnswer::LargestCollections(_)
+        | ClientAnswer::Edited(Ok(_))
         | ClientAnswer::Held(_)
         | ClientAnswer::Proposed(_)
         | ClientAnswer::Watched(_)
         | ClientAnswer::Checked(_)
         | ClientAnswer::FrontEnd(_) => Outcome::Ok,
+        ClientAnswer::Edited(Err(_)) => Outcome::Unavailable,
         ClientAnswer::Failed(Failure::Refused(_)) => Outcome::Refused,
         ClientAnswer::Failed(Failure::Quorum(_)) => match operation {
             Operation::Put | Operation::Delete => Outcome::Unknown,

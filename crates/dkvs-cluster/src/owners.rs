@@ -257,6 +257,7 @@ impl Owners {
             | ReplicaAnswer::Relayed { .. }
             | ReplicaAnswer::Quiet(_)
             | ReplicaAnswer::Pages(_)
+            | ReplicaAnswer::Digests(_)
             | ReplicaAnswer::Count { .. } => Err(another_question()),
         }
     }

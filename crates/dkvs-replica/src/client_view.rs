@@ -1,9 +1,12 @@
 //! Records as clients see them: values and a context, without dots.
 
+use dkvs_commands::merged_value;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::{Body, Record, Sibling};
 use dkvs_core::causal::version::VersionVector;
+use dkvs_core::merging::Reading;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::register::{Kind, Value};
 use dkvs_proto::context::ContextKeys;
 use dkvs_proto::message::client::{Found, OwnCopy, PutBody, Token};
 
@@ -31,7 +34,8 @@ pub fn own_copy(
 
 /// A copy without values and context.
 pub(crate) fn digest_copy(fingerprint: EntryHash, record: &Record) -> OwnCopy {
-    let has_dropped = record.siblings().iter().any(Sibling::is_dropped);
+    let has_dropped =
+        record.siblings().iter().any(Sibling::is_dropped) || record.heads().any(|head| head.is_marked);
     OwnCopy { fingerprint, has_dropped, values: Vec::new(), context: None }
 }
 
@@ -46,8 +50,11 @@ pub(crate) fn whole_copy(
     OwnCopy { values: values(record, now), context, ..digest_copy(fingerprint, record) }
 }
 
-/// All siblings of a record, newest first. Expired values appear as tombstones.
+/// All siblings of a record, newest first. Expired values appear as tombstones. Parts appear as one value.
 pub fn values(record: &Record, now: WallMs) -> Vec<Found> {
+    if let Some(reading) = Reading::of(record, now) {
+        return vec![merged(&reading)];
+    }
     let found = |sibling: &Sibling| {
         let body = match &sibling.write.body {
             Body::Value(value) if !sibling.is_expired(now) => PutBody::Value(value.clone()),
@@ -56,6 +63,15 @@ pub fn values(record: &Record, now: WallMs) -> Vec<Found> {
         Found { body, written: sibling.write.hlc, expires: sibling.write.expires }
     };
     record.latest_first(now).into_iter().map(found).collect()
+}
+
+fn merged(reading: &Reading<'_>) -> Found {
+    let body = match merged_value(reading) {
+        None => PutBody::Tombstone,
+        Some(Value { kind: Kind::STRING, bytes, .. }) => PutBody::Value(bytes),
+        Some(Value { kind, bytes, .. }) => PutBody::Collection(kind, bytes),
+    };
+    Found { body, written: reading.written(), expires: reading.expires() }
 }
 
 /// The context that covers these events; `None` for a key that was never written.

@@ -67,7 +67,7 @@ impl Clock {
 
     /// Advances the clock past a peer's timestamps, so that later local events sort after them.
     pub fn observe(&self, from: SocketAddr, record: &Record) {
-        let Some(latest) = record.siblings().iter().map(|sibling| sibling.write.hlc).max() else { return };
+        let Some(latest) = record.last_written() else { return };
         let Err(ahead) = self.hybrid.borrow_mut().observe(latest, (self.wall)()) else { return };
         self.skew_ms_seen.set(self.skew_ms_seen.get().max(ahead.skew_ms));
         let mut reported = self.reported.borrow_mut();

@@ -11,6 +11,7 @@ use std::time::Duration;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::item::ItemName;
 use dkvs_core::quorum::scope::Scope;
+use dkvs_core::register::Kind;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Level;
@@ -53,6 +54,8 @@ pub(crate) struct ClientCore {
     scope: Option<Scope>,
     /// Whether a key may be the name of an item.
     takes_item_names: bool,
+    /// Whether a get may return a collection that merges.
+    takes_collections: bool,
 }
 
 impl std::fmt::Debug for ClientCore {
@@ -122,7 +125,7 @@ impl ClientCore {
             puts_locally: AtomicBool::new(false),
             progress_limits: OnceLock::new(),
         };
-        Ok(Self { inner: Arc::new(inner), scope: None, takes_item_names: false })
+        Ok(Self { inner: Arc::new(inner), scope: None, takes_item_names: false, takes_collections: false })
     }
 
     pub(crate) fn scope(&self) -> Scope {
@@ -135,6 +138,19 @@ impl ClientCore {
 
     pub(crate) fn with_item_names(&self) -> Self {
         Self { takes_item_names: true, ..self.clone() }
+    }
+
+    pub(crate) fn with_collections(&self) -> Self {
+        Self { takes_collections: true, ..self.clone() }
+    }
+
+    /// Refuses a collection, unless this clone takes those. Its bytes would mean nothing to the caller.
+    #[inline]
+    pub(crate) fn check_kind(&self, kind: Kind) -> Result<(), Error> {
+        if kind == Kind::STRING || self.takes_collections {
+            return Ok(());
+        }
+        Err(Error::Usage(format!("the key holds a {0}, and no plain value: read it as a {0}", kind.name())))
     }
 
     /// Checks a plain key, or the name of an item if this clone takes those.

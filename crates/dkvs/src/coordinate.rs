@@ -1,6 +1,7 @@
 //! Takes an operation on a quorum key to a coordinator: one of the key's owners, or else any server, which forwards it.
 //!
-//! [`Route`] decides when a write may fail over.
+//! [`Route`] decides when a write may fail over. An edit may only while no server can have begun it, since an
+//! increment must not count twice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Answered, CallError, CallOptions, Extension, TIMER_INTERVAL};
-use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, ReadMany};
 use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::{Instant, sleep};
 
@@ -34,6 +35,8 @@ pub(crate) struct Task {
     pub(crate) is_short_only: bool,
     /// Whether an owner in this process coordinates it, in place of the first owner.
     pub(crate) prefers_local: bool,
+    /// Whether it must run at most once, and at an owner.
+    pub(crate) is_edit: bool,
 }
 
 /// The result of a coordinated operation.
@@ -99,11 +102,14 @@ impl ClientCore {
         }
         let local = if task.prefers_local { self.local_servers(&snapshot) } else { Default::default() };
         let overdue = self.overdue(&snapshot, task.kind);
-        let servers = if snapshot.ring.has_datacenters() {
+        let mut servers = if snapshot.ring.has_datacenters() {
             snapshot.scoped_candidates(task.partition, task.chosen, is_sloppy, &local, &overdue)
         } else {
             snapshot.candidates(task.partition, n, &local, &overdue)
         };
+        if task.is_edit {
+            servers.retain(|&server| snapshot.is_owner(server, task.partition, task.chosen));
+        }
         let last = servers.last().copied();
         Candidates {
             snapshot,
@@ -129,6 +135,9 @@ where
     async fn next_server(&mut self, attempts: &mut Attempts) -> Option<ServerIndex> {
         let route = &mut self.candidates.route;
         attempts.maybe_done = route.end() != End::NotDone;
+        if self.task.is_edit && attempts.maybe_done {
+            return None;
+        }
         let mut next = route.next_server();
         if next.is_none()
             && route.end() != End::MayBegin
@@ -144,7 +153,13 @@ where
     }
 
     async fn attempt(&mut self, server: ServerIndex, attempts: &mut Attempts) -> Attempt<A> {
-        let Task { partition, kind, chosen, extension, is_short_only, .. } = self.task;
+        let Task { partition, kind, chosen, extension, is_short_only, is_edit, .. } = self.task;
+        if is_edit
+            && !self.candidates.snapshot.has_answered_lately(server)
+            && !Box::pin(self.ping(server, attempts)).await
+        {
+            return Attempt::InVain;
+        }
         let deadline = attempts.deadline;
         let Candidates { snapshot, last, is_sloppy, silence, .. } = &self.candidates;
         let began = Instant::now();
@@ -154,11 +169,11 @@ where
             Err(error) => return Attempt::Outdated(snapshot.clone(), error),
         };
         let is_forwarded = kind == QuorumKind::Write && !snapshot.coordinates(server, partition, chosen);
-        let has_failover = Some(server) != *last;
+        let has_failover = Some(server) != *last && !is_edit;
         let options = CallOptions {
             // The last server may only be busy, and there is no other to save time for.
             silence: (has_failover || extension.is_none()).then_some(*silence),
-            passed_on: is_forwarded,
+            passed_on: is_forwarded || is_edit,
             is_short_only,
             ..CallOptions::until(deadline)
         };
@@ -171,6 +186,9 @@ where
             }) => self.candidates.failed(server, kind, failure, maybe_done_before, attempts),
             Ok(Answered { answer: Answer::Client(answer), maybe_done_before, .. }) => {
                 snapshot.trust(server);
+                if is_edit {
+                    snapshot.has_answered(server);
+                }
                 self.client.note_answer(snapshot, server, began);
                 self.candidates.answered(server, (self.read)(answer), maybe_done_before, attempts)
             }
@@ -186,6 +204,26 @@ where
         if attempts.maybe_done {
             self.candidates.route.heard(MAYBE_DONE, false);
         }
+    }
+}
+
+impl<Q, R> Coordination<'_, Q, R> {
+    /// Whether a server answers. An edit that is sent to a dead or restarted one would end as unknown.
+    async fn ping(&mut self, server: ServerIndex, attempts: &mut Attempts) -> bool {
+        let Candidates { snapshot, last, silence, has_overloaded, .. } = &mut self.candidates;
+        let nothing =
+            ReadMany { ring: snapshot.ring.id(), owner: server, keys: Vec::new(), with_values: false };
+        let options = CallOptions { silence: Some(*silence), ..CallOptions::until(attempts.deadline) };
+        let request = ClientRequest::ReadMany(nothing);
+        let ping = self.client.call_extended(snapshot, server, request, options, Some(server) != *last, None);
+        let Err(error) = ping.await else { return true };
+        if matches!(error, CallError::Overloaded { .. } | CallError::Full) {
+            *has_overloaded = true;
+        } else {
+            snapshot.suspect(server);
+        }
+        attempts.report(snapshot.name(server), silent(&error));
+        false
     }
 }
 

@@ -102,7 +102,9 @@ impl<S: Socket> Client<S> {
             let start = permit.start;
             let deadline = permit.start + timeout;
             let done = |index: usize, outcome| {
-                if let ReadOutcome::Agreed(got) = outcome {
+                if let ReadOutcome::Agreed(got) = outcome
+                    && self.core.check_kind(got.kind()).is_ok()
+                {
                     found(indices[index], got);
                 }
             };
@@ -132,8 +134,13 @@ impl ClientCore {
         sloppy: Option<bool>,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Got, Error>> {
-        let mut get =
-            GetCore { n: chosen.n, r: chosen.r, sloppy, timeout, ..GetCore::new(self.clone(), key) };
+        let mut get = GetCore {
+            n: chosen.n,
+            r: chosen.r,
+            sloppy,
+            timeout,
+            ..GetCore::new(self.with_collections(), key)
+        };
         if let Some(scope) = chosen.scope {
             get.client.set_scope(scope);
         }
@@ -295,7 +302,7 @@ impl GetCore {
                 outcome = self.join_batch(options).await.unwrap_or(ReadOutcome::Alone);
             }
             match outcome {
-                ReadOutcome::Agreed(got) => return Ok(got),
+                ReadOutcome::Agreed(got) => return self.client.check_kind(got.kind()).map(|()| got),
                 ReadOutcome::Alone if !is_alone => {}
                 // The batch may have had another ring, or an earlier deadline.
                 ReadOutcome::Failed(error)
@@ -321,12 +328,14 @@ impl GetCore {
             extension: self.client.extension(start, self.timeout),
             is_short_only,
             prefers_local: true,
+            is_edit: false,
         };
         // Boxed, so that gets without a coordinator need no memory for it.
         let Done { answer, snapshot, .. } = Box::pin(self.client.coordinate(task, request, read))
             .await
             .inspect_err(|error| permit.failed(error))?;
-        Ok(Got::new(&snapshot, answer))
+        let got = Got::new(&snapshot, answer);
+        self.client.check_kind(got.kind()).map(|()| got)
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::register::{Kind, Value};
 use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::client::{Found, GetDone, PutBody, Token};
 use smallvec::SmallVec;
@@ -37,6 +38,7 @@ impl Version {
 pub struct Got {
     siblings: SmallVec<[Option<Bytes>; 1]>,
     versions: Vec<Version>,
+    kind: Kind,
     context: Context,
     answered: Arc<[ServerName]>,
     stand_ins: Vec<StandIn>,
@@ -58,9 +60,13 @@ impl Got {
         answered: Arc<[ServerName]>,
         stand_ins: Vec<StandIn>,
     ) -> Self {
+        let kind = match values[..] {
+            [Found { body: PutBody::Collection(kind, _), .. }] => kind,
+            _ => Kind::STRING,
+        };
         let version = |Found { body, written, expires }| {
             let value = match body {
-                PutBody::Value(value) => Some(value),
+                PutBody::Value(value) | PutBody::Collection(_, value) => Some(value),
                 PutBody::Tombstone => None,
             };
             Version { value, written, expires }
@@ -73,10 +79,26 @@ impl Got {
         Self {
             siblings: shown(&versions),
             versions,
+            kind,
             context: context.map(|token| Context(token.0)).unwrap_or_default(),
             answered,
             stand_ins,
         }
+    }
+
+    /// The type of the value. Only a client [with collections](crate::Client::with_collections) gets any but strings.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// The last write as commands see it. `None` if it is a deletion, or has expired.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_write(&self) -> Option<Value> {
+        let last = self.versions.first()?;
+        Some(Value { kind: self.kind, bytes: last.value.clone()?, expires: last.expires })
     }
 
     /// The number of values that have not expired.

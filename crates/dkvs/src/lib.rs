@@ -136,6 +136,7 @@ mod key_walk;
 mod keys;
 mod local;
 pub mod machines;
+mod merging;
 mod page_pace;
 mod probe;
 mod progress;
@@ -167,6 +168,7 @@ pub use inspect::{
 pub use into_bytes::IntoBytes;
 pub use items::Items;
 pub use keys::KeyPage;
+pub use merging::MergingKey;
 pub use put::{Put, TTL_MAX, Written};
 pub use register::{Register, RegisterError};
 pub use watch::{Cursor, CursorParseError, Watch};
@@ -174,7 +176,7 @@ pub use watch::{Cursor, CursorParseError, Watch};
 #[doc(hidden)]
 pub use read::coalesce::{Batch, Coalescer};
 #[doc(hidden)]
-pub use {key_walk::KeyWalk, keys::Listing};
+pub use {key_walk::KeyWalk, keys::Listing, merging::Edited};
 
 pub use bytes::Bytes;
 pub use dkvs_auth::{Credential, Keys, Role};

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::membership::features::{ITEMS_PROTOCOL, PAGES_PROTOCOL, REGISTERS_PROTOCOL};
+use dkvs_core::membership::features::{ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGES_PROTOCOL, REGISTERS_PROTOCOL};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client_core::ClientCore;
@@ -32,6 +32,11 @@ impl ClientCore {
     /// A snapshot of a cluster that has large collections.
     pub(crate) async fn with_pages(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
         self.speaking(PAGES_PROTOCOL, "large collections", deadline).await
+    }
+
+    /// A snapshot of a cluster that has counters and collections that merge.
+    pub(crate) async fn with_merging(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        self.speaking(MERGING_PROTOCOL, "the keys that merge", deadline).await
     }
 
     pub(crate) fn has_pages(&self) -> bool {

@@ -276,6 +276,7 @@ impl PutCore {
             extension: self.client.extension(permit.start, self.timeout),
             is_short_only: false,
             prefers_local: self.prefers_local,
+            is_edit: false,
         };
         // Boxed, so that a queued put takes little memory.
         let Done { answer, is_repeated, snapshot } = Box::pin(self.client.coordinate(task, request, read))
@@ -315,16 +316,18 @@ fn check_ttl(ttl: Duration, body: &PutBody) -> Result<u64, Error> {
     let usage = |text: String| Err(Error::Usage(text));
     match (u64::try_from(ttl.as_millis()), body) {
         (_, PutBody::Tombstone) => usage(ONLY_VALUES_EXPIRE.into()),
-        (Ok(ttl_ms @ 1..=TTL_MS_MAX), PutBody::Value(_)) => Ok(ttl_ms),
-        (_, PutBody::Value(_)) => usage(format!("a value expires after 1 ms to 100 years, not {ttl:?}")),
+        (Ok(ttl_ms @ 1..=TTL_MS_MAX), PutBody::Value(_) | PutBody::Collection(..)) => Ok(ttl_ms),
+        (_, PutBody::Value(_) | PutBody::Collection(..)) => {
+            usage(format!("a value expires after 1 ms to 100 years, not {ttl:?}"))
+        }
     }
 }
 
 fn check_time(time: WallMs, body: &PutBody) -> Result<WallMs, Error> {
     match (time, body) {
         (_, PutBody::Tombstone) => Err(Error::Usage(ONLY_VALUES_EXPIRE.into())),
-        (0..=EXPIRES_MAX, PutBody::Value(_)) => Ok(time),
-        (_, PutBody::Value(_)) => {
+        (0..=EXPIRES_MAX, PutBody::Value(_) | PutBody::Collection(..)) => Ok(time),
+        (_, PutBody::Value(_) | PutBody::Collection(..)) => {
             Err(Error::Usage(format!("a value expires up to {EXPIRES_MAX} ms after 1970, not at {time}")))
         }
     }

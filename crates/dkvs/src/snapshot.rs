@@ -36,6 +36,9 @@ const SUSPICION: Duration = Duration::from_secs(5);
 /// The same for a server with a stale view, which usually catches up within milliseconds.
 const SUSPICION_BEHIND: Duration = Duration::from_millis(100);
 
+/// A server that has answered within this time gets an edit without a ping.
+const LATELY: Duration = Duration::from_millis(500);
+
 /// N, R, W and scope as set by the request or the client's configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Chosen {
@@ -83,6 +86,8 @@ pub(crate) struct Snapshot {
     /// Servers to ask last, and until when. Bounded by the size of the ring.
     suspects: Mutex<BTreeMap<ServerIndex, Instant>>,
     suspects_gauge: Gauge,
+    /// When each server has last answered an edit, unless it was suspected since.
+    answered: Mutex<BTreeMap<ServerIndex, Instant>>,
     pub(crate) distances: Arc<Distances>,
 }
 
@@ -127,6 +132,7 @@ impl Snapshot {
             is_sloppy: false,
             suspects,
             suspects_gauge,
+            answered: Mutex::default(),
             distances: Arc::default(),
         }
     }
@@ -175,6 +181,7 @@ impl Snapshot {
             addresses,
             suspects: Mutex::default(),
             suspects_gauge,
+            answered: Mutex::default(),
             distances: Arc::default(),
             home: self.home.clone(),
             ..*self
@@ -362,6 +369,15 @@ impl Snapshot {
         self.ring.layouts().iter().all(|layout| layout.owners(partition, n).any(|owner| owner == server))
     }
 
+    /// Whether it is an owner in some layout.
+    pub(crate) fn is_owner(&self, server: ServerIndex, partition: Partition, chosen: Chosen) -> bool {
+        if self.ring.has_datacenters() {
+            return self.coordinates(server, partition, chosen);
+        }
+        let n = self.copies(chosen);
+        self.ring.layouts().iter().any(|layout| layout.owners(partition, n).any(|owner| owner == server))
+    }
+
     pub(crate) fn is_slow(&self, server: ServerIndex, overdue: &[SocketAddr]) -> bool {
         lock(&self.suspects).contains_key(&server)
             || self.address_of(server).is_ok_and(|to| overdue.contains(&to))
@@ -397,6 +413,7 @@ impl Snapshot {
     }
 
     fn suspect_for(&self, server: ServerIndex, time: Duration) {
+        lock(&self.answered).remove(&server);
         let mut suspects = lock(&self.suspects);
         suspects.insert(server, Instant::now() + time);
         self.suspects_gauge.set(suspects.len());
@@ -405,6 +422,14 @@ impl Snapshot {
     /// Clears the suspicion of a server that has answered.
     pub(crate) fn trust(&self, server: ServerIndex) {
         lock(&self.suspects).remove(&server);
+    }
+
+    pub(crate) fn has_answered(&self, server: ServerIndex) {
+        lock(&self.answered).insert(server, Instant::now());
+    }
+
+    pub(crate) fn has_answered_lately(&self, server: ServerIndex) -> bool {
+        lock(&self.answered).get(&server).is_some_and(|at| at.elapsed() < LATELY)
     }
 
     pub(crate) fn suspects_level(&self) -> Level {
@@ -459,7 +484,7 @@ impl Snapshot {
         }
     }
 
-    fn missed(&self, kind: QuorumKind, missed: QuorumMissed) -> Error {
+    pub(crate) fn missed(&self, kind: QuorumKind, missed: QuorumMissed) -> Error {
         let owner = |(server, answer): (ServerIndex, OwnerAnswer)| {
             let report = match answer {
                 OwnerAnswer::Ok => OwnerReport::Ok,

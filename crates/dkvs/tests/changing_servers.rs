@@ -113,6 +113,7 @@ impl World {
             | ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)
             | ClientRequest::LargestCollections
+            | ClientRequest::Edit(_)
             | ClientRequest::ListItems(_)
             | ClientRequest::ListRegisters { .. } => panic!("{request:?}"),
         }

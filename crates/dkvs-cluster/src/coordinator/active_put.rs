@@ -4,15 +4,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dkvs_core::causal::entry::Event;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::quorum::write::Write;
 use dkvs_core::ring::Ring;
 use dkvs_metrics::Permit;
 use dkvs_net::Lease;
-use dkvs_proto::message::client::{ClientAnswer, OwnerAnswer};
+use dkvs_proto::message::client::{ClientAnswer, Failure, OwnerAnswer, PutDone};
 use dkvs_proto::message::replica::{DigestedEntry, Entry};
-use dkvs_replica::{Made, Target, UnderWay, WriteOptions};
+use dkvs_replica::{Target, UnderWay, WriteOptions};
 use futures::future::LocalBoxFuture;
 
 use super::hints::UndeliveredWrite;
@@ -23,8 +24,11 @@ use crate::metrics::ClientReply;
 /// A put that the coordinator has written, and is replicating.
 pub(super) struct ActivePut {
     pub(super) key: Bytes,
-    /// Its latest event, and the record with that event.
-    pub(super) made: Made,
+    /// Its latest event. An edit has several, and needs none of them again.
+    pub(super) event: Option<Event>,
+    /// The encoded record with that event, and the local commit that has it.
+    pub(super) record: Bytes,
+    pub(super) commit: u64,
     /// The digest of that record, if this server has it at hand.
     pub(super) digest: Option<EntryHash>,
     /// The state machine that decides its steps.
@@ -47,7 +51,7 @@ pub(super) struct ActivePut {
     pub(super) times: Times,
     pub(super) timer: Timer,
     /// `None` once the client has its answer.
-    pub(super) client: Option<ClientReply>,
+    pub(super) client: Option<Requester>,
     /// Each stores a hint for an owner that has missed the put. They run when the other owners have answered.
     pub(super) hints: Vec<LocalBoxFuture<'static, ()>>,
 
@@ -58,21 +62,32 @@ pub(super) struct ActivePut {
     pub(super) shared_in_use: Option<Rc<Option<UnderWay>>>,
 }
 
+/// Who waits for the end of a put.
+pub(super) enum Requester {
+    Client(ClientReply),
+    /// A round of edits, or eviction.
+    Callback(Box<dyn FnOnce(Result<PutDone, Failure>)>),
+}
+
 impl ActivePut {
     pub(super) fn with_client(mut self: Box<Self>, client: ClientReply) -> Box<Self> {
-        self.client = Some(client);
+        self.client = Some(Requester::Client(client));
         self
     }
 
     /// Only the first answer reaches the client.
-    pub(super) fn answer(&mut self, answer: ClientAnswer) {
-        if let Some(client) = self.client.take() {
-            client.send(answer);
+    pub(super) fn answer(&mut self, outcome: Result<PutDone, Failure>) {
+        match self.client.take() {
+            Some(Requester::Client(client)) => {
+                client.send(outcome.map_or_else(ClientAnswer::Failed, ClientAnswer::Put));
+            }
+            Some(Requester::Callback(answer)) => answer(outcome),
+            None => {}
         }
     }
 
     pub(super) fn entry(&self) -> Entry {
-        Entry { key: self.key.clone(), record: self.made.record.clone() }
+        Entry { key: self.key.clone(), record: self.record.clone() }
     }
 
     pub(super) fn digested_entry(&self) -> DigestedEntry {

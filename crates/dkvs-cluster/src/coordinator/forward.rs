@@ -84,6 +84,7 @@ impl Coordinator {
                         | ClientAnswer::Pages(_)
                         | ClientAnswer::PagesWritten
                         | ClientAnswer::LargestCollections(_)
+                        | ClientAnswer::Edited(_)
                         | ClientAnswer::Copies(_)
                         | ClientAnswer::Held(_)
                         | ClientAnswer::Proposed(_)

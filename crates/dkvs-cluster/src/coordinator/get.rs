@@ -19,7 +19,7 @@ use dkvs_core::quorum::{Answer, Progress, Quorum};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::client::{ClientAnswer, Failure, Get, GetDone, OwnerAnswer};
+use dkvs_proto::message::client::{ClientAnswer, Failure, Get, GetDone, OwnerAnswer, StandIn};
 use dkvs_proto::record;
 use dkvs_replica::client_view::{seen, values};
 use dkvs_replica::{TOO_MANY_VERSIONS, WriteOptions};
@@ -34,6 +34,23 @@ use crate::owners::{FetchedRecord, Owners, to_owner_answer};
 
 /// Delay before retrying a get that hit a corrupt copy.
 const REPAIR_PAUSE: Duration = Duration::from_millis(10);
+
+/// A read for a client, an edit or an eviction.
+#[derive(Clone, Copy)]
+pub(super) struct QuorumGet<'a> {
+    pub(super) key: &'a Bytes,
+    pub(super) quorums: &'a Quorums,
+    pub(super) is_sloppy: bool,
+    pub(super) times: Times,
+    pub(super) lease: &'a Lease,
+}
+
+/// The record that R owners hold.
+pub(super) struct QuorumRead {
+    pub(super) record: Record,
+    answered: Vec<ServerIndex>,
+    stand_ins: Vec<StandIn>,
+}
 
 /// One attempt at a get.
 struct ActiveGet<'a> {
@@ -63,19 +80,32 @@ enum Reply {
 }
 
 impl Coordinator {
-    /// Retries briefly if a corrupt copy breaks the quorum, because its repair usually takes milliseconds.
+    /// The client is told the values of the merged record, and their context.
     pub(crate) async fn get(&self, get: Get, scoped: Scoped, lease: &Lease) -> Result<ClientAnswer, Failure> {
         let times = Times::new(get.timeout_ms, self.timeout_max, lease);
+        let quorums = &self.quorums(get.n, get.r, 1, scoped).map_err(Failure::Refused)?;
+        let asked = QuorumGet { key: &get.key, quorums, is_sloppy: get.sloppy, times, lease };
+        let QuorumRead { record, answered, stand_ins } = self.read_quorum(asked).await?;
+        Ok(ClientAnswer::Get(GetDone {
+            values: values(&record, self.owners.clock.now()),
+            context: seen(&self.owners.peers.endpoint.keys().contexts(), &get.key, record.vv()),
+            answered,
+            stand_ins,
+        }))
+    }
+
+    /// Retries briefly if a corrupt copy breaks the quorum, because its repair usually takes milliseconds.
+    pub(super) async fn read_quorum(&self, get: QuorumGet<'_>) -> Result<QuorumRead, Failure> {
         let peers = &self.owners.peers;
         loop {
             let result = tokio::select! {
                 biased;
-                result = self.try_get(&get, scoped, times, lease) => result,
+                result = self.try_get(get) => result,
                 // The ring has changed. The client asks again, on the new one.
                 () = peers.over.cancelled() => Err(Failure::Refused(peers.check().err().unwrap_or(Refusal::Stopping))),
             };
             match result {
-                Err(failure) if has_met_corruption(&failure) && Instant::now() < times.impatient => {
+                Err(failure) if has_met_corruption(&failure) && Instant::now() < get.times.impatient => {
                     sleep(REPAIR_PAUSE).await;
                 }
                 result => return result,
@@ -83,23 +113,17 @@ impl Coordinator {
         }
     }
 
-    async fn try_get(
-        &self,
-        get: &Get,
-        scoped: Scoped,
-        times: Times,
-        lease: &Lease,
-    ) -> Result<ClientAnswer, Failure> {
-        let quorums = self.quorums(get.n, get.r, 1, scoped).map_err(Failure::Refused)?;
-        let slots = self.slots(&get.key, &quorums, get.sloppy);
+    async fn try_get(&self, get: QuorumGet<'_>) -> Result<QuorumRead, Failure> {
+        let QuorumGet { key, quorums, is_sloppy, times, lease } = get;
+        let slots = self.slots(key, quorums, is_sloppy);
         let me = self.owners.peers.me;
         let is_owner = slots.has(me);
         // Keeps tombstone GC away from the key, since a repair could bring back what it has collected.
-        let _in_use = self.owners.replica.in_use().begin(&get.key);
+        let _in_use = self.owners.replica.in_use().begin(key);
         let mut active = ActiveGet {
             owners: &self.owners,
-            key: &get.key,
-            read: Read::new(slots, Needed::in_counts(&quorums, Quorum::r), me),
+            key,
+            read: Read::new(slots, Needed::in_counts(quorums, Quorum::r), me),
             options: WriteOptions { copies: quorums.extra(), ..WriteOptions::BACKGROUND },
             times,
             lease,
@@ -113,7 +137,7 @@ impl Coordinator {
         let len = active.own_copy.record.value_len().min(READ_BYTES_MAX);
         let _permit = self.read_bytes.try_take(len).ok_or(Failure::Refused(Refusal::Overloaded))?;
         active.run().await;
-        active.outcome(&quorums)
+        active.outcome(quorums)
     }
 }
 
@@ -217,8 +241,7 @@ impl ActiveGet<'_> {
         }
     }
 
-    /// What the client is told: the values of the merged record, and their context.
-    fn outcome(&self, quorums: &Quorums) -> Result<ClientAnswer, Failure> {
+    fn outcome(&self, quorums: &Quorums) -> Result<QuorumRead, Failure> {
         let read = &self.read;
         let stand_ins = stand_ins(read.stand_ins());
         let Some(merged) = read.target().filter(|_| read.progress() == Progress::Reached) else {
@@ -233,12 +256,11 @@ impl ActiveGet<'_> {
             return Err(Failure::Refused(Refusal::Invalid(TOO_MANY_VERSIONS.into())));
         }
         let answered = read.answers().filter(|(_, answer)| matches!(answer, Answer::Ok));
-        Ok(ClientAnswer::Get(GetDone {
-            values: values(merged, self.owners.clock.now()),
-            context: seen(&self.owners.peers.endpoint.keys().contexts(), self.key, merged.vv()),
+        Ok(QuorumRead {
+            record: merged.clone(),
             answered: answered.map(|(server, _)| server).collect(),
             stand_ins,
-        }))
+        })
     }
 }
 

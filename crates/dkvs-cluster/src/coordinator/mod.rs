@@ -8,6 +8,7 @@
 //! - [`put`] stores the write locally with a new dot, [`replicate`] sends the record to the owners, and [`put_answer`]
 //!   tells the client;
 //! - [`get`] collects the owners' records, and does read repair;
+//! - [`edit`] does both, for a counter or a collection that merges;
 //! - [`forward`] sends a put to an owner when this server is not one;
 //! - [`hints`] stores the record for owners that missed it.
 //!
@@ -27,6 +28,10 @@ mod replicate;
 mod put_answer;
 
 pub(crate) mod get;
+
+mod edit;
+
+mod evict;
 
 pub(crate) mod forward;
 
@@ -52,6 +57,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::edit::round::EditQueues;
 use self::outbox::Outbox;
 use self::put::ArrivedPut;
 use self::timer::Times;
@@ -90,6 +96,7 @@ pub(crate) struct Coordinator {
     pub(crate) stopping: CancellationToken,
     /// The puts of the current tick.
     arrived: RefCell<Vec<ArrivedPut>>,
+    edits: EditQueues,
     /// The quorums of the last request. The next one mostly asks for the same.
     last_quorums: RefCell<Option<(AskedQuorums, Quorums)>>,
     pub(crate) outbox: Outbox,
@@ -113,6 +120,7 @@ impl Coordinator {
             tasks: TaskTracker::new(),
             stopping: CancellationToken::new(),
             arrived: RefCell::default(),
+            edits: EditQueues::default(),
             last_quorums: RefCell::default(),
             next: RefCell::new(None),
         }
@@ -131,6 +139,7 @@ impl Coordinator {
             stopping: self.stopping.clone(),
             outbox: self.outbox.follow(),
             arrived: RefCell::default(),
+            edits: EditQueues::default(),
             last_quorums: RefCell::default(),
             next: RefCell::new(None),
         }

@@ -27,7 +27,7 @@ use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Expiry, Failure, Put, PutBody};
 use dkvs_proto::message::replica::Cause;
-use dkvs_replica::{ClientWrite, ReplicaError, Target, UnderWay, WriteOptions};
+use dkvs_replica::{ClientWrite, Made, ReplicaError, Target, UnderWay, WriteOptions};
 use tokio::time::timeout_at;
 
 use super::active_put::ActivePut;
@@ -46,19 +46,19 @@ pub(super) struct ArrivedPut {
 }
 
 /// A put as its client has sent it.
-struct PutRequest {
-    put: Put,
-    scoped: Scoped,
-    lease: Lease,
-    times: Times,
+pub(super) struct PutRequest {
+    pub(super) put: Put,
+    pub(super) scoped: Scoped,
+    pub(super) lease: Lease,
+    pub(super) times: Times,
 }
 
 /// Who has to confirm a put.
-struct Plan {
-    quorums: Quorums,
-    slots: Slots,
+pub(super) struct Plan {
+    pub(super) quorums: Quorums,
+    pub(super) slots: Slots,
     /// Set if this server stands in for an owner.
-    hint_for: Option<Target>,
+    pub(super) hint_for: Option<Target>,
 }
 
 /// How a put that runs alone has begun.
@@ -100,6 +100,24 @@ impl Coordinator {
             self.spawn(Replication::new(self.clone(), batch).run());
         }
         Replication::new(self, last).run().await;
+    }
+
+    /// Replicates puts that are written locally. Those with equal terms form a batch, unless they wait for
+    /// another datacenter.
+    pub(super) fn replicate_in_batches(self: &Rc<Self>, puts: impl IntoIterator<Item = Box<ActivePut>>) {
+        let is_near =
+            |put: &ActivePut| put.write.answers().all(|(owner, _)| !self.owners.peers.is_far(owner));
+        let mut batches: Vec<Vec<Box<ActivePut>>> = Vec::new();
+        for put in puts {
+            let fits = |first: &ActivePut| first.options == put.options && is_near(first) && is_near(&put);
+            match batches.iter_mut().find(|batch| fits(&batch[0])) {
+                Some(batch) => batch.push(put),
+                None => batches.push(vec![put]),
+            }
+        }
+        for batch in batches {
+            self.spawn(Replication::new(self.clone(), batch).run());
+        }
     }
 
     /// Writes a put locally if that needs no waiting. Otherwise the put goes on in a task of its own.
@@ -198,7 +216,7 @@ impl Coordinator {
     }
 
     /// Checks a put, and makes its event. The key must be cached. A refusal means that nothing was written.
-    fn write_locally(
+    pub(super) fn write_locally(
         &self,
         request: PutRequest,
         plan: Plan,
@@ -221,8 +239,11 @@ impl Coordinator {
             None => replica.put(&put.key, write, options, &lease),
             Some(target) => replica.put_in_hint(target, &put.key, write, options, &lease),
         };
+        let Made { event, record, commit } = made.map_err(ReplicaError::refusal)?;
         Ok(Box::new(ActivePut {
-            made: made.map_err(ReplicaError::refusal)?,
+            event: Some(event),
+            record,
+            commit,
             digest: if hint_for.is_none() { replica.newest_digest(&put.key) } else { None },
             write: Write::new(slots, Needed::in_counts(&quorums, Quorum::w), peers.me, is_blind),
             key: put.key,
@@ -248,14 +269,19 @@ impl Coordinator {
     /// A deletion frees space, so it counts as background work, which a full disk still takes.
     fn checked_body(&self, body: PutBody) -> Result<(Body, Cause), Refusal> {
         match body {
-            PutBody::Value(value) if value.len() > self.value_len_max => Err(Refusal::TooLong {
-                what: "value".into(),
-                len: value.len() as u64,
-                len_max: self.value_len_max as u64,
-            }),
-            PutBody::Value(value) => Ok((Body::Value(value), Cause::Put)),
+            PutBody::Value(value) => {
+                self.check_value_len(value.len()).map(|()| (Body::Value(value), Cause::Put))
+            }
             PutBody::Tombstone => Ok((Body::Tombstone, Cause::Background)),
+            PutBody::Collection(..) => Err(Refusal::Invalid("only an edit writes a collection".into())),
         }
+    }
+
+    pub(super) fn check_value_len(&self, len: usize) -> Result<(), Refusal> {
+        if len <= self.value_len_max {
+            return Ok(());
+        }
+        Err(Refusal::TooLong { what: "value".into(), len: len as u64, len_max: self.value_len_max as u64 })
     }
 }
 

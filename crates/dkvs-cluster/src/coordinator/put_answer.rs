@@ -5,11 +5,12 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
 use dkvs_core::membership::features::WATCH_PROTOCOL;
 use dkvs_core::quorum::write::WriteStep;
 use dkvs_core::quorum::{Answer, Progress};
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_proto::message::client::{ClientAnswer, Failure, PutDone, Token};
+use dkvs_proto::message::client::{Failure, PutDone, Token};
 
 use super::active_put::ActivePut;
 use super::outbox::Held;
@@ -19,7 +20,7 @@ use super::{CALL_LEN, Coordinator, quorum_missed, stand_ins};
 impl Coordinator {
     /// Answers the client. Returns false, and does not, if the budget cannot cover the pending replication.
     pub(super) fn try_answer(self: &Rc<Self>, put: &mut ActivePut) -> bool {
-        let call_len = CALL_LEN + put.key.len() + 2 * put.made.record.len();
+        let call_len = CALL_LEN + put.key.len() + 2 * put.record.len();
         put.background_bytes = self.background_bytes.try_take(put.write.awaited().count() * call_len);
         if put.background_bytes.is_none() {
             return false;
@@ -55,8 +56,8 @@ impl Coordinator {
     }
 
     /// What the client is told: who has the record, and the context for its next put.
-    fn outcome(&self, put: &ActivePut) -> ClientAnswer {
-        let ActivePut { key, made, write, clients_ring, .. } = put;
+    fn outcome(&self, put: &ActivePut) -> Result<PutDone, Failure> {
+        let ActivePut { key, event, write, clients_ring, .. } = put;
         let ring = &self.owners.peers.ring;
         let has_moved = clients_ring.id() != ring.id();
         let for_client = |server: ServerIndex| {
@@ -70,18 +71,20 @@ impl Coordinator {
         let stand_ins = stand_ins(write.stand_ins().filter_map(pair_for_client));
         let answers = write.answers().filter_map(|(server, answer)| Some((for_client(server)?, answer)));
         if write.progress() != Progress::Reached {
-            return ClientAnswer::Failed(quorum_missed(put.w, answers, stand_ins, put.times));
+            return Err(quorum_missed(put.w, answers, stand_ins, put.times));
         }
         let acked: Vec<_> =
             answers.filter(|(_, answer)| matches!(answer, Answer::Ok)).map(|(server, _)| server).collect();
         let contexts = self.owners.peers.endpoint.keys().contexts();
-        let context = if clients_ring.features().speaks(WATCH_PROTOCOL) {
-            let is_only_in_hints = acked.is_empty();
-            contexts.encode_put(key, &made.event.seen, made.event.dot, is_only_in_hints)
-        } else {
-            contexts.encode(key, &made.event.seen)
+        let context = match event {
+            Some(event) if clients_ring.features().speaks(WATCH_PROTOCOL) => {
+                let is_only_in_hints = acked.is_empty();
+                contexts.encode_put(key, &event.seen, event.dot, is_only_in_hints)
+            }
+            Some(event) => contexts.encode(key, &event.seen),
+            None => Bytes::new(),
         };
-        ClientAnswer::Put(PutDone { acked, context: Token(context), stand_ins })
+        Ok(PutDone { acked, context: Token(context), stand_ins })
     }
 
     /// For each datacenter with owners outside the put's scope, the one of them that gets the record.

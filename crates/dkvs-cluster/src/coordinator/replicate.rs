@@ -24,7 +24,7 @@ use dkvs_core::quorum::slots::Needed;
 use dkvs_core::quorum::write::WriteStep;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Capacity, Packed, Packer};
-use dkvs_proto::message::client::{ClientAnswer, OwnerAnswer};
+use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::Entry;
 use dkvs_replica::{Made, ReplicaError, read_record};
 use dkvs_storage::StoreError;
@@ -93,7 +93,7 @@ enum Reply {
 impl Replication {
     /// The replication of puts whose local commits are under way.
     pub(super) fn new(coordinator: Rc<Coordinator>, puts: Vec<Box<ActivePut>>) -> Self {
-        let last_commit = puts.iter().map(|put| put.made.commit).max().unwrap_or_default();
+        let last_commit = puts.iter().map(|put| put.commit).max().unwrap_or_default();
         let mut replication = Self::empty(coordinator);
         replication.await_own_copies(last_commit);
         replication.with(puts)
@@ -185,7 +185,9 @@ impl Replication {
     fn begin_second_round(&mut self, index: PutIndex, put: &mut ActivePut, second: Made) {
         self.under_way.clear();
         self.merges = Packer::default();
-        put.made = second;
+        put.event = Some(second.event);
+        put.record = second.record;
+        put.commit = second.commit;
         put.digest = None;
         put.write.second_event_made();
         let me = self.coordinator.owners.peers.me;
@@ -193,7 +195,7 @@ impl Replication {
             // The event is in a hint, but a ring change has made this server an owner.
             self.queue_merge(index, put, me);
         } else {
-            self.await_own_copies(put.made.commit);
+            self.await_own_copies(put.commit);
         }
     }
 
@@ -211,7 +213,7 @@ impl Replication {
     fn split_off(&self, put: Box<ActivePut>, first_step: Option<WriteStep>) {
         let mut alone = Self::empty(self.coordinator.clone());
         alone.first_step = first_step;
-        alone.await_own_copies(put.made.commit);
+        alone.await_own_copies(put.commit);
         for owner in put.write.awaited() {
             alone.queue_merge(0, &put, owner);
         }
@@ -226,7 +228,7 @@ impl Replication {
     }
 
     fn queue_merge(&mut self, index: PutIndex, put: &ActivePut, owner: ServerIndex) {
-        let len = ENTRY_LEN + DIGEST_LEN + put.key.len() + put.made.record.len();
+        let len = ENTRY_LEN + DIGEST_LEN + put.key.len() + put.record.len();
         self.merges.add(owner, index, len, self.message_capacity);
     }
 
@@ -406,7 +408,7 @@ impl Replication {
             match next {
                 Some(next) => Self::on_new_ring(next, put).run().await,
                 // This server has left the ring, or serves nobody.
-                None => put.answer(ClientAnswer::Failed(old.too_late(put.w, put.times))),
+                None => put.answer(Err(old.too_late(put.w, put.times))),
             }
         });
     }
@@ -442,7 +444,8 @@ impl Coordinator {
     /// A put without a context replaces all earlier values. If owners hold some that the first event has `missed`, a
     /// second event replaces those too.
     async fn make_second_event(&self, put: &ActivePut, missed: &VersionVector) -> Result<Made, ReplicaError> {
-        let ActivePut { key, made: first, options, hint_for, lease, times, .. } = put;
+        let ActivePut { key, event, options, hint_for, lease, times, .. } = put;
+        let first = event.as_ref().expect("no edit is blind");
         let Owners { peers, replica, .. } = &*self.owners;
         // The replica refuses a write whose lease has lapsed. That would leave the outcome unknown, because the first
         // event is stored. So give the client time to renew it.
@@ -455,10 +458,10 @@ impl Coordinator {
         self.load(key, *hint_for).await?;
         peers.check().map_err(ReplicaError::Refused)?;
         match hint_for {
-            None => replica.supersede(key, &first.event, missed, *options, lease),
+            None => replica.supersede(key, first, missed, *options, lease),
             Some(target) => {
-                let record = read_record(&first.record)?;
-                replica.supersede_in_hint(*target, key, (&first.event, &record), missed, *options, lease)
+                let record = read_record(&put.record)?;
+                replica.supersede_in_hint(*target, key, (first, &record), missed, *options, lease)
             }
         }
     }

@@ -103,6 +103,7 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
         Request::Replica(request) => request.ring,
         Request::Client(ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _)) => put.ring,
         Request::Client(ClientRequest::Get(get) | ClientRequest::ScopedGet(get, _)) => get.ring,
+        Request::Client(ClientRequest::Edit(edit)) => edit.ring,
         Request::Client(ClientRequest::Read(read)) => read.ring,
         Request::Client(ClientRequest::ReadMany(read)) => read.ring,
         Request::Client(ClientRequest::ReadRegisters(read)) => read.ring,

@@ -6,7 +6,7 @@
 //! ```text
 //!   read, merge, fetch ──cached?──┬─yes─> handled inline
 //!                                 └─no──> a task loads the key from disk
-//!   put, get ───────────────────────────> the coordinator
+//!   put, get, edit ─────────────────────> the coordinator
 //!   propose, vote ──────────────────────> the registers
 //!   watch ──────────────────────────────> parked until a commit
 //!   publish ────────────────────────────> the Redis front end of this process
@@ -22,22 +22,22 @@ mod front_end;
 mod merge;
 mod read;
 mod register;
+mod role;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_auth::Role;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Arrived, Lease, Responder};
-use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, NEEDS_DATACENTERS};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, NEEDS_DATACENTERS};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Put, Read, ReadMany};
 use dkvs_proto::message::range::ReadRange;
-use dkvs_proto::message::register::{Action, Order, Outcome, Propose, ReadRegisters};
+use dkvs_proto::message::register::{Outcome, Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Refusal, Request};
@@ -47,6 +47,7 @@ use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{ReplicaError, Stored, Target, WriteOptions};
 use tokio::time::Instant;
 
+use self::role::permit;
 use crate::coordinator::Coordinator;
 use crate::key::{check_item, check_key, check_range};
 use crate::kind::{PerKind, RecordKind};
@@ -93,65 +94,7 @@ impl Dispatcher {
             }
         }
     }
-}
 
-fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
-    let needed = match request {
-        Request::Client(
-            ClientRequest::Get(_)
-            | ClientRequest::ScopedGet(..)
-            | ClientRequest::Read(_)
-            | ClientRequest::List(_)
-            | ClientRequest::ListItems(_)
-            | ClientRequest::ReadRange(_)
-            | ClientRequest::ReadPages(_)
-            | ClientRequest::LargestCollections
-            | ClientRequest::ReadMany(_)
-            | ClientRequest::ReadRegisters(_)
-            | ClientRequest::Watch(_)
-            | ClientRequest::CheckContext { .. }
-            | ClientRequest::ListRegisters { .. },
-        )
-        | Request::Admin(
-            AdminRequest::Ring | AdminRequest::Aware(AboutView::Ring) | AdminRequest::Scan { .. },
-        ) => Role::Read,
-        Request::Client(
-            ClientRequest::Put(_) | ClientRequest::ScopedPut(..) | ClientRequest::WritePages(_),
-        ) => Role::Write,
-        Request::Client(ClientRequest::FrontEnd(ask)) if ask.is_publish() => Role::Write,
-        Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,
-        Request::Client(ClientRequest::Propose(propose)) => {
-            let needed = |order: &Order| match order.action {
-                Action::Read(_) => Role::Read,
-                Action::Change { .. }
-                | Action::Commit { .. }
-                | Action::Reserve { .. }
-                | Action::ReserveStored { .. }
-                | Action::Release(_) => Role::Write,
-                Action::Settle => Role::Server,
-            };
-            propose.orders.iter().map(needed).max().unwrap_or(Role::Read)
-        }
-        Request::Admin(
-            AdminRequest::Status
-            | AdminRequest::Aware(_)
-            | AdminRequest::Lag
-            | AdminRequest::Explain { .. }
-            | AdminRequest::Cluster
-            | AdminRequest::Change(_)
-            | AdminRequest::Recover { .. }
-            | AdminRequest::Registers
-            | AdminRequest::RegisterCounts
-            | AdminRequest::ExplainRegister { .. }
-            | AdminRequest::RecoverRegisters { .. },
-        ) => Role::Admin,
-        Request::Replica(_) => Role::Server,
-    };
-    let refusal = || Refusal::Invalid(format!("this takes a credential with the role {needed}, not {role}"));
-    if role >= needed { Ok(()) } else { Err(refusal()) }
-}
-
-impl Dispatcher {
     fn refuse(&self, request: &Request, refusal: Refusal, reply: Responder) {
         match request {
             Request::Client(request) => ClientReply::new(reply, request, &self.metrics, &self.owners.replica)
@@ -196,6 +139,7 @@ impl Dispatcher {
                 self.check(put.ring, &put.key).and_then(|()| check_item(&put.key, &self.owners.peers.ring))
             }
             ClientRequest::Get(get) | ClientRequest::ScopedGet(get, _) => self.check(get.ring, &get.key),
+            ClientRequest::Edit(edit) => self.check(edit.ring, &edit.key),
             ClientRequest::Read(read) => self.check(read.ring, &read.key),
             ClientRequest::ReadRange(range) => self.check_ring(range.ring).and_then(|()| check_range(range)),
             ClientRequest::List(list) | ClientRequest::ListItems(list) => self.check_ring(list.ring),
@@ -217,6 +161,7 @@ impl Dispatcher {
         match request {
             ClientRequest::Put(put) => self.coordinator.put(put, Scoped::default(), lease, reply),
             ClientRequest::ScopedPut(put, scoped) => self.coordinator.put(put, scoped, lease, reply),
+            ClientRequest::Edit(edit) => self.coordinator.edit(edit, lease, reply),
             ClientRequest::Get(get) => self.get(get, Scoped::default(), lease, reply),
             ClientRequest::ScopedGet(get, scoped) => self.get(get, scoped, lease, reply),
             ClientRequest::Read(Read { owner, .. })
@@ -382,6 +327,10 @@ impl Dispatcher {
             }
             Ask::Relay { entries, durability, cause, copies } => {
                 self.relay(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
+            }
+            Ask::Digests(keys) => {
+                let digest = |key: &Bytes| check_key(key).map(|()| self.coordinator.own_digest(key));
+                answer(reply, keys.iter().map(digest).collect::<Result<_, _>>().map(ReplicaAnswer::Digests));
             }
             Ask::Quiet => {
                 let quiet_ms = u32::try_from(self.owners.peers.far.quiet_for().as_millis());

@@ -35,6 +35,8 @@ mod repropose;
 
 mod sweep;
 
+mod evict;
+
 mod rollback;
 
 pub(crate) mod metrics;

@@ -155,7 +155,7 @@ impl Registers {
     }
 
     /// Gives commands to a proposer, as a client would.
-    async fn submit_to(
+    pub(super) async fn submit_to(
         self: &Rc<Self>,
         owner: ServerIndex,
         before: &[ServerIndex],

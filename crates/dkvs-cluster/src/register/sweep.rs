@@ -76,7 +76,7 @@ impl Registers {
                 continue;
             }
             let Some(now) = self.confirmed_time().map(|time| time.earliest) else { continue };
-            let is_proposer = |name: &Bytes| self.proposer(self.group(name)) == Some(peers.me);
+            let is_proposer = |name: &Bytes| self.is_proposer(name);
             let expire = async |names: Vec<Bytes>| self.repropose(&names).await.iter().any(Option::is_some);
             self.for_each_due(Due::Expiring, self.expired_before(), is_proposer, expire).await;
             let may_collect = !interval.is_zero() && has_turn && !peers.ring.is_changing();

@@ -23,6 +23,8 @@ use crate::coordinator::Coordinator;
 use crate::datacenters::lag::Lags;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::current::CurrentDispatcher;
+use crate::eviction::Evictor;
+use crate::eviction::metrics::EvictionMetrics;
 use crate::exclusion::Exclusion;
 use crate::kind::{PerKind, RecordKind};
 use crate::membership::Membership;
@@ -71,7 +73,8 @@ impl Parts {
         replica.enter_view(&views.view());
         let metrics = self.metrics.get_or_init(|| {
             let cluster_clock = ClusterClock::new(config);
-            Arc::new(Metrics::new(replica, peers.endpoint.counters().clone(), cluster_clock))
+            let eviction = EvictionMetrics::new(config.eviction.bytes_max);
+            Arc::new(Metrics::new(replica, peers.endpoint.counters().clone(), cluster_clock, eviction))
         });
         let peers = Rc::new(peers);
         // A disk that replaces a lost one knows nothing of the writes that the old one had yet to send across.
@@ -161,6 +164,15 @@ impl Parts {
             let interval = config.reap_interval;
             let life = message_life(config.timeout_max);
             tasks.spawn_local(tombstone_gc::run(owners.clone(), views.clone(), interval, life, gc_seed));
+        }
+        if !config.eviction.caches.is_empty() {
+            let evictor = Evictor {
+                config: config.clone(),
+                coordinator: dispatcher.coordinator.clone(),
+                registers: dispatcher.registers.clone(),
+                metrics: dispatcher.metrics.eviction.clone(),
+            };
+            tasks.spawn_local(evictor.run());
         }
         let rate = config.scrub_bytes_per_s;
         let pause = config.scrub_pause;

@@ -132,12 +132,13 @@ impl Copies {
         let record = stored.entry().record;
         let now = self.now(TimerClock::Wall);
         let values = values(&record, now);
-        let live = || values.iter().filter(|found| matches!(found.body, PutBody::Value(_)));
+        let live = || values.iter().filter(|found| found.body != PutBody::Tombstone);
         let next_expiry = live().filter_map(|found| found.expires).min();
         let hides_value = record
             .siblings()
             .iter()
-            .any(|sibling| sibling.is_expired(now) && sibling.write.body.value().is_some());
+            .any(|sibling| sibling.is_expired(now) && sibling.write.body.value().is_some())
+            || record.heads().any(|head| head.is_expired(now) && !head.is_marked);
         let again = if hides_value {
             // This clock may be wrong, and be set back.
             let pause_ms =

@@ -144,11 +144,12 @@ impl Stored {
         !self.is_nothing() && record::has_expiry(&self.0[record_start(self.flags())..])
     }
 
-    /// The earliest expiry among the values whose bytes are not dropped yet.
+    /// The earliest expiry among the values whose bytes are not dropped yet, and the heads that are not marked.
     pub(crate) fn next_expiry(&self) -> Option<WallMs> {
         let record = self.has_expiry().then(|| self.entry().record)?;
         let values = record.siblings().iter().filter(|sibling| sibling.write.body.value().is_some());
-        values.filter_map(|sibling| sibling.write.expires).min()
+        let heads = record.heads().filter(|head| !head.is_marked).filter_map(|head| head.expires);
+        values.filter_map(|sibling| sibling.write.expires).chain(heads).min()
     }
 
     /// The record's digest. Two servers hold the same record exactly when their digests match.

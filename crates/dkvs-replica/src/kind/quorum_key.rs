@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Sibling;
+use dkvs_core::merging::Reading;
 use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Contents, Keyspace, StoreError};
 
@@ -59,6 +60,13 @@ impl Schema for QuorumKeySchema {
             return ListedAs::Digest(stored.fingerprint());
         }
         let record = stored.entry().record;
+        if let Some(reading) = Reading::of(&record, now) {
+            return if reading.has_expired() {
+                ListedAs::Absent
+            } else {
+                ListedAs::Digest(stored.fingerprint())
+            };
+        }
         let mut latest_first = record.latest_first(now).into_iter();
         let is_value = |sibling: &Sibling| !sibling.is_expired(now) && sibling.write.body.value().is_some();
         match latest_first.next() {

@@ -33,8 +33,7 @@ impl Credit {
 
     /// Credits a put or a merge. The writes of expiry and of the scrub earn nothing, or a backlog would pay for itself.
     pub(super) fn earn_for(&self, written: &Entry) {
-        let expires = written.record.siblings().iter().any(|sibling| sibling.write.expires.is_some());
-        if expires || written.is_deleted() {
+        if written.record.has_expiry() || written.is_deleted() {
             self.steps.set((self.steps.get() + self.steps_per_write).min(CREDIT_MAX));
         }
     }

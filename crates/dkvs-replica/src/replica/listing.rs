@@ -6,9 +6,12 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use dkvs_commands::merged_value;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::{Body, Record};
+use dkvs_core::merging::Reading;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::register::{self, Value};
 use dkvs_proto::message::admin::{ScanEntry, ScanPage};
 use dkvs_proto::message::client::{List, Listed, ListedKey, Token};
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
@@ -165,8 +168,16 @@ impl<T: Store> Replica<T> {
     }
 }
 
-/// The entry that a get would show at this time; `None` when the key is deleted or has expired.
+/// The entry that a get would show at this time; `None` when the key is deleted or has expired. A collection has no
+/// plain value, so it is only described, and counts no siblings.
 fn scan_entry(key: Bytes, record: &Record, now: WallMs) -> Option<ScanEntry> {
+    if let Some(reading) = Reading::of(record, now) {
+        let Value { kind, bytes, .. } = merged_value(&reading)?;
+        return Some(match kind {
+            register::Kind::STRING => ScanEntry { key, value: bytes, siblings: 1 },
+            _ => ScanEntry { key, value: format!("(a {})", kind.name()).into(), siblings: 0 },
+        });
+    }
     let Body::Value(value) = record.winner(now)?.write.body.clone() else { return None };
     let siblings = u32::try_from(record.values(now).len()).unwrap_or(u32::MAX);
     Some(ScanEntry { key, value, siblings })

@@ -22,6 +22,10 @@ pub(crate) mod write;
 
 pub(crate) mod merge;
 
+pub(crate) mod edit;
+
+pub(crate) mod eviction;
+
 pub(crate) mod group_commit;
 
 pub(crate) mod hints;
@@ -82,6 +86,7 @@ use tokio::sync::Notify;
 
 use self::cache::Cache;
 use self::corruption::RepairList;
+use self::eviction::size::LiveBytes;
 use self::free_space::Space;
 use self::group_commit::{CommitObserver, Commits};
 use self::hints::{Counted, Hints, Tally};
@@ -168,6 +173,8 @@ struct ReplicaState {
     corruption: RepairList,
     tree: MerkleTree,
     totals: Totals,
+    /// Set once eviction has asked.
+    live_bytes: Option<LiveBytes>,
     loading: Loading,
     /// Metadata writes for the next commit.
     notes: Batch,
@@ -323,6 +330,7 @@ impl<T: Store> Replica<T> {
             corruption: RepairList::new(damaged),
             tree,
             totals: saved.totals,
+            live_bytes: None,
             loading: Loading::new(),
             notes: Batch::new(),
             closing_notes: BTreeMap::new(),

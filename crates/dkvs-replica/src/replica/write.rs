@@ -239,7 +239,7 @@ impl<T: Store> Replica<T> {
 
     /// Each write of an entry drops the bytes of its long-expired values.
     pub(super) fn drop_expired(&self, entry: &mut Entry) {
-        if entry.record.siblings().iter().any(|sibling| sibling.write.expires.is_some()) {
+        if entry.record.has_expiry() {
             entry.record.drop_expired(self.clock.surely_long_ago());
         }
     }

@@ -91,7 +91,8 @@ impl WatchedKey {
         let caught_up =
             timeout(time.saturating_sub(start.elapsed()), self.catch_up(&mut subscription, &seen)).await;
         let state = caught_up.map_err(|_| not_arrived(time))??;
-        Ok(state.key().got.clone())
+        let got = &state.key().got;
+        self.client.check_kind(got.kind()).map(|()| got.clone())
     }
 
     fn subscribe(&self) -> Result<Subscription, Error> {
@@ -191,6 +192,7 @@ impl Watcher for KeyWatcher {
 
     fn show(&mut self, state: &State) -> Result<Option<Got>, Error> {
         let KeyState { got, version } = state.key();
+        self.watched.client.check_kind(got.kind())?;
         if let Some(shown) = &self.shown
             && version.against(shown) == Order::Same
             && surely_live(got, self.watched.client.expiry_horizon()) <= shown.live

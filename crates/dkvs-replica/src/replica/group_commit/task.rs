@@ -85,6 +85,9 @@ impl<T: Store> Replica<T> {
         let mut storage_keys = StorageKeys::with_capacity(changes.iter().map(|change| change.key.len()));
         for Change { key, partition, before, after } in changes {
             let storage_key = storage_keys.make(partition, &key);
+            if let Some(live_bytes) = &mut state.live_bytes {
+                live_bytes.replace(&storage_key, &before, &after);
+            }
             let before = Stored::trusted(before);
             let after = Stored::trusted(after);
             under_way.totals.replace(Totals::of(&storage_key, &before), Totals::of(&storage_key, &after));

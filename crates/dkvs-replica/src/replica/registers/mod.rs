@@ -36,6 +36,7 @@ use self::census::{Census, SavedCensus, is_counted};
 use self::pages::Pages;
 use super::ReplicaConfig;
 use super::cache::{Cache, Change};
+use super::eviction::size::LiveBytes;
 use super::merkle::{self, LeafChange, MerkleTree};
 use super::metadata::totals::Totals;
 use crate::disk::StorageKeys;
@@ -85,6 +86,8 @@ pub(super) struct Registers {
     witnesses: BTreeSet<DiskId>,
     heard: BTreeMap<DiskId, u64>,
     totals: Totals,
+    /// Set once eviction has asked.
+    pub(super) live_bytes: Option<LiveBytes>,
     /// Whether the [`VoteNote`], one record with the promises, the counter and the trust, needs a commit.
     is_note_staged: bool,
     /// The commit with the note's last change. No vote is told before it is synced.
@@ -155,6 +158,7 @@ impl Registers {
             witnesses: BTreeSet::new(),
             heard: note.heard.into_iter().collect(),
             totals: Totals { keys, tombstones, bytes },
+            live_bytes: None,
             is_note_staged: false,
             note_commit: 0,
             has_heard: false,
@@ -190,7 +194,11 @@ impl Registers {
         let mut storage_keys = StorageKeys::with_capacity(changes.iter().map(|change| change.key.len()));
         for change in changes {
             let is_rewritten = !self.rewritten.is_empty() && self.rewritten.remove(&change.key[..]);
-            under_way.add(storage_keys.make(change.partition, &change.key), change, is_rewritten, batch);
+            let storage_key = storage_keys.make(change.partition, &change.key);
+            if let Some(live_bytes) = &mut self.live_bytes {
+                live_bytes.replace(&storage_key, &change.before, &change.after);
+            }
+            under_way.add(storage_key, change, is_rewritten, batch);
         }
         self.note(under_way.counter, under_way.totals).stage(batch);
         self.is_note_staged = false;

@@ -1,0 +1,120 @@
+//! The queues of edits. Each has one round under way, and the edits that arrive meanwhile form the next.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::hash::{Hash, Hasher};
+
+use bytes::Bytes;
+use dkvs_commands::Command;
+use dkvs_core::quorum::scope::{Quorums, Scoped};
+use dkvs_core::quorum::slots::Slots;
+use dkvs_net::Lease;
+use dkvs_proto::message::Durability;
+use dkvs_proto::message::edit::COMMANDS_MAX;
+use dkvs_replica::UnderWay;
+
+use crate::coordinator::timer::Times;
+use crate::metrics::ClientReply;
+
+/// The admission of requests bounds them.
+#[derive(Default)]
+pub(in crate::coordinator) struct EditQueues {
+    /// A queue exists while it is ready, or has a round under way.
+    waiting: RefCell<HashMap<QueueName, Vec<WaitingEdit>>>,
+    ready: RefCell<Vec<QueueName>>,
+}
+
+/// A key with the numbers that its clients have sent. So no local edit waits behind one that needs a far datacenter.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct QueueName {
+    pub(super) key: Bytes,
+    pub(super) n: u16,
+    pub(super) r: u16,
+    pub(super) w: u16,
+    pub(super) scoped: Scoped,
+}
+
+pub(super) struct WaitingEdit {
+    pub(super) commands: Vec<Command>,
+    pub(super) stops_at_error: bool,
+    pub(super) durability: Durability,
+    pub(super) lease: Lease,
+    pub(super) times: Times,
+    pub(super) reply: ClientReply,
+}
+
+/// Edits that share a read and a write. There is at least one.
+pub(super) struct Round {
+    pub(super) name: QueueName,
+    pub(super) edits: Vec<WaitingEdit>,
+}
+
+/// A round, and the owners of its key.
+pub(super) struct PlannedRound {
+    pub(super) round: Round,
+    pub(super) quorums: Quorums,
+    pub(super) slots: Slots,
+    /// Keeps tombstone GC away from what the round reads.
+    pub(super) in_use: UnderWay,
+}
+
+impl EditQueues {
+    /// Returns whether the caller has to see to [`EditQueues::take_ready`].
+    pub(super) fn add(&self, name: QueueName, edit: WaitingEdit) -> bool {
+        match self.waiting.borrow_mut().entry(name.clone()) {
+            Entry::Occupied(queue) => {
+                queue.into_mut().push(edit);
+                false
+            }
+            Entry::Vacant(queue) => {
+                queue.insert(vec![edit]);
+                self.make_ready(name)
+            }
+        }
+    }
+
+    /// Begins a round in each queue that is ready.
+    pub(super) fn take_ready(&self) -> Vec<Round> {
+        let mut waiting = self.waiting.borrow_mut();
+        let round = |name| {
+            let queue = waiting.get_mut(&name).expect("a queue that is ready exists");
+            let mut commands = 0;
+            let fits = |edit: &&WaitingEdit| {
+                commands += edit.commands.len();
+                commands <= COMMANDS_MAX
+            };
+            let later = queue.split_off(queue.iter().take_while(fits).count());
+            Round { name, edits: std::mem::replace(queue, later) }
+        };
+        self.ready.take().into_iter().map(round).collect()
+    }
+
+    /// Returns the same as [`EditQueues::add`].
+    pub(super) fn end_round(&self, name: QueueName) -> bool {
+        let mut waiting = self.waiting.borrow_mut();
+        let Some(queue) = waiting.remove(&name).filter(|queue| !queue.is_empty()) else { return false };
+        waiting.insert(name.clone(), queue);
+        self.make_ready(name)
+    }
+
+    fn make_ready(&self, name: QueueName) -> bool {
+        let mut ready = self.ready.borrow_mut();
+        ready.push(name);
+        ready.len() == 1
+    }
+}
+
+impl Round {
+    /// The edit whose timeout the round has.
+    pub(super) fn most_patient(&self) -> &WaitingEdit {
+        self.edits.iter().max_by_key(|edit| edit.times.deadline.regular).expect("a round has an edit")
+    }
+}
+
+// A key seldom has several queues.
+impl Hash for QueueName {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write(&self.key);
+    }
+}

@@ -1,0 +1,66 @@
+//! The role that each request needs.
+
+use dkvs_auth::Role;
+use dkvs_proto::message::admin::{AboutView, AdminRequest};
+use dkvs_proto::message::client::ClientRequest;
+use dkvs_proto::message::register::{Action, Order};
+use dkvs_proto::message::{Refusal, Request};
+
+pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
+    let needed = match request {
+        Request::Client(
+            ClientRequest::Get(_)
+            | ClientRequest::ScopedGet(..)
+            | ClientRequest::Read(_)
+            | ClientRequest::List(_)
+            | ClientRequest::ListItems(_)
+            | ClientRequest::ReadRange(_)
+            | ClientRequest::ReadPages(_)
+            | ClientRequest::LargestCollections
+            | ClientRequest::ReadMany(_)
+            | ClientRequest::ReadRegisters(_)
+            | ClientRequest::Watch(_)
+            | ClientRequest::CheckContext { .. }
+            | ClientRequest::ListRegisters { .. },
+        )
+        | Request::Admin(
+            AdminRequest::Ring | AdminRequest::Aware(AboutView::Ring) | AdminRequest::Scan { .. },
+        ) => Role::Read,
+        Request::Client(
+            ClientRequest::Put(_)
+            | ClientRequest::ScopedPut(..)
+            | ClientRequest::Edit(_)
+            | ClientRequest::WritePages(_),
+        ) => Role::Write,
+        Request::Client(ClientRequest::FrontEnd(ask)) if ask.is_publish() => Role::Write,
+        Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,
+        Request::Client(ClientRequest::Propose(propose)) => {
+            let needed = |order: &Order| match order.action {
+                Action::Read(_) => Role::Read,
+                Action::Change { .. }
+                | Action::Commit { .. }
+                | Action::Reserve { .. }
+                | Action::ReserveStored { .. }
+                | Action::Release(_) => Role::Write,
+                Action::Settle => Role::Server,
+            };
+            propose.orders.iter().map(needed).max().unwrap_or(Role::Read)
+        }
+        Request::Admin(
+            AdminRequest::Status
+            | AdminRequest::Aware(_)
+            | AdminRequest::Lag
+            | AdminRequest::Explain { .. }
+            | AdminRequest::Cluster
+            | AdminRequest::Change(_)
+            | AdminRequest::Recover { .. }
+            | AdminRequest::Registers
+            | AdminRequest::RegisterCounts
+            | AdminRequest::ExplainRegister { .. }
+            | AdminRequest::RecoverRegisters { .. },
+        ) => Role::Admin,
+        Request::Replica(_) => Role::Server,
+    };
+    let refusal = || Refusal::Invalid(format!("this takes a credential with the role {needed}, not {role}"));
+    if role >= needed { Ok(()) } else { Err(refusal()) }
+}

@@ -1,0 +1,52 @@
+//! What eviction tells the operator.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use dkvs_metrics::{Metric, Value, to_f64};
+
+#[derive(Debug, Default)]
+pub(crate) struct EvictionMetrics {
+    /// 0 without caches.
+    bytes_max: u64,
+    bytes: AtomicU64,
+    pub(super) evicted: AtomicU64,
+    /// Whether the values without an expiry alone exceed the budget.
+    is_stuck: AtomicBool,
+}
+
+impl EvictionMetrics {
+    pub(crate) fn new(bytes_max: u64) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
+    pub(super) fn note(&self, bytes: u64, is_stuck: bool) {
+        self.bytes.store(bytes, Relaxed);
+        if !self.is_stuck.swap(is_stuck, Relaxed) && is_stuck {
+            tracing::warn!(
+                bytes,
+                evict_above_bytes = self.bytes_max,
+                "values without a TTL exceed the budget of the caches, so all others are evicted at once: give them \
+                 a TTL, delete them, or raise evict_above_bytes"
+            );
+        }
+    }
+
+    pub(crate) fn list(&self) -> [Metric; 4] {
+        let gauge = |name, help, number| Metric::new(name, help, Value::Gauge(to_f64(number)));
+        [
+            Metric::new(
+                "evicted_keys",
+                "Keys that this server has evicted, at all their owners.",
+                Value::count(&self.evicted),
+            ),
+            gauge("eviction_budget_bytes", "The budget of the caches; 0 without eviction.", self.bytes_max),
+            gauge("eviction_used_bytes", "The live bytes of the caches.", self.bytes.load(Relaxed)),
+            gauge(
+                "eviction_stuck",
+                "1 if values without a TTL alone exceed that budget.",
+                self.is_stuck.load(Relaxed).into(),
+            ),
+        ]
+    }
+}

@@ -1,0 +1,105 @@
+//! Eviction: keeps the caches of this server within their budget, by deleting the values that would expire first.
+//!
+//! There is no LRU, because reads would have to write. A server cannot just drop its own copy either, since
+//! anti-entropy would bring it back. So each eviction is an ordinary delete at all owners.
+//!
+//! The owners of a key usually choose it at about the same time, and its first owner deletes it. The others do so only
+//! if it stays: the first owner may be down, or within its own budget.
+//!
+//! # Invariants
+//! - Only values with an expiry go, and only those of the caches.
+//! - A delete replaces exactly what was chosen. A concurrent write stays, and stays visible.
+
+pub(crate) mod metrics;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::eviction::Cache;
+use dkvs_replica::{ReplicaError, Seen, Victim};
+use tokio::time::{Instant, sleep};
+
+use self::metrics::EvictionMetrics;
+use crate::config::ServerConfig;
+use crate::coordinator::Coordinator;
+use crate::register::Registers;
+
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a value is left to its first owner.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The most bytes that one pass chooses, and the deletes that it has under way.
+const PASS_LEN_MAX: u64 = 16 << 20;
+const DELETES_MAX: usize = 512;
+
+pub(crate) struct Evictor {
+    pub(crate) config: Rc<ServerConfig>,
+    pub(crate) coordinator: Rc<Coordinator>,
+    pub(crate) registers: Rc<Registers>,
+    pub(crate) metrics: Arc<EvictionMetrics>,
+}
+
+/// Since when each value has been left to another owner.
+type LeftToOthers = BTreeMap<Bytes, Instant>;
+
+impl Evictor {
+    /// Runs until dropped.
+    pub(crate) async fn run(self) {
+        let caches =
+            self.config.eviction.resolved(self.coordinator.owners.peers.ring.features().decode().redis_db0);
+        let mut left = LeftToOthers::new();
+        loop {
+            match self.pass(&caches, &mut left).await {
+                // It has to keep up with the writers.
+                Ok(evicted_len) if evicted_len > PASS_LEN_MAX / 8 => continue,
+                Ok(_) => {}
+                Err(error) => tracing::debug!(%error, "cannot evict now"),
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Returns about how many bytes it has evicted.
+    async fn pass(&self, caches: &[Cache], left: &mut LeftToOthers) -> Result<u64, ReplicaError> {
+        let replica = &self.coordinator.owners.replica;
+        let bytes_max = self.config.eviction.bytes_max;
+        let wanted = replica.cache_bytes(caches).await?.saturating_sub(bytes_max).min(PASS_LEN_MAX);
+        let mut victims = if wanted == 0 { Vec::new() } else { replica.victims(caches, wanted).await? };
+        let found = len_of(&victims);
+        // Other owners may have deleted some meanwhile.
+        let bytes = replica.cache_bytes(caches).await?;
+        self.metrics.note(bytes, found < wanted && bytes.saturating_sub(found) > bytes_max);
+
+        let left_before = std::mem::take(left);
+        victims.retain(|victim| {
+            let since = left_before.get(&victim.name).copied().unwrap_or_else(Instant::now);
+            let is_due = self.leads(victim) || since.elapsed() >= PATIENCE;
+            left.extend((!is_due).then(|| (victim.name.clone(), since)));
+            is_due
+        });
+        let mut evicted_len = 0;
+        for some in victims.chunks(DELETES_MAX) {
+            let evicted = self.coordinator.evict(some).await + self.registers.evict(some).await;
+            self.metrics.evicted.fetch_add(evicted, Relaxed);
+            self.config.evicted_keys.fetch_add(evicted, Relaxed);
+            evicted_len += len_of(some) * evicted / some.len() as u64;
+        }
+        Ok(evicted_len)
+    }
+
+    fn leads(&self, Victim { name, seen, .. }: &Victim) -> bool {
+        match seen {
+            Seen::Record { .. } => self.coordinator.is_first_owner(name),
+            Seen::Version(_) => self.registers.is_proposer(name),
+        }
+    }
+}
+
+fn len_of(victims: &[Victim]) -> u64 {
+    victims.iter().map(|victim| victim.len).sum()
+}

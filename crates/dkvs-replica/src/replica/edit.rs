@@ -1,0 +1,58 @@
+//! Edits of counters and collections that merge. Like any [write](super::write), they need the key cached.
+
+use bytes::Bytes;
+use dkvs_commands::MergingRun;
+use dkvs_core::causal::record::Record;
+use dkvs_core::causal::version::VersionVector;
+use dkvs_core::merging::Editor;
+use dkvs_net::Lease;
+use dkvs_storage::Store;
+
+use super::write::{WriteOptions, too_many_versions};
+use super::{Replica, ReplicaError};
+use crate::disk::entry::Stored;
+
+/// The result of an edit.
+#[derive(Clone, Debug)]
+pub struct Edited<A> {
+    /// What its commands have returned.
+    pub result: A,
+    /// The encoded record.
+    pub record: Bytes,
+    /// The commit that has it.
+    pub commit: u64,
+}
+
+impl<T: Store> Replica<T> {
+    /// Merges what a quorum has `read`, and runs commands on the result, in one step. An error means that nothing was
+    /// written. The caller checks the leases.
+    pub fn edit<A>(
+        &self,
+        key: &Bytes,
+        read: &Record,
+        options: WriteOptions,
+        commands: impl FnOnce(&mut MergingRun<'_>) -> A,
+    ) -> Result<Edited<A>, ReplicaError> {
+        self.admit_client()?;
+        self.admit(&Lease::unlimited(), options.cause)?;
+        let state = &mut *self.state.borrow_mut();
+        let mut entry = Stored::trusted(state.records.newest(key)).entry();
+        let own_before = entry.own;
+        let is_news = entry.merge(read).map_err(|_| too_many_versions())?;
+        let mut next_dot = |known: &VersionVector| {
+            let dot = state.identity.next_dot(known, entry.own);
+            *entry.own.insert(dot)
+        };
+        let editor = Editor::new(&mut entry.record, self.clock.now(), self.clock.tick(), &mut next_dot);
+        let result = commands(&mut MergingRun::new(editor));
+        if !entry.record.fits() {
+            return Err(too_many_versions());
+        }
+        if entry.ask_copies(options.copies) || is_news || entry.own != own_before {
+            self.stage(state, key, &mut entry);
+            self.credit.earn_for(&entry);
+        }
+        let record = Stored::trusted(state.records.newest(key)).record_bytes();
+        Ok(Edited { result, record, commit: self.needed(state, state.records.commit_of(key), options) })
+    }
+}
