@@ -158,6 +158,16 @@ groups:
             Its owners have the health key_nearly_full. At the limit it takes no more elements, and a job queue may lose
             jobs. Remove elements, or spread them over several keys.
 
+      - alert: DkvsCacheCannotEvict
+        expr: dkvs_eviction_stuck == 1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Values without a TTL exceed the budget of the caches on {{ $labels.server }}"
+          description: >-
+            They stay, and each value with a TTL is evicted at once. Give them a TTL, delete them, or raise
+            evict_above_bytes.
+
       - alert: DkvsClockOff
         expr: dkvs_health{state="clock_off"} == 1
         for: 1m

@@ -37,6 +37,8 @@ const calls = {
     }
     return items;
   },
+  merging: (options: object, call: string, key: string, ...rest: unknown[]) =>
+    invoke(client.merging(key, options), camelCase(call), rest),
   register: (options: object, call: string, name: string, ...rest: unknown[]) =>
     invoke(client.register(name), call, [...rest, options]),
   operation: newOperation,

@@ -43,6 +43,10 @@ class Puppet:
         items = [item async for item in items] if IS_ASYNC else items
         return [[item.sort_key, item.siblings] for item in items]
 
+    async def merging(self, call, key, *arguments, **options):
+        result = await done(getattr(self.client.merging(key, **options), call)(*arguments))
+        return list(result.items()) if isinstance(result, dict) else result
+
     def register(self, call, name, *arguments, **options):
         return getattr(self.client.register(name), call)(*arguments, **options)
 

@@ -101,6 +101,25 @@ class Healthy(Story):
         self.assertIsNone(client.clear("cart"))
         self.assertIsNone(client.value("cart"))
 
+    def test_counters_sets_and_hashes_merge(self):
+        client = self.client(self.urls)
+        for call, result in [
+            (("add", "merged/n", 5), 5),
+            (("add", "merged/n"), 6),
+            (("count", "merged/n"), 6),
+            (("add_members", "merged/s", "tea", "\0", "milk"), 3),
+            (("remove_members", "merged/s", "tea", "rum"), 1),
+            (("members", "merged/s"), ["\0", "milk"]),
+            (("set_fields", "merged/h", {"milk": "2", "note": ""}), 2),
+            (("add_to_field", "merged/h", "milk", -3), -1),
+            (("remove_fields", "merged/h", "note"), 1),
+            (("fields", "merged/h"), [["milk", "-1"]]),
+        ]:
+            self.assertEqual(client.merging(*call, w=3, ttl=600), result, call)
+        with self.assertRaisesRegex(Exception, "InvalidRequestError.*another type"):
+            client.merging("add", "merged/s")
+        self.assertEqual([client.merging("delete", f"merged/{name}") for name in "nshx"], [True, True, True, False])
+
     def test_items_come_in_order_with_their_siblings(self):
         client = self.client(self.urls)
         room = "a/\xff"

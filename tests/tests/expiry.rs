@@ -77,6 +77,7 @@ async fn shown_of(cluster: &Cluster, server: ServerIndex, key: &str, r: u16) -> 
         | ClientAnswer::Pages(_)
         | ClientAnswer::PagesWritten
         | ClientAnswer::LargestCollections(_)
+        | ClientAnswer::Edited(_)
         | ClientAnswer::List(_)
         | ClientAnswer::Failed(_) => {
             panic!("a get was answered otherwise")

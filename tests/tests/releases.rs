@@ -72,13 +72,18 @@ async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     let items: Vec<_> =
         items.iter().map(|item| text(&item.sort_key) + &text(item.got.latest().unwrap())).collect();
     assert_eq!(items, ["1red", "2grey"][..if golden >= "store-5" { 2 } else { 0 }], "{golden}");
-    let keys = if has_more { 5 } else { 3 } + items.len() as u64;
+    let keys = if has_more { 5 } else { 3 } + items.len() as u64 + if golden >= "store-7" { 3 } else { 0 };
     assert_eq!((status.keys, status.tombstones), (keys, 1), "{golden}");
     if golden >= "store-3" {
         has_registers(&client).await;
     }
     if golden >= "store-6" {
         has_paged_collections(&client).await;
+    }
+    if golden >= "store-7" {
+        assert_eq!(client.merging("visits").count().await.unwrap(), 17);
+        assert_eq!(client.merging("tags").members().await.unwrap(), ["a", "c"]);
+        assert_eq!(client.merging("stock").fields().await.unwrap(), [("tea".into(), "3".into())].into());
     }
     let starts = client.register(1, "starts").add(1).await.unwrap().result;
     assert!(fleet.terminate(0).success());
@@ -137,7 +142,8 @@ fn side_by_side<C: Send>(cases: impl Iterator<Item = C>, run: impl AsyncFn(C) + 
 
 #[test]
 fn data_of_every_format_opens_whole() {
-    let layouts = ["store-1-first", "store-1", "store-2", "store-3", "store-4", "store-5", "store-6"];
+    let layouts =
+        ["store-1-first", "store-1", "store-2", "store-3", "store-4", "store-5", "store-6", "store-7"];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
     let opens = async |golden: String| {

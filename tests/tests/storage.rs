@@ -43,6 +43,7 @@ fn refuses_as_damaged(answer: &ClientAnswer, server: ServerIndex) -> bool {
         | ClientAnswer::Pages(_)
         | ClientAnswer::PagesWritten
         | ClientAnswer::LargestCollections(_)
+        | ClientAnswer::Edited(_)
         | ClientAnswer::Copy(_) => false,
     }
 }

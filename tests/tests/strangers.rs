@@ -20,6 +20,7 @@ use dkvs_proto::context::{self, ContextKeys};
 use dkvs_proto::frame::{FRAME_HEADER_LEN, Frame, FrameHeader, Kind, OLDEST_LEN};
 use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Read, ReadMany, Token};
+use dkvs_proto::message::edit::Edit;
 use dkvs_proto::message::front_end::FrontEndAsk;
 use dkvs_proto::message::pages::{ReadPages, WritePages};
 use dkvs_proto::message::reap::ForgetStep;
@@ -262,6 +263,7 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::Reap { round: 1, step: ForgetStep::Watch, keys: Vec::new() },
         Ask::MergeMany { entries: Vec::new(), durability, cause },
         Ask::FetchMany(vec![key.into()]),
+        Ask::Digests(vec![key.into()]),
         Ask::View { epoch: 0, name: "127.0.0.1:1".into() },
         Ask::Join(Box::new(view())),
         Ask::Vote { ballot: Ballot::default(), view: None },
@@ -282,6 +284,19 @@ fn requests() -> Vec<(Role, Request)> {
     let Request::Client(ClientRequest::Put(plain)) = put(ring, 2) else { panic!("it is a put") };
     requests.push((Role::Write, Request::Client(ClientRequest::ScopedPut(plain, Scoped::default()))));
     requests.push((Role::Write, Request::Client(ClientRequest::WritePages(write_pages))));
+    let edit = Edit {
+        ring,
+        key: key.into(),
+        commands: Vec::new(),
+        stops_at_error: false,
+        n: 1,
+        r: 1,
+        w: 1,
+        scoped: None,
+        durability,
+        timeout_ms: 1_000,
+    };
+    requests.push((Role::Write, Request::Client(ClientRequest::Edit(edit))));
     requests.extend(changes.map(|action| (Role::Write, propose(action))));
     requests.extend(reads.into_iter().map(|request| (Role::Read, request)));
     requests.extend(admin.into_iter().map(|request| (Role::Admin, Request::Admin(request))));
@@ -313,6 +328,7 @@ fn place(request: &Request) -> usize {
             ClientRequest::ReadPages(_) => 59,
             ClientRequest::WritePages(_) => 60,
             ClientRequest::LargestCollections => 61,
+            ClientRequest::Edit(_) => 63,
             ClientRequest::Propose(propose) => match propose.orders[1].action {
                 Action::Read(_) => 30,
                 Action::Change { .. } => 31,
@@ -363,6 +379,7 @@ fn place(request: &Request) -> usize {
             Ask::Relay { .. } => 52,
             Ask::Quiet => 53,
             Ask::MergeDigested { .. } => 56,
+            Ask::Digests(_) => 64,
         },
     }
 }
@@ -405,7 +422,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=62), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=64), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

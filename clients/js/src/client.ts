@@ -2,6 +2,7 @@ import { type Data, escaped, Servers } from './failover.js';
 import { Items } from './items.js';
 import type { Scope } from './keys.js';
 import { type Lock, type LockOptions, withLock } from './lock.js';
+import { MergingKey, type MergingOptions } from './merging.js';
 import { QuorumKeys } from './quorum-keys.js';
 import { Register } from './register.js';
 
@@ -32,6 +33,11 @@ export class Client extends QuorumKeys {
   /** The items of a partition key. They have nothing to do with a plain key of the same name. */
   items(partitionKey: Data): Items {
     return new Items(this.#servers, `items/${escaped(partitionKey)}`, this.#scope);
+  }
+
+  /** A quorum key as a counter, a set or a hash. Both sides of a cut can change it. */
+  merging(key: Data, options: MergingOptions = {}): MergingKey {
+    return new MergingKey(this.#servers, escaped(key), { scope: this.#scope, ...options });
   }
 
   /** The register with this name. Redis clients see it in the same database. */

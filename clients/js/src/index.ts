@@ -14,4 +14,5 @@ export {
   type WriteOptions,
 } from './keys.js';
 export type { Lock, LockOptions } from './lock.js';
+export { MergingKey, type MergingOptions } from './merging.js';
 export { newOperation, Register, type Conditions, type SetOptions, type Versioned } from './register.js';

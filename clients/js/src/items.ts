@@ -2,7 +2,8 @@
 
 import { DkvsError, UnknownOutcomeError } from './errors.js';
 import { type Data, type Request, seconds, type Servers, toBuffer } from './failover.js';
-import { fromJson, Got, type JsonBytes, type JsonSibling, type Scope, siblingsIn, type WriteOptions } from './keys.js';
+import { fromJson, Got, siblingsIn, toJson } from './keys.js';
+import type { JsonBytes, JsonSibling, Scope, WriteOptions } from './keys.js';
 import { QuorumKeys } from './quorum-keys.js';
 
 interface DeletedPage {
@@ -150,7 +151,6 @@ function after(count: number, done: string): (error: unknown) => never {
 }
 
 function batches(items: Iterable<readonly [Data, Data]>): string[][] {
-  const toJson = (data: Data) => ({ base64: toBuffer(data).toString('base64') });
   const all: string[][] = [];
   let batch: string[] = [];
   let length = Infinity;

@@ -1,7 +1,7 @@
 // The options and the results of the operations on quorum keys.
 
 import { SiblingsError } from './errors.js';
-import { type Data, entityTag, header } from './failover.js';
+import { type Data, entityTag, header, toBuffer } from './failover.js';
 import type { Answer } from './transport.js';
 
 /** The datacenters in which a quorum counts. */
@@ -96,3 +96,5 @@ export function siblingsIn(values: JsonSibling[]): (Buffer | null)[] {
 
 export const fromJson = (text: JsonBytes): Buffer =>
   typeof text === 'string' ? Buffer.from(text) : Buffer.from(text.base64, 'base64');
+
+export const toJson = (data: Data): JsonBytes => ({ base64: toBuffer(data).toString('base64') });

@@ -15,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::register::Db0;
 use dkvs::{
-    Client, ClientConfig, Context, Durability, Get, KeyPage, Keys, OwnerReport, Partition, Put, Quorum,
-    QuorumKind, ServerList, servers,
+    Client, ClientConfig, Context, Durability, Get, KeyPage, Keys, MergingKey, OwnerReport, Partition, Put,
+    Quorum, QuorumKind, ServerList, servers,
 };
 use dkvs_core::limits::RECORD_LEN_MAX;
 use dkvs_core::ring::servers::{ServerEntry, ServerName};
@@ -95,6 +95,15 @@ impl Cluster {
 
     pub(crate) fn get(&self, key: &Bytes) -> Get {
         self.client.get(key.clone())
+    }
+
+    /// A get that also returns a collection.
+    pub(crate) fn get_any(&self, key: &Bytes) -> Get {
+        self.client.with_collections().get(key.clone())
+    }
+
+    pub(crate) fn merging(&self, key: &Bytes) -> MergingKey {
+        self.client.merging(key.clone()).durability(self.durability)
     }
 
     pub(crate) fn timeout(&self) -> Duration {

@@ -1,7 +1,7 @@
 //! The body of `dkvs-client`: runs one operation, prints its result, and reports the outcome as an exit status.
 //!
 //! ```text
-//!   args ──> connect ──> ops | item | register | bulk | inspect | cluster | bench ──> output
+//!   args ──> connect ──> ops | item | merging | register | bulk | inspect | cluster | bench ──> output
 //!   input    a ring      the cluster                                                  OK, FAIL, tables; the exit status
 //! ```
 //!
@@ -19,6 +19,7 @@ mod credential;
 mod ops;
 
 mod item;
+mod merging;
 
 mod register;
 
@@ -99,6 +100,7 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
     let operation = async {
         match &args.op {
             Op::Data(op) => ops::run(op, common, out).await,
+            Op::Merging(op) => merging::run(op, common, out).await,
             Op::Item(op) => item::run(&op.command, common, out).await,
             Op::Register(op) => register::run(op, common, out).await,
             Op::Watch(op) => watch::run(op, common, out).await,

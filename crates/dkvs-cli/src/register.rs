@@ -139,7 +139,7 @@ pub(crate) fn collection_of(key: &[u8], got: &Versioned) -> Result<Option<Collec
     (got.kind != Kind::STRING).then(collection).transpose()
 }
 
-fn show_collection(
+pub(crate) fn show_collection(
     out: &mut Output<impl Write>,
     version: Option<u64>,
     collection: &Collection,
@@ -174,7 +174,7 @@ fn show_collection(
     }
 }
 
-fn show(
+pub(crate) fn show(
     out: &mut Output<impl Write>,
     version: Option<u64>,
     result: &[u8],

@@ -11,7 +11,7 @@ use dkvs_auth::{Role, client_name};
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::servers::ServerName;
 
-use crate::config::{Config, Db0Mode, DurabilityLevel, LogFormat, TlsChoice};
+use crate::config::{CacheName, Config, Db0Mode, DurabilityLevel, LogFormat, TlsChoice};
 use crate::environment;
 use crate::plan::PlanOptions;
 
@@ -259,6 +259,16 @@ pub(crate) struct Flags {
     #[arg(long, value_enum, value_name = "LEVEL", help_heading = "Data")]
     pub(crate) durability: Option<DurabilityLevel>,
 
+    /// Treat these keys as a cache: quorum, or the number of a Redis database; can be repeated
+    #[arg(long, value_name = "CACHE", value_delimiter = ',', help_heading = "Data")]
+    #[arg(value_parser = |text: &str| text.parse().map(CacheName))]
+    pub(crate) evict_from: Vec<CacheName>,
+
+    /// The budget of the caches on each server. Beyond it, the values nearest to their expiry are deleted. Values
+    /// without a TTL stay
+    #[arg(long, value_name = "BYTES", help_heading = "Data")]
+    pub(crate) evict_above_bytes: Option<u64>,
+
     /// Copies of each key, unless a client chooses [default: 3, or the number of servers if fewer]
     #[arg(short, value_name = "N", help_heading = "Quorums")]
     pub(crate) n: Option<usize>,
@@ -284,6 +294,11 @@ pub(crate) struct Flags {
     /// [default: as the cluster has it; quorum in a new one]
     #[arg(long, value_enum, value_name = "KIND", help_heading = "Front ends")]
     pub(crate) redis_db0: Option<Db0Mode>,
+
+    /// Let the keys of database 0 that match this pattern, such as 'rate:*', be counters, hashes and sets that merge;
+    /// can be repeated
+    #[arg(long, value_name = "PATTERN", help_heading = "Front ends")]
+    pub(crate) redis_merge_keys: Vec<String>,
 
     /// The name by which Sentinel clients ask for the master [default: mymaster]
     #[arg(long, value_name = "NAME", help_heading = "Front ends")]
@@ -346,6 +361,12 @@ impl Flags {
         set_option(&mut config.redis_announce, self.redis_announce.as_ref());
         set_option(&mut config.http, self.http.as_ref());
         set(&mut config.http_hosts, Some(&self.http_hosts).filter(|names| !names.is_empty()));
+        set(
+            &mut config.redis_merge_keys,
+            Some(&self.redis_merge_keys).filter(|patterns| !patterns.is_empty()),
+        );
+        set(&mut config.evict_from, Some(&self.evict_from).filter(|caches| !caches.is_empty()));
+        set(&mut config.evict_above_bytes, self.evict_above_bytes.as_ref());
         set(&mut config.durability, self.durability.as_ref());
         set_option(&mut config.n, self.n.as_ref());
         set_option(&mut config.r, self.r.as_ref());

@@ -12,6 +12,7 @@ use anyhow::{Context, anyhow, bail};
 use clap::ValueEnum;
 use dkvs_cluster::SiblingLimits;
 use dkvs_cluster::config::TABLE_BYTES_MAX_DEFAULT;
+use dkvs_core::eviction::{Cache, CacheError};
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
 use dkvs_core::membership::view::Db0;
 use dkvs_core::quorum::scope::Scope;
@@ -49,6 +50,7 @@ pub(crate) struct Config {
     pub(crate) http_hosts: Vec<String>,
     pub(crate) front_end_threads: Option<usize>,
     pub(crate) redis_db0: Option<Db0Mode>,
+    pub(crate) redis_merge_keys: Vec<String>,
     pub(crate) redis_master_name: String,
     pub(crate) redis_announce: Option<String>,
     pub(crate) redis_flush: Option<bool>,
@@ -64,6 +66,8 @@ pub(crate) struct Config {
     pub(crate) table_bytes_max: usize,
     pub(crate) log_bytes_max: u64,
     pub(crate) disk_free_bytes_min: u64,
+    pub(crate) evict_from: Vec<CacheName>,
+    pub(crate) evict_above_bytes: u64,
     pub(crate) scrub_bytes_per_s: u64,
     pub(crate) scrub_pause_ms: u64,
     pub(crate) hint_bytes_max: u64,
@@ -123,6 +127,19 @@ impl From<DurabilityLevel> for Durability {
             DurabilityLevel::Interval => Self::Interval,
             DurabilityLevel::Memory => Self::Memory,
         }
+    }
+}
+
+/// An item of `evict_from`. A database may be a number or a string.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "toml::Value")]
+pub(crate) struct CacheName(pub(crate) Cache);
+
+impl TryFrom<toml::Value> for CacheName {
+    type Error = CacheError;
+
+    fn try_from(value: toml::Value) -> Result<Self, CacheError> {
+        value.as_str().map_or_else(|| value.to_string().parse(), str::parse).map(Self)
     }
 }
 
@@ -187,6 +204,7 @@ impl Default for Config {
             http_hosts: Vec::new(),
             front_end_threads: None,
             redis_db0: None,
+            redis_merge_keys: Vec::new(),
             redis_master_name: redis.master_name,
             redis_announce: None,
             redis_flush: None,
@@ -201,6 +219,8 @@ impl Default for Config {
             table_bytes_max: TABLE_BYTES_MAX_DEFAULT,
             log_bytes_max: store.log_bytes_max,
             disk_free_bytes_min: 256 << 20,
+            evict_from: Vec::new(),
+            evict_above_bytes: 0,
             scrub_bytes_per_s: 4 << 20,
             scrub_pause_ms: 3_600_000,
             hint_bytes_max: 256 << 20,

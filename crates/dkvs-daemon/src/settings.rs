@@ -8,11 +8,13 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use dkvs_auth::{Keys, Role, Secrets, client_name};
 use dkvs_cluster::{ServerConfig, SiblingLimits, WallClock};
+use dkvs_core::eviction::Eviction;
 use dkvs_core::limits::{RECORD_LEN_MAX, SIBLINGS_LEN_MAX};
 use dkvs_core::membership::view::{Layout, View};
 use dkvs_core::quorum::Quorum;
@@ -53,6 +55,9 @@ pub(crate) struct Settings {
     /// The way from the servers to the Redis front end.
     pub(crate) redis_inbox: dkvs_redis::Inbox,
     pub(crate) redis_announce: Option<dkvs_redis::Address>,
+    pub(crate) eviction: Eviction,
+    /// What the servers have evicted, for the Redis front end.
+    pub(crate) evicted_keys: Arc<AtomicU64>,
     /// The zone in which the servers join.
     pub(crate) zone: Option<Zone>,
     scope: Scope,
@@ -125,6 +130,8 @@ impl Settings {
             redis_metrics: Arc::default(),
             redis_inbox: dkvs_redis::Inbox::default(),
             redis_announce: config.redis_announce.as_deref().map(announced).transpose()?,
+            eviction: eviction(&config)?,
+            evicted_keys: Arc::default(),
             zone: config.zone.as_deref().map(zone).transpose()?,
             scope: config.scope.parse().map_err(|error| anyhow!("scope is {:?}; {error}", config.scope))?,
             config,
@@ -137,6 +144,7 @@ impl Settings {
             redis_metrics: Arc::default(),
             redis_inbox: dkvs_redis::Inbox::default(),
             redis_announce: None,
+            evicted_keys: Arc::default(),
             ..self.clone()
         }
     }
@@ -223,10 +231,20 @@ impl Settings {
             data_dir: data_dir.map(|path| path.display().to_string()).unwrap_or_default(),
             certificate_expires: Arc::new(move || tls.as_ref()?.expires()),
             redis_db0: self.config.redis_db0.map(Into::into),
+            eviction: self.eviction.clone(),
+            evicted_keys: self.evicted_keys.clone(),
             refused_commands: Arc::new(move || redis_metrics.refusals()),
             front_end: Some(Arc::new(move |ask| inbox.ask(ask))),
             ..ServerConfig::new(ring.clone(), me, addresses, wall_clock(), rand::random())?
         })
+    }
+}
+
+fn eviction(Config { evict_from, evict_above_bytes, .. }: &Config) -> anyhow::Result<Eviction> {
+    match (evict_from.is_empty(), *evict_above_bytes) {
+        (false, 0) => bail!("evict_from names a cache, but it has no budget: set evict_above_bytes too"),
+        (true, 1..) => bail!("evict_above_bytes is set, but there is no cache: name one in evict_from"),
+        (_, bytes_max) => Ok(Eviction { caches: evict_from.iter().map(|name| name.0).collect(), bytes_max }),
     }
 }
 

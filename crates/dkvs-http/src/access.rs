@@ -24,7 +24,7 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
         "/metrics" if is_on_this_machine => None,
         "/metrics" => Some(Role::Read),
         path if Api::rest_of(path, "/ring") == Some("") => Some(Role::Read),
-        path if ["/keys/", "/items/", "/registers/"]
+        path if ["/keys/", "/items/", "/counters/", "/sets/", "/hashes/", "/registers/"]
             .iter()
             .any(|route| Api::rest_of(path, route).is_some()) =>
         {
@@ -92,6 +92,9 @@ mod tests {
             (&Method::HEAD, "/v1/keys/k", Some(Role::Read)),
             (&put, "/v1/keys/k", Some(Role::Write)),
             (&delete, "/v1/keys/a/b", Some(Role::Write)),
+            (&get, "/v2/sets/s", Some(Role::Read)),
+            (&Method::POST, "/v2/counters/c", Some(Role::Write)),
+            (&delete, "/v2/hashes/h", Some(Role::Write)),
             (&get, "/v2/items/p", Some(Role::Read)),
             (&Method::POST, "/v2/items/p", Some(Role::Write)),
             (&delete, "/v2/items/p/s", Some(Role::Write)),

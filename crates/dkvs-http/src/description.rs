@@ -1,4 +1,4 @@
-//! The OpenAPI description. `openapi.json` has the present routes. Those of `/v1` and of a single item are derived.
+//! The OpenAPI description. `openapi.json` has the present routes. Those that resemble others are derived.
 
 use std::sync::LazyLock;
 
@@ -13,6 +13,10 @@ pub(crate) fn text() -> &'static str {
         let paths = description["paths"].as_object_mut().expect("it has paths");
         let item = for_item(&paths["/v2/keys/{key}"]);
         paths.insert("/v2/items/{partition}/{sort}".into(), item);
+        for (route, name) in [("sets", "Set"), ("hashes", "Hash")] {
+            let collection = for_collection(&paths["/v2/counters/{key}"], name);
+            paths.insert(format!("/v2/{route}/{{key}}"), collection);
+        }
         let deprecated: Vec<_> = paths.iter().filter_map(|(path, route)| in_v1(path, route)).collect();
         paths.extend(deprecated);
         format!("{description:#}")
@@ -33,9 +37,17 @@ fn for_item(key_route: &Value) -> Value {
     route
 }
 
+/// A set or a hash has the operations of a counter, with its own schemas.
+fn for_collection(counter_route: &Value, name: &str) -> Value {
+    let text = counter_route.to_string().replace("Counter", name).replace("counter", &name.to_lowercase());
+    serde_json::from_str(&text).expect("only words have changed")
+}
+
 /// The path and the description of a route's counterpart below `/v1`, if it has one.
 fn in_v1(path: &str, route: &Value) -> Option<(String, Value)> {
-    let is_newer = |rest: &&str| rest.starts_with("locks/") || rest.starts_with("items/");
+    let is_newer = |rest: &&str| {
+        ["locks/", "items/", "counters/", "sets/", "hashes/"].iter().any(|route| rest.starts_with(route))
+    };
     let rest = path.strip_prefix("/v2/").filter(|rest| !is_newer(rest))?;
     let mut route = route.clone();
     for operation in route.as_object_mut()?.values_mut() {

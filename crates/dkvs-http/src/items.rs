@@ -13,8 +13,6 @@ use axum::extract::{Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use dkvs::items::{DeletedPage, Item, ItemPage, Range};
 use dkvs::{Bytes, Error, Operation, Put, Written};
 use dkvs_commands::ReadableBytes;
@@ -27,7 +25,7 @@ use crate::FrontEnd;
 use crate::answer::{CONTEXT, Early, classify, error, failure, refused, usage, with_body, with_failure};
 use crate::api::{self, Api};
 use crate::keys::{DurabilityLevel, Writing, check_unconditional, checked_context, scope, siblings};
-use crate::request::{self, bytes_in_query, item_name, settings, unescaped};
+use crate::request::{self, Text, bytes_in_query, item_name, settings, unescaped};
 use crate::syntax::Flag;
 use crate::watch::Event;
 
@@ -220,26 +218,6 @@ struct NewItem {
     sort: Text,
     value: Text,
     context: Option<String>,
-}
-
-/// What [`ReadableBytes`] writes.
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "sort and value must be strings, or objects with the field base64")]
-enum Text {
-    Plain(String),
-    Encoded { base64: String },
-}
-
-impl Text {
-    fn into_bytes(self, field: &str) -> Result<Bytes, Early> {
-        match self {
-            Self::Plain(text) => Ok(text.into()),
-            Self::Encoded { base64 } => match BASE64_STANDARD.decode(base64) {
-                Ok(bytes) => Ok(bytes.into()),
-                Err(wrong) => Err(usage(&format!("{field} is no base64 ({wrong}); nothing was written"))),
-            },
-        }
-    }
 }
 
 pub(crate) async fn put_many(

@@ -3,7 +3,8 @@
 //! ```text
 //!   connection ──> guard ──┬─> keys       get, put and delete, as bytes
 //!   (limits, time)         ├─> items      the same under a partition key, and ranges
-//!                          ├─> registers  the same with ETags and preconditions, and counters
+//!                          ├─> merging    counters, sets and hashes that merge
+//!                          ├─> registers  keys with ETags and preconditions, and counters
 //!                          ├─> locks      take, renew and free
 //!                          ├─> inspect    the ring, the servers, one key's copies
 //!                          ├─> health     probes
@@ -44,6 +45,7 @@ mod request;
 mod keys;
 
 mod items;
+mod merging;
 
 mod registers;
 
@@ -224,6 +226,9 @@ fn router(front_end: Arc<FrontEnd>) -> Router {
         .route("/metrics", get(metrics::metrics))
         .route("/v2/items/{partition}", get(items::range).post(items::put_many).delete(items::delete_range))
         .route("/v2/items/{partition}/{*sort}", get(keys::get).put(keys::put).delete(keys::delete))
+        .route("/v2/counters/{*key}", get(merging::get).post(merging::change).delete(merging::delete))
+        .route("/v2/sets/{*key}", get(merging::get).post(merging::change).delete(merging::delete))
+        .route("/v2/hashes/{*key}", get(merging::get).post(merging::change).delete(merging::delete))
         .route("/v2/locks/{db}/{*key}", put(locks::take).post(locks::renew).delete(locks::free))
         .route("/openapi.json", get(|| async { json(description::text()) }));
     for api in Api::ALL {

@@ -6,12 +6,15 @@ use axum::body::{Body, HttpBody};
 use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
 use axum::http::{HeaderMap, StatusCode, Uri};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use dkvs::check_key;
 use dkvs::register::DATABASES;
 use dkvs_metrics::Permit;
 use futures::StreamExt;
 use percent_encoding::percent_decode_str;
+use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
 use crate::answer::{Early, error, no_capacity, refused, usage};
@@ -119,4 +122,24 @@ pub(crate) async fn value(
         value.extend_from_slice(&piece);
     }
     Ok((value.into(), permit))
+}
+
+/// What [`dkvs_commands::ReadableBytes`] writes.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "names and values must be strings, or objects with the field base64")]
+pub(crate) enum Text {
+    Plain(String),
+    Encoded { base64: String },
+}
+
+impl Text {
+    pub(crate) fn into_bytes(self, field: &str) -> Result<Bytes, Early> {
+        match self {
+            Self::Plain(text) => Ok(text.into()),
+            Self::Encoded { base64 } => match BASE64_STANDARD.decode(base64) {
+                Ok(bytes) => Ok(bytes.into()),
+                Err(wrong) => Err(usage(&format!("{field} is no base64 ({wrong}); nothing was written"))),
+            },
+        }
+    }
 }

@@ -1,10 +1,12 @@
 //! The settings.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use dkvs::register::Db0;
 use dkvs_auth::Keys;
+use dkvs_core::eviction::Eviction;
 use dkvs_tls::Tls;
 
 use crate::address::Address;
@@ -30,6 +32,12 @@ pub struct Config {
     pub flush: bool,
     /// The mode that database 0 must have. `None` follows the cluster.
     pub db0: Option<Db0>,
+    /// Patterns of the quorum keys that take commands for counters and collections.
+    pub merge_keys: Vec<String>,
+    /// The servers' caches, for `INFO` and `CONFIG GET`.
+    pub eviction: Eviction,
+    /// Where the servers of this process count what they evict.
+    pub evicted_keys: Arc<AtomicU64>,
     /// The name by which Sentinel clients ask for the master.
     pub master_name: String,
     /// The address that Sentinel clients are given. `None` for the one at which each has reached the front end.
@@ -51,6 +59,9 @@ impl Default for Config {
             tls: None,
             flush: false,
             db0: None,
+            merge_keys: Vec::new(),
+            eviction: Eviction::default(),
+            evicted_keys: Arc::default(),
             master_name: "mymaster".into(),
             announce: None,
             inbox: Inbox::default(),

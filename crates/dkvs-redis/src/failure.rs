@@ -61,6 +61,11 @@ impl Failure {
         ))
     }
 
+    /// Adds the second cure to that refusal.
+    pub(crate) fn or_merge(self) -> Self {
+        Self::new(format!("{}. Or name the key in --redis-merge-keys, if its changes may merge", self.0))
+    }
+
     /// Marks the failure of a multi-key command that has already changed other keys, or may have.
     pub(crate) fn after_others(self) -> Self {
         if self.0.starts_with(UNKNOWN) {

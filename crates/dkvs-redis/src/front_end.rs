@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use dkvs::Client;
 use dkvs::register::DATABASES;
+use dkvs_commands::glob;
 use dkvs_lua::ScriptCache;
 use dkvs_metrics::Budget;
 use dkvs_proto::message::front_end::Published;
@@ -22,7 +23,7 @@ use crate::keyspace::atomic::Registers;
 use crate::keyspace::backpressure::Backpressure;
 use crate::keyspace::blocked::Blocked;
 use crate::keyspace::databases::Databases;
-use crate::keyspace::quorum::{Reads, Writes};
+use crate::keyspace::quorum::{Edits, Reads, Writes};
 use crate::machine::workers::Workers;
 use crate::peers::Peers;
 use crate::peers::drain::Drain;
@@ -38,6 +39,7 @@ pub(crate) struct FrontEnd {
     pub(crate) backpressure: Arc<Backpressure>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) writes: Arc<Writes>,
+    pub(crate) edits: Arc<Edits>,
     pub(crate) registers: Arc<Registers>,
     pub(crate) blocked: Arc<Blocked>,
     pub(crate) databases: Arc<Databases>,
@@ -66,6 +68,7 @@ pub(crate) struct FrontEnd {
 impl FrontEnd {
     pub(crate) fn new(cluster: Client, config: Config) -> Self {
         let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
+        let cluster = cluster.with_collections();
         cluster.wait_for_progress(OPERATION_MAX);
         let timeout = cluster.timeout();
         let backpressure = Arc::new(Backpressure::new(cluster.clone(), timeout, budget.clone()));
@@ -77,6 +80,7 @@ impl FrontEnd {
         let reads = Reads::new(backpressure.clone(), budget.clone());
         Self {
             writes: Writes::new(backpressure.clone(), reads.clone(), cluster.value_len_max()),
+            edits: Edits::new(backpressure.clone(), cluster.value_len_max()),
             reads,
             backpressure,
             databases: Databases::new(cluster.clone(), config.db0).into(),
@@ -103,11 +107,13 @@ impl FrontEnd {
 
     /// The same front end, for the thread whose client is `cluster`.
     pub(crate) fn with_client(&self, cluster: Client) -> Self {
+        let cluster = cluster.with_collections();
         cluster.wait_for_progress(OPERATION_MAX);
         let backpressure = self.backpressure.with_cluster(cluster.clone());
         let reads = Reads::new(backpressure.clone(), self.budget.clone());
         Self {
             writes: self.writes.with_thread(backpressure.clone(), reads.clone()),
+            edits: self.edits.with_thread(backpressure.clone()),
             registers: self.registers.with_thread(
                 cluster.clone(),
                 backpressure.clone(),
@@ -118,6 +124,11 @@ impl FrontEnd {
             cluster,
             ..self.clone()
         }
+    }
+
+    /// Whether a quorum key takes the commands of counters and collections.
+    pub(crate) fn merges(&self, key: &[u8]) -> bool {
+        self.config.merge_keys.iter().any(|pattern| glob::matches(pattern.as_bytes(), key))
     }
 
     /// Refuses a command that quorum keys cannot run. Many libraries swallow errors, so it is counted and logged too.

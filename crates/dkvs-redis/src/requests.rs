@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::Register;
-use dkvs::{Client, Context, Error, Get, Hlc, KeyPage, Put, Quorum, Scope, TTL_MAX, WallMs};
+use dkvs::{Client, Context, Error, Get, Hlc, KeyPage, MergingKey, Put, Quorum, Scope, TTL_MAX, WallMs};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
@@ -43,6 +43,10 @@ impl QuorumChoice {
             get = get.r(r);
         }
         get
+    }
+
+    pub(crate) fn merging(self, cluster: &Client, key: Bytes) -> MergingKey {
+        self.scoped(cluster).merging(key).n(self.n).r(self.r).w(self.w)
     }
 
     pub(crate) fn put(self, cluster: &Client, change: Change) -> Put {

@@ -118,6 +118,7 @@ impl Reader {
             | ClientAnswer::Pages(_)
             | ClientAnswer::PagesWritten
             | ClientAnswer::LargestCollections(_)
+            | ClientAnswer::Edited(_)
             | ClientAnswer::Failed(_) => None,
         }
     }
@@ -146,6 +147,7 @@ impl Reader {
             | ClientAnswer::Pages(_)
             | ClientAnswer::PagesWritten
             | ClientAnswer::LargestCollections(_)
+            | ClientAnswer::Edited(_)
             | ClientAnswer::Failed(_) => None,
         }
     }
@@ -224,7 +226,7 @@ impl Reader {
         for value in done.values {
             match value.body {
                 PutBody::Tombstone => values.push(None),
-                PutBody::Value(bytes) => match Value::decode(&bytes) {
+                PutBody::Value(bytes) | PutBody::Collection(_, bytes) => match Value::decode(&bytes) {
                     Some(value) => {
                         values.push(Some(value.write));
                         end.values.insert(value.write, value.elements);

@@ -25,6 +25,7 @@ mod backup;
 mod restore;
 
 mod items;
+mod merging;
 
 mod registers;
 

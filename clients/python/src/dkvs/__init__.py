@@ -5,12 +5,12 @@
     client.get("color").value
 
 Every operation is written once, as a generator that yields HTTP requests and does no I/O (`_keys`, `_items`,
-`_registers`, `_locks`, and `_failover` below them). `Client` runs these generators with blocking sockets, and
-`AsyncClient` with asyncio.
+`_merging`, `_registers`, `_locks`, and `_failover` below them). `Client` runs these generators with blocking sockets,
+and `AsyncClient` with asyncio.
 """
 
-from ._asyncio import AsyncClient, AsyncItems, AsyncRegister
-from ._blocking import Client, Items, Register
+from ._asyncio import AsyncClient, AsyncItems, AsyncMergingKey, AsyncRegister
+from ._blocking import Client, Items, MergingKey, Register
 from ._errors import (
     AccessDeniedError,
     ConflictError,
@@ -30,6 +30,7 @@ __all__ = [
     "AccessDeniedError",
     "AsyncClient",
     "AsyncItems",
+    "AsyncMergingKey",
     "AsyncRegister",
     "Client",
     "ConflictError",
@@ -40,6 +41,7 @@ __all__ = [
     "Items",
     "Lock",
     "LockLostError",
+    "MergingKey",
     "Page",
     "Register",
     "SiblingsError",

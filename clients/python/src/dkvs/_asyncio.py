@@ -13,6 +13,7 @@ from ._failover import Data, Servers, Steps, T, to_bytes, transport_options
 from ._items import DeleteRangeOptions, Item, ItemSteps, NewItems, Page, RangeOptions, after_page
 from ._keys import Change, Got, Keys, Merge, ReadOptions, Scope, UpdateOptions, WriteOptions
 from ._locks import Lease, Lock
+from ._merging import MergingOptions, MergingSteps, NewFields
 from ._registers import Conditions, RegisterSteps, SetOptions, Versioned
 
 
@@ -78,6 +79,9 @@ class AsyncClient(AsyncQuorumKeys):
 
     def items(self, partition_key: Data) -> "AsyncItems":
         return AsyncItems(ItemSteps(self._keys, partition_key), self._http)
+
+    def merging(self, key: Data, **options: Unpack[MergingOptions]) -> "AsyncMergingKey":
+        return AsyncMergingKey(self, MergingSteps(self._keys, key, options))
 
     def register(self, key: Data, *, db: int = 1) -> "AsyncRegister":
         return AsyncRegister(self, RegisterSteps(self._servers, key, db))
@@ -147,6 +151,44 @@ class AsyncItems(AsyncQuorumKeys):
 
     async def delete_range(self, **options: Unpack[DeleteRangeOptions]) -> int:
         return await self._run(self._steps.delete_range(options))
+
+
+class AsyncMergingKey:
+    """`MergingKey` for asyncio."""
+
+    def __init__(self, client: AsyncClient, steps: MergingSteps) -> None:
+        self._client = client
+        self._steps = steps
+
+    async def add(self, amount: int = 1) -> int:
+        return await self._client._run(self._steps.add(amount))
+
+    async def count(self) -> int:
+        return await self._client._run(self._steps.count())
+
+    async def add_members(self, *members: Data) -> int:
+        return await self._client._run(self._steps.add_members(members))
+
+    async def remove_members(self, *members: Data) -> int:
+        return await self._client._run(self._steps.remove_members(members))
+
+    async def members(self) -> list[bytes]:
+        return await self._client._run(self._steps.members())
+
+    async def set_fields(self, fields: NewFields) -> int:
+        return await self._client._run(self._steps.set_fields(fields))
+
+    async def add_to_field(self, field: Data, amount: int = 1) -> int:
+        return await self._client._run(self._steps.add_to_field(field, amount))
+
+    async def remove_fields(self, *fields: Data) -> int:
+        return await self._client._run(self._steps.remove_fields(fields))
+
+    async def fields(self) -> dict[bytes, bytes]:
+        return await self._client._run(self._steps.fields())
+
+    async def delete(self) -> bool:
+        return await self._client._run(self._steps.delete())
 
 
 class AsyncRegister:

@@ -14,6 +14,7 @@ from ._failover import Data, Servers, Steps, T, to_bytes, transport_options
 from ._items import DeleteRangeOptions, Item, ItemSteps, NewItems, Page, RangeOptions, after_page
 from ._keys import Change, Got, Keys, Merge, ReadOptions, Scope, UpdateOptions, WriteOptions
 from ._locks import Lease, Lock
+from ._merging import MergingOptions, MergingSteps, NewFields
 from ._registers import Conditions, RegisterSteps, SetOptions, Versioned
 
 
@@ -95,6 +96,10 @@ class Client(QuorumKeys):
         """The items of a partition key. They have nothing to do with a plain key of the same name."""
         return Items(ItemSteps(self._keys, partition_key), self._http)
 
+    def merging(self, key: Data, **options: Unpack[MergingOptions]) -> "MergingKey":
+        """A quorum key as a counter, a set or a hash. Both sides of a cut can change it."""
+        return MergingKey(self, MergingSteps(self._keys, key, options))
+
     def register(self, key: Data, *, db: int = 1) -> "Register":
         """The register with this name. Redis clients see it in the same database."""
         return Register(self, RegisterSteps(self._servers, key, db))
@@ -165,6 +170,54 @@ class Items(QuorumKeys):
     def delete_range(self, **options: Unpack[DeleteRangeOptions]) -> int:
         """Deletes the items of a range, and returns their number. It is not atomic, and a concurrent put stays."""
         return self._run(self._steps.delete_range(options))
+
+
+class MergingKey:
+    """A counter, a set or a hash whose concurrent changes merge. The first change decides the type."""
+
+    def __init__(self, client: Client, steps: MergingSteps) -> None:
+        self._client = client
+        self._steps = steps
+
+    def add(self, amount: int = 1) -> int:
+        """Adds to a counter, and returns the sum that its server has seen. Two clients may get the same."""
+        return self._client._run(self._steps.add(amount))
+
+    def count(self) -> int:
+        """The sum of a counter. An absent one is 0."""
+        return self._client._run(self._steps.count())
+
+    def add_members(self, *members: Data) -> int:
+        """Adds to a set, and counts the new members. An addition beats a concurrent removal."""
+        return self._client._run(self._steps.add_members(members))
+
+    def remove_members(self, *members: Data) -> int:
+        """Removes from a set, and counts the members that were there."""
+        return self._client._run(self._steps.remove_members(members))
+
+    def members(self) -> list[bytes]:
+        """The members of a set, sorted. Integers come first."""
+        return self._client._run(self._steps.members())
+
+    def set_fields(self, fields: NewFields) -> int:
+        """Sets fields of a hash, and counts the new ones. Of concurrent values, the latest wins."""
+        return self._client._run(self._steps.set_fields(fields))
+
+    def add_to_field(self, field: Data, amount: int = 1) -> int:
+        """Adds to the counter in a field, and returns its sum."""
+        return self._client._run(self._steps.add_to_field(field, amount))
+
+    def remove_fields(self, *fields: Data) -> int:
+        """Removes fields, and counts those that were there."""
+        return self._client._run(self._steps.remove_fields(fields))
+
+    def fields(self) -> dict[bytes, bytes]:
+        """The fields of a hash, with their values."""
+        return self._client._run(self._steps.fields())
+
+    def delete(self) -> bool:
+        """Returns whether the key had a value. Members that are added concurrently stay."""
+        return self._client._run(self._steps.delete())
 
 
 class Register:

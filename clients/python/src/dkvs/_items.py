@@ -1,6 +1,5 @@
 """The operations on many items of a partition key. A single item has those of a quorum key."""
 
-import base64
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -9,7 +8,7 @@ from typing import Any, Literal, TypeAlias, TypedDict
 
 from ._errors import DkvsError, UnknownOutcomeError
 from ._failover import Data, Request, Steps, escaped, to_bytes
-from ._keys import Got, Keys, Scope, WriteOptions, from_json, siblings_in
+from ._keys import Got, Keys, Scope, WriteOptions, from_json, siblings_in, to_json
 
 NewItems: TypeAlias = Mapping[str, Data] | Mapping[bytes, Data]
 """Values by their sort keys."""
@@ -119,17 +118,13 @@ def _batches(items: NewItems) -> list[list[str]]:
     batches: list[list[str]] = []
     length = 0
     for sort_key, value in items.items():
-        text = json.dumps({"sort": _to_json(sort_key), "value": _to_json(value)})
+        text = json.dumps({"sort": to_json(sort_key), "value": to_json(value)})
         if not batches or len(batches[-1]) == PUT_ITEMS_MAX or length + len(text) > PUT_LEN_MAX:
             batches.append([])
             length = 0
         batches[-1].append(text)
         length += len(text)
     return batches
-
-
-def _to_json(data: Data) -> dict[str, str]:
-    return {"base64": base64.b64encode(to_bytes(data)).decode()}
 
 
 def _item(item: dict[str, Any]) -> Item:

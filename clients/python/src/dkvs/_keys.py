@@ -152,3 +152,7 @@ def siblings_in(values: list[dict[str, Any]]) -> list[bytes | None]:
 
 def from_json(text: str | dict[str, str]) -> bytes:
     return base64.b64decode(text["base64"]) if isinstance(text, dict) else text.encode()
+
+
+def to_json(data: Data) -> dict[str, str]:
+    return {"base64": base64.b64encode(to_bytes(data)).decode()}

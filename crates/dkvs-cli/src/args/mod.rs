@@ -10,6 +10,7 @@ pub(crate) mod cluster;
 mod data;
 
 pub(crate) mod item;
+pub(crate) mod merging;
 
 pub(crate) mod register;
 
@@ -38,6 +39,7 @@ use self::bulk::BulkOp;
 use self::cluster::ClusterOp;
 pub(crate) use self::data::DataOp;
 use self::item::{ItemCommand, ItemOp};
+use self::merging::MergingOp;
 use self::numbers::{count, database, timeout};
 use self::register::RegisterOp;
 use self::wait::{LockOp, WatchOp};
@@ -194,6 +196,8 @@ pub(crate) enum Op {
     Data(DataOp),
     /// Write and read items: keys that are kept in order under a partition key, and read in ranges
     Item(ItemOp),
+    #[command(flatten)]
+    Merging(MergingOp),
     /// Print each new state of a key, or run a command for it
     Watch(WatchOp),
     /// Run a program under a lock
@@ -343,7 +347,12 @@ impl Args {
         }
         let has_raw = matches!(
             &self.op,
-            Op::Data(_) | Op::Item(_) | Op::Register(_) | Op::Watch(_) | Op::Bulk(BulkOp::Keys { .. })
+            Op::Data(_)
+                | Op::Item(_)
+                | Op::Merging(_)
+                | Op::Register(_)
+                | Op::Watch(_)
+                | Op::Bulk(BulkOp::Keys { .. })
         );
         if raw && !has_raw {
             return usage(format!("--raw does not apply to {}", self.op.name()));
@@ -381,6 +390,7 @@ impl Args {
                 | InspectOp::Top,
             )
             | Op::Item(_)
+            | Op::Merging(_)
             | Op::Manual(_) => Ok(()),
         }
     }
@@ -424,6 +434,9 @@ impl Op {
             Self::Bulk(BulkOp::Verify { .. }) => "verify",
             Self::Bulk(BulkOp::Restore(_)) => "restore",
             Self::Item(_) => "item",
+            Self::Merging(MergingOp::Counter(_)) => "counter",
+            Self::Merging(MergingOp::Members(_)) => "members",
+            Self::Merging(MergingOp::Hash(_)) => "hash",
             Self::Register(_) => "register",
             Self::Watch(_) => "watch",
             Self::Lock(_) => "lock",

@@ -10,8 +10,9 @@
 //! A register has no siblings, so it is written only if it has no value. Its version continues above the exported one,
 //! because fencing tokens from before the export may still be in use.
 
-use dkvs::register::{Change, Kind, Register, RegisterError};
+use dkvs::register::{self, Change, Kind, Register, RegisterError};
 use dkvs::{Bytes, Context, Got, Position, Put, Socket, Version, WallMs};
+use dkvs_commands::{Command, Reply};
 use dkvs_core::register::state::time_at;
 
 use super::line::{Content, RegisterLine, Value};
@@ -60,7 +61,10 @@ pub(super) async fn restore(
     if !values.iter().any(Value::is_live) {
         return Ok(Restored::Expired);
     }
-    let got = persist(cluster.timeout(), || cluster.get(key)).await?;
+    let got = persist(cluster.timeout(), || cluster.get_any(key)).await?;
+    if got.kind() != Kind::STRING {
+        return Err(no_siblings());
+    }
     let Missing { values, replaces } = missing(values, got.versions());
     if values.is_empty() {
         return Ok(Restored::Known);
@@ -70,6 +74,45 @@ pub(super) async fn restore(
         persist(cluster.timeout(), || put(cluster, key, value).context(&context)).await?;
     }
     Ok(if has_live(&got) { Restored::Beside } else { Restored::Written })
+}
+
+pub(super) async fn restore_collection(
+    cluster: &Cluster,
+    key: &Bytes,
+    value: register::Value,
+    now_ms: u64,
+) -> Result<Restored, dkvs::Error> {
+    if value.expires.is_some_and(|expires| expires <= now_ms) {
+        return Ok(Restored::Expired);
+    }
+    let got = persist(cluster.timeout(), || cluster.get_any(key)).await?;
+    if got.last_write().is_some_and(|found| found.kind == value.kind && found.bytes == value.bytes) {
+        Ok(Restored::Known)
+    } else if has_live(&got) {
+        Err(no_siblings())
+    } else {
+        store_collection(cluster, key, value).await.map(|()| Restored::Written)
+    }
+}
+
+/// Replaces a quorum key by a collection that merges. Doing so twice is harmless.
+pub(super) async fn store_collection(
+    cluster: &Cluster,
+    key: &Bytes,
+    value: register::Value,
+) -> Result<(), dkvs::Error> {
+    let key = cluster.merging(key);
+    let store = [Command::Store { value: Some(value), ttl_ms: None }];
+    match persist(cluster.timeout(), || key.run(&store)).await?.replies[..] {
+        [Reply::Error(error)] => Err(dkvs::Error::Usage(error.to_string())),
+        _ => Ok(()),
+    }
+}
+
+fn no_siblings() -> dkvs::Error {
+    dkvs::Error::Usage(
+        "the key has another value, and a collection has no siblings: delete the key, or use restore".into(),
+    )
 }
 
 pub(super) async fn restore_register(

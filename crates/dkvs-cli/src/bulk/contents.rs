@@ -138,7 +138,7 @@ impl Contents {
             (Line::Start(origin), false, _) => self.origin = Some(origin),
             (Line::End, true, false) => self.has_ended = true,
             (Line::Key { key, holds }, true, false) => {
-                return Ok(Some((Name::new(Section::of(&key, &holds), key), holds)));
+                return Ok(Some((Name::new(holds.section(&key), key), holds)));
             }
             (Line::Key { .. } | Line::End, false, _) => {
                 return Err(

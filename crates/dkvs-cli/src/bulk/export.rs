@@ -149,7 +149,8 @@ impl Export {
             return Self::of(Cluster::open(common).await?, common, "export").await;
         };
         note(
-            "this export has the latest value of each key on one server: no other siblings, expiries or registers",
+            "this export has the latest value of each key on one server: no other siblings, expiries or registers, \
+             and no collections that merge",
         );
         let cluster = Cluster::of_server(common, server).await?;
         let has_items = has_item_copies(&cluster).await?;
@@ -311,9 +312,10 @@ async fn scan(
     mut take: impl FnMut(Read, u64) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut copies = pin!(copies(cluster));
-    while let Some(Entry { key, value, .. }) = copies.try_next().await? {
+    while let Some(Entry { key, value, siblings, .. }) = copies.try_next().await? {
         let partition = Partition::of_key(&key);
-        if Section::of_quorum_key(&key) == from.section && partition >= from.partition {
+        let is_plain = siblings > 0;
+        if is_plain && Section::of_quorum_key(&key) == from.section && partition >= from.partition {
             take(
                 Read { line: line::of_value(&key, &value), has_siblings: false },
                 partition.number().into(),
@@ -340,7 +342,7 @@ fn copies(cluster: &Cluster) -> impl Stream<Item = Result<Entry, dkvs::Error>> {
 
 async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Found, Failure> {
     let Some(db) = db else {
-        let got = persist(cluster.timeout(), || cluster.get(&key)).await;
+        let got = persist(cluster.timeout(), || cluster.get_any(&key)).await;
         let got = got.map_err(|error| Failure::of_key(None, &key, error))?;
         let has_siblings = got.siblings().len() > 1;
         return Ok(Found::Whole(line::of_key(&key, &got).map(|line| Read { line, has_siblings })));

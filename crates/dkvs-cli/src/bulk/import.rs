@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::add::{Restored, restore, restore_register};
+use super::add::{Restored, restore, restore_collection, restore_register};
 use super::blocks::{Block, open, read_blocks, trimmed};
 use super::line::{Holds, Line};
 use super::parts::Joiner;
@@ -129,7 +129,7 @@ async fn import(
                     Err(reason) => break 'file Some((number, reason)),
                 },
             };
-            imported.saw(Section::of(&key, &holds));
+            imported.saw(holds.section(&key));
             window.saw(line.len());
             while !window.has_capacity(under_way.len())
                 && let Some((key, restored)) = under_way.next().await
@@ -177,6 +177,7 @@ async fn restore_key(
 ) -> (dkvs::Bytes, Result<Restored, dkvs::Error>) {
     let restored = match holds {
         Holds::Siblings(values) => restore(cluster, &key, values, now_ms()).await,
+        Holds::Collection(value) => restore_collection(cluster, &key, value, now_ms()).await,
         Holds::Register(register) => restore_register(cluster, &key, register, now_ms()).await,
     };
     (key, restored)

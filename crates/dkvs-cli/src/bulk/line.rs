@@ -4,6 +4,7 @@
 //!   {"dkvs_export":1,"ring":"…","servers":["…"],"started":MS}               the first line
 //!   {"key":"color","value":"green","written":[MS,COUNTER],"expires":MS}     a key with one value
 //!   {"key":"cart","siblings":[{"value":"apples",…},{"deleted":true,…}]}     a key with several
+//!   {"key":"tags","type":"set","elements":["a","b"],"expires":MS}           a collection that merges
 //!   {"partition":"room","sort":"7","value":"hello",…}                       an item, in format 3
 //!   {"db":1,"key":"n","type":"string","value":"7","version":N}              a register, in format 2
 //!   {"db":1,"key":"l","type":"list","elements":["a","b"],"version":N}       a register with a collection
@@ -27,6 +28,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::mistakes::{mistake, other_format};
 use super::section::Section;
 use super::{elements, line_limits};
 use crate::args::register;
@@ -59,7 +61,7 @@ const RIGHT_LINE: &str = r#"Each line must be one object, such as {"key":"color"
 
 const NO_VALUE: &str = r#"it has no "value" and no "value_base64""#;
 
-const NO_DB: &str = r#""type", "elements" and "version" belong to a register, which needs "db" too"#;
+const NO_DB: &str = r#"it is no hash, set or zset that merges, and a register needs "db" too"#;
 
 /// A line of a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -73,7 +75,18 @@ pub(super) enum Line {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Holds {
     Siblings(Vec<Value>),
+    /// A hash, set or sorted set that merges.
+    Collection(dkvs::register::Value),
     Register(RegisterLine),
+}
+
+impl Holds {
+    pub(super) fn section(&self, key: &[u8]) -> Section {
+        match self {
+            Self::Siblings(_) | Self::Collection(_) => Section::of_quorum_key(key),
+            Self::Register(register) => Section::Registers(register.db),
+        }
+    }
 }
 
 /// A register.
@@ -222,6 +235,12 @@ pub(super) fn of_key(key: &[u8], got: &Got) -> Option<Vec<u8>> {
     let versions = got.versions();
     versions.iter().find(|version| version.value.is_some())?;
     let fields = match versions {
+        [Version { value: Some(bytes), expires, .. }] if got.kind() != Kind::STRING => FieldsJson {
+            kind: Some(got.kind().name().into()),
+            elements: Collection::decode(got.kind(), bytes).map(|elements| json!(Readable(&elements))),
+            expires: *expires,
+            ..FieldsJson::default()
+        },
         [version] => sibling(version),
         versions => FieldsJson { siblings: versions.iter().map(sibling).collect(), ..FieldsJson::default() },
     };
@@ -328,6 +347,13 @@ impl Line {
         if let Some(db) = fields.db.take() {
             return Ok(Self::Key { key, holds: Holds::Register(fields.register(db)?) });
         }
+        if fields.is_merging_collection() && ItemName::of(&key).is_none() {
+            let RegisterLine { kind, value: bytes, expires, .. } = fields.register(0)?;
+            return Ok(Self::Key {
+                key,
+                holds: Holds::Collection(dkvs::register::Value { kind, bytes, expires }),
+            });
+        }
         let siblings = std::mem::take(&mut fields.siblings);
         let values = if siblings.is_empty() {
             vec![fields.value()?]
@@ -408,9 +434,7 @@ impl<'a> FieldsJson<'a> {
             .ok_or_else(|| format!("\"type\" is {name:?}, and must be string, hash, list, set or zset"))?;
         let version = self.version.take().unwrap_or(0);
         if !self.siblings.is_empty() || self.deleted || self.written.is_some() {
-            return Err(
-                "it has \"db\", and a register has no \"siblings\", \"deleted\" or \"written\"".into()
-            );
+            return Err("a register or a collection has no \"siblings\", \"deleted\" or \"written\"".into());
         }
         let value =
             match (kind == Kind::STRING, bytes(self.value, self.value_base64, "value")?, self.elements) {
@@ -426,6 +450,13 @@ impl<'a> FieldsJson<'a> {
             return Err("\"part\" must be [NUMBER, COUNT], with a number from 1 to the count".into());
         }
         Ok(RegisterLine { db, kind, value, version, expires: self.expires, part: self.part })
+    }
+
+    /// It has the fields of a register, but no database.
+    fn is_merging_collection(&self) -> bool {
+        matches!(self.kind.as_deref(), Some("hash" | "set" | "zset"))
+            && self.version.is_none()
+            && self.part.is_none()
     }
 
     fn has_fields_of_register(&self) -> bool {
@@ -468,61 +499,6 @@ fn check_expiry(expires: WallMs) -> Result<(), String> {
         "\"expires\" is {expires}, which looks like {unit}: it must be in milliseconds since 1970, or absent for a \
          value that does not expire"
     ))
-}
-
-/// Names the format of a line that does not begin like an object.
-fn other_format(line: &[u8]) -> &'static str {
-    match line.trim_ascii_start() {
-        [b'[', ..] => "it is a JSON array; jq -c '.[]' makes a line of each element",
-        line if line.starts_with(b"REDIS0") || line.starts_with(b"VALKEY0") => {
-            "it is an RDB file; load it into a Redis, and import redis://HOST:PORT"
-        }
-        [b'*', b'0'..=b'9', ..] => {
-            "it is the Redis protocol; load it into a Redis, and import redis://HOST:PORT"
-        }
-        line if line.contains(&0) => "it is binary data",
-        [b'#', ..] | [b'/', b'/', ..] => "it is a comment, which JSON does not have",
-        line if line.iter().any(|byte| b",;\t".contains(byte)) => "it looks like CSV or TSV, not JSON",
-        _ => "it is not a JSON object",
-    }
-}
-
-/// Says what is wrong with an object. Serde names neither the field nor the cause, and counts each line as line 1.
-fn mistake(line: &[u8], error: &serde_json::Error) -> String {
-    let Ok(text) = std::str::from_utf8(line) else {
-        let cause = if error.is_eof() { "it is cut off" } else { "it is not UTF-8: save the file as UTF-8" };
-        return cause.into();
-    };
-    let object: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
-    for name in ["key", "partition", "sort", "value"] {
-        let kind = match object[name] {
-            serde_json::Value::Null | serde_json::Value::String(_) => continue,
-            serde_json::Value::Bool(_) => "a boolean",
-            serde_json::Value::Number(_) => "a number",
-            serde_json::Value::Array(_) => "an array",
-            serde_json::Value::Object(_) => "an object",
-        };
-        return format!(
-            "\"{name}\" is {kind}, and must be a string; jq -c '.{name} |= tostring' converts it"
-        );
-    }
-    if !object["expires"].is_null() && !object["expires"].is_u64() {
-        return "\"expires\" must be a whole number of milliseconds since 1970".into();
-    }
-    if let Some(name) =
-        ["db", "version"].iter().find(|name| !object[name].is_null() && !object[name].is_u64())
-    {
-        return format!("\"{name}\" must be a whole number, at least 0");
-    }
-    if error.is_eof() {
-        "the object does not end in this line: the file is cut off, or indented (jq -c . undoes that)".into()
-    } else if text.contains("}\r{") {
-        "the lines end in CR: save the file with LF or CR LF".into()
-    } else if text.ends_with("},") {
-        "it ends in a comma, as in a JSON array".into()
-    } else {
-        error.to_string().replace(" at line 1 column ", " at column ")
-    }
 }
 
 fn bytes(text: Option<Cow<'_, str>>, base64: Option<String>, name: &str) -> Result<Option<Bytes>, String> {

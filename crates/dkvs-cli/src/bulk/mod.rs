@@ -20,6 +20,7 @@ mod section;
 mod line;
 
 mod line_limits;
+mod mistakes;
 
 mod elements;
 

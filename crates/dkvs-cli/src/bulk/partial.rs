@@ -99,7 +99,7 @@ fn last_partition(tail: &[u8]) -> Result<Option<(u64, Cursor)>, String> {
     while end > 0 {
         let start = tail[..end - 1].iter().rposition(|&byte| byte == b'\n').map_or(0, |before| before + 1);
         if let Line::Key { key, holds } = Line::read(&tail[start..end])? {
-            let cursor = Cursor { section: Section::of(&key, &holds), partition: Partition::of_key(&key) };
+            let cursor = Cursor { section: holds.section(&key), partition: Partition::of_key(&key) };
             if *last.get_or_insert(cursor) != cursor {
                 return Ok(last.map(|last| (end as u64, last)));
             }

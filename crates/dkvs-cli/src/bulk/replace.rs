@@ -93,7 +93,7 @@ impl Destination<'_> {
             }
             persist(timeout, async || set(&register, kind, &value, expires).await.map_err(plain)).await?;
         } else {
-            let got = persist(timeout, || cluster.get(&key)).await?;
+            let got = persist(timeout, || cluster.get_any(&key)).await?;
             if matches!(got.versions(), [version] if is_equal(version.value.as_ref(), version.expires)) {
                 return Ok(false);
             }

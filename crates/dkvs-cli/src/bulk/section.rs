@@ -3,8 +3,6 @@
 use dkvs::Listing;
 use dkvs_core::item::has_mark;
 
-use super::line::Holds;
-
 /// Files and listings have them in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Section {
@@ -15,14 +13,6 @@ pub(super) enum Section {
 }
 
 impl Section {
-    /// The section of a line.
-    pub(super) fn of(key: &[u8], holds: &Holds) -> Self {
-        match holds {
-            Holds::Siblings(_) => Self::of_quorum_key(key),
-            Holds::Register(register) => Self::Registers(register.db),
-        }
-    }
-
     pub(super) fn of_quorum_key(key: &[u8]) -> Self {
         if has_mark(key) { Self::Items } else { Self::Keys }
     }

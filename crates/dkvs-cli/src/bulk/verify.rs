@@ -96,6 +96,7 @@ pub(super) fn value_len(holds: &Holds) -> usize {
     let len = |value: &Value| if let Content::Value(bytes) = &value.content { bytes.len() } else { 0 };
     match holds {
         Holds::Siblings(values) => values.iter().map(len).sum(),
+        Holds::Collection(value) => value.bytes.len(),
         Holds::Register(register) => register.value.len(),
     }
 }
@@ -115,9 +116,10 @@ impl Summary {
     fn add(&mut self, key: &[u8], holds: &Holds) {
         self.keys += 1;
         self.bytes += (key.len() + value_len(holds)) as u64;
-        self.items += u64::from(Section::of(key, holds) == Section::Items);
+        self.items += u64::from(holds.section(key) == Section::Items);
         match holds {
             Holds::Siblings(values) => self.with_siblings += u64::from(values.len() > 1),
+            Holds::Collection(_) => {}
             Holds::Register(register) => *self.databases.entry(register.db).or_default() += 1,
         }
     }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs::register::Value;
-use dkvs_commands::{Command, Reply as StepReply, Slot};
+use dkvs_commands::{Class, Command, Reply as StepReply, Slot};
 use dkvs_resp::Reply;
 use futures::future::Either;
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 
+use super::merging;
 use super::tasks::{BESIDE_MAX, all_written, check_keys, each, start};
 use crate::commands::plan::{Finish, Plan, Step};
 use crate::commands::spec::{Answer, Handler, Running, Spec};
@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::atomic::{Charged, Done, Job, Returned};
 use crate::keyspace::databases::Keyspace;
-use crate::keyspace::quorum::{Fetched, shown};
+use crate::keyspace::quorum::Fetched;
 use crate::machine::time;
 use crate::reply_budget::ReplyValues;
 use crate::requests::RegisterName;
@@ -31,12 +31,18 @@ pub(crate) fn begin(
     arguments: &[Bytes],
 ) -> Result<Running, Failure> {
     match (handler, keyspace) {
+        (Handler::Both(plan, plain), Keyspace::Quorum)
+            if merging::is_edit(&caller.front_end, spec, arguments) =>
+        {
+            let plan = plan(arguments)?;
+            // The handler for plain keys names the option that it refuses.
+            if plan.merges() { run(caller, keyspace, plan) } else { plain(caller, arguments) }
+        }
         (Handler::Own(start), _) | (Handler::Both(_, start), Keyspace::Quorum) => start(caller, arguments),
         (Handler::Database(start), _) => start(caller, keyspace, arguments),
+        // Another database would not cure a mistake in the arguments, so the plan comes first.
         (Handler::Atomic(plan), Keyspace::Quorum) => {
-            // Another database would not cure a mistake in the arguments.
-            plan(arguments)?;
-            Err(caller.front_end.refuse(&spec.name.to_uppercase()))
+            run(caller, keyspace, merging::admitted(&caller.front_end, spec, plan(arguments)?)?)
         }
         (Handler::Sequence(_), Keyspace::Quorum) => Err(caller.front_end.refuse(&spec.name.to_uppercase())),
         (Handler::Sequence(start), Keyspace::Atomic(db)) => start(caller, db, arguments),
@@ -128,10 +134,10 @@ fn start_steps<R: AsRef<[StepReply]> + Send + 'static, H: Send + 'static>(
     })
 }
 
-/// Runs the steps of a plan concurrently. On quorum keys they must be reads.
+/// Runs the steps of a plan concurrently. On quorum keys they must be reads, or merge.
 fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failure> {
     let is_read = plan.is_read();
-    if !is_read {
+    if !is_read && keyspace != Keyspace::Quorum {
         caller.changed_register();
     }
     if plan.steps.len() > 1 {
@@ -154,7 +160,7 @@ fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, F
         Ok::<_, Failure>(([reply], (charge, reply_values)))
     };
     Ok(match keyspace {
-        // The read is under way, and needs no task.
+        // The step is under way, and needs no task.
         Keyspace::Quorum => Box::pin(async move { finished(&front_end, finish, step.await?.0).await }),
         Keyspace::Atomic(_) => start_steps(front_end, finish, step),
     })
@@ -188,7 +194,7 @@ fn write_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) -
     })
 }
 
-/// Runs a command on one key. For a quorum key it must be a read, and starts before the future is polled.
+/// Runs a command on one key. For a quorum key it starts before the future is polled.
 pub(crate) fn run_step(
     caller: &Caller,
     keyspace: Keyspace,
@@ -196,6 +202,10 @@ pub(crate) fn run_step(
     command: Command,
 ) -> impl Future<Output = Result<Charged<StepReply>, Failure>> + use<> {
     match keyspace {
+        Keyspace::Quorum if command.class() != Class::Read => {
+            let replies = caller.edit(key, vec![command]);
+            Either::Right(async move { Ok((replies.await?.remove(0), None)) }.boxed())
+        }
         Keyspace::Quorum => {
             let got = caller.get(&key);
             Either::Left(async move { Ok((command.run(&mut slot(&*got.await?)), None)) })
@@ -203,14 +213,12 @@ pub(crate) fn run_step(
         Keyspace::Atomic(db) => {
             let registers = caller.front_end.registers.clone();
             // Boxed, to keep the future of a quorum read small.
-            Either::Right(Box::pin(async move { registers.run(RegisterName { db, key }, command).await }))
+            Either::Right(async move { registers.run(RegisterName { db, key }, command).await }.boxed())
         }
     }
 }
 
 /// A quorum key as commands see it.
 fn slot(got: &Fetched) -> Slot {
-    let value =
-        shown(got).map(|(bytes, version)| Value { expires: version.expires, ..Value::string(bytes.clone()) });
-    Slot::new(value, time::now().unsigned_abs())
+    Slot::new(got.last_write(), time::now().unsigned_abs())
 }

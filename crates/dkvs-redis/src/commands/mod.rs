@@ -13,6 +13,7 @@ pub(crate) mod table;
 pub(crate) mod spec;
 
 pub(crate) mod execute;
+pub(crate) mod merging;
 
 pub(crate) mod handlers;
 

@@ -63,6 +63,11 @@ impl Plan {
         }
     }
 
+    /// Whether it needs no agreement.
+    pub(crate) fn merges(&self) -> bool {
+        self.steps.iter().all(|step| step.command.merges())
+    }
+
     pub(crate) fn is_read(&self) -> bool {
         self.steps.iter().all(|step| step.command.class() == Class::Read)
     }

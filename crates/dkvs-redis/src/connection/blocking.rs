@@ -83,7 +83,7 @@ impl Connection {
         if pop.keys.len() > KEYS_MAX {
             return Err(Failure::other(format_args!("a blocking pop cannot have more than {KEYS_MAX} keys")));
         }
-        match self.keyspace(self.session.db).await? {
+        match self.keyspace(self.session.caller.db).await? {
             Keyspace::Atomic(db) => Ok((pop, db)),
             Keyspace::Quorum => Err(self.session.front_end().refuse(&spec.name.to_uppercase())),
         }

@@ -9,6 +9,7 @@ use super::io::WRITE_LEN;
 use super::under_way::{Held, Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::lookup::checked;
+use crate::commands::merging;
 use crate::commands::spec::{Access, Answer, Handler, Run, Spec};
 use crate::commands::table::COMMANDS;
 use crate::connection::footprint::Footprint;
@@ -74,11 +75,16 @@ impl Connection {
         match self.keyspace_of(spec, db).await {
             Ok(Keyspace::Quorum) if spec.needs_register() => {
                 // Another database would not cure what the plan refuses.
-                let failure =
-                    spec.planner().filter(|_| !spec.is_blocking).and_then(|plan| plan(&arguments).err());
-                let failure =
-                    failure.unwrap_or_else(|| self.session.front_end().refuse(&spec.name.to_uppercase()));
-                return self.reject(Some(spec), failure).await;
+                let front_end = self.session.front_end();
+                let admitted = match spec.planner().filter(|_| !spec.is_blocking) {
+                    Some(plan) => {
+                        plan(&arguments).and_then(|plan| merging::admitted(front_end, spec, plan)).map(drop)
+                    }
+                    None => Err(front_end.refuse(&spec.name.to_uppercase())),
+                };
+                if let Err(failure) = admitted {
+                    return self.reject(Some(spec), failure).await;
+                }
             }
             Ok(_) => {}
             Err(failure) => return self.reject(Some(spec), failure).await,
@@ -155,7 +161,7 @@ impl Connection {
                 self.answer(Err(Failure::fixed("ERR MULTI calls can not be nested"))).await
             }
             Run::Multi => {
-                self.queue = Some(Queue::new(self.session.db));
+                self.queue = Some(Queue::new(self.session.caller.db));
                 self.session.client.about().queued = Some(0);
                 self.answer(Ok(Reply::OK)).await
             }
@@ -183,16 +189,24 @@ impl Connection {
         arguments: Vec<Bytes>,
     ) -> Result<(), End> {
         let begun = Instant::now();
-        let mut keyspace = self.keyspace_of(spec, self.session.db).await;
+        let mut keyspace = self.keyspace_of(spec, self.session.caller.db).await;
         if access == Access::Publish
             && let Err(failure) = Box::pin(self.session.front_end().peers.check_protocol()).await
         {
             keyspace = Err(failure);
         }
-        // Commands on a register run one after the other, unless they share a transaction.
-        let is_ordered = matches!(keyspace, Ok(Keyspace::Atomic(_))) && access != Access::All;
-        let mut footprint =
-            Footprint::new(spec, if is_ordered { Access::Change } else { access }, &arguments);
+        let access = match keyspace {
+            // Commands on a register run one after the other, unless they share a transaction.
+            Ok(Keyspace::Atomic(_)) if access != Access::All => Access::Change,
+            // Edits keep their order in the key's queue. `GETEX` may be a mere read, which does not pass there.
+            Ok(Keyspace::Quorum)
+                if merging::is_edit(self.session.front_end(), spec, &arguments) && spec.name != "getex" =>
+            {
+                Access::Replace
+            }
+            Ok(_) | Err(_) => access,
+        };
+        let mut footprint = Footprint::new(spec, access, &arguments);
         let held = Held { handler, keyspace, arguments };
         if held.may_join(spec) {
             // A transaction pays if more changes of the key follow. A held command decides that later, when it is
@@ -216,7 +230,7 @@ impl Connection {
 
     async fn start_script(&mut self, spec: &'static Spec, arguments: &[Bytes]) -> Result<(), End> {
         let begun = Instant::now();
-        let db = self.session.db;
+        let db = self.session.caller.db;
         // A `SCRIPT LOAD` may be under way.
         self.make_way(&mut Footprint::of(Access::Read, None), false).await?;
         let invocation = match parse_eval(&self.session, db, spec, arguments).await {

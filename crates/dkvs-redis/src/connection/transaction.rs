@@ -2,13 +2,15 @@
 //!
 //! If all queued commands that touch a key touch the same register, they run as one transaction on it. Otherwise they
 //! are a batch, which others may see half done. A batch cannot honor a `WATCH`, so after one it is refused.
+//! In a batch, neighbors with the same register, or the same key that merges, are still one step.
 //! Commands without a key, such as `PUBLISH`, run once the transaction is done.
 
 use std::collections::VecDeque;
 use std::iter;
 
 use bytes::Bytes;
-use dkvs_commands::{BlockingPop, Command};
+use dkvs_commands::{BlockingPop, Class, Command};
+use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_resp::Reply;
 use tokio::time::Instant;
 
@@ -33,6 +35,8 @@ const SEVERAL_KEYS: Failure =
 enum Part {
     /// It works on this register. A command comes with the finish of its plan.
     Job(RegisterName, Job, Option<Finish>),
+    /// It works on this key that merges.
+    Edit(Bytes, Command, Finish),
     /// Its arguments are wrong.
     Wrong(Failure),
     /// It touches no key, and runs after the transaction.
@@ -50,14 +54,31 @@ impl Part {
 /// The register, if the watched one and those of all commands are the same.
 fn only_register(watched: Option<RegisterName>, parts: &VecDeque<(Part, Queued)>) -> Option<RegisterName> {
     let name = watched.or_else(|| parts.iter().find_map(|(part, _)| part.name().cloned()))?;
-    let fits = |part: &Part| !matches!(part, Part::Alone) && part.name().is_none_or(|own| *own == name);
+    let fits = |part: &Part| {
+        !matches!(part, Part::Alone | Part::Edit(..)) && part.name().is_none_or(|own| *own == name)
+    };
     parts.iter().all(|(part, _)| fits(part)).then_some(name)
+}
+
+/// The key, if the commands at the front are several of one key that merges, and change it.
+fn shared_edit(parts: &VecDeque<(Part, Queued)>) -> Option<Bytes> {
+    let (Part::Edit(key, ..), _) = parts.front()? else { return None };
+    let is_change = commands_on(key, parts).any(|command| command.class() != Class::Read);
+    (is_change && commands_on(key, parts).count() > 1).then(|| key.clone())
+}
+
+/// The commands at the front that have this key, as far as they fit an edit.
+fn commands_on<'a>(key: &'a Bytes, parts: &'a VecDeque<(Part, Queued)>) -> impl Iterator<Item = &'a Command> {
+    parts.iter().take(COMMANDS_MAX).map_while(move |(part, _)| {
+        let Part::Edit(own, command, _) = part else { return None };
+        (own == key).then_some(command)
+    })
 }
 
 impl Connection {
     /// `WATCH key [key …]`
     pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Answer {
-        let keyspace = self.keyspace(self.session.db).await;
+        let keyspace = self.keyspace(self.session.caller.db).await;
         if keyspace == Ok(Keyspace::Quorum) {
             if keys.iter().any(|key| *key != keys[0]) {
                 return Err(SEVERAL_KEYS);
@@ -66,7 +87,7 @@ impl Connection {
         }
         // A client may send `EXEC` before it reads an error here, so that must not run unguarded.
         let before = self.session.watch.replace(Box::new(Watch::Failed { is_told: false }));
-        let db = keyspace.map(|_| self.session.db)?;
+        let db = keyspace.map(|_| self.session.caller.db)?;
         // Copy the key, because a slice would pin the whole request buffer.
         let name = RegisterName { db, key: Bytes::copy_from_slice(&keys[0]) };
         let is_one_key = keys.iter().all(|key| *key == name.key);
@@ -154,14 +175,27 @@ impl Connection {
         };
         match self.keyspace(*db).await {
             Ok(Keyspace::Atomic(db)) => Part::Job(RegisterName { db, key }, job, finish),
-            Ok(Keyspace::Quorum) | Err(_) => Part::Alone,
+            Ok(Keyspace::Quorum) => match (job, finish) {
+                (Job::Command(command, 1), Some(finish))
+                    if command.merges() && self.session.front_end().merges(&key) =>
+                {
+                    Part::Edit(key, command, finish)
+                }
+                _ => Part::Alone,
+            },
+            Err(_) => Part::Alone,
         }
     }
 
-    /// Runs the commands in order. Neighbors with the same register are one step.
+    /// Runs the commands in order.
     async fn batch(&mut self, mut parts: VecDeque<(Part, Queued)>) -> Result<(), End> {
         self.begin_replies(parts.len());
-        while let Some((part, queued)) = parts.pop_front() {
+        loop {
+            if let Some(key) = shared_edit(&parts) {
+                self.edit(key, &mut parts).await?;
+                continue;
+            }
+            let Some((part, queued)) = parts.pop_front() else { break };
             let neighbors = parts
                 .iter()
                 .take_while(|(next, _)| next.name().is_some() && next.name() == part.name())
@@ -176,6 +210,34 @@ impl Connection {
             }
         }
         self.flush_pipeline().await
+    }
+
+    /// Runs the commands at the front that have this key as one edit.
+    async fn edit(&mut self, key: Bytes, parts: &mut VecDeque<(Part, Queued)>) -> Result<(), End> {
+        self.flush_pipeline().await?;
+        let begun = Instant::now();
+        let mut commands = Vec::new();
+        let mut finishes = Vec::new();
+        for (part, queued) in parts.drain(..commands_on(&key, parts).count()) {
+            if let Part::Edit(_, command, finish) = part {
+                commands.push(command);
+                finishes.push((finish, queued.spec));
+            }
+        }
+        let replies = self.session.caller.edit(key, commands).await;
+        for (index, (finish, spec)) in finishes.into_iter().enumerate() {
+            let answer =
+                replies.as_ref().map_err(Failure::clone).and_then(|replies| finish(&replies[index..=index]));
+            if let Some(operation) = spec.operation() {
+                self.session.front_end().config.metrics.answered(
+                    operation,
+                    outcome(&answer),
+                    begun.elapsed(),
+                );
+            }
+            self.answer_to(spec.name, answer).await?;
+        }
+        Ok(())
     }
 
     /// Runs the jobs among `parts` in one step. `is_whole` if they are all that `EXEC` replies with.
@@ -200,7 +262,7 @@ impl Connection {
                 Some(Ok(finish))
             }
             Part::Wrong(failure) => Some(Err(failure)),
-            Part::Keyless | Part::Alone => None,
+            Part::Keyless | Part::Alone | Part::Edit(..) => None,
         };
         let parts: Vec<_> = parts.into_iter().map(|(part, queued)| (split(part), queued)).collect();
         self.session.caller.changed_register();

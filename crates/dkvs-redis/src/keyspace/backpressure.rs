@@ -12,7 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{Client, Error, Got, Written};
+use dkvs::{Client, Edited, Error, Got, Written};
+use dkvs_commands::Command;
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 use tokio::time::{Instant, sleep};
 
@@ -163,6 +164,18 @@ impl Backpressure {
             let _permit = this.writes.take(len).await;
             persist(|| choice.put(&this.cluster, change.clone()).timeout(this.timeout).into_future()).await
         })
+    }
+
+    /// Sends commands for a key that merges, once.
+    pub(crate) async fn edit(
+        &self,
+        key: &Bytes,
+        choice: QuorumChoice,
+        commands: &[Command],
+    ) -> Result<Edited, Error> {
+        let turn = self.write_turn(commands.iter().map(Command::carried_len).sum()).await;
+        let timeout = turn.as_ref().map_or_else(|| self.cluster.timeout(), |turn| turn.timeout);
+        choice.merging(&self.cluster, key.clone()).timeout(timeout).run(commands).await
     }
 
     /// Waits until a register's long value of `len` bytes may be read.

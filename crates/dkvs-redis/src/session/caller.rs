@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use dkvs::Context;
+use dkvs::{Context, Edited};
+use dkvs_commands::{Command, Reply};
 use futures::future::BoxFuture;
 
 use super::recent_writes::RecentWrites;
@@ -17,6 +18,8 @@ use crate::requests::{Change, QuorumChoice};
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) front_end: Arc<FrontEnd>,
+    /// The selected database.
+    pub(crate) db: u8,
     pub(crate) quorum_choice: QuorumChoice,
     /// Set while `EXEC` runs, where `WAIT` does not block.
     pub(crate) is_in_exec: bool,
@@ -27,6 +30,7 @@ impl Caller {
     pub(super) fn new(front_end: Arc<FrontEnd>) -> Self {
         Self {
             front_end,
+            db: 0,
             quorum_choice: QuorumChoice::default(),
             is_in_exec: false,
             recent_writes: Arc::default(),
@@ -65,6 +69,31 @@ impl Caller {
             }
             Ok(updated)
         })
+    }
+
+    /// Starts commands on a key that merges, as one step.
+    pub(crate) fn edit(
+        &self,
+        key: Bytes,
+        commands: Vec<Command>,
+    ) -> impl Future<Output = Result<Vec<Reply>, Failure>> + use<> {
+        let editing = self.front_end.edits.edit(key.clone(), self.quorum_choice, commands);
+        let recent_writes = self.recent_writes.clone();
+        async move {
+            let Edited { replies, acked } = editing.await?;
+            lock(&recent_writes).add(&key, acked);
+            Ok(replies)
+        }
+    }
+
+    /// `maxmemory` and its policy, for the selected database.
+    pub(crate) fn memory_policy(&self) -> (u64, &'static str) {
+        let eviction = &self.front_end.config.eviction;
+        if eviction.covers(self.db, self.front_end.cluster.redis_db0()) {
+            (eviction.bytes_max, "volatile-ttl")
+        } else {
+            (0, "noeviction")
+        }
     }
 
     pub(crate) fn changed_register(&self) {

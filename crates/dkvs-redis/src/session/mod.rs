@@ -19,8 +19,6 @@ pub(crate) struct Session {
     pub(crate) client: Arc<Client>,
     pub(crate) version: Version,
     pub(crate) caller: Caller,
-    /// The selected database.
-    pub(crate) db: u8,
     /// Boxed, to keep the task of an idle connection small.
     pub(crate) watch: Option<Box<Watch>>,
     /// Present while the client has a subscription.
@@ -60,7 +58,6 @@ impl Session {
             client,
             version: Version::Two,
             caller: Caller::new(front_end),
-            db: 0,
             watch: None,
             subscriber: None,
             replies: Replies::On,

@@ -2,9 +2,10 @@
 //!
 //! A key that equals the backup is left alone, whatever this machine's clock says about its expiry.
 
-use dkvs::register::Versioned;
-use dkvs::{Version, WallMs};
+use dkvs::register::{self, Versioned};
+use dkvs::{Got, Version, WallMs};
 
+use crate::bulk::add::has_live;
 use crate::bulk::line::{Content, RegisterLine, Value, expiry_in_file};
 
 /// What a restore does to a key.
@@ -30,6 +31,11 @@ pub(super) fn of_key(saved: &[Value], found: &[Version], now: WallMs) -> Effect 
 /// The cluster has the key, but cannot read it.
 pub(super) fn of_corrupt_key(saved: &[Value], now: WallMs) -> Effect {
     if is_wanted(saved, now) { Effect::Replace } else { Effect::Delete }
+}
+
+/// For a collection that merges.
+pub(super) fn of_collection(saved: &register::Value, found: &Got, now: WallMs) -> Effect {
+    effect(!has_expired(saved.expires, now), has_live(found), found.last_write().as_ref() == Some(saved))
 }
 
 fn is_wanted(saved: &[Value], now: WallMs) -> bool {

@@ -8,13 +8,13 @@
 
 use std::cmp::Reverse;
 
-use dkvs::register::{Register, RegisterError};
+use dkvs::register::{self, Register, RegisterError};
 use dkvs::{Bytes, Context};
 use dkvs_core::register::state::time_at;
 
 use super::compare::{self, Effect};
 use super::merge::Pair;
-use crate::bulk::add::{put, set};
+use crate::bulk::add::{put, set, store_collection};
 use crate::bulk::contents::Name;
 use crate::bulk::line::{Content, Holds, RegisterLine, Value};
 use crate::bulk::verify::value_len;
@@ -52,6 +52,7 @@ pub(super) async fn visit(cluster: &Cluster, pass: Pass, Pair { name, saved, is_
         Visit { cluster, pass, key: &name.key, is_listed, len: saved.as_ref().map_or(0, value_len) };
     let outcome = match (saved, name.db()) {
         (Some(Holds::Siblings(values)), _) => visit.quorum_key(values).await,
+        (Some(Holds::Collection(saved)), _) => visit.collection(saved).await,
         (Some(Holds::Register(saved)), _) => visit.register(saved.db, Some(saved)).await,
         (None, None) => visit.quorum_key(Vec::new()).await,
         (None, Some(db)) => visit.register(db, None).await,
@@ -67,7 +68,7 @@ impl Visit<'_> {
             return Ok(compare::of_key(&saved, &[], now_ms()));
         }
         // A key that is not listed may have tombstones, which would hide an older value.
-        let (effect, mut context) = match persist(cluster.timeout(), || cluster.get(key)).await {
+        let (effect, mut context) = match persist(cluster.timeout(), || cluster.get_any(key)).await {
             Ok(got) => {
                 self.len += got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();
                 (compare::of_key(&saved, got.versions(), now_ms()), Some(got.context().clone()))
@@ -91,6 +92,26 @@ impl Visit<'_> {
             context = Some(Context::default());
         }
         Ok(effect)
+    }
+
+    async fn collection(&mut self, saved: register::Value) -> Result<Effect, dkvs::Error> {
+        let Self { cluster, pass, key, .. } = *self;
+        let effect = match persist(cluster.timeout(), || cluster.get_any(key)).await {
+            Ok(got) => compare::of_collection(&saved, &got, now_ms()),
+            // An edit has to read the key, so a blind delete clears it first.
+            Err(error) if error.is_corruption() => {
+                self.quorum_key(Vec::new()).await.map(|_| Effect::Replace)?
+            }
+            Err(error) => return Err(error),
+        };
+        match (pass, effect) {
+            (Pass::Plan, _) | (_, Effect::Same | Effect::Gone | Effect::Kept) => Ok(effect),
+            (Pass::Fill, Effect::Replace | Effect::Delete) => Ok(Effect::Kept),
+            // To store an expired value deletes the key.
+            (_, Effect::Add | Effect::Replace | Effect::Delete) => {
+                store_collection(cluster, key, saved).await.map(|()| effect)
+            }
+        }
     }
 
     async fn register(&mut self, db: u8, saved: Option<RegisterLine>) -> Result<Effect, dkvs::Error> {

@@ -7,11 +7,12 @@ use dkvs_resp::{BULK_LEN_MAX, Reply};
 
 use crate::commands::spec::Answer;
 use crate::failure::Failure;
-use crate::front_end::FrontEnd;
-use crate::session::Session;
+use crate::session::{Caller, Session};
 
 /// The parameters of Redis that have a meaning here, or that clients ask for.
-fn parameters(front_end: &FrontEnd) -> Vec<(&'static str, String)> {
+fn parameters(caller: &Caller) -> Vec<(&'static str, String)> {
+    let front_end = &caller.front_end;
+    let (bytes_max, policy) = caller.memory_policy();
     let idle = front_end.config.idle_max.map_or(0, |idle| idle.as_secs());
     vec![
         ("appendonly", "no".into()),
@@ -20,8 +21,8 @@ fn parameters(front_end: &FrontEnd) -> Vec<(&'static str, String)> {
         ("databases", DATABASES.to_string()),
         ("latency-monitor-threshold", "0".into()),
         ("maxclients", front_end.config.connections_max.to_string()),
-        ("maxmemory", "0".into()),
-        ("maxmemory-policy", "noeviction".into()),
+        ("maxmemory", bytes_max.to_string()),
+        ("maxmemory-policy", policy.into()),
         ("notify-keyspace-events", String::new()),
         ("proto-max-bulk-len", BULK_LEN_MAX.to_string()),
         ("save", String::new()),
@@ -38,7 +39,7 @@ pub(crate) fn get(session: &mut Session, arguments: &[Bytes]) -> Answer {
         let matches = |pattern: &Bytes| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes());
         typed.or_else(|| patterns.iter().any(matches).then(|| Reply::text(name)))
     };
-    let found = parameters(session.front_end()).into_iter();
+    let found = parameters(&session.caller).into_iter();
     Ok(Reply::Map(found.filter_map(|(name, value)| Some((shown(name)?, Reply::text(value)))).collect()))
 }
 
@@ -48,7 +49,7 @@ pub(crate) fn set(session: &mut Session, arguments: &[Bytes]) -> Answer {
     if !arguments.len().is_multiple_of(2) {
         return Err(Failure::SYNTAX);
     }
-    let known = parameters(session.front_end());
+    let known = parameters(&session.caller);
     let pairs = arguments[2..].chunks_exact(2);
     let failed = |name: &[u8], reason| {
         let name = String::from_utf8_lossy(name);

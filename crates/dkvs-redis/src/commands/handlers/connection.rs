@@ -47,7 +47,7 @@ pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
     session.replies = Replies::On;
     session.role = None;
     session.caller.quorum_choice = QuorumChoice::default();
-    session.db = 0;
+    session.caller.db = 0;
     session.watch = None;
     session.subscriber = None;
     let mut about = session.client.about();
@@ -62,8 +62,8 @@ pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
 /// `SELECT database`
 pub(crate) fn select(session: &mut Session, arguments: &[Bytes]) -> Answer {
     // Some clients ignore an error here and go on in database 0. So it succeeds even without registers.
-    session.db = databases::parse(&arguments[1])?;
-    session.client.about().db = session.db;
+    session.caller.db = databases::parse(&arguments[1])?;
+    session.client.about().db = session.caller.db;
     Ok(Reply::OK)
 }
 

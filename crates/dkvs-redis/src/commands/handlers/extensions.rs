@@ -12,6 +12,7 @@ use super::quorum_values;
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
 use crate::failure::Failure;
+use crate::keyspace::quorum::plain;
 use crate::requests::Change;
 use crate::session::{Caller, Session};
 
@@ -20,7 +21,8 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
     let got = caller.get(&arguments[1]);
     Ok(Box::pin(async move {
         let got = got.await?;
-        let siblings = got.siblings().iter().map(|value| value.clone().map_or(Reply::Null, Reply::Bulk));
+        let siblings =
+            plain(&got)?.siblings().iter().map(|value| value.clone().map_or(Reply::Null, Reply::Bulk));
         Ok(Reply::Array(vec![Reply::text(got.context().to_string()), Reply::Array(siblings.collect())]))
     }))
 }

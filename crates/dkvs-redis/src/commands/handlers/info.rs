@@ -1,6 +1,7 @@
 //! `INFO`, which client libraries and monitors send when they connect.
 
 use std::fmt::Write;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use dkvs_commands::is;
@@ -12,7 +13,6 @@ use super::counts::estimate_all;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
-use crate::front_end::FrontEnd;
 use crate::session::Caller;
 
 /// `INFO [section …]`
@@ -26,7 +26,7 @@ pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
             wanted.is_empty() || wanted.iter().any(is_wanted)
         };
         let mut info = String::new();
-        for (section, lines) in sections(&caller.front_end) {
+        for (section, lines) in sections(&caller) {
             if wants(section) {
                 add(&mut info, section, &lines);
             }
@@ -50,7 +50,11 @@ fn add(info: &mut String, section: &str, lines: &str) {
 }
 
 /// All sections but `Keyspace`, each as space-separated fields.
-fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
+fn sections(caller: &Caller) -> [(&'static str, String); 9] {
+    let front_end = &caller.front_end;
+    let (bytes_max, policy) = caller.memory_policy();
+    let caches = Vec::from_iter(front_end.config.eviction.caches.iter().map(ToString::to_string)).join(",");
+    let evicted = front_end.config.evicted_keys.load(Ordering::Relaxed);
     let uptime = front_end.started.elapsed().as_secs();
     let topics = |kind| front_end.subscriptions.count(kind);
     let blocked = front_end.config.metrics.blocked.taken();
@@ -77,8 +81,8 @@ fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
         (
             "Memory",
             format!(
-                "used_memory:{memory} used_memory_rss:{memory} maxmemory:0 maxmemory_policy:noeviction \
-                 number_of_cached_scripts:{}",
+                "used_memory:{memory} used_memory_rss:{memory} maxmemory:{bytes_max} maxmemory_policy:{policy} \
+                 number_of_cached_scripts:{} dkvs_evict_from:{caches}",
                 front_end.scripts.count()
             ),
         ),
@@ -87,7 +91,7 @@ fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
             "Stats",
             format!(
                 "total_connections_received:{} total_commands_processed:{} instantaneous_ops_per_sec:{} \
-                 pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{}",
+                 evicted_keys:{evicted} pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{}",
                 front_end.clients.accepted(),
                 front_end.commands(),
                 front_end.commands_per_s(),

@@ -81,9 +81,6 @@ async fn of_kind(
     found: Vec<Bytes>,
     name: &[u8],
 ) -> Result<Vec<Bytes>, Failure> {
-    if keyspace == Keyspace::Quorum {
-        return Ok(if is(name, "string") { found } else { Vec::new() });
-    }
     let check = |key: Bytes| async move {
         let (reply, _) = run_step(caller, keyspace, key.clone(), Command::Key(KeyCommand::Type)).await?;
         Ok(matches!(reply, StepReply::Kind(Some(kind)) if is(name, kind.name())).then_some(key))

@@ -12,7 +12,7 @@ use dkvs_resp::Reply;
 
 use crate::commands::spec::Running;
 use crate::failure::Failure;
-use crate::keyspace::quorum::{Edit, shown};
+use crate::keyspace::quorum::{Edit, plain, shown};
 use crate::machine::time;
 use crate::requests::Expiry;
 use crate::session::Caller;
@@ -49,7 +49,8 @@ pub(crate) fn getex(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fai
     });
     Ok(Box::pin(async move {
         let updated = updated.await?;
-        let Some((value, _)) = updated.found.as_ref().and_then(|got| shown(got)) else {
+        let Some((value, _)) = updated.found.as_ref().map(|got| plain(got)).transpose()?.and_then(shown)
+        else {
             return Ok(Reply::Null);
         };
         // Like Redis, report an invalid time only if there is a value.

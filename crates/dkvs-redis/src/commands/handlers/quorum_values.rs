@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dkvs_commands::{Command, Lifetime, ParseError, Presence, StringCommand};
+use dkvs_commands::{Command, Lifetime, ParseError, Presence, Reply as StepReply, StringCommand};
 use dkvs_resp::Reply;
 use futures::{StreamExt, stream};
 
@@ -13,7 +13,7 @@ use crate::commands::plan::Distinct;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, check_keys, each, start, start_holding};
 use crate::failure::Failure;
-use crate::keyspace::quorum::{Edit, shown};
+use crate::keyspace::quorum::{Edit, plain, shown};
 use crate::reply_budget::ReplyValues;
 use crate::requests::Change;
 use crate::session::Caller;
@@ -25,7 +25,7 @@ pub(crate) const READING_SETS: [&str; 4] = ["SET NX", "SET XX", "SET GET", "SET 
 pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let got = caller.get(&arguments[1]);
     Ok(Box::pin(async move {
-        Ok(shown(&*got.await?).map_or(Reply::Null, |(value, _)| Reply::Bulk(value.clone())))
+        Ok(shown(plain(&*got.await?)?).map_or(Reply::Null, |(value, _)| Reply::Bulk(value.clone())))
     }))
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn mget(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
         let mut reads =
             stream::iter(names).map(|name| caller.get(&name)).buffered(crate::commands::tasks::BESIDE_MAX);
         while let Some(got) = reads.next().await {
-            let value = shown(&*got?).map(|(value, _)| value.clone());
+            let value = plain(&*got?).ok().and_then(shown).map(|(value, _)| value.clone());
             reply_values.add(value.as_ref().map_or(0, Bytes::len), counts[values.len()]).await?;
             values.push(value.map_or(Reply::Null, Reply::Bulk));
         }
@@ -54,9 +54,13 @@ pub(crate) fn del(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
     let names: BTreeSet<Bytes> = arguments[1..].iter().cloned().collect();
     check_keys(&names)?;
     start(async move {
-        let delete = |name: Bytes| {
-            let updated = caller.update(name, |_| Edit::Delete);
-            async move { Ok(updated.await?.found.is_some()) }
+        let caller = &caller;
+        let delete = |name: Bytes| async move {
+            if caller.front_end.merges(&name) {
+                Ok(caller.edit(name, vec![Command::DELETE]).await? == [StepReply::Integer(1)])
+            } else {
+                Ok(caller.update(name, |_| Edit::Delete).await?.found.is_some())
+            }
         };
         let deleted = all_written(each(names, delete).await)?;
         Ok(Reply::count(deleted.into_iter().filter(|existed| *existed).count()))
@@ -114,9 +118,14 @@ pub(crate) fn mset(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
     check_keys(pairs.keys())?;
     let caller = caller.clone();
     start(async move {
-        let write = |(key, value): (Bytes, Bytes)| {
-            let written = caller.put(Change::set(key.clone(), value));
-            async move { written.await.map_err(|failure| failure.of_key(&key)) }
+        let caller = &caller;
+        let write = |(key, value): (Bytes, Bytes)| async move {
+            let written = if caller.front_end.merges(&key) {
+                caller.edit(key.clone(), vec![Command::parse(b"set", &[value])?]).await.map(drop)
+            } else {
+                caller.put(Change::set(key.clone(), value)).await.map(drop)
+            };
+            written.map_err(|failure| failure.of_key(&key))
         };
         all_written(each(pairs, write).await)?;
         Ok(Reply::OK)

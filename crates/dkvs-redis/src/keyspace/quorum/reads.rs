@@ -4,7 +4,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dkvs::register::Kind;
 use dkvs::{Batch, Coalescer, Got, Version};
+use dkvs_commands::CommandError;
 use dkvs_metrics::{Budget, Permit};
 use tokio::sync::oneshot;
 
@@ -89,6 +91,11 @@ impl Reads {
     fn fetched(&self, got: Got) -> Fetched {
         Fetched { _charge: charge(&self.budget, len(&got)), got }
     }
+}
+
+/// Fails if the key holds a collection.
+pub(crate) fn plain(got: &Got) -> Result<&Got, Failure> {
+    if got.kind() == Kind::STRING { Ok(got) } else { Err(CommandError::WrongType.into()) }
 }
 
 /// The value that Redis clients see: the last write, if it is a value that has not expired.

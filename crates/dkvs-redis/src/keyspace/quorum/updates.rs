@@ -10,11 +10,14 @@ use bytes::Bytes;
 use dkvs::Got;
 use tokio::sync::oneshot;
 
-use super::reads::{Fetched, Reads, expires, shown};
+use super::reads::{Fetched, Reads, expires, plain, shown};
 use super::waiting::{Outcome, tell};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Backpressure;
 use crate::requests::{Change, Expiry, QuorumChoice};
+
+const NOT_MATCHING: Failure =
+    Failure::fixed("ERR the key holds a collection that merges: add its pattern to redis_merge_keys");
 
 /// What a command does to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,10 +73,14 @@ pub(super) async fn run_some(
     };
     let (steps, edit) = fold(read, updates);
     let acked = match change(key, &got, edit) {
-        Some(change) => backpressure.put(change, choice).await.map(|written| Some(written.acked().len())),
+        Some(change) if change.value.is_some() && plain(&got).is_err() => Err(NOT_MATCHING),
+        Some(change) => backpressure
+            .put(change, choice)
+            .await
+            .map(|written| Some(written.acked().len()))
+            .map_err(Failure::from),
         None => Ok(None),
     };
-    let acked = acked.map_err(Failure::from);
     let updated =
         |state, acked| Updated { found: matches!(state, Presence::Ends(_)).then(|| got.clone()), acked };
     for (update, (state, edit)) in updates.drain(..steps.len()).zip(steps) {

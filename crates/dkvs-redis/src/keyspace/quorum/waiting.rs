@@ -1,11 +1,28 @@
-//! Fans the result of one request out to the commands that share it.
+//! The commands that share one request: the name of their queue, and the fan-out of the result.
 
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use dkvs::Error;
 use tokio::sync::oneshot;
 
 use crate::failure::Failure;
+use crate::requests::QuorumChoice;
+
+/// Writes share a queue if their keys and their numbers are equal.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct QueueName {
+    pub(super) key: Bytes,
+    pub(super) choice: QuorumChoice,
+}
+
+// A key seldom has several queues, and its numbers would cost more to hash than its bytes.
+impl Hash for QueueName {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write(&self.key);
+    }
+}
 
 /// Both variants are pointers, because every waiting command's channel has a slot of this size.
 pub(super) type Outcome<A> = Result<Arc<A>, Box<Failure>>;

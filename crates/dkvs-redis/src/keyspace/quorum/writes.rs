@@ -7,7 +7,6 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
-use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -18,7 +17,7 @@ use tokio::sync::oneshot;
 
 use super::reads::Reads;
 use super::updates::{self, Edit, Update, Updated};
-use super::waiting::{Outcome, answered, tell};
+use super::waiting::{Outcome, QueueName, answered, tell};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Backpressure;
 use crate::lock;
@@ -34,20 +33,6 @@ pub(crate) struct Writes {
 
 /// The keys with a write in flight, each with its next round of commands.
 type UnderWay = HashMap<QueueName, Option<Box<Round>>>;
-
-/// Writes share a queue if their keys and their numbers are equal.
-#[derive(Clone, PartialEq, Eq)]
-struct QueueName {
-    key: Bytes,
-    choice: QuorumChoice,
-}
-
-// A key seldom has several queues, and its numbers would cost more to hash than its bytes.
-impl Hash for QueueName {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write(&self.key);
-    }
-}
 
 /// The commands waiting for a key. No connection has commands in both lists, so either list may run first.
 #[derive(Default)]

@@ -1,0 +1,50 @@
+//! Keys that merge, at the command line and in backups.
+
+use crate::cluster::Cluster;
+
+fn with_each_type() -> Cluster {
+    let cluster = Cluster::start();
+    cluster.run("counter add visits 7").is(0, "OK 7\n", "");
+    cluster.run("members add --ttl 1h cart tea milk").is(0, "OK 2\n", "");
+    cluster.run("hash set stock tea 5 note old").is(0, "OK 2\n", "");
+    cluster
+}
+
+fn shown(cluster: &Cluster) -> [String; 3] {
+    ["counter get visits", "members get cart", "hash get stock"]
+        .map(|line| cluster.run(line).text().to_string())
+}
+
+#[test]
+fn each_type_is_changed_and_read_and_refuses_the_commands_of_others() {
+    let cluster = with_each_type();
+    cluster.run("counter add visits -2").is(0, "OK 5\n", "");
+    cluster.run("get visits").is(0, "OK 5\n", "");
+    cluster.run("members remove cart tea rice").is(0, "OK 1\n", "");
+    cluster.run("hash add stock tea").is(0, "OK 6\n", "");
+    cluster.run("hash remove stock note").is(0, "OK 1\n", "");
+    cluster.run("counter add cart").is_usage_error("another type");
+    cluster.run("hash set stock tea").is_usage_error("has no value");
+    cluster.run("get cart").is_usage_error("merges");
+    assert_eq!(cluster.run("members get cart --json").json()["elements"].to_string(), r#"["milk"]"#);
+    assert_eq!(cluster.run("hash get stock --json").json()["elements"].to_string(), r#"[["tea","6"]]"#);
+    cluster.run("delete cart").is(0, "OK\n", "");
+    cluster.run("counter add cart").is(0, "OK 1\n", "");
+}
+
+#[test]
+fn a_restore_replaces_them_and_an_import_adds_nothing_twice() {
+    let cluster = with_each_type();
+    let before = shown(&cluster);
+    cluster.run_all(&["backup all.gz", "export all.jsonl", "import all.jsonl"]);
+    assert_eq!(shown(&cluster), before);
+    cluster.run_all(&["counter add visits", "members add cart rice", "delete stock", "members add new a"]);
+    assert_eq!(cluster.run("restore all.gz --yes --json").json()["deleted"]["keys"], 1);
+    assert_eq!(shown(&cluster), before);
+    assert!(cluster.run("restore all.gz").text().contains("nothing to change"));
+    cluster.run("counter add visits").is(0, "OK 8\n", "");
+
+    let other = Cluster::start();
+    assert_eq!(other.run_with_stdin("import -", cluster.run("export -").text().as_bytes()).code, 0);
+    assert_eq!(shown(&other), shown(&cluster));
+}
