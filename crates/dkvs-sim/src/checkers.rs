@@ -8,6 +8,7 @@
 //! - [`redis`]: which calls of Redis clients count for a key?
 //! - [`causality`]: do the siblings fit the contexts?
 //! - [`ranges`]: what does a page prove by leaving an item out?
+//! - `merging`: what must an edit or a read of a counter, set or hash have seen?
 //! - [`convergence`]: do the disks agree?
 //! - [`clocks`]: which times can a server's clock have shown?
 //! - [`cluster_time`]: which times can a register have used?
@@ -27,6 +28,7 @@ pub mod cluster_time;
 pub mod convergence;
 pub mod linearizability;
 pub mod memory;
+pub(crate) mod merging;
 pub mod ranges;
 pub mod redis;
 pub mod registers;

@@ -1,5 +1,6 @@
 //! The client of one machine: the real library on a simulated port. Each operation goes into the history.
 
+mod merging;
 mod ranges;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use dkvs_replica::WallClock;
 use tokio::sync::Mutex;
 use tokio::time::Duration;
 
+pub(crate) use self::merging::EditPlan;
 pub(crate) use self::ranges::RangePlan;
 use crate::clock::wall_clock;
 use crate::history::{Action, Count, Counted, Operation, Outcome, ValueId};
@@ -96,7 +98,7 @@ impl Recorded {
         let client = Client::with_socket(socket, ring.as_ref().clone(), addresses, None, config)?;
         client.set_wall_clock(clock);
         Ok(Arc::new(Self {
-            client: client.with_item_names(),
+            client: client.with_item_names().with_collections(),
             host,
             writes: AtomicU64::new(0),
             is_told: AtomicBool::new(false),
@@ -228,6 +230,9 @@ impl Worker {
         self.note(id, &outcome, got.err());
         self.recorded.shared.recorder.returned(id, now(), outcome);
         if let Ok(got) = got {
+            if self.recorded.shared.plan.merging.is_some() {
+                self.note_sums(id, got);
+            }
             self.counted(id, got.answered(), got.stand_ins());
             self.seen.insert(key.name.clone(), got.context().clone());
         }

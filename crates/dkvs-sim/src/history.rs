@@ -4,6 +4,7 @@
 //! and the version vectors inside the contexts. So it knows exactly which writes a context covers. It also
 //! sees the records on all disks after the faults.
 
+pub mod merging;
 pub mod redis;
 mod register_name;
 pub mod register_operation;
@@ -20,6 +21,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Level;
 use dkvs_replica::Target;
 
+use self::merging::Merging;
 use self::registers::Registers;
 use self::watches::Watches;
 
@@ -258,6 +260,8 @@ pub struct History {
     pub operations: Vec<Operation>,
     /// The pages of ranges that were answered.
     pub pages: Vec<Page>,
+    /// Empty unless the keys merge.
+    pub merging: Merging,
     /// All that happened to registers.
     pub registers: Registers,
     /// All that has waited for keys.

@@ -26,6 +26,11 @@ mod ranges_are_in_order;
 mod ranges_miss_nothing;
 mod ranges_never_go_back;
 
+mod acknowledged_edits_stay;
+mod increments_count_once;
+mod merging_keys_expire;
+mod removed_elements_never_return;
+
 mod expired_registers_are_hidden;
 mod only_owners_keep_registers;
 mod pages_never_change;
@@ -98,6 +103,17 @@ const ALL: [Invariant; 37] = [
     ("locks_have_one_holder", locks_have_one_holder::check),
 ];
 
+/// These hold in place of the others if the keys merge, since edits have neither contexts nor siblings.
+const OF_MERGING_KEYS: [Invariant; 7] = [
+    ("increments_count_once", increments_count_once::check),
+    ("acknowledged_edits_stay", acknowledged_edits_stay::check),
+    ("removed_elements_never_return", removed_elements_never_return::check),
+    ("merging_keys_expire", merging_keys_expire::check),
+    ("owners_agree_after_healing", owners_agree_after_healing::check),
+    ("operations_end_in_time", operations_end_in_time::check),
+    ("queues_stay_under_their_limits", queues_stay_under_their_limits::check),
+];
+
 /// The result of one invariant in one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Findings {
@@ -151,10 +167,11 @@ pub fn check(history: &History) -> Vec<Violation> {
 pub fn examine(history: &History) -> Vec<Findings> {
     let history = remembered(history);
     let evidence = Evidence::new(&history);
-    let examined = ALL.map(|(invariant, check)| {
+    let invariants = if history.merging.edits.is_empty() { &ALL[..] } else { &OF_MERGING_KEYS };
+    let examined = invariants.iter().map(|&(invariant, check)| {
         let mut findings = Findings { invariant, tested: 0, undecided: 0, violations: Vec::new() };
         check(&evidence, &mut findings);
         findings
     });
-    examined.into()
+    examined.collect()
 }

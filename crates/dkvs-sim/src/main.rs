@@ -28,7 +28,7 @@ struct Arguments {
     #[arg(long)]
     seeds: Option<u64>,
     /// Runs the seeds listed in a file. After a seed may stand --changes, --registers, --datacenters,
-    /// --watches, --items and --collections. Text after # is a comment.
+    /// --watches, --items, --collections and --merging. Text after # is a comment.
     #[arg(long)]
     regressions: Option<PathBuf>,
     /// Starts no new seeds after this many minutes.
@@ -64,6 +64,9 @@ struct Arguments {
     /// Gives Redis clients lists, hashes and sorted sets, with two or three entries in a page.
     #[arg(long, conflicts_with = "items")]
     collections: bool,
+    /// Makes all keys counters, sets and hashes that merge. Some runs evict them.
+    #[arg(long, conflicts_with_all = ["registers", "watches", "items", "collections"])]
+    merging: bool,
     /// Prints every event. RUST_LOG selects the logs of servers and clients.
     #[arg(long)]
     trace: bool,
@@ -80,6 +83,7 @@ impl Arguments {
             watches: self.watches,
             items: self.items,
             collections: self.collections,
+            merging: self.merging,
         }
     }
 
@@ -106,6 +110,9 @@ impl Arguments {
         }
         if wishes.collections {
             command += " --collections";
+        }
+        if wishes.merging {
+            command += " --merging";
         }
         if wishes.items {
             command += " --items";
@@ -157,10 +164,19 @@ fn read_seeds(path: &Path, wishes: Wishes) -> Result<Vec<(u64, Wishes)>> {
     let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let seeds = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let seed = |line: &str| {
-        let flags = ["--changes", "--registers", "--datacenters", "--watches", "--items", "--collections"];
-        let [changes, registers, datacenters, watches, items, collections] =
+        let flags = [
+            "--changes",
+            "--registers",
+            "--datacenters",
+            "--watches",
+            "--items",
+            "--collections",
+            "--merging",
+        ];
+        let [changes, registers, datacenters, watches, items, collections, merging] =
             flags.map(|flag| line.contains(flag));
-        let wishes = Wishes { changes, registers, datacenters, watches, items, collections, ..wishes };
+        let wishes =
+            Wishes { changes, registers, datacenters, watches, items, collections, merging, ..wishes };
         let seed = flags.iter().fold(line.to_owned(), |line, flag| line.replace(flag, ""));
         Ok((seed.trim().parse().with_context(|| format!("{line:?} is not a seed"))?, wishes))
     };

@@ -6,6 +6,7 @@
 
 mod datacenters;
 mod keys;
+mod merging;
 mod redis;
 mod registers;
 
@@ -23,6 +24,7 @@ pub(crate) use self::datacenters::NAMES as DATACENTERS;
 pub use self::datacenters::{DatacenterPlan, ScopePlan};
 pub(crate) use self::keys::{KEY_PREFIX, SORT_KEYS};
 pub use self::keys::{KeyPlan, QuorumPlan, Rests};
+pub use self::merging::{MergingKeyPlan, MergingPlan};
 pub(crate) use self::redis::DB as REDIS_DB;
 pub use self::redis::{Form, RedisPlan, Shape};
 pub(crate) use self::registers::lock_name;
@@ -101,6 +103,8 @@ pub struct Wishes {
     pub items: bool,
     /// Whether only Redis clients work, on collections with tiny pages.
     pub collections: bool,
+    /// Whether clients use only counters, sets and hashes that merge.
+    pub merging: bool,
 }
 
 /// Frequencies of the clients' operations, relative to each other.
@@ -177,6 +181,8 @@ pub struct Plan {
     pub workers_per_host: u16,
     /// The keys.
     pub keys: Vec<KeyPlan>,
+    /// Their types, if they merge.
+    pub merging: Option<MergingPlan>,
     /// The registers.
     pub registers: RegisterPlan,
     /// The Redis front ends and their clients.
@@ -322,6 +328,7 @@ impl Plan {
             workers_per_host,
             given: given(keys.len(), servers, &mut seed::random(seed, "given", 0)),
             keys,
+            merging: None,
             registers: RegisterPlan::default(),
             redis: RedisPlan::default(),
             mix: mix(random),
@@ -399,6 +406,11 @@ impl Plan {
         plan.add_registers(wishes.registers || wishes.collections);
         if wishes.items {
             keys::make_items(&mut plan.keys, &mut seed::random(seed, "items", 0));
+            plan.given.clear();
+            plan.registers.workers_per_host = 0;
+        } else if wishes.merging {
+            plan.merging = Some(MergingPlan::of(&plan));
+            plan.keys.iter_mut().for_each(|key| key.sloppy = 0.0);
             plan.given.clear();
             plan.registers.workers_per_host = 0;
         } else if wishes.collections {

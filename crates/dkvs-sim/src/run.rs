@@ -178,7 +178,7 @@ impl Run {
         let is_quiet = self.chaos() && self.calm() && self.audit_watches() && self.damage_goes();
         if is_quiet {
             self.census();
-            if self.audit_registers() {
+            if self.shared.plan.merging.is_none() && self.audit_registers() {
                 self.audit_pages();
             }
         }

@@ -112,6 +112,10 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             config.timeout_max = shared.plan.timeout;
         }
         config.page_limits = shared.plan.redis.page_limits.unwrap_or_default();
+        if let Some(merging) = &shared.plan.merging {
+            config.eviction = merging.eviction.clone();
+            shared.recorder.with(|history| history.merging.evicts = !merging.eviction.caches.is_empty());
+        }
         config.is_original = parts.disk.is_original();
         config.ping_interval = shared.plan.ping_interval;
         if let Some(expiry) = &shared.plan.expiry {

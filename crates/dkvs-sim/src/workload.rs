@@ -10,7 +10,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
 
-use crate::client::{Machine, NewValue, RangePlan, Recorded, Worker};
+use crate::client::{EditPlan, Machine, NewValue, RangePlan, Recorded, Worker};
 use crate::host::Host;
 use crate::plan::{ExpiryPlan, KeyPlan, Mix, Plan, QuorumPlan, ScopePlan};
 use crate::seed::{self, pick};
@@ -110,6 +110,8 @@ async fn act(
     let choice = random.random_range(0..get + blind + with_context + update);
     if choice < get || !may_write {
         worker.get(key, quorum, plan.timeout).await;
+    } else if let Some(merging) = plan.merging.as_ref().map(|merging| merging.keys[&key.name]) {
+        worker.edit(EditPlan { key, merging, quorum, ttl: ttl.filter(|_| merging.has_ttls) }, random).await;
     } else if choice < get + blind {
         let what = NewValue::of(value_len(&plan.mix, random), ttl);
         worker.write(key, quorum, plan.timeout, None, what).await;

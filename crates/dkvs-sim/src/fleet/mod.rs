@@ -39,7 +39,7 @@ pub const ROUND_TRIP: Duration = Duration::from_millis(80);
 const SERVER: u16 = 1;
 const FRONT_END: u16 = 2;
 
-/// A cluster whose servers are numbered from 0, in the order of their list.
+/// A cluster whose servers are numbered from 0, in the order of their list. Redis keys named `merge:…` merge.
 pub struct Fleet {
     /// Counts the traffic.
     pub network: Arc<Network>,
@@ -120,7 +120,7 @@ impl Fleet {
         let addresses: Vec<_> = listed.map(|server| address(server, SERVER)).collect();
         let (me, clock) = (ring.servers().position(&name(number)).context("it is listed")?, self.clock);
         let endpoint = EndpointConfig { is_simulated: true, ..EndpointConfig::default() };
-        let redis = dkvs_redis::Config::default();
+        let mut redis = dkvs_redis::Config { merge_keys: vec!["merge:*".into()], ..Default::default() };
         let inbox = redis.inbox.clone();
         let ahead_ms = Arc::<AtomicU64>::default();
         let error_ms = ahead_ms.clone();
@@ -137,6 +137,7 @@ impl Fleet {
             )?
         };
         (self.tune)(&mut config);
+        redis.eviction = config.eviction.clone();
         let start = if disk.is_some() { Start::Unclean } else { Start::New };
         let (port, disk) = (self.network.port(address(number, SERVER)), Arc::new(disk.unwrap_or_default()));
         let server = Server::start(port, disk.clone(), start, Vec::new(), config).await?;

@@ -3,7 +3,9 @@
 mod checkers;
 mod datacenters;
 mod distance;
+mod eviction;
 mod fleet;
+mod merging;
 mod network_faults;
 mod program;
 mod round_trips;

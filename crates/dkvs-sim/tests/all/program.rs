@@ -25,3 +25,8 @@ fn a_seed_with_registers_and_membership_changes_keeps_the_invariants() {
 fn a_seed_with_datacenters_and_watches_keeps_the_invariants() {
     passes("--seed 3 --datacenters --watches");
 }
+
+#[test]
+fn a_seed_with_keys_that_merge_keeps_the_invariants() {
+    passes("--seed 4 --merging");
+}

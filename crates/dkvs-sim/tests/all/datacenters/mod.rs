@@ -6,6 +6,7 @@ mod sites;
 mod failover;
 mod links;
 mod membership;
+mod merging;
 mod redis;
 mod replication;
 mod scopes;

@@ -1,0 +1,108 @@
+//! The edits and reads of a key that merges, and what each must have seen.
+
+use std::collections::BTreeMap;
+
+use dkvs_core::causal::hlc::WallMs;
+
+use super::clocks;
+use super::evidence::{Evidence, Fate, Key, Write};
+use crate::history::merging::{Change, DIGITS, Term};
+use crate::history::{History, Micros, Operation};
+
+/// The facts about one key.
+pub(crate) struct MergingKey<'a> {
+    pub(crate) key: &'a Key<'a>,
+    /// Those that have not failed.
+    edits: Vec<Edit<'a>>,
+    pub(crate) reads: Vec<Read<'a>>,
+}
+
+pub(crate) struct Edit<'a> {
+    pub(crate) op: &'a Operation,
+    /// The operation with its read quorum.
+    as_read: Operation,
+    pub(crate) change: Change,
+    pub(crate) is_acknowledged: bool,
+    /// The earliest and the latest end of its TTL.
+    pub(crate) expires: Option<(WallMs, WallMs)>,
+}
+
+pub(crate) struct Read<'a> {
+    pub(crate) op: &'a Operation,
+    pub(crate) sums: &'a BTreeMap<u32, u64>,
+    /// Whether an expiry or an eviction may have come before it.
+    pub(crate) may_follow_an_end: bool,
+}
+
+impl<'a> MergingKey<'a> {
+    pub(crate) fn all(evidence: &'a Evidence<'a>) -> impl Iterator<Item = Self> {
+        evidence.keys.values().map(|key| Self::of(evidence.history, key))
+    }
+
+    fn of(history: &'a History, key: &'a Key<'a>) -> Self {
+        let edits: Vec<_> = key.writes.iter().filter_map(|write| Edit::of(history, write)).collect();
+        let read = |op: &'a Operation| {
+            let sums = history.merging.sums.get(&op.id)?;
+            let by_then =
+                if history.merging.evicts { WallMs::MAX } else { clocks::latest(history, 0, end(op)) };
+            let mut expiries =
+                edits.iter().filter(|edit| edit.op.called <= end(op)).filter_map(|edit| edit.expires);
+            Some(Read { op, sums, may_follow_an_end: expiries.any(|(earliest, _)| earliest <= by_then) })
+        };
+        let reads = key.reads.iter().filter_map(|get| read(get.op)).collect();
+        Self { key, edits, reads }
+    }
+
+    /// The edits that a read may show.
+    pub(crate) fn edits_until(&self, read: &Read<'_>) -> impl Iterator<Item = &Edit<'a>> + Clone {
+        self.edits.iter().take_while(|edit| edit.op.called <= end(read.op))
+    }
+
+    /// The edits that a read must know of.
+    pub(crate) fn edits_known_to(&self, read: &Read<'_>) -> impl Iterator<Item = &Edit<'a>> {
+        self.edits_until(read).filter(|edit| edit.is_acknowledged && self.key.keeps(edit.op, read.op))
+    }
+
+    /// Whether an edit must have read the result of a successful operation.
+    pub(crate) fn has_seen(&self, edit: &Edit<'_>, earlier: &Operation) -> bool {
+        self.key.keeps(earlier, &edit.as_read)
+    }
+}
+
+impl<'a> Edit<'a> {
+    fn of(history: &History, write: &Write<'a>) -> Option<Self> {
+        let op = write.op;
+        let edit = history.merging.edits.get(&op.id).filter(|_| write.fate != Fate::Failed)?;
+        let ends = |ttl_ms| {
+            let last = if write.is_acknowledged() { end(op) } else { op.deadline };
+            (
+                clocks::earliest(history, op.called, last) + ttl_ms,
+                clocks::latest(history, op.called, last) + ttl_ms,
+            )
+        };
+        Some(Self {
+            op,
+            as_read: Operation { quorum: edit.read_quorum, counts: edit.read_counts.clone(), ..op.clone() },
+            change: edit.change,
+            is_acknowledged: write.is_acknowledged(),
+            expires: write.ttl_ms.map(ends),
+        })
+    }
+}
+
+impl Read<'_> {
+    /// The terms that count in its sums.
+    pub(crate) fn terms(&self) -> impl Iterator<Item = Term> {
+        let all = self.sums.keys().flat_map(|&name| (0..=DIGITS).map(move |digit| Term { name, digit }));
+        all.filter(|term| self.shows(*term))
+    }
+
+    pub(crate) fn shows(&self, term: Term) -> bool {
+        term.count_in(self.sums) > 0
+    }
+}
+
+/// When an operation has returned.
+pub(crate) fn end(op: &Operation) -> Micros {
+    op.returned.unwrap_or(Micros::MAX)
+}

@@ -1,0 +1,115 @@
+//! Keys that merge, through the Redis front ends of one datacenter.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use dkvs_sim::fleet::{name, run};
+use futures::future::try_join_all;
+use tokio::io::DuplexStream;
+use tokio::time::sleep;
+
+use crate::fleet::ask;
+
+/// Runs commands that are written without their key. Returns the words of the last reply.
+pub(crate) async fn on_key(redis: &mut DuplexStream, key: usize, commands: &str) -> Result<String> {
+    let mut reply = String::new();
+    for command in commands.split_terminator("; ") {
+        let (name, arguments) = command.split_once(' ').unwrap_or((command, ""));
+        reply = ask(redis, &format!("{name} merge:{key} {arguments}")).await?;
+    }
+    Ok(Vec::from_iter(reply.lines().filter(|line| !line.starts_with(['*', '$']))).join(" "))
+}
+
+#[test]
+fn commands_that_need_agreement_stay_refused_with_their_cure() -> Result<()> {
+    let refused = "SET 1 NX; SET 1 XX; SET 1 GET; SET 1 KEEPTTL; SETNX 1; HSETNX a 1; GETSET 1; GETDEL; APPEND a; \
+        ZADD NX 1 a; ZADD GT 1 a; ZADD INCR 1 a; ZINCRBY 1 a; INCRBYFLOAT 1; HINCRBYFLOAT a 1; LPUSH a; SPOP; ZPOPMIN; \
+        BZPOPMIN 1; WATCH; RENAME merge:1; SMOVE merge:1 a; SUNIONSTORE merge:1; MSETNX 1; SETBIT 1 1";
+    run(3, async |fleet| {
+        let mut redis = fleet.connect(0);
+        for command in refused.split("; ") {
+            let reply = on_key(&mut redis, 0, command).await?;
+            assert!(reply.contains("use database 1") && !reply.contains("merge-keys"), "{command}: {reply}");
+        }
+        assert!(ask(&mut redis, "EVAL \"return 1\" 1 merge:0").await?.contains("use database 1"));
+        let reply = ask(&mut redis, "INCR other").await?;
+        assert!(reply.contains("use database 1") && reply.contains("--redis-merge-keys"), "{reply}");
+        assert_eq!(ask(&mut redis, "DBSIZE").await?, ":0");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_collection_is_one_key_to_all_commands() -> Result<()> {
+    run(3, async |fleet| {
+        let mut redis = fleet.connect(0);
+        let table = [
+            ("SADD merge:s a b", ":2"),
+            ("MULTI", "+OK"),
+            ("INCR merge:n", "+QUEUED"),
+            ("EXPIRE merge:n 100", "+QUEUED"),
+            ("EXEC", "*2 :1 :1"),
+            ("TTL merge:n", ":100"),
+            ("DBSIZE", ":2"),
+            ("KEYS *s", "*1 $7 merge:s"),
+            ("SCAN 0 COUNT 1000 TYPE set", "*2 $1 0 *1 $7 merge:s"),
+            ("MGET merge:s merge:n", "*2 $-1 $1 1"),
+            ("GET merge:s", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
+            ("MSET merge:s 5 other 6", "+OK"),
+            ("INCR merge:s", ":6"),
+            ("DEL merge:s merge:n merge:none other", ":3"),
+        ];
+        for (command, reply) in table {
+            assert_eq!(ask(&mut redis, command).await?.replace("\r\n", " "), reply, "{command}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_full_set_refuses_new_members_and_keeps_its_own() -> Result<()> {
+    run(3, async |fleet| {
+        let set = fleet.client(0).merging("merge:0");
+        assert_eq!(set.add_members((0..1_024).map(|number| number.to_string())).await?, 1_024);
+        let mut redis = fleet.connect(1);
+        let refusal = on_key(&mut redis, 0, "SADD 7 more").await?;
+        assert!(refusal.contains("1,024") && refusal.contains("database 1"), "{refusal}");
+        assert_eq!(on_key(&mut redis, 0, "SREM 7; SADD more").await?, ":1");
+        assert_eq!(set.members().await?.len(), 1_024);
+        Ok(())
+    })
+}
+
+#[test]
+fn concurrent_increments_get_each_number_once_also_after_a_server_has_restarted() -> Result<()> {
+    run(3, async |fleet| {
+        let mut sums = Vec::new();
+        for server in 0..3 {
+            let counters = [0, 1, 2].map(|at| fleet.client(at).merging("n"));
+            sums.extend(try_join_all(counters.iter().cycle().take(300).map(|counter| counter.add(1))).await?);
+            let disk = fleet.kill(server).await;
+            fleet.start(server, disk).await?;
+            sleep(Duration::from_secs(10)).await;
+        }
+        sums.sort_unstable();
+        assert_eq!(sums, Vec::from_iter(1..=900));
+        Ok(())
+    })
+}
+
+#[test]
+fn expired_and_emptied_keys_leave_all_disks() -> Result<()> {
+    run(3, async |fleet| {
+        for (key, commands) in
+            ["INCR; EXPIRE 1", "HSET a 1; EXPIRE 1", "SADD a; SREM a", "INCR"].iter().enumerate()
+        {
+            on_key(&mut fleet.connect(0), key, commands).await?;
+        }
+        sleep(Duration::from_secs(600)).await;
+        for server in 0..3 {
+            let status = fleet.client(0).status(&name(server)).await?;
+            assert_eq!((status.keys, status.tombstones), (1, 0));
+        }
+        Ok(())
+    })
+}
