@@ -21,8 +21,8 @@ const READY: [&str; 2] = ["\nCtrl-C stops ", "Ready to accept connections"];
 const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Cargo does not link the programs again after a change in a folder with one of these names.
-const NOT_IN_PROGRAMS: [&str; 6] =
-    ["tests", "benches", "examples", "dkvs-sim", "dkvs-testkit", "dkvs-fake-disk"];
+const NOT_IN_PROGRAMS: [&str; 7] =
+    ["tests", "benches", "examples", "proptest-regressions", "dkvs-sim", "dkvs-testkit", "dkvs-fake-disk"];
 
 /// Returns the path of a binary of the workspace. Builds it if it is missing or older than a source. `cargo
 /// test --workspace` has just built it, and another build would replace it by one with other features.
@@ -42,9 +42,7 @@ pub fn binary(name: &str) -> PathBuf {
         let mut build = Command::new(env!("CARGO"));
         build.args(["build", "--quiet", "--package", "dkvs-server", "--package", "dkvs-client"]);
         build.current_dir(workspace);
-        if directory.ends_with("release") {
-            build.arg("--release");
-        }
+        build.args(["--profile", if directory.ends_with("release") { "release" } else { "test" }]);
         assert!(build.status().expect("cargo runs").success(), "the binaries do not build");
         directory
     });
