@@ -10,6 +10,7 @@ use dkvs_core::membership::features::ITEMS_PROTOCOL;
 use dkvs_core::register::state::State;
 use dkvs_core::register::{Ballot, Kind, Value};
 use dkvs_metrics::Source;
+use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Phase, Voted};
 use dkvs_proto::page::{PageIds, reachable};
@@ -115,6 +116,28 @@ fn one_pull_is_enough_while_changes_outpace_it_and_other_owners_propose_meanwhil
             was_filling |= stage.health('A') == "filling";
         }
         assert!(was_filling && stage.held('A', &key) == stage.held('B', &key));
+    });
+}
+
+#[test]
+fn an_owner_whose_disk_lags_skips_proposals_and_pulls_their_result() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let key = key_of("ABC");
+        let register = client.register(1, &key);
+        register.set_collection(&list(100)).await.unwrap();
+        stage.disk('C').hold_commits(true);
+        for number in 0..30 {
+            run(&register, &format!("LSET 0 {number}{}", "x".repeat(200_000))).await;
+        }
+        assert_eq!(
+            stage.vote('C', &key, proposal(&list(100), true)).await,
+            Voted::Refused(Refusal::Overloaded)
+        );
+        stage.disk('C').hold_commits(false);
+        sleep(A_MOMENT).await;
+        run(&register, "LSET 0 last").await;
+        sleep(LONG).await;
+        assert_eq!(stage.held('C', &key), stage.held('A', &key));
     });
 }
 
