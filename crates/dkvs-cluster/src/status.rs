@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::causal::record::Record;
+use dkvs_commands::merged_value;
+use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
+use dkvs_core::merging::Reading;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
@@ -251,10 +253,21 @@ impl Status {
             hash: stored.fingerprint(),
             bytes: stored.record_bytes().len() as u64,
             vv: record.vv().iter().collect(),
-            siblings: record.siblings().iter().map(SiblingReport::from).collect(),
+            siblings: sibling_reports(&record),
             hints,
         })
     }
+}
+
+/// All parts of a record appear as one sibling, with their merged value.
+fn sibling_reports(record: &Record) -> Vec<SiblingReport> {
+    let merged = Reading::of(record, 0).zip(record.parts().last()).map(|(reading, part)| {
+        let body = merged_value(&reading).map_or(Body::Tombstone, |value| Body::Value(value.bytes));
+        let hlc = record.last_written().unwrap_or_default();
+        let write = Write { op: OpId { client: 0, sequence: 0 }, hlc, expires: reading.expires(), body };
+        Sibling { dot: part.dot, write }
+    });
+    record.siblings().iter().chain(&merged).map(SiblingReport::from).collect()
 }
 
 fn hint_report(target: ServerIndex, key: &[u8], hint: Option<&Hint>, bytes: u64) -> HintReport {
@@ -264,7 +277,7 @@ fn hint_report(target: ServerIndex, key: &[u8], hint: Option<&Hint>, bytes: u64)
         hash: record.map(|record| EntryHash::of(key, record)),
         bytes,
         vv: record.into_iter().flat_map(|record| record.vv().iter()).collect(),
-        siblings: record.into_iter().flat_map(Record::siblings).map(SiblingReport::from).collect(),
+        siblings: record.into_iter().flat_map(sibling_reports).collect(),
     }
 }
 
