@@ -29,7 +29,7 @@ const DIGEST_LEN: usize = 17;
 /// A round that waits for digests.
 struct Comparison {
     planned: PlannedRound,
-    /// The owners that have answered or seem down, and whether their records equal this server's.
+    /// The owners that have answered or are not asked, and whether their records equal this server's.
     is_same: Vec<(ServerIndex, bool)>,
 }
 
@@ -80,7 +80,13 @@ impl Coordinator {
                 return None;
             }
         };
-        let not_asked = slots.owners().filter(|&owner| owner == peers.me || !peers.is_up(owner));
+        // No question crosses to another datacenter unless the quorum needs that.
+        let if_near = |owner| if peers.is_distant(owner) { Answer::Failed(()) } else { Answer::Ok };
+        let needs_distant =
+            slots.progress(Needed::in_counts(&quorums, Quorum::r), if_near) != Progress::Reached;
+        let is_asked =
+            |owner| owner != peers.me && peers.is_up(owner) && (needs_distant || !peers.is_distant(owner));
+        let not_asked = slots.owners().filter(|&owner| !is_asked(owner));
         let is_same = not_asked.map(|owner| (owner, owner == peers.me)).collect();
         let in_use = self.owners.replica.in_use().begin(key);
         Some(Comparison { planned: PlannedRound { round, quorums, slots, in_use }, is_same })
