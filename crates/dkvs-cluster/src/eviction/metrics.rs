@@ -32,6 +32,10 @@ impl EvictionMetrics {
         }
     }
 
+    pub(super) fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Relaxed)
+    }
+
     pub(crate) fn list(&self) -> [Metric; 4] {
         let gauge = |name, help, number| Metric::new(name, help, Value::Gauge(to_f64(number)));
         [

@@ -8,7 +8,8 @@
 //!
 //! # Invariants
 //! - Only values with an expiry go, and only those of the caches.
-//! - A delete replaces exactly what was chosen. A concurrent write stays, and stays visible.
+//! - A delete replaces exactly what was chosen. A concurrent put stays, and stays visible. Of a key that merges, only
+//!   new members do, as after any other delete.
 
 pub(crate) mod metrics;
 
@@ -29,6 +30,9 @@ use crate::coordinator::Coordinator;
 use crate::register::Registers;
 
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// A pass that finds too little has read the whole index of expiries.
+const STUCK_PAUSE: Duration = Duration::from_secs(2);
 
 /// How long a value is left to its first owner.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -60,7 +64,7 @@ impl Evictor {
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "cannot evict now"),
             }
-            sleep(PAUSE).await;
+            sleep(if self.metrics.is_stuck() { STUCK_PAUSE } else { PAUSE }).await;
         }
     }
 
