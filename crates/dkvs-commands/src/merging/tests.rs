@@ -57,7 +57,7 @@ proptest! {
         let mut coordinator = Coordinator::default();
         let mut value = None;
         for (line, now) in lines.into_iter().zip((1_000..).step_by(10)) {
-            let mut slot = Slot::new(value, now);
+            let mut slot = Slot::new(value.filter(|value: &Value| value.expires.is_none_or(|at| now < at)), now);
             prop_assert_eq!(coordinator.run(line, now), command(line).run(&mut slot));
             value = slot.value;
             prop_assert_eq!(&shown(&coordinator.record, now), &value);

@@ -79,9 +79,11 @@ impl<'a> Editor<'a> {
     pub fn insert(&mut self, kind: Kind, members: Vec<Member>) {
         let heads = self.begin(kind);
         let names: BTreeSet<&Bytes> = members.iter().map(|member| &member.name).collect();
-        let replaced = self.elements().filter(|element| names.contains(&element.name));
-        let positions: BTreeMap<_, _> =
-            replaced.map(|element| (element.name.clone(), element.position)).collect();
+        let mut positions = BTreeMap::new();
+        for replaced in self.elements().filter(|element| names.contains(&element.name)) {
+            let first = positions.entry(replaced.name.clone()).or_insert(u64::MAX);
+            *first = replaced.position.min(*first);
+        }
         let end = self.next_position();
         self.remove_elements(|element| positions.contains_key(&element.name));
         for (Member { name, value }, index) in members.into_iter().zip(0..) {

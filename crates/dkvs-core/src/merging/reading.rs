@@ -111,7 +111,7 @@ impl<'a> Reading<'a> {
         counted.sort_by_key(|counted| (&counted.element.name, Reverse(precedence(counted.element))));
         let mut by_name: Vec<_> =
             counted.chunk_by(|one, other| one.element.name == other.element.name).collect();
-        by_name.sort_by_key(|rivals| rivals[0].element.position);
+        by_name.sort_by_key(|rivals| rivals.iter().map(|rival| rival.element.position).min());
         by_name.into_iter().map(|rivals| self.member(rivals)).collect()
     }
 
