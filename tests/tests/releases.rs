@@ -157,7 +157,7 @@ fn data_of_every_format_opens_whole() {
             assert_eq!(has_all(&mut fleet, &golden).await, start, "{golden}");
         }
         check(&fleet);
-        assert_eq!(format_of(&fleet), "6\n");
+        assert_eq!(format_of(&fleet), "7\n");
         if before == "1\n" {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }
@@ -246,7 +246,7 @@ fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
             fs::remove_dir_all(store.join("trees/meta")).unwrap();
         }
         has_all(&mut fleet, GOLDEN).await;
-        assert!(!store.join("trees").exists() && format_of(&fleet) == "6\n", "step {step}");
+        assert!(!store.join("trees").exists() && format_of(&fleet) == "7\n", "step {step}");
     };
     side_by_side(0..3, opens);
 }
