@@ -23,7 +23,7 @@ fn any_server_takes_a_change_and_a_wrong_request_changes_nothing() {
         ("POST sets/s", r#"{"add": ["b", "a", {"base64": "/w=="}]}"#, 200, r#""count":3"#),
         ("POST sets/s", r#"{"remove": ["b", "c"]}"#, 200, r#""count":1"#),
         ("GET sets/s", "", 200, r#"["a",{"base64":"/w=="}]"#),
-        ("GET keys/s", "", 400, "merges"),
+        ("GET keys/s", "", 400, "holds a set"),
         ("POST hashes/h", r#"{"set": [["a", "1"], ["b", "x"]]}"#, 200, r#""count":2"#),
         ("POST hashes/h", r#"{"add": ["a", 2]}"#, 200, r#""sum":3"#),
         ("POST hashes/h", r#"{"remove": ["b"]}"#, 200, r#""count":1"#),

@@ -147,7 +147,7 @@ impl TryFrom<toml::Value> for CacheName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Db0Mode {
-    /// Quorum keys: the fastest, but INCR, SET NX and the like are refused
+    /// Quorum keys: the fastest, but SET NX and the like are refused, and INCR needs --redis-merge-keys
     Quorum,
     /// Registers, as in the databases 1 to 15
     Atomic,

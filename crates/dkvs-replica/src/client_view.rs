@@ -6,7 +6,7 @@ use dkvs_core::causal::record::{Body, Record, Sibling};
 use dkvs_core::causal::version::VersionVector;
 use dkvs_core::merging::Reading;
 use dkvs_core::merkle::EntryHash;
-use dkvs_core::register::{Kind, Value};
+use dkvs_core::register::Value;
 use dkvs_proto::context::ContextKeys;
 use dkvs_proto::message::client::{Found, OwnCopy, PutBody, Token};
 
@@ -68,8 +68,8 @@ pub fn values(record: &Record, now: WallMs) -> Vec<Found> {
 fn merged(reading: &Reading<'_>) -> Found {
     let body = match merged_value(reading) {
         None => PutBody::Tombstone,
-        Some(Value { kind: Kind::STRING, bytes, .. }) => PutBody::Value(bytes),
-        Some(Value { kind, bytes, .. }) => PutBody::Collection(kind, bytes),
+
+        Some(Value { kind, bytes, .. }) => PutBody::Merged(kind, bytes),
     };
     Found { body, written: reading.written(), expires: reading.expires() }
 }

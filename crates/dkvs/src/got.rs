@@ -38,7 +38,8 @@ impl Version {
 pub struct Got {
     siblings: SmallVec<[Option<Bytes>; 1]>,
     versions: Vec<Version>,
-    kind: Kind,
+    /// The type, if the key merges.
+    merged: Option<Kind>,
     context: Context,
     answered: Arc<[ServerName]>,
     stand_ins: Vec<StandIn>,
@@ -60,13 +61,13 @@ impl Got {
         answered: Arc<[ServerName]>,
         stand_ins: Vec<StandIn>,
     ) -> Self {
-        let kind = match values[..] {
-            [Found { body: PutBody::Collection(kind, _), .. }] => kind,
-            _ => Kind::STRING,
+        let merged = match values[..] {
+            [Found { body: PutBody::Merged(kind, _), .. }] => Some(kind),
+            _ => None,
         };
         let version = |Found { body, written, expires }| {
             let value = match body {
-                PutBody::Value(value) | PutBody::Collection(_, value) => Some(value),
+                PutBody::Value(value) | PutBody::Merged(_, value) => Some(value),
                 PutBody::Tombstone => None,
             };
             Version { value, written, expires }
@@ -79,7 +80,7 @@ impl Got {
         Self {
             siblings: shown(&versions),
             versions,
-            kind,
+            merged,
             context: context.map(|token| Context(token.0)).unwrap_or_default(),
             answered,
             stand_ins,
@@ -90,7 +91,14 @@ impl Got {
     #[doc(hidden)]
     #[must_use]
     pub fn kind(&self) -> Kind {
-        self.kind
+        self.merged.unwrap_or(Kind::STRING)
+    }
+
+    /// Whether the value is what a counter or a collection adds up to. Writing it back would void concurrent changes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_merged(&self) -> bool {
+        self.merged.is_some()
     }
 
     /// The last write as commands see it. `None` if it is a deletion, or has expired.
@@ -98,7 +106,7 @@ impl Got {
     #[must_use]
     pub fn last_write(&self) -> Option<Value> {
         let last = self.versions.first()?;
-        Some(Value { kind: self.kind, bytes: last.value.clone()?, expires: last.expires })
+        Some(Value { kind: self.kind(), bytes: last.value.clone()?, expires: last.expires })
     }
 
     /// The number of values that have not expired.

@@ -316,8 +316,8 @@ fn check_ttl(ttl: Duration, body: &PutBody) -> Result<u64, Error> {
     let usage = |text: String| Err(Error::Usage(text));
     match (u64::try_from(ttl.as_millis()), body) {
         (_, PutBody::Tombstone) => usage(ONLY_VALUES_EXPIRE.into()),
-        (Ok(ttl_ms @ 1..=TTL_MS_MAX), PutBody::Value(_) | PutBody::Collection(..)) => Ok(ttl_ms),
-        (_, PutBody::Value(_) | PutBody::Collection(..)) => {
+        (Ok(ttl_ms @ 1..=TTL_MS_MAX), PutBody::Value(_) | PutBody::Merged(..)) => Ok(ttl_ms),
+        (_, PutBody::Value(_) | PutBody::Merged(..)) => {
             usage(format!("a value expires after 1 ms to 100 years, not {ttl:?}"))
         }
     }
@@ -326,8 +326,8 @@ fn check_ttl(ttl: Duration, body: &PutBody) -> Result<u64, Error> {
 fn check_time(time: WallMs, body: &PutBody) -> Result<WallMs, Error> {
     match (time, body) {
         (_, PutBody::Tombstone) => Err(Error::Usage(ONLY_VALUES_EXPIRE.into())),
-        (0..=EXPIRES_MAX, PutBody::Value(_) | PutBody::Collection(..)) => Ok(time),
-        (_, PutBody::Value(_) | PutBody::Collection(..)) => {
+        (0..=EXPIRES_MAX, PutBody::Value(_) | PutBody::Merged(..)) => Ok(time),
+        (_, PutBody::Value(_) | PutBody::Merged(..)) => {
             Err(Error::Usage(format!("a value expires up to {EXPIRES_MAX} ms after 1970, not at {time}")))
         }
     }

@@ -25,9 +25,10 @@ fn each_type_is_changed_and_read_and_refuses_the_commands_of_others() {
     cluster.run("hash remove stock note").is(0, "OK 1\n", "");
     cluster.run("counter add cart").is_usage_error("another type");
     cluster.run("hash set stock tea").is_usage_error("has no value");
-    cluster.run("get cart").is_usage_error("merges");
+    cluster.run("get cart").is_usage_error("holds a set");
     assert_eq!(cluster.run("members get cart --json").json()["elements"].to_string(), r#"["milk"]"#);
     assert_eq!(cluster.run("hash get stock --json").json()["elements"].to_string(), r#"[["tea","6"]]"#);
+    assert!(cluster.run("explain cart --json").json()["owners"][0]["siblings"][0]["bytes"].is_number());
     cluster.run("delete cart").is(0, "OK\n", "");
     cluster.run("counter add cart").is(0, "OK 1\n", "");
 }
@@ -43,6 +44,9 @@ fn a_restore_replaces_them_and_an_import_adds_nothing_twice() {
     assert_eq!(shown(&cluster), before);
     assert!(cluster.run("restore all.gz").text().contains("nothing to change"));
     cluster.run("counter add visits").is(0, "OK 8\n", "");
+
+    cluster.run_with_stdin("import -", br#"{"key":"visits","value":"5"}"#).says(4, "has no siblings");
+    cluster.run("counter get visits").is(0, "OK 8\n", "");
 
     let other = Cluster::start();
     assert_eq!(other.run_with_stdin("import -", cluster.run("export -").text().as_bytes()).code, 0);

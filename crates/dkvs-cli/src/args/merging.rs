@@ -16,7 +16,7 @@ elements. For numbers that no other client gets, use 'register add'.
 Examples:
   dkvs-client counter add --ttl 1m rate:ada
   dkvs-client members add cart:7 milk tea
-  dkvs-client hash add stock:7 milk -2";
+  dkvs-client hash add sold:monday tea 3";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MergingOp {

@@ -62,8 +62,11 @@ pub(super) async fn restore(
         return Ok(Restored::Expired);
     }
     let got = persist(cluster.timeout(), || cluster.get_any(key)).await?;
-    if got.kind() != Kind::STRING {
-        return Err(no_siblings());
+    if got.is_merged() {
+        // A counter would add its shares to a sibling.
+        let is_same =
+            |value: &Value| got.latest().is_some_and(|sum| value.content == Content::Value(sum.clone()));
+        return if values.iter().all(is_same) { Ok(Restored::Known) } else { Err(no_siblings()) };
     }
     let Missing { values, replaces } = missing(values, got.versions());
     if values.is_empty() {
@@ -111,7 +114,7 @@ pub(super) async fn store_collection(
 
 fn no_siblings() -> dkvs::Error {
     dkvs::Error::Usage(
-        "the key has another value, and a collection has no siblings: delete the key, or use restore".into(),
+        "the key has another value, and a key that merges has no siblings: delete it, or use restore".into(),
     )
 }
 

@@ -591,7 +591,7 @@ mod tests {
             (r#"{"db":1,"key":"k","value":"v","version":-7}"#, "\"version\" must be a whole number"),
             (r#"{"db":1,"key":"k","value":"v","expires":1966080000}"#, "looks like seconds"),
             (r#"{"db":1,"key":"k","expires":3}"#, "no \"value\""),
-            (r#"{"db":1,"key":"k","deleted":true}"#, "a register has no"),
+            (r#"{"db":1,"key":"k","deleted":true}"#, "a register or a collection has no"),
             (r#"{"key":"k","value":"v","version":7}"#, "needs \"db\" too"),
         ] {
             let wrong = Line::read(line.as_bytes()).unwrap_err();

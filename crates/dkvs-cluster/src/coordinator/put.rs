@@ -273,7 +273,7 @@ impl Coordinator {
                 self.check_value_len(value.len()).map(|()| (Body::Value(value), Cause::Put))
             }
             PutBody::Tombstone => Ok((Body::Tombstone, Cause::Background)),
-            PutBody::Collection(..) => Err(Refusal::Invalid("only an edit writes a collection".into())),
+            PutBody::Merged(..) => Err(Refusal::Invalid("only an edit writes a collection".into())),
         }
     }
 

@@ -130,11 +130,13 @@ impl Record {
 
     /// The parts, sorted by dot.
     #[must_use]
+    #[doc(hidden)]
     pub fn parts(&self) -> &[Part] {
         &self.parts
     }
 
     /// All copies of all heads.
+    #[doc(hidden)]
     pub fn heads(&self) -> impl Iterator<Item = &Head> {
         self.parts.iter().filter_map(Part::head)
     }

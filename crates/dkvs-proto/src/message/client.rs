@@ -280,7 +280,7 @@ impl OwnCopy {
     pub fn len_max(&self) -> usize {
         const FIXED: usize = 24;
         let value = |found: &Found| match &found.body {
-            PutBody::Value(value) | PutBody::Collection(_, value) => FIXED + value.len(),
+            PutBody::Value(value) | PutBody::Merged(_, value) => FIXED + value.len(),
             PutBody::Tombstone => FIXED,
         };
         let context = self.context.as_ref().map_or(0, |Token(context)| context.len());

@@ -18,8 +18,8 @@ pub enum PutBody {
     Value(#[serde(with = "wire::bytes")] Bytes),
     /// A deletion.
     Tombstone,
-    /// Only in answers: a hash, set or sorted set that merges, encoded as in a register. Protocol 10.
-    Collection(Kind, #[serde(with = "wire::bytes")] Bytes),
+    /// Only in answers: a counter or a collection that merges, encoded as in a register. Protocol 10.
+    Merged(Kind, #[serde(with = "wire::bytes")] Bytes),
 }
 
 /// A value of a key, as a get finds it.

@@ -122,7 +122,8 @@ impl Worker {
         change: Change,
     ) -> Result<(), Error> {
         let client = &self.recorded.client;
-        let target = client.merging(key_of(&key.name)).ttl(ttl);
+        let timeout = self.recorded.shared.plan.timeout;
+        let target = client.merging(key_of(&key.name)).ttl(ttl).timeout(timeout);
         let target = with_quorum(target, quorum, quorum.r, (MergingKey::n, MergingKey::r, MergingKey::scope));
         let target = with_quorum(target, quorum, quorum.w, (MergingKey::n, MergingKey::w, MergingKey::scope));
         match (change, merging.kind) {
@@ -140,8 +141,8 @@ impl Worker {
             (Change::Remove(name), _) => _ = target.remove_members([name.to_string()]).await?,
             (Change::Delete, _) => _ = target.delete().await?,
             (Change::BlindDelete, _) => {
-                with_quorum(client.delete(key_of(&key.name)), quorum, quorum.w, (Put::n, Put::w, Put::scope))
-                    .await?;
+                let delete = client.delete(key_of(&key.name)).timeout(timeout);
+                with_quorum(delete, quorum, quorum.w, (Put::n, Put::w, Put::scope)).await?;
             }
             (Change::Expire, _) => _ = target.expire(ttl.unwrap_or_default()).await?,
             (Change::Persist, _) => _ = target.persist().await?,

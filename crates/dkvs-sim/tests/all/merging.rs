@@ -24,7 +24,7 @@ pub(crate) async fn on_key(redis: &mut DuplexStream, key: usize, commands: &str)
 fn commands_that_need_agreement_stay_refused_with_their_cure() -> Result<()> {
     let refused = "SET 1 NX; SET 1 XX; SET 1 GET; SET 1 KEEPTTL; SETNX 1; HSETNX a 1; GETSET 1; GETDEL; APPEND a; \
         ZADD NX 1 a; ZADD GT 1 a; ZADD INCR 1 a; ZINCRBY 1 a; INCRBYFLOAT 1; HINCRBYFLOAT a 1; LPUSH a; SPOP; ZPOPMIN; \
-        BZPOPMIN 1; WATCH; RENAME merge:1; SMOVE merge:1 a; SUNIONSTORE merge:1; MSETNX 1; SETBIT 1 1";
+        BZPOPMIN 1; WATCH; RENAME merge:1; MSETNX 1; SETBIT 1 1";
     run(3, async |fleet| {
         let mut redis = fleet.connect(0);
         for command in refused.split("; ") {
@@ -67,13 +67,27 @@ fn a_collection_is_one_key_to_all_commands() -> Result<()> {
 }
 
 #[test]
+fn redis_does_not_rewrite_a_key_that_merges_outside_its_patterns() -> Result<()> {
+    run(3, async |fleet| {
+        fleet.client(0).merging("counter").add(1).await?;
+        fleet.client(0).merging("set").add_members(["a"]).await?;
+        let mut redis = fleet.connect(0);
+        for command in ["EXPIRE counter 100", "EXPIRE set 100", "GETEX set PXAT 1"] {
+            assert!(ask(&mut redis, command).await?.contains("redis_merge_keys"), "{command}");
+        }
+        assert_eq!(ask(&mut redis, "DEL counter set").await?, ":2");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_full_set_refuses_new_members_and_keeps_its_own() -> Result<()> {
     run(3, async |fleet| {
         let set = fleet.client(0).merging("merge:0");
         assert_eq!(set.add_members((0..1_024).map(|number| number.to_string())).await?, 1_024);
         let mut redis = fleet.connect(1);
         let refusal = on_key(&mut redis, 0, "SADD 7 more").await?;
-        assert!(refusal.contains("1,024") && refusal.contains("database 1"), "{refusal}");
+        assert!(refusal.contains("1,024") && refusal.contains("a register"), "{refusal}");
         assert_eq!(on_key(&mut redis, 0, "SREM 7; SADD more").await?, ":1");
         assert_eq!(set.members().await?.len(), 1_024);
         Ok(())

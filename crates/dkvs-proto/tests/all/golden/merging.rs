@@ -59,7 +59,7 @@ pub(super) fn messages() -> Vec<Golden> {
 pub(super) fn layouts() -> Vec<Golden> {
     vec![
         Golden::Bytes("record/parts", record::to_vec(&hash())),
-        Golden::Bytes("body/collection", codec::to_vec(&PutBody::Collection(Kind::SET, "s".into()))),
+        Golden::Bytes("body/merged", codec::to_vec(&PutBody::Merged(Kind::SET, "s".into()))),
     ]
 }
 

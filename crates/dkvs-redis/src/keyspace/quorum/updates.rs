@@ -10,14 +10,15 @@ use bytes::Bytes;
 use dkvs::Got;
 use tokio::sync::oneshot;
 
-use super::reads::{Fetched, Reads, expires, plain, shown};
+use super::reads::{Fetched, Reads, expires, shown};
 use super::waiting::{Outcome, tell};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Backpressure;
 use crate::requests::{Change, Expiry, QuorumChoice};
 
-const NOT_MATCHING: Failure =
-    Failure::fixed("ERR the key holds a collection that merges: add its pattern to redis_merge_keys");
+const NOT_MATCHING: Failure = Failure::fixed(
+    "ERR the key holds a counter or a collection that merges: add its pattern to redis_merge_keys",
+);
 
 /// What a command does to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +74,7 @@ pub(super) async fn run_some(
     };
     let (steps, edit) = fold(read, updates);
     let acked = match change(key, &got, edit) {
-        Some(change) if change.value.is_some() && plain(&got).is_err() => Err(NOT_MATCHING),
+        Some(_) if got.is_merged() && edit != Edit::Delete => Err(NOT_MATCHING),
         Some(change) => backpressure
             .put(change, choice)
             .await

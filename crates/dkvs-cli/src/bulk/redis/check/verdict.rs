@@ -102,7 +102,7 @@ impl Verdict {
         add(
             survey.evicted_keys > 0,
             format!(
-                "Redis has evicted {} keys, and DKVS evicts none: give the keys of a cache an expiry",
+                "Redis has evicted {} keys: give the keys of a cache an expiry, and name it in evict_from",
                 grouped(survey.evicted_keys)
             ),
         );
