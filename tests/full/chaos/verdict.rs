@@ -226,7 +226,7 @@ impl Reader {
         for value in done.values {
             match value.body {
                 PutBody::Tombstone => values.push(None),
-                PutBody::Value(bytes) | PutBody::Collection(_, bytes) => match Value::decode(&bytes) {
+                PutBody::Value(bytes) | PutBody::Merged(_, bytes) => match Value::decode(&bytes) {
                     Some(value) => {
                         values.push(Some(value.write));
                         end.values.insert(value.write, value.elements);
