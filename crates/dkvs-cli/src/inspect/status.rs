@@ -151,10 +151,13 @@ pub(super) async fn await_health(common: &Common) {
 
 /// What `--wait` waits for besides health. After a start or a cut, servers are healthy a moment before they vote, and
 /// before they trust each other again.
-fn unsettled(Answers { reports, registers, change, .. }: &Answers) -> Option<String> {
+fn unsettled(Answers { ring, reports, registers, change }: &Answers) -> Option<String> {
+    // Registers, items and keys that merge begin with the first view. A cluster of old releases may never decide one.
+    let is_this_release = |status: &Status| status.version == env!("CARGO_PKG_VERSION");
+    let lacks_view = ring.epoch() == 0 && reports.iter().filter_map(member).all(is_this_release);
     let is_checking = registers.iter().flatten().any(|status| status.voting == Voting::Checking);
     let mut peers = reports.iter().filter_map(member).flat_map(|status| &status.peers);
-    if is_checking || peers.any(|peer| peer.liveness != Liveness::Up) {
+    if lacks_view || is_checking || peers.any(|peer| peer.liveness != Liveness::Up) {
         Some("not all servers have heard from each other yet".into())
     } else {
         let is_filling = reports
