@@ -107,8 +107,10 @@ impl ClientCore {
         } else {
             snapshot.candidates(task.partition, n, &local, &overdue)
         };
-        if task.is_edit {
-            servers.retain(|&server| snapshot.is_owner(server, task.partition, task.chosen));
+        let is_owner = |server: &ServerIndex| snapshot.is_owner(*server, task.partition, task.chosen);
+        // Without any owner N is wrong, which the first attempt reports.
+        if task.is_edit && servers.iter().any(is_owner) {
+            servers.retain(is_owner);
         }
         let last = servers.last().copied();
         Candidates {

@@ -203,7 +203,11 @@ impl MergingKey {
     }
 
     async fn change_some(&self, name: &str, arguments: Vec<Bytes>) -> Result<u64, Error> {
-        if arguments.is_empty() { Ok(0) } else { self.change(name, arguments).await.map(i64::unsigned_abs) }
+        if arguments.is_empty() {
+            // Redis has no empty change. A read takes its place, so that wrong settings still fail.
+            return self.change("pttl", arguments).await.map(|_| 0);
+        }
+        self.change(name, arguments).await.map(i64::unsigned_abs)
     }
 
     /// Runs a Redis command that replies with a number.
