@@ -174,7 +174,9 @@ impl Leaves {
     /// The leaves of a replica whose records have not been scanned yet.
     #[must_use]
     pub fn unknown() -> Self {
-        Self { unknown: PartitionSet::of(|_| true), unknown_len: PARTITIONS, ..Self::empty() }
+        let mut unknown = PartitionSet::empty();
+        unknown.add_run(&(0..=u16::MAX));
+        Self { unknown, unknown_len: PARTITIONS, ..Self::empty() }
     }
 
     /// A partition's leaf, if it is known.
@@ -190,6 +192,20 @@ impl Leaves {
         self.unknown.set(partition, sum.is_none());
         self.sums[usize::from(partition.number())] = sum.unwrap_or_default();
         self.not_zero.set(partition, sum.is_some_and(|sum| sum != EntryHash::ZERO));
+    }
+
+    /// Notes that a scan found no entry between `after` and `next`, or the end. It stops at the first known leaf.
+    /// Returns whether it has reached `next`, and that is unknown.
+    #[doc(hidden)]
+    pub fn set_empty_between(&mut self, after: Partition, next: Option<Partition>) -> bool {
+        let Some(first) = after.number().checked_add(1) else { return false };
+        let known = self.unknown.first_missing(&(first..=next.map_or(u16::MAX, Partition::number)));
+        let last = known.or(next).map_or(u16::MAX, |end| end.number().saturating_sub(1));
+        let empty = first..=last;
+        // The sum of an unknown leaf is zero already.
+        self.unknown.remove_run(&empty);
+        self.unknown_len -= empty.len();
+        known.is_none() && next.is_some()
     }
 
     /// Updates a leaf after an entry has changed. `change` is the XOR of its hashes before and after, with
@@ -331,6 +347,28 @@ mod tests {
             [0, 63, 64, 65, 200, 201].map(next),
             [Some(63), Some(63), Some(64), Some(200), Some(200), None]
         );
+    }
+
+    #[test]
+    fn a_scan_empties_the_leaves_before_its_next_entry_or_a_known_leaf() {
+        let mut leaves = Leaves::unknown();
+        leaves.set(Partition::new(200), Some(hash(1)));
+        for (after, next, is_reached, emptied) in [
+            (3, Some(4), true, 0),
+            (4, Some(63), true, 58),
+            (63, Some(64), true, 0),
+            (64, Some(300), false, 135),
+            (199, Some(200), false, 0),
+            (0xff00, None, false, 255),
+            (0xffff, None, false, 0),
+        ] {
+            let before = leaves.unknown_len();
+            assert_eq!(leaves.set_empty_between(Partition::new(after), next.map(Partition::new)), is_reached);
+            assert_eq!(before - leaves.unknown_len(), emptied, "after {after}");
+            assert_eq!(leaves.unknown.len(), leaves.unknown_len());
+        }
+        let found = [64, 199, 200, 201].map(|number| leaves.get(Partition::new(number)));
+        assert_eq!(found, [None, Some(EntryHash::ZERO), Some(hash(1)), None]);
     }
 
     proptest! {

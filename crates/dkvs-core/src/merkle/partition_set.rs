@@ -88,11 +88,12 @@ impl PartitionSet {
     /// The first of its partitions at or after this one.
     #[must_use]
     pub fn next_from(&self, from: Partition) -> Option<Partition> {
-        let mut words =
-            words_of(&(from.number()..=u16::MAX)).map(|(index, bits)| (index, self.word(index) & bits));
-        let (index, word) = words.find(|(_, word)| *word != 0)?;
-        let number = index * 64 + word.trailing_zeros() as usize;
-        u16::try_from(number).ok().map(Partition::new)
+        first_bit(&(from.number()..=u16::MAX), |index| self.word(index))
+    }
+
+    /// The first partition of a run that it lacks.
+    pub(super) fn first_missing(&self, run: &RangeInclusive<u16>) -> Option<Partition> {
+        first_bit(run, |index| !self.word(index))
     }
 
     /// The bits of 64 partitions.
@@ -108,6 +109,14 @@ impl PartitionSet {
         }
         &mut self.blocks[usize::from(*index)][word % BLOCK_WORDS]
     }
+}
+
+/// The first partition of a run whose bit is set in a bitmap.
+fn first_bit(run: &RangeInclusive<u16>, word_at: impl Fn(usize) -> u64) -> Option<Partition> {
+    let mut words = words_of(run).map(|(index, bits)| (index, word_at(index) & bits));
+    let (index, word) = words.find(|(_, word)| *word != 0)?;
+    let number = index * 64 + word.trailing_zeros() as usize;
+    u16::try_from(number).ok().map(Partition::new)
 }
 
 /// The words of a [`PartitionSet`] that a run of partitions touches, each with the bits of the run.

@@ -249,16 +249,12 @@ impl MerkleTree {
 /// Advances to partition `next` (`None`: the end), and completes the leaves before it. Returns `None` on reaching a
 /// known leaf.
 fn reach(leaves: &mut Leaves, reading: Option<Reading>, next: Option<Partition>) -> Option<Reading> {
-    let mut reading = reading?;
-    while next != Some(reading.partition) {
-        leaves.set(reading.partition, Some(reading.sum));
-        let after = reading.partition.number().checked_add(1).map(Partition::new)?;
-        if leaves.get(after).is_some() {
-            return None;
-        }
-        reading = Reading::begin(after);
+    let reading = reading?;
+    if next == Some(reading.partition) {
+        return Some(reading);
     }
-    Some(reading)
+    leaves.set(reading.partition, Some(reading.sum));
+    if leaves.set_empty_between(reading.partition, next) { next.map(Reading::begin) } else { None }
 }
 
 /// Encodes the leaves before `end`, or all.
