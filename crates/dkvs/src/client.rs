@@ -5,8 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::item::{ItemError, has_mark};
-use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::Ring;
@@ -139,18 +137,5 @@ impl<S: Socket> Client<S> {
     #[doc(hidden)]
     pub fn wait_for_progress(&self, operation_max: Duration) {
         self.core.wait_for_progress(operation_max);
-    }
-}
-
-/// Checks a key. Every operation does so before it sends anything; call this to validate several keys up front.
-///
-/// # Errors
-/// [`Error::Usage`] if the key is empty or too long, or begins like the name of an [item](crate::items).
-pub fn check_key(key: &[u8]) -> Result<(), Error> {
-    match key.len() {
-        0 => Err(Error::Usage("the key is empty; it must have at least 1 byte".into())),
-        _ if has_mark(key) => Err(ItemError::Mark.into()),
-        1..=KEY_LEN_MAX => Ok(()),
-        len => Err(Error::Usage(format!("the key has {len} bytes; at most {KEY_LEN_MAX} are allowed"))),
     }
 }

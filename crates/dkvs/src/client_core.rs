@@ -23,9 +23,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
-use crate::client::check_key;
 use crate::config::{ClientConfig, TIMEOUT_DEFAULT};
 use crate::error::{Error, OwnerReport, QuorumKind};
+use crate::key_rules::check_key;
 use crate::progress::ProgressLimits;
 use crate::read::batching::Batching;
 use crate::read::hedge_budget::HedgeBudget;

@@ -122,6 +122,7 @@ mod deferred;
 mod distance;
 mod error;
 mod failover;
+mod failure;
 mod find_home;
 mod follow;
 mod front_ends;
@@ -132,6 +133,7 @@ mod home;
 mod inspect;
 mod into_bytes;
 pub mod items;
+mod key_rules;
 mod key_walk;
 mod keys;
 mod local;
@@ -153,7 +155,7 @@ mod window;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use client::{Client, check_key};
+pub use client::Client;
 pub use cluster::{ClusterStatus, Member};
 pub use config::ClientConfig;
 pub use context::{Context, ContextParseError};
@@ -167,6 +169,7 @@ pub use inspect::{
 };
 pub use into_bytes::IntoBytes;
 pub use items::Items;
+pub use key_rules::check_key;
 pub use keys::KeyPage;
 pub use merging::MergingKey;
 pub use put::{Put, TTL_MAX, Written};

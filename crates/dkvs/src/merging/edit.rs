@@ -8,9 +8,9 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::MergingKey;
-use crate::client::check_key;
 use crate::coordinate::{Done, Task};
 use crate::error::{Error, QuorumKind};
+use crate::key_rules::check_key;
 use crate::snapshot::AttemptFields;
 
 /// The result of an edit.
