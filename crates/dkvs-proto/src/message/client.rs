@@ -15,7 +15,7 @@ use super::front_end::{FrontEndAnswer, FrontEndAsk};
 use super::pages::{CollectionSize, ReadPages, WritePages};
 use super::range::{OwnRange, ReadRange};
 use super::register::{Held, Outcome, Propose, ReadRegisters};
-pub use super::value::{Found, PutBody, Token};
+pub use super::value::{Found, OwnCopy, PutBody, Token};
 use super::watch::{Notices, Watch};
 use super::{Durability, Refusal};
 use crate::page::Page;
@@ -258,34 +258,6 @@ pub struct ListedKey {
     pub key: Bytes,
     /// As in [`OwnCopy`].
     pub fingerprint: EntryHash,
-}
-
-/// One owner's copy of a key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OwnCopy {
-    /// The record's digest, equal at two owners exactly when their copies are; [`EntryHash::ZERO`] without a record.
-    pub fingerprint: EntryHash,
-    /// Whether the bytes of an expired value were dropped here: another owner may still show them.
-    pub has_dropped: bool,
-    /// As in [`GetDone`]; empty for a digest read.
-    #[serde(with = "wire::list")]
-    pub values: Vec<Found>,
-    /// As in [`GetDone`]; `None` for a digest read.
-    pub context: Option<Token>,
-}
-
-impl OwnCopy {
-    /// An upper bound on this copy's encoded length.
-    #[must_use]
-    pub fn len_max(&self) -> usize {
-        const FIXED: usize = 24;
-        let value = |found: &Found| match &found.body {
-            PutBody::Value(value) | PutBody::Merged(_, value) => FIXED + value.len(),
-            PutBody::Tombstone => FIXED,
-        };
-        let context = self.context.as_ref().map_or(0, |Token(context)| context.len());
-        FIXED + context + self.values.iter().map(value).sum::<usize>()
-    }
 }
 
 /// A put that succeeded.

@@ -6,7 +6,7 @@ use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
-use super::client::{OwnCopy, Token};
+use super::value::{OwnCopy, Token};
 use crate::wire;
 
 /// Reads one owner's copies of the first items of a range.

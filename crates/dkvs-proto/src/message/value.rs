@@ -1,7 +1,8 @@
-//! Values and tokens, which puts, gets and watches share.
+//! Values and tokens, which puts, gets, ranges and watches share.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::register::Kind;
 use serde::{Deserialize, Serialize};
 
@@ -38,5 +39,33 @@ impl Found {
     #[must_use]
     pub fn has_expired(&self) -> bool {
         self.expires.is_some() && self.body == PutBody::Tombstone
+    }
+}
+
+/// One owner's copy of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnCopy {
+    /// The record's digest, equal at two owners exactly when their copies are; [`EntryHash::ZERO`] without a record.
+    pub fingerprint: EntryHash,
+    /// Whether the bytes of an expired value were dropped here: another owner may still show them.
+    pub has_dropped: bool,
+    /// As in [`GetDone`](super::client::GetDone); empty for a digest read.
+    #[serde(with = "wire::list")]
+    pub values: Vec<Found>,
+    /// As in [`GetDone`](super::client::GetDone); `None` for a digest read.
+    pub context: Option<Token>,
+}
+
+impl OwnCopy {
+    /// An upper bound on this copy's encoded length.
+    #[must_use]
+    pub fn len_max(&self) -> usize {
+        const FIXED: usize = 24;
+        let value = |found: &Found| match &found.body {
+            PutBody::Value(value) | PutBody::Merged(_, value) => FIXED + value.len(),
+            PutBody::Tombstone => FIXED,
+        };
+        let context = self.context.as_ref().map_or(0, |Token(context)| context.len());
+        FIXED + context + self.values.iter().map(value).sum::<usize>()
     }
 }
