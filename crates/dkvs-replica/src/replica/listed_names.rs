@@ -14,7 +14,7 @@ use dkvs_core::item::{MARK, has_mark};
 use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Contents, StoreError};
 
-use super::listing::{AT_ONCE_MAX, Listing};
+use super::listing_page::{AT_ONCE_MAX, Listing};
 use crate::disk::{PARTITION_LEN, key_at, partition_at, storage_key_in};
 
 /// Bytes after which a request reads no more. Long values count only if their key has siblings.

@@ -50,6 +50,8 @@ mod loading;
 
 mod listing;
 
+mod listing_page;
+
 mod listed_names;
 
 mod range;
@@ -61,6 +63,8 @@ mod free_space;
 mod tombstone_gc;
 
 mod keep_up;
+
+mod error;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -78,7 +82,6 @@ use dkvs_core::merkle::{EntryHash, Node, PartitionSet};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::tombstone_gc::Watches;
 use dkvs_metrics::{Gauge, Level};
-use dkvs_proto::message::Refusal;
 use dkvs_storage::{Batch, Contents, Durability, DynStore, Keyspace, ScanLimit, Start, Store, StoreError};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -86,6 +89,7 @@ use tokio::sync::Notify;
 
 use self::cache::Cache;
 use self::corruption::RepairList;
+pub use self::error::ReplicaError;
 use self::eviction::size::LiveBytes;
 use self::free_space::Space;
 use self::group_commit::{CommitObserver, Commits};
@@ -107,32 +111,6 @@ use crate::throttle::Pieces;
 
 /// The page size of a Merkle rebuild.
 const TREE_PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 256 << 10 };
-
-/// Why a replica did not carry out a request.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum ReplicaError {
-    /// Nothing was done.
-    #[error("refused: {0:?}")]
-    Refused(Refusal),
-    /// The store failed. A change may or may not have happened.
-    #[error("storage failed: {0}")]
-    Storage(#[from] StoreError),
-    /// The record is corrupt and not repaired yet. Nothing was done.
-    #[error("the stored record is corrupt, and not repaired yet")]
-    Damaged,
-}
-
-impl ReplicaError {
-    /// Converts the error for the wire.
-    #[must_use]
-    pub fn refusal(self) -> Refusal {
-        match self {
-            Self::Refused(refusal) => refusal,
-            Self::Storage(error) => Refusal::Storage(error.to_string()),
-            Self::Damaged => Refusal::Damaged,
-        }
-    }
-}
 
 /// The settings of a replica.
 #[derive(Clone, Debug)]

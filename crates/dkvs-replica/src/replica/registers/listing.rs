@@ -16,7 +16,7 @@ use dkvs_storage::{Contents, Store, StoreError};
 use super::occupancy::{SLOTS, Slot, slot_after, slot_at};
 use crate::disk::{PARTITION_LEN, key_at, partition_at, register, start_of};
 use crate::kind::{Kind, ListingTimes};
-use crate::replica::listing::{AT_ONCE_MAX, Listing};
+use crate::replica::listing_page::{AT_ONCE_MAX, Listing};
 use crate::replica::{Replica, ReplicaError};
 
 /// Scans of the store for one request. Each begins with a seek, which may wait for the disk.

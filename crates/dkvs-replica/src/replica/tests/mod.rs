@@ -21,6 +21,7 @@ use dkvs_core::causal::version::{Actor, Dot, VersionVector};
 use dkvs_core::ring::servers::ServerName;
 use dkvs_fake_disk::{Disk, FakeStore};
 use dkvs_net::Lease;
+use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::Cause;
 use dkvs_proto::message::{self};
 use rand::SeedableRng;

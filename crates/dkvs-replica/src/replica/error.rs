@@ -1,0 +1,30 @@
+//! The errors of a replica.
+
+use dkvs_proto::message::Refusal;
+use dkvs_storage::StoreError;
+
+/// Why a replica did not carry out a request.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ReplicaError {
+    /// Nothing was done.
+    #[error("refused: {0:?}")]
+    Refused(Refusal),
+    /// The store failed. A change may or may not have happened.
+    #[error("storage failed: {0}")]
+    Storage(#[from] StoreError),
+    /// The record is corrupt and not repaired yet. Nothing was done.
+    #[error("the stored record is corrupt, and not repaired yet")]
+    Damaged,
+}
+
+impl ReplicaError {
+    /// Converts the error for the wire.
+    #[must_use]
+    pub fn refusal(self) -> Refusal {
+        match self {
+            Self::Refused(refusal) => refusal,
+            Self::Storage(error) => Refusal::Storage(error.to_string()),
+            Self::Damaged => Refusal::Damaged,
+        }
+    }
+}
