@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::checksum::BackupWriter;
 use super::export::{Export, Exported};
-use super::line::Origin;
+use super::origin::Origin;
 use super::partial::Cursor;
 use super::target::Target;
 use super::{is_stdout, now_ms, open_strict};

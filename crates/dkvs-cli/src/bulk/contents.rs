@@ -11,7 +11,8 @@ use tokio::sync::mpsc;
 
 use super::blocks::{Block, read_blocks, trimmed};
 use super::checksum::Checked;
-use super::line::{Holds, Line, Origin};
+use super::line::{Holds, Line};
+use super::origin::Origin;
 use super::partial::Cursor;
 use super::parts::Joiner;
 use super::section::Section;

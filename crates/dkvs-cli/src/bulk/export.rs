@@ -16,7 +16,8 @@ use futures::stream::{self, FuturesOrdered};
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
-use super::line::{Origin, Part};
+use super::line::Part;
+use super::origin::{FORMAT_PARTS, Origin};
 use super::partial::Cursor;
 use super::section::Section;
 use super::target::Target;
@@ -196,7 +197,7 @@ impl Export {
         let may_lack_keys =
             self.is_of_server || quorum.is_ok_and(|quorum| quorum.r() + quorum.w() <= quorum.n());
         let with_items = self.cluster.client.has_items();
-        let format = if self.has_parts { line::FORMAT_PARTS } else { origin.format };
+        let format = if self.has_parts { FORMAT_PARTS } else { origin.format };
         Origin { format, registers_left_out: self.registers_left_out, may_lack_keys, with_items, ..origin }
     }
 

@@ -17,6 +17,8 @@
 
 mod section;
 
+mod origin;
+
 mod line;
 
 mod line_limits;

@@ -10,7 +10,8 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 
 use dkvs::{Partition, WallMs};
 
-use super::line::{self, Line, Origin};
+use super::line::{self, Line};
+use super::origin::Origin;
 use super::section::Section;
 
 /// Bytes first read from the end of the file. The amount doubles while it holds only one partition.

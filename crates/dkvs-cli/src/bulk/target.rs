@@ -8,7 +8,7 @@ use dkvs_core::text::GZIP_MAGIC;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use super::line::Origin;
+use super::origin::Origin;
 use super::partial::{self, ResumePoint};
 use super::{now_ms, wall_ms};
 use crate::failure::Failure;

@@ -1,0 +1,62 @@
+//! The first line of an export, which says where the file comes from.
+
+use dkvs::{Ring, WallMs};
+use serde::{Deserialize, Serialize};
+
+use super::section::Section;
+
+/// The format of an export without registers, which every release reads.
+pub(super) const FORMAT_KEYS: u32 = 1;
+
+/// The format that adds registers.
+const FORMAT_REGISTERS: u32 = 2;
+
+/// The format that adds items.
+const FORMAT_ITEMS: u32 = 3;
+
+/// The format that adds collections in [several lines](super::parts).
+pub(super) const FORMAT_PARTS: u32 = 4;
+
+/// The format, the cluster and the time of an export.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Origin {
+    #[serde(rename = "dkvs_export")]
+    pub(super) format: u32,
+    pub(super) ring: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) servers: Vec<String>,
+    /// When the export began, if the file records it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) started: Option<WallMs>,
+    /// Whether the cluster had no majority. The file then says nothing about registers, and a restore keeps them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) registers_left_out: bool,
+    /// Whether it read from too few owners to find every write. A restore then keeps quorum keys that it lacks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) may_lack_keys: bool,
+    /// Whether it has looked for items. Otherwise a restore keeps those that it lacks: older clients do not see them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) with_items: bool,
+    /// The mode of Redis database 0, in a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) redis_db0: Option<String>,
+}
+
+impl Origin {
+    /// The format is the oldest that can hold the `sections`.
+    pub(super) fn of(ring: &Ring, started: WallMs, sections: &[Section]) -> Self {
+        let format = |section: &Section| match section {
+            Section::Keys => FORMAT_KEYS,
+            Section::Registers(_) => FORMAT_REGISTERS,
+            Section::Items => FORMAT_ITEMS,
+        };
+        let format = sections.iter().map(format).fold(FORMAT_KEYS, u32::max);
+        let servers = ring.servers().iter().map(|entry| entry.name.to_string()).collect();
+        Self { format, ring: ring.id().to_string(), servers, started: Some(started), ..Self::default() }
+    }
+
+    /// Whether both are the same cluster. Membership may have changed, as long as one server remains.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.ring == other.ring || self.servers.iter().any(|server| other.servers.contains(server))
+    }
+}
