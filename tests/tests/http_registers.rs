@@ -10,7 +10,8 @@ use dkvs_tests::PATIENCE;
 use dkvs_tests::http::{HttpAnswer, fleet_with_front_ends, http};
 use serde_json::{Value, json};
 
-/// Sends a request such as `GET 1/key` as docs/reference/http-api.md says: again after a 503, and with its id after a 202.
+/// Sends a request such as `GET 1/key` as docs/reference/http-api.md says: again after a 503, and with its id after a
+/// 202.
 fn ask(front_end: SocketAddr, request: &str, headers: &[(&str, &str)], body: &[u8]) -> HttpAnswer {
     let (request, start) = (request.replacen(' ', " /v1/registers/", 1), Instant::now());
     let mut id = None::<String>;

@@ -1,5 +1,5 @@
-//! Strangers, eavesdroppers and clients without rights send requests to real servers. docs/internals/testing.md lists all
-//! tests of this kind.
+//! Strangers, eavesdroppers and clients without rights send requests to real servers. docs/internals/testing.md lists
+//! all tests of this kind.
 
 use std::net::{SocketAddr, UdpSocket as BlockingSocket};
 

@@ -25,7 +25,8 @@ pub(crate) enum Part {
     Waiting,
     /// INCRs of one key by 200 connections, beside Redis; part of the default run
     Counter,
-    /// GET and SET of registers, HGET, HSET by the size of the hash, LPUSH and ZADD, beside Redis; part of the default run
+    /// GET and SET of registers, HGET, HSET by the size of the hash, LPUSH and ZADD, beside Redis; part of the default
+    /// run
     Collections,
     /// A rate limiter's script on 50 keys, and on one key by 200 connections, beside Redis; part of the default run
     Scripts,

@@ -37,8 +37,8 @@ pub(crate) fn find(common: &Common) -> Result<Option<Credential>, Failure> {
 pub(crate) fn doubt(common: &Common) -> String {
     match find(common) {
         Ok(Some(credential)) => format!(
-            "if the servers run, they do not accept this credential, which is of secret {}. After a rotation of the key, \
-             make a new one with 'dkvs-server keygen --client NAME --role ROLE'",
+            "if the servers run, they do not accept this credential, which is of secret {}. After a rotation of the \
+             key, make a new one with 'dkvs-server keygen --client NAME --role ROLE'",
             credential.secret()
         ),
         Ok(None) | Err(_) => format!("if the servers run and have a key, set {VARIABLE} or {FILE_VARIABLE}"),

@@ -250,7 +250,8 @@ fn cure(db: Option<u8>) -> String {
                 .into()
         }
         Some(db) => format!(
-            "It is a register of database {db}. Run 'dkvs-client cluster recover --registers', and then restore a backup"
+            "It is a register of database {db}. Run 'dkvs-client cluster recover --registers', and then \
+             restore a backup"
         ),
     }
 }

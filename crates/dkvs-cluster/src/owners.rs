@@ -337,7 +337,8 @@ impl Owners {
         Ok(merged)
     }
 
-    /// The copies to store with a record. If its sender has `asked` for none and this server is no owner, it infers them.
+    /// The copies to store with a record. If its sender has `asked` for none and this server is no owner, it infers
+    /// them.
     fn copies_here(&self, key: &[u8], asked: u16) -> u16 {
         let Peers { ring, me, .. } = &*self.peers;
         if asked > 0 || ring.owns_partition(*me, || self.replica.partition_of(key)) {

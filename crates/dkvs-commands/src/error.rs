@@ -98,8 +98,8 @@ pub enum CommandError {
     TooLongToFetch,
     /// A collection that merges would grow too large.
     #[error(
-        "ERR collection exceeds maximum allowed size (1,024 elements or 1 MiB for a key that merges): use several keys, \
-         or a register"
+        "ERR collection exceeds maximum allowed size (1,024 elements or 1 MiB for a key that merges): use several \
+         keys, or a register"
     )]
     MergingFull,
     /// The command was sent to a key that merges.

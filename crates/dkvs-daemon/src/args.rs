@@ -218,7 +218,8 @@ pub(crate) struct Flags {
     pub(crate) ring: Option<PathBuf>,
 
     /// The zone in which this server joins, such as rack-1. With datacenters it is needed: eu/rack-1, or eu/
-    #[arg(long, value_name = "ZONE", help_heading = "One server", conflicts_with_all = ["servers", "base_port", "datacenters"])]
+    #[arg(long, value_name = "ZONE", help_heading = "One server")]
+    #[arg(conflicts_with_all = ["servers", "base_port", "datacenters"])]
     pub(crate) zone: Option<String>,
 
     /// Listen here instead of on IP PORT, for example on 0.0.0.0:1234

@@ -128,8 +128,8 @@ impl From<Error> for Failure {
             Error::Unavailable(report) => unavailable(report),
             Error::Connect { .. } => format!("TRYAGAIN {error}"),
             Error::WrongRing { server, .. } => format!(
-                "TRYAGAIN {server} is on another ring. That passes when a membership change has reached it; if not, see \
-                 'dkvs-client status'"
+                "TRYAGAIN {server} is on another ring. That passes when a membership change has reached it; if not, \
+                 see 'dkvs-client status'"
             ),
             Error::Refused { .. } if error.kind() == ErrorKind::Overloaded => format!("TRYAGAIN {error}"),
             Error::Usage(_) | Error::Refused { .. } | Error::Siblings(_) | Error::TooManySiblings { .. } => {

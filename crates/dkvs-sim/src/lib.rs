@@ -14,8 +14,8 @@
 //!
 //! Reading order: [`run`] (one seed, start to end); [`plan`], [`workload`], `client`, `registers` and `redis` (the
 //! requests); `byzantine`, [`faults`], [`nemesis`] and [`world`] (the faults); [`socket`], [`network_faults`],
-//! [`disk`] and [`clock`] (the simulated parts); then [`history`], [`checkers`] and [`invariants`]. See docs/internals/testing.md
-//! for usage.
+//! [`disk`] and [`clock`] (the simulated parts); then [`history`], [`checkers`] and [`invariants`]. See
+//! docs/internals/testing.md for usage.
 //!
 //! The simulator has no threads, real sockets or real files. One task runs at a time, and time passes in
 //! steps of 1 to 10 ms. Races between threads and the behaviour of kernels and file systems need tests on

@@ -270,8 +270,8 @@ pub trait Contents {
         Ok(page.into_iter().map(|(key, bytes)| (key, Head { len: bytes.len(), bytes })).collect())
     }
 
-    /// As [`scan_heads`](Self::scan_heads), within a range and in its direction. The entries may share their memory with
-    /// many others, so do not keep them for long.
+    /// As [`scan_heads`](Self::scan_heads), within a range and in its direction. The entries may share their memory
+    /// with many others, so do not keep them for long.
     ///
     /// # Errors
     /// As for [`scan_heads`](Self::scan_heads).

@@ -37,8 +37,8 @@ older value";
 
 const DESTROYED_HELP: &str = "\
 The datacenter is destroyed. Go on without it, also if it had half of the servers or more. Writes that had not left it \
-are lost. A cut link looks the same from here: if its servers still run, they go on taking writes that the others never \
-see";
+are lost. A cut link looks the same from here: if its servers still run, they go on taking writes that the others \
+never see";
 
 const RECOVER_HELP: &str = "\
 Use it only if half of the servers or more will never return. Other commands need the votes of more than half of the \

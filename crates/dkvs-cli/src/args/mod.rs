@@ -58,7 +58,8 @@ The client finds the cluster through the first of these that is given:
   3. servers.txt in the working directory
   4. a server at 127.0.0.1:1234
 
-If the cluster has a key, the client needs a credential in the environment variable DKVS_CREDENTIAL, or in the file that --credential-file or DKVS_CREDENTIAL_FILE names.
+If the cluster has a key, the client needs a credential in the environment variable DKVS_CREDENTIAL, or in the \
+file that --credential-file or DKVS_CREDENTIAL_FILE names.
 
 Success prints OK, OK VALUE or OK INDEX. Failure prints FAIL, and the reason on stderr.
 

@@ -92,7 +92,8 @@ pub(crate) fn registers_in_words(datacenters: &[Datacenter]) -> Option<String> {
     };
     Some(if largest.copies >= majority {
         format!(
-            "registers wait for {majority} of {all} owners, which {0} has alone; {survive}, and may go back if {0} is destroyed",
+            "registers wait for {majority} of {all} owners, which {0} has alone; {survive}, and may go back \
+             if {0} is destroyed",
             largest.name
         )
     } else {

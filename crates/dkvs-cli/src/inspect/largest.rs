@@ -20,7 +20,10 @@ pub(super) async fn run(client: &Client, count: u8, out: &mut Output<impl Write>
         note(&format!("{server} has not answered, so the list may lack keys"));
     }
     if matches!(out.format(), Format::Json) {
-        let json = |LargeCollection { db, key, kind, len, .. }: &LargeCollection| json!({"db": db, "key": ReadableBytes(key), "type": kind.name(), "bytes": len});
+        let json = |LargeCollection { db, key, kind, len, .. }: &LargeCollection| {
+            let key = ReadableBytes(key);
+            json!({"db": db, "key": key, "type": kind.name(), "bytes": len})
+        };
         let collections: Vec<_> = largest.collections.iter().map(json).collect();
         return out.json(&json!({"ok": true, "bytes_max": COLLECTION_LEN_MAX, "collections": collections}));
     }

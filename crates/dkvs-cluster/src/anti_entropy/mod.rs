@@ -26,8 +26,8 @@
 //! A *far* peer is in another datacenter, and such pairs [take turns](crate::datacenters::turns). A *distant* peer is
 //! far, or at least 20 ms away. Distant pairs keep more messages under way, as many as the window of their path allows.
 //!
-//! Each [kind of record](crate::kind) has a Merkle tree and rounds of its own. [`schedule`] starts the rounds, this file
-//! and [`large`] find the keys that differ, and [`transfer`] and [`runs`] repair them.
+//! Each [kind of record](crate::kind) has a Merkle tree and rounds of its own. [`schedule`] starts the rounds, this
+//! file and [`large`] find the keys that differ, and [`transfer`] and [`runs`] repair them.
 //!
 //! Not covered: extra copies written by requests with an N above the cluster's, and unreadable partitions.
 

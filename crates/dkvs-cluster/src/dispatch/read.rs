@@ -1,4 +1,5 @@
-//! Answers clients' direct reads, ranges and listings from this server's own copies. The caller has checked role and ring.
+//! Answers clients' direct reads, ranges and listings from this server's own copies. The caller has checked role and
+//! ring.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -26,7 +26,8 @@ pub struct MergingRun<'a> {
 }
 
 impl Command {
-    /// Whether it keeps its meaning without agreement. No command does whose reply is a claim, such as `SETNX` or a pop.
+    /// Whether it keeps its meaning without agreement. No command does whose reply is a claim, such as `SETNX` or a
+    /// pop.
     #[must_use]
     pub fn merges(&self) -> bool {
         match self {

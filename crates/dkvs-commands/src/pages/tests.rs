@@ -137,7 +137,11 @@ proptest! {
     }
 
     #[test]
-    fn a_descriptor_that_does_not_fit_its_pages_causes_no_panic(commands in commands(), kind in 2..6_u8, count in 0..99_usize) {
+    fn a_descriptor_that_does_not_fit_its_pages_causes_no_panic(
+        commands in commands(),
+        kind in 2..6_u8,
+        count in 0..99_usize,
+    ) {
         let mut owner = Owner::with(&Collection::SortedSet(names(40).zip((0..).map(f64::from)).collect()));
         let value = owner.value.as_mut().unwrap();
         let mut descriptor = Descriptor::of(value).unwrap();

@@ -1,4 +1,5 @@
-//! Items: quorum keys with a partition key and a sort key, which are read in ranges. DynamoDB and Cassandra have the same.
+//! Items: quorum keys with a partition key and a sort key, which are read in ranges. DynamoDB and Cassandra have the
+//! same.
 //!
 //! An item is an ordinary record with a special key, its *name*:
 //!

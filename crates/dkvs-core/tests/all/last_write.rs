@@ -1,7 +1,7 @@
 //! The law of the last write (G15): which sibling is first, and so the one that Redis clients see.
 //!
-//! A random history runs over three owners with one clock. Its blind puts overlap, reach the other owners late or never,
-//! and make their second events at any time before they end.
+//! A random history runs over three owners with one clock. Its blind puts overlap, reach the other owners late or
+//! never, and make their second events at any time before they end.
 
 use dkvs_core::causal::entry::{Entry, Event, Wanted};
 use dkvs_core::causal::hlc::{Hlc, WallMs};
@@ -145,7 +145,9 @@ proptest! {
     }
 
     #[test]
-    fn of_concurrent_changes_of_the_expiry_the_longest_life_wins(lives in prop::array::uniform3(prop::option::of(1..100_u64))) {
+    fn of_concurrent_changes_of_the_expiry_the_longest_life_wins(
+        lives in prop::array::uniform3(prop::option::of(1..100_u64)),
+    ) {
         let mut owners: Vec<Owner> = (0..OWNERS).map(Owner::new).collect();
         owners[0].put(blind(1, false), Hlc::from_bits(1));
         let record = owners[0].entry.record.clone();

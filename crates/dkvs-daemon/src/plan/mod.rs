@@ -86,8 +86,8 @@ fn write(
     if let Some(host) = hosts.first().filter(|host| !directory.exists() && is_host_like(directory, host)) {
         let given = directory.display();
         bail!(
-            "{given} looks like a host, as {host} is, but the directory comes first: dkvs-server plan DIRECTORY {given} \
-             {host} ... For a directory of that name, write ./{given}"
+            "{given} looks like a host, as {host} is, but the directory comes first: dkvs-server plan DIRECTORY \
+             {given} {host} ... For a directory of that name, write ./{given}"
         );
     }
     let hosts = match hosts_file {

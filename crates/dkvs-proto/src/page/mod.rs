@@ -1,7 +1,7 @@
 //! The pages of a large collection. They are the same on disk, in caches and on the wire.
 //!
-//! A large collection is a copy-on-write counted B-tree. Its register holds only a [`Descriptor`], which names the root.
-//! Pages never change, so an id names the same bytes everywhere.
+//! A large collection is a copy-on-write counted B-tree. Its register holds only a [`Descriptor`], which names the
+//! root. Pages never change, so an id names the same bytes everywhere.
 //!
 //! ```text
 //!   page    u128 id | u16 entries | for each entry: u32 offset of its end | the entries | u32 CRC-32

@@ -123,8 +123,8 @@ impl Databases {
         let theirs = mode.name();
         let ours = self.setting.unwrap_or(mode).name();
         Failure::other(format_args!(
-            "database 0 is in the mode {theirs} in this cluster, but this server is set to {ours}: start all servers with \
-             --redis-db0 {ours}, or this one without that setting (redis_db0)"
+            "database 0 is in the mode {theirs} in this cluster, but this server is set to {ours}: start all servers \
+             with --redis-db0 {ours}, or this one without that setting (redis_db0)"
         ))
     }
 }

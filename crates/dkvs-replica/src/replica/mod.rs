@@ -10,7 +10,8 @@
 //!
 //! Everything here runs on the event loop. Syncs, and reads that need the disk, run on the store's threads.
 //!
-//! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`], [`run`] and [`listing`] scan the store.
+//! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`], [`run`] and [`listing`] scan the
+//!   store.
 //! - [`mod@write`] applies puts and the steps of [`tombstone_gc`], and [`merge`] the records of other servers.
 //! - [`registers`] is the acceptor. It has a cache and a Merkle tree of its own, and shares the commits.
 //! - [`kinds`] leads code that serves both records and registers to the one or the other.

@@ -83,7 +83,9 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_a_decoder_panic(parts in prop::collection::vec(prop::collection::vec(prop_oneof![0..3_u8, any::<u8>()], 0..60), 100)) {
+    fn no_bytes_make_a_decoder_panic(
+        parts in prop::collection::vec(prop::collection::vec(prop_oneof![0..3_u8, any::<u8>()], 0..60), 100),
+    ) {
         for bytes in parts {
             let _ = (BlockEntry::decode(&mut &bytes[..]), key_list::index(&bytes), key_list::lost_block(&bytes, 1));
             if let Some(index) = Index::new([&[3, 0, 0, 0, 1, 0, 0, 0], &bytes[..]].concat().into()) {

@@ -19,8 +19,8 @@
 //! A single item has all that a quorum key has: N, R and W, siblings, contexts, a TTL and watches. Sort keys compare
 //! byte by byte. All items of a partition key lie on the same N servers, so choose keys that spread the load.
 //!
-//! A range has each item once and in order, as a get would find it. It is no snapshot: an item that is written meanwhile
-//! may be in it or not. docs/guides/items.md shows how to model data.
+//! A range has each item once and in order, as a get would find it. It is no snapshot: an item that is written
+//! meanwhile may be in it or not. docs/guides/items.md shows how to model data.
 
 mod cursor;
 mod delete;

@@ -64,8 +64,8 @@ impl<S: Socket> Register<S> {
     }
 
     /// Replaces the value and its expiry by a hash, list, set or sorted set. One that is empty, too long or has a
-    /// score of NaN is [rejected](RegisterError::Rejected). One above 1 MiB is uploaded first, with the timeout for each
-    /// step, and still replaces the value at once.
+    /// score of NaN is [rejected](RegisterError::Rejected). One above 1 MiB is uploaded first, with the timeout for
+    /// each step, and still replaces the value at once.
     pub fn set_collection(&self, collection: &Collection) -> Change<S, ()> {
         match collection.encode_large() {
             Ok(bytes) => self.set_encoded(collection.kind(), bytes),

@@ -27,7 +27,8 @@ use crate::snapshot::Snapshot;
 /// After one owner's notice, the others have this long to tell the same.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// The pause between reads that settle nothing doubles up to this. Without a quorum of sessions, the feed polls at this interval.
+/// The pause between reads that settle nothing doubles up to this. Without a quorum of sessions, the feed polls at this
+/// interval.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Watchers hear of an outage after this time.

@@ -3,8 +3,8 @@
 //! ```text
 //!   arrive ──> wait for the key ──> read a quorum ──> run on the own record ──> replicate, like a put ──> answer
 //! ```
-//! The edits that wait for a key form a [`round`], which shares the [`read`] and the [`write`](mod@write). The rounds of
-//! a tick share messages.
+//! The edits that wait for a key form a [`round`], which shares the [`read`] and the [`write`](mod@write). The rounds
+//! of a tick share messages.
 //!
 //! # Invariants
 //! - The read begins after all edits of its round have arrived. So a removal covers all that was acknowledged before.

@@ -16,8 +16,8 @@ use crate::udp::outbox::{Outbox, Pushed};
 const LINK_PAUSES_UNHEARD_MAX: u32 = 4;
 
 impl Peers {
-    /// Wakes the callers whose answers are [late](crate::rpc::client::lateness). Returns when to call this again, if that is sooner
-    /// than [`Peers::check_timers`].
+    /// Wakes the callers whose answers are [late](crate::rpc::client::lateness). Returns when to call this again, if
+    /// that is sooner than [`Peers::check_timers`].
     pub(crate) fn check_lateness(&mut self, now: Instant) -> Option<Instant> {
         for (to, id) in self.lateness.take_due(now) {
             if let Some(call) = self.peers.get_mut(&to).and_then(|peer| peer.calls.get_mut(&id)) {

@@ -4,7 +4,8 @@
 //! 1. **Children first.** A page is stored only after its children, and deleted before them. So a stored page is a
 //!    whole subtree, also after a crash.
 //! 2. **No vote without the tree.** A state is accepted only if its root is stored, or arrives with it.
-//! 3. **Only the [`sweep`] deletes pages.** It keeps the held tree, the [pinned](pins) ones, and what is stored meanwhile.
+//! 3. **Only the [`sweep`] deletes pages.** It keeps the held tree, the [pinned](pins) ones, and what is stored
+//!    meanwhile.
 //! 4. A register with more garbage than its descriptor counts has a row in the index, which only a sweep removes.
 //!
 //! [`source`] gives commands their pages, and [`sizes`] lists the largest collections.
