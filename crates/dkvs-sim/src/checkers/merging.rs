@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dkvs_core::causal::hlc::WallMs;
 
 use super::clocks;
-use super::evidence::{Evidence, Fate, Key, Write};
+use super::evidence::{Evidence, Fate, Key, Write, precedes};
 use crate::history::merging::{Change, DIGITS, Term};
 use crate::history::{History, Micros, Operation};
 
@@ -34,6 +34,15 @@ pub(crate) struct Read<'a> {
     pub(crate) may_follow_an_end: bool,
 }
 
+/// An acknowledged change of the expiry.
+struct Extension<'a> {
+    op: &'a Operation,
+    /// The latest time of any clock until it has returned.
+    ended: WallMs,
+    /// The call of the first edit that may be concurrent with it.
+    ordered_until: Micros,
+}
+
 impl<'a> MergingKey<'a> {
     pub(crate) fn all(evidence: &'a Evidence<'a>) -> impl Iterator<Item = Self> {
         evidence.keys.values().map(|key| Self::of(evidence.history, key))
@@ -41,13 +50,19 @@ impl<'a> MergingKey<'a> {
 
     fn of(history: &'a History, key: &'a Key<'a>) -> Self {
         let edits: Vec<_> = key.writes.iter().filter_map(|write| Edit::of(history, write)).collect();
+        let extensions: Vec<_> =
+            edits.iter().filter_map(|edit| Extension::of(history, key, edit, &edits)).collect();
         let read = |op: &'a Operation| {
             let sums = history.merging.sums.get(&op.id)?;
-            let by_then =
-                if history.merging.evicts { WallMs::MAX } else { clocks::latest(history, 0, end(op)) };
-            let mut expiries =
-                edits.iter().filter(|edit| edit.op.called <= end(op)).filter_map(|edit| edit.expires);
-            Some(Read { op, sums, may_follow_an_end: expiries.any(|(earliest, _)| earliest <= by_then) })
+            let by_then = clocks::latest(history, 0, end(op));
+            let known = extensions.iter().filter(|it| end(op) < it.ordered_until && key.keeps(it.op, op));
+            let may_have_ended = |edit: &Edit<'_>| {
+                let Some((earliest, _)) = edit.expires else { return false };
+                let is_replaced = known.clone().any(|it| precedes(edit.op, it.op) && it.ended < earliest);
+                history.merging.evicts || (earliest <= by_then && !is_replaced)
+            };
+            let may_follow_an_end = edits.iter().filter(|edit| edit.op.called <= end(op)).any(may_have_ended);
+            Some(Read { op, sums, may_follow_an_end })
         };
         let reads = key.reads.iter().filter_map(|get| read(get.op)).collect();
         Self { key, edits, reads }
@@ -86,6 +101,24 @@ impl<'a> Edit<'a> {
             change: edit.change,
             is_acknowledged: write.is_acknowledged(),
             expires: write.ttl_ms.map(ends),
+        })
+    }
+}
+
+impl<'a> Extension<'a> {
+    fn of(history: &History, key: &Key<'_>, edit: &Edit<'a>, all: &[Edit<'a>]) -> Option<Self> {
+        if !edit.is_acknowledged || !matches!(edit.change, Change::Expire | Change::Persist) {
+            return None;
+        }
+        let is_before = |first: &Edit<'_>, second: &Edit<'_>| {
+            first.is_acknowledged && key.keeps(first.op, &second.as_read)
+        };
+        let mut others = all.iter().filter(|other| other.op.id != edit.op.id);
+        let concurrent = others.find(|other| !is_before(other, edit) && !is_before(edit, other));
+        Some(Self {
+            op: edit.op,
+            ended: clocks::latest(history, 0, end(edit.op)),
+            ordered_until: concurrent.map_or(Micros::MAX, |other| other.op.called),
         })
     }
 }
