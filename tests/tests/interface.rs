@@ -168,11 +168,14 @@ const COMMANDS: &str = "put --json text value; put --json --ttl 1h bytes @bytes;
     export -; export --json all.jsonl; import --json twins.jsonl; dump-ring --json; ring --json; ring --json text; \
     register set --json --ttl 1h lock me; register get --json lock; register add --json n; register delete --json n; \
     register set --json --if-absent lock me; explain --db 1 --json lock; status --json; explain --json text; \
-    explain --json bytes; cluster status --json; cluster copies 2 --dry-run --json; bench --json --ops 20 --keys 5";
+    explain --json bytes; cluster status --json; cluster copies 2 --dry-run --json; bench --json --ops 20 --keys 5; \
+    counter add --json hits; counter get --json hits; members add --json cart tea; members get --json cart; \
+    hash add --json sold tea 1; hash get --json sold; item put --json room first hello; item range --json room; \
+    largest --json";
 
 const REQUESTS: &str = "/health /ready /v1/status /v1/ring /v1/ring?key=text /v1/explain/text /v1/explain/bytes \
     /v1/keys/none /v1/keys/twins /v1/keys/text?r=3 /v1/registers/1 /v1/explain/lock?db=1 \
-    /v2/keys/twins /v2/registers/1";
+    /v2/keys/twins /v2/registers/1 /v2/counters/hits /v2/sets/cart /v2/hashes/sold /v2/items/room";
 
 const TWINS: &str = r#"{"key":"twins","siblings":[{"value":"a"},{"value_base64":"/w=="}]}"#;
 
