@@ -33,6 +33,8 @@ pub struct Pin {
     name: Bytes,
     root: PageId,
     used: Cell<Instant>,
+    /// Whether its last user was a repair of the root.
+    is_for_repair: Cell<bool>,
     /// The pinned subtrees, and whether each is known to be stored.
     tops: RefCell<BTreeMap<PageId, bool>>,
 }
@@ -46,6 +48,13 @@ impl Pin {
     /// The root of the tree.
     pub fn root(&self) -> PageId {
         self.root
+    }
+
+    /// That of a failed repair does not. Otherwise the next sweep would ask for the page again, and so on for ever,
+    /// even after the last tree has dropped it.
+    fn lingers(&self) -> bool {
+        let has_failed = self.is_for_repair.get() && !self.has(self.root);
+        !has_failed && self.used.get().elapsed() < LINGER
     }
 
     fn has(&self, id: PageId) -> bool {
@@ -85,10 +94,12 @@ impl<T: Store> Replica<T> {
                 name: name.clone(),
                 root,
                 used: Cell::new(Instant::now()),
+                is_for_repair: Cell::new(false),
                 tops: RefCell::default(),
             })
         };
         let pin = pages.pins.entry(key).or_insert_with(new).clone();
+        pin.is_for_repair.set(false);
         pages.add_tops(&pin, &[root]);
         Ok(pin)
     }
@@ -97,6 +108,7 @@ impl<T: Store> Replica<T> {
     pub fn pin_lost(&self, name: &Bytes, id: PageId) -> Result<Rc<Pin>, ReplicaError> {
         let pin = self.pin(name, id)?;
         pin.tops.borrow_mut().insert(id, false);
+        pin.is_for_repair.set(true);
         Ok(pin)
     }
 
@@ -115,7 +127,7 @@ impl<T: Store> Replica<T> {
     /// Ends the pins that were not used for a while.
     pub fn release_pins(&self) {
         let pages = &mut self.state.borrow_mut().registers.pages;
-        pages.pins.retain(|_, pin| Rc::strong_count(pin) > 1 || pin.used.get().elapsed() < LINGER);
+        pages.pins.retain(|_, pin| Rc::strong_count(pin) > 1 || pin.lingers());
         pages.sweeps.retain(|_, marks| marks.strong_count() > 0);
     }
 
