@@ -50,8 +50,8 @@ impl Pin {
         self.root
     }
 
-    /// That of a failed repair does not. Otherwise the next sweep would ask for the page again, and so on for ever,
-    /// even after the last tree has dropped it.
+    /// Whether the pin stays, because it was used lately. The pin of a failed repair ends at once. Otherwise each
+    /// sweep would ask for its page again and so renew it, even after the last tree has dropped the page.
     fn lingers(&self) -> bool {
         let has_failed = self.is_for_repair.get() && !self.has(self.root);
         !has_failed && self.used.get().elapsed() < LINGER
