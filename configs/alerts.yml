@@ -166,7 +166,7 @@ groups:
           summary: "Values without a TTL exceed the budget of the caches on {{ $labels.server }}"
           description: >-
             They stay, and each value with a TTL is evicted at once. Give them a TTL, delete them, or raise
-            evict_above_bytes.
+            evict_above_bytes. Registers also stay while they lack a majority.
 
       - alert: DkvsClockOff
         expr: dkvs_health{state="clock_off"} == 1

@@ -11,7 +11,7 @@ pub(crate) struct EvictionMetrics {
     bytes_max: u64,
     bytes: AtomicU64,
     pub(super) evicted: AtomicU64,
-    /// Whether the values without an expiry alone exceed the budget.
+    /// Whether the values that cannot be evicted alone exceed the budget.
     is_stuck: AtomicBool,
 }
 
@@ -27,7 +27,7 @@ impl EvictionMetrics {
                 bytes,
                 evict_above_bytes = self.bytes_max,
                 "values without a TTL exceed the budget of the caches, so all others are evicted at once: give them \
-                 a TTL, delete them, or raise evict_above_bytes"
+                 a TTL, delete them, or raise evict_above_bytes (registers also stay while they lack a majority)"
             );
         }
     }

@@ -54,8 +54,7 @@ type LeftToOthers = BTreeMap<Bytes, Instant>;
 impl Evictor {
     /// Runs until dropped.
     pub(crate) async fn run(self) {
-        let caches =
-            self.config.eviction.resolved(self.coordinator.owners.peers.ring.features().decode().redis_db0);
+        let caches = self.caches();
         let mut left = LeftToOthers::new();
         loop {
             match self.pass(&caches, &mut left).await {
@@ -68,16 +67,31 @@ impl Evictor {
         }
     }
 
+    /// The caches by the kind of their keys. Database 0 is none while the cluster has another kind of keys in it than
+    /// this server's settings say: the operator has not meant those.
+    fn caches(&self) -> Vec<Cache> {
+        let db0 = self.coordinator.owners.peers.ring.features().decode().redis_db0;
+        let mut eviction = self.config.eviction.clone();
+        if self.config.redis_db0.is_some_and(|own| own != db0) {
+            eviction.caches.retain(|cache| *cache != Cache::Database(0));
+        }
+        eviction.resolved(db0)
+    }
+
     /// Returns about how many bytes it has evicted.
     async fn pass(&self, caches: &[Cache], left: &mut LeftToOthers) -> Result<u64, ReplicaError> {
         let replica = &self.coordinator.owners.replica;
         let bytes_max = self.config.eviction.bytes_max;
         let wanted = replica.cache_bytes(caches).await?.saturating_sub(bytes_max).min(PASS_LEN_MAX);
-        let mut victims = if wanted == 0 { Vec::new() } else { replica.victims(caches, wanted).await? };
+        let has_majority = |name: &[u8]| self.registers.has_majority(name);
+        let mut victims =
+            if wanted == 0 { Vec::new() } else { replica.victims(caches, wanted, &has_majority).await? };
         let found = len_of(&victims);
         // Other owners may have deleted some meanwhile.
         let bytes = replica.cache_bytes(caches).await?;
-        self.metrics.note(bytes, found < wanted && bytes.saturating_sub(found) > bytes_max);
+        let stays_above = bytes.saturating_sub(found) > bytes_max;
+        // A fast writer can fill a pass of a stuck cache too, so that alone does not end the warning.
+        self.metrics.note(bytes, stays_above && (found < wanted || self.metrics.is_stuck()));
 
         let left_before = std::mem::take(left);
         victims.retain(|victim| {

@@ -20,6 +20,12 @@ impl Registers {
         self.proposer(self.group(name)) == Some(self.owners.peers.me)
     }
 
+    /// Whether enough owners are up to delete this register.
+    pub(crate) fn has_majority(&self, name: &[u8]) -> bool {
+        let peers = &self.owners.peers;
+        self.group(name).is_quorum(|owner| owner == peers.me || peers.is_up(owner))
+    }
+
     /// Deletes those registers among the victims that are unchanged, and counts them.
     pub(crate) async fn evict(self: &Rc<Self>, victims: &[Victim]) -> u64 {
         let Some(time) = self.confirmed_time() else { return 0 };

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use dkvs_core::eviction::{Cache, Eviction};
-use dkvs_sim::fleet::{Fleet, run};
+use dkvs_core::membership::features::Db0;
+use dkvs_sim::fleet::{Fleet, name, run};
 use tokio::io::DuplexStream;
 use tokio::time::sleep;
 
@@ -73,6 +74,41 @@ fn the_values_nearest_to_their_expiry_go_and_no_others_also_while_a_server_is_do
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn registers_without_a_majority_do_not_hold_up_the_eviction_of_other_keys() -> Result<()> {
+    run(3, async |fleet| {
+        restart_with_caches(fleet).await?;
+        fill(&mut select(fleet, 1).await?, 0..15).await?;
+        fleet.kill(1).await;
+        fleet.kill(2).await;
+        sleep(A_WHILE).await;
+        let after_the_registers = Duration::from_secs(100_000);
+        for key in 0..15 {
+            fleet.client(0).put(key.to_string(), vec![7; VALUE_LEN]).w(1).ttl(after_the_registers).await?;
+        }
+        sleep(3 * A_WHILE).await;
+        let kept = fleet.client(0).status(&name(0)).await?.keys;
+        assert!((1..5).contains(&kept), "{kept}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_cache_in_an_atomic_database_0_spares_quorum_keys_while_the_setting_is_rolled_out() -> Result<()> {
+    run(3, async |fleet| {
+        fill(&mut fleet.connect(0), 0..50).await?;
+        fleet.tune = |config| {
+            config.redis_db0 = Some(Db0::Atomic);
+            config.eviction = Eviction { caches: vec![Cache::Database(0)], bytes_max: BUDGET };
+        };
+        let disk = fleet.kill(2).await;
+        fleet.start(2, disk).await?;
+        sleep(A_WHILE).await;
+        assert_eq!(present(&mut fleet.connect(0)).await?.len(), 50);
+        Ok(())
+    })
 }
 
 #[test]

@@ -61,14 +61,23 @@ const OF_REGISTERS: ExpiryIndex =
     ExpiryIndex { keyspace: Keyspace::RegistersDue, prefix: &[Due::Expiring as u8], storage_key_at: DUE_LEN };
 
 impl<T: Store> Replica<T> {
-    /// The values of these caches that expire first, until they have `len` bytes, or all that expire.
-    pub async fn victims(self: &Rc<Self>, caches: &[Cache], len: u64) -> Result<Vec<Victim>, ReplicaError> {
+    /// The values of these caches that expire first, until they have `len` bytes, or all that expire. Registers without a
+    /// majority are left out. They cannot be deleted, and would keep all later values from being chosen.
+    pub async fn victims(
+        self: &Rc<Self>,
+        caches: &[Cache],
+        len: u64,
+        has_majority: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<Vec<Victim>, ReplicaError> {
         let mut victims = Vec::new();
         if caches.contains(&Cache::QuorumKeys) {
             victims = self.first_in(OF_QUORUM_KEYS, len, async |key| self.key_as_victim(key).await).await?;
         }
         if caches.iter().any(|cache| *cache != Cache::QuorumKeys) {
-            let read = async |name| self.register_as_victim(name, caches).await;
+            let read = async |name: Bytes| {
+                let is_cached = caches.contains(&Cache::Database(*name.first()?));
+                if is_cached && has_majority(&name) { self.register_as_victim(name).await } else { None }
+            };
             victims.extend(self.first_in(OF_REGISTERS, len, read).await?);
         }
         victims.sort_by_key(|victim| victim.expires);
@@ -121,8 +130,7 @@ impl<T: Store> Replica<T> {
         })
     }
 
-    async fn register_as_victim(self: &Rc<Self>, name: Bytes, caches: &[Cache]) -> Option<Victim> {
-        name.first().filter(|db| caches.contains(&Cache::Database(**db)))?;
+    async fn register_as_victim(self: &Rc<Self>, name: Bytes) -> Option<Victim> {
         self.load_register(&name).await.ok()?;
         let state = self.synced_register(&name)?.ok()??;
         let len = (PARTITION_LEN + name.len() + register_len(state.bytes())) as u64;
