@@ -52,3 +52,14 @@ fn a_restore_replaces_them_and_an_import_adds_nothing_twice() {
     assert_eq!(other.run_with_stdin("import -", cluster.run("export -").text().as_bytes()).code, 0);
     assert_eq!(shown(&other), shown(&cluster));
 }
+
+#[test]
+fn a_collection_that_has_grown_beyond_the_limit_of_values_is_restored() {
+    let cluster = Cluster::start_configured(3, 3, Vec::new(), |config| config.value_len_max = 1_000);
+    for field in 0..3 {
+        cluster.run(&format!("hash set stock {field} {field:0600}")).is(0, "OK 1\n", "");
+    }
+    let before = cluster.run("hash get stock");
+    cluster.run_all(&["backup all.gz", "hash remove stock 0", "restore all.gz --yes"]);
+    assert_eq!(cluster.run("hash get stock").text(), before.text());
+}

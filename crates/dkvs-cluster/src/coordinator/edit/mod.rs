@@ -22,7 +22,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dkvs_commands::Command;
 use dkvs_core::item::{ItemError, has_mark};
+use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
 use dkvs_core::membership::features::MERGING_PROTOCOL;
+use dkvs_core::register::Kind;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure};
@@ -66,7 +68,12 @@ impl Coordinator {
         let checked = |encoded: &Bytes| {
             let command = Command::decode(encoded)
                 .ok_or_else(|| Refusal::Invalid("a command cannot be read".into()))?;
-            self.check_value_len(command.carried_len()).map(|()| command)
+            // A restore brings a whole collection, which short changes may have taken beyond a lowered limit.
+            let is_collection = command.stored_value().is_some_and(|value| value.kind != Kind::STRING);
+            if !is_collection || command.carried_len() > VALUE_LEN_MAX_DEFAULT {
+                self.check_value_len(command.carried_len())?;
+            }
+            Ok(command)
         };
         edit.commands.iter().map(checked).collect()
     }
