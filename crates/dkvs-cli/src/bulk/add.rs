@@ -88,28 +88,38 @@ pub(super) async fn restore_collection(
     if value.expires.is_some_and(|expires| expires <= now_ms) {
         return Ok(Restored::Expired);
     }
-    let got = persist(cluster.timeout(), || cluster.get_any(key)).await?;
-    if got.last_write().is_some_and(|found| found.kind == value.kind && found.bytes == value.bytes) {
-        Ok(Restored::Known)
-    } else if has_live(&got) {
-        Err(no_siblings())
-    } else {
-        store_collection(cluster, key, value).await.map(|()| Restored::Written)
+    let get = async || persist(cluster.timeout(), || cluster.get_any(key)).await;
+    if !has_live(&get().await?) && create_collection(cluster, key, value.clone()).await? {
+        return Ok(Restored::Written);
     }
+    let is_same = |found: register::Value| found.kind == value.kind && found.bytes == value.bytes;
+    if get().await?.last_write().is_some_and(is_same) { Ok(Restored::Known) } else { Err(no_siblings()) }
 }
 
-/// Replaces a quorum key by a collection that merges. Doing so twice is harmless.
+/// Makes a quorum key a collection that merges. Returns `false`, and changes nothing, if it has a value.
+pub(super) async fn create_collection(
+    cluster: &Cluster,
+    key: &Bytes,
+    value: register::Value,
+) -> Result<bool, dkvs::Error> {
+    Ok(edit(cluster, key, Command::Create(Some(value))).await? == Reply::Integer(1))
+}
+
+/// Replaces a quorum key by a collection that merges.
 pub(super) async fn store_collection(
     cluster: &Cluster,
     key: &Bytes,
     value: register::Value,
 ) -> Result<(), dkvs::Error> {
+    edit(cluster, key, Command::Store { value: Some(value), ttl_ms: None }).await.map(drop)
+}
+
+/// Runs a command that is harmless if it runs twice.
+async fn edit(cluster: &Cluster, key: &Bytes, command: Command) -> Result<Reply, dkvs::Error> {
     let key = cluster.merging(key);
-    let store = [Command::Store { value: Some(value), ttl_ms: None }];
-    match persist(cluster.timeout(), || key.run(&store)).await?.replies[..] {
-        [Reply::Error(error)] => Err(dkvs::Error::Usage(error.to_string())),
-        _ => Ok(()),
-    }
+    let commands = [command];
+    let reply = persist(cluster.timeout(), || key.run(&commands)).await?.replies.remove(0);
+    if let Reply::Error(error) = reply { Err(dkvs::Error::Usage(error.to_string())) } else { Ok(reply) }
 }
 
 fn no_siblings() -> dkvs::Error {

@@ -66,14 +66,26 @@ impl<'a> MergingRun<'a> {
         Self { editor, slot }
     }
 
-    /// Runs a command. One that does not [merge](Command::merges) is refused.
+    /// Runs a command. One that does not [merge](Command::merges) is refused, except [`Command::Create`]. Imports use
+    /// that so as to replace nothing. Its reply is no claim: concurrent creators may both succeed.
     pub fn run(&mut self, command: &Command) -> Reply {
+        if let Command::Create(value) = command {
+            return self.create(value.clone());
+        }
         let mut slot = Slot::new(self.slot.value.clone(), self.slot.now);
         let edited = reply_to(command, &mut slot).and_then(|reply| self.edit(command, &slot).map(|()| reply));
         if edited.is_ok() {
             self.slot = slot;
         }
         edited.unwrap_or_else(Reply::Error)
+    }
+
+    fn create(&mut self, value: Option<Value>) -> Reply {
+        if self.slot.value.is_some() {
+            return Reply::Integer(0);
+        }
+        let stored = self.run(&Command::Store { value, ttl_ms: None });
+        if matches!(stored, Reply::Error(_)) { stored } else { Reply::Integer(1) }
     }
 
     /// Makes the record show `after`, which is the command's result.

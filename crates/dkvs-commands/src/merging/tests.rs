@@ -25,12 +25,15 @@ struct Coordinator {
 
 impl Coordinator {
     fn run(&mut self, line: &str, now: WallMs) -> Reply {
+        self.run_command(&command(line), now)
+    }
+
+    fn run_command(&mut self, command: &Command, now: WallMs) -> Reply {
         let mut next_dot = |_: &VersionVector| {
             self.events += 1;
             Dot { actor: Actor { incarnation: self.number, epoch: 1 }, counter: self.events }
         };
-        MergingRun::new(Editor::new(&mut self.record, now, Hlc::from_bits(now), &mut next_dot))
-            .run(&command(line))
+        MergingRun::new(Editor::new(&mut self.record, now, Hlc::from_bits(now), &mut next_dot)).run(command)
     }
 }
 
@@ -47,6 +50,20 @@ fn merged(one: &Record, other: &Record) -> Record {
     let mut both = one.clone();
     both.merge(other);
     both
+}
+
+#[test]
+fn an_import_creates_a_collection_but_replaces_none() {
+    let mut saved = Slot::new(None, 1_000);
+    command("SADD old").run(&mut saved);
+    let create = Command::Create(saved.value.clone());
+    let mut coordinator = Coordinator::default();
+    assert_eq!(coordinator.run_command(&create, 1_000), Reply::Integer(1));
+    assert_eq!(shown(&coordinator.record, 1_000), saved.value);
+
+    coordinator.run("SADD new", 1_010);
+    assert_eq!(coordinator.run_command(&create, 1_020), Reply::Integer(0));
+    assert_eq!(coordinator.run("SCARD", 1_030), Reply::Integer(2));
 }
 
 proptest! {

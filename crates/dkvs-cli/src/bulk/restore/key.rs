@@ -14,7 +14,7 @@ use dkvs_core::register::state::time_at;
 
 use super::compare::{self, Effect};
 use super::merge::Pair;
-use crate::bulk::add::{put, set, store_collection};
+use crate::bulk::add::{create_collection, put, set, store_collection};
 use crate::bulk::contents::Name;
 use crate::bulk::line::{Content, Holds, RegisterLine, Value};
 use crate::bulk::verify::value_len;
@@ -107,8 +107,11 @@ impl Visit<'_> {
         match (pass, effect) {
             (Pass::Plan, _) | (_, Effect::Same | Effect::Gone | Effect::Kept) => Ok(effect),
             (Pass::Fill, Effect::Replace | Effect::Delete) => Ok(Effect::Kept),
+            (Pass::Fill, Effect::Add) => {
+                Ok(if create_collection(cluster, key, saved).await? { effect } else { Effect::Kept })
+            }
             // To store an expired value deletes the key.
-            (_, Effect::Add | Effect::Replace | Effect::Delete) => {
+            (Pass::Overwrite, Effect::Add | Effect::Replace | Effect::Delete) => {
                 store_collection(cluster, key, saved).await.map(|()| effect)
             }
         }
