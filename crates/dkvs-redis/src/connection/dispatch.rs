@@ -198,9 +198,10 @@ impl Connection {
         let access = match keyspace {
             // Commands on a register run one after the other, unless they share a transaction.
             Ok(Keyspace::Atomic(_)) if access != Access::All => Access::Change,
-            // Edits keep their order in the key's queue. `GETEX` may be a mere read, which does not pass there.
+            // Edits keep their order in the key's queue. These two may be mere reads, which do not pass there.
             Ok(Keyspace::Quorum)
-                if merging::is_edit(self.session.front_end(), spec, &arguments) && spec.name != "getex" =>
+                if merging::is_edit(self.session.front_end(), spec, &arguments)
+                    && !matches!(spec.name, "getex" | "bitfield") =>
             {
                 Access::Replace
             }

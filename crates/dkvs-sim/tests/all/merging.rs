@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use dkvs_sim::fleet::{name, run};
+use dkvs_sim::fleet::{Fleet, name, run};
+use dkvs_testkit::network::Link;
 use futures::future::try_join_all;
-use tokio::io::DuplexStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::sleep;
 
 use crate::fleet::ask;
@@ -82,6 +83,33 @@ fn redis_does_not_rewrite_a_key_that_merges_outside_its_patterns() -> Result<()>
 }
 
 #[test]
+fn an_empty_change_sets_no_ttl() -> Result<()> {
+    run(3, async |fleet| {
+        fleet.client(0).put("merge:0", "plain").await?;
+        let set = fleet.client(0).merging("merge:0").ttl(Duration::from_secs(60));
+        assert_eq!(set.add_members([""; 0]).await?, 0);
+        assert_eq!(on_key(&mut fleet.connect(0), 0, "TTL").await?, ":-1");
+        Ok(())
+    })
+}
+
+#[test]
+fn no_read_overtakes_an_earlier_change_of_its_pipeline() -> Result<()> {
+    run(3, async |fleet| {
+        let reads = [("GET", "", "$1 a "), ("GETEX", "", "$1 a "), ("BITFIELD", "GET u8 0", "*1 :97 ")];
+        for (read, arguments, reply) in reads {
+            let mut redis = fleet.connect(0);
+            let pipeline = format!("SET merge:{read} a\r\n{read} merge:{read} {arguments}\r\nQUIT\r\n");
+            redis.write_all(pipeline.as_bytes()).await?;
+            let mut replies = String::new();
+            redis.read_to_string(&mut replies).await?;
+            assert_eq!(replies.replace("\r\n", " "), format!("+OK {reply}+OK "));
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn a_full_set_refuses_new_members_and_keeps_its_own() -> Result<()> {
     run(3, async |fleet| {
         let set = fleet.client(0).merging("merge:0");
@@ -108,6 +136,38 @@ fn concurrent_increments_get_each_number_once_also_after_a_server_has_restarted(
         }
         sums.sort_unstable();
         assert_eq!(sums, Vec::from_iter(1..=900));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_front_end_never_repeats_an_increment_whose_reply_is_lost_in_a_restart() -> Result<()> {
+    const DELAY: Duration = Duration::from_millis(50);
+    const KEYS: usize = 20;
+    run(3, async |fleet| {
+        let increments = |fleet: &Fleet| {
+            try_join_all((0..KEYS).map(|key| {
+                let mut redis = fleet.connect(0);
+                async move { on_key(&mut redis, key, "INCR").await }
+            }))
+        };
+        assert_eq!(increments(fleet).await?, [":1"; KEYS]);
+
+        fleet.divide(|server| server == 0, Link::Slow(DELAY));
+        let (replies, restarted) = tokio::join!(increments(fleet), async {
+            // The requests are on their way. They arrive and count, but no reply comes back.
+            sleep(DELAY / 2).await;
+            fleet.divide(|server| server == 0, Link::Cut);
+            sleep(2 * DELAY).await;
+            let disk = fleet.kill(1).await;
+            fleet.start(1, disk).await.map(|()| fleet.divide(|server| server == 0, Link::Whole))
+        });
+        restarted?;
+        let replies = replies?;
+        for (key, reply) in replies.iter().enumerate() {
+            assert_eq!(on_key(&mut fleet.connect(2), key, "GET").await?, "2", "after {reply}");
+        }
+        assert!(replies.iter().any(|reply| reply.starts_with("-UNKNOWN")), "{replies:?}");
         Ok(())
     })
 }

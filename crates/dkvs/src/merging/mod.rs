@@ -205,7 +205,8 @@ impl MergingKey {
     async fn change_some(&self, name: &str, arguments: Vec<Bytes>) -> Result<u64, Error> {
         if arguments.is_empty() {
             // Redis has no empty change. A read takes its place, so that wrong settings still fail.
-            return self.change("pttl", arguments).await.map(|_| 0);
+            self.ttl.map(milliseconds).transpose()?;
+            return self.clone().ttl(None).change("pttl", arguments).await.map(|_| 0);
         }
         self.change(name, arguments).await.map(i64::unsigned_abs)
     }
