@@ -312,3 +312,15 @@ fn remarks_on_peers(ring: &Ring, rows: &[(&ServerName, ServerHealth)]) -> Vec<St
     });
     peer_remarks::lines(peer_remarks::by_datacenter(ring, remarks.collect()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ring_that_is_only_in_the_file_has_not_settled() {
+        let ring = Arc::new(Ring::new(dkvs::servers::parse("a 1 64", "test").unwrap()));
+        let answers = Answers { ring, reports: Vec::new(), registers: Vec::new(), change: None };
+        assert_eq!(unsettled(&answers).unwrap(), "not all servers have heard from each other yet");
+    }
+}
