@@ -13,6 +13,7 @@
 //!             the invariants are asked
 //! ```
 
+mod progress;
 mod redis;
 mod registers;
 
@@ -35,7 +36,7 @@ use crate::clock::SkewedClock;
 use crate::disk::Disk;
 use crate::faults::Strike;
 pub use crate::history::SETTLE;
-use crate::history::{Action, Count, History, Outcome, Violation};
+use crate::history::{Action, History, Outcome, Violation};
 use crate::host::PORT;
 use crate::nemesis::{self, Nemesis};
 use crate::network_faults::NetworkFaults;
@@ -45,7 +46,7 @@ use crate::plan::{
 use crate::recorder::Recorder;
 use crate::shared::{ServerParts, Shared};
 use crate::swaps::Swaps;
-use crate::trace::{Trace, micros};
+use crate::trace::Trace;
 use crate::world::World;
 use crate::{invariants, seed, server, workload};
 
@@ -108,7 +109,7 @@ pub fn run_plan(plan: Plan, shown: bool) -> Report {
     violations.extend(panics.into_iter().map(|what| Violation { invariant: "no_panic", what }));
     let history = recorder.take();
     if !is_scarce {
-        violations.extend(progress(&history));
+        violations.extend(progress::check(&history));
     }
     violations.extend(invariants::check(&history));
     Report { seed, hash: trace.hash(), events: trace.events(), simulated, history, violations }
@@ -594,32 +595,6 @@ fn tell_owners(shared: &Shared) {
             shared.recorder.with(|history| history.owners.insert((key.name.clone(), n), owners));
         }
     }
-}
-
-/// Checks that every operation succeeds some time after the faults. Cuts between datacenters fail no local one.
-///
-/// While the servers change, a write may go to a server that is an owner in one layout only. If that server was
-/// restarted since it last heard of the client, it cannot tell whether its earlier process has forwarded a copy, and
-/// the outcome is unknown.
-fn progress(history: &History) -> Vec<Violation> {
-    let Some(healed) = history.healed else { return Vec::new() };
-    let during_faults = history.operations.iter().filter(|operation| operation.called <= healed);
-    let over = during_faults.map(|operation| operation.returned.unwrap_or(operation.deadline)).max();
-    let settled = over.map_or(healed, |over| over.max(healed)) + micros(SETTLE);
-    let failed = history.operations.iter().filter(|operation| {
-        let is_local = matches!(operation.counts[..], [Count { datacenter: Some(_), .. }]);
-        (operation.called > settled || history.has_only_cuts && is_local)
-            && match operation.outcome {
-                Outcome::Written { .. } | Outcome::Read { .. } | Outcome::NotShown => false,
-                Outcome::Unknown if history.servers_change => false,
-                Outcome::Pending | Outcome::Failed | Outcome::Unknown | Outcome::Unavailable => true,
-            }
-    });
-    let violation = |operation: &crate::history::Operation| Violation {
-        invariant: "operations_succeed_once_faults_have_ended",
-        what: format!("healed at {healed}: {operation:?}"),
-    };
-    failed.map(violation).collect()
 }
 
 /// Counts the operations of a history by outcome: acknowledged writes, reads, failed, unknown, unavailable.

@@ -65,6 +65,10 @@ impl Observer for Recording {
 
     fn ends(&self, batch: &Batch, durability: Durability) {
         for (keyspace, store_key, value) in batch.writes() {
+            if keyspace == Keyspace::Meta && store_key == "view" {
+                let server = self.server.as_usize();
+                self.recorder.with(|history| _ = history.merging.first_views.entry(server).or_insert(now()));
+            }
             let bytes = value.cloned().unwrap_or_default();
             self.trace.note_bytes(now(), &bytes, || {
                 let what = match dkvs_replica::decode_entry(store_key, &bytes) {

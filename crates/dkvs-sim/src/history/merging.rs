@@ -19,6 +19,8 @@ pub struct Merging {
     pub sums: BTreeMap<usize, BTreeMap<u32, u64>>,
     /// Whether servers evict keys with a TTL.
     pub evicts: bool,
+    /// When each server stored its first view, in microseconds. Before that it takes no edits.
+    pub first_views: BTreeMap<usize, u64>,
 }
 
 /// An edit. Its operation has its write quorum and its TTL.
