@@ -68,7 +68,6 @@ pub fn values(record: &Record, now: WallMs) -> Vec<Found> {
 fn merged(reading: &Reading<'_>) -> Found {
     let body = match merged_value(reading) {
         None => PutBody::Tombstone,
-
         Some(Value { kind, bytes, .. }) => PutBody::Merged(kind, bytes),
     };
     Found { body, written: reading.written(), expires: reading.expires() }

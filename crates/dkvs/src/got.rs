@@ -37,7 +37,7 @@ impl Version {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Got {
     siblings: SmallVec<[Option<Bytes>; 1]>,
-    versions: Vec<Version>,
+    versions: SmallVec<[Version; 1]>,
     /// The type, if the key merges.
     merged: Option<Kind>,
     context: Context,
@@ -72,7 +72,7 @@ impl Got {
             };
             Version { value, written, expires }
         };
-        let mut versions: Vec<Version> = values.into_iter().map(version).collect();
+        let mut versions: SmallVec<[Version; 1]> = values.into_iter().map(version).collect();
         // Concurrent rewrites of a value with its old timestamp leave duplicates of one write.
         versions.dedup_by(|copy, first| {
             copy.written == first.written && copy.value.is_some() && copy.value == first.value

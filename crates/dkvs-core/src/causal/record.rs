@@ -165,6 +165,9 @@ impl Record {
     /// of its duplicates have expired.
     #[must_use]
     pub fn latest_first(&self, now: WallMs) -> SmallVec<[&Sibling; 2]> {
+        if let [only] = &self.siblings[..] {
+            return smallvec![only];
+        }
         let mut latest_first: SmallVec<[&Sibling; 2]> = self.siblings.iter().collect();
         latest_first.sort_by_key(|sibling| Reverse(sibling.recency()));
         let mut shown = SmallVec::with_capacity(latest_first.len());
