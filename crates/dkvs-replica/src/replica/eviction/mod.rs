@@ -61,8 +61,8 @@ const OF_REGISTERS: ExpiryIndex =
     ExpiryIndex { keyspace: Keyspace::RegistersDue, prefix: &[Due::Expiring as u8], storage_key_at: DUE_LEN };
 
 impl<T: Store> Replica<T> {
-    /// The values of these caches that expire first, until they have `len` bytes, or all that expire. Registers without a
-    /// majority are left out. They cannot be deleted, and would keep all later values from being chosen.
+    /// The values of these caches that expire first, until they have `len` bytes, or all that expire. Registers
+    /// without a majority are left out. They cannot be deleted, and would keep all later values from being chosen.
     pub async fn victims(
         self: &Rc<Self>,
         caches: &[Cache],
