@@ -4,7 +4,7 @@
 #     crates/dkvs-sim/mutations/run.sh [CHECKER...]    all bugs, or the named ones
 #     crates/dkvs-sim/mutations/run.sh --check         only checks that every patch still applies
 #
-# If SEEDS (default 300) seeds pass, the bug is missed, and the exit status is 1.
+# If SEEDS (default 1,000) seeds pass, the bug is missed, and the exit status is 1.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 cd "$here/../../.."
@@ -30,7 +30,7 @@ for checker in "${checkers[@]}"; do
     # Most bugs show within a few seeds, so a quick build is worth more than a quick simulator.
     cargo build --quiet --package dkvs-sim --profile test
     read -ra flags <<<"$(sed -n 's/^Flags: //p' "$here/$checker.patch")"
-    exec 3< <(exec "$CARGO_TARGET_DIR/debug/dkvs-sim" --seed 1 --seeds "${SEEDS:-300}" "${flags[@]}" --jobs 2 2>/dev/null)
+    exec 3< <(exec "$CARGO_TARGET_DIR/debug/dkvs-sim" --seed 1 --seeds "${SEEDS:-1000}" "${flags[@]}" --jobs 2 2>/dev/null)
     found=missed
     while read -r first second _ <&3; do
         [ "$first" != seed ] || seed=${second%:}
