@@ -67,8 +67,8 @@ impl Evictor {
         }
     }
 
-    /// The caches by the kind of their keys. Database 0 is none while the cluster has another kind of keys in it than
-    /// this server's settings say: the operator has not meant those.
+    /// The caches by the kind of their keys. While a new `redis_db0` is rolled out, database 0 is left out, because it
+    /// still holds keys that the operator did not mean as a cache.
     fn caches(&self) -> Vec<Cache> {
         let db0 = self.coordinator.owners.peers.ring.features().decode().redis_db0;
         let mut eviction = self.config.eviction.clone();
