@@ -78,7 +78,7 @@ pub use port::{Bound, Port, resolve};
 pub use rpc::client::{Answered, CallError, CallOptions, Calling, Extension};
 pub use rpc::endpoint::Endpoint;
 pub use rpc::lease::Lease;
-pub use rpc::server::{Arrived, Reach, Responder, Server, Service};
+pub use rpc::server::{Arrived, Reach, Responder, STOP_NOTICE, Server, Service};
 pub use socket::Socket;
 
 #[doc(hidden)]

@@ -156,7 +156,10 @@ where
 
     async fn attempt(&mut self, server: ServerIndex, attempts: &mut Attempts) -> Attempt<A> {
         let Task { partition, kind, chosen, extension, is_short_only, is_edit, .. } = self.task;
-        if is_edit
+        let is_forwarded =
+            kind == QuorumKind::Write && !self.candidates.snapshot.coordinates(server, partition, chosen);
+        let passed_on = is_forwarded || is_edit;
+        if passed_on
             && !self.candidates.snapshot.has_answered_lately(server)
             && !Box::pin(self.ping(server, attempts)).await
         {
@@ -170,12 +173,11 @@ where
             Ok(fields) => (self.request)(fields),
             Err(error) => return Attempt::Outdated(snapshot.clone(), error),
         };
-        let is_forwarded = kind == QuorumKind::Write && !snapshot.coordinates(server, partition, chosen);
         let has_failover = Some(server) != *last && !is_edit;
         let options = CallOptions {
             // The last server may only be busy, and there is no other to save time for.
             silence: (has_failover || extension.is_none()).then_some(*silence),
-            passed_on: is_forwarded || is_edit,
+            passed_on,
             is_short_only,
             ..CallOptions::until(deadline)
         };
@@ -189,7 +191,7 @@ where
             Ok(Answered { answer: Answer::Client(answer), maybe_done_before, .. }) => {
                 snapshot.trust(server);
                 if is_edit {
-                    snapshot.has_answered(server);
+                    snapshot.has_answered(server, began);
                 }
                 self.client.note_answer(snapshot, server, began);
                 self.candidates.answered(server, (self.read)(answer), maybe_done_before, attempts)
@@ -210,18 +212,24 @@ where
 }
 
 impl<Q, R> Coordination<'_, Q, R> {
-    /// Whether a server answers. An edit that is sent to a dead or restarted one would end as unknown.
+    /// Whether a server answers. An edit or a put to forward is never sent again to a restarted server, so it would end
+    /// as unknown. The answer also obliges the server to give [notice](dkvs_net::STOP_NOTICE) of a stop.
     async fn ping(&mut self, server: ServerIndex, attempts: &mut Attempts) -> bool {
         let Candidates { snapshot, last, silence, has_overloaded, .. } = &mut self.candidates;
         let nothing =
             ReadMany { ring: snapshot.ring.id(), owner: server, keys: Vec::new(), with_values: false };
-        let options = CallOptions { silence: Some(*silence), ..CallOptions::until(attempts.deadline) };
+        let has_failover = Some(server) != *last;
+        let silence = (has_failover || self.task.extension.is_none()).then_some(*silence);
+        let options = CallOptions { silence, ..CallOptions::until(attempts.deadline) };
         let request = ClientRequest::ReadMany(nothing);
-        let ping = self.client.call_extended(snapshot, server, request, options, Some(server) != *last, None);
-        let Err(error) = ping.await else { return true };
-        if matches!(error, CallError::Overloaded { .. } | CallError::Full) {
-            *has_overloaded = true;
-        } else {
+        let began = Instant::now();
+        let ping = self.client.call_extended(snapshot, server, request, options, has_failover, None);
+        let Err(error) = ping.await else {
+            snapshot.has_answered(server, began);
+            return true;
+        };
+        *has_overloaded |= matches!(error, CallError::Overloaded { .. } | CallError::Full);
+        if !matches!(error, CallError::Overloaded { is_busy: true, .. } | CallError::Full) {
             snapshot.suspect(server);
         }
         attempts.report(snapshot.name(server), silent(&error));
@@ -256,6 +264,9 @@ impl Candidates {
         attempts: &mut Attempts,
     ) -> Attempt<A> {
         self.has_overloaded |= failure == Failure::Refused(Refusal::Overloaded);
+        if failure == Failure::Refused(Refusal::Stopping) {
+            self.snapshot.suspect(server);
+        }
         let (reply, error) = self.snapshot.failed(server, kind, failure);
         // The server may have applied the write before it restarted. It forwarded nothing, or the call would have
         // failed. So treat it as a silent server, which allows failover.

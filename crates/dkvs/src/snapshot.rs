@@ -17,7 +17,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::ring::{Placed, Ring, RingId, placement};
 use dkvs_metrics::{Gauge, Level};
-use dkvs_net::Addresses;
+use dkvs_net::{Addresses, STOP_NOTICE};
 use dkvs_proto::message::admin::{RingReport, ScopedDefaults};
 use dkvs_proto::message::client as wire;
 use tokio::time::Instant;
@@ -32,9 +32,6 @@ const SUSPICION: Duration = Duration::from_secs(5);
 
 /// The same for a server with a stale view, which usually catches up within milliseconds.
 const SUSPICION_BEHIND: Duration = Duration::from_millis(100);
-
-/// A server that has answered within this time gets an edit without a ping.
-const LATELY: Duration = Duration::from_millis(500);
 
 /// N, R, W and scope as set by the request or the client's configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -83,7 +80,7 @@ pub(crate) struct Snapshot {
     /// Servers to ask last, and until when. Bounded by the size of the ring.
     suspects: Mutex<BTreeMap<ServerIndex, Instant>>,
     suspects_gauge: Gauge,
-    /// When each server has last answered an edit, unless it was suspected since.
+    /// When the last edit or ping that each server has answered was sent, unless it was suspected since.
     answered: Mutex<BTreeMap<ServerIndex, Instant>>,
     pub(crate) distances: Arc<Distances>,
 }
@@ -421,12 +418,14 @@ impl Snapshot {
         lock(&self.suspects).remove(&server);
     }
 
-    pub(crate) fn has_answered(&self, server: ServerIndex) {
-        lock(&self.answered).insert(server, Instant::now());
+    /// Notes the answer to an edit or a ping. The server's notice runs from its arrival, which is after `sent`.
+    pub(crate) fn has_answered(&self, server: ServerIndex, sent: Instant) {
+        lock(&self.answered).entry(server).and_modify(|at| *at = sent.max(*at)).or_insert(sent);
     }
 
+    /// If so, the server cannot have closed its port in order since.
     pub(crate) fn has_answered_lately(&self, server: ServerIndex) -> bool {
-        lock(&self.answered).get(&server).is_some_and(|at| at.elapsed() < LATELY)
+        lock(&self.answered).get(&server).is_some_and(|at| at.elapsed() < STOP_NOTICE)
     }
 
     pub(crate) fn suspects_level(&self) -> Level {

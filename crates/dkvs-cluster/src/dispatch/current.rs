@@ -10,14 +10,15 @@ use std::time::Duration;
 use dkvs_auth::Role;
 use dkvs_core::ring::RingId;
 use dkvs_net::{Arrived, Responder, Service};
-use dkvs_proto::message::client::ClientRequest;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
 use dkvs_proto::message::replica::{Ask, ReplicaRequest};
-use dkvs_proto::message::{Refusal, Request};
+use dkvs_proto::message::{Answer, Refusal, Request};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::dispatch::Dispatcher;
 use crate::peers::far::AWAITS_VIEWS;
+use crate::server::notice::Notice;
 
 /// How often a held request looks whether it should be refused.
 const POLL: Duration = Duration::from_millis(500);
@@ -27,6 +28,7 @@ pub(crate) struct CurrentDispatcher {
     /// False until rollback detection has finished or timed out.
     is_open: Cell<bool>,
     opened: CancellationToken,
+    pub(crate) notice: Notice,
 }
 
 impl CurrentDispatcher {
@@ -35,6 +37,7 @@ impl CurrentDispatcher {
             dispatcher: RefCell::new(dispatcher),
             is_open: Cell::new(false),
             opened: CancellationToken::new(),
+            notice: Notice::new(),
         }
     }
 
@@ -68,6 +71,7 @@ impl CurrentDispatcher {
 
 impl Service for CurrentDispatcher {
     fn handle(self: &Rc<Self>, arrived: Arrived, reply: Responder) {
+        self.notice.note(&arrived.request);
         let dispatcher = self.dispatcher();
         if let Some(view) = ring_of(&arrived).and_then(|ring| dispatcher.membership.views.accepted_as(ring))
             && dispatcher.owners.peers.check().is_ok()
@@ -92,6 +96,16 @@ impl Service for CurrentDispatcher {
                 Err(refusal) => current.dispatcher().refuse(&arrived.request, refusal, reply),
             }
         });
+    }
+
+    /// Only an edit needs one, since all other writes may be repeated elsewhere.
+    fn refusal_at_stop(&self, request: &Request) -> Option<Answer> {
+        let is_edit = matches!(request, Request::Client(ClientRequest::Edit(_)));
+        // After the grace period, this may be a retransmission of an edit that was cut short.
+        if !is_edit || self.dispatcher().coordinator.stopping.is_cancelled() {
+            return None;
+        }
+        Some(Answer::Client(ClientAnswer::Failed(Failure::Refused(Refusal::Stopping))))
     }
 }
 

@@ -197,7 +197,7 @@ impl ServerCore {
     pub(super) fn stop(&self, grace: Duration) -> LocalBoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             self.net.service().dispatcher().watches.close();
-            self.net.finish(Instant::now() + grace).await;
+            self.drain(Instant::now() + grace).await;
             // Group commit and the event loop go on, because the last puts still store their hints.
             self.tasks.view_follower.abort();
             self.tasks.health_monitor.abort();
@@ -209,6 +209,19 @@ impl ServerCore {
             self.net.close();
             self.parts.replica.close().await
         })
+    }
+
+    /// Answers the open requests, and refuses new ones until the [notice](super::notice) is over.
+    async fn drain(&self, deadline: Instant) {
+        let notice = self.net.service().notice.left();
+        self.net.finish(deadline).await;
+        // It runs from the last answer, which may be lost and asked for again.
+        let notice = notice.min(deadline.saturating_duration_since(Instant::now()));
+        if !notice.is_zero() {
+            sleep(notice).await;
+            // The last refusals may still be queued on links.
+            self.net.finish(deadline).await;
+        }
     }
 
     /// Stops all tasks at once, as a crash would.

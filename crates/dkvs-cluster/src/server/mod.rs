@@ -12,6 +12,8 @@ mod startup;
 
 mod parts;
 
+pub(crate) mod notice;
+
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -118,8 +120,9 @@ impl<S: Socket, T: Store> Server<S, T> {
         self.core.levels()
     }
 
-    /// Shuts down gracefully. Requests in flight get `grace` to finish, and owners that have not replied get hints.
-    /// Then the store is synced and closed. After `Ok` the data directory may be marked clean.
+    /// Shuts down gracefully. Within `grace`, requests in flight finish, and clients that have written in the last
+    /// second are sent to other servers. Owners that have not replied get hints. Then the store is synced and closed.
+    /// After `Ok` the data directory may be marked clean.
     ///
     /// # Errors
     /// When the store cannot guarantee that everything is on disk.

@@ -21,6 +21,7 @@ mod register_disks;
 mod register_stage;
 mod registers;
 mod requests;
+mod restarts;
 mod rollbacks;
 mod slow_servers;
 mod tombstone_gc;

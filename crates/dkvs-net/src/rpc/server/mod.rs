@@ -22,12 +22,13 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_metrics::{Budget, Level};
 use dkvs_proto::frame::{ACCEPTS_LINKS, Frame, IS_EXECUTING, Kind};
-use dkvs_proto::message::Request;
+use dkvs_proto::message::{Answer, Request};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::{Notify, mpsc};
@@ -49,6 +50,10 @@ use crate::seal::channels::Sender;
 use crate::socket::Socket;
 use crate::tcp::connections::StreamPermits;
 use crate::udp::datagrams::Requests;
+
+/// A caller may count on a server for this long after it sent an edit or a ping that the server answered. A server that
+/// stops in order refuses requests until then, because silence would leave their outcome unknown.
+pub const STOP_NOTICE: Duration = Duration::from_millis(500);
 
 /// Clients get an eighth as much as `stream_bytes_max`, because the coordinator holds copies of each long request while
 /// it calls the replicas.
@@ -72,6 +77,12 @@ pub trait Service: 'static {
     /// Handles one request, and answers through `reply`, within the tick or later. Dropping `reply` forgets the
     /// request, so that a retransmission counts as a new one.
     fn handle(self: &Rc<Self>, arrived: Arrived, reply: Responder);
+
+    /// The answer to a request that must run at most once, and arrives after [`Server::finish`] has begun. Without one,
+    /// it is refused as overloaded, which a caller that has retransmitted it takes for an unknown outcome.
+    fn refusal_at_stop(&self, _request: &Request) -> Option<Answer> {
+        None
+    }
 }
 
 /// The limits for requests of one kind: those of clients, or those of servers.
@@ -354,6 +365,16 @@ impl Serving {
             }
             lease
         };
+        if self.is_closing.get()
+            && is_at_most_once
+            && !self.may_repeat(session)
+            && let Some(refusal) = service.refusal_at_stop(&request)
+        {
+            let (kind, body) = refusal.encode();
+            let body = Bytes::from(body);
+            self.ended(session, id, Some((kind, body.clone())));
+            return self.notice(id, kind, body, caller);
+        }
         let budgets = self.budgets(request.kind());
         // Connections of single calls have their own limits, and bypass the admission queue.
         let waits =

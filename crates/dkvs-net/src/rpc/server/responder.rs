@@ -164,6 +164,10 @@ impl Caller {
 impl Serving {
     /// Whether the receiver of such an answer should slow down.
     fn is_busy(&self, answer: Kind) -> bool {
+        // Callers stay with a busy server, and this one wants them to leave.
+        if self.is_closing.get() {
+            return false;
+        }
         let is_busy = self.queue.borrow().is_busy()
             || self.clients.requests.taken() > self.clients.requests.limit() / BUSY_PART
             || answer == Kind::UseStream && self.on_streams.get() > BUSY_STREAMS;
