@@ -2,6 +2,7 @@
 
 import http from 'node:http';
 import https from 'node:https';
+import type { Socket } from 'node:net';
 
 /** Servers close an idle connection after 30 s. A write that met that moment would have an unknown outcome. */
 const IDLE_MS = 5_000;
@@ -38,6 +39,7 @@ export class Transport {
     const options = { keepAlive: true, timeout: IDLE_MS };
     this.#isEncrypted = url.protocol === 'https:';
     this.#agent = this.#isEncrypted ? new https.Agent({ ...options, ca: ca && Buffer.from(ca) }) : new http.Agent(options);
+    this.#agent.on('free', (socket: Socket) => socket.on('data', closeIdle));
   }
 
   send({ method, path, headers, body, connectMs, silenceMs, signal }: Message): Promise<Answer | NoAnswer> {
@@ -54,6 +56,7 @@ export class Transport {
         resolve({ reason: error.message || (error.code ?? error.name), wasConnected });
       };
       request.on('socket', socket => {
+        socket.off('data', closeIdle);
         if (request.reusedSocket) connected();
         else socket.once(this.#isEncrypted ? 'secureConnect' : 'connect', connected);
       });
@@ -75,4 +78,9 @@ export class Transport {
   close(): void {
     this.#agent.destroy();
   }
+}
+
+/** A server that stops sends a 503 on idle connections. Node.js would drop it, and might still use the connection. */
+function closeIdle(this: Socket): void {
+  this.destroy();
 }

@@ -274,6 +274,13 @@ impl FrontEnds {
     }
 }
 
+impl Drop for FrontEnds {
+    /// All stop side by side, and each then waits for its own end.
+    fn drop(&mut self) {
+        self.0.iter().for_each(|front_end| front_end.stop.cancel());
+    }
+}
+
 impl FrontEnd {
     async fn open(
         protocol: Protocol,

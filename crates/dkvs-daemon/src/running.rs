@@ -1,7 +1,7 @@
 //! The life cycle of one server, from opening its data to a clean stop.
 //!
-//! A stop drains requests, closes the store, and then marks the data directory clean. If any step fails, the mark is
-//! missing and the next start counts as unclean.
+//! A stop drains the front ends and then the servers, closes the store, and marks the data directory clean. If any step
+//! fails, the mark is missing and the next start counts as unclean.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

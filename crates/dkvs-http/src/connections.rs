@@ -4,7 +4,7 @@
 //! middle of a body or does not read the response. It does so sooner while [memory](crate::memory) is scarce.
 
 use std::io::{self, ErrorKind};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll};
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use axum::http::{HeaderValue, header};
 use dkvs_metrics::{Budget, Permit};
 use dkvs_net::threads::Threads;
 use dkvs_tls::{Stream, Tls};
@@ -30,6 +31,7 @@ use tokio_util::task::TaskTracker;
 use crate::detached::{self, KeptOpen};
 use crate::memory::ValueMemory;
 use crate::progress::ConnectionActivity;
+use crate::stop::{GRACE, close_port, notice_ends, refuse_next};
 
 /// The default limit on concurrent connections. Seven eighths of them may wait for a key.
 pub const CONNECTIONS_MAX: usize = 4_096;
@@ -44,7 +46,7 @@ const HEAD_TIME_MAX: Duration = Duration::from_secs(30);
 /// Limit on the head of a request. The longest key takes 98,304 bytes when fully escaped.
 const HEAD_LEN_MAX: usize = 256 << 10;
 
-/// Grace period for requests in flight at shutdown.
+/// The time for the last bytes of a connection to leave.
 const CLOSE_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Backoff after `accept` fails, usually for lack of file descriptors.
@@ -70,7 +72,16 @@ pub(crate) struct Limits {
     pub(crate) memory: ValueMemory,
 }
 
-/// Serves connections until `stop` is cancelled.
+/// What a connection still needs after its requests.
+enum Rest {
+    Nothing,
+    /// The body of the last response.
+    Endless(Body),
+    /// The front end stops, and the client may not know.
+    Refusal,
+}
+
+/// Serves connections until `stop` is cancelled, and then [stops in order](crate::stop).
 pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<Tls>,
@@ -79,40 +90,40 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
+    // Cancelled only once the port is closed, or clients would connect again just as it closes.
+    let closing = CancellationToken::new();
+    let start = |(stream, from): (TcpStream, SocketAddr)| {
+        // This fails only if the connection has ended, which its first read shows.
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+        let Some(permit) = connections.try_take(1) else {
+            // Best effort: the connection closes either way.
+            return drop(stream.try_write(NO_CAPACITY));
+        };
+        let thread = routers.pick();
+        let Ok(stream) = thread.adopt(stream) else { return };
+        let stream = Watched { stream, progress: ConnectionActivity::new(memory.clone()) };
+        let serving =
+            connection(stream, Caller(from.ip()), tls.clone(), thread.state.clone(), permit, closing.clone());
+        let runtime = thread.runtime.clone();
+        drop(tasks.spawn_on(serving.map(|()| drop(thread)), &runtime));
+    };
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-        let (stream, caller) = match accepted {
-            Ok((stream, from)) => (stream, Caller(from.ip())),
+        match accepted {
+            Ok(accepted) => start(accepted),
             // Load balancers reset their health-check connections. That needs no backoff.
             Err(error)
-                if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) =>
-            {
-                continue;
-            }
+                if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an HTTP connection; trying again");
                 sleep(ACCEPT_PAUSE).await;
-                continue;
             }
-        };
-        // This fails only if the connection has ended, which its first read shows.
-        let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-        match connections.try_take(1) {
-            Some(permit) => {
-                let thread = routers.pick();
-                let Ok(stream) = thread.adopt(stream) else { continue };
-                let stream = Watched { stream, progress: ConnectionActivity::new(memory.clone()) };
-                let serving =
-                    connection(stream, caller, tls.clone(), thread.state.clone(), permit, stop.clone());
-                let runtime = thread.runtime.clone();
-                drop(tasks.spawn_on(serving.map(|()| drop(thread)), &runtime));
-            }
-            // Best effort: the connection closes either way.
-            None => drop(stream.try_write(NO_CAPACITY)),
         }
     }
+    close_port(listener).into_iter().for_each(start);
+    closing.cancel();
     tasks.close();
     // Requests that take longer are cut off.
-    let _ = timeout(CLOSE_TIME_MAX, tasks.wait()).await;
+    let _ = timeout(GRACE, tasks.wait()).await;
 }
 
 async fn connection(
@@ -121,19 +132,26 @@ async fn connection(
     tls: Option<Tls>,
     router: Router,
     permit: Permit,
-    stop: CancellationToken,
+    closing: CancellationToken,
 ) {
     let progress = stream.progress.clone();
-    let opened = timeout(HEAD_TIME_MAX, Stream::open(stream, tls.as_ref()));
-    let mut stream = match stop.run_until_cancelled(opened).await {
-        Some(Ok(Ok(stream))) => stream,
-        Some(Ok(Err(error))) => return tracing::debug!(%error, "no encryption with an HTTP client"),
-        Some(Err(_)) | None => return,
+    let opened = tokio::select! {
+        biased;
+        opened = timeout(HEAD_TIME_MAX, Stream::open(stream, tls.as_ref())) => opened,
+        () = notice_ends(&closing) => return,
+    };
+    let mut stream = match opened {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return tracing::debug!(%error, "no encryption with an HTTP client"),
+        Err(_) => return,
     };
     // Boxed, so that its memory is free during an endless body.
-    if let Some(body) = Box::pin(requests(&mut stream, caller, router, &progress, &stop)).await
-        && let Err(error) = detached::send(&mut stream, body, || progress.stalled()).await
-    {
+    let sent = match Box::pin(requests(&mut stream, caller, router, &progress, &closing)).await {
+        Rest::Nothing => Ok(()),
+        Rest::Endless(body) => detached::send(&mut stream, body, || progress.stalled()).await,
+        Rest::Refusal => refuse_next(&mut stream).await,
+    };
+    if let Err(error) = sent {
         tracing::debug!(%error, "an HTTP stream failed");
     }
     // An error means that the client has gone first.
@@ -141,40 +159,52 @@ async fn connection(
     drop(permit);
 }
 
-/// Answers a connection's requests. Returns the body of the last response, if that is endless.
+/// Answers a connection's requests.
 async fn requests(
     stream: &mut Stream<Watched>,
     caller: Caller,
     router: Router,
     progress: &ConnectionActivity,
-    stop: &CancellationToken,
-) -> Option<Body> {
+    closing: &CancellationToken,
+) -> Rest {
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX).max_buf_size(HEAD_LEN_MAX);
     let router = TowerToHyperService::new(router);
-    let endless = Mutex::new(None);
+    // Set by a response that is the last of its connection.
+    let rest = Mutex::new(None);
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(caller);
         request.extensions_mut().insert(progress.clone());
         router.call(request).map_ok(|mut response| {
-            *endless.lock().unwrap_or_else(PoisonError::into_inner) = detached::detach(&mut response);
+            let mut rest = rest.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(body) = detached::detach(&mut response) {
+                *rest = Some(Rest::Endless(body));
+            } else if closing.is_cancelled() {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                *rest = Some(Rest::Nothing);
+            }
             response
         })
     });
     let mut serving = pin!(builder.serve_connection(TokioIo::new(KeptOpen(stream)), service));
     let ended = tokio::select! {
-        ended = serving.as_mut() => ended,
+        ended = serving.as_mut() => ended.map(|()| Rest::Nothing),
         () = progress.stalled() => {
             tracing::debug!("closing an HTTP connection without progress");
-            return None;
+            return Rest::Nothing;
         }
-        () = stop.cancelled() => {
+        () = notice_ends(closing) => {
             serving.as_mut().graceful_shutdown();
-            serving.as_mut().await
+            serving.as_mut().await.map(|()| Rest::Refusal)
         }
     };
-    ended.inspect_err(|error| tracing::debug!(%error, "an HTTP connection failed")).ok()?;
-    endless.lock().unwrap_or_else(PoisonError::into_inner).take()
+    match ended {
+        Ok(otherwise) => rest.lock().unwrap_or_else(PoisonError::into_inner).take().unwrap_or(otherwise),
+        Err(error) => {
+            tracing::debug!(%error, "an HTTP connection failed");
+            Rest::Nothing
+        }
+    }
 }
 
 /// A TCP connection that counts the bytes read and written.

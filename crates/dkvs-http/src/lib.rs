@@ -28,6 +28,8 @@ mod progress;
 
 mod detached;
 
+mod stop;
+
 mod guard;
 
 mod access;
@@ -157,7 +159,7 @@ impl FrontEnd {
     }
 }
 
-/// Serves HTTP clients on `listener` until `stop` is cancelled.
+/// Serves HTTP clients on `listener` until `stop` is cancelled. Then it answers the requests that are on their way.
 pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToken) {
     serve_on(listener, Vec::new(), config, stop).await;
 }

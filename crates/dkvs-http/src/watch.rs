@@ -177,7 +177,7 @@ pub(crate) fn take_permit(front_end: &FrontEnd) -> Result<Permit, Early> {
 }
 
 pub(crate) fn stopping() -> Early {
-    refused(StatusCode::SERVICE_UNAVAILABLE, "refused", "the server is stopping; ask another one")
+    refused(StatusCode::SERVICE_UNAVAILABLE, "refused", crate::stop::STOPPING)
 }
 
 fn until_heartbeat() -> Duration {

@@ -180,6 +180,8 @@ async fn run(
             },
         }
     }
+    // A client that reconnects is refused at once, and tries another server.
+    drop(accepted);
     let ended = async { while connections.join_next().await.is_some() {} };
     // Connections that are left are closed when the set is dropped.
     let _ = timeout(STOP_GRACE, ended).await;
