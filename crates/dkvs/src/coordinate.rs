@@ -174,9 +174,10 @@ where
             Err(error) => return Attempt::Outdated(snapshot.clone(), error),
         };
         let has_failover = Some(server) != *last && !is_edit;
+        // The server may only be busy. An edit has no other to save time for, and nor has a last attempt.
+        let is_patient = is_edit || !has_failover && extension.is_some();
         let options = CallOptions {
-            // The last server may only be busy, and there is no other to save time for.
-            silence: (has_failover || extension.is_none()).then_some(*silence),
+            silence: if is_patient { None } else { Some(*silence) },
             passed_on,
             is_short_only,
             ..CallOptions::until(deadline)

@@ -54,6 +54,21 @@ fn an_increment_counts_once_at_any_moment_of_its_coordinators_restart() {
     }
 }
 
+/// The servers that take over from a stopping one may stall for a moment.
+#[test]
+fn an_increment_waits_for_a_silent_coordinator_until_its_timeout() {
+    play(layout(3, "ABC"), async |stage| {
+        let counter = stage.client().merging(key_of("ABC"));
+        counter.add(1).await.unwrap();
+        stage.link(CLIENT, "A", Link::Cut);
+        let mend = async {
+            sleep(4 * A_MOMENT).await;
+            stage.link(CLIENT, "A", Link::Whole);
+        };
+        assert_eq!(tokio::join!(counter.add(1), mend).0.unwrap(), 2);
+    });
+}
+
 #[test]
 fn a_put_succeeds_through_a_server_that_is_no_owner_and_has_restarted() {
     play(layout(1, "AB"), async |stage| {
