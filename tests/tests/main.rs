@@ -8,6 +8,7 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod load;
 
 mod anti_entropy;
 mod basics;
@@ -57,4 +58,5 @@ mod monitoring;
 mod readme;
 mod real_disks;
 mod register_processes;
+mod restarts;
 mod strangers;

@@ -1,0 +1,202 @@
+//! Orderly restarts of real servers, as their clients see them.
+
+use std::io;
+use std::net::SocketAddr;
+
+use dkvs::ClientConfig;
+use dkvs_tests::fleet::Fleet;
+use dkvs_tests::http::fleet_with_front_ends;
+use dkvs_tests::processes::binary;
+use dkvs_tests::redis::RawClient;
+use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually, free_ports};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::task::spawn_blocking;
+
+use crate::common::datacenters::{client, until};
+use crate::load::{Load, Step};
+
+/// A connection that is kept alive. It never looks whether the server has closed it, so it meets every race.
+struct HttpConnection(BufReader<TcpStream>);
+
+#[derive(Debug)]
+struct Response {
+    status: u16,
+    is_last: bool,
+    body: String,
+}
+
+/// Fails over as the clients for Python and JavaScript do: only if nothing was written.
+struct HttpClient {
+    /// The one in use comes first.
+    servers: Vec<SocketAddr>,
+    connection: Option<HttpConnection>,
+}
+
+impl HttpConnection {
+    async fn open(to: SocketAddr) -> io::Result<Self> {
+        Ok(Self(BufReader::new(TcpStream::connect(to).await?)))
+    }
+
+    async fn ask(&mut self, request: &str, body: &str) -> Response {
+        let text =
+            format!("{request} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        self.0.write_all(text.as_bytes()).await.unwrap();
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            let read = self.0.read_line(&mut head).await;
+            assert!(matches!(read, Ok(1..)), "the outcome of {request} is unknown: {read:?}");
+        }
+        let len = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+        let mut body = vec![0; len.map_or(0, |len| len.parse().unwrap())];
+        self.0.read_exact(&mut body).await.unwrap();
+        Response {
+            status: head.split(' ').nth(1).unwrap().parse().unwrap(),
+            is_last: head.contains("connection: close"),
+            body: String::from_utf8(body).unwrap(),
+        }
+    }
+}
+
+impl Response {
+    fn says_stopping(&self) -> bool {
+        self.status == 503 && self.body.contains(r#""kind":"refused""#) && self.body.contains("stopping")
+    }
+}
+
+impl HttpClient {
+    fn new(servers: &[SocketAddr], first: usize) -> Self {
+        Self { servers: [&servers[first..], &servers[..first]].concat(), connection: None }
+    }
+
+    /// The body of a successful response.
+    async fn ask(&mut self, request: &str, body: &str) -> String {
+        for _ in 0..self.servers.len() {
+            if self.connection.is_none() {
+                self.connection = HttpConnection::open(self.servers[0]).await.ok();
+            }
+            if let Some(connection) = &mut self.connection {
+                let response = connection.ask(request, body).await;
+                self.connection.take_if(|_| response.is_last);
+                if !response.says_stopping() {
+                    assert!((200..300).contains(&response.status), "{request}: {response:?}");
+                    return response.body;
+                }
+            }
+            self.connection = None;
+            self.servers.rotate_left(1);
+        }
+        panic!("no server takes {request}");
+    }
+}
+
+/// Adds clients that begin at the server `first`.
+fn add_http(load: &mut Load<'_>, servers: &[SocketAddr], first: usize) {
+    let mut http = HttpClient::new(servers, first);
+    load.add(format!("{first}-http-quorum"), async move |Step { key, visit }| {
+        for path in [format!("/v2/keys/{key}"), format!("/v2/items/{key}/item")] {
+            http.ask(&format!("PUT {path}?overwrite"), &visit.to_string()).await;
+            assert_eq!(http.ask(&format!("GET {path}"), "").await, visit.to_string());
+        }
+    });
+    let mut http = HttpClient::new(servers, first);
+    load.add(format!("{first}-http-merging"), async move |Step { key, visit }| {
+        let answer = http.ask(&format!("POST /v2/counters/{key}"), r#"{"add": 1}"#).await;
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&answer).unwrap()["sum"], visit);
+    });
+    let mut http = HttpClient::new(servers, first);
+    load.add(format!("{first}-http-register"), async move |Step { key, visit }| {
+        assert_eq!(http.ask(&format!("POST /v2/registers/1/{key}?add=1"), "").await, visit.to_string());
+        let lock = format!("/v2/locks/2/{key}?holder=holder-{visit:016}");
+        http.ask(&format!("PUT {lock}&wait=20"), "").await;
+        http.ask(&format!("DELETE {lock}"), "").await;
+    });
+}
+
+async fn add_redis(load: &mut Load<'_>, name: &str, server: SocketAddr) {
+    let long = "x".repeat(3_000);
+    let table = [
+        ("plain", "SET {key} {visit}; GET {key}"),
+        ("merges", "INCR {key}"),
+        ("register", "SELECT 1; INCR {key}"),
+        ("pages", &format!("SELECT 1; RPUSH {{key}} {long}")),
+        ("script", r#"SELECT 1; EVAL "return redis.call('INCR', KEYS[1])" 1 {key}"#),
+    ];
+    for (kind, commands) in table {
+        let mut redis = RawClient::connect(server).await;
+        let commands = commands.to_owned();
+        load.add(format!("{kind}:{name}"), async move |Step { key, visit }| {
+            let commands = commands.replace("{key}", &key).replace("{visit}", &visit.to_string());
+            assert_eq!(redis.last(&commands).await, visit.to_string(), "{key}");
+        });
+    }
+}
+
+#[tokio::test]
+async fn a_rolling_restart_fails_no_request_on_any_kind_of_key_through_any_interface() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut fleet =
+        Fleet::new(&binary("dkvs-server"), directory.path(), 3, r#"redis_merge_keys = ["merges:*"]"#);
+    let redis = fleet.configure_redis();
+    let http: Vec<_> =
+        free_ports(3).into_iter().map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect();
+    for (server, address) in http.iter().enumerate() {
+        fleet.configure(server, &format!("http = \"{address}\""));
+    }
+    fleet.start(&fleet.all());
+    let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
+    let library = fleet.client(config).await;
+    fleet.wait_for_votes(&library).await;
+
+    for server in fleet.all() {
+        let mut load = Load::default();
+        load.add_library(&server.to_string(), &library);
+        add_http(&mut load, &http, server);
+        for other in fleet.all().into_iter().filter(|other| *other != server) {
+            add_redis(&mut load, &format!("{server}-{other}"), redis[other]).await;
+        }
+        let restart = move || {
+            assert!(fleet.terminate(server).success());
+            fleet.start(&[server]);
+            let status = client(&fleet.disk(server), fleet.address(server), "status --wait");
+            assert!(status.starts_with("0: "), "{status}");
+            fleet
+        };
+        fleet = load.during(async { spawn_blocking(restart).await.unwrap() }).await;
+    }
+}
+
+#[tokio::test]
+async fn a_request_that_crosses_the_close_of_its_connection_learns_that_nothing_was_written() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut fleet, http) = fleet_with_front_ends(directory.path(), "");
+    let get = || dkvs_tests::http::http(http[1], "GET /v2/keys/k", &[], b"").status.to_string();
+    until("404", get);
+    let mut connection = HttpConnection::open(http[0]).await.unwrap();
+    assert!(!connection.ask("GET /health", "").await.is_last);
+
+    assert!(fleet.terminate(0).success());
+    let response = connection.ask("PUT /v2/keys/k?overwrite", "v").await;
+    assert!(response.says_stopping() && response.is_last, "{response:?}");
+    assert_eq!(get(), "404");
+}
+
+#[tokio::test]
+async fn a_stop_refuses_new_connections_and_finishes_a_request_that_has_begun() {
+    let directory = tempfile::tempdir().unwrap();
+    let (fleet, http) = fleet_with_front_ends(directory.path(), "");
+    until("404", || dkvs_tests::http::http(http[0], "GET /v2/keys/k", &[], b"").status.to_string());
+    let HttpConnection(mut stream) = HttpConnection::open(http[0]).await.unwrap();
+    let head = "PUT /v2/keys/k?overwrite HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
+    stream.write_all(head.as_bytes()).await.unwrap();
+    let mut answer = String::new();
+    stream.read_line(&mut answer).await.unwrap();
+
+    fleet.signal(0, "TERM");
+    eventually("the port to close", async || TcpStream::connect(http[0]).await.err()).await;
+    stream.write_all(b"v").await.unwrap();
+    stream.read_to_string(&mut answer).await.unwrap();
+    let statuses: Vec<_> =
+        answer.lines().filter_map(|line| line.strip_prefix("HTTP/1.1 ")?.get(..1)).collect();
+    assert!(statuses == ["1", "2"] && answer.contains("connection: close"), "{answer}");
+}
