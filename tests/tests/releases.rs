@@ -5,15 +5,24 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::RegisterError;
+use dkvs::register::{RegisterError, Voting};
 use dkvs::{Bytes, Client, ClientConfig};
+use dkvs_core::membership::features::MERGING_PROTOCOL;
+use dkvs_core::ring::servers::ServerEntry;
+use dkvs_net::Port;
 use dkvs_proto::PROTOCOL;
+use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store};
+use dkvs_testkit::{WALL_MS, name};
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
 use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually};
+use futures::future::join_all;
 use tempfile::TempDir;
+
+use crate::load::Load;
 
 /// Data directories of each format. README.md there says what they hold.
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data");
@@ -68,9 +77,7 @@ async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
         assert_eq!(values("size").await, ["XL"], "{golden}");
     }
     let status = client.status(fleet.ring().servers().indices().next().unwrap()).await.unwrap();
-    let items = client.items("color").range().page().await.unwrap().items;
-    let items: Vec<_> =
-        items.iter().map(|item| text(&item.sort_key) + &text(item.got.latest().unwrap())).collect();
+    let items = items(&client).await;
     assert_eq!(items, ["1red", "2grey"][..if golden >= "store-5" { 2 } else { 0 }], "{golden}");
     let keys = if has_more { 5 } else { 3 } + items.len() as u64 + if golden >= "store-7" { 3 } else { 0 };
     assert_eq!((status.keys, status.tombstones), (keys, 1), "{golden}");
@@ -79,15 +86,25 @@ async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     }
     if golden >= "store-6" {
         has_paged_collections(&client).await;
+        assert_eq!(client.largest_collections().await.unwrap().collections.len(), 4);
     }
     if golden >= "store-7" {
-        assert_eq!(client.merging("visits").count().await.unwrap(), 17);
-        assert_eq!(client.merging("tags").members().await.unwrap(), ["a", "c"]);
-        assert_eq!(client.merging("stock").fields().await.unwrap(), [("tea".into(), "3".into())].into());
+        has_keys_that_merge(&client).await;
     }
     let starts = client.register(1, "starts").add(1).await.unwrap().result;
     assert!(fleet.terminate(0).success());
     starts
+}
+
+async fn items(client: &Client) -> Vec<String> {
+    let items = client.items("color").range().page().await.unwrap().items;
+    items.iter().map(|item| text(&item.sort_key) + &text(item.got.latest().unwrap())).collect()
+}
+
+async fn has_keys_that_merge(client: &Client) {
+    assert_eq!(client.merging("visits").count().await.unwrap(), 17);
+    assert_eq!(client.merging("tags").members().await.unwrap(), ["a", "c"]);
+    assert_eq!(client.merging("stock").fields().await.unwrap(), [("tea".into(), "3".into())].into());
 }
 
 /// A lookup by name also pins the hash that orders the pages.
@@ -107,7 +124,6 @@ async fn has_paged_collections(client: &Client) {
         let lookup = Command::parse(lookup.as_bytes(), &["element-0007".into()]).unwrap();
         assert_eq!(register.run(&lookup).await.unwrap().result, Reply::Integer(found));
     }
-    assert_eq!(client.largest_collections().await.unwrap().collections.len(), 4);
 }
 
 async fn has_registers(client: &Client) {
@@ -167,8 +183,6 @@ fn data_of_every_format_opens_whole() {
 
 #[tokio::test]
 async fn a_key_that_items_would_hide_keeps_the_old_format_and_is_named() {
-    use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, Keyspace, Store};
-
     for (keyspace, prefix) in [(Keyspace::Records, &b"\x12\x34"[..]), (Keyspace::Registers, b"\xff\xff\x0f")]
     {
         let (_directory, mut fleet) = server_on("store-4/stopped");
@@ -324,4 +338,80 @@ async fn a_cluster_gets_registers_and_newer_protocols_once_all_its_servers_speak
     let refused = cluster.upgrade(cluster.servers()[0], PROTOCOL + SHIFT).await.unwrap_err().to_string();
     let reason = format!("speak protocol {}, and this release only {PROTOCOL}", PROTOCOL + 1);
     assert!(refused.contains(&reason), "{refused}");
+}
+
+/// All entries in the store of a golden directory.
+async fn entries_of(golden: &str) -> Vec<(Keyspace, Vec<(Bytes, Bytes)>)> {
+    const ALL: ScanLimit = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
+    let directory = tempfile::tempdir().unwrap();
+    copy(&Path::new(GOLDEN).join(golden).join("store"), directory.path(), 0);
+    let store = DiskStore::open(directory.path(), &DiskConfig::default()).unwrap();
+    let mut entries = Vec::new();
+    for keyspace in Keyspace::ALL {
+        entries
+            .push((keyspace, store.read(move |contents| contents.scan(keyspace, None, ALL)).await.unwrap()));
+    }
+    store.close().await.unwrap();
+    entries
+}
+
+/// The servers run in this process, because only there can the names in their view lead to free ports.
+#[tokio::test]
+async fn a_cluster_with_every_kind_of_key_is_upgraded_under_load_and_fails_no_request() {
+    // The kit starts servers with the newest protocol. This shift makes that the one of the golden data.
+    const SHIFT: u16 = PROTOCOL - MERGING_PROTOCOL;
+    // Shortly after the data was written.
+    const NOW_MS: i64 = 1_798_830_000_000;
+    let servers = (7_301..=7_303).map(|port| ServerEntry::new(name("localhost", port), 16));
+    let plan = Plan { configure: |config| config.protocol -= SHIFT, ..Plan::with(servers.collect()) };
+    let mut cluster = Cluster::start(plan).await;
+    let servers = cluster.servers();
+    servers.iter().for_each(|&server| cluster.kill(server));
+    cluster.advance_clocks(NOW_MS - WALL_MS);
+    for (&server, number) in servers.iter().zip(1..) {
+        cluster.restart_with(server, entries_of(&format!("cluster-7/{number}")).await).await;
+    }
+    cluster.settle().await;
+
+    let addresses: Vec<_> = servers.iter().map(|&server| cluster.address(server)).collect();
+    let port = Port::for_calls(&addresses).unwrap();
+    let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
+    let client = Client::with_socket(port, (**cluster.ring()).clone(), addresses, None, config).unwrap();
+    client.set_wall_clock(Arc::new(|| NOW_MS.unsigned_abs()));
+    let has_golden_keys = async || {
+        assert_eq!(client.get("color").await.unwrap().value().unwrap().unwrap(), "green");
+        assert_eq!(items(&client).await, ["1red", "2grey"]);
+        has_registers(&client).await;
+        has_paged_collections(&client).await;
+        has_keys_that_merge(&client).await;
+    };
+    let votes = async |server| {
+        let voting =
+            async || client.register_status(server).await.ok()?.filter(|it| it.voting == Voting::Yes);
+        eventually("the server to vote", voting).await;
+    };
+    join_all(servers.iter().map(|&server| votes(server))).await;
+    assert_eq!(client.cluster().await.unwrap().view.features().protocol(), MERGING_PROTOCOL);
+
+    let mut load = Load::default();
+    load.add_library("load", &client);
+    load.add("golden".into(), async |_| has_golden_keys().await);
+    let upgrade = async {
+        // One above the newest, so that the cluster always has a protocol to move to.
+        let next = PROTOCOL + 1;
+        for &server in &servers {
+            cluster.stop_within(server, PATIENCE).await;
+            cluster.upgrade(server, next + SHIFT).await.unwrap();
+            votes(server).await;
+        }
+        let has_moved =
+            async || client.cluster().await.ok().filter(|it| it.view.features().protocol() == next);
+        eventually("the cluster to speak the new protocol", has_moved).await;
+    };
+    load.during(upgrade).await;
+
+    assert_eq!(client.merging("visits").w(3).add(1).await.unwrap(), 18);
+    let pop = dkvs::register::Command::parse(b"LPOP", &[]).unwrap();
+    let popped = client.register(3, "list").run(&pop).await.unwrap().result;
+    assert_eq!(popped, dkvs::register::Reply::Bulk("element-0299".into()));
 }

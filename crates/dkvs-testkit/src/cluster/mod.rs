@@ -236,9 +236,17 @@ impl Cluster {
     /// # Panics
     /// When it does not run, or its store fails.
     pub async fn stop(&mut self, server: ServerIndex) {
+        self.stop_within(server, Duration::ZERO).await;
+    }
+
+    /// Stops a server as the program does, with so much time for its clients.
+    ///
+    /// # Panics
+    /// When it does not run, or its store fails.
+    pub async fn stop_within(&mut self, server: ServerIndex, grace: Duration) {
         let member = &mut self.members[server.as_usize()];
         let running = member.running.take().expect("the server runs");
-        running.stop(Duration::ZERO).await.expect("a store in memory");
+        running.stop(grace).await.expect("a store in memory");
         member.store.reopen();
     }
 
@@ -252,12 +260,14 @@ impl Cluster {
         self.start_again(server, Start::Clean).await;
     }
 
-    /// Stops a server, and starts it as a release that speaks this protocol.
+    /// Stops a server if it runs, and starts it as a release that speaks this protocol.
     ///
     /// # Errors
     /// When it does not start.
     pub async fn upgrade(&mut self, server: ServerIndex, protocol: u16) -> Result<(), HostError> {
-        self.stop(server).await;
+        if self.members[server.as_usize()].running.is_some() {
+            self.stop(server).await;
+        }
         self.members[server.as_usize()].protocol = protocol;
         let address = self.address(server);
         let port = eventually("the port to be free", || async { Bound::new(address).ok() }).await;
