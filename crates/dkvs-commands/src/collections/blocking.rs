@@ -9,6 +9,10 @@ use crate::double::{self, double_text};
 use crate::error::ParseError;
 use crate::items::{Item, Items};
 
+/// Limits for the elements that one command puts back. They keep it within those for arguments and for new pages.
+const UNDO_COUNT_MAX: usize = 1_000;
+const UNDO_LEN_MAX: usize = 512 << 10;
+
 /// `BLPOP`, `BRPOP`, `BZPOPMIN`, `BZPOPMAX`, `BLMPOP` or `BZMPOP`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -66,21 +70,56 @@ impl BlockingPop {
     /// Puts the elements of a pop back. A member that was added again keeps its new score.
     ///
     /// # Errors
-    /// If no such pop has returned them.
+    /// If no such pop has returned them, or they are too long for one command.
     pub fn undo(&self, popped: &Items) -> Result<Command, ParseError> {
-        let word = |item| match item {
-            Item::Bulk(text) => popped.bytes().slice_ref(text),
-            Item::Double(score) => double_text(score).into(),
-            Item::Nil | Item::Integer(_) => Bytes::new(),
-        };
-        let mut words: Vec<_> = popped.iter().map(word).chain(self.is_sorted.then(|| "NX".into())).collect();
-        words.reverse();
-        Command::parse(self.choose([["lpush", "rpush"], ["zadd"; 2]]), &words)
+        self.add(&last_first(popped))
+    }
+
+    /// Like [`undo`](Self::undo) for any number of elements, with commands that must run in their order. An element
+    /// that is too long for a command yields an error, and the others are not affected.
+    #[must_use]
+    pub fn undo_in_parts(&self, popped: &Items) -> Vec<Result<Command, ParseError>> {
+        let words_per_element = if self.is_sorted { 2 } else { 1 };
+        let mut commands = Vec::new();
+        let mut part = Vec::new();
+        let mut part_len = 0;
+        for element in last_first(popped).chunks(words_per_element) {
+            let len: usize = element.iter().map(Bytes::len).sum();
+            let is_full = part.len() == UNDO_COUNT_MAX * words_per_element || part_len + len > UNDO_LEN_MAX;
+            if is_full && !part.is_empty() {
+                commands.push(self.add(&part));
+                part.clear();
+                part_len = 0;
+            }
+            part.extend_from_slice(element);
+            part_len += len;
+        }
+        if !part.is_empty() {
+            commands.push(self.add(&part));
+        }
+        commands
+    }
+
+    fn add(&self, words: &[Bytes]) -> Result<Command, ParseError> {
+        let options: &[Bytes] = if self.is_sorted { &[Bytes::from_static(b"NX")] } else { &[] };
+        Command::parse(self.choose([["lpush", "rpush"], ["zadd"; 2]]), &[options, words].concat())
     }
 
     fn choose(&self, names: [[&'static str; 2]; 2]) -> &'static [u8] {
         names[usize::from(self.is_sorted)][usize::from(self.end == End::Last)].as_bytes()
     }
+}
+
+/// The elements of a pop as arguments. Reversing them also puts each score before its member.
+fn last_first(popped: &Items) -> Vec<Bytes> {
+    let word = |item| match item {
+        Item::Bulk(text) => popped.bytes().slice_ref(text),
+        Item::Double(score) => double_text(score).into(),
+        Item::Nil | Item::Integer(_) => Bytes::new(),
+    };
+    let mut words: Vec<_> = popped.iter().map(word).collect();
+    words.reverse();
+    words
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "it saturates, and the limit is checked")]

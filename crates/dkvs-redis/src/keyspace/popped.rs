@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use dkvs_commands::{BlockingPop, Command, Reply};
+use dkvs_commands::{BlockingPop, Items, Reply};
 use dkvs_metrics::Permit;
 use tokio::runtime::Handle;
 
@@ -16,8 +16,8 @@ use crate::requests::RegisterName;
 pub(crate) struct Popped {
     pub(crate) name: RegisterName,
     pub(crate) reply: Reply,
-    /// `None` if there is nothing to put back.
-    undo: Option<Command>,
+    pop: BlockingPop,
+    is_delivered: bool,
     registers: Arc<Registers>,
     _charge: Option<Permit>,
 }
@@ -31,39 +31,42 @@ impl Popped {
     ) -> impl Future<Output = Result<Self, Failure>> {
         let task = tokio::spawn(async move {
             let (reply, _charge) = registers.run(name.clone(), pop.pop()).await?;
-            let mut undo = None;
-            if let Reply::Items(_, items) = &reply
-                && items.iter().next().is_some()
-            {
-                undo = Some(pop.undo(items)?);
-            }
-            Ok(Self { name, reply, undo, registers, _charge })
+            Ok(Self { name, reply, pop, is_delivered: false, registers, _charge })
         });
         async { task.await.map_err(|_| Failure::STOPPING)? }
     }
 
     pub(crate) fn has_elements(&self) -> bool {
-        self.undo.is_some()
+        self.elements().is_some()
     }
 
     /// The client has its reply.
     pub(crate) fn delivered(mut self) {
-        self.undo = None;
+        self.is_delivered = true;
+    }
+
+    fn elements(&self) -> Option<&Items> {
+        let Reply::Items(_, items) = &self.reply else { return None };
+        Some(items).filter(|items| items.iter().next().is_some())
     }
 }
 
 impl Drop for Popped {
     fn drop(&mut self) {
-        let Some(undo) = self.undo.take() else { return };
+        let Some(elements) = self.elements().filter(|_| !self.is_delivered) else { return };
         let Ok(runtime) = Handle::try_current() else { return };
         let registers = self.registers.clone();
         let name = self.name.clone();
+        let parts = self.pop.undo_in_parts(elements);
         runtime.spawn(async move {
-            if let Err(failure) = registers.run_surely(name, undo).await {
-                tracing::warn!(
-                    error = failure.text(),
-                    "a Redis client left during its pop, and its elements may be lost"
-                );
+            for part in parts {
+                let put_back = async { registers.run_surely(name.clone(), part?).await };
+                if let Err(failure) = put_back.await {
+                    tracing::warn!(
+                        error = failure.text(),
+                        "a Redis client left during its pop, and some of its elements may be lost"
+                    );
+                }
             }
         });
     }
