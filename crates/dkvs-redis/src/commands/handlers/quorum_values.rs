@@ -116,6 +116,13 @@ pub(crate) fn change(
 pub(crate) fn mset(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let pairs = pairs(arguments)?;
     check_keys(pairs.keys())?;
+    // No key is written if one value is too long.
+    let len_max = caller.front_end.cluster.value_len_max();
+    if let Some((key, value)) = pairs.iter().find(|(_, value)| value.len() > len_max) {
+        let len = value.len();
+        return Err(Failure::other(format_args!("the value has {len} bytes; at most {len_max} are allowed"))
+            .of_key(key));
+    }
     let caller = caller.clone();
     start(async move {
         let caller = &caller;
