@@ -58,8 +58,10 @@ async fn a_script_beyond_its_key_or_its_limits_has_no_effect() {
         (&after_set("return redis.call('incr', KEYS[2])", "2 b a"), "2"),
         // As in Redis, an error of the script itself undoes nothing.
         (&after_set("error('late')", "1 a"), "ERR…"),
-        (&format!("MULTI; INCR a; {}; INCR a; EXEC", after_set("while true do end", "1 a")), "[2, ERR…"),
-        ("GET a", "3"),
+        (&format!("MULTI; INCR a; {}; INCR a; EXEC", after_set("while true do end", "1 a")), "EXECABORT…"),
+        ("GET a", "1"),
+        (&format!("MULTI; INCR a; {}; INCR a; EXEC", after_set("error('late')", "1 a")), "[2, ERR…"),
+        ("INCR a", "3"),
         (
             "MULTI; SCRIPT LOAD \"return 1+1\"; EVALSHA a27e7e8a43702b7046d4f6a7ccf5b60cef6b9bd9 1 a; GET a; EXEC",
             "[a27e7e8a43702b7046d4f6a7ccf5b60cef6b9bd9, 2, 3]",

@@ -92,6 +92,11 @@ impl Meter {
         Stopped
     }
 
+    /// Ends the run at a limit of a library that Redis does not have. Unlike those of the meter, it leaves the VM usable.
+    pub(crate) fn refuse(&self, limit: std::fmt::Arguments<'_>) -> Stopped {
+        self.stop(format!("ERR the script passed its limit of {limit}, and had no effect"))
+    }
+
     pub(crate) fn stop_for_memory(&self) -> Stopped {
         self.stop_at_limit(format_args!("{} MiB of memory", MEMORY_BYTES_MAX >> 20))
     }
@@ -101,7 +106,7 @@ impl Meter {
         self.reason.borrow().clone()
     }
 
-    /// Undoes a stop that only the host has asked for. Returns whether there was one.
+    /// Undoes a stop that only the host or a library has asked for. Returns whether there was one.
     pub(crate) fn resume(&self) -> bool {
         !self.has_passed_limit.get() && self.reason.take().is_some()
     }
@@ -113,7 +118,7 @@ impl Meter {
 
     fn stop_at_limit(&self, limit: std::fmt::Arguments<'_>) -> Stopped {
         self.has_passed_limit.set(true);
-        self.stop(format!("ERR the script passed its limit of {limit}, and had no effect"))
+        self.refuse(limit)
     }
 
     fn check(&self) -> Result<(), Stopped> {

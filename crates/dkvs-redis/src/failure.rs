@@ -8,7 +8,10 @@ use std::borrow::Cow;
 use dkvs::{Error, ErrorKind, QuorumKind, QuorumReport};
 use dkvs_commands::{CommandError, ParseError};
 use dkvs_metrics::Outcome;
+use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
+
+use crate::refusals;
 
 /// The text of an error reply. Its first word is the error code.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,6 +56,11 @@ impl Failure {
         Self::new(format!("EXECABORT Transaction discarded because of: {reason}"))
     }
 
+    /// This failure as the reason of an `EXEC` that has had no effect.
+    pub(crate) fn aborting(&self) -> Self {
+        Self::aborted(self.0.trim_start_matches("ERR "))
+    }
+
     /// The refusal, by quorum keys, of a command that needs an atomic read-modify-write.
     pub(crate) fn needs_register(command: &str) -> Self {
         Self::other(format_args!(
@@ -92,6 +100,13 @@ impl Failure {
     /// Whether the command may succeed if it is simply repeated. A full disk needs an operator.
     pub(crate) fn may_pass(&self) -> bool {
         matches!(self.0.split(' ').next(), Some(UNKNOWN | "TRYAGAIN" | "CLUSTERDOWN"))
+    }
+
+    /// Whether it is a limit of DKVS: a size, an amount of work, or the one key of a step. Programs that were written
+    /// for Redis do not expect such an error, so it undoes their whole script or transaction.
+    pub(crate) fn is_limit(&self) -> bool {
+        self.outcome() == Outcome::Refused
+            && matches!(refusals::reason(&self.0), Some(RefusalReason::Limit | RefusalReason::SeveralKeys))
     }
 
     pub(crate) fn text(&self) -> &str {

@@ -176,7 +176,7 @@ impl<'a> Unpacker<'a> {
 
     fn table(&mut self, len: usize, is_map: bool, depth: usize) -> Outcome<Value> {
         if depth == UNPACK_DEPTH_MAX {
-            return Err(Failure::message("stack overflow (too many nested tables)"));
+            return Err(self.call.meter.refuse(format_args!("{UNPACK_DEPTH_MAX} nested tables")).into());
         }
         self.call.meter.charge(4 * VALUE_STEPS)?;
         let table = self.call.lua.create_table()?;

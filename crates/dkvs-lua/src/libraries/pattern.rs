@@ -53,7 +53,7 @@ impl<'a> Matcher<'a> {
     /// Matches the rest of the pattern at an offset, and returns where the match ends.
     fn rest(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Outcome<Option<usize>> {
         if depth > DEPTH_MAX {
-            return Err(Failure::message("pattern too complex"));
+            return Err(self.meter.refuse(format_args!("{DEPTH_MAX} levels in a pattern")).into());
         }
         loop {
             self.meter.charge(2)?;

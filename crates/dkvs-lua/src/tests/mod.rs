@@ -62,6 +62,19 @@ fn no_script_escapes_the_limits() {
 }
 
 #[test]
+fn no_number_of_arguments_causes_a_panic() {
+    let mut sandbox = patient();
+    for count in 7_975..=7_990 {
+        let source = format!(
+            "local t, m = {{}}, setmetatable({{}}, {{}}) for i = 1, 7990 do t[i] = {{}} end \
+             pcall(function() setmetatable(m, {{}}, unpack(t, 1, {count})) end) return 1"
+        );
+        let outcome = outcome(&mut sandbox, &source, Version::Two);
+        assert!(outcome == ":1" || outcome.contains("limit of arguments"), "{count}: {outcome}");
+    }
+}
+
+#[test]
 fn replies_of_commands_follow_the_scripts_protocol_version() {
     let table = r"
         return redis.call('map')

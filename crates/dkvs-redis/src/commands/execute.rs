@@ -86,7 +86,6 @@ pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Fi
     match done {
         Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
         Done::Script(returned) => finish_script(front_end, returned).await,
-        Done::Refused(failure) => Err(failure),
     }
 }
 

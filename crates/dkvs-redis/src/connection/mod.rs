@@ -24,6 +24,8 @@ mod transaction;
 
 mod multi;
 
+mod combining;
+
 mod footprint;
 
 mod buffers;

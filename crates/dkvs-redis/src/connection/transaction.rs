@@ -4,19 +4,24 @@
 //! are a batch, which others may see half done. A batch cannot honor a `WATCH`, so after one it is refused.
 //! In a batch, neighbors with the same register, or the same key that merges, are still one step.
 //! Commands without a key, such as `PUBLISH`, run once the transaction is done.
+//!
+//! A [limit](Failure::is_limit) discards the transaction. One that shows in the arguments discards a batch too.
 
 use std::collections::VecDeque;
 use std::iter;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::{BlockingPop, Class, Command};
+use dkvs_commands::{BlockingPop, Class, Command, CommandError};
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_resp::Reply;
 use tokio::time::Instant;
 
+use super::combining::Combining;
 use super::pipeline::outcome;
 use super::{Connection, End};
 use crate::commands::execute::reply_of;
+use crate::commands::handlers::pubsub;
 use crate::commands::handlers::scripting::load_script;
 use crate::commands::plan::{Finish, Plan};
 use crate::commands::spec::{Answer, Run};
@@ -128,7 +133,13 @@ impl Connection {
         self.flush_pipeline().await?;
         let mut parts = VecDeque::with_capacity(queue.commands.len());
         for queued in queue.commands {
-            parts.push_back((self.part(&queued).await, queued));
+            let part = self.part(&queued).await;
+            if let Part::Wrong(failure) = &part
+                && failure.is_limit()
+            {
+                return self.answer_to(queued.spec.name, Err(failure.aborting())).await;
+            }
+            parts.push_back((part, queued));
         }
         match only_register(name, &parts) {
             // A single command is atomic by itself.
@@ -145,9 +156,14 @@ impl Connection {
     }
 
     async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> Part {
-        if spec.name == "script|load" {
-            // A later `EVALSHA` must find it. The command tells its error when it runs.
-            let _ = load_script(&self.session.caller.front_end, &arguments[2]).await;
+        let keyless_failure = match spec.name {
+            // A later `EVALSHA` must find it.
+            "script|load" => load_script(&self.session.caller.front_end, &arguments[2]).await.err(),
+            "publish" | "spublish" => pubsub::message(arguments).err(),
+            _ => None,
+        };
+        if let Some(failure) = keyless_failure {
+            return Part::Wrong(failure);
         }
         let (key, job, finish) = if matches!(spec.run, Run::Script) {
             match parse_eval(&self.session, *db, spec, arguments).await {
@@ -169,12 +185,27 @@ impl Connection {
                 {
                     return Part::Alone;
                 }
+                // Plans have the limits of registers.
+                Some(Err(failure))
+                    if failure.is_limit() && self.keyspace(*db).await == Ok(Keyspace::Quorum) =>
+                {
+                    return Part::Alone;
+                }
                 Some(Err(failure)) => return Part::Wrong(failure),
                 None => return if spec.operation().is_some() { Part::Alone } else { Part::Keyless },
             }
         };
         match self.keyspace(*db).await {
-            Ok(Keyspace::Atomic(db)) => Part::Job(RegisterName { db, key }, job, finish),
+            Ok(Keyspace::Atomic(db)) => match (job, spec.planner()) {
+                (Job::Command(command, _), _) if command.is_too_long() => {
+                    Part::Wrong(CommandError::TooLong.into())
+                }
+                (Job::Command(Command::Fetch, _), Some(planner)) => {
+                    let combining = Combining { planner, arguments: arguments.clone() };
+                    Part::Job(RegisterName { db, key }, Job::Script(Arc::new(combining)), None)
+                }
+                (job, _) => Part::Job(RegisterName { db, key }, job, finish),
+            },
             Ok(Keyspace::Quorum) => match (job, finish) {
                 (Job::Command(command, 1), Some(finish))
                     if command.merges() && self.session.front_end().merges(&key) =>
@@ -271,7 +302,7 @@ impl Connection {
             Ok((None, _)) => return self.answer(Ok(Reply::NullArray)).await,
             Err(failure) => {
                 front_end.note_failure("exec", &failure);
-                let answer = Err(failure);
+                let answer = Err(if is_whole && failure.is_limit() { failure.aborting() } else { failure });
                 for (_, queued) in &parts {
                     count(queued, &answer);
                 }

@@ -85,11 +85,12 @@ impl<'a, 'p> Host<'a, 'p> {
 
     fn run_step(&mut self, command: Command) -> Result<StepReply, Failure> {
         self.calls += 1;
-        let reply = self.copy.run(&command.seeded(self.invocation.seed.wrapping_add(self.calls)));
+        let reply =
+            self.copy.run_within_limits(&command.seeded(self.invocation.seed.wrapping_add(self.calls)));
         if self.copy.is_last_void() {
             return Err(self.refusal.insert(Failure::other("the script runs again with more pages")).clone());
         }
-        Ok(reply)
+        reply
     }
 
     fn check(&self, words: &[Bytes]) -> Result<&'static Spec, Failure> {
@@ -152,7 +153,8 @@ impl<'a, 'p> Host<'a, 'p> {
 impl dkvs_lua::Host for Host<'_, '_> {
     fn call(&mut self, words: &[Bytes]) -> Result<Reply, String> {
         let answer = self.run(words);
-        match self.refusal.take() {
+        let limit = answer.as_ref().err().filter(|failure| failure.is_limit());
+        match self.refusal.take().or_else(|| limit.cloned()) {
             Some(refusal) => Err(refusal.into_text().into_owned()),
             None => Ok(answer.unwrap_or_else(Reply::from)),
         }

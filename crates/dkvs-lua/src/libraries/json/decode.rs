@@ -51,11 +51,14 @@ impl Decoder<'_> {
             Token::Mark(b'{') => (b'}', "comma or object end"),
             Token::Mark(_) | Token::End | Token::Invalid(_) => return Err(self.expected("value", &first)),
         };
-        if depth > self.settings.decode_depth_max.min(JSON_DEPTH_MAX) {
+        if depth > self.settings.decode_depth_max {
             let at = self.at;
             return Err(Failure::Message(format!(
                 "Found too many nested data structures ({depth}) at character {at}"
             )));
+        }
+        if depth > JSON_DEPTH_MAX {
+            return Err(self.call.meter.refuse(format_args!("{JSON_DEPTH_MAX} nested tables")).into());
         }
         self.call.meter.charge(4 * VALUE_STEPS)?;
         let table = self.call.lua.create_table()?;

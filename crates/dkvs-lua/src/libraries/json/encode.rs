@@ -42,8 +42,11 @@ impl Encoder<'_> {
     }
 
     fn table(&mut self, table: &Table, depth: i64) -> Outcome<()> {
-        if depth > self.settings.encode_depth_max.min(JSON_DEPTH_MAX) {
+        if depth > self.settings.encode_depth_max {
             return Err(Failure::Message(format!("Cannot serialise, excessive nesting ({depth})")));
+        }
+        if depth > JSON_DEPTH_MAX {
+            return Err(self.call.meter.refuse(format_args!("{JSON_DEPTH_MAX} nested tables")).into());
         }
         self.call.meter.charge(4 * VALUE_STEPS)?;
         let Some(len) = self.array_len(table)? else { return self.object(table, depth) };

@@ -6,6 +6,9 @@
 //!
 //! - A latecomer counts only in a batch that changes the value.
 //! - The run of a latecomer that uses the time is thrown away. It runs again on the next copy.
+//!
+//! A transaction that reaches a [limit](Failure::is_limit) is undone as a whole. Some limits apply to the whole write,
+//! so only the first transaction of a batch fails for one. Any other runs again, as the first of the next batch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +56,7 @@ pub(crate) enum Job {
     Script(Arc<dyn ScriptRun>),
 }
 
-/// A script with its arguments.
+/// A script with its arguments, or a command that needs a worker as a script does.
 pub(crate) trait ScriptRun: Send + Sync {
     /// The length of the longest argument, which the script may store.
     fn carried_len(&self) -> usize;
@@ -90,8 +93,6 @@ pub(super) type Results = Option<Vec<Done>>;
 pub(crate) enum Done {
     Command(Reply),
     Script(Returned),
-    /// The script had no effect.
-    Refused(Failure),
 }
 
 impl Batch {
@@ -116,8 +117,11 @@ impl Batch {
                 copy.roll_back(savepoint);
                 break;
             }
-            if outcome.is_err() {
+            if let Err(failure) = &outcome {
                 copy.roll_back(savepoint);
+                if index > 0 && failure.is_limit() && !copy.has_missed {
+                    break;
+                }
             }
             jobs += transaction.jobs.len();
             replies_len += outcome.as_ref().map_or(0, |(_, len)| *len);
@@ -148,11 +152,12 @@ impl Transaction {
         let mut results = Vec::with_capacity(self.jobs.len());
         let mut replies_len = 0;
         for job in &self.jobs {
-            let (done, len) = job.run(key, copy);
+            let (done, len) = job.run(key, copy)?;
             replies_len += len;
             if replies_len > VALUES_LEN_MAX {
-                let reason = format_args!("its replies have more than {VALUES_LEN_MAX} bytes");
-                return Err(Failure::aborted(reason));
+                return Err(Failure::other(format_args!(
+                    "the replies have more than {VALUES_LEN_MAX} bytes"
+                )));
             }
             results.push(done);
         }
@@ -169,26 +174,18 @@ impl Job {
         }
     }
 
-    fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> (Done, usize) {
+    fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<(Done, usize), Failure> {
         match self {
             Self::Command(command, count) => {
-                let reply = copy.run(command);
+                let reply = copy.run_within_limits(command)?;
                 let len = reply.carried_len() * count;
-                (Done::Command(reply), len)
+                Ok((Done::Command(reply), len))
             }
             Self::Script(invocation) => {
-                let savepoint = copy.savepoint();
-                match invocation.run(key, copy) {
-                    Ok(returned) => {
-                        let messages = returned.messages.iter().map(|message| message.payload.len());
-                        let len = returned.reply.payload_len() + messages.sum::<usize>();
-                        (Done::Script(returned), len)
-                    }
-                    Err(failure) => {
-                        copy.roll_back(savepoint);
-                        (Done::Refused(failure), 0)
-                    }
-                }
+                let returned = invocation.run(key, copy)?;
+                let messages = returned.messages.iter().map(|message| message.payload.len());
+                let len = returned.reply.payload_len() + messages.sum::<usize>();
+                Ok((Done::Script(returned), len))
             }
         }
     }

@@ -3,6 +3,8 @@
 use dkvs_commands::pages::{Changes, Journal, Miss, PageMap};
 use dkvs_commands::{Command, Reply, Slot};
 
+use crate::failure::Failure;
+
 /// A value, with the commands that have changed it.
 pub(crate) struct WorkingCopy<'a> {
     pub(crate) slot: Slot,
@@ -28,6 +30,17 @@ impl<'a> WorkingCopy<'a> {
         let reply = self.journal.run(command, &mut self.slot);
         self.has_missed |= self.is_last_void();
         reply
+    }
+
+    /// Like [`run`](Self::run), but fails at a [limit](Failure::is_limit). The caller must then undo its transaction.
+    pub(crate) fn run_within_limits(&mut self, command: &Command) -> Result<Reply, Failure> {
+        let reply = self.run(command);
+        if let Reply::Error(error) = reply
+            && Failure::from(error).is_limit()
+        {
+            return Err(error.into());
+        }
+        Ok(reply)
     }
 
     /// Whether the last command has lacked a page.

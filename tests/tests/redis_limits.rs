@@ -1,0 +1,147 @@
+//! A limit of DKVS leaves no command, script or transaction half done.
+
+use dkvs_tests::redis::{RawClient, RedisFrontEnd};
+use dkvs_tests::{Cluster, Plan, eventually};
+
+/// For a list and a sorted set: how a script adds job `i`, and a blocking pop of all jobs.
+const QUEUES: [(&str, &str, &str); 2] = [
+    ("list", "'RPUSH', KEYS[1], job", "BLMPOP 0 1 list LEFT COUNT 9999"),
+    ("sorted", "'ZADD', KEYS[1], i, job", "BZMPOP 0 1 sorted MAX COUNT 9999"),
+];
+
+/// Together they are longer than the arguments of a command may be.
+const JOBS: usize = 150;
+
+async fn fill(client: &mut RawClient, key: &str, add: &str) {
+    let script = format!("for i = 1, {JOBS} do local job = ('x'):rep(9000) .. i redis.call({add}) end");
+    assert_eq!(client.ask(&format!("EVAL \"{script}\" 1 {key}")).await, "nil");
+}
+
+/// Like [`RawClient::last`], for words of any length. A tab stands for a space within a word.
+async fn last(client: &mut RawClient, commands: &str) -> String {
+    let mut reply = String::new();
+    for command in commands.split("; ") {
+        let encode = |word: &str| format!("${}\r\n{}\r\n", word.len(), word.replace('\t', " "));
+        let words: Vec<_> = command.split(' ').map(encode).collect();
+        client.send(format!("*{}\r\n{}", words.len(), words.concat())).await;
+        reply = client.reply().await;
+    }
+    reply
+}
+
+#[tokio::test]
+async fn a_blocking_pop_delivers_more_than_one_command_could_add() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(1).await;
+    for (key, add, pop) in QUEUES {
+        fill(&mut client, key, add).await;
+        let reply = client.ask(pop).await;
+        assert_eq!(reply.split(", ").filter(|word| word.contains("xxx")).count(), JOBS, "{reply:.200}");
+    }
+}
+
+#[tokio::test]
+async fn a_long_pop_whose_client_has_left_is_put_back_in_its_order() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let library = cluster.client().await;
+    for (key, add, pop) in QUEUES {
+        let mut client = front_end.select(1).await;
+        fill(&mut client, key, add).await;
+        let register = library.register(1, key);
+        let before = register.get_large().await.unwrap().unwrap();
+        client.send(format!("{pop}\r\n")).await;
+        drop(client);
+        eventually("the jobs to leave and to return", || async {
+            let after = register.get_large().await.unwrap()?;
+            (after.version > before.version && after.collection() == before.collection()).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn any_limit_undoes_a_script_even_under_pcall() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(1).await;
+    fill(&mut client, "large", QUEUES[1].1).await;
+    let table = [
+        ("large", "for i = 1, 5 do redis.pcall('ZADD', k, 0, ('y'):rep(1e6) .. i) end"),
+        ("large", "redis.pcall('ZUNION', 1, k)"),
+        ("small", "for i = 1, 5 do pcall(redis.call, 'RPUSH', k, ('y'):rep(1e6)) end"),
+        ("small", "redis.pcall('RPUSH', k, ('y'):rep(2e6))"),
+        ("small", "redis.pcall('SET', k, ('y'):rep(2e6))"),
+        ("small", "redis.pcall('SETBIT', k, 1e7, 1)"),
+        ("small", "redis.call('SET', k, ('y'):rep(5000)) redis.pcall('LCS', k, k)"),
+        ("small", "redis.pcall('PUBLISH', 'news', ('y'):rep(9e6))"),
+        ("small", "redis.pcall('RPOPLPUSH', k, 'other')"),
+        ("small", "pcall(string.find, ('a'):rep(300), ('a?'):rep(300))"),
+        ("small", "pcall(cmsgpack.unpack, string.char(145):rep(2000))"),
+        ("small", "pcall(cmsgpack.unpack, string.char(1):rep(7999))"),
+        ("small", "cjson.decode_max_depth(5000) pcall(cjson.decode, ('['):rep(2000))"),
+        ("small", "local t = {} t[1] = t cjson.encode_max_depth(5000) pcall(cjson.encode, t)"),
+    ];
+    let mut half_done = Vec::new();
+    for (key, beyond) in table {
+        client.ask("DEL small").await;
+        let before = client.ask(&format!("MEMORY USAGE {key}")).await;
+        let script = format!("local k = KEYS[1] {beyond} redis.call('SET', k, 'done')");
+        let reply = client.ask(&format!("EVAL \"{script}\" 1 {key}")).await;
+        if !reply.starts_with("ERR") || client.ask(&format!("MEMORY USAGE {key}")).await != before {
+            half_done.push(format!("{beyond}: {reply}"));
+        }
+    }
+    assert!(half_done.is_empty(), "{half_done:#?}");
+}
+
+#[tokio::test]
+async fn any_limit_discards_a_transaction() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(1).await;
+    let long = |len: usize| "y".repeat(len);
+    let table = [
+        vec![format!("RPUSH k {}", long(1_000_000)); 5].join("; "),
+        format!("RPUSH k {}", long(2 << 20)),
+        format!("SET k {}", long(2 << 20)),
+        format!("SET other {}", long(2 << 20)),
+        "SETBIT k 9999999 1".into(),
+        format!("SET k {}; LCS k k", long(5_000)),
+        format!("SADD k {}; SUNION{}", long(900_000), " k".repeat(40)),
+        "EVAL repeat\tuntil(false) 1 k".into(),
+        "EVAL redis.call('GET','other') 1 k".into(),
+        format!("EVAL {} 1 k", long(2 << 20)),
+        format!("SCRIPT LOAD {}", long(2 << 20)),
+        format!("PUBLISH news {}", long(9 << 20)),
+        "RPOPLPUSH k other".into(),
+    ];
+    let mut half_done = Vec::new();
+    for beyond in table {
+        let reply = last(&mut client, &format!("SET k old; MULTI; DEL k; {beyond}; SET k new; EXEC")).await;
+        if !reply.starts_with("EXECABORT") || client.ask("GET k").await != "old" {
+            half_done.push(format!("{beyond:.40}: {reply:.200}"));
+        }
+    }
+    assert!(half_done.is_empty(), "{half_done:#?}");
+    fill(&mut client, "large", QUEUES[1].1).await;
+    client.check(&[("MULTI; ZUNION 1 large; DEL large; EXEC", "EXECABORT…"), ("EXISTS large", "1")]).await;
+    let as_in_redis = [
+        ("MULTI; SET k abc; INCR k; LCS k k; SUNION k; EXEC", "[OK, ERR value is not an integer…"),
+        ("MULTI; APPEND k d; LCS k k; EXEC", "[4, abcd]"),
+    ];
+    client.check(&as_in_redis).await;
+}
+
+#[tokio::test]
+async fn a_value_that_is_too_long_keeps_mset_from_writing_any_key() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    for db in [0, 1] {
+        let mut client = front_end.select(db).await;
+        let reply = last(&mut client, &format!("MSET a 1 b {}", "y".repeat(9 << 20))).await;
+        assert!(reply.starts_with("ERR"), "{reply}");
+        assert_eq!(client.ask("EXISTS a b").await, "0");
+    }
+}
