@@ -358,8 +358,12 @@ async fn on_full_disks_puts_are_refused_and_deletes_reads_and_repairs_go_on() {
     client.delete("other").w(3).await.unwrap();
 
     fill(&cluster, &all, FREE_MIN / 4 - 1).await;
-    let error = client.delete("k").await.unwrap_err();
+    let error = client.delete("absent").await.unwrap_err();
     assert!(error.to_string().contains("67108863 bytes free, but needs 67108864"), "{error}");
+
+    fill(&cluster, &all, FREE_MIN / 16 - 1).await;
+    let error = client.delete("k").await.unwrap_err();
+    assert!(error.to_string().contains("16777215 bytes free, but needs 16777216"), "{error}");
     assert_eq!(value(&client, "k", 3).await, Some("v".into()));
 
     fill(&cluster, &all, FREE_MIN).await;

@@ -47,7 +47,7 @@ pub struct ServerConfig {
     pub scope: Scope,
     /// How durable a write is before it is acknowledged.
     pub durability: Durability,
-    /// Free disk bytes required for puts. Below a quarter of this, no record is written. 0 for no limit.
+    /// Free disk bytes required for puts. Below a quarter of this, only deletes are taken. 0 for no limit.
     pub disk_free_bytes_min: u64,
     /// Bytes per second that the scrubber checks for corruption; 0 disables it.
     pub scrub_bytes_per_s: u64,

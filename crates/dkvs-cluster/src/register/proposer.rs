@@ -90,7 +90,16 @@ impl Registers {
                 };
             // A full disk that refuses the changes may still serve the reads beside them.
             let is_change = |command: &QueuedCommand| matches!(command.job, Job::Change(_));
-            let spares_reads = has_full_disk(&outcome) && commands.iter().any(is_change);
+            let changes_len = commands.iter().filter(|command| is_change(command)).count();
+            if changes_len > 1 && matches!(outcome, Outcome::Refused(Refusal::DiskFull { .. })) {
+                // It may also take some of the changes, such as a delete. Each needs its own share of the budget.
+                permit = None;
+                for change in Vec::from_iter(commands.extract_if(.., |command| is_change(command))) {
+                    Box::pin(self.decide(name, vec![change])).await;
+                }
+                continue;
+            }
+            let spares_reads = has_full_disk(&outcome) && changes_len > 0;
             for command in commands.extract_if(.., |command| !spares_reads || is_change(command)) {
                 self.end(command, outcome.clone());
             }

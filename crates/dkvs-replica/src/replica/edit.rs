@@ -8,6 +8,7 @@ use dkvs_core::merging::Editor;
 use dkvs_net::Lease;
 use dkvs_storage::Store;
 
+use super::free_space::Need;
 use super::write::{WriteOptions, too_many_versions};
 use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
@@ -34,7 +35,7 @@ impl<T: Store> Replica<T> {
         commands: impl FnOnce(&mut MergingRun<'_>) -> A,
     ) -> Result<Edited<A>, ReplicaError> {
         self.admit_client()?;
-        self.admit(&Lease::unlimited(), options.cause)?;
+        self.admit(&Lease::unlimited(), Need::at_least(options.cause))?;
         let state = &mut *self.state.borrow_mut();
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
         let own_before = entry.own;
@@ -49,6 +50,7 @@ impl<T: Store> Replica<T> {
             return Err(too_many_versions());
         }
         if entry.ask_copies(options.copies) || is_news || entry.own != own_before {
+            self.admit_entry(state, key, &entry, options.cause)?;
             self.stage(state, key, &mut entry);
             self.credit.earn_for(&entry);
         }

@@ -15,6 +15,7 @@ use dkvs_proto::message::replica::DigestedEntry;
 use dkvs_proto::record;
 use dkvs_storage::Store;
 
+use super::free_space::Need;
 use super::write::{WriteOptions, refusal};
 use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
@@ -54,7 +55,7 @@ impl<T: Store> Replica<T> {
         options: WriteOptions,
         valid: &Lease,
     ) -> Result<Merged, ReplicaError> {
-        self.admit(valid, options.cause)?;
+        self.admit(valid, Need::at_least(options.cause))?;
         self.merge_admitted(key, theirs, None, options)
     }
 
@@ -69,16 +70,21 @@ impl<T: Store> Replica<T> {
         valid: &Lease,
     ) -> Result<Merged, ReplicaError> {
         // Nothing else can write between these merges, so one check of the lease covers them all.
-        self.admit(valid, options.cause)?;
+        self.admit(valid, Need::at_least(options.cause))?;
         let mut merged = Merged::NOTHING;
+        let mut no_space = None;
         for DigestedEntry { key, record: bytes, digest } in entries {
             let theirs = read_record(bytes)?;
             self.clock.observe(from, &theirs);
             let encoded = digest.map(|digest| Encoded { bytes, digest });
             let options = WriteOptions { copies: copies_of(key), ..options };
-            merged.add(self.merge_admitted(key, &theirs, encoded, options)?);
+            match self.merge_admitted(key, &theirs, encoded, options) {
+                // A later record may be a deletion, which makes space.
+                Err(error @ ReplicaError::Refused(Refusal::DiskFull { .. })) => no_space = Some(error),
+                one => merged.add(one?),
+            }
         }
-        Ok(merged)
+        no_space.map_or(Ok(merged), Err)
     }
 
     fn merge_admitted(
@@ -94,6 +100,7 @@ impl<T: Store> Replica<T> {
         let missed = entry.record.missed_by(theirs);
         let is_news = entry.merge(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
         if entry.ask_copies(options.copies) || is_news {
+            self.admit_entry(state, key, &entry, options.cause)?;
             self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
             self.drop_expired(&mut entry);
             let is_theirs = is_news && !entry.is_incomplete && entry.record == *theirs;

@@ -20,6 +20,7 @@ use dkvs_proto::message::{self, Refusal};
 use dkvs_storage::{Durability, Keyspace, Store};
 use serde::Serialize;
 
+use super::free_space::Need;
 use super::{Replica, ReplicaConfig, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::expiry::Expiring;
@@ -27,9 +28,6 @@ use crate::disk::note;
 
 /// The refusal message for a record that exceeds the format's limits.
 pub const TOO_MANY_VERSIONS: &str = "the key's record would have more versions than a record can hold";
-
-/// Deletes and repairs need a quarter of `disk_free_bytes_min`. That is left for the engine, which writes whole files.
-const BACKGROUND_SHARE: u64 = 4;
 
 /// Notes are short and rare, so this much free space is enough for them, whatever the settings keep free.
 pub(super) const NOTE_FREE_BYTES_MIN: u64 = 1 << 20;
@@ -91,12 +89,12 @@ pub struct Made {
 
 impl<T: Store> Replica<T> {
     /// Refuses a write if its lease has expired, a commit has failed, flushes fail, or memory or disk space is short.
-    pub(super) fn admit(&self, valid: &Lease, cause: Cause) -> Result<(), ReplicaError> {
+    pub(super) fn admit(&self, valid: &Lease, need: impl Into<Need>) -> Result<(), ReplicaError> {
         // While the lease holds, everything stored here predates its expiry. So the write replaces nothing newer.
         if !valid.holds() {
             return Err(ReplicaError::Refused(Refusal::Overloaded));
         }
-        self.admit_space(cause)?;
+        self.admit_space(&self.state.borrow(), need.into())?;
         if let Some(error) = self.stalled_by() {
             return Err(ReplicaError::Refused(Refusal::Storage(format!(
                 "the WAL cannot be flushed: {error}"
@@ -115,6 +113,11 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
+    /// Like [`Replica::admit`], for background work that frees space, or is a step of such work.
+    pub(super) fn admit_reclaim(&self) -> Result<(), ReplicaError> {
+        self.admit(&Lease::unlimited(), Need::Reclaim)
+    }
+
     /// Refuses a client's write when the clients' share of the budget is spent.
     pub fn admit_client(&self) -> Result<(), ReplicaError> {
         let state = self.state.borrow();
@@ -126,29 +129,6 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Refuses a write if the disk is nearly full: a commit that hits `ENOSPC` stops all writes until a restart.
-    fn admit_space(&self, cause: Cause) -> Result<(), ReplicaError> {
-        let needed = self.free_space_needed();
-        let free = self.free_space().unwrap_or(u64::MAX);
-        let path = &self.config.data_dir;
-        let is_full = free < needed;
-        if is_full != self.was_full.replace(is_full) {
-            if is_full {
-                tracing::error!(path, free, needed, "disk full: puts are refused until there is space");
-            } else {
-                tracing::warn!(path, "there is space again: puts are accepted");
-            }
-        }
-        let needed = match cause {
-            Cause::Put => needed,
-            Cause::Background | Cause::CatchUp => self.config.disk_free_bytes_min / BACKGROUND_SHARE,
-        };
-        if free >= needed {
-            return Ok(());
-        }
-        Err(ReplicaError::Refused(Refusal::DiskFull { path: path.clone(), free, needed }))
-    }
-
     /// Makes the event of a put or delete that this server coordinates.
     pub fn put(
         &self,
@@ -158,7 +138,7 @@ impl<T: Store> Replica<T> {
         valid: &Lease,
     ) -> Result<Made, ReplicaError> {
         self.admit_client()?;
-        self.admit(valid, options.cause)?;
+        self.admit(valid, Need::at_least(options.cause))?;
         let state = &mut *self.state.borrow_mut();
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
         let siblings = entry.record.siblings().len();
@@ -166,6 +146,7 @@ impl<T: Store> Replica<T> {
         let event = self.event(state, key, &mut entry, write)?;
         self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
         if entry.ask_copies(options.copies) || entry.own != own {
+            self.admit_entry(state, key, &entry, options.cause)?;
             self.stage(state, key, &mut entry);
             self.credit.earn_for(&entry);
         }
@@ -182,13 +163,14 @@ impl<T: Store> Replica<T> {
         options: WriteOptions,
         valid: &Lease,
     ) -> Result<Made, ReplicaError> {
-        self.admit(valid, Cause::Background)?;
+        self.admit(valid, Need::Reclaim)?;
         let state = &mut *self.state.borrow_mut();
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
         let identity = &mut state.identity;
         let event =
             entry.supersede_at(self.clock.tick(), first, missed, |known, own| identity.next_dot(known, own));
         let event = event.map_err(|refused| refusal(refused, key, &entry, &self.config))?;
+        self.admit_entry(state, key, &entry, Cause::Background)?;
         self.stage(state, key, &mut entry);
         Ok(self.made(state, key, event, options))
     }
@@ -259,7 +241,7 @@ impl<T: Store> Replica<T> {
 
     /// Drops the bytes of long-expired values, and adds a deleted record to the tombstone index.
     pub(crate) fn reclaim(&self, key: &Bytes) -> Result<(), ReplicaError> {
-        self.admit(&Lease::unlimited(), Cause::Background)?;
+        self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
         let stored = Stored::trusted(state.records.newest(key));
         let mut entry = stored.entry();
@@ -274,7 +256,7 @@ impl<T: Store> Replica<T> {
 
     /// Drops the values for an entry of the expiry index. Deletes the entry if corruption has left it stale.
     pub(crate) fn expire(&self, expiring: &Expiring) -> Result<(), ReplicaError> {
-        self.admit(&Lease::unlimited(), Cause::Background)?;
+        self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
         let stored = Stored::trusted(state.records.newest(&expiring.key));
         if stored.next_expiry() == Some(expiring.time) {
@@ -319,7 +301,7 @@ impl<T: Store> Replica<T> {
 
     /// Removes a key that this server no longer owns, unless its extra copies `reach` this server.
     pub(crate) fn leave(&self, key: &Bytes, reach: impl Fn(u16) -> bool) -> Result<(), ReplicaError> {
-        self.admit(&Lease::unlimited(), Cause::Background)?;
+        self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
         let entry = Stored::trusted(state.records.newest(key)).entry();
         if !reach(entry.copies) && !entry.is_nothing() {
@@ -330,7 +312,7 @@ impl<T: Store> Replica<T> {
 
     /// Writes an item of server metadata. It is synced when the returned commit is done.
     pub fn note(&self, name: &'static [u8], note: &impl Serialize) -> Result<u64, ReplicaError> {
-        match self.admit(&Lease::unlimited(), Cause::Background) {
+        match self.admit_reclaim() {
             // A server that cannot persist a view stays on the old ring, and cannot even serve reads.
             Err(ReplicaError::Refused(Refusal::DiskFull { free, .. })) if free >= NOTE_FREE_BYTES_MIN => {}
             Err(ReplicaError::Refused(Refusal::Storage(_))) => {}
@@ -354,7 +336,7 @@ impl<T: Store> Replica<T> {
 
     /// Waits until everything so far is committed, and is on the disk if `is_durable`.
     pub async fn all_done(&self, is_durable: bool) -> Result<(), ReplicaError> {
-        self.admit(&Lease::unlimited(), Cause::Background)?;
+        self.admit_reclaim()?;
         let commit = {
             let state = &mut *self.state.borrow_mut();
             let newest = state.newest_commit();

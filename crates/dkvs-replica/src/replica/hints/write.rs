@@ -147,7 +147,7 @@ impl<T: Store> Replica<T> {
         fingerprint: Option<EntryHash>,
         durability: message::Durability,
     ) -> Result<u64, ReplicaError> {
-        self.admit(&Lease::unlimited(), Cause::Background)?;
+        self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
         let commit = state.commits.next();
         match fingerprint {

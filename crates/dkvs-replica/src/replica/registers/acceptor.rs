@@ -11,21 +11,18 @@ use dkvs_core::ring::groups::GroupId;
 use dkvs_net::Lease;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Purpose, RegisterReport, Voted, Voting};
-use dkvs_proto::message::replica::Cause;
 use dkvs_proto::message::{Durability, Refusal};
 use dkvs_proto::register::Accepted;
 use dkvs_storage::Store;
 
 use super::Registers;
+use crate::replica::free_space::Need;
 use crate::replica::metadata::totals::Totals;
 use crate::replica::write::{NOTE_FREE_BYTES_MIN, WriteOptions};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
 /// Votes are synced at every durability.
 const SYNCED: WriteOptions = WriteOptions { durability: Durability::Fsync, ..WriteOptions::BACKGROUND };
-
-/// A value that a read writes back leaves this part of `disk_free_bytes_min` to the engine. A tombstone leaves none.
-const READS_SHARE: u64 = 8;
 
 /// A promise.
 #[derive(Clone, Debug)]
@@ -148,11 +145,10 @@ impl<T: Store> Replica<T> {
     ) -> Result<u64, Voted> {
         self.check_voting().map_err(Voted::Refused)?;
         let held = Accepted::trusted(self.state.borrow_mut().registers.cache.newest(name));
+        let need = need(purpose, name, held.as_ref(), proposed);
         let held = held.map(|held| held.head()).filter(|held| !held.is_damaged);
         let head = proposed.head();
-        let is_new_value = head.kind.is_some() && held.is_none_or(|held| held.version != head.version);
-        let cause = if is_new_value && purpose.is_none() { Cause::Put } else { Cause::Background };
-        match self.admit(&Lease::unlimited(), cause) {
+        match self.admit(&Lease::unlimited(), need) {
             Err(ReplicaError::Refused(Refusal::DiskFull { .. }))
                 if purpose == Some(Purpose::Read) && self.has_space_for_read(proposed) => {}
             admitted => admitted.map_err(|error| Voted::Refused(error.refusal()))?,
@@ -172,13 +168,12 @@ impl<T: Store> Replica<T> {
         Ok(state.registers.note_commit.max(state.registers.cache.commit_of(name)))
     }
 
-    /// Whether a disk that refuses deletes can still take a state for a read. Little space is left, so it measures
+    /// Whether a disk that refuses repairs can still take a state for a read. Little space is left, so it measures
     /// anew.
     fn has_space_for_read(&self, proposed: &Accepted) -> bool {
         let state = self.state.borrow();
         let unwritten = state.change_bytes + state.under_way.change_bytes + proposed.bytes().len();
-        let kept =
-            if proposed.head().kind.is_some() { self.config.disk_free_bytes_min / READS_SHARE } else { 0 };
+        let kept = if proposed.head().kind.is_some() { self.level_of(Need::Read) } else { 0 };
         // A commit also has the state's entries in the index.
         let needed = kept + NOTE_FREE_BYTES_MIN + 2 * unwritten as u64;
         self.store.free_bytes().is_none_or(|free| free >= needed)
@@ -221,6 +216,22 @@ impl<T: Store> Replica<T> {
         self.changed();
         self.needed(state, state.commits.next(), SYNCED)
     }
+}
+
+/// What it does to the disk if `proposed` replaces `held`.
+fn need(purpose: Option<Purpose>, name: &[u8], held: Option<&Accepted>, proposed: &Accepted) -> Need {
+    let head = proposed.head();
+    if head.kind.is_some() {
+        let is_held =
+            held.map(Accepted::head).is_some_and(|held| !held.is_damaged && held.version == head.version);
+        return if purpose.is_some() || is_held { Need::Repair } else { Need::Put };
+    }
+    // Expiry and tombstone GC propose their tombstones in the background.
+    if purpose == Some(Purpose::Background) || held.is_some_and(|held| held.descriptor().is_some()) {
+        return Need::Reclaim;
+    }
+    let held_len = held.map_or(0, |held| held.bytes().len());
+    Need::to_delete(held_len.saturating_sub(proposed.bytes().len()), name.len())
 }
 
 fn too_late(TooLate(round): TooLate) -> Voted {

@@ -6,8 +6,6 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Ballot;
 use dkvs_core::ring::groups::GroupId;
-use dkvs_net::Lease;
-use dkvs_proto::message::replica::Cause;
 use dkvs_proto::register::Head;
 use dkvs_storage::{Keyspace, ScanLimit, Store};
 use futures::future::try_join_all;
@@ -72,7 +70,7 @@ impl<T: Store> Replica<T> {
 
     /// Removes a cached register that this server does not own. Returns the commit.
     pub fn erase_register(&self, name: &Bytes) -> Result<u64, ReplicaError> {
-        self.admit(&Lease::unlimited(), Cause::Background)?;
+        self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
         if !state.registers.cache.newest(name).is_empty() {
             self.stage_tree(state, name, &Bytes::new(), None);
@@ -83,7 +81,7 @@ impl<T: Store> Replica<T> {
 
     /// Removes a cached register if it is still the tombstone with this ballot. Returns the commit.
     pub fn forget_register(&self, group: GroupId, name: &Bytes, ballot: Ballot) -> Result<u64, ReplicaError> {
-        self.admit(&Lease::unlimited(), Cause::Background)?;
+        self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
         let head = Head::trusted(&state.registers.cache.newest(name));
         if let Some(head) =

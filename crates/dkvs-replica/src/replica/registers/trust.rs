@@ -6,9 +6,7 @@
 //! A recovery lifts every counter above all that were heard before it, so all disks pass that check again.
 
 use dkvs_core::membership::view::{DiskId, View};
-use dkvs_net::Lease;
 use dkvs_proto::message::register::{VoteCount, Voting};
-use dkvs_proto::message::replica::Cause;
 use dkvs_storage::Store;
 
 use crate::disk::register::Trust;
@@ -128,7 +126,7 @@ impl<T: Store> Replica<T> {
 
     /// Stores the counters that were heard, without waiting for another commit.
     pub async fn store_counters(&self) -> Result<(), ReplicaError> {
-        self.admit(&Lease::unlimited(), Cause::Background)?;
+        self.admit_reclaim()?;
         let commit = {
             let state = &mut *self.state.borrow_mut();
             state.registers.must_store_heard = state.registers.has_heard;

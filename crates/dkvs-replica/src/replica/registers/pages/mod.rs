@@ -23,9 +23,7 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
-use dkvs_net::Lease;
 use dkvs_proto::message::pages::Delta;
-use dkvs_proto::message::replica::Cause;
 use dkvs_proto::page::{Descriptor, Page, PageId, total_len};
 use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Batch, Keyspace, Store, StoreError};
@@ -34,7 +32,7 @@ use self::pins::Pin;
 use self::source::PageCache;
 use self::sweep::Marks;
 use crate::disk::collection::{PageKeys, size_class, sized_row, unswept_row};
-use crate::replica::{Replica, ReplicaError, ReplicaState};
+use crate::replica::{Replica, ReplicaState};
 
 /// A disk for which more bytes of pages wait does not keep up with the proposers.
 const STAGED_LEN_MAX: usize = 4 << 20;
@@ -93,7 +91,7 @@ impl<T: Store> Replica<T> {
 
     /// Has a register's pages swept, which also verifies them.
     pub(crate) fn ask_for_sweep(&self, name: &[u8]) {
-        if self.admit_background().is_ok() {
+        if self.admit_reclaim().is_ok() {
             self.stage_unswept(&mut self.state.borrow_mut(), name);
         }
     }
@@ -121,7 +119,9 @@ impl<T: Store> Replica<T> {
             (Some(was), Some(is)) => {
                 let is_descendant =
                     was.root == is.root || delta.is_some_and(|delta| delta.base == Some(was.root.id));
-                !is_descendant || was.generation != is.generation
+                // A full disk cannot wait until the garbage is worth a sweep.
+                let needs_space = self.was_full.get() && was.root != is.root;
+                !is_descendant || was.generation != is.generation || needs_space
             }
             (Some(_), None) => true,
             // A corrupt state may have had pages.
@@ -186,10 +186,6 @@ impl<T: Store> Replica<T> {
     async fn pages_committed(&self) -> Result<(), StoreError> {
         let commit = self.state.borrow().registers.pages.commit;
         self.done(commit).await
-    }
-
-    fn admit_background(&self) -> Result<(), ReplicaError> {
-        self.admit(&Lease::unlimited(), Cause::Background)
     }
 }
 

@@ -32,7 +32,7 @@ impl<T: Store> Replica<T> {
             let is_current =
                 descriptor.is_some_and(|descriptor| sized_row(&name, size_class(descriptor)) == row);
             // A state that replaces a corrupt one cannot tell which row that had.
-            if !is_current && head.is_none_or(|head| !head.is_damaged) && self.admit_background().is_ok() {
+            if !is_current && head.is_none_or(|head| !head.is_damaged) && self.admit_reclaim().is_ok() {
                 self.page_batch(&mut self.state.borrow_mut()).delete(Keyspace::RegistersDue, row);
                 self.state.borrow_mut().registers.pages.has_news = true;
             }

@@ -199,7 +199,7 @@ impl<T: Store> Replica<T> {
     }
 
     fn delete_pages(&self, keys: PageKeys, ids: &[PageId]) -> Result<(), ReplicaError> {
-        self.admit_background()?;
+        self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
         state.registers.pages.cache.remove(ids);
         for id in ids {
