@@ -171,8 +171,21 @@ fn apply(
         Some(Job::Change(_)) if runner.is_some_and(Runner::is_full) => Outcome::Late,
         Some(Job::Change(change)) => {
             let timekeeper = if change.has_own_time { timekeeper } else { NO_TIMEKEEPER };
-            let run = |value| run(&change.command, Slot::new(value, now), runner);
+            let mut is_crowded_out = false;
+            let run = |value| {
+                let ran = run(&change.command, Slot::new(value, now), runner);
+                is_crowded_out = runner.is_some_and(Runner::is_crowded_out);
+                ran
+            };
+            // A change that fails leaves no trace, unless it is a repetition.
+            let before = if change.stamp.is_repeated { Some(proposal.clone()) } else { None };
             match proposal.apply_timed_by(timekeeper, change.stamp, change.condition, run) {
+                _ if is_crowded_out => {
+                    if let Some(before) = before {
+                        *proposal = before;
+                    }
+                    Outcome::Late
+                }
                 Applied::Listed(answer) => return AppliedCommand { outcome: done(answer), is_listed: true },
                 Applied::Answered(answer) => done(answer),
                 Applied::Forgotten => Outcome::Forgotten,

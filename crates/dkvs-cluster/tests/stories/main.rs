@@ -15,6 +15,7 @@ mod items;
 mod large_collections;
 mod listings;
 mod long_jobs;
+mod neighbors;
 mod redis_stage;
 mod register_clocks;
 mod register_disks;

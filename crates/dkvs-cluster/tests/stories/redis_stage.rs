@@ -7,7 +7,7 @@ use dkvs::{Client, WallMs};
 use dkvs_redis::Config;
 use dkvs_redis::testing::{ByteStream, Machine, serve};
 use futures::{StreamExt, stream};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
 use tokio::task::spawn_local;
 use tokio_util::sync::CancellationToken;
 
@@ -45,6 +45,17 @@ impl Redis {
         let mut reply = Vec::with_capacity(REPLY_LEN_MAX);
         self.0.read_buf(&mut reply).await.unwrap();
         String::from_utf8_lossy(&reply).trim_end().replace("\r\n", " ")
+    }
+
+    /// Sends commands as one pipeline. Each reply must have one line.
+    pub(crate) async fn ask_each(&mut self, commands: &[String]) -> Vec<String> {
+        self.0.write_all((commands.join("\r\n") + "\r\n").as_bytes()).await.unwrap();
+        let mut lines = BufReader::new(&mut self.0).lines();
+        let mut replies = Vec::new();
+        for _ in commands {
+            replies.push(lines.next_line().await.unwrap().unwrap());
+        }
+        replies
     }
 }
 

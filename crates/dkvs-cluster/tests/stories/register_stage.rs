@@ -110,9 +110,14 @@ impl Stage {
 
     /// Sends a proposer one copy of an increment.
     pub(crate) async fn add(&self, at: char, key: &Bytes, condition: Condition, stamp: Stamp) {
-        let (ring, command) = (self.ring(at).await, Command::Add { by: 1, ttl_ms: None }.encode());
-        let orders =
-            vec![Order { name: name_of(1, key), action: Action::Change { command, condition, stamp } }];
+        let command = Command::Add { by: 1, ttl_ms: None }.encode();
+        self.propose(at, key, vec![Action::Change { command, condition, stamp }]).await;
+    }
+
+    /// Sends a proposer one message, whose commands share a proposal.
+    pub(crate) async fn propose(&self, at: char, key: &Bytes, actions: Vec<Action>) -> Answer {
+        let ring = self.ring(at).await;
+        let orders = actions.into_iter().map(|action| Order { name: name_of(1, key), action }).collect();
         let propose = Propose {
             ring: ring.id(),
             owner: index(&ring, at),
@@ -120,7 +125,7 @@ impl Stage {
             timeout_ms: 2_000,
             orders,
         };
-        self.call(at, Request::Client(ClientRequest::Propose(propose))).await.unwrap();
+        self.call(at, Request::Client(ClientRequest::Propose(propose))).await.unwrap()
     }
 
     /// Has a server write a register again, whichever owners come before it. Returns whether it has.

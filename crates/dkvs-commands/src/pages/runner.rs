@@ -22,12 +22,17 @@ pub struct Runner<'a> {
     pager: Pager<'a>,
     /// The stored tree on which the changes build.
     base: Cell<Option<Descriptor>>,
+    is_crowded_out: Cell<bool>,
 }
 
 impl<'a> Runner<'a> {
     /// `value` is that before the first command.
     pub fn new(source: &'a dyn PageSource, limits: PageLimits, ids: PageIds, value: Option<&Value>) -> Self {
-        Self { pager: Pager::new(source, limits, ids), base: Cell::new(value.and_then(Descriptor::of)) }
+        Self {
+            pager: Pager::new(source, limits, ids),
+            base: Cell::new(value.and_then(Descriptor::of)),
+            is_crowded_out: Cell::new(false),
+        }
     }
 
     /// A runner that makes no pages.
@@ -43,6 +48,7 @@ impl<'a> Runner<'a> {
     /// Runs a change. If that stores a descriptor, the caller must have its whole tree.
     pub fn change(&self, command: &Command, slot: &mut Slot) -> Reply {
         let pager = &self.pager;
+        let others_len = pager.made_len.get();
         let reply = pager.guard(slot, LONG_REPLY_LEN_MAX, |slot| {
             let before = slot.value.clone();
             let reply = command.run_with(slot, Some(pager));
@@ -62,7 +68,15 @@ impl<'a> Runner<'a> {
         {
             self.base.set(Descriptor::of(stored));
         }
+        let may_fit_alone = others_len > 0 && pager.made_len.get() <= others_len + CHANGE_LEN_MAX;
+        self.is_crowded_out.set(may_fit_alone && reply == Reply::Error(CommandError::ChangeTooLarge));
         reply
+    }
+
+    /// Whether the last change may have failed only for the pages of earlier ones. Its reply must then not count.
+    #[must_use]
+    pub fn is_crowded_out(&self) -> bool {
+        self.is_crowded_out.get()
     }
 
     /// Whether further changes should wait for the next proposal.

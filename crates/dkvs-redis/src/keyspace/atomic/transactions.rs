@@ -6,6 +6,9 @@
 //!
 //! A command's read and its time must lie between its arrival and its reply. [`super::jobs`] keeps that rule.
 //!
+//! A fetch of pages or a commit may fail for the sake of one transaction, at a limit, a lost page or a full disk. Those
+//! that have shared it then run one at a time, so each gets only its own error.
+//!
 //! The reply to a pop is the only record of what it has removed. So a commit whose replies carry data is repeated until
 //! its outcome is known, however long the owners are away. That also covers `GETDEL`, and scripts that pop.
 
@@ -14,6 +17,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dkvs::ErrorKind;
 use dkvs::register::Basis;
 use dkvs_commands::pages::{Changes, Miss, PageMap};
 use dkvs_commands::{Command, Reply};
@@ -51,6 +55,8 @@ pub(super) struct Arrivals(Mutex<HashMap<RegisterName, Vec<Queued>>>);
 struct Queued {
     transaction: Arc<Transaction>,
     caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
+    /// Whether it must have a batch to itself.
+    is_alone: bool,
 }
 
 impl Registers {
@@ -94,7 +100,7 @@ impl Registers {
         transaction: Transaction,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
         let (caller, outcome) = oneshot::channel();
-        let queued = Queued { transaction: Arc::new(transaction), caller };
+        let queued = Queued { transaction: Arc::new(transaction), caller, is_alone: false };
         match lock(&self.arrivals.0).entry(name) {
             Entry::Occupied(mut arrivals) => arrivals.get_mut().push(queued),
             Entry::Vacant(vacant) => {
@@ -130,7 +136,7 @@ impl Registers {
         queue.extend(lock(&self.arrivals.0).get_mut(name).map(std::mem::take).unwrap_or_default());
     }
 
-    /// The outcomes of a non-empty prefix of `queue`, after at most one write.
+    /// The outcomes of a prefix of `queue`, after at most one write.
     async fn decide(&self, name: &RegisterName, queue: &mut VecDeque<Queued>) -> Vec<Outcome> {
         let turn = match self.wait_for_memory(name, queue).await {
             Ok(turn) => turn,
@@ -154,7 +160,7 @@ impl Registers {
                     Err(miss) => match transaction.fetch(miss).await {
                         Ok(true) => {}
                         Ok(false) => break None,
-                        Err(error) => return vec![Err(error.into()); before_read],
+                        Err(error) => return fail_or_separate(queue, batch_len(queue), error),
                     },
                 }
             };
@@ -173,6 +179,9 @@ impl Registers {
                     return outcomes;
                 }
                 Ok(None) => {}
+                Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::DiskFull) => {
+                    return fail_or_separate(queue, outcomes.len(), error);
+                }
                 Err(error) => return vec![Err(error.into()); outcomes.len()],
             }
         }
@@ -213,7 +222,8 @@ impl Registers {
     ) -> Result<Ran, Miss> {
         let value_len = basis.slot.value.as_ref().map_or(0, |value| value.bytes.len());
         self.transacted_len.saw(value_len);
-        let transactions = queue.iter().take(JOBS_MAX).map(|queued| queued.transaction.clone()).collect();
+        let transactions =
+            queue.iter().take(batch_len(queue)).map(|queued| queued.transaction.clone()).collect();
         let pages_len = pages.as_ref().map_or(0, |pages| total_len(pages.values()));
         let batch = Batch { key: name.key.clone(), version: basis.version, transactions, older_len, pages };
         let cost = |job: &Job| {
@@ -234,6 +244,23 @@ impl Registers {
             })
         })
     }
+}
+
+/// How many transactions may share the next batch.
+fn batch_len(queue: &VecDeque<Queued>) -> usize {
+    if queue.front().is_some_and(|first| first.is_alone) { 1 } else { queue.len().min(JOBS_MAX) }
+}
+
+/// Handles an error after which the first `len` transactions have had no effect. If they are several, none has an
+/// outcome yet, and each runs again alone.
+fn fail_or_separate(queue: &mut VecDeque<Queued>, len: usize, error: dkvs::Error) -> Vec<Outcome> {
+    if len == 1 {
+        return vec![Err(error.into())];
+    }
+    for queued in queue.iter_mut().take(len) {
+        queued.is_alone = true;
+    }
+    Vec::new()
 }
 
 /// Whether somebody waits for one of these outcomes, and would lose data without it.
