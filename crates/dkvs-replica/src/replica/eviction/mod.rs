@@ -1,6 +1,13 @@
 //! What eviction needs to know of this server's copies: the [`size`] of the caches, and which values expire first.
+//!
+//! The indexes of expiries only propose values. A row may be older than its value, and that of a key with siblings has
+//! the earliest of their times. So the [`choice`] goes by the expiry of the value itself.
 
 pub(super) mod size;
+
+mod choice;
+
+pub(super) mod cached_rows;
 
 use std::rc::Rc;
 
@@ -12,9 +19,9 @@ use dkvs_core::merging::Reading;
 use dkvs_storage::{Keyspace, ScanLimit, Store};
 use futures::{StreamExt, stream};
 
+use self::choice::Choice;
 use self::size::register_len;
 use super::{Replica, ReplicaError};
-use crate::disk::register::{DUE_LEN, Due};
 use crate::disk::{PARTITION_LEN, key_at, pages};
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 512, bytes_max: 128 << 10 };
@@ -48,17 +55,12 @@ pub enum Seen {
     Version(u64),
 }
 
-/// An index whose rows are a prefix, a time and a storage key.
-struct ExpiryIndex {
-    keyspace: Keyspace,
-    prefix: &'static [u8],
-    storage_key_at: usize,
+/// Some rows of an index of expiries. Each is a time and a storage key.
+struct RowPage {
+    rows: Vec<Bytes>,
+    /// Where the next page begins. `None` at the end of the index.
+    next: Option<Bytes>,
 }
-
-const OF_QUORUM_KEYS: ExpiryIndex =
-    ExpiryIndex { keyspace: Keyspace::Expiries, prefix: &[], storage_key_at: size_of::<WallMs>() };
-const OF_REGISTERS: ExpiryIndex =
-    ExpiryIndex { keyspace: Keyspace::RegistersDue, prefix: &[Due::Expiring as u8], storage_key_at: DUE_LEN };
 
 impl<T: Store> Replica<T> {
     /// The values of these caches that expire first, until they have `len` bytes, or all that expire. Registers
@@ -69,50 +71,25 @@ impl<T: Store> Replica<T> {
         len: u64,
         has_majority: &dyn Fn(&[u8]) -> bool,
     ) -> Result<Vec<Victim>, ReplicaError> {
-        let mut victims = Vec::new();
+        let mut choice = Choice::new(len);
         if caches.contains(&Cache::QuorumKeys) {
-            victims = self.first_in(OF_QUORUM_KEYS, len, async |key| self.key_as_victim(key).await).await?;
+            let read = async |_, key| self.key_as_victim(key).await;
+            choose(&mut choice, async |after| self.rows_of_keys(after).await, read).await?;
         }
         if caches.iter().any(|cache| *cache != Cache::QuorumKeys) {
-            let read = async |name: Bytes| {
-                let is_cached = caches.contains(&Cache::Database(*name.first()?));
-                if is_cached && has_majority(&name) { self.register_as_victim(name).await } else { None }
+            let read = async |row: Bytes, name: Bytes| {
+                if has_majority(&name) { self.register_as_victim(&row, name).await } else { None }
             };
-            victims.extend(self.first_in(OF_REGISTERS, len, read).await?);
+            choose(&mut choice, async |after| self.rows_of_registers(caches, after).await, read).await?;
         }
-        victims.sort_by_key(|victim| victim.expires);
-        let mut sum = 0;
-        victims.retain(|victim| {
-            sum += victim.len;
-            sum - victim.len < len
-        });
-        Ok(victims)
+        Ok(choice.into_victims())
     }
 
-    async fn first_in(
-        &self,
-        ExpiryIndex { keyspace, prefix, storage_key_at }: ExpiryIndex,
-        len: u64,
-        read: impl AsyncFn(Bytes) -> Option<Victim>,
-    ) -> Result<Vec<Victim>, ReplicaError> {
-        let mut victims = Vec::new();
-        let mut sum = 0;
-        let mut next = Some(Bytes::from([prefix, &[0]].concat()));
-        while let Some(after) = next {
-            let page = self.read(move |contents| pages::page(contents, keyspace, Some(&after), PAGE)).await?;
-            next = page.last().filter(|last| last.starts_with(prefix)).cloned();
-            let rows = page.entries.iter().map(|(row, _)| row).filter(|row| row.starts_with(prefix));
-            let names = rows.filter_map(|row| key_at(&Bytes::copy_from_slice(row.get(storage_key_at..)?)));
-            let mut found = stream::iter(names).map(|name| read(name)).buffered(LOADS_AT_ONCE);
-            while let Some(victim) = found.next().await {
-                sum += victim.as_ref().map_or(0, |victim| victim.len);
-                victims.extend(victim);
-                if sum >= len {
-                    return Ok(victims);
-                }
-            }
-        }
-        Ok(victims)
+    async fn rows_of_keys(&self, after: Bytes) -> Result<RowPage, ReplicaError> {
+        let page =
+            self.read(move |contents| pages::page(contents, Keyspace::Expiries, Some(&after), PAGE)).await?;
+        let next = page.last().cloned();
+        Ok(RowPage { rows: page.entries.into_iter().map(|(row, _)| row).collect(), next })
     }
 
     /// `None` if some value of the key does not expire, or it cannot be read.
@@ -130,12 +107,47 @@ impl<T: Store> Replica<T> {
         })
     }
 
-    async fn register_as_victim(self: &Rc<Self>, name: Bytes) -> Option<Victim> {
+    async fn register_as_victim(self: &Rc<Self>, row: &Bytes, name: Bytes) -> Option<Victim> {
         self.load_register(&name).await.ok()?;
+        self.forget_row_if_stale(row, &name);
         let state = self.synced_register(&name)?.ok()??;
         let len = (PARTITION_LEN + name.len() + register_len(state.bytes())) as u64;
         Some(Victim { name, expires: state.head().expires?, len, seen: Seen::Version(state.head().version) })
     }
+}
+
+/// Offers the values of an index to `choice`, until no later row can displace a chosen one.
+async fn choose(
+    choice: &mut Choice,
+    rows_after: impl AsyncFn(Bytes) -> Result<RowPage, ReplicaError>,
+    read: impl AsyncFn(Bytes, Bytes) -> Option<Victim>,
+) -> Result<(), ReplicaError> {
+    let read_row = async |row: Bytes| {
+        let (time, storage_key) = row.split_first_chunk()?;
+        let time = WallMs::from_be_bytes(*time);
+        // A copy, because a slice would keep its whole page in memory.
+        let name = key_at(&Bytes::copy_from_slice(storage_key))?;
+        Some((time, read(row, name).await?))
+    };
+    let mut next = Some(first_position());
+    while let Some(after) = next {
+        let page = rows_after(after).await?;
+        next = page.next;
+        let mut found = stream::iter(page.rows).map(&read_row).buffered(LOADS_AT_ONCE);
+        while let Some(candidate) = found.next().await {
+            let Some((time, victim)) = candidate else { continue };
+            choice.offer(victim);
+            if choice.is_complete_at(time) {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The position before all rows.
+fn first_position() -> Bytes {
+    Bytes::from_static(&[0])
 }
 
 /// When the last value of a record expires. `None` for never.

@@ -36,6 +36,7 @@ use self::census::{Census, SavedCensus, is_counted};
 use self::pages::Pages;
 use super::ReplicaConfig;
 use super::cache::{Cache, Change};
+use super::eviction::cached_rows::CachedRows;
 use super::eviction::size::LiveBytes;
 use super::merkle::{self, LeafChange, MerkleTree};
 use super::metadata::totals::Totals;
@@ -88,6 +89,7 @@ pub(super) struct Registers {
     totals: Totals,
     /// Set once eviction has asked.
     pub(super) live_bytes: Option<LiveBytes>,
+    pub(super) cached_rows: Option<CachedRows>,
     /// Whether the [`VoteNote`], one record with the promises, the counter and the trust, needs a commit.
     is_note_staged: bool,
     /// The commit with the note's last change. No vote is told before it is synced.
@@ -159,6 +161,7 @@ impl Registers {
             heard: note.heard.into_iter().collect(),
             totals: Totals { keys, tombstones, bytes },
             live_bytes: None,
+            cached_rows: None,
             is_note_staged: false,
             note_commit: 0,
             has_heard: false,
@@ -197,6 +200,9 @@ impl Registers {
             let storage_key = storage_keys.make(change.partition, &change.key);
             if let Some(live_bytes) = &mut self.live_bytes {
                 live_bytes.replace(&storage_key, &change.before, &change.after);
+            }
+            if let Some(cached_rows) = &mut self.cached_rows {
+                cached_rows.replace(&storage_key, &change.before, &change.after);
             }
             under_way.add(storage_key, change, is_rewritten, batch);
         }
