@@ -12,13 +12,16 @@
 //! write, so it then goes to all current owners.
 //!
 //! This server runs one task for each peer, which makes [passes](pass) over the hints for it. A [`near`] peer gets
-//! them [one by one](delivery), and a [`far`] one in batches.
+//! them [one by one](delivery), and a [`far`] one in batches. While a peer is down, its hints are kept
+//! [small](shrinking).
 
 mod near;
 
 mod far;
 
 mod delivery;
+
+mod shrinking;
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -33,6 +36,7 @@ use tokio::time::{sleep, timeout};
 
 use self::delivery::{Courier, Delivery};
 use self::near::Window;
+use self::shrinking::Shrinking;
 use crate::owners::Owners;
 
 const RETRY: Duration = Duration::from_secs(1);
@@ -55,8 +59,13 @@ pub(crate) async fn run(owners: Rc<Owners>, server: ServerIndex) {
     let news = &peers.work(server).hinted_handoff;
     let window = Window::new();
     let mut refused = Backoff::new(RETRY, REFUSED_RETRY_MAX);
+    let mut shrinking = Shrinking::new();
     loop {
-        if replica.hints_for(courier.target).hints == 0 || !may_go() {
+        let has_hints = replica.hints_for(courier.target).hints > 0;
+        if has_hints && !may_go() && shrinking.is_due(courier) {
+            Box::pin(shrinking.pass(courier, may_go)).await;
+        }
+        if !has_hints || !may_go() {
             // The notification is lost if the writing task is cancelled, so poll as well.
             let _ = timeout(peers.stretched(server, RETRY), news.notified()).await;
             continue;

@@ -13,7 +13,7 @@ use dkvs_proto::{message, record};
 use dkvs_storage::{Durability, Store};
 
 use super::Keeping;
-use crate::disk::hint::{Hint, Target};
+use crate::disk::hint::{Hint, Target, storage_key_of};
 use crate::replica::merge::Merged;
 use crate::replica::write::{ClientWrite, Made, WriteOptions, level, refusal, too_many_versions};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
@@ -136,6 +136,27 @@ impl<T: Store> Replica<T> {
         let options = WriteOptions { durability, ..WriteOptions::BACKGROUND };
         let commit = if state.hints.cache.has_staged() { self.needed(state, commit, options) } else { 0 };
         Ok((commit, keeping != Some(Keeping::Kept)))
+    }
+
+    /// Frees the bytes of a hint's values that have long expired, or that this server's `own` record has replaced. The
+    /// hint must be cached. Returns the commit.
+    pub fn shrink_hint(&self, target: Target, key: &Bytes, own: &Record) -> Result<u64, ReplicaError> {
+        self.admit(&Lease::unlimited(), Cause::Background)?;
+        let state = &mut *self.state.borrow_mut();
+        let Ok(mut hint) = Hint::decode(&state.hints.cache.newest(&storage_key_of(target, key))) else {
+            return Ok(0);
+        };
+        let len_before = record::encoded_len(&hint.record);
+        hint.record.merge(own);
+        hint.record.drop_expired(self.clock.surely_long_ago());
+        if record::encoded_len(&hint.record) >= len_before {
+            return Ok(0);
+        }
+        let commit = state.commits.next();
+        state.hints.keep(target, key, hint, true, commit);
+        self.in_use.changed(key);
+        self.changed();
+        Ok(commit)
     }
 
     /// Deletes the hint with this digest once its owner has acknowledged it; `None` deletes a corrupt hint. Returns the
