@@ -37,6 +37,11 @@ impl CollectionCommand {
         matches!(self.intent(), Some(Intent::Insert(_) | Intent::Add(..)))
     }
 
+    /// The field and the amount, if it is an increment.
+    pub(crate) fn increment(&self) -> Option<(&[u8], i64)> {
+        if let Some(Intent::Add(field, by)) = self.intent() { Some((field, by)) } else { None }
+    }
+
     /// Repeats on a record what the command has done to its value.
     pub(crate) fn edit(
         &self,

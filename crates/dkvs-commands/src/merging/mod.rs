@@ -66,6 +66,12 @@ impl<'a> MergingRun<'a> {
         Self { editor, slot }
     }
 
+    /// The editor, with the commands so far.
+    #[must_use]
+    pub fn editor(&self) -> &Editor<'a> {
+        &self.editor
+    }
+
     /// Runs a command. One that does not [merge](Command::merges) is refused, except [`Command::Create`]. Imports use
     /// that so as to replace nothing. Its reply is no claim: concurrent creators may both succeed.
     pub fn run(&mut self, command: &Command) -> Reply {
@@ -74,10 +80,42 @@ impl<'a> MergingRun<'a> {
         }
         let mut slot = Slot::new(self.slot.value.clone(), self.slot.now);
         let edited = reply_to(command, &mut slot).and_then(|reply| self.edit(command, &slot).map(|()| reply));
-        if edited.is_ok() {
-            self.slot = slot;
+        match edited {
+            Ok(reply) => {
+                self.slot = slot;
+                reply
+            }
+            Err(error @ (CommandError::NotInteger | CommandError::FieldNotInteger)) => {
+                self.add_beyond_64_bits(command).unwrap_or(Reply::Error(error))
+            }
+            Err(error) => Reply::Error(error),
         }
-        edited.unwrap_or_else(Reply::Error)
+    }
+
+    /// Concurrent increments can take a sum beyond 64 bits, which a register's commands do not take for a number. An
+    /// increment may bring it back. `None` if the value is really no number.
+    fn add_beyond_64_bits(&mut self, command: &Command) -> Option<Reply> {
+        let now = self.slot.now;
+        let (name, by, ttl_ms) = if let Command::Add { by, ttl_ms } = command {
+            (&[][..], *by, *ttl_ms)
+        } else if let Command::Collection(command) = command {
+            command.increment().map(|(field, by)| (field, by, None))?
+        } else {
+            return None;
+        };
+        let reading = Reading::of(self.editor.record(), now)?;
+        let kind = reading.kind();
+        let Ok(sum) = i64::try_from(reading.sum_of(name)?.saturating_add(by.into())) else {
+            return Some(Reply::Error(CommandError::Overflow));
+        };
+        self.editor.add(kind, name, by);
+        if let Some(ttl_ms) = ttl_ms
+            && self.slot.expires().is_none()
+        {
+            self.editor.expire(kind, Some(self.slot.after(ttl_ms).min(EXPIRES_MAX)));
+        }
+        self.slot = Slot::new(shown(self.editor.record(), now), now);
+        Some(Reply::Integer(sum))
     }
 
     fn create(&mut self, value: Option<Value>) -> Reply {
@@ -93,8 +131,10 @@ impl<'a> MergingRun<'a> {
         let replaces = matches!(command, Command::Store { .. } | Command::String(StringCommand::Set { .. }));
         let expires = after.expires().map(|at| at.min(EXPIRES_MAX));
         let Some(value) = &after.value else {
-            // Also an absent key gets a tombstone, since its value may be on the way from another datacenter.
-            if replaces || after.is_changed {
+            if let (Command::Collection(_), Some(emptied)) = (command, &self.slot.value) {
+                self.editor.remove(emptied.kind, |_| true);
+            } else if replaces || after.is_changed {
+                // Also an absent key gets a tombstone, since its value may be on the way from another datacenter.
                 self.editor.replace(Body::Tombstone, None);
             }
             return Ok(());

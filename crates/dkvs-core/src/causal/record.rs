@@ -36,10 +36,11 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
 use crate::causal::hlc::{Hlc, WallMs};
-use crate::causal::part::{Head, Part, PartBody, united_heads};
+use crate::causal::part::{Head, Part, PartBody};
 pub use crate::causal::sibling::{Body, OpId, Sibling, Write};
 use crate::causal::version::{Actor, Dot, VersionVector};
 use crate::limits::{PARTS_LEN_MAX, SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
+use crate::merging::Reading;
 
 /// One replica's state of one key.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -148,6 +149,13 @@ impl Record {
         plain.max(self.heads().map(|head| head.written).max())
     }
 
+    /// The timestamp of a removal that no client has asked for: just before the plain siblings. So it hides what they
+    /// have hidden, but no rewrite of them, no later write, and no member that others add.
+    #[must_use]
+    pub fn removal_time(&self) -> Hlc {
+        self.siblings.iter().map(|sibling| sibling.write.hlc.previous()).max().unwrap_or_default()
+    }
+
     /// Whether a sibling or a head has an expiry, which may have passed.
     #[must_use]
     pub fn has_expiry(&self) -> bool {
@@ -237,7 +245,7 @@ impl Record {
 
     /// Drops the bytes of values that expired before `long_ago`, and returns whether any did. The digest is unchanged.
     ///
-    /// Heads are only marked. Their elements stay, because another datacenter may have extended them.
+    /// Heads are only marked. Their elements stay, because another owner may have extended them.
     pub fn drop_expired(&mut self, long_ago: WallMs) -> bool {
         let mut dropped = false;
         for Sibling { write, .. } in &mut self.siblings {
@@ -264,10 +272,10 @@ impl Record {
         let is_over = |Sibling { write, .. }: &Sibling| {
             write.body == Body::Tombstone || write.expires.is_some_and(|at| at < long_ago)
         };
-        let is_head_over = |head: &Head| head.is_marked || head.end() < long_ago;
-        !self.vv.is_empty()
-            && self.siblings.iter().all(is_over)
-            && united_heads(&self.parts).iter().all(is_head_over)
+        // A plain sibling may hide parts that never expire.
+        let are_parts_over =
+            || Reading::of(self, long_ago.saturating_sub(1)).is_none_or(|reading| reading.has_expired());
+        !self.vv.is_empty() && self.siblings.iter().all(is_over) && are_parts_over()
     }
 
     /// Merges `other`. A sibling survives if both records have it, or if the record without it does not cover its dot.

@@ -43,6 +43,9 @@ pub const PAGES_PROTOCOL: u16 = 9;
 /// The protocol with counters and collections that merge.
 pub const MERGING_PROTOCOL: u16 = 10;
 
+/// The protocol in which an increment goes to the newest element of its name, so that older shares can be folded.
+pub const FOLDING_PROTOCOL: u16 = 11;
+
 const PROTOCOL: u16 = 0xff;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;

@@ -1,7 +1,7 @@
 //! Edits: writes that replace only some parts of a record.
 //!
-//! Each edit first removes the parts that no longer count, then changes elements or shares, and then writes the heads
-//! again. The caller has checked that the edit fits the key's type.
+//! Each edit first removes the parts that will never count again, then changes elements or shares, and then writes the
+//! heads again. The caller has checked that the edit fits the key's type.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::reading::{Member, Reading, is_live, last_plain, number};
 use crate::causal::hlc::{Hlc, WallMs};
-use crate::causal::part::{Element, Head, HeadId, Part, PartBody, Share};
+use crate::causal::part::{Element, Head, HeadId, Part, PartBody, Share, united_heads};
 use crate::causal::record::{Body, OpId, Record, Write};
-use crate::causal::version::{Dot, VersionVector};
+use crate::causal::version::{Actor, Dot, VersionVector};
 use crate::register::Kind;
 
 /// Gives this server's next dot on a record with this vector.
@@ -19,17 +19,42 @@ pub type NextDot<'a> = &'a mut dyn FnMut(&VersionVector) -> Dot;
 
 /// Edits one record, at one moment.
 pub struct Editor<'a> {
-    record: &'a mut Record,
-    now: WallMs,
+    pub(super) record: &'a mut Record,
+    pub(super) now: WallMs,
     /// The timestamp of the present edit.
     hlc: Hlc,
     next_dot: NextDot<'a>,
+    /// The actor of the next dot, if that is known.
+    pub(super) actor: Option<Actor>,
+    /// What has expired before this time has ended for good.
+    pub(super) ended_before: WallMs,
+    /// So many shares of one number need no folding.
+    pub(super) shares_max: usize,
 }
 
 impl<'a> Editor<'a> {
     /// The edits are dated `hlc`, or later than all that the record holds.
     pub fn new(record: &'a mut Record, now: WallMs, hlc: Hlc, next_dot: NextDot<'a>) -> Self {
-        Self { record, now, hlc, next_dot }
+        Self { record, now, hlc, next_dot, actor: None, ended_before: 0, shares_max: usize::MAX }
+    }
+
+    /// Says that the next dot is one of this actor.
+    #[must_use]
+    pub fn with_actor(self, actor: Option<Actor>) -> Self {
+        Self { actor, ..self }
+    }
+
+    /// Lets edits remove what has expired before `time`. The record must include a majority of each datacenter, which
+    /// was read when the cluster's time was well past that.
+    #[must_use]
+    pub fn with_ended_before(self, time: WallMs) -> Self {
+        Self { ended_before: time, ..self }
+    }
+
+    /// Lets an increment prepare the folding of a number that has so many shares. All owners must speak protocol 11.
+    #[must_use]
+    pub fn with_shares_max(self, shares_max: usize) -> Self {
+        Self { shares_max, ..self }
     }
 
     /// The record with the edits so far.
@@ -52,26 +77,13 @@ impl<'a> Editor<'a> {
 
     /// Adds to the number with this name, which is zero if it is absent.
     pub fn add(&mut self, kind: Kind, name: &[u8], by: i64) {
-        // A new counter must beat what it replaces, but no value that is set concurrently.
-        let replaced = self.last_value_written().filter(|_| kind == Kind::STRING);
+        let written = if kind == Kind::STRING { self.start_of_counter() } else { Hlc::default().next() };
         let heads = self.begin(kind);
-        let element = self.longest_lived(name, &heads).unwrap_or_else(|| {
-            self.write(PartBody::Element(Element {
-                head: heads[0].id,
-                written: replaced.unwrap_or_default().next(),
-                position: self.next_position(),
-                name: Bytes::copy_from_slice(name),
-                value: None,
-            }))
-        });
-        let dot = (self.next_dot)(self.record.vv());
-        let is_own = |part: &Part| {
-            part.dot.actor == dot.actor && part.share().is_some_and(|share| share.element == element)
+        let element = match self.longest_lived(name, &heads) {
+            Some(newest) => self.seal_if_crowded(name).unwrap_or(newest),
+            None => self.write_zero(heads[0].id, name, written),
         };
-        let own = self.record.parts().iter().find(|part| is_own(part)).and_then(Part::share);
-        let total = own.map_or(0, |share| share.total).saturating_add(by.into());
-        self.record.remove_parts(is_own);
-        self.record.add_part(Part { dot, body: PartBody::Share(Share { element, total }) });
+        self.add_to_share(element, by.into());
         self.finish(heads);
     }
 
@@ -80,12 +92,14 @@ impl<'a> Editor<'a> {
         let heads = self.begin(kind);
         let names: BTreeSet<&Bytes> = members.iter().map(|member| &member.name).collect();
         let mut positions = BTreeMap::new();
-        for replaced in self.elements().filter(|element| names.contains(&element.name)) {
+        // An expired one stays. If it is alive elsewhere, it may outlive the new one.
+        let is_replaced = |element: &Element| names.contains(&element.name) && has_head(&heads, element.head);
+        for replaced in self.elements().filter(|element| is_replaced(element)) {
             let first = positions.entry(replaced.name.clone()).or_insert(u64::MAX);
             *first = replaced.position.min(*first);
         }
         let end = self.next_position();
-        self.remove_elements(|element| positions.contains_key(&element.name));
+        self.remove_elements(is_replaced);
         for (Member { name, value }, index) in members.into_iter().zip(0..) {
             let position = positions.get(&name).copied().unwrap_or(end.saturating_add(index));
             let element =
@@ -98,7 +112,11 @@ impl<'a> Editor<'a> {
     /// Removes members by their names.
     pub fn remove(&mut self, kind: Kind, is_removed: impl Fn(&[u8]) -> bool) {
         let heads = self.begin(kind);
-        self.remove_elements(|element| is_removed(&element.name));
+        // Of the expired elements, only those go that would bring a removed name back.
+        let shown = self.elements().filter(|element| has_head(&heads, element.head));
+        let names: BTreeSet<Bytes> =
+            shown.filter(|element| is_removed(&element.name)).map(|element| element.name.clone()).collect();
+        self.remove_elements(|element| names.contains(&element.name));
         self.finish(heads);
     }
 
@@ -124,37 +142,66 @@ impl<'a> Editor<'a> {
     // ------------------------------------------------------------------------------------- the steps of an edit
 
     /// Returns the heads that count, the one that lives longest first. If there is none, it makes one.
-    fn begin(&mut self, kind: Kind) -> Vec<Head> {
+    pub(super) fn begin(&mut self, kind: Kind) -> Vec<Head> {
         self.tick();
         let heads = Reading::of(self.record, self.now).map(|reading| reading.heads).unwrap_or_default();
         if heads.is_empty() {
-            let plain = self.plain_value();
-            self.record.discard(&self.record.vv().clone());
-            return vec![match plain {
-                Some(number) => self.convert(number),
-                None => new_head(kind, self.hlc, None),
-            }];
+            return vec![self.begin_anew(kind)];
         }
-        // An expired counter may still hide a plain sibling.
-        let keeps_expired = kind == Kind::STRING && !self.record.siblings().is_empty();
-        let stays = |id: HeadId| heads.iter().any(|head| head.id == id) || (keeps_expired && id.kind == kind);
-        self.remove_elements(|element| !stays(element.head));
-        self.record.remove_parts(|part| part.head().is_some_and(|head| !stays(head.id)));
+        let expired = self.expired_heads_to_keep(kind);
+        self.keep_heads(|id| has_head(&heads, id) || has_head(&expired, id));
         heads
+    }
+
+    /// Makes the head of a key that shows no parts.
+    fn begin_anew(&mut self, kind: Kind) -> Head {
+        if let Some(number) = self.plain_value() {
+            self.record.discard(&self.record.vv().clone());
+            return self.convert(number);
+        }
+        let expired = self.heads_in_doubt(kind);
+        if expired.is_empty() && !self.has_plain_in_doubt(kind) {
+            self.record.discard(&self.record.vv().clone());
+        } else {
+            self.keep_heads(|id| has_head(&expired, id));
+        }
+        new_head(kind, self.hlc, None)
     }
 
     /// Writes the heads that still have elements, or else a tombstone. They get the edit's last dots, so that no
     /// context covers a head without its elements.
-    fn finish(&mut self, mut heads: Vec<Head>) {
-        self.record
-            .remove_parts(|part| heads.iter().any(|head| part.head().is_some_and(|copy| copy.id == head.id)));
+    pub(super) fn finish(&mut self, mut heads: Vec<Head>) {
+        self.record.remove_parts(|part| part.head().is_some_and(|copy| has_head(&heads, copy.id)));
         heads.retain(|head| self.elements().any(|element| element.head == head.id));
+        if heads.is_empty() {
+            // A tombstone would replace the expired elements that are in doubt. Their heads carry the edit instead.
+            heads = united_heads(self.record.parts());
+            self.record.remove_parts(|part| part.head().is_some());
+        }
         if heads.is_empty() {
             self.write_plain(Body::Tombstone, self.hlc, None);
         }
         for head in heads {
             self.write(PartBody::Head(Head { written: self.hlc, ..head }));
         }
+    }
+
+    /// Writes an element without a value, after all others.
+    pub(super) fn write_zero(&mut self, head: HeadId, name: &[u8], written: Hlc) -> Dot {
+        let position = self.next_position();
+        let name = Bytes::copy_from_slice(name);
+        self.write(PartBody::Element(Element { head, written, position, name, value: None }))
+    }
+
+    pub(super) fn add_to_share(&mut self, element: Dot, by: i128) {
+        let dot = self.draw_dot();
+        let is_own = |part: &Part| {
+            part.dot.actor == dot.actor && part.share().is_some_and(|share| share.element == element)
+        };
+        let own = self.record.parts().iter().find(|part| is_own(part)).and_then(Part::share);
+        let total = own.map_or(0, |share| share.total).saturating_add(by);
+        self.record.remove_parts(is_own);
+        self.record.add_part(Part { dot, body: PartBody::Share(Share { element, total }) });
     }
 
     /// Makes a counter of a plain number. All servers make the same head and value of it, so it counts once.
@@ -171,26 +218,42 @@ impl<'a> Editor<'a> {
         head
     }
 
-    /// Also removes all shares that have no element then.
+    /// Removes all other heads, with their elements.
+    fn keep_heads(&mut self, stays: impl Fn(HeadId) -> bool) {
+        self.remove_elements(|element| !stays(element.head));
+        self.record.remove_parts(|part| part.head().is_some_and(|head| !stays(head.id)));
+    }
+
     fn remove_elements(&mut self, is_removed: impl Fn(&Element) -> bool) {
         self.record.remove_parts(|part| part.element().is_some_and(&is_removed));
+        self.remove_void_shares();
+    }
+
+    /// Removes the shares that have no element.
+    pub(super) fn remove_void_shares(&mut self) {
         let shared = self.record.parts().iter().filter_map(Part::share).map(|share| share.element);
         let gone: BTreeSet<Dot> = shared.filter(|element| !self.record.holds(*element)).collect();
         self.record.remove_parts(|part| part.share().is_some_and(|share| gone.contains(&share.element)));
     }
 
     fn write(&mut self, body: PartBody) -> Dot {
-        let dot = (self.next_dot)(self.record.vv());
+        let dot = self.draw_dot();
         self.record.add_part(Part { dot, body });
         dot
     }
 
-    fn write_plain(&mut self, body: Body, hlc: Hlc, expires: Option<WallMs>) {
+    pub(super) fn write_plain(&mut self, body: Body, hlc: Hlc, expires: Option<WallMs>) {
         let all = self.record.vv().clone();
-        let dot = (self.next_dot)(&all);
+        let dot = self.draw_dot();
         // No edit is ever repeated, so its operation only has to differ from those of other actors.
         let op = OpId { client: dot.actor.incarnation, sequence: dot.actor.epoch.into() };
         self.record.event(&all, dot, Write { op, hlc, expires, body });
+    }
+
+    fn draw_dot(&mut self) -> Dot {
+        let dot = (self.next_dot)(self.record.vv());
+        self.actor = Some(dot.actor);
+        dot
     }
 
     fn tick(&mut self) {
@@ -208,17 +271,26 @@ impl<'a> Editor<'a> {
         plain.map(|plain| plain.write.clone())
     }
 
-    /// Of the elements with a name, the one with the earliest of these heads.
+    /// Of the elements with a name, the newest under the earliest of these heads.
     fn longest_lived(&self, name: &[u8], heads: &[Head]) -> Option<Dot> {
         heads.iter().find_map(|head| {
-            let is_wanted = |element: &Element| element.head == head.id && element.name == name;
-            Some(self.record.parts().iter().find(|part| part.element().is_some_and(is_wanted))?.dot)
+            let all = self.record.parts().iter().filter_map(|part| Some((part.element()?, part.dot)));
+            let wanted = all.filter(|(element, _)| element.head == head.id && element.name == name);
+            wanted.map(|(element, dot)| (element.position, dot)).max().map(|(_, dot)| dot)
         })
     }
 
-    fn last_value_written(&self) -> Option<Hlc> {
-        let plain = self.record.siblings().iter().map(|sibling| sibling.write.hlc);
-        plain.chain(self.elements().map(|element| element.written)).max()
+    /// The timestamp of a new counter's zero. It beats what it replaces, but no value that is set concurrently, and
+    /// none that has only expired here: zero loses a tie.
+    fn start_of_counter(&self) -> Hlc {
+        let after_plain = last_plain(self.record).map(|plain| match plain.write.expires {
+            Some(_) => plain.write.hlc,
+            None => plain.write.hlc.next(),
+        });
+        let in_doubt = self.heads_in_doubt(Kind::STRING);
+        let replaced = self.elements().filter(|element| !has_head(&in_doubt, element.head));
+        let after_elements = replaced.map(|element| element.written.next());
+        after_elements.chain(after_plain).max().unwrap_or(Hlc::default().next())
     }
 
     fn next_position(&self) -> u64 {
@@ -228,6 +300,10 @@ impl<'a> Editor<'a> {
     fn elements(&self) -> impl Iterator<Item = &Element> {
         self.record.parts().iter().filter_map(Part::element)
     }
+}
+
+fn has_head(heads: &[Head], id: HeadId) -> bool {
+    heads.iter().any(|head| head.id == id)
 }
 
 fn new_head(kind: Kind, created: Hlc, expires: Option<WallMs>) -> Head {

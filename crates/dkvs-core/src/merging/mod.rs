@@ -16,13 +16,18 @@
 //! - A share counts only while its element does. A reset thus also voids the concurrent increments of what it has seen.
 //! - An edit keeps all plain siblings, or replaces the whole record. Otherwise it could remove the first event of a
 //!   blind put, whose second event would then not replace the parts.
-//! - No clock removes an element. Only an edit or tombstone GC does.
+//! - No clock removes an element by itself. A quorum must have shown that nobody has extended it (`expired.rs`).
+//! - The shares of dead actors are folded only together with the removal of their element (`fold.rs`).
 //!
 //! This module does not know commands, nor how values are encoded.
 
 mod reading;
 
 mod editor;
+
+mod expired;
+
+mod fold;
 
 pub use self::editor::{Editor, NextDot};
 pub use self::reading::{Member, Reading};

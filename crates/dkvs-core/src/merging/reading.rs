@@ -4,6 +4,7 @@
 //! 2. Elements count while their head has not expired. Those of concurrent creators are united.
 //! 3. A name's value is that of its latest element, plus the shares of all its elements.
 //! 4. In a counter, the latest plain sibling competes with the elements. A deleted or expired one is zero.
+//! 5. A counter to which nobody has added is only a number with an expiry. A later plain sibling hides it.
 
 use std::cmp::Reverse;
 
@@ -63,8 +64,11 @@ impl<'a> Reading<'a> {
         heads.retain(|head| !head.is_expired(now));
         heads.sort_by_key(|head| Reverse(head.end()));
         let base = last_plain(record).filter(|plain| kind == Kind::STRING && beats_elements(plain, record));
-        let is_plain = heads.is_empty() && base.is_some();
-        (!is_plain).then_some(Self { record, now, latest, heads, base })
+        let reading = Self { record, now, latest, heads, base };
+        if base.is_some() && !reading.has_increments() {
+            return None;
+        }
+        Some(reading)
     }
 
     /// The type. That of a counter is [`Kind::STRING`].
@@ -100,13 +104,7 @@ impl<'a> Reading<'a> {
     /// The members, in the order of their insertion.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
-        let mut counted: Vec<_> =
-            self.elements().map(|(dot, element)| Counted { dot, element, added: 0 }).collect();
-        for share in self.record.parts().iter().filter_map(Part::share) {
-            if let Ok(index) = counted.binary_search_by_key(&share.element, |counted| counted.dot) {
-                counted[index].added = counted[index].added.saturating_add(share.total);
-            }
-        }
+        let mut counted = self.counted();
         // The sort is stable, so dots break the remaining ties.
         counted.sort_by_key(|counted| (&counted.element.name, Reverse(precedence(counted.element))));
         let mut by_name: Vec<_> =
@@ -115,15 +113,51 @@ impl<'a> Reading<'a> {
         by_name.into_iter().map(|rivals| self.member(rivals)).collect()
     }
 
+    /// The number with this name, which increments may have taken beyond 64 bits. `None` if it is absent, or a text.
+    #[must_use]
+    pub fn sum_of(&self, name: &[u8]) -> Option<i128> {
+        let mut rivals = self.counted();
+        rivals.retain(|counted| counted.element.name == name);
+        rivals.sort_by_key(|counted| Reverse(precedence(counted.element)));
+        let start = self.start(rivals.first()?.element).map_or(Some(0), |text| number(text))?;
+        Some(added(&rivals).saturating_add(start.into()))
+    }
+
     /// `rivals` are the elements of one name, the latest first.
     fn member(&self, rivals: &[Counted<'_>]) -> Member {
-        let Element { name, value, .. } = rivals[0].element;
-        let start = match self.base {
+        let latest = rivals[0].element;
+        Member { name: latest.name.clone(), value: sum(self.start(latest), added(rivals)) }
+    }
+
+    /// The value to which the shares of a name are added.
+    fn start<'b>(&'b self, latest: &'b Element) -> Option<&'b Bytes> {
+        match self.base {
             Some(_) => self.live_base().and_then(|base| base.write.body.value()),
-            None => value.as_ref(),
-        };
-        let added = rivals.iter().map(|rival| rival.added).fold(0, i128::saturating_add);
-        Member { name: name.clone(), value: sum(start, added) }
+            None => latest.value.as_ref(),
+        }
+    }
+
+    fn counted(&self) -> Vec<Counted<'a>> {
+        let mut counted: Vec<_> =
+            self.elements().map(|(dot, element)| Counted { dot, element, added: 0 }).collect();
+        for share in self.record.parts().iter().filter_map(Part::share) {
+            if let Ok(index) = counted.binary_search_by_key(&share.element, |counted| counted.dot) {
+                counted[index].added = counted[index].added.saturating_add(share.total);
+            }
+        }
+        counted
+    }
+
+    fn has_increments(&self) -> bool {
+        let shares = || self.record.parts().iter().filter_map(Part::share);
+        self.elements().any(|(dot, _)| shares().any(|share| share.element == dot))
+    }
+
+    /// Whether a plain sibling would become a counter's start, if the elements that have expired were removed.
+    pub(super) fn has_plain_behind_expired(&self) -> bool {
+        let Some(plain) = last_plain(self.record) else { return false };
+        let latest_live = self.elements().map(|(_, element)| precedence(element)).max();
+        self.kind() == Kind::STRING && self.base.is_none() && Some((plain.write.hlc, true)) > latest_live
     }
 
     /// The elements that count, in the order of their dots.
@@ -163,8 +197,12 @@ fn counter_elements(record: &Record) -> impl Iterator<Item = &Element> {
 }
 
 /// Zero loses a tie.
-fn precedence(element: &Element) -> (Hlc, bool) {
+pub(super) fn precedence(element: &Element) -> (Hlc, bool) {
     (element.written, element.value.is_some())
+}
+
+fn added(rivals: &[Counted<'_>]) -> i128 {
+    rivals.iter().map(|rival| rival.added).fold(0, i128::saturating_add)
 }
 
 /// A value that is no number stays as it is.
