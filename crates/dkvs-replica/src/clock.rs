@@ -51,6 +51,11 @@ impl Clock {
         (self.wall)()
     }
 
+    /// How far clocks may differ, in milliseconds.
+    pub fn skew_ms_max(&self) -> u64 {
+        self.skew_ms_max
+    }
+
     /// Now minus the allowed skew. A value that expired earlier has expired on every server within that skew.
     pub fn long_ago(&self) -> WallMs {
         self.now().saturating_sub(self.skew_ms_max)

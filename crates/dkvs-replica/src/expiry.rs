@@ -9,6 +9,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_storage::{Keyspace, ScanLimit, Store};
 use futures::future::try_join_all;
@@ -27,11 +28,25 @@ const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 256 << 10 };
 /// Bytes of records loaded per chunk, unless a single record is larger.
 const PIECE_BYTES_MAX: usize = 4 << 20;
 
-/// Runs until dropped. `witness` asks a peer for its time.
+/// Shorter records with parts are not worth a write of their own. They wait for tombstone GC.
+const REMOVED_LEN_MIN: usize = 1 << 10;
+
+/// [`run_with`] for a server that leaves all expired parts to tombstone GC.
 pub async fn run<T: Store, F: Future<Output = Option<WallMs>>>(
     replica: Rc<Replica<T>>,
     clock: Rc<Clock>,
     witness: impl Fn() -> F,
+) {
+    run_with(replica, clock, witness, async |_| {}).await;
+}
+
+/// Runs until dropped. `witness` asks a peer for its time. `remove_parts` gets the long keys that merge, whose bytes no
+/// server may drop by itself.
+pub async fn run_with<T: Store, F: Future<Output = Option<WallMs>>>(
+    replica: Rc<Replica<T>>,
+    clock: Rc<Clock>,
+    witness: impl Fn() -> F,
+    remove_parts: impl AsyncFn(&Bytes),
 ) {
     // A cancelled run may have left `next_expiry` too high.
     replica.expires_at(0);
@@ -51,7 +66,8 @@ pub async fn run<T: Store, F: Future<Output = Option<WallMs>>>(
         let long_ago = clock.surely_long_ago();
         // Commits that end from now on lower it again.
         let from = replica.next_expiry.replace(WallMs::MAX);
-        replica.expires_at(drop_values(&replica, from, long_ago).await.unwrap_or_else(|error| {
+        let dropped = drop_values(&replica, from, long_ago, &remove_parts).await;
+        replica.expires_at(dropped.unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot free the space of expired values now");
             from
         }));
@@ -63,6 +79,7 @@ async fn drop_values<T: Store>(
     replica: &Rc<Replica<T>>,
     from: WallMs,
     until: WallMs,
+    remove_parts: &impl AsyncFn(&Bytes),
 ) -> Result<WallMs, ReplicaError> {
     let mut after = start_of(from);
     loop {
@@ -81,6 +98,11 @@ async fn drop_values<T: Store>(
             let piece;
             (piece, due) = due.split_at(piece_len(due));
             let drop_one = async |entry: &Expiring| {
+                if entry.len >= REMOVED_LEN_MIN
+                    && !replica.fetch(&entry.key).await?.entry().record.parts().is_empty()
+                {
+                    remove_parts(&entry.key).await;
+                }
                 replica.load(&entry.key).await?;
                 replica.expire(entry)
             };

@@ -98,7 +98,7 @@ impl Coordinator {
         }
     }
 
-    fn own_scope(&self) -> Scoped {
+    pub(super) fn own_scope(&self) -> Scoped {
         let peers = &self.owners.peers;
         Scoped { scope: Scope::Local, home: peers.ring.datacenter_of(peers.me) }
     }

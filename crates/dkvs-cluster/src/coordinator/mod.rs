@@ -43,6 +43,7 @@ mod timer;
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::quorum::scope::{Numbers, Quorums, Scoped};
@@ -58,9 +59,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::edit::round::EditQueues;
+use self::edit::tidy::UntidyKeys;
 use self::outbox::Outbox;
 use self::put::ArrivedPut;
 use self::timer::Times;
+use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
 use crate::owners::Owners;
 
@@ -70,6 +73,9 @@ const RING_PAUSE: Duration = Duration::from_millis(10);
 /// the largest value would exhaust memory and all time out. A get is charged by the length of this server's own copy,
 /// so one of a key that it lacks is free.
 const READ_BYTES_MAX: usize = 64 << 20;
+
+/// The edits of long records that one server has under way take this part of `change_bytes_max`: 4 MiB by default.
+const EDIT_BYTES_SHARE: usize = 64;
 
 /// Estimated memory of one RPC beyond its key and values: the task and its bookkeeping.
 pub(crate) const CALL_LEN: usize = 1_024;
@@ -83,11 +89,14 @@ pub(crate) const ENTRY_LEN: usize = 6;
 /// State shared by all requests on one ring.
 pub(crate) struct Coordinator {
     pub(crate) owners: Rc<Owners>,
+    cluster_clock: Arc<ClusterClock>,
     /// The default quorum.
     configured: Quorum,
     pub(crate) value_len_max: usize,
     pub(crate) timeout_max: Duration,
     pub(crate) read_bytes: Budget,
+    /// Budget for the long records that edits are writing.
+    pub(crate) edit_bytes: Budget,
     /// Budget for replication that continues after the client has its reply.
     pub(crate) background_bytes: Budget,
     /// Requests in flight, including answered ones that still replicate. Shutdown waits for them.
@@ -97,6 +106,7 @@ pub(crate) struct Coordinator {
     /// The puts of the current tick.
     arrived: RefCell<Vec<ArrivedPut>>,
     edits: EditQueues,
+    untidy: UntidyKeys,
     /// The quorums of the last request. The next one mostly asks for the same.
     last_quorums: RefCell<Option<(AskedQuorums, Quorums)>>,
     pub(crate) outbox: Outbox,
@@ -108,19 +118,22 @@ pub(crate) struct Coordinator {
 type AskedQuorums = ([u16; 3], Scoped);
 
 impl Coordinator {
-    pub(crate) fn new(owners: Rc<Owners>, config: &ServerConfig) -> Self {
+    pub(crate) fn new(owners: Rc<Owners>, cluster_clock: Arc<ClusterClock>, config: &ServerConfig) -> Self {
         Self {
             owners,
+            cluster_clock,
             configured: config.quorum,
             value_len_max: config.value_len_max,
             timeout_max: config.timeout_max,
             outbox: Outbox::new(config.endpoint.calls_max),
             read_bytes: Budget::new(READ_BYTES_MAX),
+            edit_bytes: Budget::new(config.change_bytes_max.div_ceil(EDIT_BYTES_SHARE)),
             background_bytes: Budget::new(config.background_bytes_max),
             tasks: TaskTracker::new(),
             stopping: CancellationToken::new(),
             arrived: RefCell::default(),
             edits: EditQueues::default(),
+            untidy: UntidyKeys::default(),
             last_quorums: RefCell::default(),
             next: RefCell::new(None),
         }
@@ -130,16 +143,19 @@ impl Coordinator {
     pub(crate) fn for_next_ring(&self, owners: Rc<Owners>) -> Self {
         Self {
             owners,
+            cluster_clock: self.cluster_clock.clone(),
             configured: self.configured,
             value_len_max: self.value_len_max,
             timeout_max: self.timeout_max,
             read_bytes: self.read_bytes.clone(),
+            edit_bytes: self.edit_bytes.clone(),
             background_bytes: self.background_bytes.clone(),
             tasks: self.tasks.clone(),
             stopping: self.stopping.clone(),
             outbox: self.outbox.follow(),
             arrived: RefCell::default(),
             edits: EditQueues::default(),
+            untidy: UntidyKeys::default(),
             last_quorums: RefCell::default(),
             next: RefCell::new(None),
         }

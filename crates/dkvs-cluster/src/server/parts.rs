@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use dkvs_core::tombstone_gc::message_life;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::{Seat, Views};
@@ -101,7 +102,7 @@ impl Parts {
         });
         let coordinator = before
             .map(|before| before.for_next_ring(owners.clone()))
-            .unwrap_or_else(|| Coordinator::new(owners.clone(), config));
+            .unwrap_or_else(|| Coordinator::new(owners.clone(), metrics.clock.clone(), config));
         let registers = Rc::new(Registers::new(
             owners.clone(),
             views.clone(),
@@ -158,7 +159,9 @@ impl Parts {
         tasks.spawn_local(corruption_repair::run(owners.clone()));
         tasks.spawn_local(merkle_rebuild::run(replica.clone()));
         let time_elsewhere = move || cluster_clock::witness::time(peers.clone());
-        tasks.spawn_local(expiry::run(replica.clone(), clock.clone(), time_elsewhere));
+        let coordinator = dispatcher.coordinator.clone();
+        let remove_parts = async move |key: &Bytes| coordinator.remove_expired_parts(key).await;
+        tasks.spawn_local(expiry::run_with(replica.clone(), clock.clone(), time_elsewhere, remove_parts));
         // Until the view names the disks, an empty disk could approve GC for a server whose real one has old values.
         if !views.view().lacks_disks() {
             let interval = config.reap_interval;

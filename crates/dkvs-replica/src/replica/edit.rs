@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use dkvs_commands::MergingRun;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::VersionVector;
 use dkvs_core::merging::Editor;
@@ -25,8 +26,8 @@ pub struct Edited<A> {
 }
 
 impl<T: Store> Replica<T> {
-    /// Merges what a quorum has `read`, and runs commands on the result, in one step. An error means that nothing was
-    /// written. The caller checks the leases.
+    /// [`Replica::edit_at`] by this server's own clock.
+    #[deprecated(note = "use `edit_at`: one wrong clock should not decide that a key has expired")]
     pub fn edit<A>(
         &self,
         key: &Bytes,
@@ -34,18 +35,32 @@ impl<T: Store> Replica<T> {
         options: WriteOptions,
         commands: impl FnOnce(&mut MergingRun<'_>) -> A,
     ) -> Result<Edited<A>, ReplicaError> {
+        self.edit_at(self.clock.now(), key, read, options, |editor| commands(&mut MergingRun::new(editor)))
+    }
+
+    /// Merges what a quorum has `read`, and changes the result, in one step. An error means that nothing was written.
+    /// The caller checks the leases.
+    pub fn edit_at<A>(
+        &self,
+        now: WallMs,
+        key: &Bytes,
+        read: &Record,
+        options: WriteOptions,
+        change: impl FnOnce(Editor<'_>) -> A,
+    ) -> Result<Edited<A>, ReplicaError> {
         self.admit_client()?;
         self.admit(&Lease::unlimited(), Need::at_least(options.cause))?;
         let state = &mut *self.state.borrow_mut();
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
         let own_before = entry.own;
         let is_news = entry.merge(read).map_err(|_| too_many_versions())?;
+        let actor = state.identity.actor_after(entry.record.vv(), entry.own);
         let mut next_dot = |known: &VersionVector| {
             let dot = state.identity.next_dot(known, entry.own);
             *entry.own.insert(dot)
         };
-        let editor = Editor::new(&mut entry.record, self.clock.now(), self.clock.tick(), &mut next_dot);
-        let result = commands(&mut MergingRun::new(editor));
+        let editor = Editor::new(&mut entry.record, now, self.clock.tick(), &mut next_dot);
+        let result = change(editor.with_actor(actor));
         if !entry.record.fits() {
             return Err(too_many_versions());
         }
@@ -56,5 +71,10 @@ impl<T: Store> Replica<T> {
         }
         let record = Stored::trusted(state.records.newest(key)).record_bytes();
         Ok(Edited { result, record, commit: self.needed(state, state.records.commit_of(key), options) })
+    }
+
+    /// The bytes of a cached key's newest entry, all of which an edit writes and sends.
+    pub fn newest_len(&self, key: &[u8]) -> usize {
+        self.state.borrow_mut().records.newest(key).len()
     }
 }

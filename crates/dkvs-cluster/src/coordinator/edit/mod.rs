@@ -4,7 +4,8 @@
 //!   arrive ──> wait for the key ──> read a quorum ──> run on the own record ──> replicate, like a put ──> answer
 //! ```
 //! The edits that wait for a key form a [`round`], which shares the [`read`] and the [`write`](mod@write). The rounds
-//! of a tick share messages.
+//! of a tick share messages. Edits go by the cluster's [`time`]. What needs answers from all datacenters is left to
+//! [`tidy`], in the background.
 //!
 //! # Invariants
 //! - The read begins after all edits of its round have arrived. So a removal covers all that was acknowledged before.
@@ -16,6 +17,10 @@ pub(super) mod round;
 mod read;
 
 mod write;
+
+mod time;
+
+pub(super) mod tidy;
 
 use std::rc::Rc;
 
@@ -88,7 +93,7 @@ impl Coordinator {
     }
 
     /// Ends a round that has written nothing.
-    fn fail_round(self: &Rc<Self>, Round { name, edits }: Round, failure: Failure) {
+    fn fail_round(self: &Rc<Self>, Round { name, edits, .. }: Round, failure: Failure) {
         let answer = match failure {
             Failure::Quorum(missed) => ClientAnswer::Edited(Err(missed)),
             Failure::Refused(_) => ClientAnswer::Failed(failure),

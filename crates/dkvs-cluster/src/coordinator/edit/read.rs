@@ -2,6 +2,9 @@
 //!
 //! The coordinator has usually made the key's last edit itself. So it only asks the other owners for their digests, in
 //! one message for many keys. If too few equal its own, the round goes on alone, with a full [get](super::super::get).
+//!
+//! A round on a long record goes alone from the start. It writes and sends the whole record, however short its commands
+//! are, and only the coordinator knows that length. So such rounds take turns here, and short ones never wait.
 
 use std::rc::Rc;
 
@@ -25,6 +28,9 @@ use crate::coordinator::{Coordinator, ENTRY_LEN};
 
 /// The bytes of a digest in an answer.
 const DIGEST_LEN: usize = 17;
+
+/// Rounds that write up to so many bytes need no turn.
+const SHORT_LEN: usize = 32 << 10;
 
 /// A round that waits for digests.
 struct Comparison {
@@ -65,7 +71,7 @@ impl Coordinator {
         }
     }
 
-    /// `None` if the round is refused.
+    /// `None` if the round is refused, or goes alone.
     fn begin_comparison(self: &Rc<Self>, round: Round) -> Option<Comparison> {
         let peers = &self.owners.peers;
         let QueueName { ref key, n, r, w, scoped } = round.name;
@@ -89,7 +95,18 @@ impl Coordinator {
         let not_asked = slots.owners().filter(|&owner| !is_asked(owner));
         let is_same = not_asked.map(|owner| (owner, owner == peers.me)).collect();
         let in_use = self.owners.replica.in_use().begin(key);
-        Some(Comparison { planned: PlannedRound { round, quorums, slots, in_use }, is_same })
+        let is_long = self.owners.replica.load_now([key]) && self.written_len(&round) > SHORT_LEN;
+        let planned = PlannedRound { round, quorums, slots, in_use };
+        if is_long || self.expects_witnesses() {
+            self.spawn(self.clone().run_round_alone(planned));
+            return None;
+        }
+        Some(Comparison { planned, is_same })
+    }
+
+    /// About how many bytes a round will write. Its key must be cached.
+    fn written_len(&self, round: &Round) -> usize {
+        self.owners.replica.newest_len(&round.name.key) + round.carried_len()
     }
 
     /// The indices of the rounds that each message asks about.
@@ -123,8 +140,8 @@ impl Coordinator {
         self.replicate_in_batches(puts);
     }
 
-    async fn run_round_alone(self: Rc<Self>, planned: PlannedRound) {
-        let read = self.stopping.run_until_cancelled(self.read_for(&planned)).await;
+    async fn run_round_alone(self: Rc<Self>, mut planned: PlannedRound) {
+        let read = self.stopping.run_until_cancelled(self.read_for(&mut planned)).await;
         match read.unwrap_or(Err(Failure::Refused(Refusal::Stopping))) {
             Ok(record) => self.replicate_in_batches(self.write_round(planned, &record)),
             Err(failure) => self.fail_round(planned.round, failure),
@@ -132,12 +149,31 @@ impl Coordinator {
     }
 
     /// Returns the record of a quorum, and leaves the key cached.
-    async fn read_for(&self, PlannedRound { round, quorums, .. }: &PlannedRound) -> Result<Record, Failure> {
-        let key = &round.name.key;
+    async fn read_for(
+        &self,
+        PlannedRound { round, quorums, .. }: &mut PlannedRound,
+    ) -> Result<Record, Failure> {
         let WaitingEdit { times, ref lease, .. } = *round.most_patient();
+        let lease = &lease.clone();
+        self.await_witnesses(times.impatient).await;
+
+        self.load_for(round).await?;
+        let len = self.written_len(round);
+        if len > SHORT_LEN {
+            let turn = times.deadline.run(lease, self.edit_bytes.take(len)).await;
+            round.turn = Some(turn.ok_or(Failure::Refused(Refusal::Overloaded))?);
+        }
+
+        let key = &round.name.key;
         let read = self.read_quorum(QuorumGet { key, quorums, is_sloppy: false, times, lease }).await?;
-        match times.deadline.run(lease, self.owners.replica.load(key)).await {
-            Some(loaded) => loaded.map(|()| read.record).map_err(|error| Failure::Refused(error.refusal())),
+        self.load_for(round).await?;
+        Ok(read.record)
+    }
+
+    async fn load_for(&self, round: &Round) -> Result<(), Failure> {
+        let WaitingEdit { times, ref lease, .. } = *round.most_patient();
+        match times.deadline.run(lease, self.owners.replica.load(&round.name.key)).await {
+            Some(loaded) => loaded.map_err(|error| Failure::Refused(error.refusal())),
             None => Err(self.too_late(round.name.r, times)),
         }
     }

@@ -9,10 +9,12 @@ use bytes::Bytes;
 use dkvs_commands::Command;
 use dkvs_core::quorum::scope::{Quorums, Scoped};
 use dkvs_core::quorum::slots::Slots;
+use dkvs_metrics::Permit;
 use dkvs_net::Lease;
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_replica::UnderWay;
+use tokio::time::Instant;
 
 use crate::coordinator::timer::Times;
 use crate::metrics::ClientReply;
@@ -48,6 +50,10 @@ pub(super) struct WaitingEdit {
 pub(super) struct Round {
     pub(super) name: QueueName,
     pub(super) edits: Vec<WaitingEdit>,
+    /// Its read begins after this.
+    pub(super) began: Instant,
+    /// The turn of a long record. It ends when the edits are answered.
+    pub(super) turn: Option<Permit>,
 }
 
 /// A round, and the owners of its key.
@@ -85,7 +91,7 @@ impl EditQueues {
                 commands <= COMMANDS_MAX
             };
             let later = queue.split_off(queue.iter().take_while(fits).count());
-            Round { name, edits: std::mem::replace(queue, later) }
+            Round { name, edits: std::mem::replace(queue, later), began: Instant::now(), turn: None }
         };
         self.ready.take().into_iter().map(round).collect()
     }
@@ -106,6 +112,11 @@ impl EditQueues {
 }
 
 impl Round {
+    /// The bytes that its commands bring.
+    pub(super) fn carried_len(&self) -> usize {
+        self.edits.iter().flat_map(|edit| &edit.commands).map(Command::carried_len).sum()
+    }
+
     /// The edit whose timeout the round has.
     pub(super) fn most_patient(&self) -> &WaitingEdit {
         self.edits.iter().max_by_key(|edit| edit.times.deadline.regular).expect("a round has an edit")

@@ -7,23 +7,39 @@ use bytes::Bytes;
 use dkvs_commands::{Class, Command, CommandError, MergingRun, Reply};
 use dkvs_core::causal::record::Record;
 use dkvs_core::limits::RECORD_LEN_MAX;
+use dkvs_core::membership::features::FOLDING_PROTOCOL;
+use dkvs_core::merging::Editor;
 use dkvs_core::quorum::Quorum;
-use dkvs_core::quorum::slots::Needed;
+use dkvs_core::quorum::scope::{Count, Quorums};
+use dkvs_core::quorum::slots::{Needed, Slots};
 use dkvs_core::quorum::write::Write;
+use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure};
 use dkvs_proto::message::edit::EditDone;
 use dkvs_proto::message::replica::Cause;
-use dkvs_replica::{Edited, ReplicaError, WriteOptions};
+use dkvs_replica::{Edited, ReplicaError, UnderWay, WriteOptions};
 
-use super::round::{PlannedRound, Round, WaitingEdit};
+use super::round::{PlannedRound, QueueName, Round, WaitingEdit};
+use super::tidy::Chores;
 use crate::coordinator::active_put::{ActivePut, Requester};
-use crate::coordinator::timer::Timer;
+use crate::coordinator::timer::{Timer, Times};
 use crate::coordinator::{Coordinator, number};
 use crate::owners::Owners;
 
 /// The encoded replies to the commands of an edit. `None` if its lease had ended, so that it did not run.
 type Replies = Option<Vec<Bytes>>;
+
+/// A record that an edit has written here.
+pub(super) struct WrittenEdit {
+    pub(super) name: QueueName,
+    pub(super) quorums: Quorums,
+    pub(super) slots: Slots,
+    pub(super) in_use: UnderWay,
+    pub(super) options: WriteOptions,
+    pub(super) record: Bytes,
+    pub(super) commit: u64,
+}
 
 impl Coordinator {
     /// The key must be cached. `read` is what the quorum holds beyond this server's record. `None` if the round is
@@ -41,46 +57,82 @@ impl Coordinator {
         let cause = if may_grow { Cause::Put } else { Cause::Background };
         let durability = round.edits.iter().map(|edit| edit.durability).max().unwrap_or_default();
         let options = WriteOptions { durability, cause, copies: quorums.extra() };
-        let run_all = |run: &mut MergingRun<'_>| round.edits.iter().map(|edit| run_edit(run, edit)).collect();
-        let edited = peers
-            .check()
-            .and_then(|()| replica.edit(&key, read, options, run_all).map_err(ReplicaError::refusal));
-        let Edited { result: replies, record, commit } = match edited {
+        let extended_before = self.extended_before(round.began);
+        let run_all = |editor: Editor<'_>| {
+            let ended_before = if self.finds_all_extensions(&quorums) { extended_before } else { 0 };
+            let editor = editor.with_ended_before(ended_before).with_shares_max(self.shares_max());
+            let mut run = MergingRun::new(editor);
+            let replies: Vec<_> = round.edits.iter().map(|edit| run_edit(&mut run, edit)).collect();
+            (replies, Chores::of(run.editor(), extended_before))
+        };
+        let edited = peers.check().and_then(|()| {
+            replica.edit_at(self.edit_time(), &key, read, options, run_all).map_err(ReplicaError::refusal)
+        });
+        let Edited { result: (replies, chores), record, commit } = match edited {
             Ok(edited) => edited,
             Err(refusal) => {
                 self.fail_round(round, Failure::Refused(refusal));
                 return None;
             }
         };
-        let times = round.most_patient().times;
-        Some(Box::new(ActivePut {
+        self.tidy_soon(&key, chores);
+        let WaitingEdit { times, ref lease, .. } = *round.most_patient();
+        let name = round.name.clone();
+        let written = WrittenEdit { name, quorums, slots, in_use, options, record, commit };
+        let mut put = self.put_of_edit(written, times, lease.clone());
+        put.client = Some(self.clone().requester(round, replies));
+        Some(put)
+    }
+
+    /// The put that replicates an edit. Nobody waits for it yet.
+    pub(super) fn put_of_edit(&self, written: WrittenEdit, times: Times, lease: Lease) -> Box<ActivePut> {
+        let WrittenEdit { name, quorums, slots, in_use, options, record, commit } = written;
+        let Owners { peers, replica, .. } = &*self.owners;
+        Box::new(ActivePut {
             event: None,
             record,
             commit,
-            digest: replica.newest_digest(&key),
+            digest: replica.newest_digest(&name.key),
             write: Write::new(slots, Needed::in_counts(&quorums, Quorum::w), peers.me, false),
-            key,
+            key: name.key,
             options,
             hint_for: None,
-            asked_n: round.name.n,
-            asked_w: round.name.w,
+            asked_n: name.n,
+            asked_w: name.w,
             w: number(quorums.total(Quorum::w)),
-            scoped: round.name.scoped,
+            scoped: name.scoped,
             is_sloppy: false,
             clients_ring: Arc::clone(&peers.ring),
-            lease: round.most_patient().lease.clone(),
+            lease,
             times,
             timer: Timer::new(times),
-            client: Some(self.clone().requester(round, replies)),
+            client: None,
             hints: Vec::new(),
             background_bytes: None,
             in_use: Some(in_use),
             shared_in_use: None,
-        }))
+        })
+    }
+
+    /// Whether a round's read meets the quorum of each extension. With several datacenters, only tidying reads them all.
+    fn finds_all_extensions(&self, quorums: &Quorums) -> bool {
+        let is_majority = |count: &Count| 2 * count.quorum.r() > count.quorum.n();
+        self.owners.peers.ring.datacenters().len() <= 1 && quorums.counts().iter().all(is_majority)
+    }
+
+    /// In each datacenter, one coordinator has a share of a number, and so has its stand-by after a failover.
+    fn shares_max(&self) -> usize {
+        let ring = &self.owners.peers.ring;
+        if ring.features().speaks(FOLDING_PROTOCOL) {
+            2 * ring.datacenters().len().max(1)
+        } else {
+            usize::MAX
+        }
     }
 
     /// Answers the edits of a round once its record has a quorum, or has missed it.
-    fn requester(self: Rc<Self>, Round { name, edits }: Round, replies: Vec<Replies>) -> Requester {
+    fn requester(self: Rc<Self>, round: Round, replies: Vec<Replies>) -> Requester {
+        let Round { name, edits, turn, .. } = round;
         Requester::Callback(Box::new(move |outcome| {
             for (edit, replies) in edits.into_iter().zip(replies) {
                 edit.reply.send(match (replies, &outcome) {
@@ -91,6 +143,7 @@ impl Coordinator {
                     (Some(_), Err(failure)) => ClientAnswer::Failed(failure.clone()),
                 });
             }
+            drop(turn);
             self.end_round(name);
         }))
     }

@@ -8,7 +8,7 @@
 //! server draws a new incarnation instead. So no event needs to write the identity.
 
 use bytes::Bytes;
-use dkvs_core::causal::version::{Dot, Dots, VersionVector};
+use dkvs_core::causal::version::{Actor, Dot, Dots, VersionVector};
 use dkvs_storage::{Batch, Contents, Keyspace, Start, StoreError};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -55,6 +55,12 @@ impl Identity {
         }
     }
 
+    /// The actor of the next dot on a key, unless that begins a new one.
+    pub(crate) fn actor_after(&self, known: &VersionVector, own: Option<Dot>) -> Option<Actor> {
+        let next = self.dots.clone().next(known, own)?;
+        (next.actor == own?.actor && next.counter > 1).then_some(next.actor)
+    }
+
     pub(crate) fn stage(&self, batch: &mut Batch) {
         let bytes = encode(self.dots.incarnation(), self.dots.next_epoch());
         batch.put(Keyspace::Meta, Bytes::from_static(KEY), bytes);
@@ -81,7 +87,6 @@ fn decode(bytes: &Bytes) -> Option<(u64, u32)> {
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::causal::version::Actor;
     use rand::SeedableRng;
 
     use super::*;
