@@ -3,13 +3,12 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_core::causal::hlc::Hlc;
 use dkvs_core::causal::record::{OpId, Record};
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::scope::{Numbers, Scope, Scoped};
 use dkvs_net::Lease;
 use dkvs_proto::message::Durability;
-use dkvs_proto::message::client::{Put, PutBody, Token};
+use dkvs_proto::message::client::{Expiry, Put, PutBody, Token};
 use dkvs_replica::{Seen, Victim};
 use futures::{StreamExt, stream};
 use tokio::sync::mpsc;
@@ -74,13 +73,11 @@ impl Coordinator {
         replica.load(key).await.ok()?;
         replica.newest_digest(key).filter(|digest| *digest == EntryHash::of(key, record))?;
         let request = PutRequest { put: self.delete_of(key, record, *copies), scoped, lease, times };
-        self.write_locally(request, Plan { quorums, slots, hint_for: None }, in_use).ok()
+        self.write_checked(request, Plan { quorums, slots, hint_for: None }, in_use).ok()
     }
 
     fn delete_of(&self, key: &Bytes, record: &Record, n: u16) -> Put {
         let peers = &self.owners.peers;
-        // Just before the value: so it hides what that has hidden, but no rewrite of it, and no later write.
-        let written = record.last_written().map(Hlc::previous);
         Put {
             ring: peers.ring.id(),
             key: key.clone(),
@@ -92,9 +89,11 @@ impl Coordinator {
             timeout_ms: TIMEOUT_MS,
             forwarded: false,
             durability: Durability::default(),
-            expires: None,
+            // With an expiry, the tombstone is a value whose bytes were dropped. Readers take no notice of those, but
+            // would have to merge a deletion with a concurrent put.
+            expires: Some(Expiry::At(self.edit_time())),
             sloppy: false,
-            written,
+            written: Some(record.removal_time()),
         }
     }
 

@@ -216,7 +216,18 @@ impl Coordinator {
     }
 
     /// Checks a put, and makes its event. The key must be cached. A refusal means that nothing was written.
-    pub(super) fn write_locally(
+    fn write_locally(
+        &self,
+        request: PutRequest,
+        plan: Plan,
+        in_use: UnderWay,
+    ) -> Result<Box<ActivePut>, Refusal> {
+        check_expiry(&request.put)?;
+        self.write_checked(request, plan, in_use)
+    }
+
+    /// The same for a put whose expiry needs no check. Only eviction gives a deletion one.
+    pub(super) fn write_checked(
         &self,
         request: PutRequest,
         plan: Plan,
@@ -226,7 +237,6 @@ impl Coordinator {
         let Plan { quorums, slots, hint_for } = plan;
         let Owners { peers, replica, .. } = &*self.owners;
         peers.check()?;
-        check_expiry(&put)?;
         let (body, cause) = self.checked_body(put.body)?;
         let contexts = peers.endpoint.keys().contexts();
         let context = put.context.map(|token| contexts.decode(&put.key, &token.0)).transpose();

@@ -8,8 +8,8 @@
 //!
 //! # Invariants
 //! - Only values with an expiry go, and only those of the caches.
-//! - A delete replaces exactly what was chosen. A concurrent put stays, and stays visible. Of a key that merges, only
-//!   new members do, as after any other delete.
+//! - A delete replaces exactly what was chosen. A concurrent put stays, and readers see it alone: to them the delete is
+//!   an expiry. Of a key that merges, only new members stay, as after any other delete.
 
 pub(crate) mod metrics;
 
