@@ -20,6 +20,8 @@ fn any_server_takes_a_change_and_a_wrong_request_changes_nothing() {
         ("POST sets/n", r#"{"add": ["a"]}"#, 400, "another type"),
         ("POST counters/n", r#"{"add": -2}"#, 200, r#""sum":5"#),
         ("GET keys/n", "", 200, "5"),
+        ("PUT keys/wide?overwrite", "9223372036854775808", 204, ""),
+        ("GET counters/wide", "", 200, r#""sum":9223372036854775808"#),
         ("POST sets/s", r#"{"add": ["b", "a", {"base64": "/w=="}]}"#, 200, r#""count":3"#),
         ("POST sets/s", r#"{"remove": ["b", "c"]}"#, 200, r#""count":1"#),
         ("GET sets/s", "", 200, r#"["a",{"base64":"/w=="}]"#),

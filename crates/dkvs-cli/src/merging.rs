@@ -5,7 +5,8 @@ use std::io::Write;
 use dkvs::register::Collection;
 use dkvs::{Bytes, MergingKey};
 use dkvs_commands::Readable;
-use serde_json::{Number, json};
+use serde::Serialize;
+use serde_json::json;
 
 use crate::args::Common;
 use crate::args::merging::{
@@ -16,9 +17,24 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::register::{show, show_collection};
 
+/// With the name of its field in JSON.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Number {
+    Sum(i128),
+    Count(u64),
+}
+
+/// A `serde_json::Value` holds no number beyond 64 bits.
+#[derive(Serialize)]
+struct NumberAnswer {
+    ok: bool,
+    #[serde(flatten)]
+    number: Number,
+}
+
 enum Outcome {
-    /// With the name of its field in JSON.
-    Number(&'static str, Number),
+    Number(Number),
     Elements(Collection),
 }
 
@@ -38,8 +54,12 @@ pub(crate) async fn run(
         MergingOp::Hash(command) => hash(command, common).await?,
     };
     match outcome {
-        Outcome::Number(name, number) => {
-            show(out, None, number.to_string().as_bytes(), &json!({"ok": true, name: number}))
+        Outcome::Number(number) => {
+            let digits = match number {
+                Number::Sum(sum) => sum.to_string(),
+                Number::Count(count) => count.to_string(),
+            };
+            show(out, None, digits.as_bytes(), &NumberAnswer { ok: true, number })
         }
         Outcome::Elements(all) => {
             show_collection(out, None, &all, &json!({"ok": true, "elements": Readable(&all)}))
@@ -49,10 +69,10 @@ pub(crate) async fn run(
 
 async fn counter(command: &CounterCommand, common: &Common) -> Result<Outcome, Failure> {
     let sum = match command {
-        CounterCommand::Add { key, by } => to_change(key, common).await?.add(by.amount).await?,
-        CounterCommand::Get(ReadKey { key }) => open(key, common).await?.count().await?,
+        CounterCommand::Add { key, by } => to_change(key, common).await?.add(by.amount).await?.into(),
+        CounterCommand::Get(ReadKey { key }) => open(key, common).await?.wide_count().await?,
     };
-    Ok(Outcome::Number("sum", sum.into()))
+    Ok(Outcome::Number(Number::Sum(sum)))
 }
 
 async fn members(command: &MembersCommand, common: &Common) -> Result<Outcome, Failure> {
@@ -80,7 +100,7 @@ async fn hash(command: &HashCommand, common: &Common) -> Result<Outcome, Failure
         }
         HashCommand::Add { key, field, by } => {
             let sum = to_change(key, common).await?.add_to_field(field.clone(), by.amount).await?;
-            Outcome::Number("sum", sum.into())
+            Outcome::Number(Number::Sum(sum.into()))
         }
         HashCommand::Remove(Names { key, names }) => {
             count(to_change(key, common).await?.remove_fields(names.clone()).await?)
@@ -93,7 +113,7 @@ async fn hash(command: &HashCommand, common: &Common) -> Result<Outcome, Failure
 }
 
 fn count(elements: u64) -> Outcome {
-    Outcome::Number("count", elements.into())
+    Outcome::Number(Number::Count(elements))
 }
 
 async fn to_change(ChangedKey { key, ttl }: &ChangedKey, common: &Common) -> Result<MergingKey, Failure> {

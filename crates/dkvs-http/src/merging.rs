@@ -77,17 +77,15 @@ pub(crate) async fn get(
         if options.w.is_some() || options.durability.is_some() || options.ttl.is_some() {
             return Err(usage("w, durability and ttl are for changes: leave them out"));
         }
-        let elements = |collection| json!({ "ok": true, "elements": Readable(&collection) });
+        let elements = |collection| json!({ "ok": true, "elements": Readable(&collection) }).to_string();
+        // A `Value` holds no number beyond 64 bits.
+        let wide_sum = |sum: i128| format!(r#"{{"ok":true,"sum":{sum}}}"#);
         let found = match options.open(&front_end, &uri)? {
-            (Type::Counter, key) => key.count().await.map(sum),
+            (Type::Counter, key) => key.wide_count().await.map(wide_sum),
             (Type::Set, key) => key.members().await.map(Collection::Set).map(elements),
             (Type::Hash, key) => key.fields().await.map(Vec::from_iter).map(Collection::Hash).map(elements),
         };
-        with_body(
-            "application/json",
-            found.map_err(|failure| error(&failure))?.to_string().into(),
-            &front_end.memory,
-        )
+        with_body("application/json", found.map_err(|failure| error(&failure))?.into(), &front_end.memory)
     };
     front_end.count(Operation::Get, answer).await
 }

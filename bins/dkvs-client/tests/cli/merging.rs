@@ -20,6 +20,8 @@ fn each_type_is_changed_and_read_and_refuses_the_commands_of_others() {
     let cluster = with_each_type();
     cluster.run("counter add visits -2").is(0, "OK 5\n", "");
     cluster.run("get visits").is(0, "OK 5\n", "");
+    cluster.run("put wide 9223372036854775808").is(0, "OK\n", "");
+    cluster.run("counter get wide --json").is(0, "{\"ok\":true,\"sum\":9223372036854775808}\n", "");
     cluster.run("members remove cart tea rice").is(0, "OK 1\n", "");
     cluster.run("hash add stock tea").is(0, "OK 6\n", "");
     cluster.run("hash remove stock note").is(0, "OK 1\n", "");

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::{Collection, Command, CommandError, Reply, integer};
+use dkvs_commands::{Collection, Command, CommandError, Reply};
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::register::{Kind, Value};
 use dkvs_net::Socket;
@@ -123,8 +123,20 @@ impl MergingKey {
 
     /// The sum. An absent counter is 0.
     pub async fn count(&self) -> Result<i64, Error> {
-        let Some(sum) = self.read(Kind::STRING).await? else { return Ok(0) };
-        integer(&sum).ok_or_else(|| rejected(CommandError::NotInteger))
+        let sum = self.wide_count().await?;
+        i64::try_from(sum).map_err(|_| {
+            Error::Usage(format!(
+                "the sum {sum} does not fit 64 bits: read it with `wide_count`, or lower it"
+            ))
+        })
+    }
+
+    /// The sum, also if concurrent increments have taken it beyond 64 bits.
+    pub async fn wide_count(&self) -> Result<i128, Error> {
+        let Some(digits) = self.read(Kind::STRING).await? else { return Ok(0) };
+        let sum: Option<i128> = std::str::from_utf8(&digits).ok().and_then(|text| text.parse().ok());
+        // As in Redis, only the shortest form is a number.
+        sum.filter(|sum| sum.to_string() == digits).ok_or_else(|| rejected(CommandError::NotInteger))
     }
 }
 
