@@ -26,6 +26,45 @@ pub fn earliest(history: &History, from: Micros, to: Micros) -> WallMs {
     shown(history, from, to).map(|(earliest, _)| earliest).min().unwrap_or(0)
 }
 
+/// Returns the earliest and the latest time by which an edit between two moments can have gone.
+///
+/// That lies between its server's clock and a median of clocks, whose samples may be old. So it can have any error that
+/// two clocks have had by then.
+pub(crate) fn of_edit(history: &History, from: Micros, to: Micros) -> (WallMs, WallMs) {
+    let errors = || history.clocks.values().map(|states| errors_until(states, to));
+    let behind_ms = second_largest(errors().map(|(behind_ms, _)| behind_ms));
+    let ahead_ms = second_largest(errors().map(|(_, ahead_ms)| ahead_ms));
+    (
+        earliest(history, from, to).min(RIGHT.wall_ms(from.saturating_sub(STEP_MAX)) - behind_ms),
+        latest(history, from, to).max(RIGHT.wall_ms(to.saturating_add(STEP_MAX)) + ahead_ms),
+    )
+}
+
+/// Returns the latest time that two clocks can have shown until a moment. It takes two to destroy what has expired.
+pub(crate) fn latest_of_two(history: &History, to: Micros) -> WallMs {
+    let ahead_ms = second_largest(history.clocks.values().map(|states| errors_until(states, to).1));
+    RIGHT.wall_ms(to.saturating_add(STEP_MAX)) + ahead_ms
+}
+
+/// The most that a clock has been behind, and ahead.
+fn errors_until(states: &[ClockState], to: Micros) -> (u64, u64) {
+    let to = to.saturating_add(STEP_MAX);
+    let mut behind_ms = 0;
+    let mut ahead_ms = 0;
+    for (at, state) in states.iter().enumerate().filter(|(_, state)| state.from <= to) {
+        let until = states.get(at + 1).map_or(to, |next| next.from.saturating_add(STEP_MAX).min(to));
+        behind_ms = behind_ms.max(RIGHT.wall_ms(until).saturating_sub(state.wall_ms(until)));
+        ahead_ms = ahead_ms.max(state.wall_ms(state.from).saturating_sub(RIGHT.wall_ms(state.from)));
+    }
+    (behind_ms, ahead_ms)
+}
+
+fn second_largest(errors: impl Iterator<Item = u64>) -> u64 {
+    let mut errors = Vec::from_iter(errors);
+    errors.sort_unstable();
+    errors.into_iter().nth_back(1).unwrap_or(0)
+}
+
 /// Returns the times that each clock showed at the beginning and end of each of its states.
 fn shown(history: &History, from: Micros, to: Micros) -> impl Iterator<Item = (WallMs, WallMs)> {
     let (from, to) = (from.saturating_sub(STEP_MAX), to.saturating_add(STEP_MAX));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dkvs_core::causal::hlc::WallMs;
 
 use super::clocks;
-use super::evidence::{Evidence, Fate, Key, Write, precedes};
+use super::evidence::{Evidence, Fate, Key, Write};
 use crate::history::merging::{Change, DIGITS, Term};
 use crate::history::{History, Micros, Operation};
 
@@ -36,11 +36,11 @@ pub(crate) struct Read<'a> {
 
 /// An acknowledged change of the expiry.
 struct Extension<'a> {
-    op: &'a Operation,
+    edit: &'a Edit<'a>,
     /// The latest time of any clock until it has returned.
     ended: WallMs,
-    /// The call of the first edit that may be concurrent with it.
-    ordered_until: Micros,
+    /// From then on it may have missed elements: an edit has added them concurrently, to a key that was emptied.
+    whole_until: Micros,
 }
 
 impl<'a> MergingKey<'a> {
@@ -54,11 +54,14 @@ impl<'a> MergingKey<'a> {
             edits.iter().filter_map(|edit| Extension::of(history, key, edit, &edits)).collect();
         let read = |op: &'a Operation| {
             let sums = history.merging.sums.get(&op.id)?;
-            let by_then = clocks::latest(history, 0, end(op));
-            let known = extensions.iter().filter(|it| end(op) < it.ordered_until && key.keeps(it.op, op));
+            // One clock hides a key while it is wrong. It takes two to end it.
+            let by_then =
+                clocks::latest(history, op.called, end(op)).max(clocks::latest_of_two(history, end(op)));
+            let known = extensions.iter().filter(|it| end(op) < it.whole_until && key.keeps(it.edit.op, op));
             let may_have_ended = |edit: &Edit<'_>| {
                 let Some((earliest, _)) = edit.expires else { return false };
-                let is_replaced = known.clone().any(|it| precedes(edit.op, it.op) && it.ended < earliest);
+                let is_replaced =
+                    known.clone().any(|it| edit.is_seen_by(key, it.edit) && it.ended < earliest);
                 history.merging.evicts || (earliest <= by_then && !is_replaced)
             };
             let may_follow_an_end = edits.iter().filter(|edit| edit.op.called <= end(op)).any(may_have_ended);
@@ -90,10 +93,8 @@ impl<'a> Edit<'a> {
         let edit = history.merging.edits.get(&op.id).filter(|_| write.fate != Fate::Failed)?;
         let ends = |ttl_ms| {
             let last = if write.is_acknowledged() { end(op) } else { op.deadline };
-            (
-                clocks::earliest(history, op.called, last) + ttl_ms,
-                clocks::latest(history, op.called, last) + ttl_ms,
-            )
+            let (earliest, latest) = clocks::of_edit(history, op.called, last);
+            (earliest + ttl_ms, latest + ttl_ms)
         };
         Some(Self {
             op,
@@ -103,22 +104,28 @@ impl<'a> Edit<'a> {
             expires: write.ttl_ms.map(ends),
         })
     }
+
+    /// Whether a later edit must have read this one.
+    fn is_seen_by(&self, key: &Key<'_>, later: &Edit<'_>) -> bool {
+        self.is_acknowledged && key.keeps(self.op, &later.as_read)
+    }
 }
 
 impl<'a> Extension<'a> {
-    fn of(history: &History, key: &Key<'_>, edit: &Edit<'a>, all: &[Edit<'a>]) -> Option<Self> {
+    fn of(history: &History, key: &Key<'_>, edit: &'a Edit<'a>, all: &[Edit<'a>]) -> Option<Self> {
         if !edit.is_acknowledged || !matches!(edit.change, Change::Expire | Change::Persist) {
             return None;
         }
-        let is_before = |first: &Edit<'_>, second: &Edit<'_>| {
-            first.is_acknowledged && key.keeps(first.op, &second.as_read)
-        };
         let mut others = all.iter().filter(|other| other.op.id != edit.op.id);
-        let concurrent = others.find(|other| !is_before(other, edit) && !is_before(edit, other));
+        let concurrent = others.find(|other| !other.is_seen_by(key, edit) && !edit.is_seen_by(key, other));
+        let is_removal = |other: &&Edit<'_>| {
+            matches!(other.change, Change::Remove(_) | Change::Set(_) | Change::Delete | Change::BlindDelete)
+        };
+        let both = concurrent.zip(all.iter().find(is_removal));
         Some(Self {
-            op: edit.op,
+            edit,
             ended: clocks::latest(history, 0, end(edit.op)),
-            ordered_until: concurrent.map_or(Micros::MAX, |other| other.op.called),
+            whole_until: both.map_or(Micros::MAX, |(other, removal)| other.op.called.max(removal.op.called)),
         })
     }
 }
