@@ -209,6 +209,12 @@ impl Fleet {
         &self.running[&server].client
     }
 
+    /// The disk of a running server.
+    #[must_use]
+    pub fn disk(&self, server: u16) -> &TestDisk {
+        &self.running[&server].disk
+    }
+
     /// Opens a Redis connection to a running server.
     #[must_use]
     pub fn connect(&self, server: u16) -> DuplexStream {

@@ -6,10 +6,12 @@ use anyhow::Result;
 use dkvs_core::eviction::{Cache, Eviction};
 use dkvs_core::membership::features::Db0;
 use dkvs_sim::fleet::{Fleet, name, run};
+use dkvs_storage::Keyspace;
+use dkvs_testkit::network::Link;
 use tokio::io::DuplexStream;
 use tokio::time::sleep;
 
-use crate::fleet::ask;
+use crate::fleet::{ask, stored_len};
 
 const VALUE_LEN: usize = 1_000;
 const BUDGET: u64 = 20_000;
@@ -121,6 +123,90 @@ fn redis_clients_hear_the_policy_of_their_database() -> Result<()> {
             assert!(ask(&mut redis, "CONFIG GET maxmemory-policy").await?.ends_with(policy));
             assert!(ask(&mut redis, "INFO memory").await?.contains(&format!("maxmemory_policy:{policy}")));
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_value_that_has_just_been_renewed_stays() -> Result<()> {
+    for (db, index) in [(0, Keyspace::Expiries), (1, Keyspace::RegistersDue)] {
+        run(3, async |fleet| {
+            restart_with_caches(fleet).await?;
+            let mut cache = select(fleet, db).await?;
+            fill(&mut cache, 0..15).await?;
+            // A pass reads the row of the value that expires first, and loads that value after its renewal.
+            let hold_scans = |keyspace| (0..3).for_each(|server| fleet.disk(server).hold(keyspace));
+            hold_scans(Some(index));
+            ask(&mut cache, &format!("SET lasting {:05000}", 0)).await?;
+            sleep(A_WHILE / 10).await;
+            ask(&mut cache, &format!("SET 14 {:0VALUE_LEN$} EX 900000", 14)).await?;
+            sleep(A_WHILE / 10).await;
+            hold_scans(None);
+            sleep(A_WHILE).await;
+            let kept = present(&mut cache).await?;
+            assert!(kept.contains(&14) && !kept.contains(&13), "{db}: {kept:?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn eviction_does_not_read_the_expiries_of_other_databases_again() -> Result<()> {
+    run(3, async |fleet| {
+        restart_with_caches(fleet).await?;
+        fill(&mut select(fleet, 2).await?, 300..350).await?;
+        let mut cache = select(fleet, 1).await?;
+        fill(&mut cache, 0..30).await?;
+        sleep(A_WHILE).await;
+
+        for server in 0..3 {
+            fleet.disk(server).hold(Some(Keyspace::RegistersDue));
+        }
+        fill(&mut cache, 30..50).await?;
+        sleep(A_WHILE).await;
+        let kept = present(&mut cache).await?;
+        assert!((15..20).contains(&kept.len()) && kept == Vec::from_iter(0..kept.len()), "{kept:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_reader_sees_no_deletion_beside_a_value_that_was_rewritten_during_its_eviction() -> Result<()> {
+    run(3, async |fleet| {
+        restart_with_caches(fleet).await?;
+        let ttl = Duration::from_secs(600);
+        fleet.client(0).put("page", "old").ttl(ttl).w(3).await?;
+        fleet.divide(|server| server == 0, Link::Cut);
+        sleep(A_WHILE).await;
+        fleet.client(0).put("page", "new").ttl(1_000 * ttl).w(1).await?;
+        fill(&mut fleet.connect(1), 0..30).await?;
+        sleep(A_WHILE).await;
+        assert_eq!(fleet.client(1).get("page").await?.latest(), None);
+
+        fleet.divide(|server| server == 0, Link::Whole);
+        sleep(A_WHILE).await;
+        assert_eq!(fleet.client(1).get("page").await?.siblings(), [Some("new".into())]);
+        Ok(())
+    })
+}
+
+#[test]
+fn hints_do_not_keep_evicted_values() -> Result<()> {
+    const KEYS: usize = 100;
+    run(3, async |fleet| {
+        restart_with_caches(fleet).await?;
+        let disk = fleet.kill(2).await;
+        sleep(A_WHILE).await;
+        fill(&mut fleet.connect(0), 0..KEYS).await?;
+        sleep(2 * A_WHILE).await;
+        let hinted: usize = (0..2).map(|server| stored_len(fleet, server, Keyspace::Hints)).sum();
+        assert!(hinted < KEYS * VALUE_LEN / 2, "{hinted}");
+
+        let kept = present(&mut fleet.connect(0)).await?.len();
+        fleet.start(2, disk).await?;
+        sleep(A_WHILE).await;
+        assert_eq!(fleet.client(0).status(&name(2)).await?.keys, kept as u64);
         Ok(())
     })
 }

@@ -7,6 +7,7 @@ use dkvs::register::Voting;
 use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_core::ring::ServerIndex;
 use dkvs_sim::fleet::{Fleet, name, run};
+use dkvs_storage::Keyspace;
 use dkvs_testkit::network::Link;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, sleep};
@@ -19,6 +20,11 @@ pub(crate) async fn ask(redis: &mut DuplexStream, command: &str) -> Result<Strin
     let mut reply = Vec::with_capacity(1 << 16);
     redis.read_buf(&mut reply).await?;
     Ok(String::from_utf8(reply)?.trim_end().into())
+}
+
+/// The bytes of the values in one keyspace of a server's disk.
+pub(crate) fn stored_len(fleet: &Fleet, server: u16, keyspace: Keyspace) -> usize {
+    fleet.disk(server).entries(keyspace).iter().map(|(_, value)| value.len()).sum()
 }
 
 fn neighbors(server: u16) -> impl Iterator<Item = u16> {

@@ -6,6 +6,8 @@ mod distance;
 mod eviction;
 mod fleet;
 mod merging;
+mod merging_expiry;
+mod merging_size;
 mod network_faults;
 mod program;
 mod round_trips;
