@@ -87,7 +87,7 @@ fn a_change_that_fits_a_proposal_only_alone_waits_for_the_next_one() {
     play(layout(1, "A"), async |stage, client| {
         let long = |len: usize| Bytes::from(vec![b'x'; len]);
         let register = client.register(1, "k");
-        let elements = [long(980), "a".into()].into_iter().cycle().take(28_000).collect();
+        let elements = [long(980), "a".into()].into_iter().cycle().take(30_000).collect();
         register.set_collection(&Collection::List(elements)).await.unwrap();
         let change = |command: &Command, sequence| {
             let op = OpId { client: 1, sequence };
@@ -95,14 +95,14 @@ fn a_change_that_fits_a_proposal_only_alone_waits_for_the_next_one() {
             Action::Change { command: command.encode(), condition: Condition::Always, stamp }
         };
         let push = Command::parse(b"rpush", &[long(990_000)]).unwrap();
-        let remove = change(&Command::parse(b"lrem", &["0".into(), "a".into()]).unwrap(), 5);
-        let pushes = (1..5).map(|sequence| change(&push, sequence));
+        let remove = change(&Command::parse(b"lrem", &["0".into(), "a".into()]).unwrap(), 3);
+        let pushes = (1..3).map(|sequence| change(&push, sequence));
         let last_outcome = async |actions| match stage.propose('A', &"k".into(), actions).await {
             Answer::Client(ClientAnswer::Proposed(mut outcomes)) => outcomes.pop().unwrap(),
             other => panic!("{other:?}"),
         };
         assert_eq!(last_outcome(pushes.chain([remove.clone()]).collect()).await, Outcome::Late);
         let Outcome::Done { reply, .. } = last_outcome(vec![remove]).await else { panic!("it is not done") };
-        assert_eq!(Reply::decode(&reply), Some(Reply::Integer(14_000)));
+        assert_eq!(Reply::decode(&reply), Some(Reply::Integer(15_000)));
     });
 }
