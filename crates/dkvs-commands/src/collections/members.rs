@@ -50,11 +50,8 @@ impl CollectionCommand {
         after: &Value,
     ) -> Result<(), CommandError> {
         let kind = after.kind;
-        let len_before = before.map_or(Ok(0), |value| Flat::open(kind, &value.bytes).map(Flat::len))?;
+        let len_before = len_of(before)?;
         let after = Flat::open(kind, &after.bytes)?;
-        if after.len() > ELEMENTS_MAX.max(len_before) {
-            return Err(CommandError::MergingFull);
-        }
         match self.intent() {
             Some(Intent::Insert(names)) => {
                 let written =
@@ -93,6 +90,18 @@ impl CollectionCommand {
             Operation::List(_) | Operation::Store(..) => None,
         }
     }
+}
+
+/// Refuses a change that leaves a collection with too many elements, unless it has not added any.
+pub(crate) fn check_growth(before: Option<&Value>, after: Option<&Value>) -> Result<(), CommandError> {
+    if len_of(after)? > ELEMENTS_MAX.max(len_of(before)?) {
+        return Err(CommandError::MergingFull);
+    }
+    Ok(())
+}
+
+fn len_of(collection: Option<&Value>) -> Result<usize, CommandError> {
+    collection.map_or(Ok(0), |value| Flat::open(value.kind, &value.bytes).map(Flat::len))
 }
 
 /// The bytes of a value with these members. `None` if there are none.

@@ -72,6 +72,24 @@ impl<'a> MergingRun<'a> {
         &self.editor
     }
 
+    /// Whether one of these commands would find its collection full, if they ran now.
+    #[must_use]
+    pub fn would_overfill(&self, commands: &[Command]) -> bool {
+        if !commands.iter().any(adds_elements) {
+            return false;
+        }
+        let mut value = self.slot.value.clone();
+        for command in commands {
+            let mut slot = Slot::new(value.clone(), self.slot.now);
+            match reply_to(command, &mut slot) {
+                Ok(_) => value = slot.value,
+                Err(CommandError::MergingFull) => return true,
+                Err(_) => {}
+            }
+        }
+        false
+    }
+
     /// Runs a command. One that does not [merge](Command::merges) is refused, except [`Command::Create`]. Imports use
     /// that so as to replace nothing. Its reply is no claim: concurrent creators may both succeed.
     pub fn run(&mut self, command: &Command) -> Reply {
@@ -187,6 +205,7 @@ fn reply_to(command: &Command, slot: &mut Slot) -> Result<Reply, CommandError> {
     if !command.merges() {
         return Err(CommandError::NeedsAgreement);
     }
+    let before = slot.value.clone();
     let reply = match without_value(command) {
         // A quorum key takes longer values than a register does.
         Some((command, bytes)) => {
@@ -198,8 +217,17 @@ fn reply_to(command: &Command, slot: &mut Slot) -> Result<Reply, CommandError> {
     };
     // A register lives to the end of its last millisecond, and a quorum key does not.
     slot.value.take_if(|value| value.expires.is_some_and(|at| at <= slot.now));
-    let Reply::Error(error) = reply else { return Ok(reply) };
-    Err(if error == CommandError::CollectionTooLong { CommandError::MergingFull } else { error })
+    if let Reply::Error(error) = reply {
+        return Err(if error == CommandError::CollectionTooLong { CommandError::MergingFull } else { error });
+    }
+    if adds_elements(command) {
+        members::check_growth(before.as_ref(), slot.value.as_ref())?;
+    }
+    Ok(reply)
+}
+
+fn adds_elements(command: &Command) -> bool {
+    matches!(command, Command::Collection(command) if command.adds())
 }
 
 /// Takes the bytes out of a command that stores a whole value.

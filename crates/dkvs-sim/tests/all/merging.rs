@@ -124,6 +124,27 @@ fn a_full_set_refuses_new_members_and_keeps_its_own() -> Result<()> {
 }
 
 #[test]
+fn a_transaction_that_overfills_a_set_changes_nothing_and_fails_no_other_client() -> Result<()> {
+    run(3, async |fleet| {
+        let set = fleet.client(0).merging("merge:0");
+        set.add_members((0..1_023).map(|number| number.to_string())).await?;
+        let mut redis = fleet.connect(0);
+        ask(&mut redis, "MULTI").await?;
+        on_key(&mut redis, 0, "SREM 0; SADD a b c d; EXPIRE 100").await?;
+        let others = try_join_all((1..5).map(|member| {
+            let mut other = fleet.connect(0);
+            async move { on_key(&mut other, 0, &format!("SADD {member}")).await }
+        }));
+        let (replies, others) = tokio::try_join!(ask(&mut redis, "EXEC"), others)?;
+        assert_eq!(on_key(&mut redis, 0, "SISMEMBER 0").await?, ":1", "{replies}");
+        assert_eq!(on_key(&mut redis, 0, "TTL").await?, ":-1");
+        assert_eq!(replies.matches("1,024").count(), 3);
+        assert_eq!(others, [":0"; 4]);
+        Ok(())
+    })
+}
+
+#[test]
 fn concurrent_increments_get_each_number_once_also_after_a_server_has_restarted() -> Result<()> {
     run(3, async |fleet| {
         let mut sums = Vec::new();

@@ -151,7 +151,9 @@ impl Coordinator {
 
 fn run_edit(run: &mut MergingRun<'_>, edit: &WaitingEdit) -> Replies {
     let mut replies_len = 0;
-    let mut stopped_by = None;
+    // The commands may be a transaction, which a limit must not leave half done.
+    let overfills = edit.commands.len() > 1 && run.would_overfill(&edit.commands);
+    let mut stopped_by = if overfills { Some(CommandError::MergingFull) } else { None };
     let reply = |command: &Command| {
         let is_too_much = replies_len > RECORD_LEN_MAX && command.class() != Class::Short;
         let reply = match stopped_by {

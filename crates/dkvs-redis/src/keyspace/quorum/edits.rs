@@ -2,11 +2,12 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
+use std::slice;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs::Edited;
-use dkvs_commands::Command;
+use dkvs_commands::{Command, CommandError, Reply};
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use tokio::sync::oneshot;
 
@@ -67,20 +68,22 @@ impl Edits {
 
     async fn send_all(self: Arc<Self>, name: QueueName) {
         while let Some(round) = self.next_round(name.clone()) {
-            let commands: Vec<_> = round.iter().flat_map(|waiting| &waiting.commands).cloned().collect();
-            let mut edited =
-                self.backpressure.edit(&name.key, name.choice, &commands).await.map_err(Failure::from);
-            for Waiting { commands, client } in round {
-                let own = match &mut edited {
-                    Ok(Edited { replies, acked }) => {
-                        Ok(Edited { replies: replies.drain(..commands.len()).collect(), acked: *acked })
-                    }
-                    Err(failure) => Err(failure.clone()),
-                };
-                // A connection may have ended meanwhile.
-                drop(client.send(own));
+            let edited = self.send(&name, &round).await;
+            if round.len() > 1 && edited.as_ref().is_ok_and(has_overfilled) {
+                // Nothing was changed. Only those that do not fit may get the error.
+                for waiting in round {
+                    let edited = self.send(&name, slice::from_ref(&waiting)).await;
+                    tell([waiting], edited);
+                }
+            } else {
+                tell(round, edited);
             }
         }
+    }
+
+    async fn send(&self, name: &QueueName, round: &[Waiting]) -> Result<Edited, Failure> {
+        let commands: Vec<_> = round.iter().flat_map(|waiting| &waiting.commands).cloned().collect();
+        Ok(self.backpressure.edit(&name.key, name.choice, &commands).await?)
     }
 
     /// Takes as many as fit an edit. If nobody waits, it removes the queue.
@@ -100,5 +103,24 @@ impl Edits {
         };
         let fitting = queue.get().iter().take_while(fits).count().max(1);
         Some(queue.get_mut().drain(..fitting).collect())
+    }
+}
+
+/// An owner refuses all commands of an edit if one of them finds the key full.
+fn has_overfilled(edited: &Edited) -> bool {
+    edited.replies.iter().all(|reply| *reply == Reply::Error(CommandError::MergingFull))
+}
+
+/// Gives each client the replies to its own commands.
+fn tell(round: impl IntoIterator<Item = Waiting>, mut edited: Result<Edited, Failure>) {
+    for Waiting { commands, client } in round {
+        let own = match &mut edited {
+            Ok(Edited { replies, acked }) => {
+                Ok(Edited { replies: replies.drain(..commands.len()).collect(), acked: *acked })
+            }
+            Err(failure) => Err(failure.clone()),
+        };
+        // A connection may have ended meanwhile.
+        drop(client.send(own));
     }
 }
