@@ -154,6 +154,7 @@ impl Coordinator {
         let options = WriteOptions { copies: quorums.extra(), ..WriteOptions::BACKGROUND };
         let edited = replica.edit_at(self.edit_time(), key, &read, options, do_chores).ok()?;
         let Edited { result: true, record, commit } = edited else { return None };
+        tracing::debug!(?key, ?chores, "tidied a key that merges");
 
         let name = QueueName { key: key.clone(), n: copies, r: 0, w: 0, scoped };
         let written = WrittenEdit { name, quorums, slots, in_use, options, record, commit };
