@@ -97,9 +97,10 @@ fn a_change_that_fits_a_proposal_only_alone_waits_for_the_next_one() {
         let push = Command::parse(b"rpush", &[long(990_000)]).unwrap();
         let remove = change(&Command::parse(b"lrem", &["0".into(), "a".into()]).unwrap(), 3);
         let pushes = (1..3).map(|sequence| change(&push, sequence));
-        let last_outcome = async |actions| match stage.propose('A', &"k".into(), actions).await {
-            Answer::Client(ClientAnswer::Proposed(mut outcomes)) => outcomes.pop().unwrap(),
-            other => panic!("{other:?}"),
+        let last_outcome = async |actions| {
+            let answer = stage.propose('A', &"k".into(), actions).await;
+            let Answer::Client(ClientAnswer::Proposed(mut outcomes)) = answer else { panic!("{answer:?}") };
+            outcomes.pop().unwrap()
         };
         assert_eq!(last_outcome(pushes.chain([remove.clone()]).collect()).await, Outcome::Late);
         let Outcome::Done { reply, .. } = last_outcome(vec![remove]).await else { panic!("it is not done") };
