@@ -200,3 +200,30 @@ async fn a_stop_refuses_new_connections_and_finishes_a_request_that_has_begun() 
         answer.lines().filter_map(|line| line.strip_prefix("HTTP/1.1 ")?.get(..1)).collect();
     assert!(statuses == ["1", "2"] && answer.contains("connection: close"), "{answer}");
 }
+
+#[tokio::test]
+async fn a_consumer_that_goes_on_asking_gets_all_jobs_that_were_popped_before_the_stop() {
+    const JOBS: usize = 20;
+    let directory = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, "");
+    let redis = fleet.configure_redis()[0];
+    fleet.start(&[0]);
+    let (mut producer, mut consumer) = (RawClient::connect(redis).await, RawClient::connect(redis).await);
+    for client in [&mut producer, &mut consumer] {
+        client.ask("SELECT 1").await;
+    }
+    let job = "x".repeat(50_000);
+    for _ in 0..JOBS {
+        producer.ask(&format!("RPUSH jobs {job}")).await;
+    }
+    consumer.send("LPOP jobs\r\n".repeat(JOBS)).await;
+    // The first reply shows that the pipeline has arrived.
+    assert_eq!(consumer.reply().await.len(), job.len());
+
+    fleet.signal(0, "TERM");
+    assert_eq!(producer.line().await, None);
+    for _ in 1..JOBS {
+        consumer.send("PING\r\n").await;
+        assert_eq!(consumer.reply().await.len(), job.len());
+    }
+}

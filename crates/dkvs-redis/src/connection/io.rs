@@ -7,11 +7,12 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use dkvs_resp::ProtocolError;
-use tokio::io::AsyncReadExt;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::transport::{GONE_CHECK_INTERVAL, is_read_closed};
 use super::{Connection, End};
@@ -31,6 +32,10 @@ const KEPT_LEN: usize = 1024;
 
 /// The output is flushed once it holds this many bytes.
 pub(super) const WRITE_LEN: usize = 256 * 1024;
+
+/// Replies of up to this length reach even a client that is not reading, within [`LINGER`].
+const SENT_AT_ONCE_LEN: usize = 16 * 1024;
+const LINGER: Duration = Duration::from_millis(250);
 
 /// An event on a connection that is blocked on writing.
 enum BlockedWriteEvent {
@@ -76,12 +81,29 @@ impl Connection {
         });
         let is_open = tokio::select! {
             biased;
-            () = stop.cancelled() => false,
+            () = stop.cancelled() => return Err(End::Stopped),
             read = read => read? > 0,
             () = has_message => true,
         };
         self.session.client.enter(Activity::Busy);
         if is_open { Ok(()) } else { Err(End::Closed) }
+    }
+
+    /// Closes the sending side, and discards requests while replies may still be on their way. A closed socket would
+    /// answer a request with a reset, and drop those replies. The front end's grace period bounds the wait.
+    pub(super) async fn linger(&mut self) {
+        let idle_since = self.session.client.about().changed;
+        if self.stream.shutdown().await.is_err() {
+            return;
+        }
+        let mut nowhere = sink();
+        let discard = copy(&mut self.stream, &mut nowhere);
+        // An error means that the client has gone.
+        if self.has_sent_much {
+            let _ = discard.await;
+        } else {
+            let _ = timeout_at(idle_since + LINGER, discard).await;
+        }
     }
 
     /// Returns when the client sends no more, or the front end stops.
@@ -121,6 +143,7 @@ impl Connection {
         if self.output.len() == 0 {
             return Ok(());
         }
+        self.has_sent_much |= self.output.len() > SENT_AT_ONCE_LEN;
         match poll_fn(|cx| Poll::Ready(self.output.poll_send(&mut self.stream, cx))).await {
             Poll::Ready(sent) => sent,
             // Boxed, to keep the task of an idle connection small.

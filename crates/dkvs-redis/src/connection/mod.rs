@@ -74,6 +74,8 @@ pub(crate) struct Connection {
     value_len: usize,
     /// Covers a long request, and the commands queued for `EXEC`.
     request_bytes: Permit,
+    /// Whether replies may wait in the kernel for a client that reads slowly.
+    has_sent_much: bool,
     stop: CancellationToken,
 }
 
@@ -81,6 +83,8 @@ pub(crate) struct Connection {
 enum End {
     /// The client or the front end closed it.
     Closed,
+    /// The front end stops, and all replies are written.
+    Stopped,
     /// The client violated the protocol or a size limit.
     Protocol(ProtocolError),
     /// The client has asked for it, or is sent away. It gets its earlier replies.
@@ -108,6 +112,7 @@ impl Connection {
             db0: None,
             under_way: VecDeque::new(),
             value_len: VALUE_LEN_FIRST,
+            has_sent_much: false,
         }
     }
 
@@ -124,6 +129,7 @@ impl Connection {
         };
         let is_written = match end {
             End::Closed => return,
+            End::Stopped => return Box::pin(self.linger()).await,
             End::Protocol(error) => Box::pin(self.refuse(&error)).await,
             End::Asked => Box::pin(self.finish()).await.is_ok(),
         };
