@@ -116,6 +116,7 @@ async fn any_limit_discards_a_transaction() {
         format!("SCRIPT LOAD {}", long(2 << 20)),
         format!("PUBLISH news {}", long(9 << 20)),
         "RPOPLPUSH k other".into(),
+        "BLMOVE k other LEFT LEFT 0".into(),
     ];
     let mut half_done = Vec::new();
     for beyond in table {

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use dkvs_proto::message::refused::RefusalReason::{self, FlushOff, Limit, SeveralKeys, Unsupported};
 
 /// The first phrase that an error contains tells its reason.
-const PHRASES: [(&str, RefusalReason); 21] = [
+const PHRASES: [(&str, RefusalReason); 22] = [
     ("several keys in one step", SeveralKeys),
+    ("cannot move an element between keys", SeveralKeys),
     ("deleting all keys is switched off", FlushOff),
     (" is not supported: DKVS ", Unsupported),
     ("ERR DKVS does not ", Unsupported),
