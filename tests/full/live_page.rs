@@ -160,7 +160,7 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
             &format!("daemon off; master_process off; pid pid; http {{ access_log off; {}", paths.concat()),
         );
     for host in ["kv1", "kv2", "kv3"] {
-        config = config.replace(&format!("{host}:8080"), &format!("{} fail_timeout=1s", front_ends[0]));
+        config = config.replace(&format!("{host}:8080"), &front_ends[0].to_string());
     }
     write_certificate(directory.path());
     std::fs::write(directory.path().join("nginx.conf"), config).unwrap();
@@ -183,7 +183,7 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
     let client =
         fleet.client(ClientConfig { timeout: dkvs_tests::PATIENCE, ..ClientConfig::default() }).await;
     client.put("color", "green").await.unwrap();
-    // The proxy's 502 makes a browser give up, unless the script opens the stream again.
+    // The proxy's error makes a browser give up, unless the script opens the stream again.
     page.value("{ const Real = EventSource; EventSource = class extends Real { constructor(url) { super(url); window.reopened = true } }; 0 }");
     page.wait_for("window.reopened");
     fleet.start(&[0]);
