@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::reading::{Member, Reading, is_live, last_plain, number};
+use super::reading::{Member, Reading, is_live, is_seal, last_plain, number};
 use crate::causal::hlc::{Hlc, WallMs};
 use crate::causal::part::{Element, Head, HeadId, Part, PartBody, Share, united_heads};
 use crate::causal::record::{Body, OpId, Record, Write};
@@ -80,8 +80,18 @@ impl<'a> Editor<'a> {
         let written = if kind == Kind::STRING { self.start_of_counter() } else { Hlc::default().next() };
         let heads = self.begin(kind);
         let element = match self.longest_lived(name, &heads) {
-            Some(newest) => self.seal_if_crowded(name).unwrap_or(newest),
-            None => self.write_zero(heads[0].id, name, written),
+            Some(newest) => self.seal_if_crowded(newest, name).unwrap_or(newest),
+            None => {
+                let position = if kind == Kind::STRING { 0 } else { self.next_position() };
+                let name = Bytes::copy_from_slice(name);
+                self.write(PartBody::Element(Element {
+                    head: heads[0].id,
+                    written,
+                    position,
+                    name,
+                    value: None,
+                }))
+            }
         };
         self.add_to_share(element, by.into());
         self.finish(heads);
@@ -148,6 +158,9 @@ impl<'a> Editor<'a> {
         if heads.is_empty() {
             return vec![self.begin_anew(kind)];
         }
+        if self.has_base() {
+            self.remove_elements(is_seal);
+        }
         let expired = self.expired_heads_to_keep(kind);
         self.keep_heads(|id| has_head(&heads, id) || has_head(&expired, id));
         heads
@@ -184,13 +197,6 @@ impl<'a> Editor<'a> {
         for head in heads {
             self.write(PartBody::Head(Head { written: self.hlc, ..head }));
         }
-    }
-
-    /// Writes an element without a value, after all others.
-    pub(super) fn write_zero(&mut self, head: HeadId, name: &[u8], written: Hlc) -> Dot {
-        let position = self.next_position();
-        let name = Bytes::copy_from_slice(name);
-        self.write(PartBody::Element(Element { head, written, position, name, value: None }))
     }
 
     pub(super) fn add_to_share(&mut self, element: Dot, by: i128) {
@@ -236,7 +242,7 @@ impl<'a> Editor<'a> {
         self.record.remove_parts(|part| part.share().is_some_and(|share| gone.contains(&share.element)));
     }
 
-    fn write(&mut self, body: PartBody) -> Dot {
+    pub(super) fn write(&mut self, body: PartBody) -> Dot {
         let dot = self.draw_dot();
         self.record.add_part(Part { dot, body });
         dot
@@ -271,6 +277,11 @@ impl<'a> Editor<'a> {
         plain.map(|plain| plain.write.clone())
     }
 
+    pub(super) fn has_base(&self) -> bool {
+        !self.record.siblings().is_empty()
+            && Reading::of(self.record, self.now).is_some_and(|it| it.has_base())
+    }
+
     /// Of the elements with a name, the newest under the earliest of these heads.
     fn longest_lived(&self, name: &[u8], heads: &[Head]) -> Option<Dot> {
         heads.iter().find_map(|head| {
@@ -293,7 +304,7 @@ impl<'a> Editor<'a> {
         after_elements.chain(after_plain).max().unwrap_or(Hlc::default().next())
     }
 
-    fn next_position(&self) -> u64 {
+    pub(super) fn next_position(&self) -> u64 {
         self.elements().map(|element| element.position.saturating_add(1)).max().unwrap_or(0)
     }
 

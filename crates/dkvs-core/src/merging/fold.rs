@@ -16,13 +16,16 @@
 //!   so it was never acknowledged.
 //! - Only the actor of the newest element folds. If it dies, the next one seals that element too, and so voids a fold
 //!   that comes late.
+//! - A put with an old context cannot remove the folded sum. So a later plain sibling voids the seals of a counter.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use super::editor::Editor;
-use super::reading::{Reading, number, precedence};
-use crate::causal::part::{Element, Part};
+use super::reading::{Reading, is_seal, number, precedence};
+use crate::causal::part::{Element, HeadId, Part, PartBody};
 use crate::causal::version::{Dot, VersionVector};
 use crate::register::Kind;
 
@@ -69,60 +72,83 @@ impl Editor<'_> {
         self.finish(heads);
     }
 
-    /// Writes a new element for a number, if this actor's first share of it would be one too many.
-    pub(super) fn seal_if_crowded(&mut self, name: &[u8]) -> Option<Dot> {
+    /// Writes an element that seals the `newest` one, if this actor's first share of the number would be one too many.
+    pub(super) fn seal_if_crowded(&mut self, newest: Dot, name: &[u8]) -> Option<Dot> {
         let rivals: DottedElements<'_> =
             self.dotted_elements().filter(|(_, element)| element.name == name).collect();
-        let is_of_name = |part: &&Part| {
-            part.share().is_some_and(|share| rivals.iter().any(|(dot, _)| *dot == share.element))
+        let head = rivals.iter().find(|(dot, _)| *dot == newest)?.1.head;
+        let is_of_number = |part: &&Part| {
+            let mut of_head = rivals.iter().filter(|(_, element)| element.head == head);
+            part.share().is_some_and(|share| of_head.any(|(dot, _)| *dot == share.element))
         };
         let actors: Vec<_> =
-            self.record.parts().iter().filter(is_of_name).map(|part| part.dot.actor).collect();
+            self.record.parts().iter().filter(is_of_number).map(|part| part.dot.actor).collect();
         // An actor with a share seals nothing, or two datacenters would take turns with each increment.
         let has_share = self.actor.is_some_and(|own| actors.contains(&own));
         if has_share || actors.len() < self.shares_max {
             return None;
         }
-        self.start_of(&rivals)?;
-        let latest = latest_of(&rivals)?;
+        self.start_of(head, &rivals)?;
         // It has the timestamp of the latest value, and loses against that until the fold has replaced it.
-        Some(self.write_zero(latest.head, name, latest.written))
+        let written = latest_of(head, &rivals)?.written;
+        let position = self.next_position();
+        let name = Bytes::copy_from_slice(name);
+        Some(self.write(PartBody::Element(Element { head, written, position, name, value: None })))
     }
 
     fn folds(&self) -> Vec<Fold> {
-        let is_own_zero =
-            |&(dot, element): &(Dot, &Element)| Some(dot.actor) == self.actor && element.value.is_none();
-        if self.dotted_elements().nth(1).is_none() || !self.dotted_elements().any(|one| is_own_zero(&one)) {
+        if self.dotted_elements().nth(1).is_none() || !self.dotted_elements().any(|one| self.is_own_zero(one))
+        {
             return Vec::new();
         }
         let Some(reading) = Reading::of(self.record, self.now) else { return Vec::new() };
         let mut elements: DottedElements<'_> = self.dotted_elements().collect();
         elements.sort_unstable_by_key(|&(dot, element)| (&element.name, element.position, dot));
-        let fold = |rivals: &[(Dot, &Element)]| {
-            let (newest, sealed) = rivals.split_last()?;
-            let is_alive = reading.heads.iter().any(|head| head.id == newest.1.head);
-            if sealed.is_empty() || !is_own_zero(newest) || !is_alive || !outranks_plain(newest.1, rivals) {
-                return None;
-            }
-            let sealed = sealed.iter().map(|(dot, _)| *dot).collect();
-            Some(Fold { sealed, newest: newest.0, start: self.start_of(rivals)? })
-        };
-        elements.chunk_by(|(_, one), (_, other)| one.name == other.name).filter_map(fold).collect()
+        let by_name = elements.chunk_by(|(_, one), (_, other)| one.name == other.name);
+        let mut folds = Vec::new();
+        for rivals in by_name.filter(|rivals| rivals.len() > 1) {
+            // The elements of concurrent creators expire separately, so each head has its own fold.
+            folds.extend(reading.heads.iter().filter_map(|head| self.fold_of(head.id, rivals)));
+        }
+        folds
     }
 
-    /// The value that a fold adds to the shares. `None` if these elements cannot be folded.
-    fn start_of(&self, rivals: &[(Dot, &Element)]) -> Option<i64> {
-        let latest = latest_of(rivals)?;
-        // The elements of concurrent creators expire separately.
-        if rivals.iter().any(|(_, element)| element.head != latest.head) {
+    /// `rivals` are all elements of one name, the newest last.
+    fn fold_of(&self, head: HeadId, rivals: &[(Dot, &Element)]) -> Option<Fold> {
+        let mut sealed: DottedElements<'_> =
+            rivals.iter().filter(|(_, element)| element.head == head).copied().collect();
+        let (newest, element) = sealed.pop()?;
+        if sealed.is_empty() || !self.is_own_zero((newest, element)) {
             return None;
         }
-        let Some(value) = &latest.value else { return Some(0) };
-        // A plain sibling competes with a counter's value, and could not replace it within a share.
-        if latest.head.kind == Kind::STRING && !self.record.siblings().is_empty() {
+        // Only a seal may hold the sum of a counter, and it must hide each plain sibling that the others have hidden.
+        let is_latest = sealed.iter().all(|(_, older)| older.written <= element.written);
+        if head.kind == Kind::STRING && !(is_seal(element) && is_latest) {
             return None;
         }
-        number(value)
+        let sealed = sealed.into_iter().map(|(dot, _)| dot).collect();
+        Some(Fold { sealed, newest, start: self.start_of(head, rivals)? })
+    }
+
+    /// The value that a fold adds to the shares. `None` if the elements of this head cannot be folded.
+    fn start_of(&self, head: HeadId, rivals: &[(Dot, &Element)]) -> Option<i64> {
+        if self.has_base() {
+            return None;
+        }
+        let mut values = rivals.iter().filter(|(_, element)| element.head == head && element.value.is_some());
+        if values.next().is_none() {
+            return Some(0);
+        }
+        // A value competes with those of other heads, and that of a counter with plain siblings. In a share it could not.
+        let has_plain = head.kind == Kind::STRING && !self.record.siblings().is_empty();
+        if has_plain || rivals.iter().any(|(_, element)| element.head != head) {
+            return None;
+        }
+        latest_of(head, rivals)?.value.as_ref().map_or(Some(0), |value| number(value))
+    }
+
+    fn is_own_zero(&self, (dot, element): (Dot, &Element)) -> bool {
+        Some(dot.actor) == self.actor && element.value.is_none()
     }
 
     fn dotted_elements(&self) -> impl Iterator<Item = (Dot, &Element)> {
@@ -130,13 +156,8 @@ impl Editor<'_> {
     }
 }
 
-/// The element whose value a reading shows.
-fn latest_of<'a>(rivals: &[(Dot, &'a Element)]) -> Option<&'a Element> {
-    let latest = rivals.iter().min_by_key(|(dot, element)| (Reverse(precedence(element)), *dot));
-    latest.map(|(_, element)| *element)
-}
-
-/// Whether the newest element alone still hides each plain sibling that the elements of a counter hide together.
-fn outranks_plain(newest: &Element, rivals: &[(Dot, &Element)]) -> bool {
-    newest.head.kind != Kind::STRING || rivals.iter().all(|(_, rival)| rival.written <= newest.written)
+/// The element of this head whose value a reading would show.
+fn latest_of<'a>(head: HeadId, rivals: &[(Dot, &'a Element)]) -> Option<&'a Element> {
+    let of_head = rivals.iter().filter(|(_, element)| element.head == head);
+    of_head.min_by_key(|(dot, element)| (Reverse(precedence(element)), *dot)).map(|(_, element)| *element)
 }

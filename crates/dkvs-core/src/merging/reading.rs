@@ -5,6 +5,7 @@
 //! 3. A name's value is that of its latest element, plus the shares of all its elements.
 //! 4. In a counter, the latest plain sibling competes with the elements. A deleted or expired one is zero.
 //! 5. A counter to which nobody has added is only a number with an expiry. A later plain sibling hides it.
+//! 6. Such a sibling also voids a counter's seals. They may hold the sum of an element that its context has covered.
 
 use std::cmp::Reverse;
 
@@ -163,7 +164,14 @@ impl<'a> Reading<'a> {
     /// The elements that count, in the order of their dots.
     fn elements(&self) -> impl Iterator<Item = (Dot, &'a Element)> {
         let all = self.record.parts().iter().filter_map(|part| Some((part.dot, part.element()?)));
-        all.filter(|(_, element)| self.heads.iter().any(|head| head.id == element.head))
+        all.filter(|(_, element)| {
+            self.heads.iter().any(|head| head.id == element.head) && !(self.has_base() && is_seal(element))
+        })
+    }
+
+    /// Whether a plain sibling is later than all elements of the counter.
+    pub(super) fn has_base(&self) -> bool {
+        self.base.is_some()
     }
 
     /// The plain value to which a counter's shares are added.
@@ -194,6 +202,11 @@ fn beats_elements(plain: &Sibling, record: &Record) -> bool {
 
 fn counter_elements(record: &Record) -> impl Iterator<Item = &Element> {
     record.parts().iter().filter_map(Part::element).filter(|element| element.head.kind == Kind::STRING)
+}
+
+/// Whether an element of a counter has sealed earlier ones. The one that creates a counter has position 0.
+pub(super) fn is_seal(element: &Element) -> bool {
+    element.head.kind == Kind::STRING && element.position > 0
 }
 
 /// Zero loses a tie.

@@ -72,3 +72,29 @@ fn a_burst_of_short_changes_of_long_hashes_waits_for_the_disk() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_write_with_a_context_from_before_a_fold_replaces_the_sum() -> Result<()> {
+    run(1, async |fleet| {
+        let mut contexts = Vec::new();
+        for _ in 0..3 {
+            let client = fleet.client(0);
+            contexts = vec![client.get("put").await?, client.get("deleted").await?];
+            for key in ["put", "deleted"] {
+                client.merging(key).add(100).await?;
+            }
+            sleep(A_WHILE).await;
+            let disk = fleet.kill(0).await;
+            fleet.start(0, disk).await?;
+            sleep(A_WHILE).await;
+        }
+        let client = fleet.client(0);
+        client.put("put", "7").context(contexts[0].context()).await?;
+        client.delete("deleted").context(contexts[1].context()).await?;
+        assert_eq!(client.merging("put").count().await?, 7);
+        assert_eq!(client.get("deleted").await?.latest(), None);
+        assert_eq!(client.merging("put").add(1).await?, 8);
+        assert_eq!(client.merging("deleted").add(1).await?, 1);
+        Ok(())
+    })
+}

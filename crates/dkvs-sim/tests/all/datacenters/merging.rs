@@ -1,6 +1,8 @@
 //! What commands on keys that merge mean under concurrency, as the manual's table says.
 
 use anyhow::Result;
+use dkvs_core::causal::part::Part;
+use dkvs_replica::decode_entry;
 use dkvs_storage::Keyspace;
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
@@ -137,12 +139,12 @@ fn a_sum_beyond_64_bits_can_be_lowered_but_not_raised() -> Result<()> {
 }
 
 #[test]
-fn no_increment_of_another_datacenter_is_lost_while_shares_are_folded() -> Result<()> {
+fn a_counter_that_both_sides_have_created_is_folded_and_loses_no_increment() -> Result<()> {
     run(async |fleet| {
         let mut sum = 0;
-        for round in 0..8 {
-            fleet.link_sites(if round % 3 == 2 { Link::Cut } else { FAR });
-            for _ in 0..30 {
+        for round in 0..12 {
+            fleet.link_sites(if round % 3 == 0 { Link::Cut } else { FAR });
+            for _ in 0..20 {
                 for side in [EU, US] {
                     fleet.client(side).merging("merge:0").add(1).await?;
                     sum += 1;
@@ -150,9 +152,12 @@ fn no_increment_of_another_datacenter_is_lost_while_shares_are_folded() -> Resul
                 sleep(SECOND / 10).await;
             }
             restart(fleet, EU..US).await?;
-            sleep(10 * SECOND).await;
+            sleep(6 * SECOND).await;
         }
         assert_eq!(fleet.client(US).merging("merge:0").count().await?, sum);
+        let (storage_key, entry) = &fleet.disk(US).entries(Keyspace::Records)[0];
+        let record = decode_entry(storage_key, entry).unwrap().record;
+        assert!(record.parts().iter().filter_map(Part::share).count() <= 8, "{record:?}");
         Ok(())
     })
 }
