@@ -42,6 +42,22 @@ impl CollectionCommand {
         if let Some(Intent::Add(field, by)) = self.intent() { Some((field, by)) } else { None }
     }
 
+    /// Lets a removal by names also cover the elements that the record does not show, because they have expired.
+    pub(crate) fn remove_expired(&self, editor: &mut Editor<'_>) {
+        let (kind, names) = match &*self.operation {
+            Operation::Hash(HashCommand::Delete(names)) => (Kind::HASH, names),
+            Operation::Set(SetCommand::Remove(names)) => (Kind::SET, names),
+            Operation::SortedSet(SortedSetCommand::Remove(names)) => (Kind::SORTED_SET, names),
+            Operation::Hash(_)
+            | Operation::Set(_)
+            | Operation::SortedSet(_)
+            | Operation::Sort(_)
+            | Operation::List(_)
+            | Operation::Store(..) => return,
+        };
+        editor.remove_expired(kind, &names.words().collect());
+    }
+
     /// Repeats on a record what the command has done to its value.
     pub(crate) fn edit(
         &self,

@@ -148,6 +148,9 @@ impl<'a> MergingRun<'a> {
     fn edit(&mut self, command: &Command, after: &Slot) -> Result<(), CommandError> {
         let replaces = matches!(command, Command::Store { .. } | Command::String(StringCommand::Set { .. }));
         let expires = after.expires().map(|at| at.min(EXPIRES_MAX));
+        if let Command::Collection(command) = command {
+            command.remove_expired(&mut self.editor);
+        }
         let Some(value) = &after.value else {
             if let (Command::Collection(_), Some(emptied)) = (command, &self.slot.value) {
                 self.editor.remove(emptied.kind, |_| true);

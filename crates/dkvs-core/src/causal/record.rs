@@ -41,6 +41,7 @@ pub use crate::causal::sibling::{Body, OpId, Sibling, Write};
 use crate::causal::version::{Actor, Dot, VersionVector};
 use crate::limits::{PARTS_LEN_MAX, SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
 use crate::merging::Reading;
+use crate::register::Kind;
 
 /// One replica's state of one key.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -150,9 +151,13 @@ impl Record {
     }
 
     /// The timestamp of a removal that no client has asked for: just before the plain siblings. So it hides what they
-    /// have hidden, but no rewrite of them, no later write, and no member that others add.
+    /// have hidden, but no rewrite of them and no later write.
     #[must_use]
     pub fn removal_time(&self) -> Hlc {
+        // A later string would hide the members that others add.
+        if Reading::of(self, 0).is_some_and(|reading| reading.kind() != Kind::STRING) {
+            return Hlc::default();
+        }
         self.siblings.iter().map(|sibling| sibling.write.hlc.previous()).max().unwrap_or_default()
     }
 

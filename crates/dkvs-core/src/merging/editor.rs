@@ -102,9 +102,13 @@ impl<'a> Editor<'a> {
         let heads = self.begin(kind);
         let names: BTreeSet<&Bytes> = members.iter().map(|member| &member.name).collect();
         let mut positions = BTreeMap::new();
-        // An expired one stays. If it is alive elsewhere, it may outlive the new one.
-        let is_replaced = |element: &Element| names.contains(&element.name) && has_head(&heads, element.head);
-        for replaced in self.elements().filter(|element| is_replaced(element)) {
+        // An expired member of a set stays: if it is alive elsewhere, it may outlive the new one. An old value must not.
+        let is_replaced = |element: &Element| {
+            names.contains(&element.name) && (kind != Kind::SET || has_head(&heads, element.head))
+        };
+        for replaced in
+            self.elements().filter(|element| is_replaced(element) && has_head(&heads, element.head))
+        {
             let first = positions.entry(replaced.name.clone()).or_insert(u64::MAX);
             *first = replaced.position.min(*first);
         }
@@ -127,6 +131,22 @@ impl<'a> Editor<'a> {
         let names: BTreeSet<Bytes> =
             shown.filter(|element| is_removed(&element.name)).map(|element| element.name.clone()).collect();
         self.remove_elements(|element| names.contains(&element.name));
+        self.finish(heads);
+    }
+
+    /// Removes these names from the expired elements, which may be alive elsewhere.
+    pub fn remove_expired(&mut self, kind: Kind, names: &BTreeSet<&[u8]>) {
+        let expired = self.expired_heads(kind);
+        let is_removed =
+            |element: &Element| has_head(&expired, element.head) && names.contains(&element.name[..]);
+        if !self.elements().any(is_removed) {
+            return;
+        }
+        let Some(reading) = Reading::of(self.record, self.now).filter(|it| it.kind() == kind) else { return };
+        let heads = reading.heads;
+        self.tick();
+        self.keep_heads(|id| id.kind == kind);
+        self.remove_elements(is_removed);
         self.finish(heads);
     }
 

@@ -75,7 +75,7 @@ impl Editor<'_> {
         kind == Kind::STRING && plain.write.body.value().is_some() && !has_ended
     }
 
-    fn expired_heads(&self, kind: Kind) -> Vec<Head> {
+    pub(super) fn expired_heads(&self, kind: Kind) -> Vec<Head> {
         if !self.record.heads().any(|head| head.is_expired(self.now)) {
             return Vec::new();
         }

@@ -70,6 +70,8 @@ fn a_side_that_has_missed_an_extension_destroys_nothing() -> Result<()> {
         ["SADD a b", "SADD c", "SMEMBERS", "a b c"],
         ["SADD a b", "SADD c; SREM c", "SMEMBERS", "a b"],
         ["HSET a 5", "HINCRBY a 1", "HGETALL", "a 6"],
+        ["HINCRBY a 7", "HSET a 100", "HGETALL", "a 100"],
+        ["SADD a b", "SREM a", "SMEMBERS", "b"],
         ["INCRBY 5", "INCR", "GET", "6"],
         ["SET 5", "INCR", "GET", "6"],
         ["SADD a b", "DEL", "EXISTS", ":0"],
