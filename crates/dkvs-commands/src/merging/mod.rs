@@ -66,6 +66,13 @@ impl<'a> MergingRun<'a> {
         Self { editor, slot }
     }
 
+    /// Lets TTLs count from a later time than that by which values have expired.
+    #[must_use]
+    pub fn with_ttls_from(mut self, time: WallMs) -> Self {
+        self.slot.now = time.max(self.editor.now());
+        self
+    }
+
     /// The editor, with the commands so far.
     #[must_use]
     pub fn editor(&self) -> &Editor<'a> {
@@ -81,7 +88,7 @@ impl<'a> MergingRun<'a> {
         let mut value = self.slot.value.clone();
         for command in commands {
             let mut slot = Slot::new(value.clone(), self.slot.now);
-            match reply_to(command, &mut slot) {
+            match reply_to(command, &mut slot, self.editor.now()) {
                 Ok(_) => value = slot.value,
                 Err(CommandError::MergingFull) => return true,
                 Err(_) => {}
@@ -97,7 +104,8 @@ impl<'a> MergingRun<'a> {
             return self.create(value.clone());
         }
         let mut slot = Slot::new(self.slot.value.clone(), self.slot.now);
-        let edited = reply_to(command, &mut slot).and_then(|reply| self.edit(command, &slot).map(|()| reply));
+        let edited = reply_to(command, &mut slot, self.editor.now())
+            .and_then(|reply| self.edit(command, &slot).map(|()| reply));
         match edited {
             Ok(reply) => {
                 self.slot = slot;
@@ -113,7 +121,7 @@ impl<'a> MergingRun<'a> {
     /// Concurrent increments can take a sum beyond 64 bits, which a register's commands do not take for a number. An
     /// increment may bring it back. `None` if the value is really no number.
     fn add_beyond_64_bits(&mut self, command: &Command) -> Option<Reply> {
-        let now = self.slot.now;
+        let now = self.editor.now();
         let (name, by, ttl_ms) = if let Command::Add { by, ttl_ms } = command {
             (&[][..], *by, *ttl_ms)
         } else if let Command::Collection(command) = command {
@@ -132,7 +140,7 @@ impl<'a> MergingRun<'a> {
         {
             self.editor.expire(kind, Some(self.slot.after(ttl_ms).min(EXPIRES_MAX)));
         }
-        self.slot = Slot::new(shown(self.editor.record(), now), now);
+        self.slot = Slot::new(shown(self.editor.record(), now), self.slot.now);
         Some(Reply::Integer(sum))
     }
 
@@ -204,7 +212,7 @@ fn shown(record: &Record, now: WallMs) -> Option<Value> {
     Some(Value { expires: last.write.expires, ..Value::string(last.write.body.value()?.clone()) })
 }
 
-fn reply_to(command: &Command, slot: &mut Slot) -> Result<Reply, CommandError> {
+fn reply_to(command: &Command, slot: &mut Slot, now: WallMs) -> Result<Reply, CommandError> {
     if !command.merges() {
         return Err(CommandError::NeedsAgreement);
     }
@@ -219,7 +227,7 @@ fn reply_to(command: &Command, slot: &mut Slot) -> Result<Reply, CommandError> {
         None => command.run(slot),
     };
     // A register lives to the end of its last millisecond, and a quorum key does not.
-    slot.value.take_if(|value| value.expires.is_some_and(|at| at <= slot.now));
+    slot.value.take_if(|value| value.expires.is_some_and(|at| at <= now));
     if let Reply::Error(error) = reply {
         return Err(if error == CommandError::CollectionTooLong { CommandError::MergingFull } else { error });
     }

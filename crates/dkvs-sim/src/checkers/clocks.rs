@@ -12,6 +12,9 @@ use crate::history::{ClockState, History, Micros};
 /// Longer than any step.
 pub(super) const STEP_MAX: Micros = 20_000;
 
+/// A server that goes by other clocks knows them only to within a round trip, and takes no slower sample.
+const SAMPLE_ERROR_MS: u64 = 500;
+
 pub(super) const RIGHT: ClockState = ClockState { from: 0, skew_ms: 0, stands_at_ms: None };
 
 /// Returns the latest time that any server's clock can have shown between two moments.
@@ -26,14 +29,17 @@ pub fn earliest(history: &History, from: Micros, to: Micros) -> WallMs {
     shown(history, from, to).map(|(earliest, _)| earliest).min().unwrap_or(0)
 }
 
-/// Returns the earliest and the latest time by which an edit between two moments can have gone.
+/// Returns the earliest and the latest time from which the TTL of an edit between two moments can count.
 ///
-/// That lies between its server's clock and a median of clocks, whose samples may be old. So it can have any error that
-/// two clocks have had by then.
+/// That is a median of clocks, or the later of two, and their samples may be old. So it can be as far behind as two
+/// clocks have been by then, and as far ahead as one.
 pub(crate) fn of_edit(history: &History, from: Micros, to: Micros) -> (WallMs, WallMs) {
     let errors = || history.clocks.values().map(|states| errors_until(states, to));
     let behind_ms = second_largest(errors().map(|(behind_ms, _)| behind_ms));
-    let ahead_ms = second_largest(errors().map(|(_, ahead_ms)| ahead_ms));
+    let mut ahead_ms = errors().map(|(_, ahead_ms)| ahead_ms).max().unwrap_or(0);
+    if errors().any(|errors| errors != (0, 0)) {
+        ahead_ms += SAMPLE_ERROR_MS;
+    }
     (
         earliest(history, from, to).min(RIGHT.wall_ms(from.saturating_sub(STEP_MAX)) - behind_ms),
         latest(history, from, to).max(RIGHT.wall_ms(to.saturating_add(STEP_MAX)) + ahead_ms),

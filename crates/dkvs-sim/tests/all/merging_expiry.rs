@@ -52,6 +52,20 @@ fn a_coordinator_whose_clock_is_ahead_empties_no_key() -> Result<()> {
 }
 
 #[test]
+fn a_ttl_counts_from_the_later_of_two_clocks() -> Result<()> {
+    run(2, async |fleet| {
+        fleet.set_clock_ahead(0, TWO_HOURS);
+        sleep(Duration::from_secs(20)).await;
+        let mut redis = fleet.connect(0);
+        for key in 0..KEYS {
+            on_key(&mut redis, key, "SADD a; EXPIRE 3600").await?;
+            assert_eq!(on_key(&mut redis, key, "SMEMBERS").await?, "a");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn expired_hashes_leave_the_disk_while_a_server_is_down() -> Result<()> {
     const PAGE_LEN: usize = 10_000;
     run(3, async |fleet| {

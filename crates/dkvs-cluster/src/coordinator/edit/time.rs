@@ -26,6 +26,13 @@ impl Coordinator {
         }
     }
 
+    /// The time from which a TTL counts. If two clocks disagree and no third decides, it is the later one: the other
+    /// might end the key at once, and both would then agree to drop it.
+    pub(super) fn ttl_start(&self) -> WallMs {
+        let time = self.cluster_clock.confirmed_time(&self.owners.peers);
+        time.map_or_else(|| self.owners.clock.now(), |time| time.now)
+    }
+
     /// A read that began at `began` finds each extension of what has expired before this time. 0 if none is known.
     pub(super) fn extended_before(&self, began: Instant) -> WallMs {
         let Some(time) = self.cluster_clock.confirmed_time(&self.owners.peers) else { return 0 };

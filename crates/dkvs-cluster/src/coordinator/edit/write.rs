@@ -61,7 +61,7 @@ impl Coordinator {
         let run_all = |editor: Editor<'_>| {
             let ended_before = if self.finds_all_extensions(&quorums) { extended_before } else { 0 };
             let editor = editor.with_ended_before(ended_before).with_shares_max(self.shares_max());
-            let mut run = MergingRun::new(editor);
+            let mut run = MergingRun::new(editor).with_ttls_from(self.ttl_start());
             let replies: Vec<_> = round.edits.iter().map(|edit| run_edit(&mut run, edit)).collect();
             (replies, Chores::of(run.editor(), extended_before))
         };
