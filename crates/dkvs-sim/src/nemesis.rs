@@ -23,6 +23,8 @@ mod network;
 
 mod owners;
 
+mod merging;
+
 mod process;
 
 pub(crate) mod redis;
@@ -61,6 +63,7 @@ pub(crate) fn strikes(plan: &Plan) -> Vec<Strike> {
     strikes.extend(owners::plan(plan));
     strikes.extend(registers::plan(plan));
     clock::vary(plan, &mut strikes);
+    merging::add_theme(plan, &mut strikes);
     if plan.reap_interval.is_some() {
         strikes.retain(|strike| !matches!(strike.fault, Fault::Disk(DiskFault::Restore(_))));
     }

@@ -24,7 +24,7 @@ pub(crate) use self::datacenters::NAMES as DATACENTERS;
 pub use self::datacenters::{DatacenterPlan, ScopePlan};
 pub(crate) use self::keys::{KEY_PREFIX, SORT_KEYS};
 pub use self::keys::{KeyPlan, QuorumPlan, Rests};
-pub use self::merging::{MergingKeyPlan, MergingPlan};
+pub use self::merging::{MergingKeyPlan, MergingPlan, Theme};
 pub(crate) use self::redis::DB as REDIS_DB;
 pub use self::redis::{Form, RedisPlan, Shape};
 pub(crate) use self::registers::lock_name;
@@ -409,7 +409,7 @@ impl Plan {
             plan.given.clear();
             plan.registers.workers_per_host = 0;
         } else if wishes.merging {
-            plan.merging = Some(MergingPlan::of(&plan));
+            plan.merging = Some(MergingPlan::of(&mut plan));
             plan.keys.iter_mut().for_each(|key| key.sloppy = 0.0);
             plan.given.clear();
             plan.registers.workers_per_host = 0;

@@ -15,7 +15,7 @@ use super::{Worker, with_quorum};
 use crate::history::merging::{Change, DIGITS, Edit, Term};
 use crate::history::{Action, Outcome};
 use crate::names::key_of;
-use crate::plan::{KeyPlan, MergingKeyPlan, QuorumPlan};
+use crate::plan::{KeyPlan, MergingKeyPlan, QuorumPlan, Theme};
 use crate::seed::pick;
 use crate::trace::{micros, now};
 
@@ -24,6 +24,9 @@ const MEMBERS: u32 = 6;
 
 /// Clients go on to the next field of a hash after so many increments.
 const INCREMENTS_PER_FIELD: u32 = 8;
+
+/// The fields of a hash, if clients use them in turn.
+const FIELDS: u32 = 8;
 
 /// An edit before its change is drawn.
 #[derive(Clone, Copy)]
@@ -83,7 +86,12 @@ impl Worker {
             return Some(*pick(&[Change::Expire, Change::Expire, Change::Persist], random));
         }
         let used = self.terms_of(key);
+        let theme = self.recorded.shared.plan.merging.as_ref().map(|plan| plan.theme);
         let term = match merging.kind {
+            // Each field gets increments throughout the run, and so from many actors.
+            Kind::HASH if theme == Some(Theme::CrashLoop) => {
+                Term { name: used % FIELDS, digit: used / FIELDS }
+            }
             Kind::SET => Term { name: random.random_range(0..MEMBERS), digit: 0 },
             Kind::HASH => Term { name: used / INCREMENTS_PER_FIELD, digit: used % INCREMENTS_PER_FIELD },
             _ => Term { name: 0, digit: used },

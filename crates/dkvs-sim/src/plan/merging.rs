@@ -1,13 +1,17 @@
 //! Runs in which all quorum keys are counters, sets or hashes that merge.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use dkvs_core::eviction::{Cache, Eviction};
 use dkvs_core::register::Kind;
 use rand::RngExt;
 
-use super::Plan;
+use super::{ExpiryPlan, Plan};
 use crate::seed::{self, pick};
+
+/// Longer than any run, and shorter than the error of a fast clock.
+const LONG_TTL: Duration = Duration::from_secs(1_800);
 
 /// The types of the keys, and how they end.
 #[derive(Clone, Debug)]
@@ -16,6 +20,19 @@ pub struct MergingPlan {
     pub keys: BTreeMap<String, MergingKeyPlan>,
     /// The settings of all servers.
     pub eviction: Eviction,
+    /// What the run is about, beside its random faults.
+    pub theme: Theme,
+}
+
+/// A situation that random faults seldom bring about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Theme {
+    /// None.
+    Mixed,
+    /// All TTLs outlast the run, but now and then the clock of this server is beyond them. No other clock is far off.
+    FastClock(usize),
+    /// Servers crash again and again, so that numbers get many shares, which have to be folded.
+    CrashLoop,
 }
 
 /// The use of one key.
@@ -32,7 +49,26 @@ pub struct MergingKeyPlan {
 }
 
 impl MergingPlan {
-    pub(super) fn of(plan: &Plan) -> Self {
+    /// It may also change the run's TTLs.
+    pub(super) fn of(plan: &mut Plan) -> Self {
+        let theme = Theme::of(plan);
+        let mut merging = Self::with_theme(plan, theme);
+        match theme {
+            Theme::Mixed => {}
+            Theme::FastClock(_) => {
+                plan.expiry = Some(ExpiryPlan { share: 1.0, ttls: vec![LONG_TTL], clock_skew_ms_max: 1_000 });
+                merging.eviction.caches.clear();
+            }
+            Theme::CrashLoop => {
+                for key in merging.keys.values_mut().filter(|key| key.kind == Kind::SET) {
+                    key.kind = Kind::HASH;
+                }
+            }
+        }
+        merging
+    }
+
+    fn with_theme(plan: &Plan, theme: Theme) -> Self {
         let random = &mut seed::random(plan.seed, "merging", 0);
         let caches =
             Vec::from_iter((plan.expiry.is_some() && random.random_bool(0.3)).then_some(Cache::QuorumKeys));
@@ -43,6 +79,14 @@ impl MergingPlan {
             is_extended: random.random_bool(0.3),
             has_plain_writes: random.random_bool(0.2),
         };
-        Self { keys: plan.keys.iter().map(|key| (key.name.clone(), draw())).collect(), eviction }
+        Self { keys: plan.keys.iter().map(|key| (key.name.clone(), draw())).collect(), eviction, theme }
+    }
+}
+
+impl Theme {
+    fn of(plan: &Plan) -> Self {
+        let random = &mut seed::random(plan.seed, "merging theme", 0);
+        let fast_clock = Self::FastClock(random.random_range(0..usize::from(plan.servers)));
+        *pick(&[Self::Mixed, Self::Mixed, fast_clock, Self::CrashLoop], random)
     }
 }

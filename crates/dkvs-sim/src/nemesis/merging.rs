@@ -1,0 +1,42 @@
+//! The faults of a run's [`Theme`], for keys that merge.
+
+use rand::RngExt;
+
+use super::{QUIET, process};
+use crate::faults::{ClockFault, Fault, Strike};
+use crate::plan::{Plan, Theme};
+use crate::seed;
+
+const HOUR_MS: i64 = 3_600_000;
+
+/// The strikes that a theme has within the usual time of faults.
+const STRIKES: u32 = 10;
+
+pub(super) fn add_theme(plan: &Plan, strikes: &mut Vec<Strike>) {
+    let Some(merging) = &plan.merging else { return };
+    let random = &mut seed::random(plan.seed, "merging faults", 0);
+    let gap = plan.chaos / STRIKES;
+    let times = (0..2 * STRIKES).map(|number| QUIET + gap * number);
+    match merging.theme {
+        Theme::Mixed => {}
+        Theme::FastClock(server) => {
+            strikes.retain(|strike| !matches!(strike.fault, Fault::Clock(_)));
+            for at in times.filter(|_| random.random_bool(0.4)) {
+                strikes.push(Strike {
+                    at,
+                    lasts: gap / 2,
+                    fault: Fault::Clock(ClockFault::Skew(server, HOUR_MS)),
+                });
+            }
+        }
+        Theme::CrashLoop => {
+            for at in times {
+                strikes.extend(process::kill(plan, random).map(|fault| Strike {
+                    at,
+                    lasts: gap / 10,
+                    fault,
+                }));
+            }
+        }
+    }
+}
