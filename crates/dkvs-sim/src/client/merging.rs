@@ -26,7 +26,7 @@ const MEMBERS: u32 = 6;
 const INCREMENTS_PER_FIELD: u32 = 8;
 
 /// The fields of a hash, if clients use them in turn.
-const FIELDS: u32 = 8;
+const FIELDS: u32 = 2;
 
 /// An edit before its change is drawn.
 #[derive(Clone, Copy)]

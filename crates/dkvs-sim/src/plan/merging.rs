@@ -13,6 +13,8 @@ use crate::seed::{self, pick};
 /// Longer than any run, and shorter than the error of a fast clock.
 const LONG_TTL: Duration = Duration::from_secs(1_800);
 
+const CRASH_LOOP: Duration = Duration::from_secs(30);
+
 /// The types of the keys, and how they end.
 #[derive(Clone, Debug)]
 pub struct MergingPlan {
@@ -49,7 +51,7 @@ pub struct MergingKeyPlan {
 }
 
 impl MergingPlan {
-    /// It may also change the run's TTLs.
+    /// It also adapts the run to its theme.
     pub(super) fn of(plan: &mut Plan) -> Self {
         let theme = Theme::of(plan);
         let mut merging = Self::with_theme(plan, theme);
@@ -60,6 +62,10 @@ impl MergingPlan {
                 merging.eviction.caches.clear();
             }
             Theme::CrashLoop => {
+                // A fold takes several crashes, a calm moment, and no reset in between.
+                plan.chaos = CRASH_LOOP;
+                plan.think = CRASH_LOOP.mul_f64(plan.workers() as f64 / plan.steps as f64);
+                plan.mix.deletes /= 10.0;
                 for key in merging.keys.values_mut().filter(|key| key.kind == Kind::SET) {
                     key.kind = Kind::HASH;
                 }
