@@ -46,6 +46,17 @@ fn line() -> impl Strategy<Value = &'static str> {
     select(Vec::from_iter(LINES.split("; ")))
 }
 
+/// Like a register, except that merges may have taken a sum beyond 64 bits.
+fn run_on_sum(command: &Command, slot: &mut Slot) -> Reply {
+    let digits = slot.string().ok().flatten().and_then(|digits| std::str::from_utf8(digits).ok());
+    let (Command::Add { by, .. }, Some(Ok(sum))) = (command, digits.map(str::parse::<i128>)) else {
+        return command.run(slot);
+    };
+    let Ok(sum) = i64::try_from(sum + i128::from(*by)) else { return Reply::Error(CommandError::Overflow) };
+    slot.rewrite(sum.to_string().into());
+    Reply::Integer(sum)
+}
+
 fn merged(one: &Record, other: &Record) -> Record {
     let mut both = one.clone();
     both.merge(other);
@@ -90,7 +101,7 @@ proptest! {
             let heard = all.get(from).map(|other| other.record.clone()).unwrap_or_default();
             all[at].record.merge(&heard);
             let mut slot = Slot::new(shown(&all[at].record, now), now);
-            prop_assert_eq!(all[at].run(line, now), command(line).run(&mut slot));
+            prop_assert_eq!(all[at].run(line, now), run_on_sum(&command(line), &mut slot));
             // Concurrent creators expire separately, so a removal may shorten the TTL.
             let contents = |value: Value| (value.kind, value.bytes);
             prop_assert_eq!(shown(&all[at].record, now).map(contents), slot.value.map(contents));
