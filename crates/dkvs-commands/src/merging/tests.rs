@@ -77,6 +77,18 @@ fn an_import_creates_a_collection_but_replaces_none() {
     assert_eq!(coordinator.run("SCARD", 1_030), Reply::Integer(2));
 }
 
+#[test]
+fn a_new_counter_does_not_bring_back_a_string_that_an_expired_set_has_hidden() {
+    let [mut with_string, mut with_set] =
+        [1, 2].map(|number| Coordinator { number, ..Coordinator::default() });
+    with_string.run("SET text PX 500", 1_000);
+    with_set.run("SADD a", 1_010);
+    with_set.run("PEXPIRE 15", 1_020);
+    with_string.record.merge(&with_set.record);
+    assert_eq!(with_string.run("INCR", 1_100), Reply::Integer(1));
+    assert_eq!(shown(&with_string.record, 1_100), Some(Value::string("1")));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(1_000) })]
 

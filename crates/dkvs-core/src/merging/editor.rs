@@ -314,10 +314,10 @@ impl<'a> Editor<'a> {
     /// The timestamp of a new counter's zero. It beats what it replaces, but no value that is set concurrently, and
     /// none that has only expired here: zero loses a tie.
     fn start_of_counter(&self) -> Hlc {
-        let after_plain = last_plain(self.record).map(|plain| match plain.write.expires {
-            Some(_) => plain.write.hlc,
-            None => plain.write.hlc.next(),
-        });
+        let after_plain = match self.expired_plain() {
+            Some(expired) => Some(expired.write.hlc),
+            None => last_plain(self.record).map(|plain| plain.write.hlc.next()),
+        };
         let in_doubt = self.heads_in_doubt(Kind::STRING);
         let replaced = self.elements().filter(|element| !has_head(&in_doubt, element.head));
         let after_elements = replaced.map(|element| element.written.next());

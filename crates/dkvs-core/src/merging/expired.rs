@@ -11,7 +11,7 @@ use super::editor::Editor;
 use super::reading::{Reading, last_plain};
 use crate::causal::hlc::WallMs;
 use crate::causal::part::{Head, united_heads};
-use crate::causal::record::Body;
+use crate::causal::record::{Body, Sibling};
 use crate::register::Kind;
 
 /// A rate limiter begins anew every second, also during a long cut. The other side can only have extended what it knew
@@ -70,9 +70,16 @@ impl Editor<'_> {
 
     /// Whether a new counter would add to a plain value that has expired here, if that is alive elsewhere.
     pub(super) fn has_plain_in_doubt(&self, kind: Kind) -> bool {
-        let Some(plain) = last_plain(self.record) else { return false };
-        let has_ended = plain.write.expires.is_none_or(|at| at < self.ended_before);
-        kind == Kind::STRING && plain.write.body.value().is_some() && !has_ended
+        let Some(plain) = self.expired_plain() else { return false };
+        kind == Kind::STRING
+            && plain.write.body.value().is_some()
+            && plain.write.expires >= Some(self.ended_before)
+    }
+
+    /// The plain value that the key would show, had it not expired. One that parts hide stays hidden.
+    pub(super) fn expired_plain(&self) -> Option<&Sibling> {
+        let plain = last_plain(self.record)?;
+        (plain.is_expired(self.now) && Reading::of(self.record, self.now).is_none()).then_some(plain)
     }
 
     pub(super) fn expired_heads(&self, kind: Kind) -> Vec<Head> {
