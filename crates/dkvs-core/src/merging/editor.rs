@@ -102,7 +102,8 @@ impl<'a> Editor<'a> {
         let heads = self.begin(kind);
         let names: BTreeSet<&Bytes> = members.iter().map(|member| &member.name).collect();
         let mut positions = BTreeMap::new();
-        // An expired member of a set stays: if it is alive elsewhere, it may outlive the new one. An old value must not.
+        // An expired member of a set stays, since it may be alive elsewhere, and outlive the new one. An old value
+        // must not do that.
         let is_replaced = |element: &Element| {
             names.contains(&element.name) && (kind != Kind::SET || has_head(&heads, element.head))
         };

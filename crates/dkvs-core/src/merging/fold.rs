@@ -139,7 +139,7 @@ impl Editor<'_> {
         if values.next().is_none() {
             return Some(0);
         }
-        // A value competes with those of other heads, and that of a counter with plain siblings. In a share it could not.
+        // A value competes with those of other heads, and a counter's with plain siblings. In a share it could not.
         let has_plain = head.kind == Kind::STRING && !self.record.siblings().is_empty();
         if has_plain || rivals.iter().any(|(_, element)| element.head != head) {
             return None;

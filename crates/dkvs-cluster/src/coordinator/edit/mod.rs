@@ -20,6 +20,8 @@ mod write;
 
 mod time;
 
+mod chores;
+
 pub(super) mod tidy;
 
 use std::rc::Rc;

@@ -1,9 +1,8 @@
 //! Tidying: the edits that no client asks for. They keep the record of a key that merges short.
 //!
-//! | chore | needs |
-//! |---|---|
-//! | remove the elements that have expired | a read of a majority in each datacenter, which finds any extension |
-//! | fold the shares of past coordinators | two reads of all owners. The first gives them the seal, and the second gets their last increments |
+//! - Elements that have expired go after a read of a majority in each datacenter, which finds any extension.
+//! - The shares of past coordinators are folded after two reads of all owners. The first gives them the seal, and the
+//!   second gets their last increments.
 //!
 //! No client waits for that, so an edit only leaves its chores here. Neither chore changes what the key shows. One that
 //! fails is left to the key's next edit, or to tombstone GC.
@@ -14,7 +13,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Record;
 use dkvs_core::merging::Editor;
 use dkvs_core::quorum::scope::{Numbers, Quorums, Scope, Scoped};
@@ -26,6 +24,7 @@ use dkvs_replica::{Edited, WriteOptions};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use super::chores::Chores;
 use super::round::QueueName;
 use super::write::WrittenEdit;
 use crate::coordinator::Coordinator;
@@ -45,15 +44,6 @@ const KEYS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 4 << 20;
 const RECORD_LEN_MIN: usize = BYTES_MAX / 64;
 
-/// What a record needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Chores {
-    Nothing,
-    Expired,
-    /// This includes the removal of expired elements.
-    Shares,
-}
-
 pub(in crate::coordinator) struct UntidyKeys {
     /// The keys that have a task, and what their last edit has left for it.
     waiting: RefCell<HashMap<Bytes, Chores>>,
@@ -64,18 +54,6 @@ pub(in crate::coordinator) struct UntidyKeys {
 impl Default for UntidyKeys {
     fn default() -> Self {
         Self { waiting: RefCell::default(), bytes: Budget::new(BYTES_MAX) }
-    }
-}
-
-impl Chores {
-    pub(super) fn of(editor: &Editor<'_>, expired_before: WallMs) -> Self {
-        if editor.has_sealed_shares() {
-            Self::Shares
-        } else if editor.has_expired_before(expired_before) {
-            Self::Expired
-        } else {
-            Self::Nothing
-        }
     }
 }
 

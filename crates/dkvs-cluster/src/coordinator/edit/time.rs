@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::coordinator::Coordinator;
 
-/// So long after an expiry, no coordinator extends it any more, and the extensions under way have reached their quorums.
+/// So long after an expiry, no coordinator extends it any more, and earlier extensions have reached their quorums.
 /// A lower `clock_skew_max_ms` takes its place, because that is when the bytes of expired values are due to go.
 const EXTENSION_MS_MAX: u64 = 2_000;
 

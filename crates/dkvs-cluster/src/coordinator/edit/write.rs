@@ -20,8 +20,8 @@ use dkvs_proto::message::edit::EditDone;
 use dkvs_proto::message::replica::Cause;
 use dkvs_replica::{Edited, ReplicaError, UnderWay, WriteOptions};
 
+use super::chores::Chores;
 use super::round::{PlannedRound, QueueName, Round, WaitingEdit};
-use super::tidy::Chores;
 use crate::coordinator::active_put::{ActivePut, Requester};
 use crate::coordinator::timer::{Timer, Times};
 use crate::coordinator::{Coordinator, number};
@@ -114,7 +114,7 @@ impl Coordinator {
         })
     }
 
-    /// Whether a round's read meets the quorum of each extension. With several datacenters, only tidying reads them all.
+    /// Whether a round's read meets the quorum of each extension. Only tidying reads several datacenters.
     fn finds_all_extensions(&self, quorums: &Quorums) -> bool {
         let is_majority = |count: &Count| 2 * count.quorum.r() > count.quorum.n();
         self.owners.peers.ring.datacenters().len() <= 1 && quorums.counts().iter().all(is_majority)
