@@ -159,11 +159,15 @@ where
         let is_forwarded =
             kind == QuorumKind::Write && !self.candidates.snapshot.coordinates(server, partition, chosen);
         let passed_on = is_forwarded || is_edit;
-        if passed_on
-            && !self.candidates.snapshot.has_answered_lately(server)
-            && !Box::pin(self.ping(server, attempts)).await
-        {
-            return Attempt::InVain;
+        if passed_on && !self.candidates.snapshot.has_answered_lately(server) {
+            // Numbers that cannot be are refused before anything is sent, even a ping.
+            let Candidates { snapshot, is_sloppy, silence, .. } = &self.candidates;
+            if let Err(error) = snapshot.attempt_fields(chosen, *is_sloppy, *silence) {
+                return Attempt::Outdated(snapshot.clone(), error);
+            }
+            if !Box::pin(self.ping(server, attempts)).await {
+                return Attempt::InVain;
+            }
         }
         let deadline = attempts.deadline;
         let Candidates { snapshot, last, is_sloppy, silence, .. } = &self.candidates;
