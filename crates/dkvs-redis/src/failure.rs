@@ -8,7 +8,6 @@ use std::borrow::Cow;
 use dkvs::{Error, ErrorKind, QuorumKind, QuorumReport};
 use dkvs_commands::{CommandError, ParseError};
 use dkvs_metrics::Outcome;
-use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
 use crate::refusals;
@@ -105,8 +104,7 @@ impl Failure {
     /// Whether it is a limit of DKVS: a size, an amount of work, or the one key of a step. Programs that were written
     /// for Redis do not expect such an error, so it undoes their whole script or transaction.
     pub(crate) fn is_limit(&self) -> bool {
-        self.outcome() == Outcome::Refused
-            && matches!(refusals::reason(&self.0), Some(RefusalReason::Limit | RefusalReason::SeveralKeys))
+        self.outcome() == Outcome::Refused && refusals::is_limit(&self.0)
     }
 
     pub(crate) fn text(&self) -> &str {

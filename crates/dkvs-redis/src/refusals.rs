@@ -8,9 +8,8 @@ use bytes::Bytes;
 use dkvs_proto::message::refused::RefusalReason::{self, FlushOff, Limit, SeveralKeys, Unsupported};
 
 /// The first phrase that an error contains tells its reason.
-const PHRASES: [(&str, RefusalReason); 22] = [
+const PHRASES: [(&str, RefusalReason); 21] = [
     ("several keys in one step", SeveralKeys),
-    ("cannot move an element between keys", SeveralKeys),
     ("deleting all keys is switched off", FlushOff),
     (" is not supported: DKVS ", Unsupported),
     ("ERR DKVS does not ", Unsupported),
@@ -47,6 +46,13 @@ const MISSING: &str = "\
 /// Why a command has failed, if Redis would have done it.
 pub(crate) fn reason(error: &str) -> Option<RefusalReason> {
     PHRASES.iter().find(|(phrase, _)| error.contains(phrase)).map(|(_, reason)| *reason)
+}
+
+/// Whether a command has failed for a size, an amount of work, or a second key.
+pub(crate) fn is_limit(error: &str) -> bool {
+    // `BLMOVE` needs a second key too, but is counted as unsupported.
+    matches!(reason(error), Some(Limit | SeveralKeys))
+        || error.contains("cannot move an element between keys")
 }
 
 /// The name of an unknown command, if Redis has it.
