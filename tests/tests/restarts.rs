@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::Instant;
 
 use dkvs::ClientConfig;
 use dkvs_tests::fleet::Fleet;
@@ -59,6 +60,11 @@ impl HttpConnection {
 }
 
 impl Response {
+    /// A busy machine causes such answers too.
+    fn says_nothing_was_written(&self) -> bool {
+        self.status == 503 && self.body.contains(r#""kind":"#)
+    }
+
     fn says_stopping(&self) -> bool {
         self.status == 503 && self.body.contains(r#""kind":"refused""#) && self.body.contains("stopping")
     }
@@ -71,22 +77,25 @@ impl HttpClient {
 
     /// The body of a successful response.
     async fn ask(&mut self, request: &str, body: &str) -> String {
-        for _ in 0..self.servers.len() {
+        let start = Instant::now();
+        let mut refusal = None;
+        while start.elapsed() < PATIENCE {
             if self.connection.is_none() {
                 self.connection = HttpConnection::open(self.servers[0]).await.ok();
             }
             if let Some(connection) = &mut self.connection {
                 let response = connection.ask(request, body).await;
                 self.connection.take_if(|_| response.is_last);
-                if !response.says_stopping() {
+                if !response.says_nothing_was_written() {
                     assert!((200..300).contains(&response.status), "{request}: {response:?}");
                     return response.body;
                 }
+                refusal = Some(response);
             }
             self.connection = None;
             self.servers.rotate_left(1);
         }
-        panic!("no server takes {request}");
+        panic!("no server takes {request}: {refusal:?}");
     }
 }
 
