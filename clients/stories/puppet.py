@@ -120,7 +120,8 @@ async def main():
         try:
             answer = {"result": await done(getattr(puppet, call)(*arguments, **options))}
         except (dkvs.DkvsError, TypeError) as error:
-            answer = {"error": type(error).__name__, "text": str(error), "operation": getattr(error, "operation", None)}
+            kinds = " ".join(kind.__name__ for kind in type(error).__mro__)
+            answer = {"error": kinds, "text": str(error), "operation": getattr(error, "operation", None)}
         print(json.dumps(answer, default=plain), flush=True)
 
 

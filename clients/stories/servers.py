@@ -1,6 +1,8 @@
-"""Real servers for the stories, and a proxy that loses answers. `DKVS_SERVER` names the program."""
+"""Real servers for the stories, and stand-ins for proxies and faults. `DKVS_SERVER` names the program."""
 
+import contextlib
 import os
+import posixpath
 import random
 import re
 import signal
@@ -9,7 +11,7 @@ import subprocess
 import tempfile
 import threading
 from pathlib import Path
-from urllib.parse import urlsplit
+from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 SERVER = os.environ["DKVS_SERVER"]
 
@@ -108,21 +110,86 @@ class Datacenters(Processes):
         assert self.running["all"].stdout.readline().startswith(b"The link is")
 
 
-class LossyProxy:
-    """Forwards reads. Of a write it forwards the request, waits for the answer, and then sends `instead` and hangs up."""
+class Listener:
+    """Runs `serve` on a thread for each connection."""
 
-    def __init__(self, url, instead=b""):
-        self.target, self.instead = (urlsplit(url).hostname, urlsplit(url).port), instead
-        self.listener = socket.create_server(("127.0.0.1", 0))
+    def __init__(self):
+        self.listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
         self.url = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
-        self.lost = 0
+        self.connections = []
         threading.Thread(target=self.accept, daemon=True).start()
 
     def accept(self):
         while True:
-            threading.Thread(target=self.forward, args=self.listener.accept()[:1], daemon=True).start()
+            client, _ = self.listener.accept()
+            self.connections.append(client)
+            threading.Thread(target=self.serve, args=[client], daemon=True).start()
 
-    def forward(self, client):
+
+class Echo(Listener):
+    """An older server at which each key is its own value. Keys that begin with `held`, `lost` or `junk` fare so."""
+
+    def __init__(self):
+        self.requests, self.release = [], threading.Event()
+        super().__init__()
+
+    def serve(self, client):
+        with client, contextlib.suppress(OSError):
+            while request := message(client):
+                self.requests.append(request)
+                key = unquote_to_bytes(re.search(rb"/v2/\w+/([^? ]*)", request)[1])
+                if key.startswith(b"held"):
+                    self.release.wait()
+                if key.startswith(b"lost"):
+                    return
+                status, body = (200, key) if request.startswith(b"GET") else (204, b"")
+                if b"escape=" in request:
+                    status, body = 400, b'{"error":"unknown field `escape`","kind":"usage"}'
+                head = b'HTTP/1.1 %d X\r\nDKVS-Context: none\r\nETag: "1"\r\nContent-Length: %d\r\n\r\n'
+                client.sendall(b"junk\r\n\r\n" if key.startswith(b"junk") else head % (status, len(body)) + body)
+
+    def open(self):
+        return sum(client.fileno() >= 0 for client in self.connections)
+
+    def hang_up(self):
+        for client in self.connections:
+            with contextlib.suppress(OSError):
+                client.shutdown(socket.SHUT_RDWR)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.release.set()
+        self.hang_up()
+
+
+class PathProxy(Listener):
+    """Serves below `/dkvs`. As nginx does there, it decodes the path, and resolves its dots and slashes."""
+
+    def __init__(self, url):
+        self.target = (urlsplit(url).hostname, urlsplit(url).port)
+        super().__init__()
+
+    def serve(self, client):
+        def resolved(path):
+            return quote(posixpath.normpath(unquote_to_bytes(path[0])).removeprefix(b"/dkvs")).encode()
+
+        with client, socket.create_connection(self.target) as server:
+            while request := message(client):
+                server.sendall(re.sub(rb"/[^? ]*", resolved, request, count=1))
+                client.sendall(message(server))
+
+
+class LossyProxy(Listener):
+    """Forwards reads. Of a write it forwards the request, waits for the answer, and then sends `instead` and hangs up."""
+
+    def __init__(self, url, instead=b""):
+        self.target, self.instead = (urlsplit(url).hostname, urlsplit(url).port), instead
+        self.lost = 0
+        super().__init__()
+
+    def serve(self, client):
         with client, socket.create_connection(self.target) as server:
             while request := message(client):
                 server.sendall(request)

@@ -5,8 +5,8 @@
     client.get("color").value
 
 Every operation is written once, as a generator that yields HTTP requests and does no I/O (`_keys`, `_items`,
-`_merging`, `_registers`, `_locks`, and `_failover` below them). `Client` runs these generators with blocking sockets,
-and `AsyncClient` with asyncio.
+`_merging`, `_registers`, `_locks`, and `_failover` below them). `Client` runs these generators on
+`_blocking_transport`, and `AsyncClient` on `_asyncio_transport`.
 """
 
 from ._asyncio import AsyncClient, AsyncItems, AsyncMergingKey, AsyncRegister

@@ -2,27 +2,31 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from os import PathLike
-from typing import Self, Unpack
+from typing import TYPE_CHECKING, Self, Unpack
 
-import httpx
-
-from ._errors import LockLostError
-from ._failover import Data, Servers, Steps, T, to_bytes, transport_options
-from ._items import DeleteRangeOptions, Item, ItemSteps, NewItems, Page, RangeOptions, after_page
+from ._arguments import Data, to_bytes
+from ._blocking_transport import BlockingTransport
+from ._errors import ClosedError, LockLostError
+from ._failover import Servers
+from ._items import DeleteRangeOptions, Item, ItemSteps, NewItems, Page, RangeOptions, after_page, range_to_delete
 from ._keys import Change, Got, Keys, Merge, ReadOptions, Scope, UpdateOptions, WriteOptions
 from ._locks import Lease, Lock
 from ._merging import MergingOptions, MergingSteps, NewFields
 from ._registers import Conditions, RegisterSteps, SetOptions, Versioned
 
+if TYPE_CHECKING:
+    from ._asyncio_transport import AsyncioTransport
+
 
 class AsyncQuorumKeys:
     """`QuorumKeys` for asyncio."""
 
-    def __init__(self, keys: Keys, http: httpx.AsyncClient) -> None:
+    def __init__(self, keys: Keys, transport: "AsyncioTransport") -> None:
         self._keys = keys
-        self._http = http
+        self._transport = transport
+        self._run = transport.run
 
     async def get(self, key: Data, *, after: str | None = None, **options: Unpack[ReadOptions]) -> Got:
         return await self._run(self._keys.get(key, after, options))
@@ -37,33 +41,15 @@ class AsyncQuorumKeys:
         return await self._run(self._keys.update(key, change, merge, options))
 
     async def watch(self, key: Data, *, after: str | None = None, **options: Unpack[ReadOptions]) -> AsyncIterator[Got]:
-        while True:
-            got = await self._run(self._keys.next(key, after, options))
-            after = got.cursor
-            yield got
-
-    async def _run(self, steps: Steps[T]) -> T:
-        try:
-            step = next(steps)
+        with suppress(ClosedError):
             while True:
-                if isinstance(step, httpx.Request):
-                    step = steps.send(await self._send(step))
-                else:
-                    await asyncio.sleep(step)
-                    step = next(steps)
-        except StopIteration as end:
-            value: T = end.value
-            return value
-
-    async def _send(self, request: httpx.Request) -> httpx.Response | httpx.RequestError:
-        try:
-            return await self._http.send(request)
-        except httpx.RequestError as error:
-            return error
+                got = await self._run(self._keys.next(key, after, options))
+                after = got.cursor
+                yield got
 
 
 class AsyncClient(AsyncQuorumKeys):
-    """`Client` for asyncio. The outcome of a write that is cancelled is unknown."""
+    """`Client` for asyncio, in any number of event loops. The outcome of a write that is cancelled is unknown."""
 
     def __init__(
         self,
@@ -74,11 +60,15 @@ class AsyncClient(AsyncQuorumKeys):
         scope: Scope | None = None,
         timeout: float = 10.0,
     ) -> None:
-        self._servers = Servers(urls, credential, timeout)
-        super().__init__(Keys(self._servers, scope), httpx.AsyncClient(**transport_options(ca_file)))
+        # aiohttp is slow to import, and a program with only the blocking client should not pay for that.
+        from ._asyncio_transport import AsyncioTransport
+
+        self._servers = Servers(urls, credential, ca_file, timeout)
+        self._blocking = BlockingTransport(self._servers)
+        super().__init__(Keys(self._servers, scope), AsyncioTransport(self._servers))
 
     def items(self, partition_key: Data) -> "AsyncItems":
-        return AsyncItems(ItemSteps(self._keys, partition_key), self._http)
+        return AsyncItems(ItemSteps(self._keys, partition_key), self._transport)
 
     def merging(self, key: Data, **options: Unpack[MergingOptions]) -> "AsyncMergingKey":
         return AsyncMergingKey(self, MergingSteps(self._keys, key, options))
@@ -91,10 +81,10 @@ class AsyncClient(AsyncQuorumKeys):
         self, name: Data, *, ttl: float = 10.0, wait: float | None = None, db: int = 1
     ) -> AsyncIterator[Lock]:
         """As `Client.lock`, but a lost lock cancels its block, which then raises `LockLostError`."""
-        lease = Lease(self._servers, name, db, ttl)
+        lease = Lease(self._servers, name, db, ttl, wait)
         limit = asyncio.timeout(None)
         try:
-            lock = await self._run(lease.take(wait))
+            lock = await self._run(lease.take())
             async with limit:
                 renewing = asyncio.create_task(self._renew(lease, limit))
                 try:
@@ -105,18 +95,33 @@ class AsyncClient(AsyncQuorumKeys):
             if not limit.expired():
                 raise
         finally:
-            was_held = await self._run(lease.free())
-        if limit.expired() or not was_held:
+            has_lasted = lease.end()
+            was_there = await self._free(lease)
+        if limit.expired() or not (has_lasted and was_there):
             raise LockLostError("the lock was lost before the end of its block")
 
     async def aclose(self) -> None:
-        await self._http.aclose()
+        self._blocking.close()
+        await self._transport.close()
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
         await self.aclose()
+
+    async def _free(self, lease: Lease) -> bool:
+        loop = asyncio.get_running_loop()
+        is_done = False
+        try:
+            was_there = self._servers.is_closed or await self._run(lease.free())
+            is_done = not self._servers.is_closed
+            return was_there
+        finally:
+            # A cancel scope of anyio cancels every `await`, and the end of `asyncio.run` even a shielded task. Neither
+            # stops a thread, and `asyncio.run` waits for it.
+            if not is_done:
+                loop.run_in_executor(None, self._blocking.run, lease.free())
 
     async def _renew(self, lease: Lease, limit: asyncio.Timeout) -> None:
         loop = asyncio.get_running_loop()
@@ -131,8 +136,8 @@ class AsyncClient(AsyncQuorumKeys):
 class AsyncItems(AsyncQuorumKeys):
     """`Items` for asyncio."""
 
-    def __init__(self, steps: ItemSteps, http: httpx.AsyncClient) -> None:
-        super().__init__(steps.keys, http)
+    def __init__(self, steps: ItemSteps, transport: "AsyncioTransport") -> None:
+        super().__init__(steps.keys, transport)
         self._steps = steps
 
     async def range(self, **options: Unpack[RangeOptions]) -> AsyncIterator[Item]:
@@ -150,7 +155,7 @@ class AsyncItems(AsyncQuorumKeys):
         await self._run(self._steps.put_many(items, options))
 
     async def delete_range(self, **options: Unpack[DeleteRangeOptions]) -> int:
-        return await self._run(self._steps.delete_range(options))
+        return await self._run(self._steps.delete_range(range_to_delete(options)))
 
 
 class AsyncMergingKey:
@@ -214,7 +219,8 @@ class AsyncRegister:
         return await self._client._run(self._steps.update(change, ttl))
 
     async def watch(self, *, after: int | None = None) -> AsyncIterator[Versioned]:
-        while True:
-            found = await self._client._run(self._steps.next(after))
-            after = found.version
-            yield found
+        with suppress(ClosedError):
+            while True:
+                found = await self._client._run(self._steps.next(after))
+                after = found.version
+                yield found

@@ -1,17 +1,16 @@
 """The client for programs without asyncio."""
 
 import threading
-import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from os import PathLike
 from typing import Self, Unpack
 
-import httpx
-
-from ._errors import LockLostError
-from ._failover import Data, Servers, Steps, T, to_bytes, transport_options
-from ._items import DeleteRangeOptions, Item, ItemSteps, NewItems, Page, RangeOptions, after_page
+from ._arguments import Data, to_bytes
+from ._blocking_transport import BlockingTransport
+from ._errors import ClosedError, LockLostError
+from ._failover import Servers
+from ._items import DeleteRangeOptions, Item, ItemSteps, NewItems, Page, RangeOptions, after_page, range_to_delete
 from ._keys import Change, Got, Keys, Merge, ReadOptions, Scope, UpdateOptions, WriteOptions
 from ._locks import Lease, Lock
 from ._merging import MergingOptions, MergingSteps, NewFields
@@ -21,9 +20,10 @@ from ._registers import Conditions, RegisterSteps, SetOptions, Versioned
 class QuorumKeys:
     """The calls on a single quorum key, or a single item."""
 
-    def __init__(self, keys: Keys, http: httpx.Client) -> None:
+    def __init__(self, keys: Keys, transport: BlockingTransport) -> None:
         self._keys = keys
-        self._http = http
+        self._transport = transport
+        self._run = transport.run
 
     def get(self, key: Data, *, after: str | None = None, **options: Unpack[ReadOptions]) -> Got:
         """Reads a quorum key. With the context of a write as `after`, the result is no older than that write."""
@@ -48,33 +48,15 @@ class QuorumKeys:
 
     def watch(self, key: Data, *, after: str | None = None, **options: Unpack[ReadOptions]) -> Iterator[Got]:
         """Yields the present state, or the first after a cursor, and then each later one. It may skip states."""
-        while True:
-            got = self._run(self._keys.next(key, after, options))
-            after = got.cursor
-            yield got
-
-    def _run(self, steps: Steps[T]) -> T:
-        try:
-            step = next(steps)
+        with suppress(ClosedError):
             while True:
-                if isinstance(step, httpx.Request):
-                    step = steps.send(self._send(step))
-                else:
-                    time.sleep(step)
-                    step = next(steps)
-        except StopIteration as end:
-            value: T = end.value
-            return value
-
-    def _send(self, request: httpx.Request) -> httpx.Response | httpx.RequestError:
-        try:
-            return self._http.send(request)
-        except httpx.RequestError as error:
-            return error
+                got = self._run(self._keys.next(key, after, options))
+                after = got.cursor
+                yield got
 
 
 class Client(QuorumKeys):
-    """A client of one cluster. Threads may share it.
+    """A client of one cluster. Threads may share it, and it goes on working after a fork.
 
     `urls` names one HTTP front end or several. A request goes on to the next one when its own fails, for `timeout`
     seconds. `ca_file` has the authority of the servers' certificates. `scope` is the default of all requests.
@@ -89,15 +71,15 @@ class Client(QuorumKeys):
         scope: Scope | None = None,
         timeout: float = 10.0,
     ) -> None:
-        self._servers = Servers(urls, credential, timeout)
-        super().__init__(Keys(self._servers, scope), httpx.Client(**transport_options(ca_file)))
+        self._servers = Servers(urls, credential, ca_file, timeout)
+        super().__init__(Keys(self._servers, scope), BlockingTransport(self._servers))
 
     def items(self, partition_key: Data) -> "Items":
         """The items of a partition key. They have nothing to do with a plain key of the same name."""
-        return Items(ItemSteps(self._keys, partition_key), self._http)
+        return Items(ItemSteps(self._keys, partition_key), self._transport)
 
     def merging(self, key: Data, **options: Unpack[MergingOptions]) -> "MergingKey":
-        """A quorum key as a counter, a set or a hash. Both sides of a cut can change it."""
+        """A quorum key as a counter, a set or a hash, whose concurrent changes merge."""
         return MergingKey(self, MergingSteps(self._keys, key, options))
 
     def register(self, key: Data, *, db: int = 1) -> "Register":
@@ -111,21 +93,22 @@ class Client(QuorumKeys):
         It raises `ConflictError` after `wait` seconds. A lost lock cannot interrupt the block: call `Lock.check` in
         it. The end of the block then raises `LockLostError` too.
         """
-        lease = Lease(self._servers, name, db, ttl)
+        lease = Lease(self._servers, name, db, ttl, wait)
         is_over = threading.Event()
         try:
-            lock = self._run(lease.take(wait))
+            lock = self._run(lease.take())
             threading.Thread(target=self._renew, args=(lease, is_over), daemon=True).start()
             yield lock
         finally:
             is_over.set()
-            was_held = self._run(lease.free())
-        if not was_held:
+            has_lasted = lease.end()
+            was_there = self._run(lease.free())
+        if not (has_lasted and was_there):
             raise LockLostError("the lock was lost before the end of its block")
 
     def close(self) -> None:
-        """Closes the connections."""
-        self._http.close()
+        """Closes the connections, and ends all watches and waits for locks. Any thread may call it."""
+        self._transport.close()
 
     def __enter__(self) -> Self:
         return self
@@ -135,20 +118,14 @@ class Client(QuorumKeys):
 
     def _renew(self, lease: Lease, is_over: threading.Event) -> None:
         while lease.seconds_left() > 0 and not is_over.wait(max(0.0, lease.seconds_to_renewal())):
-            try:
-                self._run(lease.renew())
-            except RuntimeError:
-                # The program may close the client right after the block, while a renewal is still under way.
-                if not self._http.is_closed:
-                    raise
-                return
+            self._run(lease.renew())
 
 
 class Items(QuorumKeys):
     """The items of one partition key. Where a call takes a key, that is the sort key."""
 
-    def __init__(self, steps: ItemSteps, http: httpx.Client) -> None:
-        super().__init__(steps.keys, http)
+    def __init__(self, steps: ItemSteps, transport: BlockingTransport) -> None:
+        super().__init__(steps.keys, transport)
         self._steps = steps
 
     def range(self, **options: Unpack[RangeOptions]) -> Iterator[Item]:
@@ -169,7 +146,7 @@ class Items(QuorumKeys):
 
     def delete_range(self, **options: Unpack[DeleteRangeOptions]) -> int:
         """Deletes the items of a range, and returns their number. It is not atomic, and a concurrent put stays."""
-        return self._run(self._steps.delete_range(options))
+        return self._run(self._steps.delete_range(range_to_delete(options)))
 
 
 class MergingKey:
@@ -248,7 +225,8 @@ class Register:
 
     def watch(self, *, after: int | None = None) -> Iterator[Versioned]:
         """Yields the present state, or the first after a version, and then each later one. It may skip states."""
-        while True:
-            found = self._client._run(self._steps.next(after))
-            after = found.version
-            yield found
+        with suppress(ClosedError):
+            while True:
+                found = self._client._run(self._steps.next(after))
+                after = found.version
+                yield found

@@ -38,3 +38,11 @@ class AccessDeniedError(DkvsError):
 
 class InvalidRequestError(DkvsError):
     """The request is wrong, so repeating it cannot help."""
+
+
+class ArgumentError(InvalidRequestError, TypeError):
+    """An argument or an option is wrong. Nothing was sent."""
+
+
+class ClosedError(InvalidRequestError, RuntimeError):
+    """The client was closed."""

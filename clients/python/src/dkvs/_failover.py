@@ -4,19 +4,17 @@ the server was not reached, or answers 503    nothing was written: try the next 
 it answers 504, or its answer is lost         a write may take effect: go on only if a second copy is harmless
 """
 
-import json
 import ssl
 import time
-from collections.abc import Collection, Generator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from os import PathLike
-from typing import Any, TypeAlias, TypeVar
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
-import httpx
-
+from ._arguments import check
 from ._errors import (
     AccessDeniedError,
+    ClosedError,
     ConflictError,
     DkvsError,
     InvalidRequestError,
@@ -24,14 +22,7 @@ from ._errors import (
     UnavailableError,
     UnknownOutcomeError,
 )
-
-T = TypeVar("T")
-
-Data: TypeAlias = bytes | str
-"""A key or a value. Text is sent as UTF-8."""
-
-Steps: TypeAlias = Generator[httpx.Request | float, Any, T]
-"""An operation. It yields a request and gets its response or its `httpx.RequestError`, or yields seconds to sleep."""
+from ._http import Attempt, Failure, Fate, Lane, Response, Server, Steps
 
 OPERATION = "DKVS-Operation"
 
@@ -44,8 +35,17 @@ LONGEST_PAUSE = 1.0
 SHARES_MAX = 3
 """A silent server takes at least a third of the timeout, so that a slow one is not given up too soon."""
 
+SERVER_PART = 0.9
+"""The part of an attempt's time that its server may use. The rest lets a refusal arrive."""
 
-@dataclass
+TIMEOUT_MAX = 1_000_000.0
+"""Sockets take no longer timeouts on some platforms."""
+
+TARGET_LEN_MAX = 65_534
+"""The longest path and query that a server reads."""
+
+
+@dataclass(repr=False)
 class Request:
     method: str
     path: str
@@ -60,135 +60,159 @@ class Request:
     wait: float = 0.0
     """The seconds for which a server may hold it on purpose."""
     timeout: float | None = None
+    is_for_lease: bool = False
+    may_have_run: bool = False
+    """Whether an attempt that has failed may have had an effect. `Servers.ask` sets it."""
+
+    def lane(self) -> Lane:
+        if self.is_for_lease:
+            return Lane.LEASES
+        return Lane.POLLS if self.wait > 0 else Lane.CALLS
 
 
 class Servers:
     """The HTTP front ends of one cluster. All requests go to the same one until it fails."""
 
-    def __init__(self, urls: str | Sequence[str], credential: str | None, timeout: float) -> None:
-        self.urls = [_checked(url) for url in (urls.split(",") if isinstance(urls, str) else urls)]
-        if not self.urls or not timeout > 0:
-            raise InvalidRequestError("a client needs at least one URL, and a timeout above 0")
-        self.timeout = timeout
+    def __init__(
+        self, urls: str | Sequence[str], credential: str | None, ca_file: str | PathLike[str] | None, timeout: float
+    ) -> None:
+        self.all = [Server(url) for url in (urls.split(",") if isinstance(urls, str) else urls)]
+        if not self.all:
+            raise InvalidRequestError("a client needs at least one URL")
+        check("timeout", timeout)
+        self.timeout = min(float(timeout), TIMEOUT_MAX)
+        self.tls: ssl.SSLContext | None = None
+        if ca_file is not None or any(server.is_tls for server in self.all):
+            self.tls = ssl.create_default_context(cafile=ca_file)
+        self.is_closed = False
         self._headers = {} if credential is None else {"Authorization": _bearer(credential)}
         self._current = 0
 
-    def ask(self, request: Request) -> Steps[httpx.Response]:
+    def check_open(self) -> None:
+        if self.is_closed:
+            raise ClosedError("the client is closed")
+
+    def ask(self, request: Request) -> Steps[Response]:
         """Returns a response with one of the request's `answers`."""
-        timeout = request.timeout or self.timeout
-        deadline = time.monotonic() + request.wait + timeout
-        failures: dict[str, str] = {}
-        may_be_written = False
+        failures: dict[Server, str] = {}
+        try:
+            return (yield from self._ask_in_turn(request, failures))
+        except DkvsError:
+            # Whatever has ended the request, an earlier copy may still count.
+            if request.writes and request.may_have_run:
+                message = f"the write may take effect now, later or never ({_listed(failures)})"
+                raise UnknownOutcomeError(message, request.headers.get(OPERATION)) from None
+            raise
+
+    def _ask_in_turn(self, request: Request, failures: dict[Server, str]) -> Steps[Response]:
+        # A closed client still tries once to free its locks.
+        if not request.is_for_lease:
+            self.check_open()
+        deadline = time.monotonic() + request.wait + (request.timeout or self.timeout)
         pause = FIRST_PAUSE
         while True:
-            for _ in self.urls:
-                server = self._current
-                answer: httpx.Response | httpx.RequestError = yield self._build(request, self.urls[server], timeout)
-                if isinstance(answer, httpx.RequestError):
-                    failures[self.urls[server]] = str(answer) or type(answer).__name__
-                elif answer.status_code in request.answers:
+            first = self._current
+            untrusted = 0
+            for server in self.all[first:] + self.all[:first]:
+                answer = yield from self._ask_one(server, request)
+                if isinstance(answer, Failure):
+                    failures[server] = answer.reason
+                    untrusted += answer.fate is Fate.UNTRUSTED
+                elif answer.status in request.answers:
                     return answer
                 else:
-                    failures[self.urls[server]] = str(refusal(answer))
-                    if answer.status_code < 500:
-                        raise _unknown(request, failures) if may_be_written else refusal(answer)
-                    if OPERATION in answer.headers:
-                        request.headers[OPERATION] = answer.headers[OPERATION]
+                    failures[server] = str(refusal(answer))
+                    if answer.status < 500:
+                        raise refusal(answer)
+                    if OPERATION.lower() in answer.headers:
+                        request.headers[OPERATION] = answer.header(OPERATION)
                         request.is_repeatable = True
-                self._current = (server + 1) % len(self.urls)
-                may_be_written |= request.writes and _may_have_run(answer)
-                if time.monotonic() >= deadline or (may_be_written and not request.is_repeatable):
-                    raise _unknown(request, failures) if may_be_written else UnavailableError(_listed(failures))
-            yield pause
+                request.may_have_run |= _may_have_run(answer)
+                self._turn_from(server)
+                self.check_open()
+                if time.monotonic() >= deadline or (request.may_have_run and not request.is_repeatable):
+                    raise UnavailableError(_listed(failures))
+            if untrusted == len(self.all):
+                raise InvalidRequestError(_listed(failures))
+            yield min(pause, max(0.0, deadline - time.monotonic()))
+            self.check_open()
             pause = min(2 * pause, LONGEST_PAUSE)
 
-    def _build(self, request: Request, url: str, timeout: float) -> httpx.Request:
-        share = timeout / min(len(self.urls), SHARES_MAX)
+    def _turn_from(self, server: Server) -> None:
+        current = self._current
+        # Other requests may have moved on already.
+        if self.all[current] is server:
+            self._current = (current + 1) % len(self.all)
+
+    def _ask_one(self, server: Server, request: Request) -> Steps[Response | Failure]:
+        query = {**request.query, "escape": "tilde"} if "~" in request.path else request.query
+        answer: Response | Failure = yield self._attempt(server, request, request.path, query)
+        if isinstance(answer, Response) and answer.status == 400 and b"unknown field `escape`" in answer.body:
+            # An older server knows only percent signs, which a proxy below a path would decode.
+            if server.path:
+                raise InvalidRequestError(f"{server} is too old to take this key through a proxy: upgrade it")
+            answer = yield self._attempt(server, request, request.path.replace("~", "%"), request.query)
+        return answer
+
+    def _attempt(self, server: Server, request: Request, path: str, query: Mapping[str, object]) -> Attempt:
+        target = f"{server.path}/v2/{path}"
+        if given := {name: value for name, value in query.items() if value is not None}:
+            target += f"?{urlencode(given)}"
+        if len(target) > TARGET_LEN_MAX:
+            raise InvalidRequestError(f"the key does not fit a URL, which has at most {TARGET_LEN_MAX} bytes")
+        timeout = request.timeout or self.timeout
+        share = timeout / min(len(self.all), SHARES_MAX)
         # A request that has no second chance gets all the time.
-        silence = request.wait + (share if request.is_repeatable else timeout)
-        query = urlencode({name: value for name, value in request.query.items() if value is not None})
-        try:
-            return httpx.Request(
-                request.method,
-                f"{url}/v2/{request.path}?{query}",
-                headers=self._headers | request.headers,
-                content=request.body,
-                extensions={"timeout": httpx.Timeout(silence, connect=share).as_dict()},
-            )
-        except httpx.InvalidURL as error:
-            raise InvalidRequestError(f"the key does not fit a URL: {error}") from None
+        seconds = share if request.is_repeatable else timeout
+        headers = self._headers | server.headers | request.headers
+        headers["DKVS-Timeout"] = f"{max(0.001, SERVER_PART * seconds):.3f}"
+        if request.body:
+            headers["Content-Length"] = str(len(request.body))
+        return Attempt(
+            server,
+            request.lane(),
+            request.method,
+            target,
+            headers,
+            request.body,
+            queue_seconds=request.wait + share,
+            connect_seconds=share,
+            silence_seconds=request.wait + seconds,
+        )
 
 
-def transport_options(ca_file: str | PathLike[str] | None) -> dict[str, Any]:
-    # Each watch holds a connection, so a limit would let watches block all other requests.
-    limits = httpx.Limits(max_connections=None, max_keepalive_connections=32)
-    return {"verify": ssl.create_default_context(cafile=ca_file), "limits": limits, "trust_env": False}
-
-
-def to_bytes(data: Data) -> bytes:
-    # bytes(7) would be seven zeros.
-    return data.encode() if isinstance(data, str) else bytes(memoryview(data))
-
-
-def escaped(key: Data) -> str:
-    """A key as one segment of a path."""
-    if not to_bytes(key):
-        raise InvalidRequestError("the key is empty")
-    # URLs drop the segments "." and "..".
-    return quote(to_bytes(key), safe="").replace(".", "%2E")
-
-
-def header(response: httpx.Response, name: str) -> str:
-    """A header that every answer of this kind has. A 404 without it is about the URL, not about the key."""
-    if name not in response.headers:
-        status = response.status_code
-        raise InvalidRequestError(f"{response.url} answers {status} without {name}: check the URL and the release")
-    return response.headers[name]
-
-
-def refusal(response: httpx.Response) -> DkvsError:
+def refusal(response: Response) -> DkvsError:
     failure = _failure(response)
-    message = failure.get("error", f"status {response.status_code} from {response.url}")
+    message = failure.get("error", f"status {response.status} from {response.server}")
     match failure.get("kind"):
         case "conflict":
             return ConflictError(message)
         case "too_many_siblings":
             return SiblingsError(message)
-    return AccessDeniedError(message) if response.status_code in (401, 403) else InvalidRequestError(message)
+    return AccessDeniedError(message) if response.status in (401, 403) else InvalidRequestError(message)
 
 
-def _may_have_run(answer: httpx.Response | httpx.RequestError) -> bool:
-    if isinstance(answer, httpx.RequestError):
-        return not isinstance(answer, httpx.ConnectError | httpx.ConnectTimeout)
+def _may_have_run(answer: Response | Failure) -> bool:
+    if isinstance(answer, Failure):
+        return answer.fate is Fate.UNANSWERED
     # A proxy's own 503 has no kind, and promises nothing.
-    return answer.status_code != 503 or "kind" not in _failure(answer)
+    return answer.status != 503 or "kind" not in _failure(answer)
 
 
-def _failure(response: httpx.Response) -> dict[str, str]:
+def _failure(response: Response) -> dict[str, str]:
     try:
-        body = json.loads(response.content)
-    except ValueError:
+        body = response.json()
+    except InvalidRequestError:
         return {}
     return body if isinstance(body, dict) else {}
 
 
-def _unknown(request: Request, failures: Mapping[str, str]) -> UnknownOutcomeError:
-    message = f"the write may take effect now, later or never ({_listed(failures)})"
-    return UnknownOutcomeError(message, request.headers.get(OPERATION))
-
-
-def _listed(failures: Mapping[str, str]) -> str:
-    return "; ".join(f"{url}: {reason}" for url, reason in failures.items())
-
-
-def _checked(url: str) -> str:
-    if not url.strip().startswith(("http://", "https://")):
-        raise InvalidRequestError(f"{url!r} is no URL of an HTTP front end, such as http://127.0.0.1:8080")
-    return url.strip().rstrip("/")
+def _listed(failures: Mapping[Server, str]) -> str:
+    return "; ".join(f"{server}: {reason}" for server, reason in failures.items())
 
 
 def _bearer(credential: str) -> str:
     text = credential.strip()
-    if not (text.isascii() and text.isprintable()):
+    if not (isinstance(text, str) and text.isascii() and text.isprintable()):
         raise InvalidRequestError("the credential must be the one line that dkvs-server keygen has printed")
     return f"Bearer {text}".strip()

@@ -1,13 +1,16 @@
 """The operations on many items of a partition key. A single item has those of a quorum key."""
 
 import json
+import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Literal, TypeAlias, TypedDict
+from typing import Any, Literal, TypeAlias, TypedDict, cast
 
-from ._errors import DkvsError, UnknownOutcomeError
-from ._failover import Data, Request, Steps, escaped, to_bytes
+from ._arguments import BOUNDS, Data, check, check_mapping, checked, escaped, to_bytes
+from ._errors import ArgumentError, DkvsError, UnknownOutcomeError
+from ._failover import Request
+from ._http import Steps
 from ._keys import Got, Keys, Scope, WriteOptions, from_json, siblings_in, to_json
 
 NewItems: TypeAlias = Mapping[str, Data] | Mapping[bytes, Data]
@@ -17,7 +20,8 @@ PUT_ITEMS_MAX = 1_000
 PUT_LEN_MAX = 1_000_000
 """What every server takes in one request."""
 
-BOUNDS = ("prefix", "min", "above", "max", "below")
+ITEM_OVERHEAD_LEN = 64
+"""The JSON around an item, and the padding of its base64."""
 
 
 class RangeOptions(TypedDict, total=False):
@@ -38,6 +42,8 @@ class RangeOptions(TypedDict, total=False):
 
 
 class DeleteRangeOptions(RangeOptions, total=False):
+    all: bool
+    """Delete the whole partition, in place of bounds."""
     w: int
     durability: Literal["fsync", "interval", "memory"]
 
@@ -62,24 +68,33 @@ class ItemSteps:
         self.keys = Keys(plain.servers, plain.scope, f"items/{escaped(partition_key)}")
 
     def page(self, options: RangeOptions) -> Steps[Page]:
-        response = yield from self.keys.servers.ask(Request("GET", self.keys.route, (200,), self._query(options)))
+        query = {"scope": self.keys.scope, **checked(options, RangeOptions.__optional_keys__)}
+        response = yield from self.keys.servers.ask(Request("GET", self.keys.route, (200,), query))
         body = response.json()
         return Page([_item(item) for item in body["items"]], body["next"])
 
     def put_many(self, items: NewItems, options: WriteOptions) -> Steps[None]:
-        query = {"scope": self.keys.scope, "overwrite": True, **options}
+        check_mapping("items", items)
+        query = {"scope": self.keys.scope, "overwrite": True, **checked(options, WriteOptions.__optional_keys__)}
         written = 0
         for batch in _batches(items):
             with _after(written, "written"):
-                yield from self._write("POST", query, f'{{"items":[{",".join(batch)}]}}'.encode())
+                sort_key, value = batch[0]
+                if _json_len(sort_key, value) > PUT_LEN_MAX:
+                    # It is alone in its batch. As base64 it might exceed the limit of a value.
+                    yield from self.keys.write(sort_key, value, None, options)
+                else:
+                    listed = [{"sort": to_json(sort_key), "value": to_json(value)} for sort_key, value in batch]
+                    yield from self._write("POST", query, json.dumps({"items": listed}).encode())
             written += len(batch)
 
-    def delete_range(self, options: DeleteRangeOptions) -> Steps[int]:
+    def delete_range(self, options: RangeOptions) -> Steps[int]:
+        """`options` come from `range_to_delete`."""
         deleted = 0
         rest: RangeOptions | None = options
         while rest is not None:
             with _after(deleted, "deleted"):
-                body = yield from self._write("DELETE", {**self._query(rest), "overwrite": True})
+                body = yield from self._write("DELETE", {"scope": self.keys.scope, "overwrite": True, **rest})
             deleted += body["deleted"]
             rest = after_page(rest, body["deleted"], body["next"])
         return deleted
@@ -89,17 +104,29 @@ class ItemSteps:
         request = Request(method, self.keys.route, (200,), query, body=body, writes=True, is_repeatable=False)
         return (yield from self.keys.servers.ask(request)).json()
 
-    def _query(self, options: Mapping[str, Any]) -> dict[str, object]:
-        # A bound of `None` is a mistake. Leaving it out would widen the range.
-        bounds = {name: to_bytes(options[name]) for name in BOUNDS if name in options}
-        return {"scope": self.keys.scope, **options, **bounds}
+
+def range_to_delete(options: DeleteRangeOptions) -> RangeOptions:
+    """Checks that no unset variable widens the range."""
+    given = checked(options, DeleteRangeOptions.__optional_keys__)
+    if "limit" in options:
+        check("limit", options["limit"])
+    has_bound = not given.keys().isdisjoint(BOUNDS)
+    if given.pop("all", False):
+        if has_bound:
+            raise ArgumentError("all=True deletes the whole partition, so it takes no bound")
+    elif not has_bound and "limit" not in given:
+        if "all" in options:
+            raise ArgumentError("delete_range needs a bound, a limit or all=True")
+        advice = "delete_range without a bound is deprecated: write all=True to delete the whole partition"
+        warnings.warn(advice, FutureWarning, stacklevel=3)
+    return cast(RangeOptions, given)
 
 
 def after_page(options: RangeOptions, count: int, cursor: str | None) -> RangeOptions | None:
     """What is left of a range after a page with so many items."""
     rest: RangeOptions = {**options, "cursor": cursor}
-    if "limit" in rest:
-        rest["limit"] -= count
+    if rest.get("limit") is not None:
+        rest["limit"] = int(rest["limit"]) - count
     return None if cursor is None or rest.get("limit") == 0 else rest
 
 
@@ -114,17 +141,21 @@ def _after(count: int, done: str) -> Iterator[None]:
         raise UnknownOutcomeError(f"{error}; {count} items were {done} before") from error
 
 
-def _batches(items: NewItems) -> list[list[str]]:
-    batches: list[list[str]] = []
+def _batches(items: NewItems) -> list[list[tuple[bytes, bytes]]]:
+    batches: list[list[tuple[bytes, bytes]]] = []
     length = 0
     for sort_key, value in items.items():
-        text = json.dumps({"sort": to_json(sort_key), "value": to_json(value)})
-        if not batches or len(batches[-1]) == PUT_ITEMS_MAX or length + len(text) > PUT_LEN_MAX:
+        item = (to_bytes(sort_key, "a sort key"), to_bytes(value, "a value"))
+        if not batches or len(batches[-1]) == PUT_ITEMS_MAX or length + _json_len(*item) > PUT_LEN_MAX:
             batches.append([])
             length = 0
-        batches[-1].append(text)
-        length += len(text)
+        batches[-1].append(item)
+        length += _json_len(*item)
     return batches
+
+
+def _json_len(sort_key: bytes, value: bytes) -> int:
+    return (len(sort_key) + len(value)) * 4 // 3 + ITEM_OVERHEAD_LEN
 
 
 def _item(item: dict[str, Any]) -> Item:

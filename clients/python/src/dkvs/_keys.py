@@ -2,14 +2,14 @@
 
 import base64
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, TypeAlias, TypedDict
 
-import httpx
-
-from ._errors import SiblingsError
-from ._failover import POLL, Data, Request, Servers, Steps, escaped, header, to_bytes
+from ._arguments import Data, checked, escaped, to_bytes
+from ._errors import ArgumentError, SiblingsError
+from ._failover import POLL, Request, Servers
+from ._http import Response, Steps
 
 Scope: TypeAlias = Literal["local", "each", "global"]
 Change: TypeAlias = Callable[[bytes | None], Data | None]
@@ -42,6 +42,11 @@ class WriteOptions(Options, total=False):
 
 class UpdateOptions(ReadOptions, WriteOptions, total=False):
     pass
+
+
+READ_OPTIONS = ReadOptions.__optional_keys__ | {"after"}
+PUT_OPTIONS = WriteOptions.__optional_keys__ | {"context"}
+DELETE_OPTIONS = PUT_OPTIONS - {"ttl"}
 
 
 @dataclass(frozen=True)
@@ -80,27 +85,35 @@ class Keys:
     route: str = "keys"
     """The path below which the keys lie."""
 
+    def __post_init__(self) -> None:
+        checked({"scope": self.scope}, ["scope"])
+
     def get(self, key: Data, after: str | None, options: ReadOptions) -> Steps[Got]:
-        query = {"scope": self.scope, "after": after, **options}
+        query = {"scope": self.scope, **checked({"after": after, **options}, READ_OPTIONS)}
         response = yield from self.servers.ask(Request("GET", self._path(key), (200, 300, 404), query))
         return _got(response)
 
     def write(self, key: Data, value: Data | None, context: str | None, options: WriteOptions) -> Steps[str]:
         """Puts a value, or deletes for `None`."""
+        given = checked({"context": context, **options}, DELETE_OPTIONS if value is None else PUT_OPTIONS)
         request = Request(
             "DELETE" if value is None else "PUT",
             self._path(key),
             answers=(204,),
-            query={"scope": self.scope, "overwrite": context is None, **options},
+            query={"scope": self.scope, "overwrite": context is None, **_without(given, "context")},
             headers={} if context is None else {CONTEXT: context},
             body=b"" if value is None else to_bytes(value),
             writes=True,
             # A late copy of a write without a context would replace newer values. With one, it is only a sibling.
             is_repeatable=context is not None,
         )
-        return header((yield from self.servers.ask(request)), CONTEXT)
+        return (yield from self.servers.ask(request)).header(CONTEXT)
 
     def update(self, key: Data, change: Change, merge: Merge, options: UpdateOptions) -> Steps[bytes | None]:
+        checked(options, UpdateOptions.__optional_keys__)
+        # A wrong `merge` would otherwise show only when the key first has siblings.
+        if not (callable(change) and callable(merge)):
+            raise ArgumentError("change and merge must be functions")
         deadline = time.monotonic() + self.servers.timeout
         while True:
             got = yield from self.get(key, None, _without(options, "w", "ttl", "durability"))
@@ -118,31 +131,32 @@ class Keys:
 
     def next(self, key: Data, cursor: str | None, options: ReadOptions) -> Steps[Got]:
         """The first state after that of `cursor`, or without one the present state."""
-        query = {"scope": self.scope, "wait": POLL, **options}
+        given = checked({"after": cursor, **options}, READ_OPTIONS)
+        query = {"scope": self.scope, "wait": POLL, **_without(given, "after")}
         headers = {} if cursor is None else {"If-None-Match": f'"{cursor}"'}
         while True:
             wait = POLL if headers else 0
             request = Request("GET", self._path(key), (200, 300, 304, 404), query, headers, wait=wait)
             response = yield from self.servers.ask(request)
-            if response.status_code != 304:
+            if response.status != 304:
                 return _got(response)
 
     def _path(self, key: Data) -> str:
         return f"{self.route}/{escaped(key)}"
 
 
-def _without(options: UpdateOptions, *names: str) -> Any:
+def _without(options: Mapping[str, object], *names: str) -> Any:
     return {name: value for name, value in options.items() if name not in names}
 
 
-def _got(response: httpx.Response) -> Got:
-    context = header(response, CONTEXT)
+def _got(response: Response) -> Got:
+    context = response.header(CONTEXT)
     siblings: list[bytes | None] = []
-    if response.status_code == 200:
-        siblings = [response.content]
-    elif response.status_code == 300:
+    if response.status == 200:
+        siblings = [response.body]
+    elif response.status == 300:
         siblings = siblings_in(response.json()["values"])
-    return Got(siblings, context, header(response, "ETag").removeprefix("W/").strip('"'))
+    return Got(siblings, context, response.header("ETag").removeprefix("W/").strip('"'))
 
 
 def siblings_in(values: list[dict[str, Any]]) -> list[bytes | None]:

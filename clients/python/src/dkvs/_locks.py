@@ -4,13 +4,16 @@ A lease counts from the moment at which its request left. The servers count from
 before anybody else can get the lock, unless its process is frozen.
 """
 
-import contextlib
 import math
+import os
+import sys
 import time
 import uuid
 
+from ._arguments import Data, check, checked, escaped
 from ._errors import ConflictError, DkvsError, LockLostError, UnavailableError
-from ._failover import POLL, Data, Request, Servers, Steps, escaped
+from ._failover import POLL, Request, Servers
+from ._http import Steps
 
 RENEW_AFTER = 1 / 3
 GIVE_UP_AFTER = 4 / 5
@@ -36,34 +39,40 @@ class Lock:
 
 
 class Lease:
-    def __init__(self, servers: Servers, name: Data, db: int, ttl: float) -> None:
+    def __init__(self, servers: Servers, name: Data, db: int, ttl: float, wait: float | None) -> None:
+        servers.check_open()
+        check("db", db)
+        check("ttl", ttl)
+        checked({"wait": wait}, ["wait"])
         self._servers = servers
-        self._path = f"locks/{db:d}/{escaped(name)}"
+        self._path = f"locks/{db}/{escaped(name)}"
         self._holder = uuid.uuid4().hex
-        self._ttl = ttl
+        self._process = os.getpid()
+        self._ttl = float(ttl)
+        self._wait = math.inf if wait is None else float(wait)
         self._began = -math.inf
 
     def seconds_left(self) -> float:
-        return self._began + GIVE_UP_AFTER * self._ttl - time.monotonic()
+        return self._began + GIVE_UP_AFTER * self._ttl - _now()
 
     def seconds_to_renewal(self) -> float:
-        return self._began + RENEW_AFTER * self._ttl - time.monotonic()
+        return self._began + RENEW_AFTER * self._ttl - _now()
 
-    def take(self, wait: float | None) -> Steps[Lock]:
-        end = time.monotonic() + (math.inf if wait is None else wait)
+    def take(self) -> Steps[Lock]:
+        end = _now() + self._wait
         while True:
-            asked = time.monotonic()
+            asked = _now()
             poll = min(POLL, max(0.0, end - asked))
             query = {"holder": self._holder, "ttl": self._ttl, "wait": poll}
             response = yield from self._servers.ask(Request("PUT", self._path, (200, 409), query, wait=poll))
-            if response.status_code == 200:
+            if response.status == 200:
                 self._began = asked
                 # After a long wait, nobody here knows when the lease has begun.
                 if self.seconds_to_renewal() <= 0:
                     self._began = yield from self._ask_to_renew()
                 if self.seconds_left() > 0:
-                    return Lock(self, int(response.content))
-            if time.monotonic() >= end:
+                    return Lock(self, int(response.body))
+            if _now() >= end:
                 raise ConflictError("another holds the lock")
 
     def renew(self) -> Steps[None]:
@@ -79,22 +88,39 @@ class Lease:
                 self._began = began
             return
 
-    def free(self) -> Steps[bool]:
-        """Returns whether the lock was held to the end. If no server answers, it ends with its lease."""
-        was_held = self.seconds_left() > 0
+    def end(self) -> bool:
+        """Stops the renewals, and returns whether the lease has lasted until now."""
+        has_lasted = self.seconds_left() > 0
         self._began = -math.inf
-        timeout = min(self._ttl, self._servers.timeout)
-        with contextlib.suppress(DkvsError):
-            yield from self._servers.ask(Request("DELETE", self._path, (204, 409), self._query(), timeout=timeout))
-        return was_held
+        return has_lasted
+
+    def free(self) -> Steps[bool]:
+        """Frees the lock or leaves its queue. Returns `False` if the servers say that it was gone before."""
+        # A child that was forked inside the block leaves that block too, while its parent still holds the lock.
+        if os.getpid() != self._process:
+            return True
+        request = self._request("DELETE", min(self._ttl, self._servers.timeout))
+        try:
+            response = yield from self._servers.ask(request)
+        except DkvsError:
+            return True  # The lock ends with its lease.
+        # A copy whose answer was lost may have freed it.
+        return response.status == 204 or request.may_have_run
 
     def _ask_to_renew(self) -> Steps[float]:
         """Returns the start of the new lease."""
-        asked = time.monotonic()
+        self._servers.check_open()
+        asked = _now()
         # The timeout leaves time for another server, should this one be frozen.
-        request = Request("POST", self._path, (204, 409), self._query(), timeout=RENEW_AFTER * self._ttl)
-        response = yield from self._servers.ask(request)
-        return asked if response.status_code == 204 else -math.inf
+        response = yield from self._servers.ask(self._request("POST", RENEW_AFTER * self._ttl))
+        return asked if response.status == 204 else -math.inf
 
-    def _query(self) -> dict[str, str]:
-        return {"holder": self._holder}
+    def _request(self, method: str, timeout: float) -> Request:
+        return Request(method, self._path, (204, 409), {"holder": self._holder}, timeout=timeout, is_for_lease=True)
+
+
+def _now() -> float:
+    # A lease also runs out while this machine is suspended, and Linux's monotonic clock then stands still.
+    if sys.platform == "linux":
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.monotonic()

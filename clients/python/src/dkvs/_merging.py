@@ -4,7 +4,9 @@ import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal, TypeAlias, TypedDict
 
-from ._failover import Data, Request, Steps, escaped
+from ._arguments import Data, check, check_mapping, checked, escaped
+from ._failover import Request
+from ._http import Steps
 from ._keys import Keys, Scope, from_json, to_json
 
 NewFields: TypeAlias = Mapping[str, Data] | Mapping[bytes, Data]
@@ -24,10 +26,11 @@ class MergingSteps:
     def __init__(self, keys: Keys, key: Data, options: MergingOptions) -> None:
         self._servers = keys.servers
         self._key = escaped(key)
-        self._query = {"scope": keys.scope, **options}
+        self._query = {"scope": keys.scope, **checked(options, MergingOptions.__optional_keys__)}
 
     def add(self, amount: int) -> Steps[int]:
-        return self._change("counters", {"add": amount}, "sum")
+        check("amount", amount)
+        return self._change("counters", {"add": int(amount)}, "sum")
 
     def count(self) -> Steps[int]:
         return int((yield from self._read("counters"))["sum"])
@@ -43,11 +46,13 @@ class MergingSteps:
         return list(map(from_json, found["elements"]))
 
     def set_fields(self, fields: NewFields) -> Steps[int]:
+        check_mapping("fields", fields)
         pairs = [[to_json(field), to_json(value)] for field, value in fields.items()]
         return self._change("hashes", {"set": pairs}, "count")
 
     def add_to_field(self, field: Data, amount: int) -> Steps[int]:
-        return self._change("hashes", {"add": [to_json(field), amount]}, "sum")
+        check("amount", amount)
+        return self._change("hashes", {"add": [to_json(field), int(amount)]}, "sum")
 
     def remove_fields(self, fields: Iterable[Data]) -> Steps[int]:
         return self._change("hashes", {"remove": list(map(to_json, fields))}, "count")

@@ -7,10 +7,10 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TypedDict, cast
 
-import httpx
-
+from ._arguments import Data, check, checked, escaped, to_bytes
 from ._errors import ConflictError, InvalidRequestError
-from ._failover import OPERATION, POLL, Data, Request, Servers, Steps, escaped, header, refusal, to_bytes
+from ._failover import OPERATION, POLL, Request, Servers, refusal
+from ._http import Response, Steps
 from ._keys import Change
 
 CONFLICT_PAUSE_MAX = 0.2
@@ -50,8 +50,9 @@ def new_operation() -> str:
 
 class RegisterSteps:
     def __init__(self, servers: Servers, key: Data, db: int) -> None:
+        check("db", db)
         self._servers = servers
-        self._path = f"registers/{db:d}/{escaped(key)}"
+        self._path = f"registers/{db}/{escaped(key)}"
 
     def get(self) -> Steps[Versioned]:
         return _versioned((yield from self._servers.ask(Request("GET", self._path, (200, 404)))))
@@ -62,15 +63,18 @@ class RegisterSteps:
         return _version((yield from self._send(request)))
 
     def add(self, amount: int, options: SetOptions) -> Steps[int]:
+        check("amount", amount)
         request = self._change("POST", (200,), options)
         request.query = {"add": amount, **request.query}
-        return int((yield from self._send(request)).content)
+        return int((yield from self._send(request)).body)
 
     def delete(self, conditions: Conditions) -> Steps[bool]:
+        checked(conditions, Conditions.__optional_keys__)
         response = yield from self._send(self._change("DELETE", (204, 404), cast(SetOptions, conditions)))
-        return response.status_code == 204 or _version(response) != 0
+        return response.status == 204 or _version(response) != 0
 
     def update(self, change: Change, ttl: float | None) -> Steps[bytes | None]:
+        checked({"ttl": ttl}, ["ttl"])
         deadline = time.monotonic() + self._servers.timeout
         pause = 0.005
         while True:
@@ -94,22 +98,22 @@ class RegisterSteps:
         """The first state after `version`, or without one the present state."""
         if version is None:
             return (yield from self.get())
+        check("version", version)
         headers = {"If-None-Match": f'"{version}"'}
         while True:
             request = Request("GET", self._path, (200, 304, 404), {"wait": POLL}, headers, wait=POLL)
             response = yield from self._servers.ask(request)
-            if response.status_code != 304:
+            if response.status != 304:
                 return _versioned(response)
 
     def _change(self, method: str, successes: Collection[int], options: SetOptions) -> Request:
-        # A misspelt condition must not make the change unconditional.
-        if misspelt := options.keys() - SetOptions.__optional_keys__:
-            raise TypeError(f"unexpected keyword argument {misspelt.pop()!r}")
+        checked(options, SetOptions.__optional_keys__)
+        version = int(options["if_version"]) if "if_version" in options else None
         headers = {}
-        if options.get("if_absent") or options.get("if_version") == 0:
+        if options.get("if_absent") or version == 0:
             headers["If-None-Match"] = "*"
-        if options.get("if_version", 0) != 0:
-            headers["If-Match"] = f'"{options["if_version"]:d}"'
+        if version:
+            headers["If-Match"] = f'"{version}"'
         if operation := options.get("operation"):
             headers[OPERATION] = operation
         # A repeated change gets the answer of the copy that has counted, also if that was a refusal.
@@ -117,21 +121,21 @@ class RegisterSteps:
         query = {"ttl": options.get("ttl")}
         return Request(method, self._path, answers, query, headers, writes=True, is_repeatable=bool(operation))
 
-    def _send(self, request: Request) -> Steps[httpx.Response]:
+    def _send(self, request: Request) -> Steps[Response]:
         response = yield from self._servers.ask(request)
-        if response.status_code > 404:
+        if response.status > 404:
             raise refusal(response)
         return response
 
 
-def _version(response: httpx.Response) -> int:
-    return int(header(response, "ETag").removeprefix("W/").strip('"'))
+def _version(response: Response) -> int:
+    return int(response.header("ETag").removeprefix("W/").strip('"'))
 
 
-def _versioned(response: httpx.Response) -> Versioned:
+def _versioned(response: Response) -> Versioned:
     version = _version(response)
-    if response.status_code == 404:
+    if response.status == 404:
         return Versioned(None, 0)
-    if response.headers.get("Content-Type") == "application/json":
+    if response.headers.get("content-type") == "application/json":
         raise InvalidRequestError(f"the register holds a {response.json()['type']}: read it with a Redis client")
-    return Versioned(response.content, version)
+    return Versioned(response.body, version)

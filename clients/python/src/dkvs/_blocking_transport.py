@@ -1,0 +1,199 @@
+"""Runs operations with blocking sockets, on `http.client`.
+
+A connection belongs to one attempt at a time, and returns to its pool only after a whole response. So no exception,
+not even one from a signal handler, can leave an answer for the next caller. Each process has pools of its own.
+"""
+
+import contextlib
+import os
+import socket
+import ssl
+import threading
+import time
+import weakref
+from collections import deque
+from dataclasses import dataclass
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+
+from ._failover import Servers
+from ._http import CONNECTIONS_MAX, IDLE_SECONDS_MAX, Attempt, Failure, Lane, Response, Server, Steps, T
+
+
+class BlockingTransport:
+    def __init__(self, servers: Servers) -> None:
+        self._servers = servers
+        self._pools_by_process: dict[int, dict[tuple[Server, Lane], Pool]] = {}
+
+    def run(self, steps: Steps[T]) -> T:
+        try:
+            step = next(steps)
+            while True:
+                if isinstance(step, Attempt):
+                    step = steps.send(self._send(step))
+                else:
+                    time.sleep(step)
+                    step = next(steps)
+        except StopIteration as end:
+            value: T = end.value
+            return value
+
+    def close(self) -> None:
+        """Ends long polls at once. Other requests that have left still get their answers."""
+        self._servers.is_closed = True
+        for (_, lane), pool in self._pools().items():
+            _close_all(pool.idle)
+            if lane is Lane.POLLS:
+                pool.interrupt()
+
+    def _pools(self) -> dict[tuple[Server, Lane], "Pool"]:
+        # A child that used its parent's sockets would read the answers of others. The process id also reveals a fork
+        # from C, as in uWSGI, which runs no hook of Python.
+        process = os.getpid()
+        if process not in self._pools_by_process:
+            pools = {(server, lane): Pool(CONNECTIONS_MAX[lane]) for server in self._servers.all for lane in Lane}
+            self._pools_by_process.setdefault(process, pools)
+            for ancestor in self._pools_by_process.keys() - {process}:
+                self._pools_by_process.pop(ancestor, None)
+        return self._pools_by_process[process]
+
+    def _send(self, attempt: Attempt) -> Response | Failure:
+        pool = self._pools()[attempt.server, attempt.lane]
+        turn = Turn(threading.Event())
+        try:
+            pool.join(turn)
+            if not turn.has_come.wait(attempt.queue_seconds):
+                return Failure.full(attempt.lane)
+            try:
+                turn.connection = pool.take_idle() or self._connect(attempt)
+            except OSError as error:
+                return Failure.unconnected(error)
+            # From here on, `close` finds the connection. A closed client still frees its locks.
+            if self._servers.is_closed and attempt.lane is not Lane.LEASES:
+                return Failure.closed()
+            try:
+                response = _exchange(turn.connection, attempt)
+            except (OSError, HTTPException) as error:
+                return Failure.unanswered(error)
+            if not self._servers.is_closed:
+                pool.keep_connection(turn)
+            return response
+        finally:
+            pool.leave(turn)
+
+    def _connect(self, attempt: Attempt) -> HTTPConnection:
+        server = attempt.server
+        seconds = attempt.connect_seconds
+        connection: HTTPConnection
+        if server.is_tls:
+            connection = HTTPSConnection(server.host, server.port, timeout=seconds, context=self._servers.tls)
+        else:
+            connection = HTTPConnection(server.host, server.port, timeout=seconds)
+        connection.connect()
+        return connection
+
+
+@dataclass(eq=False)
+class Turn:
+    """The place of one attempt in a pool."""
+
+    has_come: threading.Event
+    connection: HTTPConnection | None = None
+
+
+@dataclass
+class IdleConnection:
+    connection: HTTPConnection
+    since: float
+
+
+class Pool:
+    """The connections of one lane to one server.
+
+    Turns come in order. With `threading.Semaphore`, threads that call in a loop would starve those that wait.
+    """
+
+    def __init__(self, connections_max: int) -> None:
+        self._connections_max = connections_max
+        # A signal handler may use the client while its own thread has the lock.
+        self._lock = threading.RLock()
+        self._waiting: deque[Turn] = deque()
+        self._running: set[Turn] = set()
+        self.idle: deque[IdleConnection] = deque()
+        weakref.finalize(self, _close_all, self.idle)
+
+    def join(self, turn: Turn) -> None:
+        with self._lock:
+            self._waiting.append(turn)
+            self._admit()
+
+    def leave(self, turn: Turn) -> None:
+        with self._lock:
+            if turn in self._running:
+                self._running.remove(turn)
+            elif turn in self._waiting:
+                self._waiting.remove(turn)
+            if turn.connection is not None:
+                turn.connection.close()
+            self._admit()
+
+    def take_idle(self) -> HTTPConnection | None:
+        """The connection that was used last, so that those of a burst grow old and are closed."""
+        while True:
+            try:
+                with self._lock:
+                    while time.monotonic() - self.idle[0].since > IDLE_SECONDS_MAX:
+                        self.idle.popleft().connection.close()
+                    connection = self.idle.pop().connection
+            except IndexError:
+                return None
+            if _is_quiet(connection.sock):
+                return connection
+            connection.close()
+
+    def keep_connection(self, turn: Turn) -> None:
+        connection = turn.connection
+        turn.connection = None
+        if connection is not None and connection.sock is not None:
+            self.idle.append(IdleConnection(connection, time.monotonic()))
+
+    def interrupt(self) -> None:
+        """Wakes the threads that wait for answers. Each then closes its own connection."""
+        with self._lock:
+            for turn in self._running:
+                if (connection := turn.connection) and (sock := connection.sock):
+                    with contextlib.suppress(OSError):
+                        # `SSLSocket.shutdown` would take the TLS state from under the other thread.
+                        socket.socket.shutdown(sock, socket.SHUT_RDWR)
+
+    def _admit(self) -> None:
+        while self._waiting and len(self._running) < self._connections_max:
+            turn = self._waiting.popleft()
+            self._running.add(turn)
+            turn.has_come.set()
+
+
+def _exchange(connection: HTTPConnection, attempt: Attempt) -> Response:
+    connection.sock.settimeout(attempt.silence_seconds)
+    # A proxy may refuse a long body, and hang up before its end. Its answer can still be read.
+    with contextlib.suppress(ConnectionError, ssl.SSLError):
+        connection.request(attempt.method, attempt.target, attempt.pieces() if attempt.body else None, attempt.headers)
+    with connection.getresponse() as response:
+        headers = {name.lower(): value for name, value in response.getheaders()}
+        return Response(attempt.server, response.status, headers, response.read())
+
+
+def _is_quiet(sock: socket.socket) -> bool:
+    """An idle connection has something to read only if its server has given it up."""
+    try:
+        sock.settimeout(0)
+        sock.recv(1)
+    except OSError as error:
+        return isinstance(error, BlockingIOError | ssl.SSLWantReadError)
+    return False
+
+
+def _close_all(idle: deque[IdleConnection]) -> None:
+    # It takes no lock, because after a fork the holder of that lock may not exist.
+    with contextlib.suppress(IndexError):
+        while True:
+            idle.pop().connection.close()
