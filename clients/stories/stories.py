@@ -9,7 +9,7 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from servers import Cluster, Datacenters, LossyProxy
+from servers import Cluster, Datacenters, Echo, LossyProxy, PathProxy
 
 PATIENCE = 60
 
@@ -85,6 +85,30 @@ class Healthy(Story):
             surely(client.key, "delete", key)
             self.assertEqual(client.key("get", key)["siblings"], [])
 
+    def test_keys_pass_unchanged_through_a_proxy_below_a_path(self):
+        direct, proxied = self.client(self.urls), self.client([PathProxy(self.urls[0]).url + "/dkvs/"])
+        for key in ["x/../y", "x//y", "...", "x~2Fy", "x%2Fy"]:
+            proxied.key("put", key, key)
+            proxied.item("put", key, "..", key)
+            proxied.register("set", key, key)
+            self.assertEqual([direct.value(key), direct.register("get", key)["value"]], [key, key])
+            self.assertEqual(direct.range(key), [["..", [key]]])
+
+    def test_an_older_server_gets_percent_signs_but_not_through_such_a_proxy(self):
+        older = self.enterContext(Echo())
+        for key in ["a/~b", ".."]:
+            self.assertEqual(self.client([older.url]).value(key), key)
+        with self.fails("InvalidRequestError.*upgrade"):
+            self.client([older.url + "/dkvs"]).value("a/b")
+
+    def test_only_a_value_above_the_limit_is_refused_and_that_is_known(self):
+        client = self.client(self.urls)
+        surely(client.put_many, "long", {"a": "1", "b": "x" * (7 << 20), "c": "3"})
+        self.assertEqual(len(client.item("get", "long", "b")["siblings"][0]), 7 << 20)
+        for _ in range(3):
+            with self.fails("InvalidRequestError.*bytes"):
+                client.key("put", "long", "x" * 9_000_000)
+
     def test_a_context_replaces_only_the_siblings_that_were_read(self):
         client = self.client(self.urls)
         absent = client.key("get", "cart")["context"]
@@ -150,6 +174,7 @@ class Healthy(Story):
         self.assertEqual(client.item("delete_range", "log", limit=3), 3)
         surely(client.item, "delete_range", "log", below="2098")
         self.assertEqual([key for key, _ in client.range("log")], ["2098", "2099"])
+        self.assertEqual(client.item("delete_range", "log", all=True), 2)
 
     def test_a_mistake_gets_its_reason_and_changes_nothing(self):
         client = self.client(self.urls)
@@ -226,6 +251,13 @@ class Healthy(Story):
         self.assertGreater(waiting.result(PATIENCE), token)
         second.unlock()
         self.assertIsNone(first.register("get", "job")["value"])
+
+    def test_a_lock_that_was_deleted_before_its_first_renewal_counts_as_lost(self):
+        holder = self.client(self.urls)
+        holder.lock("deleted", ttl=600)
+        holder.register("delete", "deleted")
+        with self.fails("LockLostError"):
+            holder.unlock()
 
     def test_a_frozen_holder_learns_of_its_loss_and_frees_no_lock_of_another(self):
         first, second = self.client(self.urls), self.client(self.urls)
@@ -313,7 +345,8 @@ class Faults(Story):
         for pattern, client in [
             ("AccessDeniedError.*not read", reader),
             ("AccessDeniedError", self.client(cluster.urls, **trust)),
-            ("UnavailableError.*certificate", self.client(cluster.urls, timeout=2)),
+            ("InvalidRequestError.*certificate", self.client(cluster.urls)),
+            ("InvalidRequestError.*https", self.client([cluster.urls[0].replace("https", "http")])),
         ]:
             with self.subTest(pattern), self.fails(pattern):
                 client.key("put", "color", "red")
