@@ -1,4 +1,6 @@
-import { type Data, escaped, Servers } from './failover.js';
+import { checkedOptions, checkFunction, refuseSurplus } from './arguments.js';
+import { type Data, escaped } from './encoding.js';
+import { Servers } from './failover.js';
 import { Items } from './items.js';
 import type { Scope } from './keys.js';
 import { type Lock, type LockOptions, withLock } from './lock.js';
@@ -17,32 +19,43 @@ export interface ClientOptions {
   timeoutMs?: number;
 }
 
-/** A client of one cluster. */
+const CLIENT_OPTIONS = ['credential', 'ca', 'scope', 'timeoutMs'] as const;
+
+/** A client of one cluster. Each worker thread and each process makes its own. */
 export class Client extends QuorumKeys {
   readonly #servers: Servers;
   readonly #scope?: Scope;
 
   /** @param urls One HTTP front end or several. A request goes on to the next one when its own fails. */
-  constructor(urls: string | readonly string[], { credential, ca, scope, timeoutMs = 10_000 }: ClientOptions = {}) {
-    const servers = new Servers(typeof urls === 'string' ? urls.split(',') : urls, timeoutMs, credential, ca);
+  constructor(urls: string | readonly string[], options: ClientOptions = {}, ...surplus: []) {
+    refuseSurplus(surplus);
+    const { credential, ca, scope, timeoutMs = 10_000 } = checkedOptions(options, CLIENT_OPTIONS, TypeError);
+    if (typeof urls !== 'string' && !Array.isArray(urls)) throw new TypeError('the URLs must be a string or an array');
+    const authority = ca?.length ? Buffer.from(ca) : undefined;
+    const servers = new Servers(typeof urls === 'string' ? urls.split(',') : urls, timeoutMs, credential, authority);
     super(servers, 'keys', scope);
     this.#servers = servers;
     this.#scope = scope;
   }
 
   /** The items of a partition key. They have nothing to do with a plain key of the same name. */
-  items(partitionKey: Data): Items {
+  items(partitionKey: Data, ...surplus: []): Items {
+    refuseSurplus(surplus);
     return new Items(this.#servers, `items/${escaped(partitionKey)}`, this.#scope);
   }
 
-  /** A quorum key as a counter, a set or a hash. Both sides of a cut can change it. */
-  merging(key: Data, options: MergingOptions = {}): MergingKey {
-    return new MergingKey(this.#servers, escaped(key), { scope: this.#scope, ...options });
+  /** A quorum key as a counter, a set or a hash. Its concurrent changes merge. */
+  merging(key: Data, options: MergingOptions = {}, ...surplus: []): MergingKey {
+    refuseSurplus(surplus);
+    const given = checkedOptions(options, ['n', 'r', 'w', 'scope', 'ttlMs', 'durability']);
+    return new MergingKey(this.#servers, escaped(key), { scope: this.#scope, ...given });
   }
 
   /** The register with this name. Redis clients see it in the same database. */
-  register(key: Data, { db = 1 }: { db?: number } = {}): Register {
-    return new Register(this.#servers, `registers/${Number(db)}/${escaped(key)}`);
+  register(key: Data, options: { db?: number } = {}, ...surplus: []): Register {
+    refuseSurplus(surplus);
+    const { db = 1 } = checkedOptions(options, ['db'], TypeError);
+    return new Register(this.#servers, `registers/${db}/${escaped(key)}`);
   }
 
   /**
@@ -50,11 +63,14 @@ export class Client extends QuorumKeys {
    *
    * If the lock is lost, its `signal` aborts, and the call throws a `LockLostError` once `work` has ended.
    */
-  async lock<T>(name: Data, work: (lock: Lock) => T | Promise<T>, options: LockOptions = {}): Promise<T> {
-    return withLock(this.#servers, `locks/${Number(options.db ?? 1)}/${escaped(name)}`, work, options);
+  async lock<T>(name: Data, work: (lock: Lock) => T | Promise<T>, options: LockOptions = {}, ...surplus: []): Promise<T> {
+    refuseSurplus(surplus);
+    checkFunction('work', work);
+    const { db = 1, ...given } = checkedOptions(options, ['ttlMs', 'waitMs', 'signal', 'db'], TypeError);
+    return withLock(this.#servers, `locks/${db}/${escaped(name)}`, work, given);
   }
 
-  /** Closes the connections, and ends the requests under way. Idle connections do not keep a program alive. */
+  /** Closes the connections, and ends all calls, watches and lock waits. Idle connections do not keep a program alive. */
   close(): void {
     this.#servers.close();
   }

@@ -1,4 +1,4 @@
-/** The base of all errors of this package. A failed write has no effect, unless it is an {@link UnknownOutcomeError}. */
+/** The base of all failures of a request. A failed write has no effect, unless it is an {@link UnknownOutcomeError}. */
 export class DkvsError extends Error {
   override name: string = this.constructor.name;
 }
@@ -28,3 +28,24 @@ export class AccessDeniedError extends DkvsError {}
 
 /** The request is wrong, so repeating it cannot help. */
 export class InvalidRequestError extends DkvsError {}
+
+/**
+ * The call has succeeded, but a number cannot hold its sum. An addition has counted.
+ *
+ * It is no {@link DkvsError}, because programs repeat a call after those, or rely on its having no effect.
+ */
+export class SumRangeError extends RangeError {
+  override name = 'SumRangeError';
+  // A field with a bigint would make JSON.stringify throw in a logger.
+  readonly #sum: bigint;
+
+  constructor(message: string, sum: bigint) {
+    super(message);
+    this.#sum = sum;
+  }
+
+  /** The exact sum. */
+  get sum(): bigint {
+    return this.#sum;
+  }
+}

@@ -3,21 +3,11 @@
 //   the server was not reached, or answers 503    nothing was written: try the next one
 //   it answers 504, or its answer is lost         a write may take effect: go on only if a second copy is harmless
 
-import { setTimeout as sleep } from 'node:timers/promises';
-
-import {
-  AccessDeniedError,
-  ConflictError,
-  type DkvsError,
-  InvalidRequestError,
-  SiblingsError,
-  UnavailableError,
-  UnknownOutcomeError,
-} from './errors.js';
-import { type Answer, type NoAnswer, Transport } from './transport.js';
-
-/** A key or a value. Text is sent as UTF-8. */
-export type Data = string | Uint8Array;
+import { header, mayHaveRun, refusal, refusesTildes } from './answers.js';
+import { type Query, queryString } from './encoding.js';
+import { type DkvsError, InvalidRequestError, UnavailableError, UnknownOutcomeError } from './errors.js';
+import { type Answer, type Message, type NoAnswer, type Purpose, Transport } from './transport.js';
+import { pause, TIMER_MAX_MS } from './waiting.js';
 
 export const OPERATION = 'dkvs-operation';
 
@@ -30,12 +20,18 @@ const LONGEST_PAUSE_MS = 1_000;
 /** A silent server takes at least a third of the timeout, so that a slow one is not given up too soon. */
 const SHARES_MAX = 3;
 
+/** The last attempt gets this long, even if less is left of the timeout. */
+const ATTEMPT_MIN_MS = 1_000;
+
+/** The part of an attempt for which the server may work. The rest is for its answer to arrive. */
+const SERVER_PART = 0.9;
+
 export interface Request {
   method: string;
   path: string;
   /** The statuses that the operation understands. */
   answers: number[];
-  query?: Record<string, string | number | bigint | boolean | Uint8Array | undefined>;
+  query?: Query;
   headers?: Record<string, string>;
   body?: Uint8Array;
   /** Set for a write: whether a second copy is harmless. That of a register's change is, once it has an operation id. */
@@ -44,123 +40,144 @@ export interface Request {
   waitMs?: number;
   timeoutMs?: number;
   signal?: AbortSignal;
+  /** The pool. By default that depends on `waitMs`. */
+  purpose?: Purpose;
+  /** Whether a closed client still tries each server once. */
+  outlivesClient?: boolean;
+}
+
+export interface FinalAnswer extends Answer {
+  /** Whether an earlier copy of the request may have run. */
+  isRepeated: boolean;
 }
 
 /** The HTTP front ends of one cluster. All requests go to the same one until it fails. */
 export class Servers {
   readonly #transports: Transport[];
   readonly #headers: Record<string, string>;
+  readonly #closing = new AbortController();
+  /** The servers that need `%XX` in place of `~XX`. */
+  readonly #withoutTildes = new Set<Transport>();
   #current = 0;
-  #isClosed = false;
 
-  constructor(urls: readonly string[], readonly timeoutMs: number, credential?: string, ca?: string | Uint8Array) {
-    if (urls.length === 0 || !(timeoutMs > 0)) {
-      throw new InvalidRequestError('a client needs at least one URL, and a timeout above 0');
-    }
+  constructor(urls: readonly string[], readonly timeoutMs: number, credential?: string, ca?: Buffer) {
+    if (urls.length === 0) throw new InvalidRequestError('a client needs at least one URL');
     this.#transports = urls.map(url => new Transport(checked(url), ca));
     this.#headers = credential === undefined ? {} : { authorization: bearer(credential) };
   }
 
+  get isClosed(): boolean {
+    return this.#closing.signal.aborted;
+  }
+
+  checkOpen(): void {
+    if (this.isClosed) throw closed();
+  }
+
   /** Returns an answer with one of the request's `answers`. */
-  async ask(original: Request): Promise<Answer> {
+  async ask(original: Request): Promise<FinalAnswer> {
     const request = { ...original, headers: { ...this.#headers, ...original.headers } };
     const deadline = performance.now() + (request.waitMs ?? 0) + (request.timeoutMs ?? this.timeoutMs);
-    const failures = new Map<string, string>();
-    const listed = (): string => [...failures].map(([url, reason]) => `${url}: ${reason}`).join('; ');
-    const unknown = (): DkvsError =>
-      new UnknownOutcomeError(`the write may take effect now, later or never (${listed()})`, request.headers[OPERATION]);
-    let mayBeWritten = false;
-    for (let tries = 1, pauseMs = FIRST_PAUSE_MS; !this.#isClosed; tries++) {
-      const server = this.#current;
+    const count = this.#transports.length;
+    const failures = new Failures(request);
+    let server = this.#current;
+    let pauseMs = FIRST_PAUSE_MS;
+    for (let tries = 1; !this.isClosed || (request.outlivesClient && tries <= count); tries++) {
       const transport = this.#transports[server]!;
-      const answer = await this.#send(request, transport);
-      if ('status' in answer && request.answers.includes(answer.status)) return answer;
+      const answer = await this.#send(request, transport, deadline);
+      if ('status' in answer && request.answers.includes(answer.status)) return { ...answer, isRepeated: failures.mayHaveRun };
       request.signal?.throwIfAborted();
-      failures.set(transport.url.href, 'status' in answer ? refusal(answer).message : answer.reason);
-      if ('status' in answer && answer.status < 500) throw mayBeWritten ? unknown() : refusal(answer);
+      failures.add(transport, answer);
+      if ('status' in answer && answer.status < 500) throw failures.unknownOr(refusal(answer));
+      if (failures.untrusted.size === count) throw failures.unknownOr(new InvalidRequestError(failures.listed()));
       if ('status' in answer && answer.headers[OPERATION]) {
         request.headers[OPERATION] = header(answer, OPERATION);
         request.write = 'repeatable';
       }
-      this.#current = (server + 1) % this.#transports.length;
-      mayBeWritten ||= request.write !== undefined && mayHaveRun(answer);
-      if (performance.now() >= deadline || (mayBeWritten && request.write === 'once')) {
-        throw mayBeWritten ? unknown() : new UnavailableError(listed());
+      // A late failure must not take other requests away from a server that they have found since.
+      if (this.#current === server) this.#current = (server + 1) % count;
+      server = (server + 1) % count;
+      if (performance.now() >= deadline || (failures.mayHaveRun && request.write === 'once')) {
+        throw failures.unknownOr(new UnavailableError(failures.listed()));
       }
-      if (tries % this.#transports.length === 0) {
-        await sleep(pauseMs, undefined, { signal: request.signal });
+      if (tries % count === 0) {
+        await pause(pauseMs, this.#signals(request));
         pauseMs = Math.min(2 * pauseMs, LONGEST_PAUSE_MS);
       }
     }
-    throw mayBeWritten ? unknown() : new InvalidRequestError('the client is closed');
+    throw failures.unknownOr(closed());
   }
 
   close(): void {
-    this.#isClosed = true;
+    this.#closing.abort();
     for (const transport of this.#transports) transport.close();
   }
 
-  #send(request: Request, transport: Transport): Promise<Answer | NoAnswer> {
-    const { method, headers = {}, body, signal, waitMs = 0, timeoutMs = this.timeoutMs } = request;
-    const shareMs = timeoutMs / Math.min(this.#transports.length, SHARES_MAX);
+  /** Makes one attempt, with the escapes that this server understands. */
+  async #send(request: Request, transport: Transport, deadline: number): Promise<Answer | NoAnswer> {
+    const message = this.#message(request, deadline);
+    const { path, query = {} } = request;
+    if (path.includes('~') && !this.#withoutTildes.has(transport)) {
+      const answer = await transport.send({ ...message, path: `v2/${path}?${queryString({ ...query, escape: 'tilde' })}` });
+      // A proxy below a path may decode `%XX`, and so change the key.
+      if (!refusesTildes(answer) || transport.root !== '/') return answer;
+      this.#withoutTildes.add(transport);
+    }
+    return transport.send({ ...message, path: `v2/${path.replaceAll('~', '%')}?${queryString(query)}` });
+  }
+
+  #message(request: Request, deadline: number): Omit<Message, 'path'> {
+    const { method, body, waitMs = 0 } = request;
+    const timeoutMs = Math.min(request.timeoutMs ?? this.timeoutMs, TIMER_MAX_MS);
+    const leftMs = Math.max(Math.ceil(deadline - performance.now()), ATTEMPT_MIN_MS);
+    const shareMs = Math.min(timeoutMs / Math.min(this.#transports.length, SHARES_MAX), leftMs);
     // A request that has no second chance gets all the time.
-    const silenceMs = waitMs + (request.write === 'once' ? timeoutMs : shareMs);
-    const query = Object.entries(request.query ?? {})
-      .filter(([, value]) => value !== undefined)
-      .map(([name, value]) => `${encoded(name)}=${encoded(value instanceof Uint8Array ? value : String(value))}`);
-    const path = `v2/${request.path}?${query.join('&')}`;
-    return transport.send({ method, path, headers, body, signal, connectMs: shareMs, silenceMs });
+    const answerMs = request.write === 'once' ? timeoutMs : shareMs;
+    return {
+      method,
+      headers: { ...request.headers, 'dkvs-timeout': String(Math.ceil(SERVER_PART * answerMs) / 1_000) },
+      body,
+      purpose: request.purpose ?? (waitMs > 0 ? 'polls' : 'calls'),
+      queueMs: waitMs + shareMs,
+      connectMs: shareMs,
+      silenceMs: waitMs + answerMs,
+      signals: this.#signals(request),
+    };
+  }
+
+  #signals({ signal, outlivesClient }: Request): AbortSignal[] {
+    const signals = outlivesClient ? [] : [this.#closing.signal];
+    return signal ? [...signals, signal] : signals;
   }
 }
 
-export function toBuffer(data: Data): Buffer {
-  // Buffer.from would also take an array, and make zeros of its strings.
-  if (typeof data === 'string' || data instanceof Uint8Array) return Buffer.from(data);
-  throw new TypeError(`a key or a value must be a string or a Uint8Array, not ${typeof data}`);
-}
+/** What the failed attempts of one request have shown. */
+class Failures {
+  readonly untrusted = new Set<Transport>();
+  readonly #reasons = new Map<string, string>();
+  mayHaveRun = false;
 
-/** A key as one segment of a path. */
-export function escaped(key: Data): string {
-  const text = encoded(key);
-  if (text === '') throw new InvalidRequestError('the key is empty');
-  return text;
-}
+  constructor(private readonly request: Request) {}
 
-function encoded(data: Data): string {
-  const text = toBuffer(data).toString('latin1');
-  return text.replace(/[^\w~-]/g, byte => `%${byte.charCodeAt(0).toString(16).padStart(2, '0')}`);
-}
+  add(transport: Transport, answer: Answer | NoAnswer): void {
+    this.#reasons.set(transport.name, 'status' in answer ? refusal(answer).message : answer.reason);
+    this.mayHaveRun ||= mayHaveRun(answer);
+    if ('reason' in answer && answer.isUntrusted) this.untrusted.add(transport);
+  }
 
-export const seconds = (ms?: number): number | undefined => (ms === undefined ? undefined : ms / 1_000);
+  listed(): string {
+    return [...this.#reasons].map(([url, reason]) => `${url}: ${reason}`).join('; ');
+  }
 
-/** A header that every answer of this kind has. A 404 without it is about the URL, not about the key. */
-export function header(answer: Answer, name: string): string {
-  const value = answer.headers[name];
-  if (typeof value === 'string') return value;
-  throw new InvalidRequestError(`${answer.url} answers ${answer.status} without ${name}: check the URL and the release`);
-}
-
-export const entityTag = (answer: Answer): string => header(answer, 'etag').replace(/^(W\/)?"|"$/g, '');
-
-export function refusal(answer: Answer): DkvsError {
-  const { kind, error = `status ${answer.status} from ${answer.url}` } = failure(answer);
-  if (kind === 'conflict') return new ConflictError(error);
-  if (kind === 'too_many_siblings') return new SiblingsError(error);
-  return [401, 403].includes(answer.status) ? new AccessDeniedError(error) : new InvalidRequestError(error);
-}
-
-function failure(answer: Answer): { kind?: string; error?: string } {
-  try {
-    return JSON.parse(answer.body.toString()) ?? {};
-  } catch {
-    return {};
+  /** Any other error would promise that the write has no effect. */
+  unknownOr(error: DkvsError): DkvsError {
+    const { write, headers } = this.request;
+    if (write === undefined || !this.mayHaveRun) return error;
+    return new UnknownOutcomeError(`the write may take effect now, later or never (${this.listed()})`, headers?.[OPERATION]);
   }
 }
 
-function mayHaveRun(answer: Answer | NoAnswer): boolean {
-  // A proxy's own 503 has no kind, and promises nothing.
-  return 'status' in answer ? answer.status !== 503 || failure(answer).kind === undefined : answer.wasConnected;
-}
+const closed = (): DkvsError => new InvalidRequestError('the client is closed');
 
 function checked(url: string): URL {
   if (/^\s*https?:\/\//.test(url) && URL.canParse(url)) return new URL(url);

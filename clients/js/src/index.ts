@@ -1,8 +1,8 @@
 /** The client of DKVS, a leaderless, replicated, durable key-value store. Begin with {@link Client}. */
 
 export { Client, type ClientOptions } from './client.js';
+export type { Data } from './encoding.js';
 export * from './errors.js';
-export type { Data } from './failover.js';
 export { type DeleteRangeOptions, Item, Items, type Page, type RangeOptions } from './items.js';
 export {
   Got,

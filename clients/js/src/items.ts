@@ -1,8 +1,12 @@
 // The operations on many items of a partition key. A single item has those of a quorum key.
 
-import { DkvsError, UnknownOutcomeError } from './errors.js';
-import { type Data, type Request, seconds, type Servers, toBuffer } from './failover.js';
-import { fromJson, Got, siblingsIn, toJson } from './keys.js';
+import { deprecate } from 'node:util';
+
+import { checkedOptions, checkedPairs, refuseSurplus } from './arguments.js';
+import { type Data, type Query, seconds } from './encoding.js';
+import { DkvsError, InvalidRequestError, UnknownOutcomeError } from './errors.js';
+import type { Request, Servers } from './failover.js';
+import { fromJson, Got, siblingsIn, toJson, WRITE_OPTIONS } from './keys.js';
 import type { JsonBytes, JsonSibling, Scope, WriteOptions } from './keys.js';
 import { QuorumKeys } from './quorum-keys.js';
 
@@ -11,11 +15,15 @@ interface DeletedPage {
   next: string | null;
 }
 
+/** One request of `putMany`: the JSON of several items, or one item that is too long for that. */
+type Part = string[] | { sortKey: Buffer; value: Buffer };
+
 /** What every server takes in one request. */
 const PUT_ITEMS_MAX = 1_000;
 const PUT_LEN_MAX = 1_000_000;
 
-const BOUNDS = ['prefix', 'min', 'above', 'max', 'below'];
+const BOUNDS = ['prefix', 'min', 'above', 'max', 'below'] as const;
+const RANGE_OPTIONS = [...BOUNDS, 'reverse', 'limit', 'cursor', 'n', 'r', 'scope'] as const;
 
 export interface RangeOptions {
   prefix?: Data;
@@ -35,7 +43,10 @@ export interface RangeOptions {
   signal?: AbortSignal;
 }
 
-export type DeleteRangeOptions = Omit<RangeOptions, 'signal'> & Pick<WriteOptions, 'w' | 'durability'>;
+export interface DeleteRangeOptions extends Omit<RangeOptions, 'signal'>, Pick<WriteOptions, 'w' | 'durability'> {
+  /** Deletes the whole partition. It excludes all bounds. */
+  all?: boolean;
+}
 
 export interface Page {
   /** It may be empty although the range goes on. */
@@ -77,8 +88,10 @@ export class Items extends QuorumKeys {
   }
 
   /** Yields each item once, in the order of the sort keys. It is no snapshot. */
-  async *range(options: RangeOptions = {}): AsyncGenerator<Item, void> {
-    for (let rest: RangeOptions | null = options; rest; ) {
+  async *range(options: RangeOptions = {}, ...surplus: []): AsyncGenerator<Item, void> {
+    refuseSurplus(surplus);
+    const range = checkedOptions(options, [...RANGE_OPTIONS, 'signal']);
+    for (let rest: RangeOptions | null = range; rest; ) {
       const { items, next }: Page = await this.page(rest);
       yield* items;
       rest = afterPage(rest, items.length, next);
@@ -86,35 +99,52 @@ export class Items extends QuorumKeys {
   }
 
   /** Reads the first items of a range, at most 1,000, and the cursor with which any client can go on. */
-  async page({ signal, ...options }: RangeOptions = {}): Promise<Page> {
+  async page(options: RangeOptions = {}, ...surplus: []): Promise<Page> {
+    refuseSurplus(surplus);
+    const { signal, ...range } = checkedOptions(options, [...RANGE_OPTIONS, 'signal']);
     const { items, next } = await this.#ask<{ items: JsonItem[]; next: string | null }>({
       method: 'GET',
-      query: queryOf(options),
+      query: queryOf(range),
       signal,
     });
     return { items: items.map(item => new Item(item)), next };
   }
 
   /** Replaces all values of each item. After an {@link UnknownOutcomeError} some may be written, and others not. */
-  async putMany(items: Iterable<readonly [Data, Data]>, options: Omit<WriteOptions, 'context'> = {}): Promise<void> {
-    const { ttlMs, ...rest } = options;
+  async putMany(
+    items: Iterable<readonly [Data, Data]>,
+    options: Omit<WriteOptions, 'context'> = {},
+    ...surplus: []
+  ): Promise<void> {
+    refuseSurplus(surplus);
+    const given = checkedOptions(options, WRITE_OPTIONS);
+    const { ttlMs, ...rest } = given;
     const query = { ttl: seconds(ttlMs), ...rest, overwrite: true };
     let written = 0;
-    for (const batch of batches(items)) {
-      const body = Buffer.from(`{"items":[${batch.join()}]}`);
-      await this.#ask({ method: 'POST', query, body, write: 'once' }).catch(after(written, 'written'));
-      written += batch.length;
+    for (const part of parts(checkedPairs(items, TypeError))) {
+      if (Array.isArray(part)) {
+        const body = Buffer.from(`{"items":[${part.join()}]}`);
+        await this.#ask({ method: 'POST', query, body, write: 'once' }).catch(after(written, 'written'));
+        written += part.length;
+      } else {
+        await this.put(part.sortKey, part.value, given).catch(after(written, 'written'));
+        written += 1;
+      }
     }
   }
 
   /** Deletes the items of a range, and returns their number. It is not atomic, and a concurrent put stays. */
-  async deleteRange(options: DeleteRangeOptions = {}): Promise<number> {
-    // An unset variable must not delete the whole partition.
-    const unset = Object.entries(options).find(([name, value]) => BOUNDS.includes(name) && value === undefined);
-    if (unset) throw new TypeError(`${unset[0]} is undefined: give a key, or leave it out`);
+  deleteRange(options: DeleteRangeOptions): Promise<number>;
+  /** @deprecated Pass `{ all: true }` to delete the whole partition. */
+  deleteRange(options?: DeleteRangeOptions): Promise<number>;
+  async deleteRange(options: DeleteRangeOptions = {}, ...surplus: []): Promise<number> {
+    refuseSurplus(surplus);
+    // Only the number of arguments tells a call without options from one with an unset variable.
+    if (arguments.length === 0) warnOfNoBound();
+    const range = arguments.length === 0 ? {} : rangeToDelete(options);
     let all = 0;
-    for (let rest: DeleteRangeOptions | null = options; rest; ) {
-      const query: Request['query'] = { ...queryOf(rest), overwrite: true };
+    for (let rest: DeleteRangeOptions | null = range; rest; ) {
+      const query: Query = { ...queryOf(rest), overwrite: true };
       const page: Promise<DeletedPage> = this.#ask({ method: 'DELETE', query, write: 'once' });
       const { deleted, next }: DeletedPage = await page.catch(after(all, 'deleted'));
       all += deleted;
@@ -130,11 +160,31 @@ export class Items extends QuorumKeys {
   }
 }
 
-function queryOf({ cursor, ...options }: DeleteRangeOptions): Request['query'] {
-  const checked = ([name, value]: [string, unknown]) =>
-    [name, BOUNDS.includes(name) && value !== undefined ? toBuffer(value as Data) : value];
-  return { ...Object.fromEntries(Object.entries(options).map(checked)), cursor: cursor ?? undefined };
+/** Refuses every slip that would delete more than was meant. */
+function rangeToDelete(options: DeleteRangeOptions): DeleteRangeOptions {
+  const { all, ...range } = checkedOptions(options, [...RANGE_OPTIONS, 'w', 'durability', 'all']);
+  const unset = [...BOUNDS, 'limit'].find(name => name in options && !(name in range));
+  if (unset) throw new TypeError(`${unset} has no value: give one, or leave it out`);
+  const empty = BOUNDS.find(name => range[name]?.length === 0);
+  if (empty) throw new InvalidRequestError(`${empty} is empty: give a key, or leave it out`);
+  const hasBound = BOUNDS.some(name => name in range);
+  if (all && hasBound) throw new TypeError('all deletes the whole partition, so it takes no bound');
+  if (all || hasBound || 'limit' in range) return range;
+  if ('all' in options || Object.keys(range).length === 0) {
+    throw new TypeError('deleteRange needs a bound, a limit or { all: true }');
+  }
+  warnOfNoBound();
+  return range;
 }
+
+/** It warns once in a process. */
+const warnOfNoBound = deprecate(
+  () => undefined,
+  'deleteRange without a bound deletes the whole partition: pass { all: true } to say so',
+  'DKVS_DELETE_RANGE',
+);
+
+const queryOf = ({ cursor, ...range }: DeleteRangeOptions): Query => ({ ...range, cursor: cursor ?? undefined });
 
 /** What is left of a range after a page with so many items. */
 function afterPage<T extends RangeOptions>(options: T, count: number, cursor: string | null): T | null {
@@ -146,16 +196,22 @@ function afterPage<T extends RangeOptions>(options: T, count: number, cursor: st
 function after(count: number, done: string): (error: unknown) => never {
   return error => {
     if (count === 0 || !(error instanceof DkvsError)) throw error;
-    throw new UnknownOutcomeError(`${error.message}; ${count} items were ${done} before`);
+    throw new UnknownOutcomeError(`${error.message}; items ${done} before this failure: ${count}`);
   };
 }
 
-function batches(items: Iterable<readonly [Data, Data]>): string[][] {
-  const all: string[][] = [];
+function parts(items: [Buffer, Buffer][]): Part[] {
+  const all: Part[] = [];
   let batch: string[] = [];
   let length = Infinity;
   for (const [sortKey, value] of items) {
     const text = JSON.stringify({ sort: toJson(sortKey), value: toJson(value) });
+    if (text.length > PUT_LEN_MAX) {
+      // Base64 adds a third, so a batch cannot hold every value that a put takes.
+      all.push({ sortKey, value });
+      length = Infinity;
+      continue;
+    }
     if (batch.length === PUT_ITEMS_MAX || length + text.length > PUT_LEN_MAX) {
       batch = [];
       length = 0;

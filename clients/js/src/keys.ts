@@ -1,7 +1,8 @@
 // The options and the results of the operations on quorum keys.
 
+import { entityTag, header } from './answers.js';
+import { type Data, toBuffer } from './encoding.js';
 import { SiblingsError } from './errors.js';
-import { type Data, entityTag, header, toBuffer } from './failover.js';
 import type { Answer } from './transport.js';
 
 /** The datacenters in which a quorum counts. */
@@ -40,6 +41,9 @@ export interface WriteOptions extends Options {
 }
 
 export type UpdateOptions = Omit<ReadOptions & WriteOptions, 'after' | 'context' | 'signal'>;
+
+/** The options of a write, apart from its context. */
+export const WRITE_OPTIONS = ['n', 'w', 'scope', 'sloppy', 'ttlMs', 'durability'] as const;
 
 export const CONTEXT = 'dkvs-context';
 

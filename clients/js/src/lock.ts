@@ -6,13 +6,20 @@
 import { randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { ConflictError, LockLostError, UnavailableError } from './errors.js';
-import { POLL_MS, type Request, seconds, type Servers } from './failover.js';
-import type { Answer } from './transport.js';
+import { seconds } from './encoding.js';
+import { ConflictError, InvalidRequestError, LockLostError, UnavailableError } from './errors.js';
+import { type FinalAnswer, POLL_MS, type Request, type Servers } from './failover.js';
+import { pause } from './waiting.js';
 
 /** Parts of the lease. The last fifth is the holder's time to stop. */
 const RENEW_AFTER = 1 / 3;
 const GIVE_UP_AFTER = 4 / 5;
+
+/** A cancelled wait leaves the queue before it ends. If that takes longer than this, it goes on in the background. */
+const LEAVE_WAIT_MS = 250;
+
+/** The pauses after which a cancelled waiter that was not in the queue looks again. */
+const LEAVE_AGAIN_MS = [100, 1_000];
 
 export interface LockOptions {
   /** The lease, for which others wait if the holder dies; 10 s by default. */
@@ -26,7 +33,7 @@ export interface LockOptions {
 
 /** A lock that is held. */
 export interface Lock {
-  /** The fencing token, which is above those of all earlier holders. */
+  /** The fencing token, which is above those of all earlier holders. Servers keep it below 2^53. */
   token: number;
   /** Aborts with a `LockLostError` when the lock is lost. */
   signal: AbortSignal;
@@ -38,20 +45,32 @@ export async function withLock<T>(
   work: (lock: Lock) => T | Promise<T>,
   { ttlMs = 10_000, waitMs = Infinity, signal }: LockOptions,
 ): Promise<T> {
+  signal?.throwIfAborted();
+  servers.checkOpen();
+  if (ttlMs === 0) throw new InvalidRequestError('the lease of a lock must be above 0');
   const lease = new Lease(servers, path, ttlMs);
+  const token = await lease.take(waitMs, signal).catch(async (error: unknown) => {
+    const isCancelled = signal?.aborted || servers.isClosed;
+    if (isCancelled) await Promise.race([lease.leave(), sleep(LEAVE_WAIT_MS, undefined, { ref: false })]);
+    else await lease.free();
+    throw error;
+  });
+  void lease.keep();
+  let result: T;
   try {
-    const token = await lease.take(waitMs, signal);
-    void lease.keep();
-    const result = await work({ token, signal: lease.ended.signal });
+    result = await work({ token, signal: lease.ended.signal });
     lease.check();
-    return result;
   } catch (error) {
     // Work that was given the signal fails with an error of its own.
-    throw lease.ended.signal.aborted ? lease.ended.signal.reason : error;
-  } finally {
+    const reason: unknown = lease.ended.signal.aborted ? lease.ended.signal.reason : error;
     await lease.free();
+    throw reason;
   }
+  if ((await lease.free()) === 'absent') throw lost();
+  return result;
 }
+
+const lost = (): Error => new LockLostError('the lock is lost: its lease was not renewed in time, or it was deleted');
 
 class Lease {
   readonly ended = new AbortController();
@@ -75,7 +94,8 @@ class Lease {
       if (answer.status !== 200) continue;
       this.#began = asked;
       // After a long wait, nobody here knows when the lease has begun.
-      if (this.#msUntil(RENEW_AFTER) <= 0) this.#began = await this.#renew();
+      if (this.#msUntil(RENEW_AFTER) <= 0) this.#began = await this.#renew(signal);
+      signal?.throwIfAborted();
       if (this.#msUntil(GIVE_UP_AFTER) > 0) return Number(answer.body.toString());
     } while (performance.now() < end);
     throw new ConflictError('another holds the lock');
@@ -89,7 +109,7 @@ class Lease {
       const timer = setTimeout(() => this.#lose(), Math.max(0, this.#msUntil(GIVE_UP_AFTER)));
       try {
         await sleep(Math.max(0, this.#msUntil(RENEW_AFTER)), undefined, { signal });
-        const began = await this.#renew();
+        const began = await this.#renew(signal);
         this.check();
         this.#began = began;
         this.check();
@@ -107,30 +127,45 @@ class Lease {
     this.ended.signal.throwIfAborted();
   }
 
-  /** If no server answers, the lock ends with its lease. */
-  async free(): Promise<void> {
+  /** Frees the lock, or leaves its queue. If no server answers, the lock ends with its lease. */
+  async free(): Promise<'freed' | 'absent' | 'unknown'> {
     this.ended.abort(new LockLostError('the lock was freed'));
     const timeoutMs = Math.min(this.ttlMs, this.servers.timeoutMs);
-    await this.#ask({ method: 'DELETE', timeoutMs }).catch(() => undefined);
+    try {
+      const { status, isRepeated } = await this.#ask({ method: 'DELETE', timeoutMs, purpose: 'leases', outlivesClient: true });
+      if (status !== 409) return 'freed';
+      // An earlier copy may have freed it.
+      return isRepeated ? 'unknown' : 'absent';
+    } catch {
+      return 'unknown';
+    }
+  }
+
+  /** Undoes a cancelled request for the lock, which may take effect only after the first attempt to free it. */
+  async leave(): Promise<void> {
+    for (const pauseMs of [0, ...LEAVE_AGAIN_MS]) {
+      await pause(pauseMs);
+      if ((await this.free()) !== 'absent') return;
+    }
   }
 
   /** Returns the start of the new lease. */
-  async #renew(): Promise<number> {
+  async #renew(signal?: AbortSignal): Promise<number> {
     const asked = performance.now();
     // The timeout leaves time for another server, should this one be frozen.
-    const answer = await this.#ask({ method: 'POST', timeoutMs: RENEW_AFTER * this.ttlMs, signal: this.ended.signal });
+    const answer = await this.#ask({ method: 'POST', timeoutMs: RENEW_AFTER * this.ttlMs, purpose: 'leases', signal });
     return answer.status === 204 ? asked : -Infinity;
   }
 
   #lose(): void {
-    this.ended.abort(new LockLostError('the lock is lost: its lease was not renewed in time, or it was deleted'));
+    this.ended.abort(lost());
   }
 
   #msUntil(part: number): number {
     return this.#began + part * this.ttlMs - performance.now();
   }
 
-  #ask(request: Omit<Request, 'path' | 'answers'>): Promise<Answer> {
+  #ask(request: Omit<Request, 'path' | 'answers'>): Promise<FinalAnswer> {
     const query = { ...request.query, holder: this.#holder };
     return this.servers.ask({ ...request, path: this.path, answers: [200, 204, 409], query });
   }

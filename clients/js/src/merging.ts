@@ -1,7 +1,11 @@
 // Counters, sets and hashes that merge. No change is repeated, so each counts at most once.
 
-import { type Data, seconds, type Servers } from './failover.js';
+import { checkedOptions, checkedPairs, isRecord, refuseSurplus } from './arguments.js';
+import { type Data, seconds } from './encoding.js';
+import { InvalidRequestError } from './errors.js';
+import type { Servers } from './failover.js';
 import { fromJson, type JsonBytes, type Scope, toJson } from './keys.js';
+import { checkedAmount, sumAfter, toNumber } from './sums.js';
 
 export interface MergingOptions {
   n?: number;
@@ -16,7 +20,7 @@ export interface MergingOptions {
 /**
  * A counter, a set or a hash whose concurrent changes merge. The first change decides the type.
  *
- * A sum beyond 2^53 is rounded here. `Client.get` and `fields` have its exact digits.
+ * A sum from 2^53 on needs the `bigint` form of its call. The form with a number throws a `SumRangeError`.
  */
 export class MergingKey {
   readonly #servers: Servers;
@@ -31,13 +35,21 @@ export class MergingKey {
   }
 
   /** Adds to a counter, and returns the sum that its server has seen. Two clients may get the same. */
-  async add(amount = 1): Promise<number> {
-    return this.#change('counters', { add: amount });
+  add(amount?: number): Promise<number>;
+  add(amount: bigint): Promise<bigint>;
+  async add(amount: number | bigint = 1, ...surplus: []): Promise<number | bigint> {
+    refuseSurplus(surplus);
+    return sumAfter(amount, sumIn(await this.#write('POST', 'counters', `{"add":${checkedAmount(amount)}}`)));
   }
 
   /** The sum of a counter. An absent one is 0. */
-  async count(): Promise<number> {
-    return (await this.#read<{ sum: number }>('counters')).sum;
+  count(options?: { bigint?: false }): Promise<number>;
+  count(options: { bigint: true }): Promise<bigint>;
+  async count(options: { bigint?: boolean } = {}, ...surplus: []): Promise<number | bigint> {
+    refuseSurplus(surplus);
+    const { bigint } = checkedOptions(options, ['bigint'], TypeError);
+    const sum = sumIn(await this.#read('counters'));
+    return bigint ? sum : toNumber(sum, 'call count({ bigint: true })');
   }
 
   /** Adds to a set, and counts the new members. An addition beats a concurrent removal. */
@@ -51,19 +63,27 @@ export class MergingKey {
   }
 
   /** The members of a set, sorted. Integers come first. */
-  async members(): Promise<Buffer[]> {
-    return (await this.#read<{ elements: JsonBytes[] }>('sets')).elements.map(fromJson);
+  async members(...surplus: []): Promise<Buffer[]> {
+    refuseSurplus(surplus);
+    const { elements }: { elements: JsonBytes[] } = JSON.parse(await this.#read('sets'));
+    return elements.map(fromJson);
   }
 
   /** Sets fields of a hash, and counts the new ones. Of concurrent values, the latest wins. */
-  async setFields(fields: Record<string, Data> | Iterable<readonly [Data, Data]>): Promise<number> {
-    const pairs = Symbol.iterator in fields ? [...fields] : Object.entries(fields);
+  async setFields(fields: Record<string, Data> | Iterable<readonly [Data, Data]>, ...surplus: []): Promise<number> {
+    refuseSurplus(surplus);
+    const isByName = isRecord(fields) && !(Symbol.iterator in fields);
+    const pairs = checkedPairs(isByName ? Object.entries(fields) : (fields as Iterable<[Data, Data]>), InvalidRequestError);
     return this.#change('hashes', { set: pairs.map(pair => pair.map(toJson)) });
   }
 
   /** Adds to the counter in a field, and returns its sum. */
-  async addToField(field: Data, amount = 1): Promise<number> {
-    return this.#change('hashes', { add: [toJson(field), amount] });
+  addToField(field: Data, amount?: number): Promise<number>;
+  addToField(field: Data, amount: bigint): Promise<bigint>;
+  async addToField(field: Data, amount: number | bigint = 1, ...surplus: []): Promise<number | bigint> {
+    refuseSurplus(surplus);
+    const change = `{"add":[${JSON.stringify(toJson(field))},${checkedAmount(amount)}]}`;
+    return sumAfter(amount, sumIn(await this.#write('POST', 'hashes', change)));
   }
 
   /** Removes fields, and counts those that were there. */
@@ -72,34 +92,43 @@ export class MergingKey {
   }
 
   /** The fields of a hash, with their values. */
-  async fields(): Promise<[Buffer, Buffer][]> {
-    const { elements } = await this.#read<{ elements: [JsonBytes, JsonBytes][] }>('hashes');
+  async fields(...surplus: []): Promise<[Buffer, Buffer][]> {
+    refuseSurplus(surplus);
+    const { elements }: { elements: [JsonBytes, JsonBytes][] } = JSON.parse(await this.#read('hashes'));
     return elements.map(([field, value]) => [fromJson(field), fromJson(value)]);
   }
 
   /** Returns whether the key had a value. Members that are added concurrently stay. */
-  async delete(): Promise<boolean> {
+  async delete(...surplus: []): Promise<boolean> {
+    refuseSurplus(surplus);
     // Each route deletes a key of any type.
-    return (await this.#write('DELETE', 'counters')) === 1;
+    return JSON.parse(await this.#write('DELETE', 'counters')).count === 1;
   }
 
-  async #read<T>(route: string): Promise<T> {
+  async #read(route: string): Promise<string> {
     const { n, r, scope } = this.#options;
     const path = `${route}/${this.#key}`;
     const { body } = await this.#servers.ask({ method: 'GET', path, answers: [200], query: { n, r, scope } });
-    return JSON.parse(body.toString());
+    return body.toString();
   }
 
-  #change(route: string, change: object): Promise<number> {
-    return this.#write('POST', route, Buffer.from(JSON.stringify(change)));
+  async #change(route: string, change: object): Promise<number> {
+    return JSON.parse(await this.#write('POST', route, JSON.stringify(change))).count;
   }
 
-  async #write(method: string, route: string, body?: Buffer): Promise<number> {
+  async #write(method: string, route: string, json?: string): Promise<string> {
+    const body = json === undefined ? undefined : Buffer.from(json);
     const { ttlMs, ...options } = this.#options;
     const query = { ...options, ttl: seconds(ttlMs) };
     const path = `${route}/${this.#key}`;
     const answer = await this.#servers.ask({ method, path, answers: [200], query, body, write: 'once' });
-    const { sum, count } = JSON.parse(answer.body.toString());
-    return sum ?? count;
+    return answer.body.toString();
   }
+}
+
+/** JSON.parse would round the sum. */
+function sumIn(json: string): bigint {
+  const digits = /"sum"\s*:\s*(-?\d+)/.exec(json)?.[1];
+  if (digits === undefined) throw new InvalidRequestError('the answer has no sum: check the URL and the release');
+  return BigInt(digits);
 }

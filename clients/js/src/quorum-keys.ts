@@ -1,5 +1,8 @@
+import { header } from './answers.js';
+import { checkedOptions, checkFunction, refuseSurplus } from './arguments.js';
+import { type Data, escaped, seconds, toBuffer } from './encoding.js';
 import { InvalidRequestError, SiblingsError } from './errors.js';
-import { type Data, escaped, header, POLL_MS, seconds, type Servers, toBuffer } from './failover.js';
+import type { Request, Servers } from './failover.js';
 import {
   type Change,
   CONTEXT,
@@ -9,8 +12,12 @@ import {
   type ReadOptions,
   type Scope,
   type UpdateOptions,
+  WRITE_OPTIONS,
   type WriteOptions,
 } from './keys.js';
+import { states } from './watch.js';
+
+const READ_OPTIONS = ['n', 'r', 'scope', 'sloppy', 'after', 'latest', 'signal'] as const;
 
 /** The calls on a single quorum key, or a single item. */
 export class QuorumKeys {
@@ -26,19 +33,20 @@ export class QuorumKeys {
   }
 
   /** Reads a quorum key. */
-  async get(key: Data, { signal, ...options }: ReadOptions = {}): Promise<Got> {
-    const query = { scope: this.#scope, ...options };
-    const path = this.#path(key);
-    return gotIn(await this.#servers.ask({ method: 'GET', path, answers: [200, 300, 404], query, signal }));
+  async get(key: Data, options: ReadOptions = {}, ...surplus: []): Promise<Got> {
+    refuseSurplus(surplus);
+    return gotIn(await this.#servers.ask(this.#reading(key, checkedOptions(options, READ_OPTIONS))));
   }
 
   /** Writes a quorum key, and returns the new context. */
-  async put(key: Data, value: Data, options: WriteOptions = {}): Promise<string> {
+  async put(key: Data, value: Data, options: WriteOptions = {}, ...surplus: []): Promise<string> {
+    refuseSurplus(surplus);
     return this.#write(key, toBuffer(value), options);
   }
 
   /** Deletes a quorum key, and returns the new context. */
-  async delete(key: Data, options: WriteOptions = {}): Promise<string> {
+  async delete(key: Data, options: WriteOptions = {}, ...surplus: []): Promise<string> {
+    refuseSurplus(surplus);
     return this.#write(key, null, options);
   }
 
@@ -48,8 +56,18 @@ export class QuorumKeys {
    * After a failure the same result is written again. So the change counts once if merging a value with an older one,
    * or with itself, adds nothing.
    */
-  async update(key: Data, change: Change, merge: Merge, options: UpdateOptions = {}): Promise<Buffer | null> {
-    const { r, w, ttlMs, durability, ...both } = options;
+  async update(
+    key: Data,
+    change: Change,
+    merge: Merge,
+    options: UpdateOptions = {},
+    ...surplus: []
+  ): Promise<Buffer | null> {
+    refuseSurplus(surplus);
+    checkFunction('change', change);
+    // A key with a single writer may never need to merge.
+    if (merge !== undefined && merge !== null) checkFunction('merge', merge);
+    const { r, w, ttlMs, durability, ...both } = checkedOptions(options, ['r', ...WRITE_OPTIONS]);
     const deadline = performance.now() + this.#servers.timeoutMs;
     for (;;) {
       const { values, context } = await this.get(key, { ...both, r });
@@ -66,22 +84,15 @@ export class QuorumKeys {
   }
 
   /** Yields the present state, or the first after a cursor, and then each later one. It may skip states. */
-  async *watch(key: Data, { after, signal, ...options }: ReadOptions = {}): AsyncGenerator<Got, void> {
-    if (after === undefined) {
-      const got = await this.get(key, { ...options, signal });
-      after = got.cursor;
-      yield got;
-    }
-    const query = { scope: this.#scope, ...options, wait: seconds(POLL_MS) };
-    const path = this.#path(key);
-    const poll = { method: 'GET', path, answers: [200, 300, 304, 404], query, waitMs: POLL_MS, signal };
-    for (;;) {
-      const answer = await this.#servers.ask({ ...poll, headers: { 'if-none-match': `"${after}"` } });
-      if (answer.status === 304) continue;
-      const got: Got = gotIn(answer);
-      after = got.cursor;
-      yield got;
-    }
+  async *watch(key: Data, options: ReadOptions = {}, ...surplus: []): AsyncGenerator<Got, void> {
+    refuseSurplus(surplus);
+    const { after, ...rest } = checkedOptions(options, READ_OPTIONS);
+    for await (const answer of states(this.#servers, this.#reading(key, rest), after)) yield gotIn(answer);
+  }
+
+  #reading(key: Data, { signal, ...options }: ReadOptions): Request {
+    const query = { scope: this.#scope, ...options };
+    return { method: 'GET', path: this.#path(key), answers: [200, 300, 404], query, signal };
   }
 
   #path(key: Data): string {
@@ -89,10 +100,8 @@ export class QuorumKeys {
   }
 
   async #write(key: Data, value: Buffer | null, options: WriteOptions): Promise<string> {
-    const { context, ttlMs, ...rest } = options;
-    if ('context' in options && typeof context !== 'string') {
-      throw new InvalidRequestError(`the context is ${context}: pass that of a get, or leave it out to replace all values`);
-    }
+    const { context, ttlMs, ...rest } = checkedOptions(options, ['context', ...WRITE_OPTIONS]);
+    if (value === null && ttlMs !== undefined) throw new InvalidRequestError('a delete takes no ttlMs');
     const answer = await this.#servers.ask({
       method: value === null ? 'DELETE' : 'PUT',
       path: this.#path(key),

@@ -1,20 +1,17 @@
 import { randomBytes } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 
+import { entityTag, refusal } from './answers.js';
+import { checkedOptions, checkFunction, refuseSurplus } from './arguments.js';
+import { type Data, seconds, toBuffer } from './encoding.js';
 import { ConflictError, InvalidRequestError } from './errors.js';
-import {
-  type Data,
-  entityTag,
-  OPERATION,
-  POLL_MS,
-  refusal,
-  type Request,
-  seconds,
-  type Servers,
-  toBuffer,
-} from './failover.js';
+import { OPERATION, type Request, type Servers } from './failover.js';
 import type { Change } from './keys.js';
+import { checkedAmount, sumAfter } from './sums.js';
 import type { Answer } from './transport.js';
+import { states } from './watch.js';
+
+const CHANGE_OPTIONS = ['ifVersion', 'ifAbsent', 'operation', 'ttlMs'] as const;
 
 const CONFLICT_PAUSE_MAX_MS = 200;
 
@@ -35,7 +32,7 @@ export interface SetOptions extends Conditions {
 /** The state of a register. */
 export interface Versioned {
   value: Buffer | null;
-  /** It grows with every change, and is 0 while there is no value. */
+  /** It grows with every change, and is 0 while there is no value. Servers keep it below 2^53. */
   version: number;
 }
 
@@ -63,32 +60,40 @@ export class Register {
     this.#path = path;
   }
 
-  async get({ signal }: { signal?: AbortSignal } = {}): Promise<Versioned> {
-    return versioned(await this.#servers.ask({ method: 'GET', path: this.#path, answers: [200, 404], signal }));
+  async get(options: { signal?: AbortSignal } = {}, ...surplus: []): Promise<Versioned> {
+    refuseSurplus(surplus);
+    const { signal } = checkedOptions(options, ['signal'], TypeError);
+    return versioned(await this.#servers.ask(this.#reading(signal)));
   }
 
   /** Replaces the value and its expiry. Returns the new version. */
-  async set(value: Data, options: SetOptions = {}): Promise<number> {
+  async set(value: Data, options: SetOptions = {}, ...surplus: []): Promise<number> {
+    refuseSurplus(surplus);
     return version(await this.#change({ method: 'PUT', answers: [204], body: toBuffer(value) }, options));
   }
 
   /** Adds to a counter, and returns the sum. `ttlMs` applies only if the counter has no expiry yet. */
   add(amount?: number, options?: SetOptions): Promise<number>;
-  /** The same for sums beyond 2^53, which a number would round. */
+  /** The same for sums of any size. From 2^53 on, the form with a number counts, and then throws a `SumRangeError`. */
   add(amount: bigint, options?: SetOptions): Promise<bigint>;
-  async add(amount: number | bigint = 1, options: SetOptions = {}): Promise<number | bigint> {
-    const { body } = await this.#change({ method: 'POST', answers: [200], query: { add: amount } }, options);
-    return typeof amount === 'bigint' ? BigInt(body.toString()) : Number(body.toString());
+  async add(amount: number | bigint = 1, options: SetOptions = {}, ...surplus: []): Promise<number | bigint> {
+    refuseSurplus(surplus);
+    const { body } = await this.#change({ method: 'POST', answers: [200], query: { add: checkedAmount(amount) } }, options);
+    return sumAfter(amount, BigInt(body.toString()));
   }
 
   /** Returns whether there was a value. */
-  async delete(conditions: Conditions = {}): Promise<boolean> {
+  async delete(conditions: Conditions = {}, ...surplus: []): Promise<boolean> {
+    refuseSurplus(surplus);
     const answer = await this.#change({ method: 'DELETE', answers: [204, 404] }, conditions);
     return answer.status === 204 || version(answer) !== 0;
   }
 
   /** Sets what `change` makes of the value, and returns that. It runs again if another change came between. */
-  async update(change: Change, { ttlMs }: { ttlMs?: number } = {}): Promise<Buffer | null> {
+  async update(change: Change, options: { ttlMs?: number } = {}, ...surplus: []): Promise<Buffer | null> {
+    refuseSurplus(surplus);
+    checkFunction('change', change);
+    const { ttlMs } = checkedOptions(options, ['ttlMs'], TypeError);
     const deadline = performance.now() + this.#servers.timeoutMs;
     for (let pauseMs = 5; ; pauseMs = Math.min(2 * pauseMs, CONFLICT_PAUSE_MAX_MS)) {
       const found = await this.get();
@@ -106,29 +111,20 @@ export class Register {
   }
 
   /** Yields the present state, or the first after a version, and then each later one. It may skip states. */
-  async *watch({ after, signal }: { after?: number; signal?: AbortSignal } = {}): AsyncGenerator<Versioned, void> {
-    if (after === undefined) {
-      const found = await this.get({ signal });
-      after = found.version;
-      yield found;
-    }
-    const query = { wait: seconds(POLL_MS) };
-    const poll = { method: 'GET', path: this.#path, answers: [200, 304, 404], query, waitMs: POLL_MS, signal };
-    for (;;) {
-      const answer = await this.#servers.ask({ ...poll, headers: { 'if-none-match': `"${after}"` } });
-      if (answer.status === 304) continue;
-      const found: Versioned = versioned(answer);
-      after = found.version;
-      yield found;
-    }
+  async *watch(options: { after?: number; signal?: AbortSignal } = {}, ...surplus: []): AsyncGenerator<Versioned, void> {
+    refuseSurplus(surplus);
+    const { after, signal } = checkedOptions(options, ['after', 'signal'], TypeError);
+    for await (const answer of states(this.#servers, this.#reading(signal), after)) yield versioned(answer);
+  }
+
+  #reading(signal?: AbortSignal): Request {
+    return { method: 'GET', path: this.#path, answers: [200, 404], signal };
   }
 
   async #change(request: Omit<Request, 'path'>, options: SetOptions): Promise<Answer> {
-    const { ifVersion, ifAbsent, operation, ttlMs, ...rest } = options;
-    // A misspelt or undefined condition must not make the change unconditional.
-    const [misspelt] = Object.keys(rest);
-    if (misspelt) throw new TypeError(`there is no option ${misspelt}`);
-    if ('ifVersion' in options && !Number.isSafeInteger(ifVersion)) throw new TypeError(`ifVersion is ${ifVersion}`);
+    const { ifVersion, ifAbsent, operation, ttlMs } = checkedOptions(options, CHANGE_OPTIONS, TypeError);
+    if (request.method === 'DELETE' && ttlMs !== undefined) throw new InvalidRequestError('a delete takes no ttlMs');
+    if (ifAbsent && ifVersion) throw new InvalidRequestError('ifAbsent and ifVersion exclude each other');
     const headers: Record<string, string> = {};
     if (ifAbsent || ifVersion === 0) headers['if-none-match'] = '*';
     if (ifVersion) headers['if-match'] = `"${ifVersion}"`;

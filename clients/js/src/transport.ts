@@ -1,86 +1,140 @@
 // Sends one HTTP request. Unlike `fetch`, it tells whether a failed request may have reached the server.
 
-import http from 'node:http';
-import https from 'node:https';
+import type { ClientRequest, IncomingHttpHeaders } from 'node:http';
 import type { Socket } from 'node:net';
+import { TLSSocket } from 'node:tls';
 
-/** Servers close an idle connection after 30 s. A write that met that moment would have an unknown outcome. */
-const IDLE_MS = 5_000;
+import { Pool } from './pool.js';
+import { isAborted, onAbort, pollSockets, TIMER_MAX_MS } from './waiting.js';
+
+/** Each purpose has its own pool, so that watches cannot hold up calls, and neither can cost a lock its lease. */
+const CONNECTIONS_MAX = { calls: 64, polls: 2_048, leases: 16 };
+
+export type Purpose = keyof typeof CONNECTIONS_MAX;
 
 export interface Message {
   method: string;
-  /** Below the server's URL. It is sent as it is, also with a segment such as `..`. */
+  /** Below the server's URL. It is sent as it is. */
   path: string;
   headers: Record<string, string>;
   body?: Uint8Array;
+  purpose: Purpose;
+  queueMs: number;
   connectMs: number;
   silenceMs: number;
-  signal?: AbortSignal;
+  signals: AbortSignal[];
 }
 
 export interface Answer {
   url: string;
   status: number;
-  headers: http.IncomingHttpHeaders;
+  headers: IncomingHttpHeaders;
   body: Buffer;
 }
 
 export interface NoAnswer {
   reason: string;
   wasConnected: boolean;
+  /** The server has no certificate that can be verified, so trying it again cannot help. */
+  isUntrusted?: boolean;
 }
 
 /** The connections to one server. */
 export class Transport {
-  readonly #agent: http.Agent;
-  readonly #isEncrypted: boolean;
+  /** The URL for messages, without any password. */
+  readonly name: string;
+  /** The path of the URL, with a slash at its end. */
+  readonly root: string;
+  readonly #pools: Record<Purpose, Pool>;
 
-  constructor(readonly url: URL, ca?: string | Uint8Array) {
-    const options = { keepAlive: true, timeout: IDLE_MS };
-    this.#isEncrypted = url.protocol === 'https:';
-    this.#agent = this.#isEncrypted ? new https.Agent({ ...options, ca: ca && Buffer.from(ca) }) : new http.Agent(options);
-    this.#agent.on('free', (socket: Socket) => socket.on('data', closeIdle));
+  constructor(url: URL, ca?: Buffer) {
+    const pool = (purpose: Purpose): Pool => new Pool(url, CONNECTIONS_MAX[purpose], ca);
+    this.name = url.origin + url.pathname;
+    this.root = url.pathname.replace(/\/*$/, '/');
+    this.#pools = { calls: pool('calls'), polls: pool('polls'), leases: pool('leases') };
   }
 
-  send({ method, path, headers, body, connectMs, silenceMs, signal }: Message): Promise<Answer | NoAnswer> {
-    return new Promise(resolve => {
-      const options = { method, headers, signal, agent: this.#agent, timeout: connectMs };
-      const wholePath = this.url.pathname.replace(/\/*$/, '/') + path;
-      const request = (this.#isEncrypted ? https : http).request(this.url, { ...options, path: wholePath });
-      let wasConnected = false;
-      const connected = (): void => {
-        wasConnected = true;
-        request.setTimeout(silenceMs);
-      };
-      const failed = (error: NodeJS.ErrnoException): void => {
-        resolve({ reason: error.message || (error.code ?? error.name), wasConnected });
-      };
-      request.on('socket', socket => {
-        socket.off('data', closeIdle);
-        if (request.reusedSocket) connected();
-        else socket.once(this.#isEncrypted ? 'secureConnect' : 'connect', connected);
-      });
-      request.on('timeout', () => request.destroy(new Error('timed out')));
-      request.on('error', failed);
-      request.on('response', response => {
-        const chunks: Buffer[] = [];
-        response.on('data', (chunk: Buffer) => chunks.push(chunk));
-        response.on('error', failed);
-        response.on('end', () => {
-          const status = response.statusCode ?? 0;
-          resolve({ url: this.url.href, status, headers: response.headers, body: Buffer.concat(chunks) });
-        });
-      });
-      request.end(body);
-    });
+  async send(message: Message): Promise<Answer | NoAnswer> {
+    const { method, path, headers, purpose, queueMs, signals } = message;
+    const pool = this.#pools[purpose];
+    if (!(await pool.acquire(queueMs, signals))) {
+      return { reason: `all ${CONNECTIONS_MAX[purpose]} connections of this client are busy`, wasConnected: false };
+    }
+    try {
+      // Only then does the pool know which connections the server has closed.
+      await pollSockets();
+      if (isAborted(signals)) return { reason: 'aborted', wasConnected: false };
+      return await exchange(pool.request({ method, headers, path: this.root + path }), message, this.name);
+    } finally {
+      pool.release();
+    }
   }
 
   close(): void {
-    this.#agent.destroy();
+    for (const pool of Object.values(this.#pools)) pool.close();
   }
 }
 
-/** A server that stops sends a 503 on idle connections. Node.js would drop it, and might still use the connection. */
-function closeIdle(this: Socket): void {
-  this.destroy();
+function exchange(request: ClientRequest, message: Message, url: string): Promise<Answer | NoAnswer> {
+  return new Promise(resolve => {
+    const wasConnected = limitTime(request, message);
+    const unsubscribe = onAbort(message.signals, () => request.destroy(new Error('aborted')));
+    const end = (result: Answer | NoAnswer): void => {
+      unsubscribe();
+      resolve(result);
+    };
+    const fail = (error: Error): void => end(noAnswer(error, request.socket, wasConnected()));
+    request.on('error', fail);
+    request.on('response', response => {
+      const chunks: Buffer[] = [];
+      response.on('data', (chunk: Buffer) => chunks.push(chunk));
+      response.on('error', fail);
+      response.on('end', () => {
+        end({ url, status: response.statusCode ?? 0, headers: response.headers, body: Buffer.concat(chunks) });
+        // The rest of a refused upload would keep a connection that the pool no longer counts.
+        if (request.socket?.writableLength) request.socket.destroy();
+      });
+    });
+    request.end(message.body);
+  });
+}
+
+/** Ends a request that does not connect, or whose server is silent. The result tells whether it has connected. */
+function limitTime(request: ClientRequest, { connectMs, silenceMs }: Message): () => boolean {
+  let wasConnected = false;
+  request.on('socket', socket => {
+    const connected = (): void => {
+      wasConnected = true;
+      socket.setTimeout(Math.min(silenceMs, TIMER_MAX_MS));
+    };
+    const timedOut = async (): Promise<void> => {
+      const { bytesRead } = socket;
+      // After a pause of the program, timers run first, although the answer may have arrived long ago.
+      if (wasConnected) await pollSockets();
+      if (socket.bytesRead === bytesRead) request.destroy(new Error('timed out'));
+    };
+    socket.on('timeout', timedOut);
+    request.on('close', () => socket.off('timeout', timedOut));
+    if (request.reusedSocket) {
+      connected();
+    } else {
+      socket.setTimeout(connectMs);
+      socket.once(socket instanceof TLSSocket ? 'secureConnect' : 'connect', connected);
+    }
+  });
+  return () => wasConnected;
+}
+
+function noAnswer(error: NodeJS.ErrnoException, socket: Socket | null, wasConnected: boolean): NoAnswer {
+  const reason = error.message || (error.code ?? error.name);
+  if (!wasConnected && socket instanceof TLSSocket) {
+    if (socket.authorizationError) {
+      return { reason: `its certificate cannot be verified (${reason})`, wasConnected, isUntrusted: true };
+    }
+    // OpenSSL says one of these when the answer to its handshake is plain text.
+    if (/wrong version number|packet length too long/.test(reason)) {
+      return { reason: 'it has no certificate, because it does not speak TLS', wasConnected, isUntrusted: true };
+    }
+  }
+  return { reason, wasConnected };
 }
