@@ -157,3 +157,20 @@ fn exports_are_verified_as_far_as_they_can_be() {
         verify(lines.concat().as_bytes(), &[]).says(4, part);
     }
 }
+
+#[test]
+fn a_part_of_a_collection_must_stand_between_the_first_and_the_last_line() {
+    let start = r#"{"dkvs_export":4,"ring":""}"#;
+    let part = r#"{"db":1,"key":"k","type":"list","part":[1,2],"elements":["a"]}"#;
+    let end = r#"{"dkvs_export_end":true}"#;
+    let cluster = Cluster::start();
+    for (lines, reason) in [
+        (&[part][..], "line 1: the first line of a backup or an export is missing"),
+        (&[start, part], "cut off after line 2"),
+        (&[start, end, part], "line 3: the file has more than one export"),
+    ] {
+        cluster.file("file", lines.join("\n").as_bytes());
+        cluster.run("verify file").says(4, reason);
+        cluster.run("restore --yes file").says(4, reason);
+    }
+}

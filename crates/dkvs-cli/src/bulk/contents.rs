@@ -134,21 +134,23 @@ impl Contents {
         if line.is_empty() {
             return Ok(None);
         }
-        let Some(line) = self.joiner.read(line)? else { return Ok(None) };
+        // `None` is a part of a collection before its last, and may stand only where a key may.
+        let line = self.joiner.read(line)?;
         match (line, self.origin.is_some(), self.has_ended) {
-            (Line::Start(origin), false, _) => self.origin = Some(origin),
-            (Line::End, true, false) => self.has_ended = true,
-            (Line::Key { key, holds }, true, false) => {
+            (Some(Line::Start(origin)), false, _) => self.origin = Some(origin),
+            (Some(Line::End), true, false) => self.has_ended = true,
+            (None, true, false) => {}
+            (Some(Line::Key { key, holds }), true, false) => {
                 return Ok(Some((Name::new(holds.section(&key), key), holds)));
             }
-            (Line::Key { .. } | Line::End, false, _) => {
+            (Some(Line::Key { .. } | Line::End) | None, false, _) => {
                 return Err(
                     "the first line of a backup or an export is missing, so nothing tells that the file is \
                             whole. 'import' takes such files"
                         .into(),
                 );
             }
-            (Line::Start(_), true, _) | (Line::Key { .. } | Line::End, true, true) => {
+            (Some(Line::Start(_)), true, _) | (Some(Line::Key { .. } | Line::End) | None, true, true) => {
                 return Err("the file has more than one export. Split it before this line".into());
             }
         }
