@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dkvs::register::{CommandError, OperationId, RegisterError};
 use dkvs::{Got, QuorumKind, QuorumReport, Role};
 
-use crate::printable::{counted, escaped, key_text};
+use crate::printable::{counted, escaped, key_text, keys_were};
 
 /// Exit status of the program. Scripts depend on the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,15 +164,15 @@ pub(crate) enum Failure {
     EmptyFile(String),
     /// The first or last lines of an export are missing. All others were imported.
     #[error(
-        "{file} is not whole: its export was interrupted, or it was cut off since. The {keys} keys in it were \
-         imported"
+        "{file} is not whole: its export was interrupted, or it was cut off since. Its {} imported",
+        keys_were(*keys)
     )]
     CutOff { file: String, keys: u64 },
     /// Some keys of an import were refused, or do not fit.
-    #[error("{0} keys were not imported")]
+    #[error("{} not imported", keys_were(*.0))]
     NotAllImported(u64),
     /// An import lost contact with the cluster partway.
-    #[error("{error}; {keys} keys were imported. Run the same command again to go on")]
+    #[error("{error}; {} imported. Run the same command again to go on", keys_were(*keys))]
     Stopped { error: Box<dkvs::Error>, keys: u64 },
     /// Too many copies of a quorum key, or of a register in `db`, are corrupt.
     #[error("cannot read \"{}\": {error}. {}", key_text(key), cure(*db))]

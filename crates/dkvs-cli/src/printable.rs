@@ -61,6 +61,11 @@ pub(crate) fn counted(number: u64, thing: &str) -> String {
     format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
 }
 
+/// `1 key was`, `2 keys were`.
+pub(crate) fn keys_were(number: u64) -> String {
+    if number == 1 { "1 key was".into() } else { format!("{number} keys were") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -242,7 +242,7 @@ fn a_file_is_imported_however_it_was_saved_or_the_cause_is_named() {
         assert_eq!(import(content.as_bytes()).code, 0, "{content}");
     }
     let deleted = import(b"{\"key\":\"a\",\"deleted\":true}");
-    assert!(deleted.text().contains("1 were skipped, because an import does not delete"), "{deleted:?}");
+    assert!(deleted.text().contains("1 was skipped, because an import does not delete"), "{deleted:?}");
     cluster.run("get a").is(0, "OK b\n", "");
     for (content, part) in [
         (&b""[..], "in is empty"),

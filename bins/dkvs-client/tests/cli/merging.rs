@@ -47,7 +47,11 @@ fn a_restore_replaces_them_and_an_import_adds_nothing_twice() {
     assert!(cluster.run("restore all.gz").text().contains("nothing to change"));
     cluster.run("counter add visits").is(0, "OK 8\n", "");
 
-    cluster.run_with_stdin("import -", br#"{"key":"visits","value":"5"}"#).says(4, "has no siblings");
+    let refused = cluster.run_with_stdin("import -", br#"{"key":"visits","value":"5"}"#);
+    assert!(refused.text().starts_with("FAIL 0 keys in "), "{refused:?}");
+    assert!(refused.text().ends_with("; 1 was refused\n"), "{refused:?}");
+    refused.says(4, "has no siblings");
+    refused.says(4, "\n1 key was not imported\n");
     cluster.run("counter get visits").is(0, "OK 8\n", "");
 
     let other = Cluster::start();

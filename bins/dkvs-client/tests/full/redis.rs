@@ -95,7 +95,7 @@ fn with_a_database_strings_become_registers() {
     }
     let import = format!("import --db 4 {}", redis.url(0));
     let first = cluster.run(&import);
-    assert!(first.code == 4 && first.text().starts_with("OK 3 keys in "), "{first:?}");
+    assert!(first.code == 4 && first.text().starts_with("FAIL 3 keys in "), "{first:?}");
     assert!(first.stderr.contains("whose values have more than 1048576 bytes: long\n"), "{first:?}");
     assert!(first.stderr.contains("which have the type stream: log\n"), "{first:?}");
     assert!(first.stderr.ends_with("\n2 keys were not imported\n"), "{first:?}");

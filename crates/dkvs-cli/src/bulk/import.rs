@@ -67,8 +67,7 @@ pub(super) async fn run(
         () = ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
     };
     note_hidden(&cluster, &imported.db0_modes).await;
-    out.summary(&imported.in_words(), &imported)?;
-    if imported.refused > 0 { Err(Failure::NotAllImported(imported.refused)) } else { Ok(()) }
+    out.imported(&imported.in_words(), &imported, imported.refused)
 }
 
 async fn import(
@@ -247,17 +246,23 @@ impl Imported {
 
     fn in_words(&self) -> String {
         let mut text = format!("{} keys in {:.1} s", grouped(self.written), self.seconds);
-        for (count, words) in [
-            (self.registers, "of them are registers"),
-            (self.beside, "now have siblings, because the cluster had other values"),
-            (self.known, "were there already"),
-            (self.registers_skipped, "registers were skipped, because they have a value"),
-            (self.expired, "have expired"),
-            (self.deleted, "were skipped, because an import does not delete"),
-            (self.refused, "were refused"),
+        for (count, one, many, rest) in [
+            (self.registers, "of them is a register", "of them are registers", ""),
+            (self.beside, "now has", "now have", " siblings, because the cluster had other values"),
+            (self.known, "was", "were", " there already"),
+            (
+                self.registers_skipped,
+                "register was skipped, because it has",
+                "registers were skipped, because they have",
+                " a value",
+            ),
+            (self.expired, "has", "have", " expired"),
+            (self.deleted, "was", "were", " skipped, because an import does not delete"),
+            (self.refused, "was", "were", " refused"),
         ] {
             if count > 0 {
-                text.push_str(&format!("; {} {words}", grouped(count)));
+                let words = if count == 1 { one } else { many };
+                text.push_str(&format!("; {} {words}{rest}", grouped(count)));
             }
         }
         text

@@ -151,6 +151,25 @@ impl<W: Write> Output<W> {
         }
     }
 
+    /// Shows the end of an import, which has failed if it has refused keys.
+    pub(crate) fn imported(
+        &mut self,
+        words: &str,
+        object: &impl Serialize,
+        refused: u64,
+    ) -> Result<(), Failure> {
+        if refused == 0 {
+            return self.summary(words, object);
+        }
+        let shown = match self.format {
+            Format::Text | Format::Raw => self.text(format_args!("FAIL {words}\n")),
+            Format::Json => self.json(object),
+        };
+        // A reader that has closed the pipe must not turn missing keys into a success.
+        let _not_shown = shown.and_then(|()| self.finish());
+        Err(Failure::NotAllImported(refused))
+    }
+
     /// Whether the user has asked for details.
     pub(crate) fn is_verbose(&self) -> bool {
         self.verbose

@@ -17,7 +17,7 @@ use crate::bulk::replace::{Destination, ImportedKey, Keyspace};
 use crate::failure::Failure;
 use crate::interrupt::ctrl_c;
 use crate::output::{Output, note};
-use crate::printable::counted;
+use crate::printable::{counted, keys_were};
 use crate::progress::{Progress, grouped};
 
 /// The approximate maximum bytes of values in one batch from Redis.
@@ -50,7 +50,8 @@ pub(in crate::bulk) async fn run(
     };
     match (ended, imported.written + imported.known) {
         (Err(Failure::Redis { url, reason }), keys @ 1..) => {
-            let reason = format!("{reason}; {keys} keys were imported. Run the same command again to go on");
+            let reason =
+                format!("{reason}; {} imported. Run the same command again to go on", keys_were(keys));
             return Err(Failure::Redis { url, reason });
         }
         (ended, _) => ended?,
@@ -61,10 +62,9 @@ pub(in crate::bulk) async fn run(
     }
     note("an import deletes nothing: a key that is deleted in Redis stays here, also after a second run");
     // Without a database only strings were asked for, and scripts rely on status 0 then.
-    imported.ok = into.db.is_none() || imported.left_out.keys() == 0;
-    let shown = out.summary(&imported.in_words(), &imported).and_then(|()| out.finish());
-    // A reader that has closed the pipe must not turn missing keys into a success.
-    if imported.ok { shown } else { Err(Failure::NotAllImported(imported.left_out.keys())) }
+    let refused = if into.db.is_some() { imported.left_out.keys() } else { 0 };
+    imported.ok = refused == 0;
+    out.imported(&imported.in_words(), &imported, refused)
 }
 
 async fn import(into: Destination<'_>, seed: &Server, imported: &mut Imported) -> Result<(), Failure> {
@@ -145,8 +145,11 @@ impl Imported {
 
     fn in_words(&self) -> String {
         let Self { written, known, seconds, .. } = self;
-        let known =
-            if *known > 0 { format!("; {} were there already", grouped(*known)) } else { String::new() };
+        let known = match known {
+            0 => String::new(),
+            1 => "; 1 was there already".into(),
+            _ => format!("; {} were there already", grouped(*known)),
+        };
         format!("{} keys in {seconds:.1} s{known}", grouped(*written))
     }
 }
