@@ -69,3 +69,16 @@ fn a_collection_that_has_grown_beyond_the_limit_of_values_is_restored() {
     cluster.run_all(&["backup all.gz", "hash remove stock 0", "restore all.gz --yes"]);
     assert_eq!(cluster.run("hash get stock").text(), before.text());
 }
+
+#[test]
+fn an_import_asks_for_a_database_only_where_one_would_help() {
+    let cluster = Cluster::start();
+    for (line, reason) in [
+        (r#"{"key":"k","type":"Set","elements":["a"]}"#, r#""type" is "Set", and must be string, hash"#),
+        (r#"{"partition":"p","sort":"s","type":"set","elements":["a"]}"#, "an item has a plain value"),
+        (r#"{"key":"k","siblings":[{"type":"set","elements":["a"]}]}"#, "a sibling has a plain value"),
+        (r#"{"key":"k","type":"list","elements":["a"]}"#, r#"needs "db" too"#),
+    ] {
+        cluster.run_with_stdin("import -", line.as_bytes()).says(4, reason);
+    }
+}

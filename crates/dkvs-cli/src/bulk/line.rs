@@ -52,6 +52,8 @@ const NO_VALUE: &str = r#"it has no "value" and no "value_base64""#;
 
 const NO_DB: &str = r#"it is no hash, set or zset that merges, and a register needs "db" too"#;
 
+const ONLY_PLAIN: &str = r#"has a plain value, and no "type", "elements", "version" or "part""#;
+
 /// A line of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Line {
@@ -289,15 +291,26 @@ impl Line {
         let mut fields: FieldsJson<'_> = serde_json::from_slice(line)
             .map_err(|error| format!("{}. {RIGHT_LINE}", mistake(line, &error)))?;
         let key = fields.take_name()?;
+        if fields.db.is_none() && ItemName::of(&key).is_some() && fields.has_fields_of_register() {
+            return Err(format!("an item {ONLY_PLAIN}"));
+        }
+        if fields.siblings.iter().any(FieldsJson::has_fields_of_register) {
+            return Err(format!("a sibling {ONLY_PLAIN}"));
+        }
         if let Some(db) = fields.db.take() {
             return Ok(Self::Key { key, holds: Holds::Register(fields.register(db)?) });
         }
-        if fields.is_merging_collection() && ItemName::of(&key).is_none() {
+        if fields.is_merging_collection() {
             let RegisterLine { kind, value: bytes, expires, .. } = fields.register(0)?;
             return Ok(Self::Key {
                 key,
                 holds: Holds::Collection(dkvs::register::Value { kind, bytes, expires }),
             });
+        }
+        if fields.has_fields_of_register() {
+            // A misspelled type is the likelier mistake.
+            fields.known_kind()?;
+            return Err(NO_DB.into());
         }
         let siblings = std::mem::take(&mut fields.siblings);
         let values = if siblings.is_empty() {
@@ -307,8 +320,6 @@ impl Line {
                 "it has {} siblings, and a key has at most {SIBLINGS_LEN_MAX}",
                 siblings.len()
             ));
-        } else if fields.has_fields_of_register() {
-            return Err(NO_DB.into());
         } else if fields.value.is_some() || fields.value_base64.is_some() || fields.expires.is_some() {
             return Err("it has \"siblings\", so \"value\" and \"expires\" belong into each of them".into());
         } else {
@@ -374,9 +385,8 @@ impl<'a> FieldsJson<'a> {
     fn register(mut self, db: u64) -> Result<RegisterLine, String> {
         let known = u8::try_from(db).ok().filter(|db| *db < DATABASES);
         let db = known.ok_or_else(|| format!("\"db\" is {db}, and must be from 0 to {}", DATABASES - 1))?;
-        let name = self.kind.take().unwrap_or(Kind::STRING.name().into());
-        let kind = Kind::named(&name)
-            .ok_or_else(|| format!("\"type\" is {name:?}, and must be string, hash, list, set or zset"))?;
+        let kind = self.known_kind()?;
+        let name = kind.name();
         let version = self.version.take().unwrap_or(0);
         if !self.siblings.is_empty() || self.deleted || self.written.is_some() {
             return Err("a register or a collection has no \"siblings\", \"deleted\" or \"written\"".into());
@@ -397,6 +407,12 @@ impl<'a> FieldsJson<'a> {
         Ok(RegisterLine { db, kind, value, version, expires: self.expires, part: self.part })
     }
 
+    fn known_kind(&self) -> Result<Kind, String> {
+        let Some(name) = &self.kind else { return Ok(Kind::STRING) };
+        Kind::named(name)
+            .ok_or_else(|| format!("\"type\" is {name:?}, and must be string, hash, list, set or zset"))
+    }
+
     /// It has the fields of a register, but no database.
     fn is_merging_collection(&self) -> bool {
         matches!(self.kind.as_deref(), Some("hash" | "set" | "zset"))
@@ -409,9 +425,6 @@ impl<'a> FieldsJson<'a> {
     }
 
     fn value(self) -> Result<Value, String> {
-        if self.has_fields_of_register() {
-            return Err(NO_DB.into());
-        }
         if self.db.is_some() || self.has_name() || !self.siblings.is_empty() {
             return Err("a sibling has a \"db\", a \"key\" or \"siblings\" of its own".into());
         }
