@@ -182,8 +182,8 @@ pub(crate) enum Failure {
     BadBackup { file: String, reason: String },
     /// A restore has ended before the last key, or some keys were refused.
     #[error(
-        "{cause}. The restore is incomplete, after changing at least {}: remove the cause, and run it again with --yes",
-        counted(*changed, "key")
+        "{cause}. The restore is incomplete, {}: remove the cause, and run it again with --yes",
+        changed_before(*changed)
     )]
     PartlyRestored { cause: Box<Failure>, changed: u64 },
     /// The delete of a range has ended before its last item.
@@ -267,6 +267,13 @@ fn imported_before(keys: u64) -> String {
             "Imported before this line: {}. Correct the file, and import it again",
             counted(keys, "key")
         ),
+    }
+}
+
+fn changed_before(keys: u64) -> String {
+    match keys {
+        0 => "and may have changed some keys".into(),
+        keys => format!("after changing at least {}", counted(keys, "key")),
     }
 }
 

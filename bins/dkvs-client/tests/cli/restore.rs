@@ -199,7 +199,7 @@ fn an_unknown_outcome_is_not_counted_as_done() {
     assert_eq!((ran.code, ran.text()), (3, "FAIL\n"), "{ran:?}");
     // On a slow machine the reads may time out first, and then there is no plan.
     let has_begun = ran.stderr.contains("Restoring it will");
-    assert_eq!(ran.stderr.contains("incomplete, after changing at least 0 keys"), has_begun, "{ran:?}");
+    assert_eq!(ran.stderr.contains("incomplete, and may have changed some keys"), has_begun, "{ran:?}");
 }
 
 #[test]
