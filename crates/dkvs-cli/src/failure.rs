@@ -61,6 +61,9 @@ pub(crate) enum Failure {
     /// The command is wrong. No operation was sent.
     #[error("{0}")]
     Usage(String),
+    /// The command is well formed, but does not suit the value of its quorum key. Nothing was changed.
+    #[error("{0}")]
+    Unsuitable(String),
     /// The key has no value, or its latest sibling is a deletion. The result is kept for its context.
     #[error("not found")]
     NotFound(Box<Got>),
@@ -339,7 +342,7 @@ impl Failure {
             Self::PartlyRestored { cause, .. }
             | Self::PartlyDeleted { cause, .. }
             | Self::Elsewhere { not_found: cause, .. } => cause.class(),
-            Self::Usage(_) => ("usage", Exit::Usage),
+            Self::Usage(_) | Self::Unsuitable(_) => ("usage", Exit::Usage),
             Self::NotFound(_) | Self::SourceNotFound { .. } | Self::NoRegister => {
                 ("not_found", Exit::NotFound)
             }

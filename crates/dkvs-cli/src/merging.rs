@@ -2,8 +2,8 @@
 
 use std::io::Write;
 
-use dkvs::register::Collection;
-use dkvs::{Bytes, MergingKey};
+use dkvs::register::{Collection, Kind};
+use dkvs::{Bytes, Got, MergingKey};
 use dkvs_commands::Readable;
 use serde::Serialize;
 use serde_json::json;
@@ -15,6 +15,7 @@ use crate::args::merging::{
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::printable::key_text;
 use crate::register::{show, show_collection};
 
 /// With the name of its field in JSON.
@@ -67,10 +68,27 @@ pub(crate) async fn run(
     }
 }
 
+/// Refuses a collection where a plain value is needed, and says how to read it.
+pub(crate) fn check_plain(key: &[u8], got: &Got) -> Result<(), Failure> {
+    let reader = match got.kind() {
+        Kind::STRING => return Ok(()),
+        Kind::SET => "'dkvs-client members get'",
+        Kind::HASH => "'dkvs-client hash get'",
+        _ => "a Redis client",
+    };
+    let key = key_text(key);
+    let kind = got.kind().name();
+    Err(Failure::Unsuitable(format!("the key \"{key}\" holds a {kind}: read it with {reader}")))
+}
+
 async fn counter(command: &CounterCommand, common: &Common) -> Result<Outcome, Failure> {
     let sum = match command {
-        CounterCommand::Add { key, by } => to_change(key, common).await?.add(by.amount).await?.into(),
-        CounterCommand::Get(ReadKey { key }) => open(key, common).await?.wide_count().await?,
+        CounterCommand::Add { key, by } => {
+            to_change(key, common).await?.add(by.amount).await.map_err(failed)?.into()
+        }
+        CounterCommand::Get(ReadKey { key }) => {
+            open(key, common).await?.wide_count().await.map_err(failed)?
+        }
     };
     Ok(Outcome::Number(Number::Sum(sum)))
 }
@@ -78,13 +96,13 @@ async fn counter(command: &CounterCommand, common: &Common) -> Result<Outcome, F
 async fn members(command: &MembersCommand, common: &Common) -> Result<Outcome, Failure> {
     Ok(match command {
         MembersCommand::Add(Names { key, names }) => {
-            count(to_change(key, common).await?.add_members(names.clone()).await?)
+            count(to_change(key, common).await?.add_members(names.clone()).await.map_err(failed)?)
         }
         MembersCommand::Remove(Names { key, names }) => {
-            count(to_change(key, common).await?.remove_members(names.clone()).await?)
+            count(to_change(key, common).await?.remove_members(names.clone()).await.map_err(failed)?)
         }
         MembersCommand::Get(ReadKey { key }) => {
-            Outcome::Elements(Collection::Set(open(key, common).await?.members().await?))
+            Outcome::Elements(Collection::Set(open(key, common).await?.members().await.map_err(failed)?))
         }
     })
 }
@@ -96,20 +114,26 @@ async fn hash(command: &HashCommand, common: &Common) -> Result<Outcome, Failure
                 return Err(Failure::Usage("the last field has no value: give FIELD VALUE for each".into()));
             };
             let fields = pairs.iter().map(|[field, value]| (field.clone(), value.clone()));
-            count(to_change(key, common).await?.set_fields(fields).await?)
+            count(to_change(key, common).await?.set_fields(fields).await.map_err(failed)?)
         }
         HashCommand::Add { key, field, by } => {
-            let sum = to_change(key, common).await?.add_to_field(field.clone(), by.amount).await?;
+            let sum =
+                to_change(key, common).await?.add_to_field(field.clone(), by.amount).await.map_err(failed)?;
             Outcome::Number(Number::Sum(sum.into()))
         }
         HashCommand::Remove(Names { key, names }) => {
-            count(to_change(key, common).await?.remove_fields(names.clone()).await?)
+            count(to_change(key, common).await?.remove_fields(names.clone()).await.map_err(failed)?)
         }
         HashCommand::Get(ReadKey { key }) => {
-            let fields = open(key, common).await?.fields().await?;
+            let fields = open(key, common).await?.fields().await.map_err(failed)?;
             Outcome::Elements(Collection::Hash(fields.into_iter().collect()))
         }
     })
+}
+
+/// The library reports another type, an overflow or a full collection as a usage error.
+fn failed(error: dkvs::Error) -> Failure {
+    if let dkvs::Error::Usage(reason) = error { Failure::Unsuitable(reason) } else { error.into() }
 }
 
 fn count(elements: u64) -> Outcome {

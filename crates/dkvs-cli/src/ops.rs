@@ -12,6 +12,7 @@ use dkvs::Got;
 use crate::args::{Common, DataOp};
 use crate::connect::{Cluster, config, with_context};
 use crate::failure::Failure;
+use crate::merging::check_plain;
 use crate::output::{Output, note_siblings};
 use crate::printable::escaped;
 use crate::{elsewhere, input};
@@ -40,9 +41,10 @@ pub(crate) async fn run(op: &DataOp, common: &Common, out: &mut Output<impl Writ
         DataOp::Get { key, siblings, after } => {
             let cluster = Cluster::open(common).await?;
             let got = match after {
-                Some(context) => cluster.get(key).after(context).await?,
-                None => cluster.get(key).await?,
+                Some(context) => cluster.get_any(key).after(context).await?,
+                None => cluster.get_any(key).await?,
             };
+            check_plain(key, &got)?;
             match if *siblings { show_siblings(key, got, out) } else { show_latest(got, out) } {
                 Err(failure @ Failure::NotFound(_)) => {
                     Err(elsewhere::with_hint(failure, &cluster.client, key, common).await)
@@ -89,7 +91,8 @@ fn show_siblings(key: &[u8], got: Got, out: &mut Output<impl Write>) -> Result<(
 
 /// Reads the value of a key that the operation needs. Of several siblings it takes the latest.
 async fn read(cluster: &Cluster, key: &Bytes, hint: &'static str) -> Result<Bytes, Failure> {
-    let got = cluster.get(key).await?;
+    let got = cluster.get_any(key).await?;
+    check_plain(key, &got)?;
     note_siblings(&format!("{}: ", escaped(key)), &got);
     got.latest().cloned().ok_or_else(|| Failure::SourceNotFound { key: key.clone(), hint })
 }

@@ -25,6 +25,7 @@ use crate::args::Common;
 use crate::args::wait::WatchOp;
 use crate::connect::Cluster;
 use crate::failure::Failure;
+use crate::merging::check_plain;
 use crate::output::{Format, Output, note, note_siblings, state_json};
 use crate::printable::escaped;
 use crate::program::signals::{Signals, die_of};
@@ -49,9 +50,9 @@ pub(crate) async fn run(op: &WatchOp, common: &Common, out: &mut Output<impl Wri
     let Some(db) = op.db else {
         let after =
             after::<Cursor>(op, "a cursor as 'watch --json' prints it, or the context of a get or put")?;
-        let get = Cluster::open(common).await?.get(&op.key);
+        let get = Cluster::open(common).await?.get_any(&op.key);
         let states = after.map_or_else(|| get.clone().watch(), |after| get.clone().watch_after(after));
-        return follow(op, states, |got| Ok(of_key(&got, common)), out).await;
+        return follow(op, states, |got| of_key(&op.key, &got, common), out).await;
     };
     let after = after(op, "a version as 'register get --with-version' prints it, or 0 for no value")?;
     let client = Cluster::open_for(common, Some(db)).await?.client;
@@ -104,11 +105,12 @@ async fn follow<T: Send + 'static>(
     Ok(())
 }
 
-fn of_key(got: &Got, common: &Common) -> State {
+fn of_key(key: &[u8], got: &Got, common: &Common) -> Result<State, Failure> {
+    check_plain(key, got)?;
     if !common.json {
         note_siblings("", got);
     }
-    State { value: got.latest().cloned(), cursor: got.cursor().to_string(), json: state_json(got) }
+    Ok(State { value: got.latest().cloned(), cursor: got.cursor().to_string(), json: state_json(got) })
 }
 
 fn of_register(key: &[u8], found: Option<Versioned>) -> Result<State, Failure> {

@@ -179,6 +179,7 @@ impl<W: Write> Output<W> {
     pub(crate) fn failed(&mut self, failure: &Failure, op: &str) -> Exit {
         match failure {
             Failure::Usage(reason) => return usage(op, reason),
+            Failure::Unsuitable(reason) => note(&format!("error: {reason}")),
             Failure::Stdout(error) if error.kind() == io::ErrorKind::BrokenPipe => return Exit::Success,
             // The answer has the verdict.
             Failure::DoesNotFit | Failure::Exited(_) => {}
