@@ -1,8 +1,11 @@
 //! Turns keys and values, which may hold any bytes, into text.
 
 use std::fmt::Write as _;
+use std::io;
 
 use dkvs_core::item::ItemName;
+use serde::Serialize;
+use serde_json::ser::{Formatter, Serializer};
 
 /// Fits bytes on one line. Control characters become `\n` or `\x..`, backslashes `\\`, and bytes that are not
 /// UTF-8 `\x..`.
@@ -46,6 +49,25 @@ fn escape(bytes: &[u8], is_escaped: impl Fn(char) -> bool) -> String {
         hex(&mut text, chunk.invalid());
     }
     text
+}
+
+/// Writes compact JSON that is safe for a terminal.
+pub(crate) fn write_json(writer: impl io::Write, value: &impl Serialize) -> io::Result<()> {
+    Ok(value.serialize(&mut Serializer::with_formatter(writer, EscapeControls))?)
+}
+
+/// Also escapes the control characters that JSON allows in a string: U+007F to U+009F.
+struct EscapeControls;
+
+impl Formatter for EscapeControls {
+    fn write_string_fragment<W: io::Write + ?Sized>(&mut self, writer: &mut W, text: &str) -> io::Result<()> {
+        let mut written = 0;
+        for (at, control) in text.char_indices().filter(|(_, c)| c.is_control()) {
+            write!(writer, "{}\\u{:04x}", &text[written..at], u32::from(control))?;
+            written = at + control.len_utf8();
+        }
+        writer.write_all(&text.as_bytes()[written..])
+    }
 }
 
 /// Returns text as it is, and other bytes as hexadecimal digits.

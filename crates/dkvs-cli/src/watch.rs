@@ -27,7 +27,7 @@ use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::merging::check_plain;
 use crate::output::{Format, Output, note, note_siblings, state_json};
-use crate::printable::escaped;
+use crate::printable::{escaped, write_json};
 use crate::program::signals::{Signals, die_of};
 use crate::program::{Program, ended_by};
 use crate::register::{GotJson, await_lone_server, collection_of};
@@ -131,7 +131,10 @@ impl State {
                 let mut json = self.json.clone();
                 json["found"] = self.value.is_some().into();
                 json["cursor"] = self.cursor.clone().into();
-                format!("{json}\n").into()
+                let mut line = Vec::new();
+                write_json(&mut line, &json).expect("a Vec takes any JSON");
+                line.push(b'\n');
+                line
             }
             Format::Text | Format::Raw if is_for_command => bytes.into(),
             Format::Raw => [bytes, b"\n"].concat(),

@@ -10,6 +10,8 @@ mod operations;
 
 mod endings;
 
+mod control_characters;
+
 mod inspection;
 
 mod changes;

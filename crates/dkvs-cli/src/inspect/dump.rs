@@ -16,7 +16,7 @@ use super::ring::{NodesJson, write_nodes};
 use super::status::names;
 use crate::failure::Failure;
 use crate::output::{Format, Output, add_bytes, note};
-use crate::printable::{escaped, key_text, text_or_hex};
+use crate::printable::{escaped, key_text, text_or_hex, write_json};
 use crate::progress::{Progress, grouped};
 
 /// Bytes of a dump kept in memory before a file is used.
@@ -166,11 +166,11 @@ fn write_entry(entry: &dkvs::Entry, first: bool, format: Format, lines: &mut imp
                 add_bytes(&mut json, "partition", item.partition_key);
                 add_bytes(&mut json, "sort", item.sort_key);
                 add_bytes(&mut json, "value", &entry.value);
-                return Ok(serde_json::to_writer(lines, &json)?);
+                return write_json(lines, &json);
             }
             let key = text_or_hex(&entry.key).map_or_else(KeyTextJson::Hex, KeyTextJson::Text);
             let value = text_or_hex(&entry.value).map_or_else(ValueTextJson::Hex, ValueTextJson::Text);
-            Ok(serde_json::to_writer(lines, &EntryJson { key, value, siblings: entry.siblings })?)
+            write_json(lines, &EntryJson { key, value, siblings: entry.siblings })
         }
     }
 }

@@ -29,7 +29,7 @@ use self::json::{FailJson, GotJson, HeldJson, RegisterJson, SeenJson, StandInJso
 pub(crate) use self::json::{OutcomeJson, ValueJson, add_bytes, item_json, names, state_json};
 use crate::args::{self, Common};
 use crate::failure::{Exit, Failure};
-use crate::printable::{counted, for_terminal};
+use crate::printable::{counted, for_terminal, write_json};
 use crate::table;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -300,7 +300,7 @@ impl<W: Write> Output<W> {
 
     /// Writes a part of a larger JSON object.
     pub(crate) fn json_part(&mut self, part: &impl Serialize) -> Result<(), Failure> {
-        serde_json::to_writer(&mut self.stdout, part).map_err(|error| Failure::Stdout(error.into()))
+        write_json(&mut self.stdout, part).map_err(Failure::Stdout)
     }
 
     /// Copies the rest of `source` to stdout.
