@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::io;
 
+use clap::error::{ContextKind, ContextValue};
 use dkvs_core::item::ItemName;
 use serde::Serialize;
 use serde_json::ser::{Formatter, Serializer};
@@ -29,6 +30,21 @@ pub(crate) fn for_terminal(bytes: &[u8]) -> String {
 /// Escapes a message that quotes a file or another program. It stays on one line, so it cannot forge a second one.
 pub(crate) fn one_line(text: &str) -> String {
     escape(text.as_bytes(), char::is_control)
+}
+
+/// Escapes the arguments that an error of clap quotes.
+pub(crate) fn escape_arguments(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
+        if let Some(ContextValue::String(argument)) = error.get(kind)
+            && argument.contains(char::is_control)
+        {
+            let escaped = one_line(argument);
+            error.insert(kind, ContextValue::String(escaped));
+            // A tip would repeat the argument.
+            error.remove(ContextKind::Suggested);
+        }
+    }
+    error
 }
 
 fn escape(bytes: &[u8], is_escaped: impl Fn(char) -> bool) -> String {

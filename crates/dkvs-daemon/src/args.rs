@@ -489,7 +489,7 @@ pub(crate) fn excerpt(key: &[u8]) -> String {
 }
 
 fn usage(kind: ErrorKind, message: String) -> clap::Error {
-    Args::command().error(kind, message)
+    Args::command().error(kind, crate::printable::one_line(&message))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use dkvs_replica::check::{Finding, Summary, check};
 use dkvs_storage::{DataDir, DiskConfig, DiskStore, Start, Store};
 
 use crate::advice::{with_advice, with_store_advice};
-use crate::migrate;
+use crate::{migrate, stderr};
 
 /// Further findings are counted but not listed.
 const LISTED_MAX: u64 = 1_000;
@@ -21,8 +21,7 @@ pub(crate) fn run(data_dir: &Path) -> ExitCode {
         Ok(summary) if summary.findings == 0 => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
-            // If stderr is closed, only the exit status reports the error.
-            let _ = writeln!(io::stderr(), "error: {error:#}");
+            stderr::last_line(&format!("error: {error:#}"));
             ExitCode::FAILURE
         }
     }

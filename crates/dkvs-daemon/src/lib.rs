@@ -42,6 +42,8 @@ mod logging;
 
 mod stderr;
 
+mod printable;
+
 mod local;
 
 mod far_link;
@@ -109,7 +111,8 @@ pub fn main() -> ExitCode {
     end_at_any_panic();
     // All files that this program creates hold users' data.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-    let (flags, plan) = Args::parse().into_plan().unwrap_or_else(|error| error.exit());
+    let args = Args::try_parse().map_err(printable::escape_arguments);
+    let (flags, plan) = args.and_then(Args::into_plan).unwrap_or_else(|error| error.exit());
     let ended = match plan {
         Plan::Command(Command::Check { data_dir }) => return check::run(&data_dir),
         Plan::Command(Command::Keygen(keygen)) => keygen::run(&keygen),

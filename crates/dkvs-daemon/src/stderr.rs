@@ -64,7 +64,7 @@ pub(crate) fn flush() {
 
 /// Writes the process's final message after the queued lines, even if the queue is full.
 pub(crate) fn last_line(text: &str) {
-    let line = format!("{text}\n").into_bytes();
+    let line = format!("{}\n", crate::printable::one_line(text)).into_bytes();
     let mut queue = queue();
     if queue.moved_at.is_some() {
         queue.push(line);

@@ -15,3 +15,23 @@ fn json_escapes_all_control_characters() {
     }
     assert_eq!(cluster.run("get k --json").json()["value"], text);
 }
+
+#[test]
+fn an_error_escapes_the_argument_that_it_quotes() {
+    let cluster = Cluster::start();
+    for line in [
+        "@",
+        "get --@",
+        "get k @",
+        "get -r @ k",
+        "completions @",
+        "cluster add 127.0.0.1 @",
+        "verify @",
+        "export @/file",
+    ] {
+        let words: Vec<_> = line.split(' ').map(|word| word.replace('@', "x\r\nforged\u{9b}")).collect();
+        let error = cluster.run_args(words).stderr;
+        assert!(error.contains("forged"), "{line}: {error:?}");
+        assert!(!error.contains(['\r', '\u{9b}']) && !error.contains("\nforged"), "{line}: {error:?}");
+    }
+}

@@ -5,6 +5,7 @@
 
 mod support;
 
+mod arguments;
 mod check;
 #[cfg(target_os = "linux")]
 mod descriptors;

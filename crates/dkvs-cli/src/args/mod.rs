@@ -45,6 +45,7 @@ use self::register::RegisterOp;
 use self::wait::{LockOp, WatchOp};
 use crate::failure::Failure;
 use crate::input;
+use crate::printable::escape_arguments;
 
 const AFTER_HELP: &str = "\
 Values:
@@ -332,7 +333,8 @@ impl Common {
 impl Args {
     /// Reads a command line. The first word is the name of the program.
     pub(crate) fn read(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let mut matches = command().try_get_matches_from(cluster::split_names(words, &command()))?;
+        let words = cluster::split_names(words, &command());
+        let mut matches = command().try_get_matches_from(words).map_err(escape_arguments)?;
         Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))
     }
 

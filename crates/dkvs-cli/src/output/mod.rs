@@ -29,7 +29,7 @@ use self::json::{FailJson, GotJson, HeldJson, RegisterJson, SeenJson, StandInJso
 pub(crate) use self::json::{OutcomeJson, ValueJson, add_bytes, item_json, names, state_json};
 use crate::args::{self, Common};
 use crate::failure::{Exit, Failure};
-use crate::printable::{counted, for_terminal, write_json};
+use crate::printable::{counted, for_terminal, one_line, write_json};
 use crate::table;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,7 +178,7 @@ impl<W: Write> Output<W> {
     /// Shows a failure and returns the exit status.
     pub(crate) fn failed(&mut self, failure: &Failure, op: &str) -> Exit {
         match failure {
-            Failure::Usage(reason) => return usage(op, reason),
+            Failure::Usage(reason) => return usage(op, &one_line(reason)),
             Failure::Unsuitable(reason) => note(&format!("error: {reason}")),
             Failure::Stdout(error) if error.kind() == io::ErrorKind::BrokenPipe => return Exit::Success,
             // The answer has the verdict.
@@ -244,7 +244,7 @@ impl<W: Write> Output<W> {
     /// Prints FAIL on stdout, then the reason on stderr; in JSON both are one object. If stdout fails, the reason still
     /// goes to stderr.
     fn fail(&mut self, failure: &Failure, got: Option<&Got>) {
-        let error = failure.to_string();
+        let error = one_line(&failure.to_string());
         if self.is_list {
             return note(&error);
         }
@@ -354,7 +354,7 @@ fn owners_and_stand_ins(owners: usize, stand_ins: usize) -> String {
 
 /// Writes a line to stderr. An error is ignored, as there is no other place to report it.
 pub(crate) fn note(text: &str) {
-    let _not_shown = writeln!(io::stderr(), "{text}");
+    let _not_shown = writeln!(io::stderr(), "{}", for_terminal(text.as_bytes()));
 }
 
 /// Prints clap's help, version or usage error.
