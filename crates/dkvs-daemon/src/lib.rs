@@ -100,6 +100,7 @@ use crate::front_ends::{Ports, Protocol};
 use crate::reload::Reload;
 use crate::running::Running;
 use crate::settings::Settings;
+use crate::signals::Signals;
 
 /// The banner line for a cluster with a key.
 const KEY_HINT: &str = "key     clients need a credential: dkvs-server keygen --client NAME --role ROLE";
@@ -178,7 +179,8 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
         settings.connections = process.claim(settings.connections);
         let sites: Vec<_> =
             std::iter::once(settings.clone()).chain(has_datacenters.then(|| settings.beside())).collect();
-        let (servers, mut banner, _link) = signals::interruptible(Box::pin(start(servers, &sites))).await?;
+        let mut signals = Signals::new()?;
+        let (servers, mut banner, _link) = Box::pin(start(servers, &sites, &mut signals)).await?;
         let names = banner.servers.iter().map(|row| row.name.clone());
         let own: Vec<_> = names.zip(&servers).map(|(name, server)| server.for_front_ends(name)).collect();
         let mut front_ends = Vec::new();
@@ -199,7 +201,7 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
         let reload = Reload { config: flags.config.clone(), settings };
         reload.warn_if_open();
         drop(starting);
-        running::until_signal(servers, front_ends, &banner, &reload).await
+        running::until_signal(servers, front_ends, &banner, &reload, &signals).await
     });
     // All servers have stopped. Do not wait for the remaining tasks.
     runtime.shutdown_background();
@@ -209,12 +211,13 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
 async fn start(
     servers: Servers,
     sites: &[Settings],
+    signals: &mut Signals,
 ) -> anyhow::Result<(Vec<Running>, Banner, Option<FarLink>)> {
     let (servers, banner, link) = match servers {
-        Servers::Local(local) => local::start(&local, sites).await?,
-        Servers::Single(single) => {
-            machine::start(single, &sites[0]).await.map(|(servers, banner)| (servers, banner, None))?
-        }
+        Servers::Local(local) => local::start(&local, sites, signals).await?,
+        Servers::Single(single) => machine::start(single, &sites[0], signals)
+            .await
+            .map(|(servers, banner)| (servers, banner, None))?,
     };
     for server in &servers {
         server.settle_alone().await;

@@ -30,6 +30,7 @@ use crate::banner::{Banner, Row};
 use crate::far_link::FarLink;
 use crate::running::{Data, Running, directory_name};
 use crate::settings::Settings;
+use crate::signals::Signals;
 use crate::single::RING_FILE_DEFAULT;
 use crate::{join, listen, remembered};
 
@@ -50,6 +51,7 @@ const REMEDY: &str = "choose other ports with --base-port";
 pub(crate) async fn start(
     plan: &LocalPlan,
     sites: &[Settings],
+    signals: &mut Signals,
 ) -> anyhow::Result<(Vec<Running>, Banner, Option<FarLink>)> {
     let ports = bind(plan)?;
     let settings = &sites[0];
@@ -78,6 +80,7 @@ pub(crate) async fn start(
     let mut running = Vec::new();
     let mut rows = Vec::new();
     let data = open_all(&servers, settings, directory).await?;
+    signals.begin_serving()?;
     for (index, ((port, data), entry)) in ports.into_iter().zip(data).zip(&servers).enumerate() {
         let start = data.start();
         let data_dir = data.path().map(Path::to_path_buf);

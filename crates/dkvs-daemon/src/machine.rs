@@ -16,19 +16,24 @@ use crate::args::SinglePlan;
 use crate::banner::Banner;
 use crate::running::{Running, directory_name};
 use crate::settings::Settings;
+use crate::signals::Signals;
 use crate::single::{self, Started};
 use crate::{join, listen};
 
 /// Every data directory has this file.
 const OWNER_FILE: &str = "OWNER";
 
-pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Result<(Vec<Running>, Banner)> {
+pub(crate) async fn start(
+    plan: SinglePlan,
+    settings: &Settings,
+    signals: &mut Signals,
+) -> anyhow::Result<(Vec<Running>, Banner)> {
     let first = plan.name.clone().map_or_else(|| single::configured_name(&settings.config), Ok)?;
     let names = machines::names(&first, settings.config.servers_per_machine)?;
     let mut started = Vec::new();
     for (number, name) in (0..).zip(&names) {
         let settings = settings_of(settings, name, number).await?;
-        started.push(single::start(name.clone(), &names, &plan, &settings).await?);
+        started.push(single::start(name.clone(), &names, &plan, &settings, signals).await?);
     }
     let Started { server, mut banner, mut seeds } = started.remove(0);
     let mut servers = vec![server];
@@ -38,7 +43,12 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
         seeds = seeds.or(other.seeds);
     }
     if let Some(cluster) = seeds {
-        let view = join::join_when_ready(&cluster, &names, settings).await?;
+        let view = tokio::select! {
+            view = join::join_when_ready(&cluster, &names, settings) => view?,
+            // Other servers of this machine are members already, and their stop must not wait for the cluster.
+            () = signals.stop().cancelled() => return Ok((servers, banner)),
+        };
+        signals.begin_serving()?;
         banner.quorum = settings.quorum_in(&view)?;
         for server in &servers {
             // If the server already holds records, a member has given it the view.

@@ -198,11 +198,13 @@ pub(crate) async fn until_signal(
     front_ends: Vec<FrontEnds>,
     banner: &Banner,
     reload: &Reload,
+    signals: &Signals,
 ) -> anyhow::Result<()> {
-    // Until here, a signal kills the process. During startup that is safe, and faster than a clean stop.
-    let mut signals = Signals::install().context("cannot listen for signals")?;
-    banner.print();
-    notify::ready();
+    // After a stop signal during the start, no clients are invited.
+    if !signals.stop().is_cancelled() {
+        banner.print();
+        notify::ready();
+    }
     while signals.next().await == Asked::Reload {
         notify::reloading();
         reload.run();
@@ -210,7 +212,6 @@ pub(crate) async fn until_signal(
     }
     notify::stopping();
     tracing::info!("stopping");
-    signals.exit_at_next();
     drop(front_ends);
     let mut stops = JoinSet::new();
     for server in servers {

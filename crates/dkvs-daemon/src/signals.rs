@@ -1,9 +1,15 @@
 //! Signal handling. The first SIGINT or SIGTERM starts a clean stop, and the second exits at once. SIGHUP reloads the
 //! keys, which is harmless when a closing terminal sends it.
+//!
+//! Until a server serves, the first signal ends the process. That is safe, and does not wait for a long migration.
 
-use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use anyhow::Context;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 /// The conventional status after an interrupt: 128 + SIGINT.
 const STATUS_INTERRUPTED: i32 = 130;
@@ -14,54 +20,76 @@ pub(crate) enum Asked {
     Reload,
 }
 
-/// Handlers for SIGINT (Ctrl-C), SIGTERM and SIGHUP. Once installed, these signals no longer kill the process.
+/// Keeps what signals have asked for, until the process can do it.
 pub(crate) struct Signals {
-    hangup: Signal,
-    interrupt: Signal,
-    terminate: Signal,
+    has_handlers: bool,
+    state: Arc<SignalState>,
+}
+
+#[derive(Default)]
+struct SignalState {
+    is_serving: AtomicBool,
+    stop: CancellationToken,
+    reload: Notify,
 }
 
 impl Signals {
-    pub(crate) fn install() -> io::Result<Self> {
-        Ok(Self {
-            hangup: signal(SignalKind::hangup())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-        })
+    pub(crate) fn new() -> anyhow::Result<Self> {
+        let mut signals = Self { has_handlers: false, state: Arc::default() };
+        // The first process of a container gets no signal that it has no handler for.
+        if std::process::id() == 1 {
+            signals.install_handlers()?;
+        }
+        Ok(signals)
     }
 
-    pub(crate) async fn next(&mut self) -> Asked {
+    /// From now on, the first stop signal asks for a clean stop. Call this before a server serves.
+    pub(crate) fn begin_serving(&mut self) -> anyhow::Result<()> {
+        self.state.is_serving.store(true, Ordering::Relaxed);
+        if self.has_handlers { Ok(()) } else { self.install_handlers() }
+    }
+
+    /// Is cancelled once a clean stop has been asked for.
+    pub(crate) fn stop(&self) -> &CancellationToken {
+        &self.state.stop
+    }
+
+    pub(crate) async fn next(&self) -> Asked {
         tokio::select! {
-            _ = self.hangup.recv() => Asked::Reload,
-            _ = self.interrupt.recv() => Asked::Stop,
-            _ = self.terminate.recv() => Asked::Stop,
+            () = self.state.stop.cancelled() => Asked::Stop,
+            () = self.state.reload.notified() => Asked::Reload,
         }
     }
 
-    /// Exits at the next stop signal, even in the middle of a clean stop.
-    pub(crate) fn exit_at_next(mut self) {
+    fn install_handlers(&mut self) -> anyhow::Result<()> {
+        let listen = |kind| signal(kind).context("cannot listen for signals");
+        let mut hangup = listen(SignalKind::hangup())?;
+        let mut interrupt = listen(SignalKind::interrupt())?;
+        let mut terminate = listen(SignalKind::terminate())?;
+        let state = self.state.clone();
         tokio::spawn(async move {
-            while self.next().await != Asked::Stop {}
-            tracing::warn!("stopped at once by a second signal; the next start will recover the data");
-            crate::stderr::flush();
-            std::process::exit(STATUS_INTERRUPTED);
+            loop {
+                tokio::select! {
+                    _ = hangup.recv() => state.reload.notify_one(),
+                    _ = interrupt.recv() => state.stop_or_exit(),
+                    _ = terminate.recv() => state.stop_or_exit(),
+                }
+            }
         });
+        self.has_handlers = true;
+        Ok(())
     }
 }
 
-/// Runs `start`, and lets a stop signal end the process meanwhile. That is the default, except for the first process of
-/// a container: the kernel drops the signals that it has no handler for.
-pub(crate) async fn interruptible<T>(start: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    if std::process::id() != 1 {
-        return start.await;
-    }
-    let mut signals = Signals::install()?;
-    let watch = tokio::spawn(async move {
-        while signals.next().await != Asked::Stop {}
+impl SignalState {
+    fn stop_or_exit(&self) {
+        if self.stop.is_cancelled() {
+            tracing::warn!("stopped at once by a second signal; the next start will recover the data");
+        } else if self.is_serving.load(Ordering::Relaxed) {
+            self.stop.cancel();
+            return;
+        }
         crate::stderr::flush();
         std::process::exit(STATUS_INTERRUPTED);
-    });
-    let started = start.await;
-    watch.abort();
-    started
+    }
 }

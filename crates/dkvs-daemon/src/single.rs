@@ -19,6 +19,7 @@ use crate::banner::{Banner, Row};
 use crate::config::Config;
 use crate::running::{Data, Running, directory_name};
 use crate::settings::Settings;
+use crate::signals::Signals;
 use crate::{join, listen, remembered};
 
 /// The default ring file, in the working directory.
@@ -39,6 +40,7 @@ pub(crate) async fn start(
     machine: &[ServerName],
     plan: &SinglePlan,
     settings: &Settings,
+    signals: &mut Signals,
 ) -> anyhow::Result<Started> {
     let config = &settings.config;
     let data_dir = settings.store.is_some().then(|| {
@@ -158,8 +160,13 @@ pub(crate) async fn start(
         pairs: plan.pairs.len(),
         note: None,
     };
+    let seeds = seeds.filter(|_| !is_in_a_cluster).map(str::to_owned);
+    // A server that has yet to join serves nobody.
+    if seeds.is_none() {
+        signals.begin_serving()?;
+    }
     let server = Running::start(port, data, plan.pairs.clone(), server_config).await?;
-    Ok(Started { server, banner, seeds: seeds.filter(|_| !is_in_a_cluster).map(str::to_owned) })
+    Ok(Started { server, banner, seeds })
 }
 
 /// Takes the server's name from the configuration, if the command line has none.

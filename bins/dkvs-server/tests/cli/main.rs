@@ -9,6 +9,7 @@ mod arguments;
 mod check;
 #[cfg(target_os = "linux")]
 mod descriptors;
+mod early_signals;
 mod environment;
 mod files;
 mod health;
