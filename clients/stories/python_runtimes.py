@@ -141,6 +141,16 @@ class Connections(unittest.TestCase):
         self.echo.release.set()
         self.assertEqual(self.blocking.get("next").value, b"next")
 
+    def test_a_cancelled_waiter_frees_again_until_its_claim_has_had_time_to_arrive(self):
+        async def main():
+            waiter = asyncio.create_task(self.asyncio.lock("held").__aenter__())
+            await asyncio.to_thread(until, lambda: self.echo.requests)
+            await cancel_until_done(waiter)
+            await asyncio.to_thread(until, lambda: sum(it.startswith(b"DELETE") for it in self.echo.requests) >= 3)
+            self.echo.release.set()
+
+        asyncio.run(main())
+
     def test_an_upload_to_a_server_that_reads_nothing_ends(self):
         with socket.create_server(("127.0.0.1", 0)) as deaf:
             url = f"http://127.0.0.1:{deaf.getsockname()[1]}"

@@ -137,7 +137,7 @@ class Echo(Listener):
         with client, contextlib.suppress(OSError):
             while request := message(client):
                 self.requests.append(request)
-                key = unquote_to_bytes(re.search(rb"/v2/\w+/([^? ]*)", request)[1])
+                key = unquote_to_bytes(re.search(rb"/v2/[^? ]*/([^? ]*)", request)[1])
                 if key.startswith(b"held"):
                     self.release.wait()
                 if key.startswith(b"lost"):

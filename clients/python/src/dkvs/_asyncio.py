@@ -12,7 +12,7 @@ from ._errors import ClosedError, LockLostError
 from ._failover import Servers
 from ._items import DeleteRangeOptions, Item, ItemSteps, NewItems, Page, RangeOptions, after_page, range_to_delete
 from ._keys import Change, Got, Keys, Merge, ReadOptions, Scope, UpdateOptions, WriteOptions
-from ._locks import Lease, Lock
+from ._locks import FREE_AGAIN_AFTER, Lease, Lock
 from ._merging import MergingOptions, MergingSteps, NewFields
 from ._registers import Conditions, RegisterSteps, SetOptions, Versioned
 
@@ -121,7 +121,14 @@ class AsyncClient(AsyncQuorumKeys):
             # A cancel scope of anyio cancels every `await`, and the end of `asyncio.run` even a shielded task. Neither
             # stops a thread, and `asyncio.run` waits for it.
             if not is_done:
-                loop.run_in_executor(None, self._blocking.run, lease.free())
+                self._free_on_a_thread(lease)
+            if lease.has_unanswered_claim:
+                for seconds in FREE_AGAIN_AFTER:
+                    loop.call_later(seconds, self._free_on_a_thread, lease)
+
+    def _free_on_a_thread(self, lease: Lease) -> None:
+        with suppress(RuntimeError):  # The loop has ended, so the lock ends with its lease.
+            asyncio.get_running_loop().run_in_executor(None, self._blocking.run, lease.free())
 
     async def _renew(self, lease: Lease, limit: asyncio.Timeout) -> None:
         loop = asyncio.get_running_loop()

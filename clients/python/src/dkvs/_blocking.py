@@ -12,7 +12,7 @@ from ._errors import ClosedError, LockLostError
 from ._failover import Servers
 from ._items import DeleteRangeOptions, Item, ItemSteps, NewItems, Page, RangeOptions, after_page, range_to_delete
 from ._keys import Change, Got, Keys, Merge, ReadOptions, Scope, UpdateOptions, WriteOptions
-from ._locks import Lease, Lock
+from ._locks import FREE_AGAIN_AFTER, Lease, Lock
 from ._merging import MergingOptions, MergingSteps, NewFields
 from ._registers import Conditions, RegisterSteps, SetOptions, Versioned
 
@@ -102,7 +102,7 @@ class Client(QuorumKeys):
         finally:
             is_over.set()
             has_lasted = lease.end()
-            was_there = self._run(lease.free())
+            was_there = self._free(lease)
         if not (has_lasted and was_there):
             raise LockLostError("the lock was lost before the end of its block")
 
@@ -115,6 +115,15 @@ class Client(QuorumKeys):
 
     def __exit__(self, *exception: object) -> None:
         self.close()
+
+    def _free(self, lease: Lease) -> bool:
+        was_there = self._run(lease.free())
+        if lease.has_unanswered_claim:
+            for seconds in FREE_AGAIN_AFTER:
+                timer = threading.Timer(seconds, self._run, [lease.free()])
+                timer.daemon = True
+                timer.start()
+        return was_there
 
     def _renew(self, lease: Lease, is_over: threading.Event) -> None:
         while lease.seconds_left() > 0 and not is_over.wait(max(0.0, lease.seconds_to_renewal())):

@@ -35,6 +35,9 @@ LONGEST_PAUSE = 1.0
 SHARES_MAX = 3
 """A silent server takes at least a third of the timeout, so that a slow one is not given up too soon."""
 
+LAST_ATTEMPT_MIN = 1.0
+"""The seconds that an attempt still gets when the timeout is nearly over."""
+
 SERVER_PART = 0.9
 """The part of an attempt's time that its server may use. The rest lets a refusal arrive."""
 
@@ -61,6 +64,8 @@ class Request:
     """The seconds for which a server may hold it on purpose."""
     timeout: float | None = None
     is_for_lease: bool = False
+    deadline: float = 0.0
+    """When its last attempt may begin. `Servers.ask` sets it."""
     may_have_run: bool = False
     """Whether an attempt that has failed may have had an effect. `Servers.ask` sets it."""
 
@@ -108,7 +113,7 @@ class Servers:
         # A closed client still tries once to free its locks.
         if not request.is_for_lease:
             self.check_open()
-        deadline = time.monotonic() + request.wait + (request.timeout or self.timeout)
+        request.deadline = time.monotonic() + request.wait + (request.timeout or self.timeout)
         pause = FIRST_PAUSE
         while True:
             first = self._current
@@ -130,11 +135,11 @@ class Servers:
                 request.may_have_run |= _may_have_run(answer)
                 self._turn_from(server)
                 self.check_open()
-                if time.monotonic() >= deadline or (request.may_have_run and not request.is_repeatable):
+                if time.monotonic() >= request.deadline or (request.may_have_run and not request.is_repeatable):
                     raise UnavailableError(_listed(failures))
             if untrusted == len(self.all):
                 raise InvalidRequestError(_listed(failures))
-            yield min(pause, max(0.0, deadline - time.monotonic()))
+            yield min(pause, max(0.0, request.deadline - time.monotonic()))
             self.check_open()
             pause = min(2 * pause, LONGEST_PAUSE)
 
@@ -161,7 +166,8 @@ class Servers:
         if len(target) > TARGET_LEN_MAX:
             raise InvalidRequestError(f"the key does not fit a URL, which has at most {TARGET_LEN_MAX} bytes")
         timeout = request.timeout or self.timeout
-        share = timeout / min(len(self.all), SHARES_MAX)
+        left = max(LAST_ATTEMPT_MIN, request.deadline - time.monotonic())
+        share = min(left, timeout / min(len(self.all), SHARES_MAX))
         # A request that has no second chance gets all the time.
         seconds = share if request.is_repeatable else timeout
         headers = self._headers | server.headers | request.headers

@@ -19,6 +19,9 @@ RENEW_AFTER = 1 / 3
 GIVE_UP_AFTER = 4 / 5
 """Parts of the lease. The last fifth is the holder's time to stop."""
 
+FREE_AGAIN_AFTER = (0.1, 1.0)
+"""Seconds. The request that frees a lock can overtake an interrupted one that takes it."""
+
 
 class Lock:
     """A lock that is held."""
@@ -51,6 +54,8 @@ class Lease:
         self._ttl = float(ttl)
         self._wait = math.inf if wait is None else float(wait)
         self._began = -math.inf
+        self.has_unanswered_claim = False
+        """Whether a request that takes the lock may still be on its way."""
 
     def seconds_left(self) -> float:
         return self._began + GIVE_UP_AFTER * self._ttl - _now()
@@ -64,7 +69,15 @@ class Lease:
             asked = _now()
             poll = min(POLL, max(0.0, end - asked))
             query = {"holder": self._holder, "ttl": self._ttl, "wait": poll}
-            response = yield from self._servers.ask(Request("PUT", self._path, (200, 409), query, wait=poll))
+            request = Request("PUT", self._path, (200, 409), query, wait=poll)
+            self.has_unanswered_claim = True
+            try:
+                response = yield from self._servers.ask(request)
+            except DkvsError:
+                # Only `close` gives a request up before its time is over.
+                self.has_unanswered_claim = self._servers.is_closed
+                raise
+            self.has_unanswered_claim = False
             if response.status == 200:
                 self._began = asked
                 # After a long wait, nobody here knows when the lease has begun.
@@ -104,8 +117,11 @@ class Lease:
             response = yield from self._servers.ask(request)
         except DkvsError:
             return True  # The lock ends with its lease.
+        if response.status == 204:
+            self.has_unanswered_claim = False
+            return True
         # A copy whose answer was lost may have freed it.
-        return response.status == 204 or request.may_have_run
+        return request.may_have_run
 
     def _ask_to_renew(self) -> Steps[float]:
         """Returns the start of the new lease."""
