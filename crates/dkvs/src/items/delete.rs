@@ -14,7 +14,7 @@ use crate::put::{Put, Written};
 
 /// The delete of a range has stopped. Repeating it is safe, but also deletes what was written since.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{error}; at least {deleted} items of the range were deleted before")]
+#[error("{error}{}", deleted_before(*.deleted))]
 #[non_exhaustive]
 pub struct DeleteError {
     /// The items that are certainly deleted.
@@ -105,6 +105,14 @@ impl<S: Socket> Range<S> {
             delete = delete.timeout(timeout);
         }
         delete.durability(settings.durability).sloppy(false)
+    }
+}
+
+fn deleted_before(items: usize) -> String {
+    match items {
+        0 => String::new(),
+        1 => "; at least one item of the range was deleted before".into(),
+        _ => format!("; at least {items} items of the range were deleted before"),
     }
 }
 
