@@ -17,6 +17,8 @@ fn generated_requests_get_the_answers_of_the_description() {
         .args(["run", &format!("http://{}/openapi.json", front_ends[0])])
         .args(["--max-examples", "20", "--generation-deterministic", "--continue-on-failure"])
         .args(["--exclude-checks", "positive_data_acceptance"])
+        // A generated timeout may be too short for any answer.
+        .args(["--header", "DKVS-Timeout: 30"])
         // The description has no schemas for the answers of `/v1`.
         .arg("--exclude-deprecated")
         .current_dir(directory.path())

@@ -60,11 +60,9 @@ pub fn http(to: SocketAddr, request: &str, headers: &[(&str, &str)], body: &[u8]
     let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let len = if is_chunked { String::new() } else { format!("content-length: {}\r\n", body.len()) };
     let head = format!("{request} HTTP/1.1\r\n{host}{headers}connection: close\r\n{len}\r\n");
-    // The front end may refuse a long request before it has read everything.
-    let _ = stream.write_all(&[head.as_bytes(), body].concat());
+    stream.write_all(&[head.as_bytes(), body].concat()).expect("even a refused request is read");
     let mut answer = Vec::new();
-    // An error after the answer means that the front end has closed a connection with unread bytes.
-    let _ = stream.read_to_end(&mut answer);
+    stream.read_to_end(&mut answer).expect("the connection ends without a reset");
     let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n");
     let end = end.unwrap_or_else(|| panic!("{request}: {:?}", String::from_utf8_lossy(&answer)));
     let head = String::from_utf8_lossy(&answer[..end]).into_owned();

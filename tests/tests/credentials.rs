@@ -259,7 +259,7 @@ fn front_ends_with_a_certificate_encrypt_everything() {
         assert!(start.elapsed() < PATIENCE, "the server does not read its new certificate");
     }
 
-    // Clients without encryption get no word of either protocol.
+    // Clients without encryption are not served.
     for (front_end, request) in
         [(redis, "PING\r\n"), (web, "GET /health HTTP/1.1\r\nhost: localhost\r\n\r\n")]
     {
@@ -267,7 +267,7 @@ fn front_ends_with_a_certificate_encrypt_everything() {
         stream.write_all(request.as_bytes()).unwrap();
         let mut answer = Vec::new();
         let _ = stream.read_to_end(&mut answer);
-        assert!(!answer.starts_with(b"+") && !answer.starts_with(b"HTTP"), "{}", answer.escape_ascii());
+        assert!(!answer.starts_with(b"+") && !answer.starts_with(b"HTTP/1.1 2"), "{}", answer.escape_ascii());
     }
 }
 

@@ -36,6 +36,17 @@ fn keys_and_values_of_any_bytes_go_in_and_come_out_at_every_front_end() {
     // A slash is the same key, escaped or not.
     assert_eq!(put(front_ends[0], "/v1/keys/x/y", b"1").status, 204);
     assert_eq!(get(front_ends[0], "/v1/keys/x%2Fy").body, b"1");
+    // A tilde escapes only on request, and only once.
+    assert_eq!(get(front_ends[0], "/v1/keys/x~2Fy").status, 404);
+    for (tildes, plain) in [
+        ("keys/~2E~2E~2f~FF?overwrite&", "keys/..%2F%FF"),
+        ("keys/~7E41~2541%7E20?overwrite&", "keys/~41%2541%20"),
+        ("items/p~2Fq/s~2F?overwrite&", "items/p%2Fq/s/"),
+        ("registers/1/a~20b?", "registers/1/a%20b"),
+    ] {
+        assert_eq!(put(front_ends[0], &format!("/v2/{tildes}escape=tilde"), b"2").status, 204, "{tildes}");
+        assert_eq!(get(front_ends[0], &format!("/v2/{plain}")).body, b"2", "{plain}");
+    }
 
     let long = vec![b'v'; 100_000];
     assert_eq!(put(front_ends[0], "/v1/keys/long", &long).status, 204);
@@ -93,9 +104,13 @@ fn a_wrong_request_is_told_what_is_wrong_and_changes_nothing() {
     let cases = [
         ("GET /v1/keys/", 404, "not_found", "/openapi.json"),
         ("POST /v1/keys/k", 405, "usage", "/openapi.json"),
-        ("PUT /v1/keys/k?ttl=soon", 400, "usage", "ttl"),
+        ("PUT /v1/keys/k?ttl=soon", 400, "usage", "ttl must be a number of seconds"),
         ("PUT /v1/keys/k?ttl=0", 400, "usage", "1 ms to 100 years"),
-        ("PUT /v1/keys/k?r=2", 400, "usage", "unknown field `r`, expected one of `n`, `w`"),
+        ("PUT /v1/keys/k?r=2", 400, "usage", "no parameter `r` here; this request takes `n`, `w`"),
+        ("PUT /v1/keys/k?w=-1", 400, "usage", "w must be a positive"),
+        ("PUT /v1/keys/k?w=1&w=1", 400, "usage", "`w` is given twice"),
+        ("PUT /v1/keys/k?escape=percent", 400, "usage", "escape must be tilde"),
+        ("PUT /v1/keys/k~2?escape=tilde", 400, "usage", "two hexadecimal digits"),
         ("PUT /v1/keys/k?w=4", 400, "usage", "w is 4; it must be at most 3, the number of copies (n)"),
         ("DELETE /v1/keys/k?ttl=5", 400, "usage", "a deletion does not expire"),
         ("GET /v1/keys/k?n=9", 400, "usage", "n is 9; it must be at most 3, the number of servers"),

@@ -182,13 +182,17 @@ async fn clients_that_stop_reading_or_sending_cost_only_themselves() {
         [(); 40].map(|()| begin("GET /v1/keys/long HTTP/1.1\r\naccept: text/event-stream".into()));
     server.until_gauge("dkvs_waiters", 40.0).await;
     let mut stalled = [(); 70].map(|()| begin(format!("PUT {KEY} HTTP/1.1\r\ncontent-length: {LEN}")));
+    let most = vec![0; LEN - 1];
+    for stream in &mut stalled {
+        stream.write_all(&most).unwrap();
+    }
 
     // Each event of this value has six bytes for one, so two of them fill a socket.
     let mut awake = server.events("/v1/keys/long", "");
     awake.next();
     for _ in 0..2 {
         server.client.put("long", vec![1; LEN]).await.unwrap();
-        assert_eq!(get(server.http, KEY, ("accept", "*/*")).text(), "short");
+        assert_eq!(get(server.http, KEY, ("dkvs-timeout", "60")).text(), "short");
         assert!(awake.next().is_some_and(|(_, data)| data.len() > LEN));
     }
     let mut answer = String::new();

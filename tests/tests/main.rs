@@ -50,6 +50,7 @@ mod health;
 mod http;
 mod http_items;
 mod http_merging;
+mod http_refusals;
 mod http_registers;
 mod http_v2;
 mod http_watch;

@@ -40,8 +40,11 @@ impl HttpConnection {
     }
 
     async fn ask(&mut self, request: &str, body: &str) -> Response {
-        let text =
-            format!("{request} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        let text = format!(
+            "{request} HTTP/1.1\r\nhost: localhost\r\ndkvs-timeout: {}\r\ncontent-length: {}\r\n\r\n{body}",
+            PATIENCE.as_secs(),
+            body.len()
+        );
         self.0.write_all(text.as_bytes()).await.unwrap();
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
@@ -208,6 +211,32 @@ async fn a_stop_refuses_new_connections_and_finishes_a_request_that_has_begun() 
     let statuses: Vec<_> =
         answer.lines().filter_map(|line| line.strip_prefix("HTTP/1.1 ")?.get(..1)).collect();
     assert!(statuses == ["1", "2"] && answer.contains("connection: close"), "{answer}");
+}
+
+#[tokio::test]
+async fn a_write_waits_as_long_as_it_has_asked_and_a_stop_still_answers_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let (fleet, http) = fleet_with_front_ends(directory.path(), "");
+    HttpClient::new(&http[..1], 0).ask("PUT /v2/registers/1/k", "old").await;
+    fleet.pause(1);
+    fleet.pause(2);
+    let mut streams = Vec::new();
+    for path in ["keys/k?overwrite", "registers/1/k"] {
+        let HttpConnection(mut stream) = HttpConnection::open(http[0]).await.unwrap();
+        let headers = "host: localhost\r\ndkvs-timeout: 1e9\r\nexpect: 100-continue\r\ncontent-length: 1";
+        stream.write_all(format!("PUT /v2/{path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).await.unwrap();
+        stream.read_line(&mut String::new()).await.unwrap();
+        stream.write_all(b"v").await.unwrap();
+        streams.push((path, stream));
+    }
+
+    fleet.signal(0, "TERM");
+    for (path, mut stream) in streams {
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        assert!(answer.contains("HTTP/1.1 504") && answer.contains("the server is stopping"), "{answer}");
+        assert_eq!(answer.contains("dkvs-operation: "), path.starts_with("registers"), "{answer}");
+    }
 }
 
 #[tokio::test]

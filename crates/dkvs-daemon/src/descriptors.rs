@@ -13,8 +13,8 @@ const STORE_RESERVE: usize = 192;
 /// Descriptors of one server beside its store and its connections: its port and its event loop.
 const SERVER_RESERVE: usize = 8;
 
-/// Descriptors of the process: standard streams, signals, listeners and event loops of front ends, name lookups, and
-/// files reloaded on SIGHUP.
+/// Descriptors of the process: standard streams, signals, listeners and event loops of front ends, name lookups, files
+/// reloaded on SIGHUP, and HTTP connections that are being refused.
 const PROCESS_RESERVE: usize = 64;
 
 /// Limit on the outgoing connections of a server or a front end, unless `streams_max` is larger.

@@ -8,17 +8,17 @@ use axum::Json;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dkvs_metrics::{Outcome, Permit};
+use dkvs_metrics::Outcome;
 use hyper::body::{Body, Frame, SizeHint};
 use serde_json::{Value as Json_, json};
 
 use crate::api;
-use crate::memory::ValueMemory;
+use crate::memory::{Reservation, ValueMemory};
 
 /// The header with the context of a key, in both directions.
 pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("dkvs-context");
 
-/// Values are sent in chunks of this size, so that a slow client's response holds its permit to the end.
+/// Values are sent in chunks of this size, so that a slow client's response holds its memory to the end.
 const PIECE_LEN: usize = 64 << 10;
 
 /// A response, with the outcome to count in the metrics.
@@ -69,6 +69,11 @@ pub(crate) fn error(error: &dkvs::Error) -> Early {
     (outcome, answer)
 }
 
+/// A failure within a response: that of an item, or of a stream of events.
+pub(crate) fn error_json(error: &dkvs::Error) -> Json_ {
+    failure(classify(error).2, &error.to_string()).0
+}
+
 /// The outcome for the metrics, the status code, and the field `kind`.
 pub(crate) fn classify(error: &dkvs::Error) -> (Outcome, StatusCode, &'static str) {
     use dkvs::Error::{Connect, Refused, Siblings, TooManySiblings, Unavailable, Unknown, Usage, WrongRing};
@@ -106,15 +111,15 @@ pub(crate) fn with_value(value: Bytes, memory: &ValueMemory) -> Result<Early, Ea
 
 /// A 200 whose body counts against `memory` until it is sent.
 pub(crate) fn with_body(kind: &'static str, body: Bytes, memory: &ValueMemory) -> Result<Early, Early> {
-    let permit = memory.try_take(body.len()).ok_or_else(no_capacity)?;
-    let body = axum::body::Body::new(Value { rest: body, _permit: permit });
+    let reserved = memory.try_take(body.len()).ok_or_else(no_capacity)?;
+    let body = axum::body::Body::new(Value { rest: body, _reserved: reserved });
     Ok((Outcome::Ok, ([(header::CONTENT_TYPE, kind)], body).into_response()))
 }
 
-/// A response body that holds a permit for its bytes.
+/// A response body that holds the reservation for its bytes.
 struct Value {
     rest: Bytes,
-    _permit: Permit,
+    _reserved: Reservation,
 }
 
 impl Body for Value {

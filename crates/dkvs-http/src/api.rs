@@ -63,8 +63,7 @@ impl Api {
             (Self::V2, _) => json!({ "value": ReadableBytes(value), "expires_ms": expires_ms }),
             (Self::V1, Ok(text)) => json!({ "value": text, "encoding": "utf8", "expires_ms": expires_ms }),
             (Self::V1, Err(_)) => {
-                let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
-                json!({ "value_hex": hex, "encoding": "hex", "expires_ms": expires_ms })
+                json!({ "value_hex": hex(value), "encoding": "hex", "expires_ms": expires_ms })
             }
         }
     }
@@ -77,4 +76,14 @@ impl Api {
             (Self::V1, Err(_)) => json!({ "key_base64": BASE64_STANDARD.encode(key) }),
         }
     }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let mut text = String::with_capacity(2 * bytes.len());
+    for byte in bytes {
+        text.push(DIGITS[usize::from(byte >> 4)].into());
+        text.push(DIGITS[usize::from(byte & 15)].into());
+    }
+    text
 }

@@ -6,13 +6,13 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::{HeaderValue, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use dkvs_metrics::{Budget, Permit};
 use dkvs_net::threads::Threads;
 use dkvs_tls::{Stream, Tls};
@@ -28,17 +28,34 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::detached::{self, KeptOpen};
+use crate::detached;
+use crate::exchange::{Exchanges, LentStream};
+use crate::linger::{self, Refusal};
 use crate::memory::ValueMemory;
 use crate::progress::ConnectionActivity;
-use crate::stop::{GRACE, close_port, notice_ends, refuse_next};
+use crate::stop::{GRACE, STOPPING, close_port, notice_ends};
 
 /// The default limit on concurrent connections. Seven eighths of them may wait for a key.
 pub const CONNECTIONS_MAX: usize = 4_096;
 
-/// The response to a connection over the limit.
-const NO_CAPACITY: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+/// So many connections above the limit are refused at once. Further ones wait in the kernel's queue.
+const REFUSALS_MAX: usize = 32;
+
+/// The times that one of them has for its handshake, and then for its request.
+const REFUSAL_HANDSHAKE_MAX: Duration = Duration::from_secs(2);
+const REFUSAL_TIME_MAX: Duration = Duration::from_secs(5);
+
+const NO_CAPACITY: Refusal = Refusal {
+    status: StatusCode::SERVICE_UNAVAILABLE,
+    kind: "refused",
+    reason: "overloaded: this server has too many connections; try again later, or ask another one",
+};
+
+const NOT_ENCRYPTED: Refusal = Refusal {
+    status: StatusCode::BAD_REQUEST,
+    kind: "usage",
+    reason: "this port needs TLS: use https:// in place of http://",
+};
 
 /// Deadline for the head of a request. It is also the keep-alive timeout.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(30);
@@ -70,15 +87,24 @@ impl Caller {
 pub(crate) struct Limits {
     pub(crate) connections: Budget,
     pub(crate) memory: ValueMemory,
+    /// Cancelled when a stop waits no longer for requests.
+    pub(crate) cutoff: CancellationToken,
+}
+
+/// A connection's share of the file descriptors.
+struct Admission {
+    is_refused: bool,
+    _permit: Permit,
 }
 
 /// What a connection still needs after its requests.
 enum Rest {
+    /// It has failed or stalled.
     Nothing,
+    /// An [orderly close](linger), perhaps after a last response.
+    Close(Option<Refusal>),
     /// The body of the last response.
     Endless(Body),
-    /// The front end stops, and the client may not know.
-    Refusal,
 }
 
 /// Serves connections until `stop` is cancelled, and then [stops in order](crate::stop).
@@ -86,30 +112,33 @@ pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<Tls>,
     routers: Threads<Router>,
-    Limits { connections, memory }: Limits,
+    Limits { connections, memory, cutoff }: Limits,
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
+    let refusals = Budget::new(REFUSALS_MAX);
     // Cancelled only once the port is closed, or clients would connect again just as it closes.
     let closing = CancellationToken::new();
-    let start = |(stream, from): (TcpStream, SocketAddr)| {
+    let start = |(stream, from): (TcpStream, SocketAddr), admission: Admission| {
         // This fails only if the connection has ended, which its first read shows.
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-        let Some(permit) = connections.try_take(1) else {
-            // Best effort: the connection closes either way.
-            return drop(stream.try_write(NO_CAPACITY));
-        };
         let thread = routers.pick();
         let Ok(stream) = thread.adopt(stream) else { return };
         let stream = Watched { stream, progress: ConnectionActivity::new(memory.clone()) };
-        let serving =
-            connection(stream, Caller(from.ip()), tls.clone(), thread.state.clone(), permit, closing.clone());
+        let serving = connection(
+            stream,
+            Caller(from.ip()),
+            tls.clone(),
+            thread.state.clone(),
+            admission,
+            closing.clone(),
+        );
         let runtime = thread.runtime.clone();
         drop(tasks.spawn_on(serving.map(|()| drop(thread)), &runtime));
     };
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         match accepted {
-            Ok(accepted) => start(accepted),
+            Ok(accepted) => start(accepted, admit(&connections, &refusals).await),
             // Load balancers reset their health-check connections. That needs no backoff.
             Err(error)
                 if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
@@ -119,11 +148,28 @@ pub(crate) async fn serve(
             }
         }
     }
-    close_port(listener).into_iter().for_each(start);
+    let backlog = close_port(listener);
     closing.cancel();
     tasks.close();
-    // Requests that take longer are cut off.
-    let _ = timeout(GRACE, tasks.wait()).await;
+    let finish = async {
+        for accepted in backlog {
+            start(accepted, admit(&connections, &refusals).await);
+        }
+        tasks.wait().await;
+    };
+    if timeout(GRACE, finish).await.is_err() {
+        cutoff.cancel();
+        let _ = timeout(CLOSE_TIME_MAX, tasks.wait()).await;
+    }
+}
+
+/// Waits until a connection can be served or refused.
+async fn admit(connections: &Budget, refusals: &Budget) -> Admission {
+    tokio::select! {
+        biased;
+        permit = connections.take(1) => Admission { is_refused: false, _permit: permit },
+        permit = refusals.take(1) => Admission { is_refused: true, _permit: permit },
+    }
 }
 
 async fn connection(
@@ -131,32 +177,67 @@ async fn connection(
     caller: Caller,
     tls: Option<Tls>,
     router: Router,
-    permit: Permit,
+    admission: Admission,
     closing: CancellationToken,
 ) {
-    let progress = stream.progress.clone();
-    let opened = tokio::select! {
-        biased;
-        opened = timeout(HEAD_TIME_MAX, Stream::open(stream, tls.as_ref())) => opened,
-        () = notice_ends(&closing) => return,
+    let tls = tls.as_ref();
+    // The refusal is boxed, so that this rare path does not enlarge every connection's future.
+    let ended = if admission.is_refused {
+        Box::pin(refuse(stream, tls)).await
+    } else {
+        converse(stream, caller, tls, router, &closing).await
     };
-    let mut stream = match opened {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return tracing::debug!(%error, "no encryption with an HTTP client"),
-        Err(_) => return,
+    if let Err(error) = ended {
+        tracing::debug!(%error, "an HTTP connection failed");
+    }
+}
+
+async fn refuse(stream: Watched, tls: Option<&Tls>) -> io::Result<()> {
+    let mut stream = timeout(REFUSAL_HANDSHAKE_MAX, open(stream, tls)).await??;
+    // A client that has made a handshake is about to send a request.
+    let pause_max = if tls.is_some() { REFUSAL_HANDSHAKE_MAX } else { linger::BRIEF };
+    timeout(REFUSAL_TIME_MAX, linger::close(&mut stream, Some(NO_CAPACITY), pause_max)).await?
+}
+
+/// Runs the handshake, if the port has TLS. A client that sends plain HTTP there is refused in plain HTTP.
+async fn open(mut stream: Watched, tls: Option<&Tls>) -> io::Result<Stream<Watched>> {
+    if tls.is_some() {
+        let mut first = [0];
+        stream.stream.peek(&mut first).await?;
+        // A method begins with a letter, and a TLS record does not.
+        if first[0].is_ascii_alphabetic() {
+            Box::pin(linger::close(&mut stream, Some(NOT_ENCRYPTED), linger::PATIENT)).await?;
+            return Err(io::Error::other(NOT_ENCRYPTED.reason));
+        }
+    }
+    Stream::open(stream, tls).await
+}
+
+/// Serves a connection from its handshake to its close.
+async fn converse(
+    stream: Watched,
+    caller: Caller,
+    tls: Option<&Tls>,
+    router: Router,
+    closing: &CancellationToken,
+) -> io::Result<()> {
+    let progress = stream.progress.clone();
+    let mut stream = tokio::select! {
+        biased;
+        opened = timeout(HEAD_TIME_MAX, open(stream, tls)) => opened??,
+        () = notice_ends(closing) => return Ok(()),
     };
     // Boxed, so that its memory is free during an endless body.
-    let sent = match Box::pin(requests(&mut stream, caller, router, &progress, &closing)).await {
-        Rest::Nothing => Ok(()),
-        Rest::Endless(body) => detached::send(&mut stream, body, || progress.stalled()).await,
-        Rest::Refusal => refuse_next(&mut stream).await,
-    };
-    if let Err(error) = sent {
-        tracing::debug!(%error, "an HTTP stream failed");
+    let rest = Box::pin(requests(&mut stream, caller, router, &progress, closing)).await;
+    match rest {
+        Rest::Nothing => {}
+        Rest::Endless(body) => detached::send(&mut stream, body, || progress.stalled()).await?,
+        Rest::Close(refusal) => {
+            let pause_max = if closing.is_cancelled() { linger::BRIEF } else { linger::PATIENT };
+            return linger::close(&mut stream, refusal, pause_max).await;
+        }
     }
-    // An error means that the client has gone first.
-    let _ = timeout(CLOSE_TIME_MAX, stream.shutdown()).await;
-    drop(permit);
+    timeout(CLOSE_TIME_MAX, stream.shutdown()).await?
 }
 
 /// Answers a connection's requests.
@@ -172,34 +253,37 @@ async fn requests(
     let router = TowerToHyperService::new(router);
     // Set by a response that is the last of its connection.
     let rest = Mutex::new(None);
+    let exchanges = Arc::new(Exchanges::default());
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(caller);
         request.extensions_mut().insert(progress.clone());
-        router.call(request).map_ok(|mut response| {
+        router.call(request.map(|body| exchanges.request(body))).map_ok(|mut response| {
             let mut rest = rest.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(body) = detached::detach(&mut response) {
                 *rest = Some(Rest::Endless(body));
-            } else if closing.is_cancelled() {
+            } else if closing.is_cancelled() || exchanges.has_unread_body() {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-                *rest = Some(Rest::Nothing);
+                *rest = Some(Rest::Close(None));
             }
-            response
+            response.map(|body| exchanges.response(body))
         })
     });
-    let mut serving = pin!(builder.serve_connection(TokioIo::new(KeptOpen(stream)), service));
+    let mut serving =
+        pin!(builder.serve_connection(TokioIo::new(LentStream { stream, exchanges: &exchanges }), service));
     let ended = tokio::select! {
-        ended = serving.as_mut() => ended.map(|()| Rest::Nothing),
+        ended = serving.as_mut() => ended.map(|()| Rest::Close(None)),
         () = progress.stalled() => {
             tracing::debug!("closing an HTTP connection without progress");
             return Rest::Nothing;
         }
         () = notice_ends(closing) => {
             serving.as_mut().graceful_shutdown();
-            serving.as_mut().await.map(|()| Rest::Refusal)
+            serving.as_mut().await.map(|()| Rest::Close(Some(STOPPING)))
         }
     };
     match ended {
         Ok(otherwise) => rest.lock().unwrap_or_else(PoisonError::into_inner).take().unwrap_or(otherwise),
+        Err(error) if error.is_parse() => Rest::Close(exchanges.replacement()),
         Err(error) => {
             tracing::debug!(%error, "an HTTP connection failed");
             Rest::Nothing
@@ -264,7 +348,7 @@ mod tests {
     use super::*;
 
     fn limits(connections: Budget) -> Limits {
-        Limits { connections, memory: ValueMemory::new(0) }
+        Limits { connections, memory: ValueMemory::new(0), cutoff: CancellationToken::new() }
     }
 
     /// Sends a request, and returns the status line and the open connection.
@@ -313,7 +397,10 @@ mod tests {
 
         let (answer, first) = ask(address).await;
         assert_eq!(answer, "HTTP/1.1 200");
-        assert_eq!(ask(address).await.0, "HTTP/1.1 503");
+        let (answer, mut refused) = ask(address).await;
+        let mut rest = String::new();
+        refused.read_to_string(&mut rest).await.unwrap();
+        assert!(answer == "HTTP/1.1 503" && rest.contains(r#""kind":"refused""#), "{answer}{rest}");
         drop(first);
         while permits.level("").now > 0 {
             tokio::task::yield_now().await;

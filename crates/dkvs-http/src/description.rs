@@ -17,11 +17,27 @@ pub(crate) fn text() -> &'static str {
             let collection = for_collection(&paths["/v2/counters/{key}"], name);
             paths.insert(format!("/v2/{route}/{{key}}"), collection);
         }
+        for (path, route) in paths.iter_mut() {
+            add_common_parameters(path, route);
+        }
         let deprecated: Vec<_> = paths.iter().filter_map(|(path, route)| in_v1(path, route)).collect();
         paths.extend(deprecated);
         format!("{description:#}")
     });
     &TEXT
+}
+
+/// Adds the parameters that the routes with keys share.
+fn add_common_parameters(path: &str, route: &mut Value) {
+    if !path.contains("{key}") && !path.contains("{partition}") {
+        return;
+    }
+    let mut parameters = route["parameters"].as_array().cloned().unwrap_or_default();
+    parameters.push(json!({ "$ref": "#/components/parameters/escape" }));
+    if !path.starts_with("/v2/explain/") {
+        parameters.push(json!({ "$ref": "#/components/parameters/timeout" }));
+    }
+    route["parameters"] = parameters.into();
 }
 
 /// A single item has the operations of a quorum key.

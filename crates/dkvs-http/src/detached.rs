@@ -3,23 +3,18 @@
 //! Hyper sends only the head. It is one of HTTP/1.0, where a body has no chunks and ends with the connection.
 
 use std::convert::Infallible;
-use std::io::{self, IoSlice};
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::io;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Version, header};
 use axum::response::Response;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The extension that marks such a response.
 #[derive(Clone, Copy)]
 pub(crate) struct Endless;
-
-/// A connection whose shutdown only flushes it. Hyper's `without_shutdown` would drop the unsent end of a response.
-pub(crate) struct KeptOpen<S>(pub(crate) S);
 
 /// Takes the body out of an [`Endless`] response.
 pub(crate) fn detach(response: &mut Response) -> Option<Body> {
@@ -53,41 +48,5 @@ pub(crate) async fn send<F: Future<Output = ()>>(
             written = write => written?,
             () = stalled() => return Err(io::ErrorKind::TimedOut.into()),
         }
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for KeptOpen<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, into)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for KeptOpen<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_flush(cx)
     }
 }

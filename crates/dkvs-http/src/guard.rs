@@ -16,11 +16,14 @@ use axum::response::Response;
 use dkvs::ServerList;
 use dkvs::servers::Host;
 
-use crate::answer::failed;
+use crate::answer::{Early, failed};
 use crate::api::Api;
-use crate::{FrontEnd, access};
+use crate::{FrontEnd, access, escape, stop, timeout};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// A refusal quotes so much of a name.
+const NAME_LEN_MAX: usize = 256;
 
 /// Added to every response. They keep a stored value from running as a page or script of this origin, and other sites
 /// from embedding a response.
@@ -64,6 +67,7 @@ impl Hosts<'_> {
         let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let host = text(header::HOST).unwrap_or_default();
         if !self.allow(host) {
+            let host = format!("{host:.NAME_LEN_MAX$}");
             return Err(format!(
                 "the Host {host:?} is not a name of this server: add it to http_hosts, or call it by its IP \
                  address, as localhost, or by a server's name in servers.txt"
@@ -73,7 +77,7 @@ impl Hosts<'_> {
             let site = origin.split_once("://").map(|(_, site)| site);
             if !site.is_some_and(|site| site.eq_ignore_ascii_case(host)) {
                 return Err(format!(
-                    "pages of {origin} may not use this server: call it from a program instead"
+                    "pages of {origin:.NAME_LEN_MAX$} may not use this server: call it from a program instead"
                 ));
             }
         }
@@ -94,7 +98,7 @@ pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Reque
     let hosts = Hosts { servers: ring.servers(), others: &front_end.hosts };
     let mut answer = match hosts.check(request.method(), request.headers()) {
         Ok(()) => match access::check(&front_end.credentials, &request) {
-            Ok(()) => next.run(request).await,
+            Ok(()) => run(&front_end, request, next).await.unwrap_or_else(|(_, failure)| failure),
             Err(refusal) => *refusal,
         },
         Err(reason) => failed(StatusCode::FORBIDDEN, "forbidden", &reason),
@@ -105,6 +109,18 @@ pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Reque
         headers.entry(name).or_insert(value);
     }
     answer
+}
+
+/// Applies the options that all routes have, and runs the handler.
+async fn run(front_end: &FrontEnd, mut request: Request, next: Next) -> Result<Response, Early> {
+    escape::normalize(request.uri_mut())?;
+    timeout::note(&mut request)?;
+    let is_read = request.method().is_safe();
+    tokio::select! {
+        biased;
+        answer = next.run(request) => Ok(answer),
+        () = front_end.cutoff.cancelled() => Err(stop::cut_off(is_read)),
+    }
 }
 
 #[cfg(test)]

@@ -17,20 +17,30 @@ use dkvs::items::{DeletedPage, Item, ItemPage, Range};
 use dkvs::{Bytes, Error, Operation, Put, Written};
 use dkvs_commands::ReadableBytes;
 use dkvs_metrics::Outcome;
+use futures::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use crate::FrontEnd;
-use crate::answer::{CONTEXT, Early, classify, error, failure, refused, usage, with_body, with_failure};
+use crate::answer::{
+    CONTEXT, Early, classify, error, error_json, failure, refused, usage, with_body, with_failure,
+};
 use crate::api::{self, Api};
+use crate::json_body::{Checked, NoString, Text, parsed};
 use crate::keys::{DurabilityLevel, Writing, check_unconditional, checked_context, scope, siblings};
-use crate::request::{self, Text, bytes_in_query, item_name, settings, unescaped};
+use crate::request::{self, bytes_in_query, item_name, settings, unescaped};
 use crate::syntax::Flag;
 use crate::watch::Event;
+use crate::{FrontEnd, timeout};
 
 /// The delete of a range begins no further page after this time.
 const DELETE_TIME: Duration = Duration::from_secs(1);
+
+/// A step that times out says more than the end of the request's time does, so it gets this long to report.
+const REPORT_TIME: Duration = Duration::from_millis(50);
+
+/// The puts of one POST that are under way at once.
+const PUTS_AT_ONCE: usize = 128;
 
 /// The most items in one POST.
 const PUT_ITEMS_MAX: usize = 1_000;
@@ -76,7 +86,8 @@ impl Ranging {
         given.filter_map(|(name, _, bound)| Some((name, bytes_in_query(uri, name)?, bound)))
     }
 
-    fn range(&self, front_end: &FrontEnd, uri: &Uri) -> Result<Range, Early> {
+    fn range(&self, front_end: &FrontEnd, head: &Parts) -> Result<Range, Early> {
+        let uri = &head.uri;
         let all = front_end.client.items(partition_key_in(uri)).range();
         let mut range = self.bounds(uri).fold(all, |range, (_, key, bound)| bound(range, key));
         if self.reverse.0 {
@@ -103,7 +114,7 @@ impl Ranging {
         if let Some(level) = self.durability {
             range = range.durability(level.into());
         }
-        Ok(range)
+        Ok(timeout::apply(head, range, Range::timeout))
     }
 }
 
@@ -125,17 +136,17 @@ fn stopped(error: &Error, has_written: bool, reason: &str, field: &str, value: V
 pub(crate) async fn range(
     State(front_end): State<Arc<FrontEnd>>,
     query: Result<Query<Ranging>, QueryRejection>,
-    uri: Uri,
+    head: Parts,
 ) -> Response {
     let answer = async {
         let settings = settings(query)?;
         if settings.w.is_some() || settings.durability.is_some() || settings.overwrite.0 {
             return Err(usage("w, durability and overwrite are for DELETE: leave them out"));
         }
-        let page = settings.range(&front_end, &uri)?.page().await;
+        let page = settings.range(&front_end, &head)?.page().await;
         let ItemPage { items, next, .. } = page.map_err(|failure| error(&failure))?;
-        let items: Vec<_> = items.iter().map(item_json).collect();
-        let page = json!({ "ok": true, "items": items, "next": next.map(|next| next.to_string()) });
+        let mut page = json!({ "ok": true, "next": next.map(|next| next.to_string()) });
+        page["items"] = items.iter().map(item_json).collect();
         with_body("application/json", page.to_string().into(), &front_end.memory)
     };
     front_end.count(Operation::List, answer).await
@@ -172,29 +183,47 @@ pub(crate) async fn delete_range(
             let reason = "nothing was deleted: add ?overwrite to delete all values that the range has now";
             return Err(refused(StatusCode::PRECONDITION_REQUIRED, "usage", reason));
         }
-        delete_pages(settings.range(&front_end, &head.uri)?, settings.limit).await
+        delete_pages(settings.range(&front_end, &head)?, settings.limit, timeout::of(&head)).await
     };
     front_end.count(Operation::Delete, answer).await
 }
 
-async fn delete_pages(mut range: Range, limit: Option<usize>) -> Result<Early, Early> {
+async fn delete_pages(
+    mut range: Range,
+    limit: Option<usize>,
+    time_max: Option<Duration>,
+) -> Result<Early, Early> {
     let start = Instant::now();
+    let paging_time = time_max.map_or(DELETE_TIME, |time_max| DELETE_TIME.min(time_max / 2));
     let mut all = 0;
     loop {
-        let DeletedPage { deleted, next, .. } = range.delete_page().await.map_err(|mut failed| {
+        let page = match time_max {
+            Some(time_max) => timeout_at(start + time_max + REPORT_TIME, range.delete_page())
+                .await
+                .map_err(|_| out_of_time(all))?,
+            None => range.delete_page().await,
+        };
+        let DeletedPage { deleted, next, .. } = page.map_err(|mut failed| {
             failed.deleted += all;
             stopped(&failed.error, failed.deleted > 0, &failed.to_string(), "deleted", failed.deleted.into())
         })?;
         all += deleted;
         let left = limit.map_or(usize::MAX, |limit| limit - all);
         match next {
-            Some(next) if left > 0 && start.elapsed() < DELETE_TIME => range = range.cursor(next).limit(left),
+            Some(next) if left > 0 && start.elapsed() < paging_time => range = range.cursor(next).limit(left),
             next => {
                 let body = json!({ "ok": true, "deleted": all, "next": next.map(|next| next.to_string()) });
                 return Ok((Outcome::Ok, Json(body).into_response()));
             }
         }
     }
+}
+
+fn out_of_time(deleted: usize) -> Early {
+    let mut body =
+        failure("unknown", "the time is up, and a part of the range may be deleted; repeat the request");
+    body["deleted"] = deleted.into();
+    (Outcome::Unknown, with_failure(api::UNKNOWN, body))
 }
 
 fn check_without_context(head: &Parts) -> Result<(), Early> {
@@ -208,8 +237,8 @@ fn check_without_context(head: &Parts) -> Result<(), Early> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Many {
-    items: Vec<NewItem>,
+struct Many<I> {
+    items: NoString<Vec<I>>,
 }
 
 #[derive(Deserialize)]
@@ -231,13 +260,29 @@ pub(crate) async fn put_many(
         check_without_context(&head)?;
         let len_max = front_end.value_len_max.max(PUT_LEN_MIN);
         let (body, _permit) = request::value(body, &front_end.memory, len_max, "a POST of items").await?;
-        let Many { items } = serde_json::from_slice(&body).map_err(|wrong| {
-            usage(&format!(r#"the body must be {{"items": [{{"sort": …, "value": …}}]}}: {wrong}"#))
-        })?;
-        let puts = checked_puts(&front_end, &head, &settings, items)?;
-        Ok(report(&front_end.client.items(partition_key_in(&head.uri)).send_all(puts).await))
+        let puts = checked_puts(&front_end, &head, &settings, new_items(&body)?)?;
+        Ok(report(&send_all(puts, timeout::of(&head)).await))
     };
     front_end.count(Operation::Put, answer).await
+}
+
+fn new_items(body: &[u8]) -> Result<Vec<NewItem>, Early> {
+    let form = r#"{"items": [{"sort": …, "value": …}]}"#;
+    let count = parsed::<Many<Checked<NoString<NewItem>>>>(body, form)?.items.0.len();
+    if !(1..=PUT_ITEMS_MAX).contains(&count) {
+        return Err(usage(&format!("there are {count} items: send 1 to {PUT_ITEMS_MAX} at once")));
+    }
+    Ok(parsed::<Many<NewItem>>(body, form)?.items.0)
+}
+
+/// All puts share `time_max`. Without it, each has the default timeout.
+async fn send_all(puts: Vec<Put>, time_max: Option<Duration>) -> Vec<Result<Written, Error>> {
+    let start = Instant::now();
+    let send = |put: Put| match time_max {
+        Some(time_max) => put.timeout(time_max.saturating_sub(start.elapsed())).into_future(),
+        None => put.into_future(),
+    };
+    stream::iter(puts).map(send).buffered(PUTS_AT_ONCE).collect().await
 }
 
 /// Checks all items before any is sent.
@@ -247,9 +292,6 @@ fn checked_puts(
     settings: &Writing,
     items: Vec<NewItem>,
 ) -> Result<Vec<Put>, Early> {
-    if !(1..=PUT_ITEMS_MAX).contains(&items.len()) {
-        return Err(usage(&format!("there are {} items: send 1 to {PUT_ITEMS_MAX} at once", items.len())));
-    }
     let partition_key = partition_key_in(&head.uri);
     let mut names = HashSet::new();
     let put = |(index, NewItem { sort, value, context })| {
@@ -272,7 +314,7 @@ fn checked_puts(
 fn report(outcomes: &[Result<Written, Error>]) -> Early {
     let outcome_json = |outcome: &Result<Written, Error>| match outcome {
         Ok(written) => json!({ "ok": true, "context": Api::V2.context(written.context()) }),
-        Err(error) => failure(classify(error).2, &error.to_string()).0,
+        Err(error) => error_json(error),
     };
     let items: Value = outcomes.iter().map(outcome_json).collect();
     let errors: Vec<&Error> = outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).collect();

@@ -23,7 +23,6 @@ use dkvs_metrics::Outcome;
 use serde::Deserialize;
 use serde_json::{Value as Json_, json};
 
-use crate::FrontEnd;
 use crate::answer::{
     CONTEXT, Early, add_context, add_etag, error, no_value, refused, usage, with_body, with_value,
 };
@@ -31,6 +30,7 @@ use crate::api::{Api, NO_CONTEXT};
 use crate::request::{self, check_whole, quorum_key_in, settings};
 use crate::syntax::{self, Flag, Preconditions, Tags};
 use crate::watch::{self, Event};
+use crate::{FrontEnd, timeout};
 
 const STAND_INS: HeaderName = HeaderName::from_static("dkvs-stand-ins");
 
@@ -84,7 +84,7 @@ impl From<DurabilityLevel> for Durability {
 }
 
 pub(crate) fn scope(name: &str) -> Result<Scope, Early> {
-    name.parse().map_err(|error| usage(&format!("scope is {name:?}; {error}")))
+    name.parse::<Scope>().map_err(|error| usage(&error.to_string()))
 }
 
 /// Names the servers that stood in for owners, since such an answer promises less.
@@ -111,7 +111,7 @@ pub(crate) async fn get(
         let after =
             settings.after.as_deref().map(|text| checked_context(&front_end, &head, &key, "after", text));
         let after = after.transpose()?;
-        let mut get = settings.apply(front_end.client.get(key))?;
+        let mut get = settings.apply(timeout::apply(&head, front_end.client.get(key), Get::timeout))?;
         let got = if wants_events {
             let states = match watch::last_event_id::<Cursor>(&head.headers)?.or(after.map(Cursor::from)) {
                 Some(seen) => get.watch_after(seen),
@@ -217,7 +217,10 @@ pub(crate) fn siblings(api: Api, got: &Got) -> Json_ {
         sibling
     };
     let values: Vec<Json_> = shown.map(sibling).collect();
-    json!({ "ok": true, "siblings": values.len(), "values": values, "context": api.context(got.context()) })
+    let mut all = json!({ "ok": true, "siblings": values.len(), "context": api.context(got.context()) });
+    // The macro would copy them.
+    all["values"] = values.into();
+    all
 }
 
 // ----------------------------------------------------------------------------------------- put and delete
@@ -235,7 +238,7 @@ pub(crate) async fn put(
         let context = context(&front_end, &head, &key, settings.overwrite)?;
         let (value, _permit) =
             request::value(body, &front_end.memory, front_end.value_len_max, "value_len_max").await?;
-        write(Api::of(&head.uri), settings.apply(front_end.client.put(key, value), context)?).await
+        write(&head, settings.apply(front_end.client.put(key, value), context)?).await
     };
     front_end.count(Operation::Put, answer).await
 }
@@ -253,7 +256,7 @@ pub(crate) async fn delete(
         }
         check_unconditional(&head.headers)?;
         let context = context(&front_end, &head, &key, settings.overwrite)?;
-        write(Api::of(&head.uri), settings.apply(front_end.client.delete(key), context)?).await
+        write(&head, settings.apply(front_end.client.delete(key), context)?).await
     };
     front_end.count(Operation::Delete, answer).await
 }
@@ -285,10 +288,10 @@ impl Writing {
     }
 }
 
-async fn write(api: Api, put: Put) -> Result<Early, Early> {
-    let written = put.await.map_err(|failure| error(&failure))?;
+async fn write(head: &Parts, put: Put) -> Result<Early, Early> {
+    let written = timeout::apply(head, put, Put::timeout).await.map_err(|failure| error(&failure))?;
     let mut answer = StatusCode::NO_CONTENT.into_response();
-    add_context(&mut answer, api.context(written.context()));
+    add_context(&mut answer, Api::of(&head.uri).context(written.context()));
     add_stand_ins(&mut answer, written.stand_ins());
     Ok((Outcome::Ok, answer))
 }

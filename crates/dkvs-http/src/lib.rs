@@ -13,6 +13,7 @@
 //! ```
 //! - `guard` refuses cross-site requests and DNS rebinding.
 //! - `access` checks credentials in a cluster with a key.
+//! - `exchange` and `linger` see to it that a refusal reaches its client, with a `kind`.
 //! - `api` has the differences between `/v1` and `/v2`.
 //! - `keys` and `registers` map outcomes to status codes, and `watch` lets their reads wait.
 //!
@@ -23,6 +24,10 @@
 //! [metrics](dkvs_metrics) and for the probes.
 
 mod connections;
+
+mod exchange;
+
+mod linger;
 
 mod progress;
 
@@ -36,6 +41,10 @@ mod access;
 
 mod api;
 
+mod escape;
+
+mod timeout;
+
 mod syntax;
 
 mod memory;
@@ -43,6 +52,10 @@ mod memory;
 mod answer;
 
 mod request;
+
+mod query;
+
+mod json_body;
 
 mod keys;
 
@@ -130,6 +143,8 @@ struct FrontEnd {
     /// The connections that wait for a key.
     waiters: Budget,
     stop: CancellationToken,
+    /// Cancelled when a stop waits no longer for requests.
+    cutoff: CancellationToken,
     requests: Arc<Requests>,
     page_policy: String,
     /// Caches the response to `/v2/ring`, which takes milliseconds to build.
@@ -194,6 +209,7 @@ fn start(
         connections: Budget::new(connections_max),
         waiters: Budget::new(connections_max - connections_max.div_ceil(8)),
         stop: stop.clone(),
+        cutoff: CancellationToken::new(),
         requests: Arc::new(Requests::new(
             "http",
             &[Operation::Get, Operation::Put, Operation::Delete, Operation::List],
@@ -202,7 +218,11 @@ fn start(
         ring: Arc::default(),
         client: client.with_item_names(),
     });
-    let limits = Limits { connections: front_end.connections.clone(), memory: front_end.memory.clone() };
+    let limits = Limits {
+        connections: front_end.connections.clone(),
+        memory: front_end.memory.clone(),
+        cutoff: front_end.cutoff.clone(),
+    };
     let other = |(runtime, client): (Handle, Client)| {
         (runtime, router(Arc::new(FrontEnd { client: client.with_item_names(), ..(*front_end).clone() })))
     };

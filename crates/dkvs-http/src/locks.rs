@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use axum::http::{StatusCode, Uri};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use dkvs::register::{Lock, RegisterError};
 use dkvs::{Operation, Position};
@@ -24,7 +25,7 @@ use serde::Deserialize;
 use crate::answer::{Early, refused, usage};
 use crate::registers::{not_done, register_in};
 use crate::request::{self, settings};
-use crate::{FrontEnd, watch};
+use crate::{FrontEnd, stop, watch};
 
 const ROUTE: &str = "/locks/";
 
@@ -50,13 +51,13 @@ pub(crate) struct Holding {
 pub(crate) async fn take(
     State(front_end): State<Arc<FrontEnd>>,
     query: Result<Query<Taking>, QueryRejection>,
-    uri: Uri,
+    head: Parts,
 ) -> Response {
     let answer = async {
         let Taking { holder, ttl, wait } = settings(query)?;
         let id = id_of(&holder)?;
         let wait = wait_time(wait)?;
-        let mut lock = lock_in(&front_end, &uri)?.label(holder);
+        let mut lock = lock_in(&front_end, &head)?.label(holder);
         if let Some(ttl) = request::ttl(ttl)? {
             lock = lock.ttl(ttl);
         }
@@ -65,7 +66,7 @@ pub(crate) async fn take(
         } else {
             let _permit = watch::take_permit(&front_end)?;
             let claim = front_end.stop.run_until_cancelled(lock.claim(id, wait));
-            claim.await.ok_or_else(watch::stopping)?
+            claim.await.ok_or_else(stop::stopping)?
         };
         match claimed {
             Ok(Some(token)) => Ok((Outcome::Ok, token.to_string().into_response())),
@@ -80,11 +81,11 @@ pub(crate) async fn take(
 pub(crate) async fn renew(
     State(front_end): State<Arc<FrontEnd>>,
     query: Result<Query<Holding>, QueryRejection>,
-    uri: Uri,
+    head: Parts,
 ) -> Response {
     let answer = async {
         let id = id_of(&settings(query)?.holder)?;
-        let renewed = lock_in(&front_end, &uri)?.renew(id).await;
+        let renewed = lock_in(&front_end, &head)?.renew(id).await;
         done_or(renewed, "this holder does not have the lock: its lease has ended, or it was deleted")
     };
     front_end.count(Operation::Put, answer).await
@@ -93,18 +94,18 @@ pub(crate) async fn renew(
 pub(crate) async fn free(
     State(front_end): State<Arc<FrontEnd>>,
     query: Result<Query<Holding>, QueryRejection>,
-    uri: Uri,
+    head: Parts,
 ) -> Response {
     let answer = async {
         let id = id_of(&settings(query)?.holder)?;
-        let left = lock_in(&front_end, &uri)?.leave(id).await;
+        let left = lock_in(&front_end, &head)?.leave(id).await;
         done_or(left, "this holder has neither the lock nor a place in its queue; nothing was changed")
     };
     front_end.count(Operation::Delete, answer).await
 }
 
-fn lock_in(front_end: &FrontEnd, uri: &Uri) -> Result<Lock, Early> {
-    Ok(register_in(front_end, uri, ROUTE)?.lock())
+fn lock_in(front_end: &FrontEnd, head: &Parts) -> Result<Lock, Early> {
+    Ok(register_in(front_end, head, ROUTE)?.lock())
 }
 
 /// The number under which a holder stands in the queue.

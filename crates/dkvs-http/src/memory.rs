@@ -1,6 +1,9 @@
 //! Limits the memory of values in flight, so that a slow client costs only itself.
 //!
 //! - Short values are not counted. The limit on connections bounds them.
+//! - A body takes memory as it arrives, and is refused if it gets none. So no body waits for another.
+//! - One value at a time may exceed the budget: it has the *overdraft*. So some body always completes, however many
+//!   compete, and siblings can be read even if their JSON is longer than the whole budget.
 //! - Events have a budget of their own. They wait for it, and other requests would have to wait behind them.
 //! - While a budget is more than half taken, clients that move their values slowly are cut off.
 
@@ -24,19 +27,57 @@ pub(crate) const SLOW_TIME: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(crate) struct ValueMemory {
     requests: Budget,
+    overdraft: Budget,
     events: Budget,
     event_turn: Arc<Mutex<()>>,
+}
+
+/// The memory for the body of a request or a response, released on drop.
+pub(crate) struct Reservation {
+    bytes: Permit,
+    overdraft: Option<Permit>,
+}
+
+impl Reservation {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes.amount() == 0 && self.overdraft.is_none()
+    }
 }
 
 impl ValueMemory {
     pub(crate) fn new(value_len_max: usize) -> Self {
         let limit = BYTES_MAX.max(2 * value_len_max);
-        Self { requests: Budget::new(limit), events: Budget::new(limit), event_turn: Arc::default() }
+        Self {
+            requests: Budget::new(limit),
+            overdraft: Budget::new(1),
+            events: Budget::new(limit),
+            event_turn: Arc::default(),
+        }
     }
 
-    /// For the body of a request or a response. `None` if it does not fit now.
-    pub(crate) fn try_take(&self, len: usize) -> Option<Permit> {
-        if len <= SHORT_LEN { Some(self.requests.empty_permit()) } else { self.requests.try_take(len) }
+    pub(crate) fn empty_reservation(&self) -> Reservation {
+        Reservation { bytes: self.requests.empty_permit(), overdraft: None }
+    }
+
+    /// `None` if so many bytes do not fit now.
+    pub(crate) fn try_take(&self, len: usize) -> Option<Reservation> {
+        let mut reserved = self.empty_reservation();
+        self.try_grow(&mut reserved, len).then_some(reserved)
+    }
+
+    /// Whether so many bytes fit the budget now, without the overdraft.
+    pub(crate) fn could_take(&self, len: usize) -> bool {
+        len <= SHORT_LEN || self.requests.taken() + len <= self.requests.limit()
+    }
+
+    /// Raises a reservation to `len` bytes. Returns whether they fit.
+    pub(crate) fn try_grow(&self, reserved: &mut Reservation, len: usize) -> bool {
+        let more = len.saturating_sub(reserved.bytes.amount());
+        if len <= SHORT_LEN || reserved.overdraft.is_some() || reserved.bytes.try_grow(more) {
+            return true;
+        }
+        reserved.overdraft = self.overdraft.try_take(1);
+        reserved.overdraft.is_some()
     }
 
     /// Long events begin one at a time. All watchers of a key wake together, and requests must not wait until each of
@@ -53,6 +94,33 @@ impl ValueMemory {
 
     /// Whether slow clients must give way.
     pub(crate) fn is_scarce(&self) -> bool {
-        [&self.requests, &self.events].iter().any(|budget| budget.taken() > budget.limit() / 2)
+        [&self.requests, &self.overdraft, &self.events]
+            .iter()
+            .any(|budget| budget.taken() > budget.limit() / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_of_the_bodies_that_fill_the_budget_can_always_complete() {
+        let memory = ValueMemory::new(0);
+        let [mut first, mut second] = [(); 2].map(|()| memory.try_take(BYTES_MAX / 2).unwrap());
+        assert!(!memory.could_take(SHORT_LEN + 1) && memory.could_take(SHORT_LEN));
+        assert!(memory.try_grow(&mut first, BYTES_MAX / 2 + 1));
+        assert!(!memory.try_grow(&mut second, BYTES_MAX / 2 + 1));
+        assert!(memory.try_grow(&mut first, BYTES_MAX));
+    }
+
+    #[test]
+    fn one_response_at_a_time_may_be_longer_than_the_budget_and_leaves_it_to_others() {
+        let memory = ValueMemory::new(0);
+        let long = memory.try_take(2 * BYTES_MAX).unwrap();
+        assert!(memory.try_take(2 * BYTES_MAX).is_none() && memory.is_scarce());
+        let _other = memory.try_take(BYTES_MAX).unwrap();
+        drop(long);
+        assert!(memory.try_take(2 * BYTES_MAX).is_some());
     }
 }

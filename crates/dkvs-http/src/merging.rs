@@ -7,21 +7,22 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
-use axum::http::{HeaderMap, Uri};
+use axum::http::HeaderMap;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use dkvs::register::{Collection, VALUE_LEN_MAX};
 use dkvs::{Bytes, Error, MergingKey, Operation};
 use dkvs_commands::Readable;
 use dkvs_metrics::Outcome;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::FrontEnd;
 use crate::answer::{CONTEXT, Early, error, usage, with_body};
 use crate::api::Api;
+use crate::json_body::{Checked, NoString, Text, parsed};
 use crate::keys::{DurabilityLevel, check_unconditional, scope};
-use crate::request::{self, Text, settings};
+use crate::request::{self, settings};
+use crate::{FrontEnd, timeout};
 
 /// The largest change fits, also in base64.
 const BODY_LEN_MAX: usize = 2 * VALUE_LEN_MAX;
@@ -49,28 +50,28 @@ enum Type {
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum CounterChange {
-    Add(i64),
+    Add(NoString<i64>),
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum SetChange {
-    Add(Vec<Text>),
-    Remove(Vec<Text>),
+enum SetChange<T> {
+    Add(NoString<Vec<T>>),
+    Remove(NoString<Vec<T>>),
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum HashChange {
-    Set(Vec<(Text, Text)>),
-    Add(Text, i64),
-    Remove(Vec<Text>),
+enum HashChange<T> {
+    Set(NoString<Vec<NoString<(T, T)>>>),
+    Add(NoString<(T, NoString<i64>)>),
+    Remove(NoString<Vec<T>>),
 }
 
 pub(crate) async fn get(
     State(front_end): State<Arc<FrontEnd>>,
     query: Result<Query<Options>, QueryRejection>,
-    uri: Uri,
+    head: Parts,
 ) -> Response {
     let answer = async {
         let options = settings(query)?;
@@ -80,7 +81,7 @@ pub(crate) async fn get(
         let elements = |collection| json!({ "ok": true, "elements": Readable(&collection) }).to_string();
         // A `Value` holds no number beyond 64 bits.
         let wide_sum = |sum: i128| format!(r#"{{"ok":true,"sum":{sum}}}"#);
-        let found = match options.open(&front_end, &uri)? {
+        let found = match options.open(&front_end, &head)? {
             (Type::Counter, key) => key.wide_count().await.map(wide_sum),
             (Type::Set, key) => key.members().await.map(Collection::Set).map(elements),
             (Type::Hash, key) => key.fields().await.map(Vec::from_iter).map(Collection::Hash).map(elements),
@@ -98,24 +99,29 @@ pub(crate) async fn change(
     let answer = async {
         let (head, body) = request.into_parts();
         check_headers(&head.headers)?;
-        let (kind, key) = settings(query)?.open(&front_end, &head.uri)?;
+        let (kind, key) = settings(query)?.open(&front_end, &head)?;
         let (body, _permit) = request::value(body, &front_end.memory, BODY_LEN_MAX, "a change").await?;
         changed(match kind {
             Type::Counter => {
-                let CounterChange::Add(by) = parsed(&body, r#"{"add": NUMBER}"#)?;
+                let CounterChange::Add(NoString(by)) = parsed(&body, r#"{"add": NUMBER}"#)?;
                 key.add(by).await.map(sum)
             }
-            Type::Set => match parsed(&body, r#"{"add": [MEMBER, …]} or {"remove": [MEMBER, …]}"#)? {
-                SetChange::Add(members) => key.add_members(names(members)?).await.map(count),
-                SetChange::Remove(members) => key.remove_members(names(members)?).await.map(count),
-            },
+            Type::Set => {
+                let forms = r#"{"add": [MEMBER, …]} or {"remove": [MEMBER, …]}"#;
+                parsed::<SetChange<Checked<Text>>>(&body, forms)?;
+                match parsed(&body, forms)? {
+                    SetChange::Add(members) => key.add_members(names(members)?).await.map(count),
+                    SetChange::Remove(members) => key.remove_members(names(members)?).await.map(count),
+                }
+            }
             Type::Hash => {
                 let forms =
                     r#"{"set": [[FIELD, VALUE], …]}, {"add": [FIELD, NUMBER]} or {"remove": [FIELD, …]}"#;
-                match parsed(&body, forms)? {
+                parsed::<HashChange<Checked<Text>>>(&body, forms)?;
+                match parsed::<HashChange<Text>>(&body, forms)? {
                     HashChange::Set(fields) => key.set_fields(pairs(fields)?).await.map(count),
-                    HashChange::Add(field, by) => {
-                        key.add_to_field(field.into_bytes("the field")?, by).await.map(sum)
+                    HashChange::Add(NoString((field, by))) => {
+                        key.add_to_field(field.into_bytes("the field")?, by.0).await.map(sum)
                     }
                     HashChange::Remove(fields) => key.remove_fields(names(fields)?).await.map(count),
                 }
@@ -128,24 +134,24 @@ pub(crate) async fn change(
 pub(crate) async fn delete(
     State(front_end): State<Arc<FrontEnd>>,
     query: Result<Query<Options>, QueryRejection>,
-    uri: Uri,
-    headers: HeaderMap,
+    head: Parts,
 ) -> Response {
     let answer = async {
-        check_headers(&headers)?;
-        let (_, key) = settings(query)?.open(&front_end, &uri)?;
+        check_headers(&head.headers)?;
+        let (_, key) = settings(query)?.open(&front_end, &head)?;
         changed(key.delete().await.map(u64::from).map(count))
     };
     front_end.count(Operation::Delete, answer).await
 }
 
 impl Options {
-    fn open(self, front_end: &FrontEnd, uri: &Uri) -> Result<(Type, MergingKey), Early> {
+    fn open(self, front_end: &FrontEnd, head: &Parts) -> Result<(Type, MergingKey), Early> {
         let routes = [("/counters/", Type::Counter), ("/sets/", Type::Set), ("/hashes/", Type::Hash)];
         let found =
-            routes.into_iter().find_map(|(route, kind)| Some((kind, Api::rest_of(uri.path(), route)?)));
+            routes.into_iter().find_map(|(route, kind)| Some((kind, Api::rest_of(head.uri.path(), route)?)));
         let (kind, escaped) = found.expect("only these routes lead here");
         let mut key = front_end.client.merging(request::key(escaped)?).n(self.n).r(self.r).w(self.w);
+        key = timeout::apply(head, key, MergingKey::timeout);
         if let Some(name) = &self.scope {
             key = key.scope(scope(name)?);
         }
@@ -164,18 +170,14 @@ fn check_headers(headers: &HeaderMap) -> Result<(), Early> {
     check_unconditional(headers)
 }
 
-fn parsed<T: DeserializeOwned>(body: &[u8], forms: &str) -> Result<T, Early> {
-    serde_json::from_slice(body).map_err(|wrong| usage(&format!("the body must be {forms}: {wrong}")))
-}
-
-fn names(names: Vec<Text>) -> Result<Vec<Bytes>, Early> {
+fn names(NoString(names): NoString<Vec<Text>>) -> Result<Vec<Bytes>, Early> {
     names.into_iter().map(|name| name.into_bytes("a name")).collect()
 }
 
-fn pairs(fields: Vec<(Text, Text)>) -> Result<Vec<(Bytes, Bytes)>, Early> {
+fn pairs(NoString(fields): NoString<Vec<NoString<(Text, Text)>>>) -> Result<Vec<(Bytes, Bytes)>, Early> {
     fields
         .into_iter()
-        .map(|(field, value)| Ok((field.into_bytes("a field")?, value.into_bytes("a value")?)))
+        .map(|NoString((field, value))| Ok((field.into_bytes("a field")?, value.into_bytes("a value")?)))
         .collect()
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct ConnectionActivity(Arc<Shared>);
 struct Shared {
     /// Bytes read and written.
     moved: AtomicU64,
+    /// The timeout of the latest request.
+    work_ms: AtomicU64,
     /// Whether the last write has found the socket full.
     is_blocked: AtomicBool,
     became_blocked: Notify,
@@ -32,6 +34,7 @@ impl ConnectionActivity {
     pub(crate) fn new(memory: ValueMemory) -> Self {
         Self(Arc::new(Shared {
             moved: 0.into(),
+            work_ms: 0.into(),
             is_blocked: false.into(),
             became_blocked: Notify::new(),
             memory,
@@ -41,6 +44,11 @@ impl ConnectionActivity {
     /// Counts bytes that have moved. A long poll counts some too, since it stands still by right.
     pub(crate) fn count(&self, bytes: usize) {
         self.0.moved.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Lets the connection stand still for so much longer, since its request may take that time.
+    pub(crate) fn allow_for(&self, work: Duration) {
+        self.0.work_ms.store(u64::try_from(work.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     pub(crate) fn note_write(&self, written: &Poll<io::Result<usize>>) {
@@ -60,7 +68,8 @@ impl ConnectionActivity {
     }
 
     async fn stands_still(&self) {
-        while self.moved_in(STILL_MAX).await > 0 {}
+        let work = || Duration::from_millis(self.0.work_ms.load(Ordering::Relaxed));
+        while self.moved_in(STILL_MAX + work()).await > 0 {}
     }
 
     /// Returns when the client is slow to read a response while others need its memory.

@@ -8,6 +8,7 @@
 //!
 //! A request makes at most one change, under one operation id. The proposer checks its precondition in the same step.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,12 +29,12 @@ use dkvs_net::Port;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::FrontEnd;
 use crate::answer::{Early, add_etag, error, failure, no_value, refused, usage, with_body, with_value};
 use crate::api::{self, Api};
 use crate::request::{self, check_whole, database, settings};
 use crate::syntax::{self, Preconditions, Tags};
 use crate::watch::{self, Event};
+use crate::{FrontEnd, stop, timeout};
 
 const ROUTE: &str = "/registers/";
 
@@ -104,7 +105,7 @@ pub(crate) async fn get(
     let wants_events = watch::wants_events(&head.headers);
     let waits = wants_events || query.as_ref().is_ok_and(|query| query.wait.is_some());
     let answer = async {
-        let register = register_in(&front_end, &head.uri, ROUTE)?;
+        let register = register_in(&front_end, &head, ROUTE)?;
         let Reading { wait } = settings(query)?;
         let preconditions = Preconditions::parse(&head.headers)?;
         let found = if wants_events {
@@ -191,9 +192,11 @@ fn cursor(text: &str) -> Result<Partition, Early> {
 }
 
 /// The register that a path names after `route`.
-pub(crate) fn register_in(front_end: &FrontEnd, uri: &Uri, route: &str) -> Result<Register, Early> {
-    let (db, key) = Api::rest_of(uri.path(), route).and_then(|rest| rest.split_once('/')).unwrap_or_default();
-    Ok(front_end.client.register(database(db)?, request::key(key)?))
+pub(crate) fn register_in(front_end: &FrontEnd, head: &Parts, route: &str) -> Result<Register, Early> {
+    let (db, key) =
+        Api::rest_of(head.uri.path(), route).and_then(|rest| rest.split_once('/')).unwrap_or_default();
+    let register = front_end.client.register(database(db)?, request::key(key)?);
+    Ok(timeout::apply(head, register, Register::timeout))
 }
 
 // --------------------------------------------------------------------------------------------------- changes
@@ -256,8 +259,9 @@ async fn check_empty(body: Body) -> Result<(), Early> {
 }
 
 impl<'a> Writing<'a> {
-    fn parse(front_end: &'a FrontEnd, Parts { uri, headers, .. }: &Parts) -> Result<Self, Early> {
-        let register = register_in(front_end, uri, ROUTE)?;
+    fn parse(front_end: &'a FrontEnd, head: &Parts) -> Result<Self, Early> {
+        let register = register_in(front_end, head, ROUTE)?;
+        let headers = &head.headers;
         check_whole(headers)?;
         if headers.contains_key("If-Unmodified-Since") {
             return Err(usage("If-Unmodified-Since is not supported; nothing was written. Use If-Match"));
@@ -288,9 +292,9 @@ impl<'a> Writing<'a> {
         }
         // Drawn last: on a busy key, the older an id is, the likelier is an unknown outcome.
         let id = self.repeated.unwrap_or_else(|| self.front_end.client.operation_id());
-        change
-            .id(id)
-            .await
+        let changed = self.front_end.cutoff.run_until_cancelled(change.id(id).into_future()).await;
+        changed
+            .ok_or_else(|| unknown(stop::CUT_OFF, id))?
             .map_err(|failed| if failed.is_unknown() { unknown(&failed, id) } else { not_done(&failed) })
     }
 
@@ -335,7 +339,7 @@ fn absent(has_tag: bool) -> Early {
     (outcome, answer)
 }
 
-fn unknown(cause: &RegisterError, id: OperationId) -> Early {
+fn unknown(cause: impl Display, id: OperationId) -> Early {
     let reason =
         format!("{cause}. Repeat the request with the header \"DKVS-Operation: {id}\": it counts once");
     let mut body = failure("unknown", &reason);

@@ -6,20 +6,17 @@ use axum::body::{Body, HttpBody};
 use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
 use axum::http::{HeaderMap, StatusCode, Uri};
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use dkvs::check_key;
 use dkvs::register::DATABASES;
-use dkvs_metrics::Permit;
 use futures::StreamExt;
 use percent_encoding::percent_decode_str;
-use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
 use crate::answer::{Early, error, no_capacity, refused, usage};
 use crate::api::Api;
-use crate::memory::{SLOW_LEN, SLOW_TIME, ValueMemory};
+use crate::memory::{Reservation, SLOW_LEN, SLOW_TIME, ValueMemory};
+use crate::query;
 
 /// Percent-decodes the key in the path. It may hold any bytes, including unescaped slashes.
 pub(crate) fn key_in(uri: &Uri, route: &str) -> Result<Bytes, Early> {
@@ -57,13 +54,11 @@ pub(crate) fn bytes_in_query(uri: &Uri, name: &str) -> Option<Bytes> {
 /// Parses the number of a register namespace.
 pub(crate) fn database(text: &str) -> Result<u8, Early> {
     let db = text.parse().ok().filter(|db| *db < DATABASES);
-    db.ok_or_else(|| {
-        usage(&format!("the database is {text:?}; it must be a number from 0 to {}", DATABASES - 1))
-    })
+    db.ok_or_else(|| usage(&format!("the database must be a number from 0 to {}", DATABASES - 1)))
 }
 
 pub(crate) fn settings<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, Early> {
-    query.map(|Query(settings)| settings).map_err(|rejection| usage(&rejection.body_text()))
+    query.map(|Query(settings)| settings).map_err(|rejection| usage(&query::fault(&rejection)))
 }
 
 pub(crate) fn ttl(seconds: Option<f64>) -> Result<Option<Duration>, Early> {
@@ -81,13 +76,14 @@ pub(crate) fn check_whole(headers: &HeaderMap) -> Result<(), Early> {
     }
 }
 
-/// Reads the body, which counts against `memory` until the permit is dropped. `limit` names the source of `len_max`.
+/// Reads the body, which counts against `memory` from its arrival until the reservation is dropped.
+/// `limit` names the source of `len_max`.
 pub(crate) async fn value(
     body: Body,
     memory: &ValueMemory,
     len_max: usize,
     limit: &str,
-) -> Result<(Bytes, Permit), Early> {
+) -> Result<(Bytes, Reservation), Early> {
     let too_long = || {
         let reason = format!("the value has over {len_max} bytes, the most that {limit} allows");
         refused(StatusCode::PAYLOAD_TOO_LARGE, "too_long", &reason)
@@ -97,14 +93,18 @@ pub(crate) async fn value(
     if len > len_max {
         return Err(too_long());
     }
-    let permit = memory.try_take(len).ok_or_else(no_capacity)?;
-    let mut value = Vec::with_capacity(announced.unwrap_or_default());
+    // A newcomer that cannot fit must not take memory from bodies that can.
+    if announced.is_some_and(|len| !memory.could_take(len)) {
+        return Err(no_capacity());
+    }
+    let mut reserved = memory.empty_reservation();
+    let mut value = Vec::new();
     let mut pieces = body.into_data_stream();
     let mut checked_at = Instant::now();
     let mut checked_len = 0;
     loop {
         let Ok(piece) = timeout_at(checked_at + SLOW_TIME, pieces.next()).await else {
-            if ((value.len() - checked_len) as u64) < SLOW_LEN && permit.amount() > 0 && memory.is_scarce() {
+            if ((value.len() - checked_len) as u64) < SLOW_LEN && !reserved.is_empty() && memory.is_scarce() {
                 let reason = "the value arrives too slowly while others need its memory; nothing was written";
                 return Err(refused(StatusCode::SERVICE_UNAVAILABLE, "refused", reason));
             }
@@ -116,30 +116,18 @@ pub(crate) async fn value(
         let piece = piece.map_err(|_| {
             usage("the body ends early, or its chunked encoding is malformed; nothing was written")
         })?;
-        if value.len() + piece.len() > len_max {
+        let arrived = value.len() + piece.len();
+        if arrived > len_max {
             return Err(too_long());
+        }
+        if arrived > value.capacity() {
+            let capacity = arrived.next_power_of_two().min(len).max(arrived);
+            if !memory.try_grow(&mut reserved, capacity) {
+                return Err(no_capacity());
+            }
+            value.reserve_exact(capacity - value.len());
         }
         value.extend_from_slice(&piece);
     }
-    Ok((value.into(), permit))
-}
-
-/// What [`dkvs_commands::ReadableBytes`] writes.
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "names and values must be strings, or objects with the field base64")]
-pub(crate) enum Text {
-    Plain(String),
-    Encoded { base64: String },
-}
-
-impl Text {
-    pub(crate) fn into_bytes(self, field: &str) -> Result<Bytes, Early> {
-        match self {
-            Self::Plain(text) => Ok(text.into()),
-            Self::Encoded { base64 } => match BASE64_STANDARD.decode(base64) {
-                Ok(bytes) => Ok(bytes.into()),
-                Err(wrong) => Err(usage(&format!("{field} is no base64 ({wrong}); nothing was written"))),
-            },
-        }
-    }
+    Ok((value.into(), reserved))
 }

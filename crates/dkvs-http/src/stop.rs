@@ -10,27 +10,34 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, sink};
+use axum::http::StatusCode;
+use dkvs_metrics::Outcome;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::answer::failure;
+use crate::answer::{Early, failed, refused};
+use crate::api;
+use crate::linger::Refusal;
 
-/// The time for requests in flight. Those that take longer are cut off.
+/// The time for requests in flight. Those that take longer are [cut off](cut_off).
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
 
 /// Busy clients use up their open connections in this time, and so need not understand the 503.
 const NOTICE: Duration = Duration::from_millis(250);
 
-/// How long a request that crosses the 503 is still read. A closed socket would answer it with a reset.
-const LINGER: Duration = Duration::from_millis(250);
-
 /// More than the kernel queues for the port.
 const BACKLOG_MAX: usize = 4_096;
 
-/// Why a request is refused.
-pub(crate) const STOPPING: &str = "the server is stopping; ask another one";
+pub(crate) const STOPPING: Refusal = Refusal {
+    status: StatusCode::SERVICE_UNAVAILABLE,
+    kind: "refused",
+    reason: "the server is stopping; ask another one",
+};
+
+/// Why the outcome of a write is unknown.
+pub(crate) const CUT_OFF: &str =
+    "the server is stopping and cannot wait for the write, which may take effect now, later or never";
 
 /// Closes the port. Returns the connections that the kernel has accepted already, since it would reset them.
 pub(crate) fn close_port(listener: TcpListener) -> Vec<(TcpStream, SocketAddr)> {
@@ -52,15 +59,11 @@ pub(crate) async fn notice_ends(closing: &CancellationToken) {
     sleep(NOTICE).await;
 }
 
-/// Refuses the next request of an idle connection, whether or not there is one.
-pub(crate) async fn refuse_next(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
-    let body = failure("refused", STOPPING).0.to_string();
-    let response = format!(
-        "HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\n\
-         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(response.as_bytes()).await?;
-    stream.shutdown().await?;
-    timeout(LINGER, copy(stream, &mut sink())).await.unwrap_or(Ok(0)).map(drop)
+pub(crate) fn stopping() -> Early {
+    refused(STOPPING.status, STOPPING.kind, STOPPING.reason)
+}
+
+/// The answer to a request that has outlasted [`GRACE`].
+pub(crate) fn cut_off(is_read: bool) -> Early {
+    if is_read { stopping() } else { (Outcome::Unknown, failed(api::UNKNOWN, "unknown", CUT_OFF)) }
 }

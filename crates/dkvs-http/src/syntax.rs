@@ -5,6 +5,9 @@ use serde::{Deserialize, Deserializer, de};
 
 use crate::answer::{Early, usage};
 
+/// The error for a wrong [`Flag`].
+pub(crate) const NO_FLAG: &str = "neither true nor false";
+
 /// A query parameter that says yes or no. Without a value, as in `?latest`, it says yes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flag(pub(crate) bool);
@@ -31,7 +34,7 @@ impl<'de> Deserialize<'de> for Flag {
         match &*String::deserialize(from)?.to_ascii_lowercase() {
             "" | "true" | "1" | "yes" | "on" => Ok(Self(true)),
             "false" | "0" | "no" | "off" => Ok(Self(false)),
-            other => Err(de::Error::custom(format_args!("{other:?} is neither true nor false"))),
+            _ => Err(de::Error::custom(NO_FLAG)),
         }
     }
 }

@@ -20,13 +20,14 @@ use dkvs::{Error, Watch};
 use dkvs_auth::Credential;
 use dkvs_metrics::{Outcome, Permit};
 use futures::{StreamExt, stream};
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 use tokio::time::{Instant, sleep};
 
-use crate::answer::{Early, error, refused, usage};
+use crate::answer::{Early, error, error_json, refused, usage};
 use crate::api::Api;
 use crate::detached::Endless;
 use crate::progress::ConnectionActivity;
+use crate::stop::stopping;
 use crate::syntax::{self, Preconditions, Tags};
 use crate::{FrontEnd, access};
 
@@ -157,10 +158,7 @@ pub(crate) async fn events<T: Event>(
                     _permit,
                 })
             }
-            Wake::State(Err(error)) => {
-                format!("event: failure\ndata: {}\n\n", json!({ "ok": false, "error": error.to_string() }))
-                    .into()
-            }
+            Wake::State(Err(error)) => format!("event: failure\ndata: {}\n\n", error_json(&error)).into(),
             Wake::Quiet => ":\n\n".into(),
             Wake::Revoked | Wake::Ended => return None,
         };
@@ -174,10 +172,6 @@ pub(crate) async fn events<T: Event>(
 pub(crate) fn take_permit(front_end: &FrontEnd) -> Result<Permit, Early> {
     let reason = "overloaded: too many are waiting at this server; try again later, or ask another one";
     front_end.waiters.try_take(1).ok_or_else(|| refused(StatusCode::SERVICE_UNAVAILABLE, "refused", reason))
-}
-
-pub(crate) fn stopping() -> Early {
-    refused(StatusCode::SERVICE_UNAVAILABLE, "refused", crate::stop::STOPPING)
 }
 
 fn until_heartbeat() -> Duration {
