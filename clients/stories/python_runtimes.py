@@ -134,10 +134,13 @@ class Connections(unittest.TestCase):
             until(lambda: self.echo.requests)
             signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
 
-        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, signal.default_int_handler))
+        def give_up(*_):
+            raise TimeoutError("of the application")
+
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, give_up))
         threading.Thread(target=interrupt).start()
-        with self.assertRaises(KeyboardInterrupt):
-            self.blocking.get("held")
+        with self.assertRaisesRegex(TimeoutError, "of the application"):
+            self.blocking.put("held", "v")
         self.echo.release.set()
         self.assertEqual(self.blocking.get("next").value, b"next")
 
@@ -148,6 +151,34 @@ class Connections(unittest.TestCase):
             await cancel_until_done(waiter)
             await asyncio.to_thread(until, lambda: sum(it.startswith(b"DELETE") for it in self.echo.requests) >= 3)
             self.echo.release.set()
+
+        asyncio.run(main())
+
+    def test_a_generator_that_ends_with_its_loop_can_still_write(self):
+        async def stream():
+            try:
+                yield await self.asyncio.get("k")
+            finally:
+                for _ in range(2):
+                    await self.asyncio.put("k", "v")
+
+        async def main():
+            await anext(unfinished)
+
+        unfinished = stream()
+        asyncio.run(main())
+        self.assertEqual(len(self.echo.requests), 3)
+        until(lambda: self.echo.open() == 0)
+
+    def test_a_frozen_server_holds_up_neither_a_cancelled_waiter_nor_the_threads_of_its_loop(self):
+        async def main():
+            asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+            waiter = asyncio.create_task(self.asyncio.lock("held", ttl=600).__aenter__())
+            await asyncio.to_thread(until, lambda: self.echo.requests)
+            waiter.cancel()
+            await asyncio.wait([waiter], timeout=PATIENCE / 2)
+            self.assertTrue(waiter.cancelled())
+            await asyncio.wait_for(asyncio.to_thread(self.echo.release.set), PATIENCE / 2)
 
         asyncio.run(main())
 
@@ -192,6 +223,9 @@ class Connections(unittest.TestCase):
             lambda: items.delete_range(below="b", all=True),
             lambda: items.delete_range(all=False),
             lambda: items.put_many(["hello", "world"]),
+            lambda: dkvs.Client(None),
+            lambda: dkvs.Client(self.echo.url, credential=5),
+            lambda: register.add(operation=""),
             lambda: register.add(2**63),
             lambda: register.set("v", if_absent="no"),
             lambda: register.delete(if_absent=True),
@@ -228,7 +262,7 @@ class RealServers(unittest.TestCase):
                 await asyncio.gather(*map(cancel_until_done, tasks))
 
         asyncio.run(main())
-        self.assertEqual(self.places("cancelled"), 0)
+        until(lambda: self.places("cancelled") == 0)
 
     def test_a_child_does_not_free_the_lock_of_its_parent(self):
         with contextlib.ExitStack() as block:

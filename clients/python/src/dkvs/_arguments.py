@@ -109,5 +109,5 @@ RULES = {
     "context": TOKEN,
     "after": TOKEN,
     "cursor": TOKEN,
-    "operation": TOKEN,
+    "operation": Rule("the id of a change", lambda text: text != "" and TOKEN.allows(text)),
 }

@@ -1,7 +1,10 @@
 """The client for asyncio. The classes in `_blocking` document the calls."""
 
 import asyncio
+import functools
+import os
 from collections.abc import AsyncIterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from os import PathLike
 from typing import TYPE_CHECKING, Self, Unpack
@@ -10,6 +13,7 @@ from ._arguments import Data, to_bytes
 from ._blocking_transport import BlockingTransport
 from ._errors import ClosedError, LockLostError
 from ._failover import Servers
+from ._http import CONNECTIONS_MAX, Lane
 from ._items import DeleteRangeOptions, Item, ItemSteps, NewItems, Page, RangeOptions, after_page, range_to_delete
 from ._keys import Change, Got, Keys, Merge, ReadOptions, Scope, UpdateOptions, WriteOptions
 from ._locks import FREE_AGAIN_AFTER, Lease, Lock
@@ -18,6 +22,9 @@ from ._registers import Conditions, RegisterSteps, SetOptions, Versioned
 
 if TYPE_CHECKING:
     from ._asyncio_transport import AsyncioTransport
+
+CANCELLED_FREE_SECONDS = 0.25
+"""How long a cancelled task waits until its lock is freed. A thread does the rest."""
 
 
 class AsyncQuorumKeys:
@@ -112,14 +119,18 @@ class AsyncClient(AsyncQuorumKeys):
 
     async def _free(self, lease: Lease) -> bool:
         loop = asyncio.get_running_loop()
+        task = asyncio.current_task()
         is_done = False
         try:
-            was_there = self._servers.is_closed or await self._run(lease.free())
+            async with asyncio.timeout(CANCELLED_FREE_SECONDS if task and task.cancelling() else None):
+                was_there = self._servers.is_closed or await self._run(lease.free())
             is_done = not self._servers.is_closed
             return was_there
+        except TimeoutError:
+            return True
         finally:
             # A cancel scope of anyio cancels every `await`, and the end of `asyncio.run` even a shielded task. Neither
-            # stops a thread, and `asyncio.run` waits for it.
+            # stops a thread, and the process waits for it before it exits.
             if not is_done:
                 self._free_on_a_thread(lease)
             if lease.has_unanswered_claim:
@@ -127,8 +138,8 @@ class AsyncClient(AsyncQuorumKeys):
                     loop.call_later(seconds, self._free_on_a_thread, lease)
 
     def _free_on_a_thread(self, lease: Lease) -> None:
-        with suppress(RuntimeError):  # The loop has ended, so the lock ends with its lease.
-            asyncio.get_running_loop().run_in_executor(None, self._blocking.run, lease.free())
+        with suppress(RuntimeError):  # The process is exiting, so the lock ends with its lease.
+            _freeing_threads(os.getpid()).submit(self._blocking.run, lease.free())
 
     async def _renew(self, lease: Lease, limit: asyncio.Timeout) -> None:
         loop = asyncio.get_running_loop()
@@ -231,3 +242,9 @@ class AsyncRegister:
                 found = await self._client._run(self._steps.next(after))
                 after = found.version
                 yield found
+
+
+@functools.cache
+def _freeing_threads(process: int) -> ThreadPoolExecutor:
+    """A frozen server holds these up, so they are not the loop's own. Each process needs new ones."""
+    return ThreadPoolExecutor(CONNECTIONS_MAX[Lane.LEASES], "dkvs-free")

@@ -6,22 +6,25 @@ ends with the loop or with the client.
 
 import asyncio
 import contextlib
+import math
 import os
-import selectors
+import threading
+import time
 import weakref
-from collections.abc import AsyncGenerator, AsyncIterator
-from typing import Any, TypeAlias
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from typing import TypeAlias
 
 import aiohttp
-from aiohttp import ClientRequest
-from aiohttp.connector import Connection
 from yarl import URL
 
+from ._connector import AttemptFailed, Connector
 from ._failover import Servers
-from ._http import CONNECTIONS_MAX, IDLE_SECONDS_MAX, PIECE_LEN, Attempt, Failure, Lane, Response, Steps, T
+from ._http import CONNECTIONS_MAX, PIECE_LEN, Attempt, Failure, Lane, Response, Steps, T
 
 HEADER_LEN_MAX = 65_536
 """As in `http.client`. A context can exceed aiohttp's default."""
+
+GRACE_SECONDS = 0.1
 
 Sessions: TypeAlias = dict[tuple[int, asyncio.AbstractEventLoop], "Session"]
 """By process id and event loop."""
@@ -52,17 +55,19 @@ class AsyncioTransport:
         own = self._sessions.pop((os.getpid(), asyncio.get_running_loop()), None)
         _abandon_all(self._sessions)
         if own is not None:
-            await own.close()
+            own.close()
+            await asyncio.sleep(0)  # The loop closes the sockets in its next round.
 
     async def _session(self) -> "Session":
         place = (os.getpid(), asyncio.get_running_loop())
         session = self._sessions.get(place)
         if session is None:
-            for process, loop in list(self._sessions):
-                if loop.is_closed() and (ended := self._sessions.pop((process, loop), None)):
-                    ended.abandon()
+            for other_place, other in list(self._sessions.items()):
+                if other.is_orphaned():
+                    self._sessions.pop(other_place, None)
+                    other.abandon()
             session = self._sessions[place] = Session(self._servers)
-            await session.end_with_loop()
+            await anext(session.lifetime)
         return session
 
 
@@ -71,74 +76,92 @@ class Session:
 
     def __init__(self, servers: Servers) -> None:
         self._process = os.getpid()
+        self._thread = threading.current_thread()
         self._loop = asyncio.get_running_loop()
-        self._lanes = {
-            (server, lane): asyncio.Semaphore(CONNECTIONS_MAX[lane]) for server in servers.all for lane in Lane
-        }
-        tls = servers.tls or True
-        connector = Connector(ssl=tls, limit=0, keepalive_timeout=IDLE_SECONDS_MAX, use_dns_cache=False)
+        self._queues = {(server, lane): LaneQueue(lane) for server in servers.all for lane in Lane}
+        self._connector = Connector(servers.tls())
         self._http = aiohttp.ClientSession(
-            connector=connector,
-            middlewares=[connector.send_once],
+            connector=self._connector,
+            middlewares=[self._connector.send_once],
             cookie_jar=aiohttp.DummyCookieJar(),
             skip_auto_headers=["Accept-Encoding"],
             max_field_size=HEADER_LEN_MAX,
         )
-
-    async def end_with_loop(self) -> None:
-        """asyncio has no hook for the end of a loop, but it then closes all asynchronous generators."""
-
-        async def lifetime(http: aiohttp.ClientSession) -> AsyncGenerator[None, None]:
-            async with http:
-                yield
-
-        self._lifetime = lifetime(self._http)
-        await anext(self._lifetime)
+        self._attempts = 0
+        self._is_loop_ending = False
+        self.lifetime = self._until_loop_ends()
 
     async def send(self, attempt: Attempt) -> Response | Failure:
-        lane = self._lanes[attempt.server, attempt.lane]
-        try:
-            async with asyncio.timeout(attempt.queue_seconds if lane.locked() else None):
-                await lane.acquire()
-        except TimeoutError:
+        queue = self._queues[attempt.server, attempt.lane]
+        if not await queue.enter(attempt):
             return Failure.full(attempt.lane)
+        self._attempts += 1
         try:
-            return Failure.closed() if self._http.closed else await self._exchange(attempt)
+            if self._http.closed:
+                return Failure.closed()
+            response = await self._exchange(attempt)
+            queue.last_answer = time.monotonic()
+            return response
         except AttemptFailed as failed:
             return failed.failure
         except (aiohttp.ClientError, OSError) as error:
             return Failure.unanswered(error)
         finally:
-            lane.release()
+            queue.leave()
+            self._attempts -= 1
+            self._hang_up_if_done()
 
-    async def close(self) -> None:
-        await self._http.close()
+    def close(self) -> None:
+        """It needs no task, which a loop that is about to end would destroy with an error in the log."""
+        self._http.detach()
+        self._connector.is_ended = True
+        self._connector.abort_all()
+        with contextlib.suppress(StopIteration):
+            self.lifetime.aclose().send(None)
 
     def abandon(self) -> None:
         """Closes it from any thread or process, as far as that is possible."""
         if self._process == os.getpid() and self._loop.is_running():
             with contextlib.suppress(RuntimeError):  # The loop has ended just now.
-                self._loop.call_soon_threadsafe(lambda: self._loop.create_task(self.close()))
+                self._loop.call_soon_threadsafe(self.close)
         else:
-            # The garbage collector closes the sockets. A child must not end its parent's TLS sessions.
+            # The garbage collector closes the sockets. A child must not touch its parent's loop.
             self._http.detach()
 
+    def is_orphaned(self) -> bool:
+        return self._loop.is_closed() or not (self._loop.is_running() or self._thread.is_alive())
+
+    async def _until_loop_ends(self) -> AsyncGenerator[None, None]:
+        """asyncio has no hook for the end of a loop, but it then closes all asynchronous generators."""
+        try:
+            yield
+        finally:
+            self._is_loop_ending = True
+            self._hang_up_if_done()
+
+    def _hang_up_if_done(self) -> None:
+        # The program's own generators end at the same time, and may still make calls.
+        if self._is_loop_ending and self._attempts == 0 and self._process == os.getpid():
+            self._connector.abort_all()
+
     async def _exchange(self, attempt: Attempt) -> Response:
-        # aiohttp has no timeout for a server that stops reading.
-        upload = asyncio.timeout(None)
+        # aiohttp's timeout begins after the upload, so it misses a server that stops reading.
+        due = time.monotonic() + attempt.silence_seconds
 
         async def pieces() -> AsyncIterator[bytes]:
+            nonlocal due
             for piece in attempt.pieces():
-                upload.reschedule(self._loop.time() + attempt.silence_seconds)
+                due = time.monotonic() + attempt.silence_seconds
                 yield piece
-            upload.reschedule(self._loop.time() + attempt.silence_seconds)
 
+        is_long = len(attempt.body) > PIECE_LEN
+        upload = _timeout(lambda: due - time.monotonic()) if is_long else contextlib.nullcontext()
         request = self._http.request(
             attempt.method,
             # aiohttp would resolve the keys "." and ".." in a URL that is given as text.
             URL(attempt.server.origin + attempt.target, encoded=True),
             headers=attempt.headers,
-            data=pieces() if len(attempt.body) > PIECE_LEN else attempt.body or None,
+            data=pieces() if is_long else attempt.body or None,
             allow_redirects=False,
             timeout=aiohttp.ClientTimeout(connect=attempt.connect_seconds, sock_read=attempt.silence_seconds),
         )
@@ -147,63 +170,48 @@ class Session:
             return Response(attempt.server, response.status, headers, await response.read())
 
 
-class AttemptFailed(Exception):
-    """Carries a failure through aiohttp, which repeats a PUT or a DELETE after the errors that it knows."""
+class LaneQueue:
+    """The attempts that wait for the connections of one lane to one server."""
 
-    def __init__(self, failure: Failure) -> None:
-        self.failure = failure
+    def __init__(self, lane: Lane) -> None:
+        self._free = asyncio.Semaphore(CONNECTIONS_MAX[lane])
+        self.last_answer = -math.inf
 
-
-class Connector(aiohttp.TCPConnector):
-    """Hands out only live connections, and tells failures before a request from those after it."""
-
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**options)
-        self._used: weakref.WeakSet[object] = weakref.WeakSet()
-        self._transports: dict[ClientRequest, asyncio.Transport | None] = {}
-
-    async def send_once(self, request: ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    async def enter(self, attempt: Attempt) -> bool:
+        if not self._free.locked():
+            return await self._free.acquire()
+        due = time.monotonic() + attempt.queue_seconds
         try:
-            return await send(request)
-        except BaseException as error:
-            # aiohttp closes in order, which keeps the socket open for as long as a frozen server reads nothing.
-            if transport := self._transports.get(request):
-                with contextlib.suppress(AttributeError):  # Some versions of asyncio, if TLS has ended already.
-                    transport.abort()
-            if isinstance(error, aiohttp.ClientError | OSError):
-                raise AttemptFailed(Failure.unanswered(error)) from None
-            raise
+            async with _timeout(lambda: max(due - time.monotonic(), attempt.further_queue_seconds(self.last_answer))):
+                return await self._free.acquire()
+        except TimeoutError:
+            return False
+
+    def leave(self) -> None:
+        self._free.release()
+
+
+@contextlib.asynccontextmanager
+async def _timeout(seconds_left: Callable[[], float]) -> AsyncIterator[None]:
+    """As `asyncio.timeout`, with an end that moves. A loop that was blocked gets a moment to see what has arrived."""
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+
+    def look(has_had_grace: bool) -> None:
+        nonlocal timer
+        if (seconds := seconds_left()) > 0:
+            timer = loop.call_later(seconds, look, False)
+        elif not has_had_grace:
+            timer = loop.call_later(GRACE_SECONDS, look, True)
+        else:
+            limit.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as limit:
+        timer = loop.call_later(seconds_left(), look, False)
+        try:
+            yield
         finally:
-            self._transports.pop(request, None)
-
-    async def connect(self, req: ClientRequest, *arguments: Any, **options: Any) -> Connection:
-        while True:
-            try:
-                connection = await super().connect(req, *arguments, **options)
-            except aiohttp.ClientConnectorError as error:
-                raise AttemptFailed(Failure.unconnected(error.__cause__ or error)) from None
-            except (aiohttp.ClientError, OSError) as error:
-                raise AttemptFailed(Failure.unconnected(error)) from None
-            # A new connection may have something to read: the tickets of TLS, or the 503 of a full server.
-            is_new = connection.protocol not in self._used
-            self._used.add(connection.protocol)
-            if is_new or _is_quiet(connection):
-                self._transports[req] = connection.transport
-                return connection
-            connection.close()
-
-    def __del__(self, _warnings: Any = None) -> None:
-        """A program need not close its client, so aiohttp must not log an error for that."""
-
-
-def _is_quiet(connection: Connection) -> bool:
-    """Asks the kernel, because a loop that was blocked has not yet seen that the server closed the connection."""
-    if connection.transport is None or (sock := connection.transport.get_extra_info("socket")) is None:
-        return False
-    # `select` fails on high descriptors, except on Windows, which has no `poll`.
-    with getattr(selectors, "PollSelector", selectors.SelectSelector)() as selector:
-        selector.register(sock.fileno(), selectors.EVENT_READ)
-        return not selector.select(0)
+            timer.cancel()
 
 
 def _abandon_all(sessions: Sessions) -> None:

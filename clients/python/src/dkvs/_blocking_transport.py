@@ -5,6 +5,7 @@ not even one from a signal handler, can leave an answer for the next caller. Eac
 """
 
 import contextlib
+import math
 import os
 import socket
 import ssl
@@ -17,6 +18,8 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 
 from ._failover import Servers
 from ._http import CONNECTIONS_MAX, IDLE_SECONDS_MAX, Attempt, Failure, Lane, Response, Server, Steps, T
+
+TICK_SECONDS_MAX = 0.1
 
 
 class BlockingTransport:
@@ -61,11 +64,17 @@ class BlockingTransport:
         turn = Turn(threading.Event())
         try:
             pool.join(turn)
-            if not turn.has_come.wait(attempt.queue_seconds):
-                return Failure.full(attempt.lane)
+            seconds = attempt.queue_seconds
+            while not turn.has_come.wait(seconds):
+                seconds = attempt.further_queue_seconds(pool.last_answer)
+                if seconds <= 0:
+                    return Failure.full(attempt.lane)
+            began = time.monotonic()
             try:
                 turn.connection = pool.take_idle() or self._connect(attempt)
             except OSError as error:
+                if _is_callers_timeout(error, began + attempt.connect_seconds):
+                    raise
                 return Failure.unconnected(error)
             # From here on, `close` finds the connection. A closed client still frees its locks.
             if self._servers.is_closed and attempt.lane is not Lane.LEASES:
@@ -73,7 +82,10 @@ class BlockingTransport:
             try:
                 response = _exchange(turn.connection, attempt)
             except (OSError, HTTPException) as error:
+                if _is_callers_timeout(error, began + attempt.silence_seconds):
+                    raise
                 return Failure.unanswered(error)
+            pool.last_answer = time.monotonic()
             if not self._servers.is_closed:
                 pool.keep_connection(turn)
             return response
@@ -85,7 +97,7 @@ class BlockingTransport:
         seconds = attempt.connect_seconds
         connection: HTTPConnection
         if server.is_tls:
-            connection = HTTPSConnection(server.host, server.port, timeout=seconds, context=self._servers.tls)
+            connection = HTTPSConnection(server.host, server.port, timeout=seconds, context=self._servers.tls())
         else:
             connection = HTTPConnection(server.host, server.port, timeout=seconds)
         connection.connect()
@@ -119,6 +131,7 @@ class Pool:
         self._waiting: deque[Turn] = deque()
         self._running: set[Turn] = set()
         self.idle: deque[IdleConnection] = deque()
+        self.last_answer = -math.inf
         weakref.finalize(self, _close_all, self.idle)
 
     def join(self, turn: Turn) -> None:
@@ -180,6 +193,11 @@ def _exchange(connection: HTTPConnection, attempt: Attempt) -> Response:
     with connection.getresponse() as response:
         headers = {name.lower(): value for name, value in response.getheaders()}
         return Response(attempt.server, response.status, headers, response.read())
+
+
+def _is_callers_timeout(error: Exception, due: float) -> bool:
+    """A signal handler may raise the same class as a socket. But a socket waits until it is due, within a tick."""
+    return isinstance(error, TimeoutError) and error.errno is None and time.monotonic() < due - TICK_SECONDS_MAX
 
 
 def _is_quiet(sock: socket.socket) -> bool:

@@ -81,17 +81,24 @@ class Servers:
     def __init__(
         self, urls: str | Sequence[str], credential: str | None, ca_file: str | PathLike[str] | None, timeout: float
     ) -> None:
-        self.all = [Server(url) for url in (urls.split(",") if isinstance(urls, str) else urls)]
+        self.all = [Server(url) for url in (urls.split(",") if isinstance(urls, str) else urls or [])]
         if not self.all:
             raise InvalidRequestError("a client needs at least one URL")
         check("timeout", timeout)
         self.timeout = min(float(timeout), TIMEOUT_MAX)
-        self.tls: ssl.SSLContext | None = None
+        self._ca_file = ca_file
+        self._tls: ssl.SSLContext | None = None
         if ca_file is not None or any(server.is_tls for server in self.all):
-            self.tls = ssl.create_default_context(cafile=ca_file)
+            self._tls = ssl.create_default_context(cafile=ca_file)
         self.is_closed = False
         self._headers = {} if credential is None else {"Authorization": _bearer(credential)}
         self._current = 0
+
+    def tls(self) -> ssl.SSLContext | None:
+        # gevent replaces this class, in a worker of gunicorn only after the application has made its client.
+        if self._tls is not None and type(self._tls) is not ssl.SSLContext:
+            self._tls = ssl.create_default_context(cafile=self._ca_file)
+        return self._tls
 
     def check_open(self) -> None:
         if self.is_closed:
@@ -181,6 +188,7 @@ class Servers:
             target,
             headers,
             request.body,
+            deadline=request.deadline,
             queue_seconds=request.wait + share,
             connect_seconds=share,
             silence_seconds=request.wait + seconds,
@@ -218,7 +226,6 @@ def _listed(failures: Mapping[Server, str]) -> str:
 
 
 def _bearer(credential: str) -> str:
-    text = credential.strip()
-    if not (isinstance(text, str) and text.isascii() and text.isprintable()):
+    if not (isinstance(credential, str) and credential.isascii() and credential.strip().isprintable()):
         raise InvalidRequestError("the credential must be the one line that dkvs-server keygen has printed")
-    return f"Bearer {text}".strip()
+    return f"Bearer {credential.strip()}".strip()

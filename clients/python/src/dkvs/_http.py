@@ -5,7 +5,9 @@ A transport sends each attempt at most once, and tells whether it may have left.
 
 import base64
 import json
+import re
 import ssl
+import time
 from collections.abc import Generator, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -37,7 +39,8 @@ class Server:
     """The parts of a front end's URL."""
 
     def __init__(self, url: str) -> None:
-        wrong = InvalidRequestError(f"{url!r} is no URL of an HTTP front end, such as http://127.0.0.1:8080")
+        shown = re.sub(r"[^/]*@", "", str(url))
+        wrong = InvalidRequestError(f"{shown!r} is no URL of an HTTP front end, such as http://127.0.0.1:8080")
         try:
             parts = urlsplit(str(url).strip())
             self.is_tls = parts.scheme == "https"
@@ -70,10 +73,15 @@ class Attempt:
     """The path and the query, escaped."""
     headers: Mapping[str, str]
     body: bytes
+    deadline: float
     queue_seconds: float
-    """How long it may wait while its lane is full."""
+    """How long it may wait in a full lane that gets no answers."""
     connect_seconds: float
     silence_seconds: float
+
+    def further_queue_seconds(self, last_answer: float) -> float:
+        """A lane that moves is worth the wait, and leaving it would only open connections to another server."""
+        return min(self.deadline, last_answer + self.queue_seconds) - time.monotonic()
 
     def pieces(self) -> Generator[bytes, None, None]:
         for start in range(0, len(self.body), PIECE_LEN):

@@ -45,8 +45,7 @@ class UpdateOptions(ReadOptions, WriteOptions, total=False):
 
 
 READ_OPTIONS = ReadOptions.__optional_keys__ | {"after"}
-PUT_OPTIONS = WriteOptions.__optional_keys__ | {"context"}
-DELETE_OPTIONS = PUT_OPTIONS - {"ttl"}
+WRITE_OPTIONS = WriteOptions.__optional_keys__ | {"context"}
 
 
 @dataclass(frozen=True)
@@ -95,7 +94,9 @@ class Keys:
 
     def write(self, key: Data, value: Data | None, context: str | None, options: WriteOptions) -> Steps[str]:
         """Puts a value, or deletes for `None`."""
-        given = checked({"context": context, **options}, DELETE_OPTIONS if value is None else PUT_OPTIONS)
+        given = checked({"context": context, **options}, WRITE_OPTIONS)
+        if value is None and "ttl" in given:
+            raise ArgumentError("a delete takes no ttl")
         request = Request(
             "DELETE" if value is None else "PUT",
             self._path(key),
