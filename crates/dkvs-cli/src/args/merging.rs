@@ -9,7 +9,7 @@ use super::bytes;
 use super::numbers::{amount, ttl};
 
 const MERGING_HELP: &str = "\
-These are keys of put and get whose concurrent changes merge, so both sides of a cut can make them.
+These are keys of put and get whose concurrent changes merge, even across a cut between datacenters.
 A change counts at most once. 'delete KEY' removes the whole key. A set or a hash has up to 1,024
 elements. For numbers that no other client gets, use 'register add'.
 
@@ -20,7 +20,7 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MergingOp {
-    /// Count, also on both sides of a cut
+    /// Count, also while datacenters are cut apart
     #[command(subcommand, after_help = MERGING_HELP)]
     Counter(CounterCommand),
     /// Change and read a set that merges

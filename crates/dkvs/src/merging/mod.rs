@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 use crate::put::TTL_MAX;
 
-/// A quorum key as a counter, a set or a hash. Concurrent changes merge, so both sides of a cut can make them.
+/// A quorum key as a counter, a set or a hash. Concurrent changes merge, even across a cut between datacenters.
 ///
 /// ```no_run
 /// # async fn example(client: dkvs::Client) -> Result<(), dkvs::Error> {
