@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dkvs_storage::{Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, Store, StoreError};
 use tempfile::TempDir;
 
-use crate::kit::{Content, NO_LIMIT, copy, eventually, files, temporary, try_open};
+use crate::storage::kit::{Content, NO_LIMIT, copy, eventually, files, temporary, try_open};
 
 /// The other keyspaces are stored like these. Each one more would lengthen the tests.
 const KEYSPACES: [Keyspace; 5] =
@@ -205,7 +205,7 @@ async fn a_corrupt_block_stays_while_writes_go_on_until_its_keys_are_written() {
     }
     assert!((1..30).contains(&lost.len()), "{lost:?}");
     write(&store, &lost, "new").await;
-    assert_eq!(crate::kit::content(&store).len(), keys.len());
+    assert_eq!(crate::storage::kit::content(&store).len(), keys.len());
     drop(contents);
     eventually("a compaction of the corrupt table", || !table.exists());
 }

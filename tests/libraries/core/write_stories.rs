@@ -12,7 +12,7 @@ use dkvs_core::ring::position::{Partition, Position};
 use dkvs_core::ring::servers::{self, ServerIndex};
 use dkvs_core::ring::{Node, Ring};
 
-use crate::story::{name, names, number, play, server};
+use crate::core::story::{name, names, number, play, server};
 
 const STORIES: &[(&str, &str)] = &[
     // ------------------------------------------------------------------------------------------- strict puts

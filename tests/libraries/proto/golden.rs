@@ -1,4 +1,4 @@
-//! All messages and formats must match `tests/vectors.txt`, so that no library upgrade changes them unnoticed.
+//! All messages and formats must match `vectors.txt`, so that no library upgrade changes them unnoticed.
 
 mod datacenters;
 mod front_ends;
@@ -666,8 +666,7 @@ fn layouts() -> Vec<Golden> {
 
 /// The test vectors, by their names.
 fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
-    let lines =
-        include_str!("../vectors.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = include_str!("vectors.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines
         .map(|line| line.split_once(": ").expect("NAME: BYTES"))
         .map(|(name, hex)| (name, from_hex(hex)))

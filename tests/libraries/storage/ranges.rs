@@ -9,7 +9,7 @@ use dkvs_storage::{
     StoreError,
 };
 
-use crate::kit::{NO_LIMIT, eventually, temporary};
+use crate::storage::kit::{NO_LIMIT, eventually, temporary};
 
 /// A store of another crate, which has only the required methods.
 struct ForwardOnly<'a>(&'a MemoryStore);

@@ -4,7 +4,7 @@ use dkvs_core::ring::placement::{other_holders, shared_partitions};
 use dkvs_core::ring::position::{Partition, Position};
 use dkvs_core::ring::{Node, Ring, servers};
 
-use crate::story::{names, server};
+use crate::core::story::{names, server};
 
 /// Five servers with one node each. The preference list of partition 0 is A B C D E.
 fn ring() -> Ring {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dkvs_storage::{Batch, Durability, Keyspace, Store, StoreError};
 use tempfile::TempDir;
 
-use crate::kit::{Content, content, copy, temporary, try_open};
+use crate::storage::kit::{Content, content, copy, temporary, try_open};
 
 const LOG: &str = "log/1.log";
 const MARK: &str = "log/SYNCED";

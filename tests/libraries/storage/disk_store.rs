@@ -14,7 +14,7 @@ use bytes::Bytes;
 use dkvs_storage::{Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, Store, StoreError};
 use tokio::time::timeout;
 
-use crate::kit::{NO_LIMIT, copy, eventually, temporary};
+use crate::storage::kit::{NO_LIMIT, copy, eventually, temporary};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const CHILD_DIR: &str = "DKVS_STORAGE_TEST_DIR";
@@ -223,7 +223,7 @@ fn what_was_acknowledged_survives_kills_and_no_batch_is_torn() {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
-                "disk_store::child_that_commits_until_it_is_killed",
+                "storage::disk_store::child_that_commits_until_it_is_killed",
                 "--ignored",
                 "--nocapture",
             ])

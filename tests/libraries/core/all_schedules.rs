@@ -14,7 +14,7 @@ use dkvs_core::quorum::slots::Slots;
 use dkvs_core::quorum::write::{Write, WriteStep};
 use dkvs_core::ring::servers::ServerIndex;
 
-use crate::story::server;
+use crate::core::story::server;
 
 /// Visits all states that can follow `start`, and returns how many there are.
 fn explore<S: Debug>(start: S, next: impl Fn(&S) -> Vec<S>) -> usize {

@@ -10,7 +10,7 @@ use dkvs_storage::{
     Batch, Contents, DiskConfig, DiskStore, Durability, HEAD_LEN, Keyspace, Store, StoreError,
 };
 
-use crate::kit::{Content, NO_LIMIT, content, eventually, files, temporary};
+use crate::storage::kit::{Content, NO_LIMIT, content, eventually, files, temporary};
 
 const MIB: usize = 1 << 20;
 

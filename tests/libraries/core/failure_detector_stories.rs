@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dkvs_core::membership::failure_detector::{CallEnd, FailureDetector, Liveness, News};
 
-use crate::story::{number, play, server};
+use crate::core::story::{number, play, server};
 
 const STORIES: &[(&str, &str)] = &[
     ("three calls in vain make a server suspect, then down, and one answer makes it up", "

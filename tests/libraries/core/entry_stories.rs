@@ -10,7 +10,7 @@ use dkvs_core::causal::record::{Body, OpId, Record, Write};
 use dkvs_core::causal::version::{Actor, Dot, Dots, VersionVector};
 use dkvs_core::limits::{RECORD_LEN_MAX, VERSION_VECTOR_LEN_MAX};
 
-use crate::story::{play, server};
+use crate::core::story::{play, server};
 
 const STORIES: &[(&str, &str)] = &[
     // -------------------------------------------------------------------------------------------------- puts

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::tombstone_gc::{ForgetStep, Watches, message_life};
 
-use crate::story::{number, play, server};
+use crate::core::story::{number, play, server};
 
 const LIFE: Duration = Duration::from_secs(60);
 

@@ -2,7 +2,7 @@
 
 use dkvs_core::quorum::route::{End, Route, RouteReply};
 
-use crate::story::{name, play, server};
+use crate::core::story::{name, play, server};
 
 const STORIES: &[(&str, &str)] = &[
     // ------------------------------------------------------------------------------------------------ writes

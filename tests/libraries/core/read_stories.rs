@@ -12,7 +12,7 @@ use dkvs_core::quorum::slots::Slots;
 use dkvs_core::quorum::{Answer, Progress};
 use dkvs_core::ring::servers::ServerIndex;
 
-use crate::story::{name, names, number, play, server};
+use crate::core::story::{name, names, number, play, server};
 
 const STORIES: &[(&str, &str)] = &[
     // ------------------------------------------------------------------------------------------- strict gets

@@ -4,6 +4,7 @@ mod common;
 mod parts;
 mod register_messages;
 
+mod datagrams;
 mod golden;
 mod hostile;
 mod laws;

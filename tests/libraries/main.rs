@@ -1,0 +1,11 @@
+//! The tests of the lower crates, through their public interfaces. Each module is named after its crate.
+//!
+//! They have a package of their own, because Cargo would optimize them together with their crates. And in one program,
+//! the tests that wait for sockets and disks run beside those that compute.
+
+mod client;
+mod core;
+mod net;
+mod proto;
+mod resp;
+mod storage;
