@@ -8,7 +8,7 @@ use dkvs_tests::tools::has_tool;
 
 use crate::redis_applications::client_program;
 
-const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples");
+const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples");
 
 /// `front_end` is the server's flag, and `scheme` goes before the address in the program's argument.
 fn prints_what_the_readme_says(mut program: Command, front_end: &str, scheme: &str) {

@@ -14,7 +14,7 @@ use dkvs_tests::tls::write_certificate;
 use dkvs_tests::tools::has_tool;
 use dkvs_tests::{eventually, free_ports};
 
-const BROWSER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/browser/browser.py");
+const BROWSER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../browser/browser.py");
 
 /// A killed server must be red within this time.
 const RED_MAX: Duration = Duration::from_secs(3);

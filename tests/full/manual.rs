@@ -116,7 +116,7 @@ fn a_client_that_follows_the_protocol_page_writes_and_reads() {
     let directory = tempfile::tempdir().unwrap();
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "durability = \"memory\"");
     fleet.start(&fleet.all());
-    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/small_client.py");
+    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/small_client.py");
     let port = fleet.address(0).port().to_string();
     let output = Command::new("python3").args([program, &port]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "[b'green']\n", "{output:?}");

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::tools::has_tool;
 
-const CONFIGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../configs");
+const CONFIGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../configs");
 
 /// Reads a text in both formats, and prints the number of samples.
 const PARSE: &str = "
@@ -87,7 +87,7 @@ fn each_alert_fires_for_its_problem() {
     if !has_tool("promtool", &["--version"]) {
         return;
     }
-    let test = concat!(env!("CARGO_MANIFEST_DIR"), "/prometheus/alerts.yml");
+    let test = concat!(env!("CARGO_MANIFEST_DIR"), "/../prometheus/alerts.yml");
     let output = Command::new("promtool").args(["test", "rules", test]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }

@@ -32,7 +32,7 @@ fn the_commands_of_the_page_set_up_three_machines() {
     if client_program("shop.py", &["redis"]).is_none() || client_program("shop.js", &["ioredis"]).is_none() {
         return;
     }
-    let mut follow = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/production/follow"));
+    let mut follow = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../production/follow"));
     let output = follow.arg(binary("dkvs-server").parent().unwrap()).output().unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);

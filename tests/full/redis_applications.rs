@@ -26,7 +26,7 @@ pub(crate) fn client_program(program: &str, modules: &[&str]) -> Option<Command>
     };
     let command = || {
         let mut command = Command::new(interpreter);
-        command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/clients"));
+        command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../clients"));
         if std::env::var_os("NODE_PATH").is_none() {
             // Debian's npm and that of nodejs.org install programs for everybody in these directories.
             command.env("NODE_PATH", "/usr/local/lib/node_modules:/usr/lib/node_modules");

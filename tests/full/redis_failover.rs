@@ -267,7 +267,7 @@ fn the_clients_connect_with_the_lines_of_the_manual() {
     let page = include_str!("../../docs/guides/redis-failover.md");
     for (client, program, _) in CLIENTS {
         let program =
-            fs::read_to_string(format!("{}/clients/{program}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+            fs::read_to_string(format!("{}/../clients/{program}", env!("CARGO_MANIFEST_DIR"))).unwrap();
         let (_, section) = page.split_once(&format!("\n### {client}\n")).unwrap();
         let block = section.split("```").nth(1).unwrap();
         let lines: Vec<&str> = block.lines().skip(1).map(str::trim).collect();

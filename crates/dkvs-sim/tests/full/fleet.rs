@@ -1,80 +1,173 @@
-//! Costs that must not grow with the cluster.
+//! Clusters in which most servers are not neighbors.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use dkvs::cluster;
 use dkvs::register::Voting;
+use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_core::ring::ServerIndex;
-use dkvs_sim::fleet::{name, run};
+use dkvs_sim::fleet::{Fleet, name, run};
+use dkvs_storage::Keyspace;
 use dkvs_testkit::network::Link;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, sleep};
 
 const SERVERS: u16 = 30;
 const SECOND: Duration = Duration::from_secs(1);
 
-#[test]
-fn four_times_the_servers_send_hardly_more_each() -> Result<()> {
-    let idle = |servers| run(servers, async |fleet| Ok(fleet.idle_traffic().await));
-    let (few, many) = (idle(12)?, idle(48)?);
-    assert!(many[0] < 1.25 * few[0] && many[1] < 1.25 * few[1], "{few:?} and {many:?}");
-    Ok(())
+pub(crate) async fn ask(redis: &mut DuplexStream, command: &str) -> Result<String> {
+    redis.write_all(format!("{command}\r\n").as_bytes()).await?;
+    let mut reply = Vec::with_capacity(1 << 16);
+    redis.read_buf(&mut reply).await?;
+    Ok(String::from_utf8(reply)?.trim_end().into())
+}
+
+/// The bytes of the values in one keyspace of a server's disk.
+pub(crate) fn stored_len(fleet: &Fleet, server: u16, keyspace: Keyspace) -> usize {
+    fleet.disk(server).entries(keyspace).iter().map(|(_, value)| value.len()).sum()
+}
+
+fn neighbors(server: u16) -> impl Iterator<Item = u16> {
+    (0..SERVERS).filter(move |&other| are_neighbors(server.into(), other.into(), SERVERS.into()))
 }
 
 #[test]
-fn a_delete_takes_hardly_more_messages_among_four_times_the_servers() -> Result<()> {
-    let delete = |servers| run(servers, async |fleet| fleet.delete_traffic(fleet.idle_traffic().await).await);
-    let (few, many) = (delete(12)?, delete(48)?);
-    assert!(many[0] < 1.5 * few[0], "{few:?} and {many:?}");
-    Ok(())
-}
-
-#[test]
-fn a_restarted_server_does_not_ask_far_witnesses_one_by_one() -> Result<()> {
+fn only_the_smaller_side_of_a_network_partition_sends_its_clients_away() -> Result<()> {
     run(SERVERS, async |fleet| {
-        // After a round of tombstone GC, the first peer that answers confirms the disk's GC count.
-        fleet.client(0).delete("key").await?;
-        sleep(200 * SECOND).await;
-        let round_trip = Duration::from_millis(100);
-        fleet.divide(|server| server == 7, Link::Slow(round_trip / 2));
-        let disk = fleet.kill(7).await;
-        fleet.start(7, disk).await?;
-        sleep(round_trip * u32::from(SERVERS)).await;
-        let status = fleet.client(7).register_status(ServerIndex::new(7)).await?;
-        assert_eq!(status.map(|status| status.voting), Some(Voting::Yes));
+        for link in [Link::Cut, Link::Whole] {
+            fleet.divide(|server| server < 10, link);
+            sleep(8 * SECOND).await;
+            for server in 0..SERVERS {
+                let reply = ask(&mut fleet.connect(server), "PING").await?;
+                assert_eq!(reply != "+PONG", link == Link::Cut && server < 10, "server {server}: {reply}");
+            }
+        }
         Ok(())
     })
 }
 
 #[test]
-fn a_server_joins_thirty_about_as_fast_as_three() -> Result<()> {
-    let join = |servers| {
-        run(servers, async |fleet| {
-            fleet.start(servers, None).await?;
-            let client = fleet.client(0);
-            for key in 0..1_000 {
-                client.put(key.to_string(), "v").await?;
+fn a_message_goes_only_where_it_is_wanted_and_misses_no_new_subscriber() -> Result<()> {
+    run(SERVERS, async |fleet| {
+        let (mut publisher, mut subscribers) = (fleet.connect(0), Vec::new());
+        for (server, command) in [(5, "SUBSCRIBE news"), (6, "PSUBSCRIBE n*"), (7, "SUBSCRIBE news")] {
+            ask(&mut publisher, "PUBLISH other 1").await?;
+            sleep(2 * SECOND).await;
+            let before = fleet.network.sent().messages;
+            for _ in 0..100 {
+                assert_eq!(ask(&mut publisher, "PUBLISH other 1").await?, ":0");
             }
-            let (view, start) = (client.cluster().await?.view, Instant::now());
-            client
-                .change(
-                    view.epoch,
-                    Some(cluster::add(&view.old, name(servers), None, None)?),
-                    &BTreeSet::new(),
-                )
-                .await?;
-            while client.cluster().await?.view.epoch < view.epoch + 2 {
-                sleep(SECOND / 4).await;
+            assert!(fleet.network.sent().messages - before < 100);
+            if server == 7 {
+                // It forgets who has asked for its topics.
+                let disk = fleet.kill(7).await;
+                fleet.start(7, disk).await?;
+                sleep(SECOND / 10).await;
             }
-            let took = start.elapsed();
-            sleep(5 * SECOND).await;
-            let statuses = client.statuses(SECOND).await.1;
-            assert_eq!(statuses.iter().flatten().map(|status| status.keys).sum::<u64>(), 3_000);
-            Ok(took)
-        })
-    };
-    let (few, many) = (join(3)?, join(SERVERS)?);
-    assert!(many < 2 * few, "{few:?} and {many:?} of simulated time");
-    Ok(())
+            let mut subscriber = fleet.connect(server);
+            ask(&mut subscriber, command).await?;
+            subscribers.push(subscriber);
+            assert_eq!(ask(&mut publisher, "PUBLISH news 1").await?, format!(":{}", subscribers.len()));
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn an_older_copy_does_not_vote_while_those_who_know_its_counter_are_away() -> Result<()> {
+    run(SERVERS, async |fleet| {
+        let old = fleet.kill(7).await.expect("it runs");
+        fleet.start(7, Some(old.copy().await)).await?;
+        sleep(2 * SECOND).await;
+        let voting = async |fleet: &Fleet| {
+            anyhow::Ok(
+                fleet.client(7).register_status(ServerIndex::new(7)).await?.map(|status| status.voting),
+            )
+        };
+        assert_eq!(voting(fleet).await?, Some(Voting::Yes));
+        let ring = fleet.client(0).ring();
+        let owners = |key: &String| {
+            ring.group(dkvs_core::register::partition_of(&[&[1], key.as_bytes()].concat())).owners.clone()
+        };
+        let key = (0..10_000)
+            .map(|key| key.to_string())
+            .find(|key| owners(key).contains(&ServerIndex::new(7)))
+            .expect("it owns keys");
+        fleet.client(0).register(1, key.clone()).set("v").await?;
+        sleep(SECOND * 3 / 2).await;
+
+        let knowing: Vec<_> = owners(&key).iter().map(|owner| owner.number()).chain(neighbors(7)).collect();
+        let is_away = |server| server != 7 && knowing.contains(&server);
+        fleet.divide(is_away, Link::Cut);
+        fleet.kill(7).await;
+        fleet.start(7, Some(old)).await?;
+        sleep(5 * SECOND).await;
+        assert_ne!(voting(fleet).await?, Some(Voting::Yes));
+        fleet.divide(is_away, Link::Whole);
+        sleep(3 * SECOND).await;
+        assert_eq!(voting(fleet).await?, Some(Voting::No));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_command_that_waits_for_its_key_holds_up_no_other_key() -> Result<()> {
+    run(3, async |fleet| {
+        let stories = [
+            (0, [("SET # 1", "+OK"), ("GET #", "$1\r\n1"), ("DEL #", ":1"), ("GET #", "$-1")]),
+            (1, [("INCR #", ":1"), ("EXPIRE # 100", ":1"), ("INCR #", ":2"), ("GET #", "$1\r\n2")]),
+        ];
+        for (db, story) in stories {
+            let mut redis = fleet.connect(0);
+            ask(&mut redis, &format!("SELECT {db}")).await?;
+            let (mut commands, mut replies) = (String::new(), String::new());
+            for (key, (command, reply)) in (0..1_000).flat_map(|key| story.map(|step| (key, step))) {
+                commands += &format!("{}\r\n", command.replace('#', &key.to_string()));
+                replies += &format!("{reply}\r\n");
+            }
+            let (start, mut read) = (Instant::now(), vec![0; replies.len()]);
+            redis.write_all(commands.as_bytes()).await?;
+            tokio::time::timeout(60 * SECOND, redis.read_exact(&mut read)).await??;
+            assert_eq!(String::from_utf8(read)?, replies);
+            assert!(
+                start.elapsed() < SECOND,
+                "a round trip for each key takes 2 s, and this {:?}",
+                start.elapsed()
+            );
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_few_tombstones_wait_for_more_and_are_collected_in_the_end() -> Result<()> {
+    const FEW_SERVERS: u16 = 13;
+    // Three intervals of ten seconds.
+    const TURN: Duration = Duration::from_secs(30);
+    // The pause within a round.
+    const ROUND: Duration = Duration::from_secs(70);
+    run(FEW_SERVERS, async |fleet| {
+        let client = fleet.client(0);
+        let ring = client.ring();
+        let is_led = |key: &String| ring.owners_of_key(key.as_bytes(), 1) == [ServerIndex::new(0)];
+        let mut keys = (0..).map(|number| format!("key {number}")).filter(is_led);
+        let mut time_to_collect = async |count| {
+            for key in keys.by_ref().take(count) {
+                client.delete(key).await?;
+            }
+            let start = Instant::now();
+            while client.status(&name(0)).await?.tombstones > 0 {
+                assert!(start.elapsed() < 4 * TURN + ROUND);
+                sleep(SECOND).await;
+            }
+            anyhow::Ok(start.elapsed())
+        };
+        assert!(time_to_collect(1).await? < TURN + ROUND, "the first round does not wait");
+        assert!(
+            time_to_collect(8 * usize::from(FEW_SERVERS)).await? < TURN + ROUND,
+            "a full round does not wait"
+        );
+        assert!(time_to_collect(1).await? > 2 * TURN + ROUND);
+        Ok(())
+    })
 }

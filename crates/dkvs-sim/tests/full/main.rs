@@ -1,12 +1,21 @@
-//! The second tier: simulations that compute for long.
+//! Seeds repeat their runs, checkers find violations, and stories of whole clusters in simulated time.
 
-#[path = "../all/datacenters/sites.rs"]
-#[allow(dead_code, reason = "the first tier uses the rest")]
-mod sites;
-
+mod checkers;
+mod datacenters;
 mod determinism;
+mod distance;
+mod eviction;
 mod failure_detection;
 mod fleet;
+mod large_fleets;
 mod membership;
+mod merging;
+mod merging_expiry;
+mod merging_size;
+mod network_faults;
+mod program;
 mod replication;
+mod round_trips;
+mod seed;
 mod stops;
+mod watches;

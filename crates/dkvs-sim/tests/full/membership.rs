@@ -8,7 +8,9 @@ use dkvs::{Error, datacenters};
 use dkvs_sim::fleet::{Fleet, name, run_in};
 use tokio::time::sleep;
 
-use crate::sites::{EU, KEYS, SECOND, SITES, US, change, crossings, is_near, load, timed, until_keys, value};
+use crate::datacenters::sites::{
+    EU, KEYS, SECOND, SITES, US, change, crossings, is_near, load, timed, until_keys, value,
+};
 
 fn with_us(layout: &Layout) -> Result<Layout, Error> {
     datacenters::add(

@@ -8,7 +8,7 @@ use dkvs_sim::fleet::{name, run_in};
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
-use crate::sites::{
+use crate::datacenters::sites::{
     EU, FAR, KEYS, SECOND, US, VALUE_LEN, crossings, lag, load, restart, run, until_keys, value,
 };
 

@@ -1,7 +1,7 @@
 //! Clusters with several datacenters.
 
 #[allow(dead_code, reason = "the second tier uses the rest")]
-mod sites;
+pub(crate) mod sites;
 
 mod failover;
 mod links;
