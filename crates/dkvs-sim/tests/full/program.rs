@@ -30,3 +30,13 @@ fn a_seed_with_datacenters_and_watches_keeps_the_invariants() {
 fn a_seed_with_keys_that_merge_keeps_the_invariants() {
     passes("--seed 4 --merging");
 }
+
+#[test]
+fn a_seed_with_items_keeps_the_invariants() {
+    passes("--seed 5 --items");
+}
+
+#[test]
+fn a_seed_with_large_collections_keeps_the_invariants() {
+    passes("--seed 6 --collections");
+}
