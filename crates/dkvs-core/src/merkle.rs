@@ -116,7 +116,10 @@ impl Node {
     #[must_use]
     pub fn new(level: u8, digits: u16) -> Option<Self> {
         let nodes = 1_u32.checked_shl(LEVEL_BITS * u32::from(level.min(LEAF_LEVEL)))?;
-        (level <= LEAF_LEVEL && u32::from(digits) < nodes).then_some(Self { level, digits })
+        if level > LEAF_LEVEL || u32::from(digits) >= nodes {
+            return None;
+        }
+        Some(Self { level, digits })
     }
 
     /// The length of the prefix, in digits.
@@ -182,7 +185,10 @@ impl Leaves {
     /// A partition's leaf, if it is known.
     #[must_use]
     pub fn get(&self, partition: Partition) -> Option<EntryHash> {
-        (!self.unknown.contains(partition)).then(|| self.sums[usize::from(partition.number())])
+        if self.unknown.contains(partition) {
+            return None;
+        }
+        Some(self.sums[usize::from(partition.number())])
     }
 
     /// Sets the sum of a partition, as computed from its entries; `None` if it is unknown.

@@ -87,7 +87,10 @@ pub fn unexpanded(path: &Path) -> Option<Unexpanded> {
     let start = components.next()?.as_os_str().to_str()?;
     let is_directory = components.next().is_some();
     let is_for_a_shell = matches!(start, "~" | "$HOME") || is_directory && start.starts_with(['~', '$', '%']);
-    is_for_a_shell.then(|| Unexpanded { start: start.to_owned() })
+    if !is_for_a_shell {
+        return None;
+    }
+    Some(Unexpanded { start: start.to_owned() })
 }
 
 #[cfg(test)]

@@ -228,7 +228,9 @@ impl Watches {
             }
             ForgetStep::Fence => {
                 let older = self.under_way.count(key);
-                let is_watched = round.confirm_at(digest, (older == 0).then(|| now + self.message_life));
+                // Older work may still send a value, so the wait for messages begins only when it has ended.
+                let confirm_at = if older == 0 { Some(now + self.message_life) } else { None };
+                let is_watched = round.confirm_at(digest, confirm_at);
                 if is_watched && older > 0 {
                     self.last += 1;
                     self.last_fence = self.last;

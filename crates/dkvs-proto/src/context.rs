@@ -163,7 +163,10 @@ fn parse(token: &[u8]) -> Option<(VersionVector, Option<Dot>)> {
         WITH_PUT | WITH_HINTED_PUT => Some(read_dot(&mut reader)?),
         _ => return None,
     };
-    reader.0.is_empty().then_some((vv, put))
+    if !reader.0.is_empty() {
+        return None;
+    }
+    Some((vv, put))
 }
 
 fn checksum(hasher: &SipHasher24, key: &[u8], body: &[u8]) -> u64 {

@@ -14,5 +14,8 @@ pub fn write_dot(dot: Dot, into: &mut Vec<u8>) {
 pub(crate) fn read_dot(reader: &mut Reader<'_>) -> Option<Dot> {
     let actor = Actor { incarnation: reader.u64()?, epoch: reader.u32()? };
     let counter = reader.u64()?;
-    (counter > 0).then_some(Dot { actor, counter })
+    if counter == 0 {
+        return None; // An actor counts its events from 1.
+    }
+    Some(Dot { actor, counter })
 }

@@ -212,6 +212,9 @@ impl FrameHeader {
         let kind = Kind::from_byte(reader.u8()?)?;
         let id = reader.u64()?;
         let body_len = usize::try_from(reader.u32()?).ok()?;
-        (body_len <= BODY_LEN_MAX).then_some(Self { kind, id, body_len })
+        if body_len > BODY_LEN_MAX {
+            return None;
+        }
+        Some(Self { kind, id, body_len })
     }
 }

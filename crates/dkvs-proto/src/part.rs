@@ -64,7 +64,12 @@ pub(crate) fn write(part: &Part, into: &mut Vec<u8>) {
 /// Reads a count, and adds so many parts to the record. They share the bytes of `owner`.
 pub(crate) fn read_all(reader: &mut Reader<'_>, owner: &Bytes, record: &mut Record) -> Option<()> {
     let count = reader.u16().filter(|count| *count > 0)?;
-    (0..count).try_for_each(|_| record.push_part(read(reader, owner)?).then_some(()))
+    for _ in 0..count {
+        if !record.push_part(read(reader, owner)?) {
+            return None;
+        }
+    }
+    Some(())
 }
 
 fn read(reader: &mut Reader<'_>, owner: &Bytes) -> Option<Part> {
@@ -99,7 +104,10 @@ fn write_id(id: HeadId, into: &mut Vec<u8>) {
 
 fn read_id(reader: &mut Reader<'_>) -> Option<HeadId> {
     let id = HeadId { kind: Kind(reader.u8()?), created: Hlc::from_bits(reader.u64()?) };
-    matches!(id.kind, Kind::STRING | Kind::HASH | Kind::SET | Kind::SORTED_SET).then_some(id)
+    if !matches!(id.kind, Kind::STRING | Kind::HASH | Kind::SET | Kind::SORTED_SET) {
+        return None; // No other type merges.
+    }
+    Some(id)
 }
 
 fn write_bytes(bytes: &[u8], into: &mut Vec<u8>) {

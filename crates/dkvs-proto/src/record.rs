@@ -195,7 +195,10 @@ fn read_record(reader: &mut Reader<'_>, layout: u8, owner: &Bytes) -> Option<Rec
     if layout == PARTS_LAYOUT {
         part::read_all(reader, owner, &mut record)?;
     }
-    reader.0.is_empty().then_some(record)
+    if !reader.0.is_empty() {
+        return None;
+    }
+    Some(record)
 }
 
 /// Reads `entries` dots in ascending order of their actors.
@@ -210,7 +213,10 @@ pub(crate) fn read_vector(reader: &mut Reader<'_>, entries: usize) -> Option<Ver
         before = Some(dot.actor);
         vv.add(dot);
     }
-    (vv.len() == entries).then_some(vv)
+    if vv.len() != entries {
+        return None;
+    }
+    Some(vv)
 }
 
 fn read_sibling(reader: &mut Reader<'_>, owner: &Bytes) -> Option<Sibling> {

@@ -79,7 +79,10 @@ impl Head {
         let kind = (flags & HAS_VALUE != 0).then_some(Kind(kind));
         let expires = (flags & EXPIRES != 0).then_some(expires);
         let is_known = matches!(flags, 0 | HAS_VALUE | IS_CORRUPT) || flags == HAS_VALUE | EXPIRES;
-        is_known.then_some(Self { ballot, version, time, kind, expires, is_damaged: flags == IS_CORRUPT })
+        if !is_known {
+            return None;
+        }
+        Some(Self { ballot, version, time, kind, expires, is_damaged: flags == IS_CORRUPT })
     }
 }
 
@@ -137,7 +140,7 @@ impl Accepted {
     /// Takes bytes that came from an [`Accepted`], without another check. `None` if they are empty.
     #[must_use]
     pub fn trusted(bytes: Bytes) -> Option<Self> {
-        (!bytes.is_empty()).then_some(Self(bytes))
+        if bytes.is_empty() { None } else { Some(Self(bytes)) }
     }
 
     /// The encoding.

@@ -219,6 +219,7 @@ impl Entry {
         next_dot: impl FnOnce(&VersionVector, Option<Dot>) -> Dot,
     ) -> Result<Dot, Refused> {
         let Self { record, own, .. } = self;
+        // The context may name dots that this copy lacks. The new dot must differ from those too.
         let mut known = record.vv().clone();
         known.merge(context);
         let dot = next_dot(&known, *own);

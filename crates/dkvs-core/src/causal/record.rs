@@ -69,7 +69,10 @@ impl Record {
             vv.add(sibling.dot);
         }
         let distinct = siblings.windows(2).all(|pair| matches!(pair, [a, b] if a.dot != b.dot));
-        distinct.then_some(Self { vv, siblings, parts: Vec::new() })
+        if !distinct {
+            return None;
+        }
+        Some(Self { vv, siblings, parts: Vec::new() })
     }
 
     /// A record that knows of the events in `vv`, and has no sibling yet. A decoder [pushes](Record::push) them.
@@ -426,9 +429,11 @@ fn survivors<T: Dotted>(
             }
         }
         match theirs.next_if(|new| new.dot() == own.dot()) {
+            // The expired form wins, or each merge would bring back what was dropped.
             Some(same) if same.is_over() => keep(same.clone()),
             Some(_) => keep(own),
             None if !their_vv.covers(own.dot()) => keep(own),
+            // They know its dot and no longer have it, so a write has replaced it.
             None => {}
         }
     }

@@ -93,14 +93,19 @@ impl ClusterSettings {
     #[must_use]
     pub fn granted(self, wish: Wish) -> Self {
         let protocol = self.protocol.max(wish.protocol);
-        let redis_db0 = wish.db0.filter(|_| protocol >= REGISTERS_PROTOCOL).unwrap_or(self.redis_db0);
+        let redis_db0 = match wish.db0 {
+            Some(wished) if protocol >= REGISTERS_PROTOCOL => wished,
+            _ => self.redis_db0,
+        };
         Self { protocol, redis_db0, ..self }
     }
 
     /// After one more recovery. `None` without registers, or if the count is at its limit.
     pub(crate) fn recovered(self) -> Option<Self> {
-        let is_possible = self.protocol >= REGISTERS_PROTOCOL && self.recoveries < RECOVERIES_MAX;
-        is_possible.then_some(Self { recoveries: self.recoveries + 1, has_first_layout: false, ..self })
+        if self.protocol < REGISTERS_PROTOCOL || self.recoveries >= RECOVERIES_MAX {
+            return None;
+        }
+        Some(Self { recoveries: self.recoveries + 1, has_first_layout: false, ..self })
     }
 
     /// The number that a view holds.
@@ -180,7 +185,7 @@ impl Wish {
     #[must_use]
     pub fn from_bits(bits: u16) -> Self {
         let modes = [(QUORUM, Db0::Quorum), (ATOMIC, Db0::Atomic)];
-        let db0 = modes.into_iter().find_map(|(flag, db0)| (bits & flag != 0).then_some(db0));
+        let db0 = modes.into_iter().find(|(flag, _)| bits & flag != 0).map(|(_, db0)| db0);
         Self { protocol: bits & PROTOCOL, db0 }
     }
 
@@ -193,6 +198,7 @@ impl Wish {
     /// What two servers have in common.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
-        Self { protocol: self.protocol.min(other.protocol), db0: self.db0.filter(|_| self.db0 == other.db0) }
+        let db0 = if self.db0 == other.db0 { self.db0 } else { None };
+        Self { protocol: self.protocol.min(other.protocol), db0 }
     }
 }

@@ -396,7 +396,13 @@ impl View {
         let next = before.granted(wish);
         let is_due = next != before || wish.protocol == before.protocol && self.lacks_disks();
         let has_first_layout = self.epoch > 0 && self.is_first_layout();
-        (self.new.is_none() && is_due).then(|| self.next_with(ClusterSettings { has_first_layout, ..next }))
+        if self.new.is_some() {
+            return None; // The membership change must end first.
+        }
+        if !is_due {
+            return None;
+        }
+        Some(self.next_with(ClusterSettings { has_first_layout, ..next }))
     }
 
     /// The view in which all servers vote with the registers that they hold, even after a rollback or corruption.

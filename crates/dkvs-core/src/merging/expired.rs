@@ -79,7 +79,10 @@ impl Editor<'_> {
     /// The plain value that the key would show, had it not expired. One that parts hide stays hidden.
     pub(super) fn expired_plain(&self) -> Option<&Sibling> {
         let plain = last_plain(self.record)?;
-        (plain.is_expired(self.now) && Reading::of(self.record, self.now).is_none()).then_some(plain)
+        if !plain.is_expired(self.now) || Reading::of(self.record, self.now).is_some() {
+            return None;
+        }
+        Some(plain)
     }
 
     pub(super) fn expired_heads(&self, kind: Kind) -> Vec<Head> {

@@ -67,7 +67,7 @@ impl<'a> Reading<'a> {
         let base = last_plain(record).filter(|plain| kind == Kind::STRING && beats_elements(plain, record));
         let reading = Self { record, now, latest, heads, base };
         if base.is_some() && !reading.has_increments() {
-            return None;
+            return None; // Rule 5: the later plain sibling hides this counter.
         }
         Some(reading)
     }
@@ -98,8 +98,11 @@ impl<'a> Reading<'a> {
     /// it, as by an import, loses against this counter, and the shares are not added to it again.
     #[must_use]
     pub fn written(&self) -> Hlc {
+        if self.kind() != Kind::STRING {
+            return self.latest.written;
+        }
         let start = counter_elements(self.record).map(|element| element.written).max();
-        start.filter(|_| self.kind() == Kind::STRING).map_or(self.latest.written, Hlc::previous)
+        start.map_or(self.latest.written, Hlc::previous)
     }
 
     /// The members, in the order of their insertion.
@@ -192,7 +195,10 @@ pub(super) fn is_live(sibling: &Sibling, now: WallMs) -> bool {
 /// A number as Redis takes it: 64 bits, in its shortest form.
 pub(super) fn number(text: &[u8]) -> Option<i64> {
     let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    (number.to_string().as_bytes() == text).then_some(number)
+    if number.to_string().as_bytes() != text {
+        return None; // Rust also parses "+1" and "01".
+    }
+    Some(number)
 }
 
 /// A string loses against the element that was made from it. Expired elements compete too, or the string would return.

@@ -168,7 +168,10 @@ impl<E> Read<E> {
             OwnerReply::Failed(_) | OwnerReply::RepairFailed(_) => Answer::Failed(()),
         };
         self.has_target |= self.slots.progress(self.needed, has_replied) == Progress::Reached;
-        for owner in self.owners.values_mut().filter(|_| self.has_target) {
+        if !self.has_target {
+            return; // The merge may still grow, so no owner is known to be current.
+        }
+        for owner in self.owners.values_mut() {
             let OwnerReply::Replied(record) = &owner.reply else { continue };
             let holds_target = record.includes(&self.merged);
             *owner = if holds_target {
@@ -233,7 +236,7 @@ impl<E> Read<E> {
     /// The record that the client gets if R is reached; `None` until R slots have replied.
     #[must_use]
     pub fn target(&self) -> Option<&Record> {
-        self.has_target.then_some(&self.merged)
+        if self.has_target { Some(&self.merged) } else { None }
     }
 
     /// Each owner's outcome: `Ok` if it replied, unless its read repair then failed.

@@ -220,6 +220,7 @@ fn parts_in_scope(ring: &Ring, scoped: Scoped) -> impl Iterator<Item = Part> {
             let datacenter = &placed.datacenters()[index];
             Part { layout, datacenter: Some(index), servers: datacenter.servers, copies: datacenter.copies }
         };
-        datacenters.is_empty().then_some(all).into_iter().chain(datacenters.map(one))
+        let undivided = if datacenters.is_empty() { Some(all) } else { None };
+        undivided.into_iter().chain(datacenters.map(one))
     })
 }

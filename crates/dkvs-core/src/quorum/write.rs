@@ -265,6 +265,7 @@ impl<E> Write<E> {
             if let Some((owner, server)) = self.next_stand_in(is_up) {
                 return WriteStep::StandIn { owner, server };
             }
+            // A blind put replaces all acknowledged values, so those that it missed must go before the answer.
             if self.second_event == SecondEvent::Possible && self.lacks_second_event() && !self.is_time_up {
                 self.second_event = SecondEvent::UnderWay;
                 return WriteStep::SecondEvent(std::mem::take(&mut self.missed));
@@ -275,6 +276,7 @@ impl<E> Write<E> {
                 return WriteStep::Answer;
             }
         }
+        // A hint would hold the record that the second event is about to replace.
         if self.second_event == SecondEvent::UnderWay {
             return WriteStep::Wait;
         }
@@ -302,13 +304,16 @@ impl<E> Write<E> {
 
     /// The next owner that the quorum needs, and of which its relay will tell no more, or not soon.
     fn next_past_relay(&mut self) -> Option<ServerIndex> {
+        if self.is_time_up {
+            return None;
+        }
         let answer = |server| answer_of(&self.owners, server);
         let is_due = |(server, owner): &(ServerIndex, Owner<E>)| {
             owner.behind.is_some_and(|relay| self.is_impatient || !matches!(answer(relay), Answer::Waiting))
                 && matches!(owner.answer, Answer::Waiting)
                 && self.slots.is_wanted(*server, self.needed, answer)
         };
-        let index = self.owners.iter().position(is_due).filter(|_| !self.is_time_up)?;
+        let index = self.owners.iter().position(is_due)?;
         let (server, owner) = &mut self.owners[index];
         owner.behind = None;
         Some(*server)
@@ -406,10 +411,11 @@ impl<E> Write<E> {
     /// record.
     pub fn answers(&self) -> impl Iterator<Item = (ServerIndex, Answer<&E>)> {
         let lacks_second = self.lacks_second_event();
-        let owners = self.owners.iter().filter(move |_| !lacks_second);
+        let owners = if lacks_second { [].iter() } else { self.owners.iter() };
         let own = match &self.own_failure {
             Some(reason) => Some(Answer::Failed(reason)),
-            None => lacks_second.then_some(Answer::Waiting),
+            None if lacks_second => Some(Answer::Waiting),
+            None => None,
         };
         let own = own.map(|answer| (self.coordinator, answer));
         owners.map(|(server, owner)| (*server, owner.answer.by_reference())).chain(own)

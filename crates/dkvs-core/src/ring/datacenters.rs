@@ -128,7 +128,8 @@ impl Placed {
     /// Each datacenter with its copies, or `None` for a layout without datacenters.
     pub(crate) fn parts(&self) -> impl Iterator<Item = (Option<usize>, usize)> {
         let named = self.datacenters.iter().enumerate().map(|(index, it)| (Some(index), it.copies));
-        named.chain(self.datacenters.is_empty().then_some((None, self.copies)))
+        let undivided = if self.datacenters.is_empty() { Some((None, self.copies)) } else { None };
+        named.chain(undivided)
     }
 }
 
@@ -148,7 +149,7 @@ impl Ring {
     /// The number of the datacenter with this name.
     #[must_use]
     pub fn datacenter_named(&self, name: &str) -> Option<u8> {
-        self.datacenters.iter().zip(0..).find_map(|(other, number)| (other == name).then_some(number))
+        self.datacenters.iter().zip(0..).find(|(other, _)| *other == name).map(|(_, number)| number)
     }
 
     /// The number of a server's datacenter.

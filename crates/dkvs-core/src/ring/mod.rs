@@ -137,7 +137,7 @@ impl Placed {
         let members = all.indices().map(is_member).collect();
         let datacenters = layout.datacenters();
         let table = Table::new(nodes, &layout.servers, all, &datacenters);
-        let listed = (!datacenters.is_empty()).then(|| layout.servers.clone());
+        let listed = if datacenters.is_empty() { None } else { Some(layout.servers.clone()) };
         Self { copies: layout.all_copies(), datacenters, listed, table, lost, members }
     }
 
@@ -206,7 +206,11 @@ impl Ring {
     /// As [`Ring::of`].
     pub fn next(&self, view: &View) -> Result<Self, ServersError> {
         let has_hashed_tokens = self.epoch > 0 || self.first_id() == Some(self.id);
-        Self::with_known_tokens(view, has_hashed_tokens.then_some(self))
+        if !has_hashed_tokens {
+            // A view's tokens are hashes, so tokens that were given explicitly cannot be reused.
+            return Self::with_known_tokens(view, None);
+        }
+        Self::with_known_tokens(view, Some(self))
     }
 
     fn with_known_tokens(view: &View, known: Option<&Self>) -> Result<Self, ServersError> {
@@ -217,8 +221,12 @@ impl Ring {
             let known = old.or(known.map(|ring| (ring.nodes(), &ring.servers)));
             let nodes = nodes_of(&layout.servers, &servers, known);
             let is_old = layouts.is_empty();
-            let lost: Vec<_> =
-                view.lost.iter().filter(|_| is_old).filter_map(|name| servers.position(name)).collect();
+            // A lost server that is also in the new layout is there with a new disk.
+            let lost = if is_old {
+                view.lost.iter().filter_map(|name| servers.position(name)).collect()
+            } else {
+                Vec::new()
+            };
             layouts.push(Placed::new(layout, nodes, &servers, lost));
         }
         let ring = Self::of_layouts(RingId::of_view(view), servers, layouts);
@@ -258,8 +266,11 @@ impl Ring {
         let groups = OnceLock::new();
         let datacenter_of = Vec::new();
         let ring = Self { id, epoch: 0, servers, layouts, datacenters, datacenter_of, features, groups };
-        let servers = ring.servers.iter().filter(|_| ring.has_datacenters());
-        let datacenter_of = servers.map(|entry| ring.datacenter_named(entry.datacenter()?)).collect();
+        if !ring.has_datacenters() {
+            return ring;
+        }
+        let datacenter_of =
+            ring.servers.iter().map(|entry| ring.datacenter_named(entry.datacenter()?)).collect();
         Self { datacenter_of, ..ring }
     }
 
@@ -339,7 +350,10 @@ impl Ring {
     /// The id that this ring had in epoch 0, if it still has the first layout.
     #[must_use]
     pub fn first_id(&self) -> Option<RingId> {
-        self.is_first_layout().then(|| RingId::of(&self.servers, &[]))
+        if !self.is_first_layout() {
+            return None;
+        }
+        Some(RingId::of(&self.servers, &[]))
     }
 
     /// Whether a server is in all layouts, with the same disk.
@@ -386,7 +400,7 @@ impl Ring {
         self.ranges().filter_map(move |run| {
             let first = Partition::new(*run.start());
             let owns = self.layouts.iter().any(|layout| layout.is_owner(server, first));
-            owns.then(|| (run, self.all_owners(first)))
+            if owns { Some((run, self.all_owners(first))) } else { None }
         })
     }
 

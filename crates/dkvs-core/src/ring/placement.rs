@@ -159,7 +159,10 @@ pub fn other_holders(ring: &Ring, me: ServerIndex, partition: Partition) -> Vec<
 /// that is not an owner comes last.
 #[must_use]
 pub fn hint_receivers(ring: &Ring, server: Option<ServerIndex>, key: &[u8]) -> Vec<ServerIndex> {
-    if let Some(server) = server.filter(|_| ring.is_first_layout()) {
+    // No key has moved yet, so the target is still the right one.
+    if let Some(server) = server
+        && ring.is_first_layout()
+    {
         return vec![server];
     }
     let at = Partition::of_key(key);

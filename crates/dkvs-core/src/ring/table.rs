@@ -157,7 +157,9 @@ impl Zones {
             let datacenter = self.datacenters[server.as_usize()];
             met[datacenter] += 1;
             let is_owner = met[datacenter] <= self.copies[datacenter];
-            lists.extend(is_owner.then_some(server));
+            if is_owner {
+                lists.push(server);
+            }
             !is_owner
         });
         lists[start..].sort_by_key(|server| Reverse(self.copies[self.datacenters[server.as_usize()]]));

@@ -437,7 +437,10 @@ impl RegisterReport {
     #[must_use]
     pub fn new(voting: Voting, promise: Round, accepted: Option<&crate::register::Accepted>) -> Self {
         let is_damaged = accepted.is_some_and(|accepted| accepted.head().is_damaged);
-        let state = accepted.filter(|_| !is_damaged).map(|accepted| {
+        if is_damaged {
+            return Self { voting, promise, is_damaged, state: None };
+        }
+        let state = accepted.map(|accepted| {
             let head = accepted.head();
             let state = accepted.state();
             StateReport {

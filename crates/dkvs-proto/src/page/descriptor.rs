@@ -44,7 +44,10 @@ impl Descriptor {
             garbage: reader.u32()? as usize,
             generation: reader.u32()?,
         };
-        reader.0.is_empty().then_some(descriptor)
+        if !reader.0.is_empty() {
+            return None;
+        }
+        Some(descriptor)
     }
 
     /// The root of a value, if it has pages.

@@ -146,7 +146,10 @@ impl Page {
             }
             start = end;
         }
-        (count > 0 && start == body.len()).then_some(Self(bytes))
+        if count == 0 || start != body.len() {
+            return None;
+        }
+        Some(Self(bytes))
     }
 
     /// The encoding.

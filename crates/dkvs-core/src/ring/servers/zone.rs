@@ -28,7 +28,7 @@ impl Zone {
             Some((datacenter, zone)) => is_name(datacenter) && (zone.is_empty() || is_name(zone)),
             None => is_name(name),
         };
-        is_allowed.then(|| Self(name.into()))
+        if is_allowed { Some(Self(name.into())) } else { None }
     }
 
     /// A zone, or none, moved to a datacenter. `None` if the datacenter's name is not allowed.
