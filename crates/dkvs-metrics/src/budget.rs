@@ -2,7 +2,7 @@
 //!
 //! A request holds its share as a [`Permit`], and releases it on drop. The caller chooses what happens at the limit:
 //! [`Budget::try_take`] sheds load, [`Budget::take`] applies backpressure, and [`Budget::charge`] accounts for memory
-//! that is already allocated. docs/reference/limits.md lists all limits.
+//! that is already allocated. docs/internals/gauges.md lists all limits.
 
 use std::pin::pin;
 use std::sync::atomic::AtomicUsize;
