@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::reading::{Member, Reading, is_live, is_seal, last_plain, number};
+use super::merged_value::{Member, Reading, is_live, is_seal, last_plain, number};
 use crate::causal::hlc::{Hlc, WallMs};
 use crate::causal::part::{Element, Head, HeadId, Part, PartBody, Share, united_heads};
 use crate::causal::record::{Body, OpId, Record, Write};

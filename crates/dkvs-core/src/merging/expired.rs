@@ -8,7 +8,7 @@
 //! extension. Only then are its elements removed.
 
 use super::editor::Editor;
-use super::reading::{Reading, last_plain};
+use super::merged_value::{Reading, last_plain};
 use crate::causal::hlc::WallMs;
 use crate::causal::part::{Head, united_heads};
 use crate::causal::record::{Body, Sibling};

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::editor::Editor;
-use super::reading::{Reading, is_seal, number, precedence};
+use super::merged_value::{Reading, is_seal, number, precedence};
 use crate::causal::part::{Element, HeadId, Part, PartBody};
 use crate::causal::version::{Dot, VersionVector};
 use crate::register::Kind;

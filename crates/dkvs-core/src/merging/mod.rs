@@ -21,7 +21,7 @@
 //!
 //! This module does not know commands, nor how values are encoded.
 
-mod reading;
+mod merged_value;
 
 mod editor;
 
@@ -30,4 +30,4 @@ mod expired;
 mod fold;
 
 pub use self::editor::{Editor, NextDot};
-pub use self::reading::{Member, Reading};
+pub use self::merged_value::{Member, Reading};
