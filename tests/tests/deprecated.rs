@@ -12,11 +12,13 @@ macro_rules! released_paths {
 
 // These are hidden from the documentation, which `.ci/api` reads.
 released_paths! {
+    use dkvs_core::causal::part::Head;
     use dkvs_core::entry::{Entry, Event, Refused, Wanted};
     use dkvs_core::forgetting::{ForgetStep, ROUND_BYTES_MAX, ROUND_KEYS_MAX, Watches, message_life};
     use dkvs_core::hash_tree::{EntryHash, FAN_OUT, LEAF_LEVEL, Leaves, Node, PartitionSet};
     use dkvs_core::hlc::{Hlc, HybridClock, TooFarAhead, WallMs};
     use dkvs_core::liveness::{CallEnd, FailureDetector, Liveness, News, Reason, View};
+    use dkvs_core::merging::Reading;
     use dkvs_core::placement::{
         copies_asked, copies_implied, hint_receivers, other_holders, partitions_of_others, quorums,
         shared_partitions,
@@ -58,11 +60,13 @@ released_paths! {
 
 #[test]
 fn old_names_mean_what_the_new_ones_do() {
+    use dkvs::types::Record;
     use dkvs_proto::message::replica::Cause;
     use dkvs_replica::{Replica, Terms};
 
     assert!(matches!(Terms::UPKEEP.cause, Cause::Upkeep));
     assert_eq!(Cause::Upkeep, Cause::Background);
+    assert_eq!(Record::from_parts(Record::new().vv().clone(), []), Some(Record::new()));
     assert!(dkvs_net::Validity::unlimited().holds());
     let _ = (Replica::<dkvs_storage::MemoryStore>::mend, Replica::<dkvs_storage::MemoryStore>::room);
     let _ = (dkvs_core::entry::Entry::mend, dkvs_net::Endpoint::<dkvs_net::Port>::ask_encoded);

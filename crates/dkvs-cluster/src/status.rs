@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::merged_value;
 use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
-use dkvs_core::merging::Reading;
+use dkvs_core::merging::MergedValue;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
@@ -261,7 +261,7 @@ impl Status {
 
 /// All parts of a record appear as one sibling, with their merged value.
 fn sibling_reports(record: &Record) -> Vec<SiblingReport> {
-    let merged = Reading::of(record, 0).zip(record.parts().last()).map(|(reading, part)| {
+    let merged = MergedValue::of(record, 0).zip(record.parts().last()).map(|(reading, part)| {
         let body = merged_value(&reading).map_or(Body::Tombstone, |value| Body::Value(value.bytes));
         let hlc = record.last_written().unwrap_or_default();
         let write = Write { op: OpId { client: 0, sequence: 0 }, hlc, expires: reading.expires(), body };

@@ -26,3 +26,15 @@ impl entry::Entry {
         self.repair(theirs)
     }
 }
+
+impl record::Record {
+    #[doc(hidden)]
+    #[deprecated(note = "use `from_siblings`")]
+    #[must_use]
+    pub fn from_parts(
+        vv: version::VersionVector,
+        siblings: impl IntoIterator<Item = record::Sibling>,
+    ) -> Option<Self> {
+        Self::from_siblings(vv, siblings)
+    }
+}

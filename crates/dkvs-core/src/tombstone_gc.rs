@@ -86,14 +86,14 @@ pub struct Watches {
     /// The number of the fence that began last.
     last_fence: u64,
     /// The current round of each leader.
-    rounds: BTreeMap<ServerIndex, Round>,
+    rounds: BTreeMap<ServerIndex, WatchedRound>,
     /// The keys in all rounds, and their limit.
     watched: usize,
     watched_max: usize,
 }
 
 #[derive(Clone, Debug)]
-struct Round {
+struct WatchedRound {
     number: u64,
     began: Duration,
     last_step: Duration,
@@ -210,7 +210,7 @@ impl Watches {
             if step != ForgetStep::Watch {
                 return step == ForgetStep::Forget;
             }
-            self.rounds.insert(from, Round::new(round, now));
+            self.rounds.insert(from, WatchedRound::new(round, now));
             self.expire(now);
         }
         let Some(round) = self.rounds.get_mut(&from) else { return false };
@@ -250,7 +250,7 @@ impl Watches {
     }
 }
 
-impl Round {
+impl WatchedRound {
     fn new(number: u64, now: Duration) -> Self {
         let shards = vec![HashTable::new(); SHARDS];
         Self { number, began: now, last_step: now, shards, len: 0, draining: BTreeMap::new() }

@@ -10,7 +10,7 @@
 
 use bytes::{BufMut, Bytes};
 use dkvs_core::causal::hlc::Hlc;
-use dkvs_core::causal::part::{Element, Head, HeadId, Part, PartBody, Share};
+use dkvs_core::causal::part::{CrdtHeader, Element, HeadId, Part, PartBody, Share};
 use dkvs_core::causal::record::Record;
 use dkvs_core::register::Kind;
 
@@ -75,7 +75,7 @@ pub(crate) fn read_all(reader: &mut Reader<'_>, owner: &Bytes, record: &mut Reco
 fn read(reader: &mut Reader<'_>, owner: &Bytes) -> Option<Part> {
     let dot = read_dot(reader).filter(|dot| !dot.actor.is_initial())?;
     let body = match reader.u8()? {
-        tag @ (LASTING_HEAD | EXPIRING_HEAD | MARKED_HEAD) => PartBody::Head(Head {
+        tag @ (LASTING_HEAD | EXPIRING_HEAD | MARKED_HEAD) => PartBody::Head(CrdtHeader {
             id: read_id(reader)?,
             written: Hlc::from_bits(reader.u64()?),
             expiry_set: Hlc::from_bits(reader.u64()?),

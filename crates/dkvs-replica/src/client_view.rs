@@ -4,7 +4,7 @@ use dkvs_commands::merged_value;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::{Body, Record, Sibling};
 use dkvs_core::causal::version::VersionVector;
-use dkvs_core::merging::Reading;
+use dkvs_core::merging::MergedValue;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::register::Value;
 use dkvs_proto::context::ContextKeys;
@@ -52,7 +52,7 @@ pub(crate) fn whole_copy(
 
 /// All siblings of a record, newest first. Expired values appear as tombstones. Parts appear as one value.
 pub fn values(record: &Record, now: WallMs) -> Vec<Found> {
-    if let Some(reading) = Reading::of(record, now) {
+    if let Some(reading) = MergedValue::of(record, now) {
         return vec![merged(&reading)];
     }
     let found = |sibling: &Sibling| {
@@ -65,7 +65,7 @@ pub fn values(record: &Record, now: WallMs) -> Vec<Found> {
     record.latest_first(now).into_iter().map(found).collect()
 }
 
-fn merged(reading: &Reading<'_>) -> Found {
+fn merged(reading: &MergedValue<'_>) -> Found {
     let body = match merged_value(reading) {
         None => PutBody::Tombstone,
         Some(Value { kind, bytes, .. }) => PutBody::Merged(kind, bytes),

@@ -192,7 +192,7 @@ impl Byzantine {
         let capacity = SIBLINGS_LEN_MAX.min(VERSION_VECTOR_LEN_MAX - vector.len());
         let len = (*pick(&[0, 1, 1, 5, 200, SIBLINGS_LEN_MAX], &mut self.random)).min(capacity);
         let siblings: Vec<Sibling> = (0..len).map(|_| self.sibling()).collect();
-        Record::from_parts(vector, siblings).unwrap_or_default()
+        Record::from_siblings(vector, siblings).unwrap_or_default()
     }
 
     fn sibling(&mut self) -> Sibling {
@@ -314,7 +314,7 @@ impl Byzantine {
             (0..20).map(move |ahead| Actor { epoch: first.epoch.saturating_add(ahead), ..first })
         };
         let dots = self.known.iter().flat_map(to_come).map(|actor| Dot { actor, counter: u64::MAX });
-        let record = Record::from_parts(dots.collect(), Vec::new()).unwrap_or_default();
+        let record = Record::from_siblings(dots.collect(), Vec::new()).unwrap_or_default();
         let (ring, key) = (self.ring, Bytes::from_static(b"mad-0"));
         let (record, durability, cause) = (record::to_vec(&record).into(), DURABILITY, CAUSE);
         let merge = Ask::Merge { key: key.clone(), record, durability, cause };

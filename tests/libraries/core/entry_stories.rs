@@ -312,7 +312,7 @@ fn all_values_together_have_a_longest_length_but_replaced_ones_do_not_count() {
 #[test]
 fn an_entry_never_exceeds_its_layout() {
     let full: VersionVector = (1..=VERSION_VECTOR_LEN_MAX).map(dot).collect();
-    let record = |vv: &VersionVector| Record::from_parts(vv.clone(), Vec::new()).unwrap();
+    let record = |vv: &VersionVector| Record::from_siblings(vv.clone(), Vec::new()).unwrap();
     let one_more = record(&[dot(VERSION_VECTOR_LEN_MAX + 1)].into_iter().collect());
 
     let mut entry = Entry { is_incomplete: true, ..Entry::default() };

@@ -236,7 +236,7 @@ proptest! {
         for record in run(&steps).0 {
             prop_assert!(record.siblings().iter().all(|sibling| record.vv().covers(sibling.dot)), "{record:?}");
             prop_assert!(record.siblings().windows(2).all(|pair| pair[0].dot < pair[1].dot), "{record:?}");
-            let again = Record::from_parts(record.vv().clone(), record.siblings().to_vec());
+            let again = Record::from_siblings(record.vv().clone(), record.siblings().to_vec());
             prop_assert_eq!(again, Some(record));
         }
     }
@@ -355,7 +355,7 @@ fn initial_pairs_of_different_keys_are_different_events() {
 fn parts_in_which_a_dot_stands_twice_are_no_record() {
     let record = Record::initial(KEY, Bytes::from_static(b"v"));
     let twice = [record.siblings(), record.siblings()].concat();
-    assert_eq!(Record::from_parts(record.vv().clone(), twice), None);
+    assert_eq!(Record::from_siblings(record.vv().clone(), twice), None);
 }
 
 #[test]

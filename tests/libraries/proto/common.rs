@@ -67,7 +67,7 @@ pub(crate) fn record() -> impl Strategy<Value = Record> {
     let put =
         (vector(), btree_map(dot(), write(), 0..6)).prop_map(|(vv, siblings): (_, BTreeMap<Dot, Write>)| {
             let siblings = siblings.into_iter().map(|(dot, write)| Sibling { dot, write });
-            Record::from_parts(vv, siblings).expect("no dot stands twice in a map")
+            Record::from_siblings(vv, siblings).expect("no dot stands twice in a map")
         });
     prop_oneof![9 => put, 1 => bytes().prop_map(|value| Record::initial(b"k", value))]
 }

@@ -123,7 +123,7 @@ fn sibling(dot: Dot, op: (u64, u64), hlc: u64, expires: Option<u64>, body: Body)
 /// One value.
 fn small_record() -> Record {
     let value = sibling(DOT_A, (7, 9), 0x10, None, Body::Value(text("v")));
-    Record::from_parts(VersionVector::from_iter([DOT_A]), vec![value]).expect("one dot")
+    Record::from_siblings(VersionVector::from_iter([DOT_A]), vec![value]).expect("one dot")
 }
 
 /// A record as it travels.
@@ -141,7 +141,7 @@ fn replica_request(name: &'static str, ask: Ask) -> Golden {
 fn full_record() -> Record {
     let value = sibling(DOT_A, (7, 9), 0x019a_aabb_ccdd_0001, None, Body::Value(text("blue")));
     let tombstone = sibling(DOT_B, (8, 1), 0x100, Some(0x0000_019b_0000_0000), Body::Tombstone);
-    Record::from_parts(VersionVector::from_iter([DOT_A, DOT_B]), vec![tombstone, value]).expect("two dots")
+    Record::from_siblings(VersionVector::from_iter([DOT_A, DOT_B]), vec![tombstone, value]).expect("two dots")
 }
 
 fn key_report() -> KeyReport {

@@ -329,10 +329,10 @@ fn a_record_that_claims_more_than_the_limits_is_refused() {
             .map(|incarnation| Dot { actor: Actor { incarnation, epoch: 1 }, counter: 1 })
             .collect()
     };
-    let longest = Record::from_parts(vector(VERSION_VECTOR_LEN_MAX), Vec::new()).unwrap();
+    let longest = Record::from_siblings(vector(VERSION_VECTOR_LEN_MAX), Vec::new()).unwrap();
     assert!(longest.fits());
     assert_eq!(layout::decode(&layout::to_vec(&longest).into()).as_ref(), Ok(&longest));
-    let longer = Record::from_parts(vector(VERSION_VECTOR_LEN_MAX + 1), Vec::new()).unwrap();
+    let longer = Record::from_siblings(vector(VERSION_VECTOR_LEN_MAX + 1), Vec::new()).unwrap();
     assert!(!longer.fits());
     assert_eq!(layout::decode(&layout::to_vec(&longer).into()), Err(RecordError::Malformed));
     assert!(ContextKeys::open().decode(b"k", &ContextKeys::open().encode(b"k", longer.vv())).is_err());

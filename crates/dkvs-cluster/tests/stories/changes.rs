@@ -220,7 +220,7 @@ async fn fill_version_vector_at_a(stage: &Stage, key: &Bytes) {
         // Epoch 0 would stand for an initial value, which any put covers.
         full.add(Dot { actor: Actor { incarnation, epoch: 1 }, counter: 1 });
     }
-    let record = record::to_vec(&Record::from_parts(full, []).unwrap()).into();
+    let record = record::to_vec(&Record::from_siblings(full, []).unwrap()).into();
     let durability = message::Durability::Memory;
     let fill = Ask::Merge { key: key.clone(), record, durability, cause: Cause::Put };
     let filled = stage.ask('A', &stage.ring('A').await, fill).await;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::{Body, Record};
 use dkvs_core::limits::EXPIRES_MAX;
-use dkvs_core::merging::{Editor, Reading};
+use dkvs_core::merging::{Editor, MergedValue};
 use dkvs_core::register::{Kind, Value};
 
 use crate::collections::members;
@@ -129,7 +129,7 @@ impl<'a> MergingRun<'a> {
         } else {
             return None;
         };
-        let reading = Reading::of(self.editor.record(), now)?;
+        let reading = MergedValue::of(self.editor.record(), now)?;
         let kind = reading.kind();
         let Ok(sum) = i64::try_from(reading.sum_of(name)?.saturating_add(by.into())) else {
             return Some(Reply::Error(CommandError::Overflow));
@@ -198,14 +198,14 @@ impl<'a> MergingRun<'a> {
 
 /// The value of a counter or a collection. `None` if it has expired.
 #[must_use]
-pub fn merged_value(reading: &Reading<'_>) -> Option<Value> {
+pub fn merged_value(reading: &MergedValue<'_>) -> Option<Value> {
     let bytes = members::encode(reading.kind(), reading.members())?;
     Some(Value { kind: reading.kind(), bytes, expires: reading.expires() })
 }
 
 /// Of plain siblings, commands see the last write.
 fn shown(record: &Record, now: WallMs) -> Option<Value> {
-    if let Some(reading) = Reading::of(record, now) {
+    if let Some(reading) = MergedValue::of(record, now) {
         return merged_value(&reading);
     }
     let last = record.latest_first(now).first().copied().filter(|last| !last.is_expired(now))?;

@@ -15,7 +15,7 @@ use crate::causal::hlc::{Hlc, WallMs};
 use crate::causal::record::{Body, OpId, Record, Sibling, Write};
 use crate::causal::version::{Dot, VersionVector};
 use crate::limits::{RECORD_LEN_MAX, SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
-use crate::merging::Reading;
+use crate::merging::MergedValue;
 
 /// The entry that one server keeps for a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -196,8 +196,8 @@ impl Entry {
     /// depend on the clock.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        match Reading::of(&self.record, 0) {
-            Some(reading) => !reading.has_expired(),
+        match MergedValue::of(&self.record, 0) {
+            Some(merged) => !merged.has_expired(),
             None => self.record.winner(0).is_some_and(|winner| winner.write.body != Body::Tombstone),
         }
     }

@@ -19,7 +19,7 @@ pub struct Part {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PartBody {
     /// Each edit writes it again, so it survives wherever that edit's elements do.
-    Head(Head),
+    Head(CrdtHeader),
     /// It is written once.
     Element(Element),
     /// Only the actor of its dot writes it again.
@@ -35,9 +35,9 @@ pub struct HeadId {
     pub created: Hlc,
 }
 
-/// The type and the expiry of some elements.
+/// The type and the expiry of some elements: their *head*, for short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct CrdtHeader {
     /// Concurrent edits leave several copies with one id.
     pub id: HeadId,
     /// The time of the edit that wrote this copy.
@@ -49,6 +49,10 @@ pub struct Head {
     /// Whether a server has found it long expired. It has then expired by any clock.
     pub is_marked: bool,
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use `CrdtHeader`")]
+pub type Head = CrdtHeader;
 
 /// A member of a set, a field of a hash, or the start of a counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +81,7 @@ pub struct Share {
 impl Part {
     /// The head, if it is one.
     #[must_use]
-    pub fn head(&self) -> Option<&Head> {
+    pub fn head(&self) -> Option<&CrdtHeader> {
         if let PartBody::Head(head) = &self.body { Some(head) } else { None }
     }
 
@@ -99,7 +103,7 @@ impl Part {
     }
 }
 
-impl Head {
+impl CrdtHeader {
     /// Whether its elements are hidden at `now`.
     #[must_use]
     pub fn is_expired(&self, now: WallMs) -> bool {
@@ -113,14 +117,14 @@ impl Head {
 }
 
 /// One head for each id that has elements. Of its copies, the expiry that was set last holds.
-pub(crate) fn united_heads(parts: &[Part]) -> Vec<Head> {
-    let mut heads: Vec<Head> = Vec::new();
-    let rank = |head: &Head| (head.expiry_set, head.end(), head.is_marked);
+pub(crate) fn united_heads(parts: &[Part]) -> Vec<CrdtHeader> {
+    let mut heads: Vec<CrdtHeader> = Vec::new();
+    let rank = |head: &CrdtHeader| (head.expiry_set, head.end(), head.is_marked);
     for copy in parts.iter().filter_map(Part::head) {
         match heads.iter_mut().find(|head| head.id == copy.id) {
             Some(head) => {
                 let written = head.written.max(copy.written);
-                *head = Head { written, ..std::cmp::max_by_key(*head, *copy, rank) };
+                *head = CrdtHeader { written, ..std::cmp::max_by_key(*head, *copy, rank) };
             }
             None => heads.push(*copy),
         }

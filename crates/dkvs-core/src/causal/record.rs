@@ -36,11 +36,11 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
 use crate::causal::hlc::{Hlc, WallMs};
-use crate::causal::part::{Head, Part, PartBody};
+use crate::causal::part::{CrdtHeader, Part, PartBody};
 pub use crate::causal::sibling::{Body, OpId, Sibling, Write};
 use crate::causal::version::{Actor, Dot, VersionVector};
 use crate::limits::{PARTS_LEN_MAX, SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
-use crate::merging::Reading;
+use crate::merging::MergedValue;
 use crate::register::Kind;
 
 /// One replica's state of one key.
@@ -60,9 +60,9 @@ impl Record {
         Self::default()
     }
 
-    /// Builds a record from decoded parts, and adds the siblings' dots to the vector. `None` if a dot occurs twice.
+    /// Builds a record without parts, and adds the siblings' dots to the vector. `None` if a dot occurs twice.
     #[must_use]
-    pub fn from_parts(mut vv: VersionVector, siblings: impl IntoIterator<Item = Sibling>) -> Option<Self> {
+    pub fn from_siblings(mut vv: VersionVector, siblings: impl IntoIterator<Item = Sibling>) -> Option<Self> {
         let mut siblings: SmallVec<[Sibling; 1]> = siblings.into_iter().collect();
         siblings.sort_by_key(|sibling| sibling.dot);
         for sibling in &siblings {
@@ -142,7 +142,7 @@ impl Record {
 
     /// All copies of all heads.
     #[doc(hidden)]
-    pub fn heads(&self) -> impl Iterator<Item = &Head> {
+    pub fn heads(&self) -> impl Iterator<Item = &CrdtHeader> {
         self.parts.iter().filter_map(Part::head)
     }
 
@@ -158,7 +158,7 @@ impl Record {
     #[must_use]
     pub fn removal_time(&self) -> Hlc {
         // A later string would hide the members that others add.
-        if Reading::of(self, 0).is_some_and(|reading| reading.kind() != Kind::STRING) {
+        if MergedValue::of(self, 0).is_some_and(|merged| merged.kind() != Kind::STRING) {
             return Hlc::default();
         }
         self.siblings.iter().map(|sibling| sibling.write.hlc.previous()).max().unwrap_or_default()
@@ -282,7 +282,7 @@ impl Record {
         };
         // A plain sibling may hide parts that never expire.
         let are_parts_over =
-            || Reading::of(self, long_ago.saturating_sub(1)).is_none_or(|reading| reading.has_expired());
+            || MergedValue::of(self, long_ago.saturating_sub(1)).is_none_or(|merged| merged.has_expired());
         !self.vv.is_empty() && self.siblings.iter().all(is_over) && are_parts_over()
     }
 

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::merged_value::{Member, Reading, is_live, is_seal, last_plain, number};
+use super::merged_value::{Member, MergedValue, is_live, is_seal, last_plain, number};
 use crate::causal::hlc::{Hlc, WallMs};
-use crate::causal::part::{Element, Head, HeadId, Part, PartBody, Share, united_heads};
+use crate::causal::part::{CrdtHeader, Element, HeadId, Part, PartBody, Share, united_heads};
 use crate::causal::record::{Body, OpId, Record, Write};
 use crate::causal::version::{Actor, Dot, VersionVector};
 use crate::register::Kind;
@@ -143,8 +143,10 @@ impl<'a> Editor<'a> {
         if !self.elements().any(is_removed) {
             return;
         }
-        let Some(reading) = Reading::of(self.record, self.now).filter(|it| it.kind() == kind) else { return };
-        let heads = reading.heads;
+        let Some(merged) = MergedValue::of(self.record, self.now).filter(|it| it.kind() == kind) else {
+            return;
+        };
+        let heads = merged.heads;
         self.tick();
         self.keep_heads(|id| id.kind == kind);
         self.remove_elements(is_removed);
@@ -173,9 +175,9 @@ impl<'a> Editor<'a> {
     // ------------------------------------------------------------------------------------- the steps of an edit
 
     /// Returns the heads that count, the one that lives longest first. If there is none, it makes one.
-    pub(super) fn begin(&mut self, kind: Kind) -> Vec<Head> {
+    pub(super) fn begin(&mut self, kind: Kind) -> Vec<CrdtHeader> {
         self.tick();
-        let heads = Reading::of(self.record, self.now).map(|reading| reading.heads).unwrap_or_default();
+        let heads = MergedValue::of(self.record, self.now).map(|merged| merged.heads).unwrap_or_default();
         if heads.is_empty() {
             return vec![self.begin_anew(kind)];
         }
@@ -188,7 +190,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Makes the head of a key that shows no parts.
-    fn begin_anew(&mut self, kind: Kind) -> Head {
+    fn begin_anew(&mut self, kind: Kind) -> CrdtHeader {
         if let Some(number) = self.plain_value() {
             self.record.discard(&self.record.vv().clone());
             return self.convert(number);
@@ -204,7 +206,7 @@ impl<'a> Editor<'a> {
 
     /// Writes the heads that still have elements, or else a tombstone. They get the edit's last dots, so that no
     /// context covers a head without its elements.
-    pub(super) fn finish(&mut self, mut heads: Vec<Head>) {
+    pub(super) fn finish(&mut self, mut heads: Vec<CrdtHeader>) {
         self.record.remove_parts(|part| part.head().is_some_and(|copy| has_head(&heads, copy.id)));
         heads.retain(|head| self.elements().any(|element| element.head == head.id));
         if heads.is_empty() {
@@ -216,7 +218,7 @@ impl<'a> Editor<'a> {
             self.write_plain(Body::Tombstone, self.hlc, None);
         }
         for head in heads {
-            self.write(PartBody::Head(Head { written: self.hlc, ..head }));
+            self.write(PartBody::Head(CrdtHeader { written: self.hlc, ..head }));
         }
     }
 
@@ -232,7 +234,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Makes a counter of a plain number. All servers make the same head and value of it, so it counts once.
-    fn convert(&mut self, Write { hlc, expires, body, .. }: Write) -> Head {
+    fn convert(&mut self, Write { hlc, expires, body, .. }: Write) -> CrdtHeader {
         let head = new_head(Kind::STRING, hlc, expires);
         let value = body.value().cloned();
         self.write(PartBody::Element(Element {
@@ -291,8 +293,8 @@ impl<'a> Editor<'a> {
 
     /// The plain value that the key shows, or to which its counter adds.
     fn plain_value(&self) -> Option<Write> {
-        let plain = match Reading::of(self.record, self.now) {
-            Some(reading) => reading.live_base(),
+        let plain = match MergedValue::of(self.record, self.now) {
+            Some(merged) => merged.live_base(),
             None => last_plain(self.record).filter(|plain| is_live(plain, self.now)),
         };
         plain.map(|plain| plain.write.clone())
@@ -300,11 +302,11 @@ impl<'a> Editor<'a> {
 
     pub(super) fn has_base(&self) -> bool {
         !self.record.siblings().is_empty()
-            && Reading::of(self.record, self.now).is_some_and(|it| it.has_base())
+            && MergedValue::of(self.record, self.now).is_some_and(|it| it.has_base())
     }
 
     /// Of the elements with a name, the newest under the earliest of these heads.
-    fn longest_lived(&self, name: &[u8], heads: &[Head]) -> Option<Dot> {
+    fn longest_lived(&self, name: &[u8], heads: &[CrdtHeader]) -> Option<Dot> {
         heads.iter().find_map(|head| {
             let all = self.record.parts().iter().filter_map(|part| Some((part.element()?, part.dot)));
             let wanted = all.filter(|(element, _)| element.head == head.id && element.name == name);
@@ -334,10 +336,16 @@ impl<'a> Editor<'a> {
     }
 }
 
-fn has_head(heads: &[Head], id: HeadId) -> bool {
+fn has_head(heads: &[CrdtHeader], id: HeadId) -> bool {
     heads.iter().any(|head| head.id == id)
 }
 
-fn new_head(kind: Kind, created: Hlc, expires: Option<WallMs>) -> Head {
-    Head { id: HeadId { kind, created }, written: created, expires, expiry_set: created, is_marked: false }
+fn new_head(kind: Kind, created: Hlc, expires: Option<WallMs>) -> CrdtHeader {
+    CrdtHeader {
+        id: HeadId { kind, created },
+        written: created,
+        expires,
+        expiry_set: created,
+        is_marked: false,
+    }
 }

@@ -8,9 +8,9 @@
 //! extension. Only then are its elements removed.
 
 use super::editor::Editor;
-use super::merged_value::{Reading, last_plain};
+use super::merged_value::{MergedValue, last_plain};
 use crate::causal::hlc::WallMs;
-use crate::causal::part::{Head, united_heads};
+use crate::causal::part::{CrdtHeader, united_heads};
 use crate::causal::record::{Body, Sibling};
 use crate::register::Kind;
 
@@ -25,12 +25,12 @@ impl Editor<'_> {
         if !self.record.heads().any(|head| head.end() < time) {
             return false;
         }
-        let Some(reading) = Reading::of(self.record, self.now) else { return false };
-        let expired = self.expired_heads(reading.kind());
-        if reading.has_expired() {
+        let Some(merged) = MergedValue::of(self.record, self.now) else { return false };
+        let expired = self.expired_heads(merged.kind());
+        if merged.has_expired() {
             return expired.iter().all(|head| head.end() < time);
         }
-        expired.iter().any(|head| head.end() < time) && !reading.has_plain_behind_expired()
+        expired.iter().any(|head| head.end() < time) && !merged.has_plain_behind_expired()
     }
 
     /// Removes the elements that have ended.
@@ -38,27 +38,27 @@ impl Editor<'_> {
         if !self.has_expired_before(self.ended_before) {
             return;
         }
-        let Some(reading) = Reading::of(self.record, self.now) else { return };
-        if reading.has_expired() {
+        let Some(merged) = MergedValue::of(self.record, self.now) else { return };
+        if merged.has_expired() {
             // As of a plain value, what remains is an expiry and not a deletion.
-            let expired = reading.expires();
+            let expired = merged.expires();
             self.write_plain(Body::Tombstone, self.record.removal_time(), expired);
         } else {
-            let heads = self.begin(reading.kind());
+            let heads = self.begin(merged.kind());
             self.finish(heads);
         }
     }
 
     /// The expired heads that an edit of a live key keeps.
-    pub(super) fn expired_heads_to_keep(&self, kind: Kind) -> Vec<Head> {
+    pub(super) fn expired_heads_to_keep(&self, kind: Kind) -> Vec<CrdtHeader> {
         let expired = self.expired_heads(kind);
         let hides_plain =
-            || Reading::of(self.record, self.now).is_some_and(|it| it.has_plain_behind_expired());
+            || MergedValue::of(self.record, self.now).is_some_and(|it| it.has_plain_behind_expired());
         if expired.is_empty() || hides_plain() { expired } else { self.heads_in_doubt(kind) }
     }
 
     /// The heads that have expired here, and may be alive elsewhere.
-    pub(super) fn heads_in_doubt(&self, kind: Kind) -> Vec<Head> {
+    pub(super) fn heads_in_doubt(&self, kind: Kind) -> Vec<CrdtHeader> {
         let mut heads = self.expired_heads(kind);
         heads.retain(|head| head.end() >= self.ended_before);
         heads.sort_by_key(|head| head.id.created);
@@ -79,13 +79,13 @@ impl Editor<'_> {
     /// The plain value that the key would show, had it not expired. One that parts hide stays hidden.
     pub(super) fn expired_plain(&self) -> Option<&Sibling> {
         let plain = last_plain(self.record)?;
-        if !plain.is_expired(self.now) || Reading::of(self.record, self.now).is_some() {
+        if !plain.is_expired(self.now) || MergedValue::of(self.record, self.now).is_some() {
             return None;
         }
         Some(plain)
     }
 
-    pub(super) fn expired_heads(&self, kind: Kind) -> Vec<Head> {
+    pub(super) fn expired_heads(&self, kind: Kind) -> Vec<CrdtHeader> {
         if !self.record.heads().any(|head| head.is_expired(self.now)) {
             return Vec::new();
         }

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::editor::Editor;
-use super::merged_value::{Reading, is_seal, number, precedence};
+use super::merged_value::{MergedValue, is_seal, number, precedence};
 use crate::causal::part::{Element, HeadId, Part, PartBody};
 use crate::causal::version::{Dot, VersionVector};
 use crate::register::Kind;
@@ -51,11 +51,11 @@ impl Editor<'_> {
     pub fn fold_shares(&mut self, held_by_all: &VersionVector) {
         let mut folds = self.folds();
         folds.retain(|fold| fold.sealed.iter().chain([&fold.newest]).all(|dot| held_by_all.covers(*dot)));
-        let Some(reading) = Reading::of(self.record, self.now) else { return };
+        let Some(merged) = MergedValue::of(self.record, self.now) else { return };
         if folds.is_empty() {
             return;
         }
-        let heads = self.begin(reading.kind());
+        let heads = self.begin(merged.kind());
 
         let mut added: BTreeMap<Dot, i128> = BTreeMap::new();
         for share in self.record.parts().iter().filter_map(Part::share) {
@@ -101,14 +101,14 @@ impl Editor<'_> {
         {
             return Vec::new();
         }
-        let Some(reading) = Reading::of(self.record, self.now) else { return Vec::new() };
+        let Some(merged) = MergedValue::of(self.record, self.now) else { return Vec::new() };
         let mut elements: DottedElements<'_> = self.dotted_elements().collect();
         elements.sort_unstable_by_key(|&(dot, element)| (&element.name, element.position, dot));
         let by_name = elements.chunk_by(|(_, one), (_, other)| one.name == other.name);
         let mut folds = Vec::new();
         for rivals in by_name.filter(|rivals| rivals.len() > 1) {
             // The elements of concurrent creators expire separately, so each head has its own fold.
-            folds.extend(reading.heads.iter().filter_map(|head| self.fold_of(head.id, rivals)));
+            folds.extend(merged.heads.iter().filter_map(|head| self.fold_of(head.id, rivals)));
         }
         folds
     }
@@ -156,7 +156,7 @@ impl Editor<'_> {
     }
 }
 
-/// The element of this head whose value a reading would show.
+/// The element of this head whose value a reader would see.
 fn latest_of<'a>(head: HeadId, rivals: &[(Dot, &'a Element)]) -> Option<&'a Element> {
     let of_head = rivals.iter().filter(|(_, element)| element.head == head);
     of_head.min_by_key(|(dot, element)| (Reverse(precedence(element)), *dot)).map(|(_, element)| *element)

@@ -12,20 +12,20 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 
 use crate::causal::hlc::{Hlc, WallMs};
-use crate::causal::part::{Element, Head, Part, united_heads};
+use crate::causal::part::{CrdtHeader, Element, Part, united_heads};
 use crate::causal::record::{Record, Sibling};
 use crate::causal::version::Dot;
 use crate::register::Kind;
 
 /// A counter or a collection at one time.
 #[derive(Clone, Debug)]
-pub struct Reading<'a> {
+pub struct MergedValue<'a> {
     record: &'a Record,
     now: WallMs,
     /// The head of its type that was written last. It may have expired.
-    latest: Head,
+    latest: CrdtHeader,
     /// The heads of its type that have not expired, the one that lives longest first.
-    pub(super) heads: Vec<Head>,
+    pub(super) heads: Vec<CrdtHeader>,
     /// The plain sibling that is later than all elements of a counter.
     base: Option<&'a Sibling>,
 }
@@ -46,7 +46,7 @@ struct Counted<'a> {
     added: i128,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> MergedValue<'a> {
     /// `None` if the key is a plain one, whose siblings say everything.
     #[must_use]
     #[inline]
@@ -65,11 +65,11 @@ impl<'a> Reading<'a> {
         heads.retain(|head| !head.is_expired(now));
         heads.sort_by_key(|head| Reverse(head.end()));
         let base = last_plain(record).filter(|plain| kind == Kind::STRING && beats_elements(plain, record));
-        let reading = Self { record, now, latest, heads, base };
-        if base.is_some() && !reading.has_increments() {
+        let merged = Self { record, now, latest, heads, base };
+        if base.is_some() && !merged.has_increments() {
             return None; // Rule 5: the later plain sibling hides this counter.
         }
-        Some(reading)
+        Some(merged)
     }
 
     /// The type. That of a counter is [`Kind::STRING`].

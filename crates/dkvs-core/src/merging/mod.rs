@@ -2,7 +2,7 @@
 //!
 //! A record's merge keeps each sibling that the other side has not removed. That is already an add-wins set (Bieniusa
 //! et al. 2012, *An Optimized Conflict-free Replicated Set*). So these types need no merge of their own. They are
-//! [parts](crate::causal::part) of a record, which a [`Reading`] combines and an [`Editor`] changes.
+//! [parts](crate::causal::part) of a record, which a [`MergedValue`] combines and an [`Editor`] changes.
 //!
 //! ```text
 //!   datacenter A: add 2         datacenter B: add 5         merged
@@ -30,4 +30,8 @@ mod expired;
 mod fold;
 
 pub use self::editor::{Editor, NextDot};
-pub use self::merged_value::{Member, Reading};
+pub use self::merged_value::{Member, MergedValue};
+
+#[doc(hidden)]
+#[deprecated(note = "use `MergedValue`")]
+pub type Reading<'a> = MergedValue<'a>;

@@ -157,14 +157,14 @@ impl Quorums {
         if is_global && asked.n.is_some() {
             return Err(QuorumError::GlobalCopies);
         }
-        let parts = || parts_in_scope(ring, scoped);
-        let servers = parts().map(|part| part.servers).max().unwrap_or(0);
-        let n = asked.n.unwrap_or_else(|| parts().map(|part| part.copies).max().unwrap_or(0));
+        let groups = || groups_in_scope(ring, scoped);
+        let servers = groups().map(|group| group.servers).max().unwrap_or(0);
+        let n = asked.n.unwrap_or_else(|| groups().map(|group| group.copies).max().unwrap_or(0));
         if n > servers {
             return Err(QuorumError::MoreThanDatacenter { n, servers });
         }
         Quorum::with_defaults(servers, Some(n), asked.r, asked.w)?;
-        let count = |Part { layout, datacenter, servers, copies }| {
+        let count = |QuorumGroup { layout, datacenter, servers, copies }| {
             let n = asked.n.map_or(copies, |n| n.min(servers));
             let defaults = defaults.filter(|defaults| defaults.n() == n && !is_global);
             let number = |asked: Option<usize>, of: fn(Quorum) -> usize| match (asked, defaults.map(of)) {
@@ -178,7 +178,7 @@ impl Quorums {
         let is_extra =
             |&n: &usize| ring.layouts().iter().flat_map(Placed::parts).any(|(_, copies)| n > copies);
         let extra = asked.n.filter(is_extra).map_or(0, |n| u16::try_from(n).unwrap_or(u16::MAX));
-        Ok(Self { counts: parts().map(count).collect::<Result<_, _>>()?, extra })
+        Ok(Self { counts: groups().map(count).collect::<Result<_, _>>()?, extra })
     }
 
     /// The conditions, all of which must be met. Those of the old layout come first.
@@ -201,24 +201,30 @@ impl Quorums {
 }
 
 /// The servers that one count draws on.
-struct Part {
+struct QuorumGroup {
     layout: usize,
     datacenter: Option<usize>,
     servers: usize,
     copies: usize,
 }
 
-fn parts_in_scope(ring: &Ring, scoped: Scoped) -> impl Iterator<Item = Part> {
+fn groups_in_scope(ring: &Ring, scoped: Scoped) -> impl Iterator<Item = QuorumGroup> {
     ring.layouts().iter().enumerate().flat_map(move |(layout, placed)| {
         let datacenters = match scoped.scope {
             Scope::Local => placed.serving(scoped.home_in(ring)).map_or(0..0, |serving| serving..serving + 1),
             Scope::Each => 0..placed.datacenters().len(),
             Scope::Global => 0..0,
         };
-        let all = Part { layout, datacenter: None, servers: placed.servers(), copies: placed.copies() };
+        let all =
+            QuorumGroup { layout, datacenter: None, servers: placed.servers(), copies: placed.copies() };
         let one = move |index: usize| {
             let datacenter = &placed.datacenters()[index];
-            Part { layout, datacenter: Some(index), servers: datacenter.servers, copies: datacenter.copies }
+            QuorumGroup {
+                layout,
+                datacenter: Some(index),
+                servers: datacenter.servers,
+                copies: datacenter.copies,
+            }
         };
         let undivided = if datacenters.is_empty() { Some(all) } else { None };
         undivided.into_iter().chain(datacenters.map(one))

@@ -301,7 +301,10 @@ mod tests {
             let mut sibling = entry().record.siblings()[0].clone();
             (sibling.write.body, sibling.write.expires) =
                 (dkvs_core::causal::record::Body::Value(value.into()), Some(77));
-            Entry { record: Record::from_parts(entry().record.vv().clone(), [sibling]).unwrap(), ..entry() }
+            Entry {
+                record: Record::from_siblings(entry().record.vv().clone(), [sibling]).unwrap(),
+                ..entry()
+            }
         };
         let whole = Stored::new(b"k", &with(vec![1; 5_000]), SALT);
         let short = Stored::read(outline(&whole.bytes()[..dkvs_storage::HEAD_LEN]).unwrap()).unwrap();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Sibling;
-use dkvs_core::merging::Reading;
+use dkvs_core::merging::MergedValue;
 use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Contents, Keyspace, StoreError};
 
@@ -60,7 +60,7 @@ impl Schema for QuorumKeySchema {
             return ListedAs::Digest(stored.fingerprint());
         }
         let record = stored.entry().record;
-        if let Some(reading) = Reading::of(&record, now) {
+        if let Some(reading) = MergedValue::of(&record, now) {
             return if reading.has_expired() {
                 ListedAs::Absent
             } else {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dkvs_commands::merged_value;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::{Body, Record};
-use dkvs_core::merging::Reading;
+use dkvs_core::merging::MergedValue;
 use dkvs_core::register::{self, Value};
 use dkvs_proto::message::admin::{ScanEntry, ScanPage};
 use dkvs_proto::message::client::{List, Listed, Token};
@@ -102,7 +102,7 @@ impl<T: Store> Replica<T> {
 /// The entry that a get would show at this time; `None` when the key is deleted or has expired. A collection has no
 /// plain value, so it is only described, and counts no siblings.
 fn scan_entry(key: Bytes, record: &Record, now: WallMs) -> Option<ScanEntry> {
-    if let Some(reading) = Reading::of(record, now) {
+    if let Some(reading) = MergedValue::of(record, now) {
         let Value { kind, bytes, .. } = merged_value(&reading)?;
         return Some(match kind {
             register::Kind::STRING => ScanEntry { key, value: bytes, siblings: 1 },

@@ -63,7 +63,7 @@ fn remember_one(disk: &mut DiskCensus, key: &str, forgotten: &Record) {
     let mut vv = held.vv().clone();
     vv.merge(forgotten.vv());
     let stays = held.siblings().iter().filter(|sibling| !forgotten.holds(sibling.dot)).cloned();
-    if let Some(mut record) = Record::from_parts(vv, stays) {
+    if let Some(mut record) = Record::from_siblings(vv, stays) {
         for part in held.parts().iter().filter(|part| !forgotten.holds(part.dot)) {
             assert!(record.push_part(part.clone()), "they come in order, from a record");
         }

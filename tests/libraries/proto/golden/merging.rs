@@ -3,7 +3,7 @@
 use dkvs_core::causal::hlc::Hlc;
 use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::{Actor, Dot, VersionVector};
-use dkvs_core::merging::{Editor, Member, Reading};
+use dkvs_core::merging::{Editor, Member, MergedValue};
 use dkvs_core::register::Kind;
 use dkvs_core::ring::RingId;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, PutBody};
@@ -86,6 +86,6 @@ fn a_counter_grows_by_77_bytes_for_each_crash_of_its_coordinator() {
         edit(&mut counter, incarnation, |editor| editor.add(Kind::STRING, b"", 1));
     }
     assert!(counter.fits());
-    assert_eq!(Reading::of(&counter, 0).unwrap().members()[0].value, "1000");
+    assert_eq!(MergedValue::of(&counter, 0).unwrap().members()[0].value, "1000");
     assert_eq!(record::to_vec(&counter).len() / 1_000, 77);
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Record;
 use dkvs_core::eviction::Cache;
-use dkvs_core::merging::Reading;
+use dkvs_core::merging::MergedValue;
 use dkvs_storage::{Keyspace, ScanLimit, Store};
 use futures::{StreamExt, stream};
 
@@ -152,7 +152,7 @@ fn first_position() -> Bytes {
 
 /// When the last value of a record expires. `None` for never.
 fn last_expiry(record: &Record) -> Option<WallMs> {
-    if let Some(reading) = Reading::of(record, 0) {
+    if let Some(reading) = MergedValue::of(record, 0) {
         return reading.expires();
     }
     let mut values = record.siblings().iter().filter(|sibling| sibling.write.body.value().is_some());

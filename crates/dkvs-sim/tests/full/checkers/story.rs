@@ -383,7 +383,7 @@ impl Story {
     /// values.
     pub(crate) fn disk(mut self, letter: char, known: &str, alive: &str) -> Self {
         let siblings = dots(alive).map(|dot| self.sibling(dot));
-        let record = Record::from_parts(dots(known).collect(), siblings).expect("no event twice");
+        let record = Record::from_siblings(dots(known).collect(), siblings).expect("no event twice");
         self.history.disks.entry(server(letter)).or_default().insert(self.key.clone(), record);
         self
     }
@@ -391,7 +391,7 @@ impl Story {
     /// Sets the events that this server's disk covers after the delivery of all hints.
     pub(crate) fn quiet(mut self, letter: char, known: &str) -> Self {
         let siblings = dots(known).map(|dot| self.sibling(dot));
-        let record = Record::from_parts(dots(known).collect(), siblings).expect("no event twice");
+        let record = Record::from_siblings(dots(known).collect(), siblings).expect("no event twice");
         self.history.quiet_disks.entry(server(letter)).or_default().insert(self.key.clone(), record);
         self
     }
@@ -406,7 +406,7 @@ impl Story {
     pub(crate) fn forgets(mut self, letter: char, known: &str, alive: &str) -> Self {
         self.now += 10;
         let siblings = dots(alive).map(|dot| self.sibling(dot));
-        let record = Record::from_parts(dots(known).collect(), siblings).expect("no event twice");
+        let record = Record::from_siblings(dots(known).collect(), siblings).expect("no event twice");
         let (at, key) = (self.now * 1_000, self.key.clone());
         self.history.reaped.push(Reaped { server: server(letter), at, key, record });
         self
