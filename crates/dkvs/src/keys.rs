@@ -23,8 +23,7 @@ use dkvs_core::register::partition_of;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallOptions, Socket};
-use dkvs_proto::message::Answer;
+use dkvs_net::Socket;
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Listed, Token};
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::{self, FuturesUnordered};
@@ -32,8 +31,8 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::client_core::{ClientCore, NONSENSE, silent};
-use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
+use crate::client_core::{ClientCore, NONSENSE};
+use crate::error::{Error, OwnerReport, no_read_quorum};
 use crate::page_pace::Pace;
 use crate::register::check_db;
 use crate::snapshot::{Chosen, Snapshot};
@@ -244,35 +243,6 @@ impl ClientCore {
             }
         }
         Ok(lists)
-    }
-
-    /// Asks one owner for its part of a listing or a range. The outer error means that the owner has another view.
-    pub(crate) async fn ask_owner(
-        &self,
-        snapshot: &Snapshot,
-        owner: ServerIndex,
-        request: ClientRequest,
-        deadline: Instant,
-        has_alternative: bool,
-    ) -> Result<Result<ClientAnswer, OwnerReport>, Error> {
-        let silence = Some(self.silence(deadline.saturating_duration_since(Instant::now())));
-        let options = CallOptions { silence, ..CallOptions::until(deadline) };
-        let answered = self.call_extended(snapshot, owner, request, options, has_alternative, None).await;
-        Ok(match answered.map(|answered| answered.answer) {
-            Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
-                let (_, error) = snapshot.failed(owner, QuorumKind::Read, failure);
-                if matches!(error, Error::WrongRing { .. }) {
-                    return Err(error);
-                }
-                Err(OwnerReport::Failed(error.reason()))
-            }
-            Ok(Answer::Client(answer)) => Ok(answer),
-            Ok(_) => Err(OwnerReport::Failed(NONSENSE.into())),
-            Err(error) => {
-                snapshot.suspect(owner);
-                Err(silent(&error))
-            }
-        })
     }
 
     /// The keys that have a value. Reads those on which the owners differ.

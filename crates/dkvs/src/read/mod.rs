@@ -12,3 +12,4 @@ mod hedging;
 pub(crate) mod options;
 mod order;
 mod quorum;
+pub(crate) mod scan;
