@@ -26,14 +26,15 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Listed, Token};
 use futures::future::{BoxFuture, try_join_all};
-use futures::stream::{self, FuturesUnordered};
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::client_core::{ClientCore, NONSENSE};
-use crate::error::{Error, OwnerReport, no_read_quorum};
+use crate::error::{Error, OwnerReport};
 use crate::page_pace::Pace;
+use crate::read::order::Owners;
+use crate::read::scan::{OwnerReplacement, QuorumScan};
 use crate::register::check_db;
 use crate::snapshot::{Chosen, Snapshot};
 
@@ -207,42 +208,27 @@ impl ClientCore {
         request: impl Fn(ServerIndex) -> ClientRequest,
         deadline: Instant,
     ) -> Result<Vec<Listed>, Error> {
-        let start = Instant::now();
         let r = count.quorum.r();
         let mut owners: Vec<_> = count.owners(&snapshot.ring, partition).collect();
         snapshot.nearest_first(&mut owners);
         snapshot.suspects_last(&mut owners);
-        let has_alternative = owners.len() > r;
-        let mut owners = owners.into_iter();
-        let ask = |owner, has_alternative| {
-            let answer = self.ask_owner(snapshot, owner, request(owner), deadline, has_alternative);
-            answer.map(move |answer| (owner, answer.map(|told| told.and_then(list_in))))
+        // With fewer than R owners no key counts as agreed, so gets decide.
+        let wanted = r.min(owners.len());
+        let readers_without = |failed: &[ServerIndex]| {
+            let readers: Owners =
+                owners.iter().copied().filter(|owner| !failed.contains(owner)).take(wanted).collect();
+            if readers.len() == wanted { Some(readers) } else { None }
         };
-        let mut under_way: FuturesUnordered<_> =
-            owners.by_ref().take(r).map(|owner| ask(owner, has_alternative)).collect();
-        let mut lists = Vec::new();
-        let mut reports = Vec::new();
-        while let Some((owner, answer)) = under_way.next().await {
-            match answer? {
-                Ok(listed) => {
-                    reports.push((owner, OwnerReport::Ok));
-                    lists.push(listed);
-                }
-                Err(report) => {
-                    reports.push((owner, report));
-                    let Some(next) = owners.next().filter(|_| Instant::now() < deadline) else {
-                        // The report must not miss an owner that is about to answer.
-                        while let Some((owner, answer)) = under_way.next().await {
-                            reports.push((owner, answer?.err().unwrap_or(OwnerReport::Ok)));
-                        }
-                        let named = reports.into_iter().map(|(owner, report)| (snapshot.name(owner), report));
-                        return Err(no_read_quorum(r, named.collect(), start));
-                    };
-                    under_way.push(ask(next, owners.len() > 0));
-                }
-            }
-        }
-        Ok(lists)
+        let scan = QuorumScan {
+            snapshot,
+            readers_without: &readers_without,
+            with_values: false,
+            replacement: OwnerReplacement::AtOnce,
+            needed: r,
+            deadline,
+        };
+        let answers = scan.run(self, |question| request(question.owner), list_in).await?;
+        Ok(answers.into_iter().map(|(_, listed)| listed).collect())
     }
 
     /// The keys that have a value. Reads those on which the owners differ.

@@ -1,4 +1,4 @@
-//! Reads one page of a range. It is the [quorum read](crate::read) of a get, for many keys at once.
+//! Reads one page of a range. It is the quorum read of a get for many keys at once, by a [scan](crate::read::scan).
 //!
 //! ```text
 //!   client ──> A   sort keys, digests and values ──┐
@@ -8,19 +8,17 @@
 //! So R owners hold each item as the page has it, and each deletion that it leaves out. With R + W > N no later read
 //! goes back. An owner's answer is bounded, so a page asks again until it is full or half of its time is gone.
 
-use std::mem::replace;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::item::{Direction, ItemName, SortRange};
 use dkvs_core::quorum::Quorum;
-use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Token};
 use dkvs_proto::message::range::{OwnRange, ReadRange};
 use futures::future::BoxFuture;
-use futures::stream::{self, FuturesUnordered};
-use futures::{FutureExt, StreamExt};
+use futures::{StreamExt, stream};
 use tokio::time::Instant;
 
 use super::cursor::RangeCursor;
@@ -28,6 +26,8 @@ use super::merge::{Merged, Verdict, merge};
 use crate::client_core::{ClientCore, NONSENSE};
 use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
 use crate::got::Got;
+use crate::read::direct::Question;
+use crate::read::scan::{OwnerReplacement, QuorumScan};
 use crate::snapshot::{Chosen, Snapshot};
 
 /// The maximum of concurrent gets for items on which the owners differ.
@@ -156,7 +156,7 @@ impl PageRead {
         }
     }
 
-    /// Asks the fewest owners that make all quorums, and others in the place of those that fail.
+    /// Asks a quorum of the owners in one view.
     async fn ask_in(
         &self,
         snapshot: &Snapshot,
@@ -167,73 +167,36 @@ impl PageRead {
         let quorums = snapshot.read_quorums(self.chosen)?;
         let order = self.client.owner_order(snapshot);
         let name = self.name(&[]);
-        let readers_without =
-            |owners: &[ServerIndex]| order.readers_without(snapshot, &name, &quorums, owners);
-        let mut answered: Vec<(ServerIndex, OwnRange)> = Vec::new();
-        let mut has_values = false;
-        let mut failed: Vec<(ServerIndex, OwnerReport)> = Vec::new();
-        let mut is_second_pass = false;
-        while Instant::now() < deadline {
-            let without: Vec<_> = failed.iter().map(|(owner, _)| *owner).collect();
-            let Some((owners, r)) = readers_without(&without) else {
-                if replace(&mut is_second_pass, true) {
-                    break;
-                }
-                // An owner that has restarted is silent until the client's new handshake.
-                failed.retain(|(_, report)| *report != OwnerReport::TimedOut);
-                continue;
-            };
-            let for_values = owners.first().copied().filter(|_| !has_values);
-            answered.retain(|(owner, _)| Some(*owner) != for_values);
-            let ask = |&owner| {
-                let request = self.request(snapshot, owner, items_max, Some(owner) == for_values);
-                let has_failover = readers_without(&[&without[..], &[owner]].concat()).is_some();
-                self.client
-                    .ask_owner(snapshot, owner, request, deadline, has_failover)
-                    .map(move |told| (owner, told))
-            };
-            let unasked =
-                owners[..r].iter().filter(|owner| answered.iter().all(|(other, _)| other != *owner));
-            let mut under_way: FuturesUnordered<_> = unasked.map(ask).collect();
-            while let Some((owner, told)) = under_way.next().await {
-                match told?.and_then(|answer| self.range_in(answer)) {
-                    Ok(range) if Some(owner) == for_values => {
-                        answered.insert(0, (owner, range));
-                        has_values = true;
-                    }
-                    Ok(range) => answered.push((owner, range)),
-                    Err(report) => failed.push((owner, report)),
-                }
-            }
-            if failed.len() == without.len() {
-                let owners = answered.iter().map(|(owner, _)| snapshot.name(*owner)).collect();
-                return Ok(Answers {
-                    ranges: answered.into_iter().map(|(_, range)| range).collect(),
-                    owners,
-                });
-            }
+        let needed = quorums.total(Quorum::r);
+        if Instant::now() >= deadline {
+            // The calls would time out at once, and make suspects of healthy owners.
+            return Err(no_read_quorum(needed, Vec::new(), start));
         }
-        let reports = answered.into_iter().map(|(owner, _)| (owner, OwnerReport::Ok)).chain(failed);
-        let reports = reports.map(|(owner, report)| (snapshot.name(owner), report)).collect();
-        Err(no_read_quorum(quorums.total(Quorum::r), reports, start))
+        let scan = QuorumScan {
+            snapshot,
+            readers_without: &|failed| order.readers_without(snapshot, &name, &quorums, failed),
+            with_values: true,
+            replacement: OwnerReplacement::InRounds,
+            needed,
+            deadline,
+        };
+        let request = |question| self.request(snapshot, question, items_max);
+        let answers = scan.run(&self.client, request, |answer| self.range_in(answer)).await?;
+        let owners = answers.iter().map(|(owner, _)| snapshot.name(*owner)).collect();
+        let ranges = answers.into_iter().map(|(_, range)| range).collect();
+        Ok(Answers { ranges, owners })
     }
 
-    fn request(
-        &self,
-        snapshot: &Snapshot,
-        owner: ServerIndex,
-        items_max: usize,
-        with_values: bool,
-    ) -> ClientRequest {
+    fn request(&self, snapshot: &Snapshot, question: Question, items_max: usize) -> ClientRequest {
         ClientRequest::ReadRange(ReadRange {
             ring: snapshot.ring.id(),
-            owner,
+            owner: question.owner,
             partition_key: self.partition_key.clone(),
             start: self.rest.start.clone(),
             end: self.rest.end.clone().map(Token),
             direction: self.direction,
             items_max: u32::try_from(items_max).unwrap_or(u32::MAX),
-            with_values,
+            with_values: question.with_values,
         })
     }
 

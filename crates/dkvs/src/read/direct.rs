@@ -2,6 +2,9 @@
 //!
 //! A message costs about as much as the work for a key, so keys that go to the same owner share messages. An owner
 //! leaves out the copies that do not fit its answer. While values are long, each is asked for in a message of its own.
+//!
+//! Ranges and listings have [a simpler loop](super::scan), with one quorum and one message for each owner. Gets cannot
+//! use it: here each key has its own quorum, and is hedged, fails over and ends apart from the others in its message.
 
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;

@@ -2,7 +2,7 @@
 //!
 //! Reads that run at the same time form batches by themselves ([`coalesce`]). [`direct`] asks the owners of a batch,
 //! and [`hedging`] one more if an owner is late. [`quorum`] has the rules for quorum keys, and `register/read.rs` those
-//! for registers.
+//! for registers. Ranges and listings ask their owners through [`scan`].
 
 pub(crate) mod batching;
 pub(crate) mod coalesce;
@@ -10,6 +10,6 @@ pub(crate) mod direct;
 pub(crate) mod hedge_budget;
 mod hedging;
 pub(crate) mod options;
-mod order;
+pub(crate) mod order;
 mod quorum;
 pub(crate) mod scan;

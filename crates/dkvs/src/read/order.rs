@@ -42,22 +42,20 @@ impl ClientCore {
 }
 
 impl OwnerOrder {
-    /// The readers of one key after some owners have failed. `None` if the others are too few.
+    /// The fewest owners of a key that form all quorums, without those that have failed. `None` if the others are too few.
     pub(crate) fn readers_without(
         &self,
         snapshot: &Snapshot,
         key: &[u8],
         quorums: &Quorums,
         failed: &[ServerIndex],
-    ) -> Option<Readers> {
+    ) -> Option<Owners> {
         if quorums.counts().len() > 1 {
-            return snapshot
-                .readers(key, quorums, &self.overdue, failed)
-                .map(|all| (all[..].into(), all.len()));
+            return snapshot.readers(key, quorums, &self.overdue, failed).map(Owners::from);
         }
         let (mut owners, r) = self.readers(snapshot, key, quorums, false)?;
         owners.retain(|owner| !failed.contains(owner));
-        (owners.len() >= r).then_some((owners, r))
+        owners.get(..r).map(Owners::from)
     }
 
     /// The readers of all keys of a batch, if those have the same. That is so where each server owns every key.

@@ -1,14 +1,170 @@
-//! Asks owners for their parts of a range or a listing.
+//! Asks a quorum of owners to scan the same keys, for a range of items or a listing.
+//!
+//! The *readers* are the fewest owners that form a quorum. When one fails, the readers are chosen again without it, and
+//! the new ones are asked. The caller says how readers are chosen, and compares their answers.
+//!
+//! A scan does not hedge: it waits for a slow owner until that answers or counts as silent.
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::CallOptions;
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 
+use super::direct::Question;
+use super::order::Owners;
 use crate::client_core::{ClientCore, NONSENSE, silent};
-use crate::error::{Error, OwnerReport, QuorumKind};
+use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
 use crate::snapshot::Snapshot;
+
+/// One request to a quorum of owners.
+pub(crate) struct QuorumScan<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    /// Chooses the readers, best first, without the given owners. `None` if the others form no quorum.
+    pub(crate) readers_without: &'a (dyn Fn(&[ServerIndex]) -> Option<Owners> + Sync),
+    /// Whether one reader has to send values. The others send only digests.
+    pub(crate) with_values: bool,
+    pub(crate) replacement: OwnerReplacement,
+    /// The size of the quorum, for the report of a failure.
+    pub(crate) needed: usize,
+    pub(crate) deadline: Instant,
+}
+
+/// When a scan replaces an owner that has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OwnerReplacement {
+    /// While the other calls are still under way. No owner is asked twice, so this is for scans without values.
+    AtOnce,
+    /// When all calls have ended, because a reader that was asked for digests may now have to send the values. If no
+    /// quorum is left, the owners that were silent get a second chance.
+    InRounds,
+}
+
+/// A scan's progress towards its quorum.
+struct ScanProgress<T> {
+    /// The owners whose calls are under way.
+    pending: Owners,
+    /// In the order of arrival, except that the one with the values is first.
+    replies: Vec<(ServerIndex, Result<T, OwnerReport>)>,
+    lacks_values: bool,
+}
+
+impl QuorumScan<'_> {
+    /// Returns the answers of a quorum. With values, the first has them. An owner whose answer `decode` rejects has
+    /// failed.
+    pub(crate) async fn run<T>(
+        self,
+        client: &ClientCore,
+        request: impl Fn(Question) -> ClientRequest,
+        decode: impl Fn(ClientAnswer) -> Result<T, OwnerReport>,
+    ) -> Result<Vec<(ServerIndex, T)>, Error> {
+        let start = Instant::now();
+        let ask = |question: Question| {
+            client
+                .ask_owner(
+                    self.snapshot,
+                    question.owner,
+                    request(question),
+                    self.deadline,
+                    question.has_failover,
+                )
+                .map(move |told| (question, told))
+        };
+        let mut progress =
+            ScanProgress { pending: Owners::new(), replies: Vec::new(), lacks_values: self.with_values };
+        let mut under_way = FuturesUnordered::new();
+        let mut has_second_chance = self.replacement == OwnerReplacement::InRounds;
+        loop {
+            if let Some(questions) = self.choose_questions(&mut progress) {
+                under_way.extend(questions.into_iter().map(&ask));
+                let mut has_failure = false;
+                while let Some((question, told)) = under_way.next().await {
+                    let reply = told?.and_then(&decode);
+                    has_failure |= reply.is_err();
+                    progress.record(question, reply);
+                    if has_failure && self.replacement == OwnerReplacement::AtOnce {
+                        break;
+                    }
+                }
+                if !has_failure {
+                    return Ok(progress.into_answers());
+                }
+            } else if has_second_chance {
+                // An owner that has restarted is silent until the client's new handshake.
+                progress.replies.retain(|(_, reply)| !matches!(reply, Err(OwnerReport::TimedOut)));
+                has_second_chance = false;
+            } else {
+                break;
+            }
+            if Instant::now() >= self.deadline {
+                break;
+            }
+        }
+        // The report must not miss an owner that is about to answer.
+        while let Some((question, told)) = under_way.next().await {
+            progress.record(question, told?.and_then(&decode));
+        }
+        Err(self.no_quorum(progress, start))
+    }
+
+    /// Chooses the readers, and returns a question for each that is still to be asked. Those count as pending from now
+    /// on. `None` if too many owners have failed.
+    fn choose_questions<T>(&self, progress: &mut ScanProgress<T>) -> Option<Vec<Question>> {
+        let failed = progress.failed();
+        let mut questions = Vec::new();
+        for (rank, owner) in (self.readers_without)(&failed)?.into_iter().enumerate() {
+            let with_values = rank == 0 && progress.lacks_values;
+            if with_values {
+                // It may have sent digests before, and must not count twice.
+                progress.replies.retain(|(other, _)| *other != owner);
+            }
+            if !progress.was_asked(owner) {
+                let has_failover = (self.readers_without)(&[&failed[..], &[owner]].concat()).is_some();
+                questions.push(Question { owner, with_values, has_failover });
+                progress.pending.push(owner);
+            }
+        }
+        Some(questions)
+    }
+
+    fn no_quorum<T>(&self, mut progress: ScanProgress<T>, start: Instant) -> Error {
+        if self.replacement == OwnerReplacement::InRounds {
+            // The answers of all rounds stand together, before the failures.
+            progress.replies.sort_by_key(|(_, reply)| reply.is_err());
+        }
+        let reports = progress
+            .replies
+            .into_iter()
+            .map(|(owner, reply)| (self.snapshot.name(owner), reply.err().unwrap_or(OwnerReport::Ok)));
+        no_read_quorum(self.needed, reports.collect(), start)
+    }
+}
+
+impl<T> ScanProgress<T> {
+    fn record(&mut self, question: Question, reply: Result<T, OwnerReport>) {
+        self.pending.retain(|owner| *owner != question.owner);
+        if question.with_values && reply.is_ok() {
+            self.lacks_values = false;
+            self.replies.insert(0, (question.owner, reply));
+        } else {
+            self.replies.push((question.owner, reply));
+        }
+    }
+
+    fn was_asked(&self, owner: ServerIndex) -> bool {
+        self.pending.contains(&owner) || self.replies.iter().any(|(other, _)| *other == owner)
+    }
+
+    fn failed(&self) -> Owners {
+        self.replies.iter().filter(|(_, reply)| reply.is_err()).map(|(owner, _)| *owner).collect()
+    }
+
+    fn into_answers(self) -> Vec<(ServerIndex, T)> {
+        self.replies.into_iter().filter_map(|(owner, reply)| Some((owner, reply.ok()?))).collect()
+    }
+}
 
 impl ClientCore {
     /// Asks one owner for its part of a listing or a range. The outer error means that the owner has another view.
