@@ -10,6 +10,8 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_proto::message::client::OwnCopy;
 use dkvs_proto::message::range::{OwnItem, OwnRange};
 
+use crate::read::quorum::hides_value;
+
 /// The answers of a quorum, side by side.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Merged {
@@ -60,9 +62,8 @@ pub(super) fn merge(answers: Vec<OwnRange>, direction: Direction) -> Merged {
 /// The copy with the values, if another owner has the same record.
 fn agreed(whole: Option<OwnCopy>, other: Option<OwnCopy>) -> Option<OwnCopy> {
     let (whole, other) = whole.zip(other)?;
-    // An owner that has dropped the bytes of an expired value hides it, whatever another owner's clock says.
-    let hides_value = other.has_dropped && whole.values.iter().any(|found| found.expires.is_some());
-    (whole.fingerprint == other.fingerprint && !hides_value).then_some(whole)
+    let is_agreed = whole.fingerprint == other.fingerprint && !hides_value(other.has_dropped, &whole);
+    if is_agreed { Some(whole) } else { None }
 }
 
 #[cfg(test)]

@@ -11,5 +11,5 @@ pub(crate) mod hedge_budget;
 mod hedging;
 pub(crate) mod options;
 pub(crate) mod order;
-mod quorum;
+pub(crate) mod quorum;
 pub(crate) mod scan;

@@ -235,12 +235,10 @@ impl KeyRead {
         if self.answered.len() < self.r || self.whole.is_none() {
             return Step::Wait;
         }
-        // An owner that has dropped the bytes of an expired value hides it, whatever another owner's clock says.
-        let hides_value =
-            |copy: &OwnCopy| self.has_dropped && copy.values.iter().any(|found| found.expires.is_some());
         let Some(OwnCopy { values, context, .. }) =
-            self.whole.take().filter(|copy| !self.differ && !hides_value(copy))
+            self.whole.take().filter(|whole| !self.differ && !hides_value(self.has_dropped, whole))
         else {
+            // Only a coordinator merges copies and repairs owners.
             return Step::Done(ReadOutcome::Coordinate);
         };
         let answered = names.of(snapshot, &self.answered);
@@ -269,4 +267,11 @@ impl KeyRead {
         }
         Step::Done(ReadOutcome::Coordinate)
     }
+}
+
+/// Whether an owner may hide a value that `whole` shows, although their digests are equal. An owner that has dropped
+/// the bytes of an expired value hides it, whatever another owner's clock says.
+#[inline]
+pub(crate) fn hides_value(has_dropped: bool, whole: &OwnCopy) -> bool {
+    has_dropped && whole.values.iter().any(|found| found.expires.is_some())
 }
