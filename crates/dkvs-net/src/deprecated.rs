@@ -2,6 +2,10 @@
 
 #![expect(deprecated, reason = "these items name one another")]
 
+use std::net::SocketAddr;
+
+use dkvs_core::ring::servers::ServerIndex;
+
 pub use dkvs_auth as credential;
 pub use dkvs_metrics as metrics;
 pub use dkvs_metrics::{Gauge, Held};
@@ -38,4 +42,17 @@ pub mod serving {
 #[deprecated(note = "use `rpc::lease`")]
 pub mod validity {
     pub use crate::Validity;
+}
+
+#[doc(hidden)]
+impl crate::Addresses {
+    #[deprecated(note = "use `note_found_at`")]
+    pub fn is_at(&self, server: ServerIndex, address: SocketAddr) {
+        self.note_found_at(server, address);
+    }
+
+    #[deprecated(note = "use `note_address_taken`")]
+    pub fn is_not_at(&self, server: ServerIndex, address: SocketAddr) {
+        self.note_address_taken(server, address);
+    }
 }

@@ -196,7 +196,7 @@ where
             Ok(Answered { answer: Answer::Client(answer), maybe_done_before, .. }) => {
                 snapshot.trust(server);
                 if is_edit {
-                    snapshot.has_answered(server, began);
+                    snapshot.note_answered(server, began);
                 }
                 self.client.note_answer(snapshot, server, began);
                 self.candidates.answered(server, (self.read)(answer), maybe_done_before, attempts)
@@ -230,7 +230,7 @@ impl<Q, R> Coordination<'_, Q, R> {
         let began = Instant::now();
         let ping = self.client.call_extended(snapshot, server, request, options, has_failover, None);
         let Err(error) = ping.await else {
-            snapshot.has_answered(server, began);
+            snapshot.note_answered(server, began);
             return true;
         };
         *has_overloaded |= matches!(error, CallError::Overloaded { .. } | CallError::Full);

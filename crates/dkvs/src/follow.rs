@@ -159,7 +159,7 @@ impl ClientCore {
                 Ok(Outcome::Newer) => return Ok(()),
                 Ok(Outcome::Foreign) | Err(_) => return Err(refused),
                 // A server that has this view and still refuses is not a member of it, or is about to install it.
-                Ok(Outcome::Behind | Outcome::Same) => snapshot.is_behind(index),
+                Ok(Outcome::Behind | Outcome::Same) => snapshot.note_behind(index),
             }
             if Instant::now() + PAUSE >= deadline {
                 return Err(refused);

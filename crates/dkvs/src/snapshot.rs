@@ -402,7 +402,7 @@ impl Snapshot {
     }
 
     /// Briefly suspects a server whose view is stale.
-    pub(crate) fn is_behind(&self, server: ServerIndex) {
+    pub(crate) fn note_behind(&self, server: ServerIndex) {
         self.suspect_for(server, SUSPICION_BEHIND);
     }
 
@@ -419,7 +419,7 @@ impl Snapshot {
     }
 
     /// Notes the answer to an edit or a ping. The server's notice runs from its arrival, which is after `sent`.
-    pub(crate) fn has_answered(&self, server: ServerIndex, sent: Instant) {
+    pub(crate) fn note_answered(&self, server: ServerIndex, sent: Instant) {
         lock(&self.answered).entry(server).and_modify(|at| *at = sent.max(*at)).or_insert(sent);
     }
 

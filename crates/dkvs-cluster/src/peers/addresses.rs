@@ -20,7 +20,7 @@ impl Peers {
         match self.addresses.current(server) {
             Ok(current) if current == from => {}
             Ok(_) if self.answers(server) => self.expect_answer(server, self.now()),
-            Ok(_) | Err(_) => self.addresses.is_at(server, from),
+            Ok(_) | Err(_) => self.addresses.note_found_at(server, from),
         }
         if !self.is_up(server) {
             self.pings(server).ping_now.notify_one();
@@ -37,7 +37,7 @@ impl Peers {
                 let answer =
                     self.endpoint.call(address, &Request::Replica(ping), CallOptions::until(next)).await;
                 if matches!(answer, Ok(Answer::Replica(ReplicaAnswer::Alive))) {
-                    self.addresses.is_at(server, address);
+                    self.addresses.note_found_at(server, address);
                 }
             }
             sleep_until(next).await;

@@ -288,7 +288,7 @@ impl Peers {
             // Another server has taken over the address, so the intended one did not reply.
             self.learn(to, began, Some(&CallError::TimedOut));
             if let Some(address) = address {
-                self.addresses.is_not_at(to, address);
+                self.addresses.note_address_taken(to, address);
             }
             self.addresses.look_again(to);
             return Err(OwnerAnswer::Refused(Refusal::AnotherServer));

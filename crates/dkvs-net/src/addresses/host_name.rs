@@ -62,7 +62,7 @@ impl HostName {
         state.stale.and(state.resolved.clone().ok())
     }
 
-    pub(super) fn is_at(&self, address: SocketAddr) {
+    pub(super) fn note_found_at(&self, address: SocketAddr) {
         let mut state = lock(&self.state);
         let stale = (state.resolved.as_ref().ok() != Some(&address)).then_some(Stale::Moved(address));
         if std::mem::replace(&mut state.stale, stale) != stale && stale.is_some() {
@@ -70,7 +70,7 @@ impl HostName {
         }
     }
 
-    pub(super) fn is_not_at(&self, address: SocketAddr) {
+    pub(super) fn note_address_taken(&self, address: SocketAddr) {
         if self.current().ok() == Some(address) {
             lock(&self.state).stale = Some(Stale::Taken);
         }

@@ -15,7 +15,7 @@
 //! - a name is looked up by one thread at a time, and at most every 3 s.
 //!
 //! A name is looked up again only when its server is silent. Meanwhile a server learns from its peers where they are,
-//! and where they are not ([`Addresses::is_at`]).
+//! and where they are not ([`Addresses::note_found_at`], [`Addresses::note_address_taken`]).
 
 mod host_name;
 
@@ -147,17 +147,17 @@ impl Addresses {
     }
 
     /// Records that a server with a host name has proved to be at this address. It is reached there from now on.
-    pub fn is_at(&self, server: ServerIndex, address: SocketAddr) {
+    pub fn note_found_at(&self, server: ServerIndex, address: SocketAddr) {
         if let Some(name) = &self.host_name(server) {
-            name.is_at(address);
+            name.note_found_at(address);
         }
     }
 
     /// Records that another server has answered at this address. A server with a host name then has none, until its
-    /// name resolves differently, or it [is found](Addresses::is_at).
-    pub fn is_not_at(&self, server: ServerIndex, address: SocketAddr) {
+    /// name resolves differently, or it [is found](Addresses::note_found_at).
+    pub fn note_address_taken(&self, server: ServerIndex, address: SocketAddr) {
         if let Some(name) = &self.host_name(server) {
-            name.is_not_at(address);
+            name.note_address_taken(address);
         }
     }
 
@@ -303,12 +303,12 @@ mod tests {
         }
         let found = || (front_end.current(peer).ok(), server.stale_address(peer));
         assert_eq!(front_end.current(own).unwrap(), address(9));
-        server.is_not_at(peer, address(2));
+        server.note_address_taken(peer, address(2));
         assert_eq!(found(), (None, Some(address(2))));
-        server.is_at(peer, address(3));
-        server.is_not_at(peer, address(2));
+        server.note_found_at(peer, address(3));
+        server.note_address_taken(peer, address(2));
         assert_eq!(found(), (Some(address(3)), Some(address(2))), "a late refusal is of the old address");
-        server.is_at(peer, address(2));
+        server.note_found_at(peer, address(2));
         assert_eq!(found(), (Some(address(2)), None));
     }
 

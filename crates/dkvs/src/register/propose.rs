@@ -217,7 +217,7 @@ impl Submission<'_> {
             }
             Ok(outcome @ (Outcome::Late | Outcome::Interrupted)) => {
                 if outcome == Outcome::Interrupted {
-                    self.may_be_done(attempts);
+                    self.note_maybe_done(attempts);
                 }
                 self.was_late |= outcome == Outcome::Late;
                 self.report(owner, OwnerReport::TimedOut, attempts);
@@ -225,13 +225,13 @@ impl Submission<'_> {
                 self.route.next = Some(owner);
             }
             Ok(Outcome::Forgotten) => {
-                self.may_be_done(attempts);
+                self.note_maybe_done(attempts);
                 self.report(owner, OwnerReport::Failed(FORGOTTEN.into()), attempts);
                 return Attempt::Failed(attempts.error());
             }
             Ok(Outcome::NoQuorum { was_proposed, voters, refusals }) => {
                 if was_proposed {
-                    self.may_be_done(attempts);
+                    self.note_maybe_done(attempts);
                 }
                 self.missed_quorum(owner, &voters, &refusals, attempts);
                 self.route.passed_over.push(owner);
@@ -331,7 +331,7 @@ impl Submission<'_> {
         let may_begin =
             self.action.is_first_copy() && matches!(error, CallError::Broken(_) | CallError::Closed);
         if !error.nothing_was_done() {
-            self.may_be_done(attempts);
+            self.note_maybe_done(attempts);
         }
         self.report(owner, silent(error), attempts);
         if may_begin {
@@ -373,7 +373,7 @@ impl Submission<'_> {
         self.route.passed_over.push(owner);
     }
 
-    fn may_be_done(&mut self, attempts: &mut Attempts) {
+    fn note_maybe_done(&mut self, attempts: &mut Attempts) {
         if let Action::Change { stamp, .. } | Action::Commit { stamp, .. } = &mut self.action {
             stamp.is_repeated = true;
             attempts.maybe_done = true;

@@ -206,7 +206,7 @@ impl<'a> Rules for RegisterRules<'a> {
         match answer {
             Ok(Answer::Client(ClientAnswer::Held(held))) => Ok(held.into()),
             Ok(_) => {
-                self.snapshot.is_behind(owner);
+                self.snapshot.note_behind(owner);
                 Err(None)
             }
             Err(CallError::Overloaded { is_busy: true, .. } | CallError::Full) => Err(None),

@@ -80,7 +80,7 @@ impl FeedTask {
     }
 
     pub(super) async fn run(mut self) {
-        while !self.has_ended() {
+        while !self.leave_if_unwatched() {
             self.follow_ring();
             self.take_notices();
             if self.read_at.is_some_and(|at| at <= Instant::now()) {
@@ -94,8 +94,8 @@ impl FeedTask {
         }
     }
 
-    /// Leaves the registry once no watcher is left.
-    fn has_ended(&mut self) -> bool {
+    /// Leaves the registry once no watcher is left. Returns whether it has left.
+    fn leave_if_unwatched(&mut self) -> bool {
         let mut registry = lock(&self.client.watching().registry);
         let status = lock(&self.feed.status);
         let linger =

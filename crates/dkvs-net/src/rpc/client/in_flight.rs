@@ -111,7 +111,7 @@ impl Peers {
         channels: &Channels,
         outbox: &mut Outbox,
     ) -> Option<u64> {
-        if self.is_full(to) {
+        if !self.try_admit(to) {
             return None;
         }
         let now = Instant::now();
@@ -207,19 +207,19 @@ impl Peers {
         Some(id)
     }
 
-    /// Whether a call to `to` would exceed a limit. Evicts an idle server if necessary.
-    fn is_full(&mut self, to: SocketAddr) -> bool {
+    /// Whether a call to `to` stays within the limits. Evicts an idle server if necessary.
+    fn try_admit(&mut self, to: SocketAddr) -> bool {
         if self.in_flight >= self.calls_max {
             self.calls_gauge.was_full();
-            return true;
+            return false;
         }
         if self.peers.len() >= PEERS_MAX && !self.peers.contains_key(&to) {
             self.peers_gauge.was_full();
             let is_idle = |peer: &Peer| peer.calls.is_empty() && peer.link.is_absent();
             let idle = self.peers.iter().find(|(_, peer)| is_idle(peer)).map(|(&address, _)| address);
-            return idle.is_none_or(|idle| self.peers.remove(&idle).is_none());
+            return idle.is_some_and(|idle| self.peers.remove(&idle).is_some());
         }
-        false
+        true
     }
 
     /// Polls for the end of a call. Removes a call that got its answer.

@@ -106,7 +106,7 @@ impl LinkState {
     }
 
     /// Notes a long call without a link. Returns whether it is time to open one.
-    pub(super) fn is_due(&mut self, now: Instant) -> bool {
+    pub(super) fn note_long_call(&mut self, now: Instant) -> bool {
         let is_due = self.opens_from.is_some_and(|from| now >= from);
         self.opens_from.get_or_insert(now);
         is_due && self.is_absent()

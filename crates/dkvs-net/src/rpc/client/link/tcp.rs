@@ -61,7 +61,7 @@ impl Shared {
             let now = Instant::now();
             let channel = channels.info(to, now)?;
             let state = &mut peers.peers.get_mut(&to)?.link;
-            state.is_due(now).then(|| (state.begin(to, Some(channel.session)), channel))
+            state.note_long_call(now).then(|| (state.begin(to, Some(channel.session)), channel))
         });
         let Some((id, channel)) = begun else { return };
         self.idle_streams.trim(total.limit() - total.taken());
