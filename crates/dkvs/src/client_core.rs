@@ -31,7 +31,7 @@ use crate::read::batching::Batching;
 use crate::read::hedge_budget::HedgeBudget;
 use crate::read::options::WaitingGets;
 use crate::register::shared::Shared;
-use crate::snapshot::{Asked, Chosen, Snapshot};
+use crate::snapshot::{Chosen, RingFetch, Snapshot};
 use crate::watch::shared::Watching;
 use crate::window::Window;
 
@@ -68,7 +68,7 @@ struct Inner {
     /// The latest snapshot. Only the module `follow` replaces it.
     snapshot: RwLock<Arc<Snapshot>>,
     /// Held during a fetch of the ring, so that concurrent failures share one fetch.
-    asked: tokio::sync::Mutex<Option<Asked>>,
+    asked: tokio::sync::Mutex<Option<RingFetch>>,
     endpoint: Endpoint,
     config: ClientConfig,
     /// Separate windows, so that reads do not queue behind writes.
@@ -224,7 +224,7 @@ impl ClientCore {
         *self.inner.snapshot.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
     }
 
-    pub(crate) fn asked(&self) -> &tokio::sync::Mutex<Option<Asked>> {
+    pub(crate) fn asked(&self) -> &tokio::sync::Mutex<Option<RingFetch>> {
         &self.inner.asked
     }
 

@@ -33,7 +33,7 @@ use crate::admin;
 use crate::client::Client;
 use crate::client_core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
-use crate::snapshot::{Asked, Outcome, Reported, Snapshot};
+use crate::snapshot::{Outcome, Reported, RingFetch, Snapshot};
 
 /// The pause before a retry when a server's view is stale.
 const PAUSE: Duration = Duration::from_millis(15);
@@ -201,7 +201,7 @@ impl ClientCore {
             },
             Err(_) => Outcome::Behind,
         };
-        *asked = Some(Asked { since, server, outcome });
+        *asked = Some(RingFetch { since, server, outcome });
         outcome
     }
 

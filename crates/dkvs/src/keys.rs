@@ -66,7 +66,7 @@ pub enum Listing {
 type ListCursor = (Partition, Bytes);
 
 /// The owners' lists of a range of partitions, merged.
-struct Merged {
+struct MergedLists {
     /// The digests of each key, one per owner that has it.
     keys: BTreeMap<ListCursor, Vec<EntryHash>>,
     /// The last position that every list covers; `None` if they all cover the whole range.
@@ -167,7 +167,8 @@ impl ClientCore {
                 counts.iter().map(|&count| self.lists(snapshot, from, count, &request, pace.deadline()));
             let lists = try_join_all(lists).await?;
             pace.answered();
-            let Merged { keys: mut found, reached } = Merged::of(lists.into_iter().flatten(), listing);
+            let MergedLists { keys: mut found, reached } =
+                MergedLists::of(lists.into_iter().flatten(), listing);
             let next = match &reached {
                 None => last.number().checked_add(1).map(Partition::new),
                 Some((partition, _)) => Some(*partition),
@@ -306,7 +307,7 @@ fn last_with_owners_of(ring: &Ring, from: Partition, counts: &[Count]) -> Partit
     following.take_while(|partition| sorted(*partition) == owners).last().unwrap_or(from)
 }
 
-impl Merged {
+impl MergedLists {
     fn of(lists: impl Iterator<Item = Listed>, listing: Listing) -> Self {
         let mut merged = Self { keys: BTreeMap::new(), reached: None };
         for listed in lists {

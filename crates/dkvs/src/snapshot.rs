@@ -86,7 +86,7 @@ pub(crate) struct Snapshot {
 }
 
 /// The last fetch of the ring that a refused operation triggered.
-pub(crate) struct Asked {
+pub(crate) struct RingFetch {
     pub(crate) since: Instant,
     /// The server that refused the operation.
     pub(crate) server: ServerName,

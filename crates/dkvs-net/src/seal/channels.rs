@@ -95,7 +95,7 @@ pub(crate) struct ChannelInfo {
 
 /// A hello of ours that waits for its answer.
 #[derive(Debug)]
-struct Asked {
+struct PendingHello {
     credential: Credential,
     hello: Hello,
     index: u32,
@@ -172,7 +172,7 @@ pub(crate) struct Channels {
     /// By the index that this port gave them.
     incoming: BTreeMap<u32, Box<Incoming>>,
     outgoing: BTreeMap<SocketAddr, Outgoing>,
-    asked: BTreeMap<SocketAddr, Asked>,
+    asked: BTreeMap<SocketAddr, PendingHello>,
     /// The oldest first.
     half_open: VecDeque<Answered>,
     budget: HandshakeRate,
@@ -278,7 +278,7 @@ impl Channels {
         let credential = self.keys.own();
         let hello = Hello::new(&credential, me, self.ephemeral());
         let datagram = hello.datagram().to_vec();
-        self.asked.insert(to, Asked { credential, hello, index: me.index, made: now });
+        self.asked.insert(to, PendingHello { credential, hello, index: me.index, made: now });
         datagram
     }
 

@@ -25,11 +25,11 @@ pub(crate) const SHIELD_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct StreamPermits {
     pub(crate) gauge: Gauge,
     idle_max: Duration,
-    served: RefCell<Served>,
+    served: RefCell<ServedConnections>,
 }
 
 #[derive(Default)]
-struct Served {
+struct ServedConnections {
     connections: BTreeMap<u64, Connection>,
     accepted: u64,
 }
@@ -103,7 +103,7 @@ impl StreamPermits {
     }
 }
 
-impl Served {
+impl ServedConnections {
     fn silent(&self) -> impl Iterator<Item = (u64, Instant, Awaited)> {
         let now = Instant::now();
         let silent = move |(&number, connection): (&u64, &Connection)| {

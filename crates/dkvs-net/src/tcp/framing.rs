@@ -36,13 +36,13 @@ pub(crate) async fn write_frame<W: AsyncWrite + Unpin>(
 }
 
 /// A frame's header, and the fields that follow it in a request.
-pub(crate) struct Head {
+pub(crate) struct FramePrefix {
     pub(crate) frame: FrameHeader,
     pub(crate) expires: u64,
     pub(crate) oldest: u64,
 }
 
-pub(crate) async fn read_head<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<Head> {
+pub(crate) async fn read_head<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<FramePrefix> {
     let mut bytes = [0; FRAME_HEADER_LEN + EXPIRY_LEN + OLDEST_LEN];
     let (header, rest) = bytes.split_at_mut(FRAME_HEADER_LEN);
     from.read_exact(header).await?;
@@ -52,7 +52,7 @@ pub(crate) async fn read_head<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<
         from.read_exact(rest).await?;
     }
     let number = |bytes: &[u8]| bytes.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
-    Ok(Head { frame, expires: number(rest), oldest: number(&rest[EXPIRY_LEN..]) })
+    Ok(FramePrefix { frame, expires: number(rest), oldest: number(&rest[EXPIRY_LEN..]) })
 }
 
 /// Reads an answer's body, allocating only as its bytes arrive.

@@ -17,7 +17,7 @@ use crate::counters::Counters;
 use crate::rpc::client::distance::Bound;
 use crate::rpc::client::in_flight::Peers;
 use crate::seal::channels::{Arrival, Channels, Junk, Sealer, Sender};
-use crate::udp::outbox::{Outbox, Run};
+use crate::udp::outbox::{DatagramRun, Outbox};
 
 /// A port's UDP state: channels, calls in flight, and the messages to send at the end of the tick.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub(crate) enum Leaving {
     /// Sent from the local address of the channel that it renews, so that the peer can keep calling us there.
     Hello(SocketAddr, Option<IpAddr>, Vec<u8>),
     /// The sealer is `None` if there is no channel. The number is `oldest`.
-    Messages(SocketAddr, Run, Option<Sealer>, u64),
+    Messages(SocketAddr, DatagramRun, Option<Sealer>, u64),
 }
 
 impl Datagrams {

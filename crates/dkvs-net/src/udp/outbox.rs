@@ -46,7 +46,7 @@ pub(crate) enum Pushed {
 
 /// The datagrams to one destination. They are sealed when sent.
 #[derive(Debug)]
-pub(crate) struct Run {
+pub(crate) struct DatagramRun {
     bytes: Vec<u8>,
     /// Where the last datagram begins.
     last: usize,
@@ -54,7 +54,7 @@ pub(crate) struct Run {
     datagram_len: usize,
 }
 
-impl Run {
+impl DatagramRun {
     fn begin_datagram(&mut self) {
         self.last = self.bytes.len();
         self.bytes.resize(self.last + HEAD_LEN, 0);
@@ -92,7 +92,7 @@ impl Run {
 /// The messages of one tick.
 #[derive(Debug)]
 pub(crate) struct Outbox {
-    runs: BTreeMap<SocketAddr, Run>,
+    runs: BTreeMap<SocketAddr, DatagramRun>,
     /// Servers that get a hello, before anything else is sent.
     greeted: BTreeSet<SocketAddr>,
     len: usize,
@@ -205,18 +205,18 @@ impl Outbox {
         Pushed::Queued
     }
 
-    fn run(&mut self, to: SocketAddr) -> &mut Run {
+    fn run(&mut self, to: SocketAddr) -> &mut DatagramRun {
         let Self { runs, spare, paths, .. } = self;
         runs.entry(to).or_insert_with(|| {
             let datagram_len = paths.datagram_len_max(to.ip());
-            let mut run = Run { bytes: spare.pop().unwrap_or_default(), last: 0, datagram_len };
+            let mut run = DatagramRun { bytes: spare.pop().unwrap_or_default(), last: 0, datagram_len };
             run.begin_datagram();
             run
         })
     }
 
     /// The next destination and its datagrams.
-    pub(crate) fn pop(&mut self) -> Option<(SocketAddr, Run)> {
+    pub(crate) fn pop(&mut self) -> Option<(SocketAddr, DatagramRun)> {
         let next = self.runs.pop_first();
         if self.runs.is_empty() {
             self.len = 0;
@@ -226,7 +226,7 @@ impl Outbox {
     }
 
     /// Keeps the buffer of a sent run for reuse.
-    pub(crate) fn recycle(&mut self, mut run: Run) {
+    pub(crate) fn recycle(&mut self, mut run: DatagramRun) {
         if self.spare.len() < SPARE_MAX && run.bytes.capacity() <= SPARE_LEN_MAX {
             run.bytes.clear();
             self.spare.push(run.bytes);

@@ -14,15 +14,15 @@ use crate::read::quorum::hides_value;
 
 /// The answers of a quorum, side by side.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Merged {
+pub(super) struct MergedRanges {
     /// In the direction of the range, without the items that all owners know as deleted.
-    pub(super) items: Vec<(Bytes, Verdict)>,
+    pub(super) items: Vec<(Bytes, ItemVerdict)>,
     /// The last sort key that all answers cover; `None` if they cover the whole range.
     pub(super) reached: Option<Bytes>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum ItemVerdict {
     /// All owners hold this record.
     Agreed(OwnCopy),
     /// A get has to decide, and to repair the owners.
@@ -30,7 +30,7 @@ pub(super) enum Verdict {
 }
 
 /// The first answer has the values.
-pub(super) fn merge(answers: Vec<OwnRange>, direction: Direction) -> Merged {
+pub(super) fn merge(answers: Vec<OwnRange>, direction: Direction) -> MergedRanges {
     let ends = answers.iter().filter(|answer| answer.has_more).filter_map(|answer| answer.items.last());
     let reached = ends.map(|item| &item.sort_key).min_by(|a, b| direction.order(a, b)).cloned();
     let is_covered =
@@ -50,13 +50,15 @@ pub(super) fn merge(answers: Vec<OwnRange>, direction: Direction) -> Merged {
             shared = agreed(shared, owner.next_if(|item| item.sort_key == sort_key).map(|item| item.copy));
         }
         match shared {
-            Some(copy) if copy.fingerprint == EntryHash::ZERO => items.push((sort_key, Verdict::Differing)),
+            Some(copy) if copy.fingerprint == EntryHash::ZERO => {
+                items.push((sort_key, ItemVerdict::Differing));
+            }
             Some(copy) if copy.values.is_empty() => {}
-            Some(copy) => items.push((sort_key, Verdict::Agreed(copy))),
-            None => items.push((sort_key, Verdict::Differing)),
+            Some(copy) => items.push((sort_key, ItemVerdict::Agreed(copy))),
+            None => items.push((sort_key, ItemVerdict::Differing)),
         }
     }
-    Merged { items, reached }
+    MergedRanges { items, reached }
 }
 
 /// The copy with the values, if another owner has the same record.
@@ -102,9 +104,10 @@ mod tests {
             (Forward, &["a1 b1", "a1 b1", "a1 b2"], "a b?"),
             (Forward, &["a0- b1"], "a? b"),
         ] {
-            let Merged { items, reached } = merge(answers.iter().copied().map(answer).collect(), direction);
-            let word = |(key, verdict): &(Bytes, Verdict)| {
-                format!("{}{}", char::from(key[0]), if *verdict == Verdict::Differing { "?" } else { "" })
+            let MergedRanges { items, reached } =
+                merge(answers.iter().copied().map(answer).collect(), direction);
+            let word = |(key, verdict): &(Bytes, ItemVerdict)| {
+                format!("{}{}", char::from(key[0]), if *verdict == ItemVerdict::Differing { "?" } else { "" })
             };
             let end = reached.map(|key| format!("up to {}", char::from(key[0])));
             assert_eq!(

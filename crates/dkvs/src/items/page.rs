@@ -22,7 +22,7 @@ use futures::{StreamExt, stream};
 use tokio::time::Instant;
 
 use super::cursor::RangeCursor;
-use super::merge::{Merged, Verdict, merge};
+use super::merge::{ItemVerdict, MergedRanges, merge};
 use crate::client_core::{ClientCore, NONSENSE};
 use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
 use crate::got::Got;
@@ -69,7 +69,7 @@ pub(super) struct PageRead {
 }
 
 /// A page that is being filled.
-struct Filling {
+struct PartialPage {
     items: Vec<Item>,
     /// Bytes of their sort keys and values.
     len: usize,
@@ -79,7 +79,7 @@ struct Filling {
 }
 
 /// What a quorum of owners has answered.
-struct Answers {
+struct RangeAnswers {
     /// The first has the values.
     ranges: Vec<OwnRange>,
     owners: Arc<[ServerName]>,
@@ -90,7 +90,8 @@ impl PageRead {
         Box::pin(async move {
             let start = Instant::now();
             let half_time = start + self.timeout / 2;
-            let mut page = Filling { items: Vec::new(), len: 0, half_time, deadline: start + self.timeout };
+            let mut page =
+                PartialPage { items: Vec::new(), len: 0, half_time, deadline: start + self.timeout };
             self.client.with_items(page.deadline).await?;
             loop {
                 let answers = self.ask(self.items_max - page.items.len(), page.deadline).await?;
@@ -109,11 +110,11 @@ impl PageRead {
     /// Adds items to the page while it takes them. Returns the last sort key that it has passed, unless the range ends.
     async fn add(
         &self,
-        page: &mut Filling,
-        Answers { ranges, owners }: Answers,
+        page: &mut PartialPage,
+        RangeAnswers { ranges, owners }: RangeAnswers,
     ) -> Result<Option<Bytes>, Error> {
-        let Merged { items, reached } = merge(ranges, self.direction);
-        let differing = items.iter().filter(|(_, verdict)| *verdict == Verdict::Differing);
+        let MergedRanges { items, reached } = merge(ranges, self.direction);
+        let differing = items.iter().filter(|(_, verdict)| *verdict == ItemVerdict::Differing);
         let names: Vec<Bytes> = differing.map(|(sort_key, _)| self.name(sort_key)).collect();
         let deadline = page.deadline;
         let get = |name| {
@@ -126,10 +127,10 @@ impl PageRead {
         let mut items = items.into_iter();
         while let Some((sort_key, verdict)) = items.next() {
             let (got, is_late) = match verdict {
-                Verdict::Agreed(copy) => {
+                ItemVerdict::Agreed(copy) => {
                     (Got::of(copy.values, copy.context, owners.clone(), Vec::new()), false)
                 }
-                Verdict::Differing => {
+                ItemVerdict::Differing => {
                     let got = gets.next().await.expect("each differing item has a get")?;
                     (got, Instant::now() >= page.half_time)
                 }
@@ -143,7 +144,7 @@ impl PageRead {
     }
 
     /// Asks a quorum for the next `items_max` items. Follows a membership change.
-    async fn ask(&self, items_max: usize, deadline: Instant) -> Result<Answers, Error> {
+    async fn ask(&self, items_max: usize, deadline: Instant) -> Result<RangeAnswers, Error> {
         let now = Instant::now();
         let _permit =
             self.client.window(QuorumKind::Read).enter(now, deadline.saturating_duration_since(now)).await?;
@@ -162,7 +163,7 @@ impl PageRead {
         snapshot: &Snapshot,
         items_max: usize,
         deadline: Instant,
-    ) -> Result<Answers, Error> {
+    ) -> Result<RangeAnswers, Error> {
         let start = Instant::now();
         let quorums = snapshot.read_quorums(self.chosen)?;
         let order = self.client.owner_order(snapshot);
@@ -184,7 +185,7 @@ impl PageRead {
         let answers = scan.run(&self.client, request, |answer| self.range_in(answer)).await?;
         let owners = answers.iter().map(|(owner, _)| snapshot.name(*owner)).collect();
         let ranges = answers.into_iter().map(|(_, range)| range).collect();
-        Ok(Answers { ranges, owners })
+        Ok(RangeAnswers { ranges, owners })
     }
 
     fn request(&self, snapshot: &Snapshot, question: Question, items_max: usize) -> ClientRequest {
@@ -217,7 +218,7 @@ impl PageRead {
     }
 }
 
-impl Filling {
+impl PartialPage {
     /// Adds an item, if it has a value.
     fn push(&mut self, sort_key: &Bytes, got: Got) {
         if got.live() > 0 {

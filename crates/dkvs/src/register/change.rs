@@ -30,7 +30,7 @@ pub struct Change<S: Socket, T> {
 #[derive(Clone)]
 struct ChangeCore {
     register: RegisterCore,
-    edit: Edit,
+    edit: RegisterEdit,
     condition: Condition,
     ttl: Option<Duration>,
     expires: Option<WallMs>,
@@ -49,7 +49,7 @@ pub struct Changed<T> {
 }
 
 #[derive(Clone, Debug)]
-enum Edit {
+enum RegisterEdit {
     Set(Value),
     /// A value that no register can hold.
     Rejected(CommandError),
@@ -69,27 +69,27 @@ impl<S: Socket> Register<S> {
     pub fn set_collection(&self, collection: &Collection) -> Change<S, ()> {
         match collection.encode_large() {
             Ok(bytes) => self.set_encoded(collection.kind(), bytes),
-            Err(error) => self.edit(Edit::Rejected(error), drop),
+            Err(error) => self.edit(RegisterEdit::Rejected(error), drop),
         }
     }
 
     /// Replaces the value and its expiry. The bytes must be a valid encoding of that type.
     #[doc(hidden)]
     pub fn set_encoded(&self, kind: Kind, bytes: Bytes) -> Change<S, ()> {
-        self.edit(Edit::Set(Value { kind, bytes, expires: None }), drop)
+        self.edit(RegisterEdit::Set(Value { kind, bytes, expires: None }), drop)
     }
 
     /// Adds to a counter, and returns the sum. The value is a decimal number of 64 bits, and starts at 0.
     pub fn add(&self, by: i64) -> Change<S, i64> {
-        self.edit(Edit::Add(by), |sum| sum)
+        self.edit(RegisterEdit::Add(by), |sum| sum)
     }
 
     /// Deletes the value, and returns whether there was one.
     pub fn delete(&self) -> Change<S, bool> {
-        self.edit(Edit::Delete, |values| values > 0)
+        self.edit(RegisterEdit::Delete, |values| values > 0)
     }
 
-    fn edit<T>(&self, edit: Edit, result: fn(i64) -> T) -> Change<S, T> {
+    fn edit<T>(&self, edit: RegisterEdit, result: fn(i64) -> T) -> Change<S, T> {
         let core = ChangeCore {
             register: self.core.clone(),
             edit,
@@ -182,14 +182,14 @@ impl ChangeCore {
         };
         match (self.edit.clone(), self.expires) {
             (_, Some(time)) if time > EXPIRES_MAX => usage("the time of the expiry is too far in the future"),
-            (Edit::Set(value), expires) => {
+            (RegisterEdit::Set(value), expires) => {
                 Ok(Command::Store { value: Some(Value { expires, ..value }), ttl_ms })
             }
-            (Edit::Rejected(error), _) => Err(RegisterError::Rejected(error)),
-            (Edit::Add(by), None) => Ok(Command::Add { by, ttl_ms }),
-            (Edit::Add(_), Some(_)) => usage("a counter takes a TTL, not a time of expiry"),
-            (Edit::Delete, None) if ttl_ms.is_none() => Ok(Command::Store { value: None, ttl_ms }),
-            (Edit::Delete, _) => usage("a deletion does not expire"),
+            (RegisterEdit::Rejected(error), _) => Err(RegisterError::Rejected(error)),
+            (RegisterEdit::Add(by), None) => Ok(Command::Add { by, ttl_ms }),
+            (RegisterEdit::Add(_), Some(_)) => usage("a counter takes a TTL, not a time of expiry"),
+            (RegisterEdit::Delete, None) if ttl_ms.is_none() => Ok(Command::Store { value: None, ttl_ms }),
+            (RegisterEdit::Delete, _) => usage("a deletion does not expire"),
         }
     }
 

@@ -74,7 +74,7 @@ pub use self::lock::Lock;
 pub use self::pages::largest::{LargeCollection, LargestCollections};
 #[doc(hidden)]
 pub use self::pages::{Opened, reader::PageReader};
-use self::shared::Hint;
+use self::shared::ProposerHint;
 #[doc(hidden)]
 pub use self::transaction::{Basis, Forecast, Transaction};
 use crate::client::Client;
@@ -157,7 +157,7 @@ struct Decided {
     /// Empty after a conflict.
     reply: Bytes,
     /// The owner that has run the command.
-    source: Hint,
+    source: ProposerHint,
 }
 
 impl Decided {

@@ -21,7 +21,7 @@ use dkvs_proto::message::register::{Action, Order, Outcome};
 use smallvec::SmallVec;
 use tokio::time::{Instant, sleep_until};
 
-use super::shared::{Destination, Hint, ProposerAnswer};
+use super::shared::{Destination, ProposerAnswer, ProposerHint};
 use super::{Decided, RegisterCore, nonsense};
 use crate::client_core::{NONSENSE, silent};
 use crate::error::{Error, ErrorKind, OVERLOADED, OwnerReport, QuorumKind, in_words};
@@ -57,7 +57,7 @@ pub(super) struct Executed {
 struct Submission<'a> {
     register: &'a RegisterCore,
     action: Action,
-    hint: Option<Hint>,
+    hint: Option<ProposerHint>,
     /// Whether the next attempt may share its message.
     is_batched: bool,
     was_late: bool,
@@ -80,8 +80,8 @@ impl Executed {
         Ok(Decided { version, reply, source })
     }
 
-    pub(super) fn hint(&self) -> Hint {
-        Hint::Proposer(self.proposer.snapshot.ring.id(), self.proposer.owner)
+    pub(super) fn hint(&self) -> ProposerHint {
+        ProposerHint::Proposer(self.proposer.snapshot.ring.id(), self.proposer.owner)
     }
 }
 
@@ -92,7 +92,7 @@ impl RegisterCore {
         action: Action,
         start: Instant,
         is_batched: bool,
-        hint: Option<Hint>,
+        hint: Option<ProposerHint>,
     ) -> Result<Executed, Error> {
         let mut attempts = Attempts::new(start, start + self.timeout);
         // An earlier call with the same id may have taken effect.
@@ -118,15 +118,17 @@ impl RegisterCore {
             .await;
     }
 
-    fn route(&self, snapshot: Arc<Snapshot>, hint: Option<Hint>) -> Route {
+    fn route(&self, snapshot: Arc<Snapshot>, hint: Option<ProposerHint>) -> Route {
         let mut unreachable = lock(&self.client.registers().unreachable);
         unreachable.take_if(|(_, until)| *until <= Instant::now());
         let passed_over =
             unreachable.iter().filter_map(|(name, _)| snapshot.ring.servers().position(name)).collect();
         let mut route = Route { snapshot, next: None, is_redirected: false, passed_over };
         match hint {
-            Some(Hint::Proposer(ring, owner)) if ring == route.snapshot.ring.id() => route.next = Some(owner),
-            Some(Hint::Avoid(ring, owner)) if ring == route.snapshot.ring.id() => {
+            Some(ProposerHint::Proposer(ring, owner)) if ring == route.snapshot.ring.id() => {
+                route.next = Some(owner);
+            }
+            Some(ProposerHint::Avoid(ring, owner)) if ring == route.snapshot.ring.id() => {
                 route.passed_over.push(owner);
             }
             Some(_) | None => {}
@@ -162,7 +164,7 @@ impl Operation for Submission<'_> {
             || Destination { snapshot: snapshot.clone(), owner, timeout: *timeout, was_late: self.was_late };
         let mut command = Order { name: name.clone(), action: self.action.clone() };
         if let Action::Commit { has_your_time, .. } = &mut command.action {
-            *has_your_time = self.hint == Some(Hint::Proposer(snapshot.ring.id(), owner));
+            *has_your_time = self.hint == Some(ProposerHint::Proposer(snapshot.ring.id(), owner));
         }
         let Attempts { deadline, extension, .. } = *attempts;
         let answer = if std::mem::take(&mut self.is_batched) && passed_over.is_empty() {

@@ -27,7 +27,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::shared::{Direct, Hint, WaitingRead};
+use super::shared::{Direct, ProposerHint, WaitingRead};
 use super::{Decided, RegisterCore};
 use crate::client_core::ClientCore;
 use crate::error::{Error, QuorumKind};
@@ -48,7 +48,7 @@ struct RegisterRules<'a> {
 }
 
 /// One register's progress towards its quorum.
-struct Reading<'a> {
+struct RegisterRead<'a> {
     group: &'a Group,
     /// The answers that are still needed. A hedge adds none.
     unanswered: usize,
@@ -56,7 +56,7 @@ struct Reading<'a> {
     spare: Option<ServerIndex>,
     tally: Tally,
     /// The answer of the owner that has run the command.
-    held: Option<(Held, Hint)>,
+    held: Option<(Held, ProposerHint)>,
 }
 
 impl RegisterCore {
@@ -143,9 +143,9 @@ impl ClientCore {
 }
 
 impl<'a> Rules for RegisterRules<'a> {
-    type Progress = Reading<'a>;
+    type Progress = RegisterRead<'a>;
     type Copy = Held;
-    type Failure = Option<Hint>;
+    type Failure = Option<ProposerHint>;
     type Outcome = Direct;
 
     const KEYS_MAX: usize = 32;
@@ -154,7 +154,7 @@ impl<'a> Rules for RegisterRules<'a> {
         held.len_max()
     }
 
-    fn begin(&self, name: &Bytes, mut ask: impl FnMut(Question)) -> Result<Reading<'a>, Direct> {
+    fn begin(&self, name: &Bytes, mut ask: impl FnMut(Question)) -> Result<RegisterRead<'a>, Direct> {
         let group = self.common_group.unwrap_or_else(|| self.snapshot.ring.group(partition_of(name)));
         // An expiry ends on time only if it counts from the proposer's own clock.
         let proposer = tells_time(self.command).then(|| likely_proposer(self.snapshot, group)).flatten();
@@ -170,12 +170,12 @@ impl<'a> Rules for RegisterRules<'a> {
             }
         }
         let spare = owners.next().copied();
-        Ok(Reading { group, unanswered: asked.len(), spare, tally: Tally::default(), held: None })
+        Ok(RegisterRead { group, unanswered: asked.len(), spare, tally: Tally::default(), held: None })
     }
 
     fn hedge(
         &self,
-        reading: &mut Reading<'a>,
+        reading: &mut RegisterRead<'a>,
         late: Question,
         is_allowed: impl FnOnce() -> bool,
     ) -> Option<Question> {
@@ -202,7 +202,7 @@ impl<'a> Rules for RegisterRules<'a> {
         &self,
         owner: ServerIndex,
         answer: Result<Answer, CallError>,
-    ) -> Result<Copies<Held>, Option<Hint>> {
+    ) -> Result<Copies<Held>, Option<ProposerHint>> {
         match answer {
             Ok(Answer::Client(ClientAnswer::Held(held))) => Ok(held.into()),
             Ok(_) => {
@@ -212,12 +212,17 @@ impl<'a> Rules for RegisterRules<'a> {
             Err(CallError::Overloaded { is_busy: true, .. } | CallError::Full) => Err(None),
             Err(_) => {
                 self.snapshot.suspect(owner);
-                Err(Some(Hint::Avoid(self.snapshot.ring.id(), owner)))
+                Err(Some(ProposerHint::Avoid(self.snapshot.ring.id(), owner)))
             }
         }
     }
 
-    fn count(&mut self, reading: &mut Reading<'a>, question: Question, told: Told<'_, Self>) -> Step<Direct> {
+    fn count(
+        &mut self,
+        reading: &mut RegisterRead<'a>,
+        question: Question,
+        told: Told<'_, Self>,
+    ) -> Step<Direct> {
         let held = match told {
             Told::Copy(held) => held,
             Told::Nothing => return Step::Done(Err(None)),
@@ -226,13 +231,14 @@ impl<'a> Rules for RegisterRules<'a> {
         };
         reading.tally.add(question.owner, held.ballot);
         if question.with_values {
-            reading.held = Some((held, Hint::Proposer(self.snapshot.ring.id(), question.owner)));
+            reading.held = Some((held, ProposerHint::Proposer(self.snapshot.ring.id(), question.owner)));
         }
         reading.unanswered = reading.unanswered.saturating_sub(1);
         if reading.unanswered > 0 || reading.held.is_none() {
             return Step::Wait;
         }
-        let is_decided = |(held, _): &(Held, Hint)| reading.tally.has_decided(reading.group, held.ballot);
+        let is_decided =
+            |(held, _): &(Held, ProposerHint)| reading.tally.has_decided(reading.group, held.ballot);
         Step::Done(reading.held.take().filter(is_decided).ok_or(None))
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct Shared {
 }
 
 /// The end of a direct read, with the owner that has run the command. After an error the proposer has to read.
-pub(super) type Direct = Result<(Held, Hint), Option<Hint>>;
+pub(super) type Direct = Result<(Held, ProposerHint), Option<ProposerHint>>;
 
 pub(super) type WaitingRead = (Instant, oneshot::Sender<Direct>);
 
@@ -61,7 +61,7 @@ pub(super) struct WaitingChange {
 
 /// Where a command goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Hint {
+pub(super) enum ProposerHint {
     /// To this owner, which has told the value and the time a moment ago.
     Proposer(RingId, ServerIndex),
     /// Not to this one, which has just failed.

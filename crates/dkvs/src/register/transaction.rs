@@ -42,7 +42,7 @@ use tokio::time::Instant;
 use super::id::PendingChange;
 use super::pages::reader::PageReader;
 use super::propose::{Executed, FORGOTTEN};
-use super::shared::Hint;
+use super::shared::ProposerHint;
 use super::{Register, RegisterCore, nonsense, rejected, unexpected};
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::window::WindowPermit;
@@ -73,7 +73,7 @@ pub(super) struct TransactionCore {
     runs: usize,
     /// From the first reservation or commit on.
     permit: Option<WindowPermit>,
-    run: Option<Run>,
+    run: Option<TransactionRun>,
     /// The commit whose outcome is unknown, while it can still be learned.
     undecided: Option<Commit>,
 }
@@ -95,11 +95,11 @@ pub struct Basis {
 pub struct Forecast {
     /// The version that this client has written last.
     written: Option<u64>,
-    source: Source,
+    source: BasisSource,
 }
 
 #[derive(Clone, Debug, Default)]
-enum Source {
+enum BasisSource {
     #[default]
     Read,
     Reservation,
@@ -108,11 +108,11 @@ enum Source {
 }
 
 /// A run between `read` and `end`.
-struct Run {
+struct TransactionRun {
     version: u64,
     began: Instant,
     /// The owner that has told the value and the time. `None` for a guess.
-    timekeeper: Option<Hint>,
+    timekeeper: Option<ProposerHint>,
     reservation: Option<Reservation>,
     /// Whether a collection may grow beyond 1 MiB.
     has_pages: bool,
@@ -135,7 +135,7 @@ struct Commit {
 }
 
 impl Forecast {
-    pub(super) const CONTENDED: Self = Self { written: None, source: Source::Reservation };
+    pub(super) const CONTENDED: Self = Self { written: None, source: BasisSource::Reservation };
 
     /// Whether it has nothing to tell.
     #[must_use]
@@ -146,13 +146,17 @@ impl Forecast {
     /// The bytes of the value that it keeps.
     #[must_use]
     pub fn value_len(&self) -> usize {
-        if let Source::Guess(Some(value)) = &self.source { value.bytes.len() } else { 0 }
+        if let BasisSource::Guess(Some(value)) = &self.source { value.bytes.len() } else { 0 }
     }
 
     /// For a transaction that will need the time.
     #[must_use]
     pub fn without_guess(self) -> Self {
-        if matches!(self.source, Source::Guess(_)) { Self { source: Source::Read, ..self } } else { self }
+        if matches!(self.source, BasisSource::Guess(_)) {
+            Self { source: BasisSource::Read, ..self }
+        } else {
+            self
+        }
     }
 }
 
@@ -169,7 +173,7 @@ impl RegisterCore {
     pub(super) fn transaction(&self, forecast: Forecast) -> TransactionCore {
         TransactionCore {
             register: self.clone(),
-            is_contended: matches!(forecast.source, Source::Reservation),
+            is_contended: matches!(forecast.source, BasisSource::Reservation),
             forecast,
             takes_pages: false,
             start: Instant::now(),
@@ -279,17 +283,19 @@ impl TransactionCore {
             client.with_registers(client.allow_for_start(self.start + *timeout)).await?;
             let has_pages = self.takes_pages && client.has_pages();
             let (slot, run) = match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
-                (Source::Guess(value), Some(version)) => {
-                    (Slot::new(value, self.register.client.wall_ms()), Run::new(version, None))
+                (BasisSource::Guess(value), Some(version)) => {
+                    (Slot::new(value, self.register.client.wall_ms()), TransactionRun::new(version, None))
                 }
-                (Source::Read, _) if self.has_third_protocol() => self.read_directly(has_pages).await?,
-                (Source::Read | Source::Reservation | Source::Guess(_), _) => self.reserve(has_pages).await?,
+                (BasisSource::Read, _) if self.has_third_protocol() => self.read_directly(has_pages).await?,
+                (BasisSource::Read | BasisSource::Reservation | BasisSource::Guess(_), _) => {
+                    self.reserve(has_pages).await?
+                }
             };
             let basis = Basis { slot, version: run.version, is_guess: run.timekeeper.is_none() };
             let value = basis.slot.value.as_ref();
             let reader =
                 Descriptor::root_of(value).map(|_| Box::new(PageReader::new(self.register.clone(), value)));
-            self.run = Some(Run { has_pages, reader, ..run });
+            self.run = Some(TransactionRun { has_pages, reader, ..run });
             Ok(basis)
         })
     }
@@ -311,20 +317,20 @@ impl TransactionCore {
                 let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
                 self.hold_ms = held_ms.max(worked_ms).saturating_mul(2);
                 self.is_contended |= run.timekeeper.is_some();
-                self.forecast.source = Source::Reservation;
+                self.forecast.source = BasisSource::Reservation;
                 return Ok(None);
             };
             let source = if self.forecast.written == Some(run.version)
                 && slot.value.as_ref().is_none_or(stays_whole)
             {
                 // Copy the value, because a slice would pin the buffer that it came in.
-                Source::Guess(
+                BasisSource::Guess(
                     slot.value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value }),
                 )
             } else if self.is_contended {
-                Source::Reservation
+                BasisSource::Reservation
             } else {
-                Source::Read
+                BasisSource::Read
             };
             self.forecast = Forecast { written: Some(version), source };
             Ok(Some(version))
@@ -346,15 +352,15 @@ impl TransactionCore {
         })
     }
 
-    async fn read_directly(&self, has_pages: bool) -> Result<(Slot, Run), Error> {
+    async fn read_directly(&self, has_pages: bool) -> Result<(Slot, TransactionRun), Error> {
         let decided =
             self.register.read(if has_pages { &Command::FetchStored } else { &Command::FetchTimed }).await?;
         let reply = decided.reply()?;
         let Reply::Timed(value, now) = reply else { return Err(unexpected(&reply)) };
-        Ok((Slot::new(value, now), Run::new(decided.version, Some(decided.source))))
+        Ok((Slot::new(value, now), TransactionRun::new(decided.version, Some(decided.source))))
     }
 
-    async fn reserve(&mut self, has_pages: bool) -> Result<(Slot, Run), Error> {
+    async fn reserve(&mut self, has_pages: bool) -> Result<(Slot, TransactionRun), Error> {
         self.enter_window().await?;
         let (stamp, waiting) = self.register.client.stamp(&self.register.name, None);
         let op = stamp.op;
@@ -366,11 +372,11 @@ impl TransactionCore {
         let reply = Reply::decode(reply).ok_or_else(nonsense)?;
         let (Reply::Whole(value) | Reply::Timed(value, _)) = reply else { return Err(unexpected(&reply)) };
         let slot = Slot::new(value, *now);
-        let run = Run::new(*version, Some(reserved.hint()));
-        Ok((slot, Run { reservation: Some(Reservation { reserved, stamp, waiting }), ..run }))
+        let run = TransactionRun::new(*version, Some(reserved.hint()));
+        Ok((slot, TransactionRun { reservation: Some(Reservation { reserved, stamp, waiting }), ..run }))
     }
 
-    async fn end_unchanged(&mut self, run: Run) -> Option<u64> {
+    async fn end_unchanged(&mut self, run: TransactionRun) -> Option<u64> {
         // Nothing has checked a guess.
         run.timekeeper?;
         if let Some(Reservation { reserved, stamp, .. }) = &run.reservation {
@@ -381,7 +387,7 @@ impl TransactionCore {
     }
 
     /// Returns the new version, or `None` after a conflict.
-    async fn commit(&mut self, run: &mut Run, command: &Command) -> Result<Option<u64>, Error> {
+    async fn commit(&mut self, run: &mut TransactionRun, command: &Command) -> Result<Option<u64>, Error> {
         let has_company = self.enter_window().await?;
         let client = &self.register.client;
         let (stamp, _waiting) = match &mut run.reservation {
@@ -405,7 +411,7 @@ impl TransactionCore {
         &mut self,
         commit: Commit,
         is_batched: bool,
-        hint: Option<Hint>,
+        hint: Option<ProposerHint>,
     ) -> Result<Option<u64>, Error> {
         let executed = self.submit(commit.action.clone(), is_batched, hint).await;
         if let Err(Error::Unknown(report)) = &executed
@@ -427,7 +433,7 @@ impl TransactionCore {
         &mut self,
         action: Action,
         is_batched: bool,
-        hint: Option<Hint>,
+        hint: Option<ProposerHint>,
     ) -> Result<Executed, Error> {
         let executed = self.register.submit(action, self.start, is_batched, hint).await;
         executed.inspect_err(|error| self.permit.iter_mut().for_each(|permit| permit.failed(error)))
@@ -455,8 +461,8 @@ fn stays_whole(value: &Value) -> bool {
         || (Descriptor::of(value).is_none() && value.bytes.len() <= PageLimits::default().flat_len_max)
 }
 
-impl Run {
-    fn new(version: u64, timekeeper: Option<Hint>) -> Self {
+impl TransactionRun {
+    fn new(version: u64, timekeeper: Option<ProposerHint>) -> Self {
         Self { version, began: Instant::now(), timekeeper, reservation: None, has_pages: false, reader: None }
     }
 }

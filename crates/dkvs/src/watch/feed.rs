@@ -58,7 +58,7 @@ struct Placement {
 }
 
 /// What the notices say about a feed's state.
-enum Verdict {
+enum FeedVerdict {
     Current,
     Replaced(State),
     /// A read must tell, unless further notices do within this time.
@@ -130,22 +130,22 @@ impl FeedTask {
                     self.client.expiry_horizon(),
                 )
             };
-            match self.placement.as_ref().map_or(Verdict::Doubtful(PAUSE_MAX), judge) {
-                Verdict::Doubtful(patience) => {
+            match self.placement.as_ref().map_or(FeedVerdict::Doubtful(PAUSE_MAX), judge) {
+                FeedVerdict::Doubtful(patience) => {
                     let pause = self.backoff.map_or(Duration::ZERO, |backoff| backoff.pause());
                     break Some(Instant::now() + patience.max(pause));
                 }
-                Verdict::Replaced(next) => {
+                FeedVerdict::Replaced(next) => {
                     self.read_at = None;
                     publish(&self.feed, status, Some(next), None);
                 }
-                Verdict::Current => {
+                FeedVerdict::Current => {
                     self.failing_since = None;
                     self.backoff = None;
                     publish(&self.feed, status, None, None);
                     break None;
                 }
-                Verdict::Refused(error) => {
+                FeedVerdict::Refused(error) => {
                     publish(&self.feed, status, None, Some(error));
                     break None;
                 }
@@ -247,7 +247,7 @@ impl Placement {
         notices: &[(ServerIndex, Notice)],
         is_reply_only: bool,
         horizon: WallMs,
-    ) -> Verdict {
+    ) -> FeedVerdict {
         let tells = |owner, is_it: &dyn Fn(&Notice) -> bool| {
             notices.iter().any(|(other, told)| *other == owner && is_it(told))
         };
@@ -255,14 +255,14 @@ impl Placement {
         if let Some(&full) = self.registration.owners.iter().find(|owner| is_full(**owner))
             && !self.is_quorum(|owner| !is_full(owner))
         {
-            return Verdict::Refused(Error::Refused {
+            return FeedVerdict::Refused(Error::Refused {
                 server: self.snapshot.name(full),
                 reason: TOO_MANY_WAITERS.into(),
             });
         }
         let order = |notice: &Notice| current.order_of(notice, is_reply_only);
         let is_current = self.is_quorum(|owner| tells(owner, &|notice| order(notice) == Some(Order::Same)));
-        let mut verdict = if is_current { Verdict::Current } else { Verdict::Doubtful(PAUSE_MAX) };
+        let mut verdict = if is_current { FeedVerdict::Current } else { FeedVerdict::Doubtful(PAUSE_MAX) };
         for (_, notice) in
             notices.iter().filter(|(_, notice)| matches!(order(notice), Some(Order::Later | Order::Unproven)))
         {
@@ -270,9 +270,9 @@ impl Placement {
             if self.is_quorum(agrees) {
                 let owners = self.registration.owners.iter().filter(|owner| agrees(**owner));
                 let next = current.successor(notice, owners.map(|owner| self.snapshot.name(*owner)), horizon);
-                return next.map_or(Verdict::Doubtful(Duration::ZERO), Verdict::Replaced);
+                return next.map_or(FeedVerdict::Doubtful(Duration::ZERO), FeedVerdict::Replaced);
             }
-            verdict = Verdict::Doubtful(GRACE);
+            verdict = FeedVerdict::Doubtful(GRACE);
         }
         verdict
     }

@@ -46,7 +46,7 @@ struct Session {
 }
 
 /// Why a session has ended.
-enum End {
+enum SessionEnd {
     /// It has no keys left.
     Empty,
     /// The owner has too many watchers.
@@ -97,7 +97,7 @@ impl Session {
             let end = self.exchange().await;
             let is_outdated = self.client.ring().id() != self.owner.0;
             self.with_keys(|keys| {
-                let is_full = matches!(end, End::Full);
+                let is_full = matches!(end, SessionEnd::Full);
                 let affected = if is_full || is_outdated { u64::MAX } else { keys.unsent };
                 for (_, feed) in keys.feeds.range(..affected) {
                     feed.hear(self.owner.1, is_full.then_some(Notice::Full));
@@ -105,7 +105,7 @@ impl Session {
                 keys.unsent = 0;
                 keys.removed.clear();
             });
-            if !matches!(end, End::Empty) {
+            if !matches!(end, SessionEnd::Empty) {
                 sleep(self.backoff.pause()).await;
                 self.backoff.grow();
             }
@@ -118,7 +118,7 @@ impl Session {
     }
 
     /// Runs one session at the owner.
-    async fn exchange(&mut self) -> End {
+    async fn exchange(&mut self) -> SessionEnd {
         let (ring, owner) = self.owner;
         let session = lock(&self.client.watching().registry).next_id();
         let mut last = Watch {
@@ -136,7 +136,7 @@ impl Session {
             let mut request = last.clone();
             let is_edit = self.fill(&mut request);
             if !is_edit && self.with_keys(|keys| keys.feeds.is_empty() && keys.removed.is_empty()) {
-                return End::Empty;
+                return SessionEnd::Empty;
             }
             last.revision += u64::from(is_edit);
             request.revision = last.revision;
@@ -192,12 +192,12 @@ impl Session {
         }
     }
 
-    async fn ask(&self, request: Watch, is_edit: bool) -> Result<Notices, End> {
+    async fn ask(&self, request: Watch, is_edit: bool) -> Result<Notices, SessionEnd> {
         let client = &self.client;
         let snapshot = self.client.snapshot();
         let server = self.owner.1;
         if snapshot.ring.id() != request.ring {
-            return Err(End::Lost);
+            return Err(SessionEnd::Lost);
         }
         let silence = client.timeout().max(SILENCE_MIN);
         let options = CallOptions {
@@ -206,11 +206,11 @@ impl Session {
         };
         let call = client
             .call(&snapshot, server, ClientRequest::Watch(request), options, true)
-            .map_err(|_| End::Lost)?;
+            .map_err(|_| SessionEnd::Lost)?;
         match call.parked(!is_edit).await.map(|answered| answered.answer) {
-            Ok(Answer::Client(ClientAnswer::Watched(notices))) => return notices.ok_or(End::Lost),
+            Ok(Answer::Client(ClientAnswer::Watched(notices))) => return notices.ok_or(SessionEnd::Lost),
             Ok(Answer::Client(ClientAnswer::Failed(Failure::Refused(Refusal::Overloaded)))) => {
-                return Err(End::Full);
+                return Err(SessionEnd::Full);
             }
             Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
                 let (_, error) = snapshot.failed(server, QuorumKind::Read, failure);
@@ -219,7 +219,7 @@ impl Session {
             }
             Ok(_) | Err(_) => snapshot.look_again(server),
         }
-        Err(End::Lost)
+        Err(SessionEnd::Lost)
     }
 
     fn with_keys<A>(&self, work: impl FnOnce(&mut SessionKeys) -> A) -> A {

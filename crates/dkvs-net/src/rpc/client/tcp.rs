@@ -25,7 +25,7 @@ use crate::seal::channels::ChannelInfo;
 use crate::seal::stream::{self, SealedStream};
 use crate::socket::Socket;
 use crate::tcp::connections::SHIELD_MAX;
-use crate::tcp::framing::{Head, malformed, read_answer_body, read_head, write_frame};
+use crate::tcp::framing::{FramePrefix, malformed, read_answer_body, read_head, write_frame};
 use crate::tcp::pool::Purpose;
 use crate::udp::datagrams::Datagrams;
 
@@ -252,7 +252,7 @@ impl Shared {
             let before = std::mem::replace(&mut copies.unanswered_on_stream, true);
             was_sent.store(true, Ordering::Relaxed);
             stream.flush().await?;
-            let Head { frame: header, .. } = read_head(stream).await?;
+            let FramePrefix { frame: header, .. } = read_head(stream).await?;
             let _permit = self.answer_bytes.take(header.body_len).await;
             let body = read_answer_body(stream, header.body_len).await?;
             if header.id != frame.id {

@@ -25,7 +25,7 @@ use crate::seal::channels::{Greeted, Sender};
 use crate::seal::stream::{SealedStream, read_hello};
 use crate::socket::Socket;
 use crate::tcp::connections::{Awaited, StreamPermit};
-use crate::tcp::framing::{Head, STEP_LEN, malformed, read_head, write_frame};
+use crate::tcp::framing::{FramePrefix, STEP_LEN, malformed, read_head, write_frame};
 use crate::udp::datagrams::Datagrams;
 
 /// Answers up to this length bypass the budget. Those to puts are far shorter, so an executed put is never reported as
@@ -169,7 +169,7 @@ impl Serving {
         &self,
         stream: &mut SealedStream<DynStream>,
         stream_permit: &StreamPermit,
-        head: &Head,
+        head: &FramePrefix,
         permit: &mut Permit,
     ) -> io::Result<Option<Vec<u8>>> {
         let mut body = Vec::new();
@@ -195,7 +195,7 @@ impl Serving {
     async fn answer_to<V: Service>(
         self: &Rc<Self>,
         sender: Sender,
-        head: &Head,
+        head: &FramePrefix,
         body: Vec<u8>,
         from: SocketAddr,
         service: &Rc<V>,

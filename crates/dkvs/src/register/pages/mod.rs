@@ -70,7 +70,7 @@ impl<S: Socket> Register<S> {
     #[doc(hidden)]
     pub async fn copy_pages(&self, source: &mut Opened) -> Result<(), Error> {
         let Some(root) = Descriptor::root_of(source.slot.value.as_ref()) else { return Ok(()) };
-        self.core.upload(root, upload::Source::Owners(&mut source.reader)).await
+        self.core.upload(root, upload::UploadSource::Owners(&mut source.reader)).await
     }
 }
 

@@ -20,7 +20,7 @@ use crate::register::{RegisterCore, RegisterError};
 use crate::snapshot::Snapshot;
 
 /// Where the pages of an upload come from.
-pub(super) enum Source<'a> {
+pub(super) enum UploadSource<'a> {
     Memory(PageMap),
     /// Those of another register.
     Owners(&'a mut PageReader),
@@ -32,13 +32,13 @@ impl RegisterCore {
         self.client.with_pages(Instant::now() + self.timeout).await?;
         let ids = PageIds::new(self.client.wall_ms(), self.client.unique_id());
         let (root, pages) = paginate(value, ids).map_err(RegisterError::Rejected)?;
-        Ok(self.upload(root, Source::Memory(pages)).await?)
+        Ok(self.upload(root, UploadSource::Memory(pages)).await?)
     }
 
     pub(super) fn upload<'a>(
         &'a self,
         root: PageId,
-        mut source: Source<'a>,
+        mut source: UploadSource<'a>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             // Requests for pages name no ring, so this read brings the client's ring up to date.
@@ -86,7 +86,7 @@ impl RegisterCore {
     }
 }
 
-impl Source<'_> {
+impl UploadSource<'_> {
     /// The next pages to store.
     async fn next(&mut self, walk: &mut Walk) -> Result<Option<Vec<Page>>, Error> {
         loop {

@@ -31,7 +31,7 @@ const OPENING_MAX: Duration = Duration::from_secs(3);
 /// How often a retired link looks whether its calls have ended.
 const RETIRED_POLL: Duration = Duration::from_millis(2);
 
-struct Task<'a> {
+struct ClientLinkTask<'a> {
     shared: &'a Shared,
     id: LinkId,
     session: u64,
@@ -85,7 +85,7 @@ impl Shared {
                 return Err(io::Error::other("the server has restarted"));
             }
             let (stream, keys) = stream.into_parts();
-            let mut task = Task {
+            let mut task = ClientLinkTask {
                 shared: self,
                 id,
                 session,
@@ -107,7 +107,7 @@ impl Shared {
     }
 }
 
-impl Task<'_> {
+impl ClientLinkTask<'_> {
     /// Carries calls until the link has had so many bytes.
     async fn carry(&mut self, bytes_max: u64) -> io::Result<()> {
         while self.wire.carried < bytes_max {

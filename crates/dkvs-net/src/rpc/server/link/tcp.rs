@@ -26,7 +26,7 @@ use crate::tcp::framing::malformed;
 /// then sent this often in place of its answer.
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
-struct Task<'a, V> {
+struct ServerLinkTask<'a, V> {
     serving: &'a Rc<Serving>,
     service: &'a Rc<V>,
     served: Served<'a>,
@@ -53,7 +53,7 @@ impl Serving {
         service: &Rc<V>,
     ) -> io::Result<()> {
         let served = Served::new(sender, false, &self.links, &**self);
-        let mut task = Task {
+        let mut task = ServerLinkTask {
             serving: self,
             service,
             served,
@@ -75,7 +75,7 @@ impl Serving {
     }
 }
 
-impl<V: Service> Task<'_, V> {
+impl<V: Service> ServerLinkTask<'_, V> {
     /// Writes a record, and reads once. Ready if either has made progress.
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let was_flushed = self.wire.is_flushed();
