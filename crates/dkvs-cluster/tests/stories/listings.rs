@@ -1,10 +1,10 @@
-//! A listing of registers costs what its answer costs.
+//! Which keys a listing has, and that a listing of registers costs what its answer costs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{Client, Partition};
+use dkvs::{Client, Context, Partition};
 use dkvs_storage::Keyspace;
 use futures::future::try_join_all;
 use tokio::time::sleep;
@@ -72,5 +72,31 @@ fn a_listing_does_not_wait_until_expired_registers_are_removed() {
         "ABC".chars().for_each(|server| stage.disk(server).hold_commits(true));
         sleep(Duration::from_secs(2)).await;
         assert_eq!(list(&client, 1, 20).await.0, keys(3));
+    });
+}
+
+#[test]
+fn a_listing_by_last_write_omits_a_key_whose_latest_sibling_is_a_deletion() {
+    play(layout(3, "ABC"), async |_, client| {
+        // An empty context replaces nothing, so a write with it becomes a sibling.
+        let nothing = Context::default();
+        for key in ["plain", "deleted", "deleted last"] {
+            client.put(key, "v").await.unwrap();
+        }
+        client.delete("written last").await.unwrap();
+        sleep(A_MOMENT).await;
+        client.delete("deleted").await.unwrap();
+        client.delete("deleted last").context(&nothing).await.unwrap();
+        client.put("written last", "v").context(&nothing).await.unwrap();
+        sleep(A_MOMENT).await;
+
+        let mut all = client.keys(Partition::new(0), 100).await.unwrap();
+        all.keys.sort();
+        assert_eq!(all.keys, ["deleted last", "plain", "written last"]);
+
+        let mut by_last_write = client.keys_by_last_write(Partition::new(0), 100).await.unwrap();
+        by_last_write.keys.sort();
+        assert_eq!(by_last_write.keys, ["plain", "written last"]);
+        assert_eq!(by_last_write.next, None);
     });
 }
