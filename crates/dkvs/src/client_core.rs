@@ -155,9 +155,9 @@ impl ClientCore {
 
     /// Checks a plain key, or the name of an item if this clone takes those.
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), Error> {
-        match ItemName::of(key).filter(|_| self.takes_item_names) {
-            Some(item) => Ok(item.check()?),
-            None => check_key(key),
+        match ItemName::of(key) {
+            Some(item) if self.takes_item_names => Ok(item.check()?),
+            Some(_) | None => check_key(key),
         }
     }
 

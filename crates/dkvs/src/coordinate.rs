@@ -151,7 +151,8 @@ where
             self.restart(self.client.snapshot(), attempts);
             next = self.candidates.route.next_server();
         }
-        next.filter(|_| Instant::now() < attempts.deadline)
+        let next = next?;
+        if Instant::now() < attempts.deadline { Some(next) } else { None }
     }
 
     async fn attempt(&mut self, server: ServerIndex, attempts: &mut Attempts) -> Attempt<A> {
@@ -224,7 +225,7 @@ impl<Q, R> Coordination<'_, Q, R> {
         let nothing =
             ReadMany { ring: snapshot.ring.id(), owner: server, keys: Vec::new(), with_values: false };
         let has_failover = Some(server) != *last;
-        let silence = (has_failover || self.task.extension.is_none()).then_some(*silence);
+        let silence = if has_failover || self.task.extension.is_none() { Some(*silence) } else { None };
         let options = CallOptions { silence, ..CallOptions::until(attempts.deadline) };
         let request = ClientRequest::ReadMany(nothing);
         let began = Instant::now();

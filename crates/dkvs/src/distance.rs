@@ -52,8 +52,10 @@ impl Distances {
 
     /// The round trip to a server; zero for a near one.
     pub(crate) fn of(&self, server: ServerIndex) -> Duration {
-        let measured = self.has_far().then(|| lock(&self.measured).get(&server).copied());
-        measured.flatten().map_or(Duration::ZERO, |it| it.round_trip)
+        if !self.has_far() {
+            return Duration::ZERO;
+        }
+        lock(&self.measured).get(&server).map_or(Duration::ZERO, |it| it.round_trip)
     }
 
     /// Sorts by distance. Servers that are about equally far keep their order.
@@ -94,10 +96,11 @@ impl Distances {
             due: now,
             backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
         });
-        (it.due <= now).then(|| {
-            it.due = now + PAUSE_MAX;
-            it.round_trip
-        })
+        if now < it.due {
+            return None;
+        }
+        it.due = now + PAUSE_MAX;
+        Some(it.round_trip)
     }
 
     /// Ends a measurement. `None` leaves the distance as it is.

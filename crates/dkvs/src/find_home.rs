@@ -48,7 +48,10 @@ impl<S: Socket> Client<S> {
     #[must_use]
     pub fn datacenter(&self) -> Option<String> {
         let snapshot = self.core.snapshot();
-        snapshot.home.name().filter(|_| snapshot.ring.has_datacenters()).map(String::from)
+        if !snapshot.ring.has_datacenters() {
+            return None;
+        }
+        snapshot.home.name().map(String::from)
     }
 }
 

@@ -51,10 +51,10 @@ impl<S: Socket> Client<S> {
             let is_elsewhere = |server: &ServerHealth| {
                 server.health.as_ref().is_ok_and(|health| health.state == HealthState::OtherRing)
             };
-            let Some(pause) = pauses.next().filter(|_| servers.iter().any(is_elsewhere)) else {
-                return (snapshot.ring.clone(), servers);
-            };
-            sleep(pause).await;
+            match pauses.next() {
+                Some(pause) if servers.iter().any(is_elsewhere) => sleep(pause).await,
+                Some(_) | None => return (snapshot.ring.clone(), servers),
+            }
             self.core.newer_than(&snapshot, timeout).await;
         }
     }
@@ -131,15 +131,19 @@ fn judge(
 fn of_older_release(ring: &Ring, refusal: Refusal, status: &Status) -> Health {
     let firewall = status.peers.iter().find_map(|peer| {
         let other = &ring.servers().get(peer.server)?.name;
-        (peer.reason == Reason::NoStream(other.port()).to_string())
-            .then(|| format!("{other} {}", peer.reason))
+        if peer.reason != Reason::NoStream(other.port()).to_string() {
+            return None;
+        }
+        Some(format!("{other} {}", peer.reason))
     });
     if let Some(failure) = &status.poisoned {
         Health::new(HealthState::StoreFailed, failure)
     } else if let Refusal::Storage(reason) = refusal {
         // Only a server that has detected a rollback refuses like this before it looks at the key.
         Health::new(HealthState::OlderCopy, reason)
-    } else if let Some(free) = status.disk_free.filter(|_| status.is_full()) {
+    } else if let Some(free) = status.disk_free
+        && status.is_full()
+    {
         Health::disk_full(&status.data_dir, free, status.disk_free_min)
     } else {
         firewall.map(|reason| Health::new(HealthState::TcpBlocked, reason)).unwrap_or_default()

@@ -42,7 +42,9 @@ impl Home {
     pub(crate) fn follow(&mut self, ring: &Ring, local: &[ServerIndex]) {
         let only = if let [only] = ring.datacenters() { Some(only.as_str()) } else { None };
         let own = local.first().and_then(|&server| ring.servers()[server].datacenter());
-        if let Some(name) = own.or(only).filter(|_| !self.is_told) {
+        if let Some(name) = own.or(only)
+            && !self.is_told
+        {
             self.name = Some(name.into());
         }
         self.number = self.name.as_ref().and_then(|name| ring.datacenter_named(name));

@@ -174,12 +174,15 @@ impl ClientCore {
                 Some((partition, _)) => Some(*partition),
             };
             let is_whole = next != Some(from);
-            if let (true, Some((partition, _))) = (is_whole, &reached) {
+            if is_whole && let Some((partition, _)) = &reached {
                 // The next page lists this partition from its start.
                 found.split_off(&(*partition, Bytes::new()));
             }
             keys.extend(self.existing(found, r, listing).await?);
-            after = reached.filter(|_| !is_whole).map(|(_, key)| key).unwrap_or_default();
+            after = match reached {
+                Some((_, key)) if !is_whole => key,
+                Some(_) | None => Bytes::new(),
+            };
             // One partition may have more items than fit the memory.
             if is_whole || matches!(listing, Listing::Items) {
                 *page_after = after;
@@ -240,6 +243,7 @@ impl ClientCore {
         listing: Listing,
     ) -> Result<Vec<Bytes>, Error> {
         let key_if_exists = |((_, key), fingerprints): (ListCursor, Vec<EntryHash>)| async move {
+            // An owner sends a digest of zero if only a read can tell whether the key counts.
             let is_settled = fingerprints.len() == r
                 && fingerprints.iter().all(|hash| *hash == fingerprints[0] && *hash != EntryHash::ZERO);
             let key =
@@ -248,7 +252,9 @@ impl ClientCore {
                 return Ok(Some(key));
             }
             match self.exists(&key, listing).await {
-                Ok(exists) => Ok(exists.then_some(key)),
+                Ok(true) => Ok(Some(key)),
+                Ok(false) => Ok(None),
+                // One corrupt key must not fail the listing of all others.
                 Err(error) if error.is_corruption() => Ok(Some(key)),
                 Err(error) => Err(error),
             }

@@ -66,8 +66,8 @@ impl Snapshot {
         self.nearest_first(&mut owners);
         // A coordinator that leaves cannot finish its last puts.
         owners.sort_by_key(|&owner| !ring.stays(owner));
-        if let Some(at) =
-            owners.iter().position(|owner| local.contains(owner)).filter(|_| !ring.is_changing())
+        if let Some(at) = owners.iter().position(|owner| local.contains(owner))
+            && !ring.is_changing()
         {
             owners[..=at].rotate_right(1);
         }

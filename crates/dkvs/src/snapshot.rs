@@ -137,7 +137,7 @@ impl Snapshot {
         addresses: Addresses,
         Reported { ring: report, scoped }: &Reported,
     ) -> Self {
-        let scoped = scoped.filter(|_| ring.has_datacenters());
+        let scoped = if ring.has_datacenters() { *scoped } else { None };
         let plain = [ring.copies(), report.r.into(), report.w.into()];
         let [n, r, w] = scoped.map_or(plain, |scoped| scoped.quorum.map(usize::from));
         let defaults = Quorum::new(n, r, w).ok();
@@ -233,7 +233,8 @@ impl Snapshot {
         }
         let defaults = self.defaults_for(self.copies(chosen));
         let Chosen { n, r, w, .. } = chosen;
-        let r_min = defaults.filter(|_| r.is_none()).map_or(1, Quorum::r);
+        // The cluster's R is a floor only if the caller has chosen none.
+        let r_min = if r.is_none() { defaults.map_or(1, Quorum::r) } else { 1 };
         let at_least =
             |quorum: Quorum| Quorum::new(quorum.n(), quorum.r().max(r_min.min(quorum.n())), quorum.w());
         let quorums = placement::quorums(&self.ring, n, r, w)?.into_iter().map(at_least);
@@ -249,7 +250,7 @@ impl Snapshot {
     ) -> Result<AttemptFields, Error> {
         // The ring has fewer than 2^16 servers.
         let number = |number: usize| u16::try_from(number).unwrap_or(u16::MAX);
-        let scoped = self.ring.has_datacenters().then(|| self.scoped(chosen));
+        let scoped = if self.ring.has_datacenters() { Some(self.scoped(chosen)) } else { None };
         let as_chosen = || [chosen.n, chosen.r, chosen.w].map(|chosen| chosen.map_or(0, number));
         let [n, r, w] = if scoped.is_some() {
             self.scoped_quorums(chosen)?;
@@ -283,8 +284,10 @@ impl Snapshot {
 
     pub(crate) fn stand_ins(&self, stand_ins: Vec<wire::StandIn>) -> Vec<StandIn> {
         let named = |wire::StandIn { server, owner }| {
-            let is_known = self.knows(server) && self.knows(owner);
-            is_known.then(|| StandIn { server: self.name(server), owner: self.name(owner) })
+            if !self.knows(server) || !self.knows(owner) {
+                return None;
+            }
+            Some(StandIn { server: self.name(server), owner: self.name(owner) })
         };
         stand_ins.into_iter().filter_map(named).collect()
     }
@@ -351,7 +354,7 @@ impl Snapshot {
             let open = counts.iter_mut().filter(|(owners, needed)| *needed > 0 && owners.contains(reader));
             open.map(|(_, needed)| *needed -= 1).count() > 0
         });
-        counts.iter().all(|(_, needed)| *needed == 0).then_some(readers)
+        if counts.iter().all(|(_, needed)| *needed == 0) { Some(readers) } else { None }
     }
 
     /// Whether `server` coordinates writes in this partition itself. Other servers may forward them.

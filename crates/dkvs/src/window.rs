@@ -206,7 +206,11 @@ impl Window {
     /// Releases a slot and admits queued operations.
     fn leave(self: &Arc<Self>, has_failed: bool) {
         let mut state = lock(&self.state);
-        state.failing_since = has_failed.then(|| state.failing_since.unwrap_or_else(Instant::now));
+        if has_failed {
+            state.failing_since.get_or_insert_with(Instant::now);
+        } else {
+            state.failing_since = None;
+        }
         state.taken -= 1;
         state.grow();
         self.admit(state);

@@ -37,7 +37,7 @@ impl RangeCursor {
     /// The last sort key that was read. `None` if the cursor was changed, or is of another partition key or direction.
     pub(super) fn sort_key(&self, partition_key: &[u8], direction: Direction) -> Option<Bytes> {
         let sort_key = self.0.slice(..self.0.len().checked_sub(CHECKSUM_LEN)?);
-        (*self == Self::new(partition_key, direction, &sort_key)).then_some(sort_key)
+        if *self == Self::new(partition_key, direction, &sort_key) { Some(sort_key) } else { None }
     }
 }
 

@@ -31,6 +31,7 @@ pub(super) enum ItemVerdict {
 
 /// The first answer has the values.
 pub(super) fn merge(answers: Vec<OwnRange>, direction: Direction) -> MergedRanges {
+    // Beyond the shortest answer, a missing item does not mean that its owner lacks it.
     let ends = answers.iter().filter(|answer| answer.has_more).filter_map(|answer| answer.items.last());
     let reached = ends.map(|item| &item.sort_key).min_by(|a, b| direction.order(a, b)).cloned();
     let is_covered =
@@ -45,14 +46,16 @@ pub(super) fn merge(answers: Vec<OwnRange>, direction: Direction) -> MergedRange
         let Some((at, _)) = next.filter(|(_, sort_key)| is_covered(sort_key)) else { break };
         let Some(OwnItem { sort_key, copy }) = owners[at].next() else { break };
         // The owners before this one lack the item.
-        let mut shared = (at == 0).then_some(copy);
+        let mut shared = if at == 0 { Some(copy) } else { None };
         for owner in &mut owners[at + 1..] {
             shared = agreed(shared, owner.next_if(|item| item.sort_key == sort_key).map(|item| item.copy));
         }
         match shared {
+            // An owner sends a digest of zero for a record that it cannot read.
             Some(copy) if copy.fingerprint == EntryHash::ZERO => {
                 items.push((sort_key, ItemVerdict::Differing));
             }
+            // The whole quorum has the deletion, so there is nothing to show or to repair.
             Some(copy) if copy.values.is_empty() => {}
             Some(copy) => items.push((sort_key, ItemVerdict::Agreed(copy))),
             None => items.push((sort_key, ItemVerdict::Differing)),

@@ -153,7 +153,10 @@ impl RangeSettings {
     /// What is left after a page with so many items; `None` at the end of the range or of the limit.
     pub(super) fn after_page(self, items: usize, next: Option<RangeCursor>) -> Option<Self> {
         let limit = self.limit.map(|limit| limit - items);
-        (next.is_some() && limit != Some(0)).then_some(Self { cursor: next, limit, ..self })
+        if next.is_none() || limit == Some(0) {
+            return None;
+        }
+        Some(Self { cursor: next, limit, ..self })
     }
 
     fn stream(self, client: ClientCore, partition_key: Bytes) -> BoxStream<'static, Result<Item, Error>> {

@@ -86,5 +86,8 @@ impl MergingKey {
 
 fn decoded(EditDone { replies, acked }: &EditDone, commands: usize) -> Option<Edited> {
     let replies: Vec<_> = replies.iter().map(|reply| Reply::decode(reply)).collect::<Option<_>>()?;
-    (replies.len() == commands).then_some(Edited { replies, acked: usize::from(*acked) })
+    if replies.len() != commands {
+        return None;
+    }
+    Some(Edited { replies, acked: usize::from(*acked) })
 }

@@ -70,7 +70,7 @@ impl OwnerOrder {
         let servers = count.datacenter.map_or(layout.servers(), |index| layout.datacenters()[index].servers);
         // With R = 1, each key has its own first owner.
         let is_common = count.quorum.n() >= servers && count.quorum.r() > 1;
-        is_common.then(|| self.readers(snapshot, key, quorums, true)).flatten()
+        if is_common { self.readers(snapshot, key, quorums, true) } else { None }
     }
 
     /// `None` if too few owners can be asked.

@@ -253,10 +253,13 @@ impl KeyRead {
         options: ReadOptions,
     ) -> Step<ReadOutcome> {
         if self.twins.take_if(|twins| twins.contains(&question.owner)).is_some() {
+            // Its twin already has the same question.
             return Step::Wait;
         }
         let is_over = Instant::now() >= options.deadline;
-        if let Some(owner) = self.spare.pop().filter(|_| !is_over) {
+        if let Some(owner) = self.spare.pop()
+            && !is_over
+        {
             return Step::Ask(Question { owner, has_failover: !self.spare.is_empty(), ..question });
         }
         // A coordinator would only add to the load of the same owners. During a change it may find others.

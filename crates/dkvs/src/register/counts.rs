@@ -41,7 +41,11 @@ fn estimate(servers: &[Option<RegisterCounts>], copies: usize) -> Option<Vec<u64
         let held: u128 = held.copied().map(u128::from).sum();
         u64::try_from((held * all).div_ceil(counted * copies as u128)).unwrap_or(u64::MAX)
     };
-    (counted > 0).then(|| (0..DATABASES).map(size).collect())
+    if counted == 0 {
+        // There is nothing to take the average of.
+        return None;
+    }
+    Some((0..DATABASES).map(size).collect())
 }
 
 #[cfg(test)]

@@ -136,7 +136,7 @@ impl ClientCore {
         };
         // Such groups differ only in their proposers, which most reads do not need.
         let may_share = names.len() > 1 && !snapshot.ring.is_changing() && !tells_time(command);
-        let common_group = may_share.then(|| snapshot.ring.group(Partition::new(0)));
+        let common_group = if may_share { Some(snapshot.ring.group(Partition::new(0))) } else { None };
         let common_group = common_group.filter(|group| group.owners.len() == servers.len());
         read.run(self, RegisterRules { snapshot, command, servers, common_group }, done).await;
     }
@@ -157,7 +157,7 @@ impl<'a> Rules for RegisterRules<'a> {
     fn begin(&self, name: &Bytes, mut ask: impl FnMut(Question)) -> Result<RegisterRead<'a>, Direct> {
         let group = self.common_group.unwrap_or_else(|| self.snapshot.ring.group(partition_of(name)));
         // An expiry ends on time only if it counts from the proposer's own clock.
-        let proposer = tells_time(self.command).then(|| likely_proposer(self.snapshot, group)).flatten();
+        let proposer = if tells_time(self.command) { likely_proposer(self.snapshot, group) } else { None };
         let others =
             self.servers.iter().filter(|&&server| group.owners.contains(&server) && Some(server) != proposer);
         let mut owners = proposer.iter().chain(others);

@@ -100,9 +100,12 @@ impl FeedTask {
         let status = lock(&self.feed.status);
         let linger =
             if self.feed.topic.is_reply_only() || status.outage.is_some() { Duration::ZERO } else { LINGER };
-        self.ends_at = (status.watchers == 0).then(|| self.ends_at.unwrap_or(Instant::now() + linger));
-        self.ends_at.is_some_and(|at| at <= Instant::now())
-            && registry.feeds.remove(&self.feed.topic).is_some()
+        if status.watchers > 0 {
+            self.ends_at = None;
+            return false;
+        }
+        let ends_at = *self.ends_at.get_or_insert(Instant::now() + linger);
+        ends_at <= Instant::now() && registry.feeds.remove(&self.feed.topic).is_some()
     }
 
     fn follow_ring(&mut self) {
@@ -152,7 +155,7 @@ impl FeedTask {
             }
         };
         let doubt = doubt.map(|at| self.read_at.map_or(at, |earlier| earlier.min(at)));
-        self.read_at = status.is_read_wanted.then(Instant::now).or(doubt);
+        self.read_at = if status.is_read_wanted { Some(Instant::now()) } else { doubt };
     }
 
     async fn read(&mut self) {
@@ -173,7 +176,11 @@ impl FeedTask {
         let status = &mut *lock(&self.feed.status);
         status.reads_ended += 1;
         status.failure = read.as_ref().err().cloned().map(Box::new);
-        self.failing_since = read.is_err().then(|| self.failing_since.unwrap_or_else(Instant::now));
+        if read.is_err() {
+            self.failing_since.get_or_insert_with(Instant::now);
+        } else {
+            self.failing_since = None;
+        }
         match read {
             Ok(next) => {
                 let next = next.filter(|next| self.believes(status, next));

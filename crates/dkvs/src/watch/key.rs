@@ -200,7 +200,11 @@ impl Watcher for KeyWatcher {
             return Ok(None);
         }
         let had_no_value = self.shown.replace(version.clone()).is_some_and(|shown| shown.live == 0);
-        Ok((version.live > 0 || !had_no_value).then(|| got.clone()))
+        if had_no_value && version.live == 0 {
+            // The reader knows already that the key has no value.
+            return Ok(None);
+        }
+        Ok(Some(got.clone()))
     }
 }
 

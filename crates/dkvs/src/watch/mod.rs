@@ -101,8 +101,10 @@ impl<T: Send + 'static> Watch<T> {
         let news = stream::unfold(Some(follower), |follower| async {
             let mut follower = follower?;
             let news = follower.news().await;
-            let goes_on = !news.as_ref().is_err_and(Error::ends_watch);
-            Some((news, goes_on.then_some(follower)))
+            if news.as_ref().is_err_and(Error::ends_watch) {
+                return Some((news, None));
+            }
+            Some((news, Some(follower)))
         });
         Self { news: news.fuse().boxed(), confirmation }
     }

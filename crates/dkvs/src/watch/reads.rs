@@ -50,7 +50,10 @@ impl ClientCore {
             }
             Interest::Register { name, command, .. } => {
                 let next = self.register(name[0], name.slice(1..)).read_state(command.clone()).await?;
-                Ok((current.map(State::register) != Some(&next)).then_some(State::Register(next)))
+                if current.map(State::register) == Some(&next) {
+                    return Ok(None);
+                }
+                Ok(Some(State::Register(next)))
             }
         }
     }
@@ -70,7 +73,10 @@ impl ClientCore {
             next = KeyState::new(self.read_all_owners(key, chosen).await?, current, horizon);
         }
         let is_revived = current.is_some_and(|own| next.version.live > own.version.live);
-        Ok((order(&next) != Order::Same || is_revived).then_some(next))
+        if order(&next) == Order::Same && !is_revived {
+            return Ok(None);
+        }
+        Ok(Some(next))
     }
 
     /// Afterwards each owner has every write that any of them had.

@@ -85,7 +85,10 @@ impl Drop for Registration {
             if let Some(feed) = keys.feeds.remove(&self.id) {
                 lock(&feed.status).notices.clear();
             }
-            keys.removed.extend((self.id < keys.unsent).then_some(self.id));
+            // The owner knows only the keys that were sent to it.
+            if self.id < keys.unsent {
+                keys.removed.push(self.id);
+            }
             keys.edited.notify_one();
         }
     }
@@ -187,7 +190,9 @@ impl Session {
     }
 
     async fn until(&self, is_so: fn(&SessionKeys) -> bool) {
-        while let Some(edited) = self.with_keys(|keys| (!is_so(keys)).then(|| keys.edited.clone())) {
+        while let Some(edited) =
+            self.with_keys(|keys| if is_so(keys) { None } else { Some(keys.edited.clone()) })
+        {
             edited.notified().await;
         }
     }

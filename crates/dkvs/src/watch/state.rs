@@ -84,11 +84,15 @@ impl State {
                 let got = Got::of(values.clone(), Some(context.clone()), owners.collect(), Vec::new());
                 let next = KeyState::new(got, Some(own), horizon);
                 let is_later = next.version.against(&own.version) == Order::Later;
-                (is_later && next.version.builds_on(&own.version)).then(|| Self::Key(next.into()))
+                if is_later && next.version.builds_on(&own.version) {
+                    Some(Self::Key(next.into()))
+                } else {
+                    None
+                }
             }
             (Self::Register(own), Notice::Register(held)) if !held.reply.is_empty() => {
                 let next = RegisterState { version: held.version, reply: held.reply.clone() };
-                (own.version > 0 && next.version > own.version).then_some(Self::Register(next))
+                if own.version > 0 && next.version > own.version { Some(Self::Register(next)) } else { None }
             }
             _ => None,
         }

@@ -55,15 +55,23 @@ impl Subscription {
             status.reads_begun
         };
         self.feed.work.notify_one();
-        self.until(|status| outcome(status, status.failure.as_deref()).filter(|_| status.reads_ended > begun))
-            .await
+        let fresh = |status: &FeedStatus| {
+            if status.reads_ended <= begun {
+                // A read that began before this call may miss a write that the caller knows of.
+                return None;
+            }
+            outcome(status, status.failure.as_deref())
+        };
+        self.until(fresh).await
     }
 
     /// Waits for news since the last call. The state may be the same, as at the end of an outage.
     pub(crate) async fn next(&mut self) -> Result<Arc<State>, Error> {
         let news = |status: &FeedStatus| {
-            let news = outcome(status, status.outage.as_deref()).filter(|_| status.edition > self.edition);
-            news.map(|news| (status.edition, news))
+            if status.edition <= self.edition {
+                return None;
+            }
+            outcome(status, status.outage.as_deref()).map(|news| (status.edition, news))
         };
         let (edition, news) = self.until(news).await;
         self.edition = edition;

@@ -113,7 +113,8 @@ impl PageReader {
     /// At least one of these pages.
     pub(super) async fn ask(&mut self, ids: &[PageId], prefetch: Bytes) -> Result<Vec<Page>, Error> {
         let start = Instant::now();
-        let pin = self.root.filter(|_| prefetch.is_empty() || self.began.elapsed() > PIN_AFTER);
+        let needs_pin = prefetch.is_empty() || self.began.elapsed() > PIN_AFTER;
+        let pin = if needs_pin { self.root } else { None };
         let request = ReadPages { name: self.register.name.clone(), pin, ids: ids.to_vec(), prefetch };
         let mut reports = Vec::new();
         for _ in 0..TRIES {

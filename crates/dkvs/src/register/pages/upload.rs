@@ -108,7 +108,10 @@ impl UploadSource<'_> {
 fn take_some(all: &mut PageMap, ids: &[PageId]) -> Vec<Page> {
     let mut len = 0;
     let take = |id| {
-        let page = (len < PAGES_LEN_MAX).then(|| all.remove(id).expect("a new tree has all its pages"))?;
+        if len >= PAGES_LEN_MAX {
+            return None;
+        }
+        let page = all.remove(id).expect("a new tree has all its pages");
         len += page.bytes().len();
         Some(page)
     };
