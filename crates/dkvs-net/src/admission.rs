@@ -70,7 +70,11 @@ impl<R> AdmissionQueue<R> {
     pub(crate) fn tick(&mut self, now: Instant, is_emptied: bool) {
         self.allowed = if is_emptied { TICK_LEN } else { TICK_LEN_BEHIND };
         let is_behind = !is_emptied || self.waiting.len() > self.allowed;
-        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now));
+        if is_behind {
+            self.behind_since.get_or_insert(now);
+        } else {
+            self.behind_since = None;
+        }
         self.is_busy = self.behind_since.is_some_and(|since| now - since >= BUSY_AFTER);
     }
 

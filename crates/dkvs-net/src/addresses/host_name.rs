@@ -64,7 +64,8 @@ impl HostName {
 
     pub(super) fn note_found_at(&self, address: SocketAddr) {
         let mut state = lock(&self.state);
-        let stale = (state.resolved.as_ref().ok() != Some(&address)).then_some(Stale::Moved(address));
+        let is_as_resolved = state.resolved.as_ref().ok() == Some(&address);
+        let stale = if is_as_resolved { None } else { Some(Stale::Moved(address)) };
         if std::mem::replace(&mut state.stale, stale) != stale && stale.is_some() {
             tracing::info!(server = %self.name, %address, "a server calls from another address than its name has");
         }

@@ -188,5 +188,9 @@ fn take_spare() -> Vec<u8> {
 fn give_back(buffer: &mut Vec<u8>) {
     let mut buffer = std::mem::take(buffer);
     buffer.clear();
-    SPARE.with_borrow_mut(|spare| spare.extend((spare.len() < SPARE_MAX).then_some(buffer)));
+    SPARE.with_borrow_mut(|spare| {
+        if spare.len() < SPARE_MAX {
+            spare.push(buffer);
+        }
+    });
 }

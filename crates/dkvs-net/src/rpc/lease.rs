@@ -136,7 +136,10 @@ impl Lease {
     #[must_use]
     pub fn until(&self) -> Option<Instant> {
         let until = self.until.get();
-        self.clock.filter(|_| until != u64::MAX).map(|clock| clock.instant(until))
+        if until == u64::MAX {
+            return None;
+        }
+        self.clock.map(|clock| clock.instant(until))
     }
 
     /// Applies the expiry of a retransmission. A lease never gets shorter.

@@ -340,7 +340,10 @@ impl Channels {
     fn greeted(&mut self, now: Instant, from: SocketAddr, hello: &[u8]) -> Result<Vec<u8>, Junk> {
         let hello_tag = *hello.last_chunk().ok_or(DatagramError::Truncated)?;
         let is_it = |it: &&Answered| it.from == from && it.hello_tag == hello_tag;
-        if let Some(answered) = self.half_open.iter().find(is_it).filter(|_| hello.len() >= ANSWER_LEN) {
+        // A repeated hello is not authenticated again, so its answer must not amplify traffic.
+        if let Some(answered) = self.half_open.iter().find(is_it)
+            && hello.len() >= ANSWER_LEN
+        {
             return Ok(answered.answer.clone());
         }
         let (heard, credential) = self.trust(hello)?;

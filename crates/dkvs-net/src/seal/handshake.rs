@@ -183,8 +183,11 @@ fn write(noise: &mut HandshakeState, me: Introduction) -> Option<[u8; MESSAGE_LE
 
 fn read(noise: &mut HandshakeState, message: &[u8]) -> Option<Introduction> {
     let mut peer = [0; INTRODUCTION_LEN];
-    let is_whole = message.len() == MESSAGE_LEN;
-    (is_whole && noise.read_message(message, &mut peer).is_ok()).then(|| Introduction::from_bytes(&peer))
+    if message.len() != MESSAGE_LEN {
+        return None;
+    }
+    noise.read_message(message, &mut peer).ok()?;
+    Some(Introduction::from_bytes(&peer))
 }
 
 /// The initiator's and the responder's sending key, in that order.

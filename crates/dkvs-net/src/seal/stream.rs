@@ -117,7 +117,7 @@ impl<T: AsyncRead + Unpin> SealedStream<T> {
     fn poll_text(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self { inner, keys, incoming: Incoming { chunk, len, text, counter }, .. } = self;
         while text.start == text.end {
-            let length = chunk.first_chunk().filter(|_| *len >= LENGTH_LEN);
+            let length = if *len >= LENGTH_LEN { chunk.first_chunk() } else { None };
             let wanted =
                 length.map_or(LENGTH_LEN, |length| LENGTH_LEN + usize::from(u16::from_be_bytes(*length)));
             if *len < wanted {

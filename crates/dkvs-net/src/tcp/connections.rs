@@ -107,8 +107,10 @@ impl ServedConnections {
     fn silent(&self) -> impl Iterator<Item = (u64, Instant, Awaited)> {
         let now = Instant::now();
         let silent = move |(&number, connection): (&u64, &Connection)| {
-            let is_exposed = connection.shielded_until.is_none_or(|until| until <= now);
-            connection.silent.filter(|_| is_exposed).map(|(since, awaited)| (number, since, awaited))
+            if connection.shielded_until.is_some_and(|until| now < until) {
+                return None;
+            }
+            connection.silent.map(|(since, awaited)| (number, since, awaited))
         };
         self.connections.iter().filter_map(silent)
     }

@@ -123,8 +123,10 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
     pub(crate) fn trim(&self, count_max: usize) {
         let fullest = || {
             let kept = lock(&self.kept);
-            let by_peer = (kept.count > count_max).then_some(&kept.by_peer)?;
-            by_peer.iter().max_by_key(|(_, streams)| streams.len()).map(|(to, _)| *to)
+            if kept.count <= count_max {
+                return None;
+            }
+            kept.by_peer.iter().max_by_key(|(_, streams)| streams.len()).map(|(to, _)| *to)
         };
         while let Some(to) = fullest() {
             self.take_any(to);

@@ -137,7 +137,7 @@ impl Call {
     /// The end of the lease for a transmission that leaves now.
     pub(super) fn next_lease(&mut self) -> Instant {
         let until = self.until(self.sign_of_life);
-        self.short_lease = (until < self.deadline).then_some(until);
+        self.short_lease = if until < self.deadline { Some(until) } else { None };
         self.needs_lease = false;
         until
     }

@@ -153,10 +153,12 @@ impl Peers {
             extension: question.extension,
             is_on_stream: false,
             silent_at,
-            failover_after: question
-                .failover_after
-                .filter(|_| question.is_idempotent)
-                .map(|silence| allowed(silence, distance)),
+            failover_after: if question.is_idempotent {
+                question.failover_after.map(|silence| allowed(silence, distance))
+            } else {
+                // A server that has shown a sign of life may start the request up to the deadline.
+                None
+            },
             within: within.clone(),
             short_lease: None,
             needs_lease: false,

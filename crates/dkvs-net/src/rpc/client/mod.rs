@@ -275,7 +275,7 @@ impl<S: Socket> Calling<S> {
     /// life, and while the call is on TCP. For a put it applies only until the whole request is sent, because the
     /// server may then start it at any time up to the deadline.
     pub fn with_failover(mut self, has_alternative: bool) -> Self {
-        self.question.failover_after = self.question.options.silence.filter(|_| has_alternative);
+        self.question.failover_after = if has_alternative { self.question.options.silence } else { None };
         self
     }
 

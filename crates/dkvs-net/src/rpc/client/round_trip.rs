@@ -35,7 +35,8 @@ impl RoundTrips {
         let timeout = match sample {
             Sample::BackedOff(timeout) => timeout,
             Sample::Took(took) => {
-                let known = self.estimate.filter(|_| self.timeout(now).is_some());
+                // Without a recent sample the estimate starts anew.
+                let known = if self.timeout(now).is_some() { self.estimate } else { None };
                 let (smoothed, deviation) = known.map_or((took, took / 2), |(smoothed, deviation)| {
                     ((smoothed * 7 + took) / 8, (deviation * 3 + smoothed.abs_diff(took)) / 4)
                 });

@@ -75,10 +75,13 @@ impl InFlight {
             let asking = shared.ask_by_stream(to, frame, &question, &mut left, &was_sent);
             let silent = async {
                 let silence = shared.until_silent(to, id, failover_after?).await;
-                if was_sent.load(Ordering::Relaxed) {
-                    is_idempotent.then_some(CallError::Silent(silence))
-                } else {
+                if !was_sent.load(Ordering::Relaxed) {
                     Some(CallError::Absent(silence))
+                } else if is_idempotent {
+                    Some(CallError::Silent(silence))
+                } else {
+                    // The server may still start the request, so the caller must not turn to another.
+                    None
                 }
             };
             let asked = tokio::select! {

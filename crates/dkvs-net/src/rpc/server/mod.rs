@@ -274,7 +274,7 @@ impl Serving {
         let Requests { from, sender, oldest, frames } = requests;
         self.sessions.borrow_mut().seen(sender.session, *oldest, now);
         for frame in frames {
-            let link = (frame.kind == Kind::LinkedRequest).then(|| self.links.of(*sender)).flatten();
+            let link = if frame.kind == Kind::LinkedRequest { self.links.of(*sender) } else { None };
             if frame.body.is_empty() {
                 self.announced(now, *from, sender.session, frame);
             } else if link.as_ref().is_some_and(|link| link.has_answer(frame.id, *oldest)) {
@@ -382,9 +382,12 @@ impl Serving {
         let is_refused = self.is_closing.get()
             || waits && !self.queue.borrow().has_capacity()
             || !caller.hold(&budgets.stream_bytes, len);
-        let Some(permit) = (!is_refused).then(|| budgets.requests.try_take(1)).flatten() else {
+        let permit = if is_refused { None } else { budgets.requests.try_take(1) };
+        let Some(permit) = permit else {
             if is_tracked {
-                self.ended(session, id, is_at_most_once.then_some((Kind::Overloaded, Bytes::new())));
+                // The caller takes a refused put as not done, so its retransmissions must be refused too.
+                let kept = if is_at_most_once { Some((Kind::Overloaded, Bytes::new())) } else { None };
+                self.ended(session, id, kept);
             }
             return self.overloaded(id, caller);
         };

@@ -218,7 +218,8 @@ impl Serving {
             return self.use_stream(id, caller);
         };
         let budget = &self.clients.stream_bytes;
-        match link.has_capacity(budget).then(|| budget.try_take(len.min(budget.limit()))).flatten() {
+        let permit = if link.has_capacity(budget) { budget.try_take(len.min(budget.limit())) } else { None };
+        match permit {
             Some(permit) => {
                 link.keep_answered(id);
                 self.push_on(&link, id, len, Said::Answer(Box::new(answer.into_owned())), Some(permit));

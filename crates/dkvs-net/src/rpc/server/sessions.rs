@@ -212,8 +212,9 @@ impl Sessions {
         silent.sort_unstable();
         silent.truncate(silent.len().div_ceil(SHARE_FORGOTTEN));
         for (_, name) in silent {
-            self.evicted
-                .insert(Some(name).filter(|_| self.evicted.len() < self.sessions_max), Instant::now());
+            // Once the list is full, `None` marks every session as possibly evicted.
+            let listed = if self.evicted.len() < self.sessions_max { Some(name) } else { None };
+            self.evicted.insert(listed, Instant::now());
             self.answers -= self.sessions.remove(&name).map_or(0, |session| session.len());
         }
     }
@@ -222,10 +223,16 @@ impl Sessions {
     pub(crate) fn ended(&mut self, name: u64, id: u64, answer: Option<(Kind, Bytes)>) {
         let was_at_most_once =
             self.underway.remove(&(name, id)).is_some_and(|underway| underway.is_at_most_once);
-        let Some(session) = self.sessions.get_mut(&name).filter(|_| was_at_most_once) else { return };
+        if !was_at_most_once {
+            return;
+        }
+        let Some(session) = self.sessions.get_mut(&name) else { return };
         let before = session.len();
         session.underway -= 1;
-        if let Some(answer) = answer.filter(|_| id >= session.oldest) {
+        // The caller waits for no answer below `oldest`.
+        if let Some(answer) = answer
+            && id >= session.oldest
+        {
             session.answers.insert(id, answer);
         }
         self.answers = self.answers - before + session.len();

@@ -189,7 +189,7 @@ impl Serving {
             stream_permit.wait(Awaited::Rest, stream.read_exact(&mut body[start..])).await?;
             left -= step;
         }
-        Ok(has_capacity.then_some(body))
+        if has_capacity { Ok(Some(body)) } else { Ok(None) }
     }
 
     async fn answer_to<V: Service>(

@@ -25,7 +25,9 @@ impl Peers {
         let now = Instant::now();
         let Some(peer) = self.peers.get_mut(&to) else { return Duration::ZERO };
         let is_due = peer.probed.is_none_or(|probed| now - probed >= interval);
-        if let Some(call) = peer.calls.get_mut(&id).filter(|_| is_due) {
+        if let Some(call) = peer.calls.get_mut(&id)
+            && is_due
+        {
             call.lane = Lane::Announced;
             call.send(now, to, id, channels.info(to, now), false, outbox);
             peer.probed = Some(now);

@@ -24,7 +24,7 @@ impl Peers {
                 call.note_late(&mut self.woken);
             }
         }
-        self.lateness.wants_checks(now).then(|| now + LATENESS_INTERVAL)
+        if self.lateness.wants_checks(now) { Some(now + LATENESS_INTERVAL) } else { None }
     }
 
     /// Retransmits the requests that are due, and times out calls. Returns the number of retransmissions.

@@ -54,14 +54,19 @@ impl Shared {
     pub(in crate::rpc::client) fn want_link(self: &Arc<Self>, to: SocketAddr) {
         // Links stay for long, so they leave half of the descriptors to other connections.
         let total = &self.stream_permits.total;
-        let Some(permit) = (total.taken() < total.limit() / 2).then(|| total.try_take(1)).flatten() else {
+        if total.taken() >= total.limit() / 2 {
             return;
-        };
+        }
+        let Some(permit) = total.try_take(1) else { return };
         let begun = self.with(|Datagrams { peers, channels, .. }| {
             let now = Instant::now();
             let channel = channels.info(to, now)?;
             let state = &mut peers.peers.get_mut(&to)?.link;
-            state.note_long_call(now).then(|| (state.begin(to, Some(channel.session)), channel))
+            let is_due = state.note_long_call(now);
+            if !is_due {
+                return None;
+            }
+            Some((state.begin(to, Some(channel.session)), channel))
         });
         let Some((id, channel)) = begun else { return };
         self.idle_streams.trim(total.limit() - total.taken());
