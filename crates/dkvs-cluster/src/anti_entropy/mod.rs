@@ -58,12 +58,12 @@ use tokio::time::{Instant, sleep};
 
 use self::large::Rests;
 use self::runs::Pushed;
-use self::transfer::{CAPACITY_PAUSE, Differences, RECORD_LEN};
+use self::transfer::{Differences, RECORD_LEN};
 use crate::anti_entropy::exchanges::{ExchangePermits, Halt};
 use crate::datacenters::turns::{Turn, Turns};
 use crate::kind::{RecordKind, Repair};
 use crate::owners::Owners;
-use crate::peers::{Transfer, another_question};
+use crate::peers::{CAPACITY_PAUSE, Transfer, another_question};
 use crate::register::Registers;
 
 /// Merkle node hashes per message.

@@ -4,7 +4,6 @@
 //! this one. Registers are not copied, but proposed again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
@@ -22,10 +21,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{Halt, Round};
 use crate::owners::{FetchedRecord, Owners, len_of, without_digests};
-use crate::peers::{Transfer, another_question};
+use crate::peers::{CAPACITY_PAUSE, Transfer, another_question};
 
-/// Backoff while the peer is overloaded.
-pub(super) const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
+/// How often an overloaded peer is asked.
 const CAPACITY_TRIES: u32 = 50;
 
 /// Exchange permits that one batch takes.

@@ -16,12 +16,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::kind::RecordKind;
 use crate::owners::Owners;
-use crate::peers::Transfer;
+use crate::peers::{CAPACITY_PAUSE, Transfer};
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-
-/// Backoff when the target or this server is overloaded.
-const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Delivers the hints of one target.
 #[derive(Clone, Copy)]

@@ -46,6 +46,9 @@ use crate::kind::{PerKind, RecordKind};
 /// to gain speed.
 const CALL_ROUND_TRIPS: u32 = 5;
 
+/// Backoff of background work after a call has failed because the peer or this server is overloaded.
+pub(crate) const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
+
 /// The state of the background tasks that serve one peer.
 #[derive(Default)]
 pub(crate) struct Work {

@@ -37,10 +37,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use self::witness::{ANSWER_MAX, Counter, highest_seen};
 use crate::membership::Membership;
 use crate::owners::{Owners, to_owner_answer};
-use crate::peers::another_question;
+use crate::peers::{CAPACITY_PAUSE, another_question};
 
-/// Backoff while the peer is overloaded.
-const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
+/// How often an overloaded peer is asked.
 const CAPACITY_TRIES: u32 = 20;
 
 /// How long requests wait for a peer's verdict. It is short, so that clients do not take this server for dead.
