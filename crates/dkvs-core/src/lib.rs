@@ -23,8 +23,8 @@
 //! ```
 //!
 //! Read in this order: [`ring`], [`causal`], [`quorum`], [`membership`], [`merkle`], [`tombstone_gc`], [`item`],
-//! [`merging`], [`register`]. The helpers are [`eviction`], [`limits`], [`text`] and [`utc`]. The wire and disk formats
-//! are in `dkvs-proto`.
+//! [`merging`], [`register`]. The helpers are [`eviction`], [`key_queue`], [`limits`], [`text`] and [`utc`]. The wire
+//! and disk formats are in `dkvs-proto`.
 
 pub mod ring;
 
@@ -46,6 +46,7 @@ pub mod register;
 
 pub mod tombstone_gc;
 
+pub mod key_queue;
 pub mod limits;
 pub mod text;
 pub mod utc;

@@ -1,12 +1,11 @@
 //! The queues of edits. Each has one round under way, and the edits that arrive meanwhile form the next.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
 use dkvs_commands::Command;
+use dkvs_core::key_queue::KeyQueue;
 use dkvs_core::quorum::scope::{Quorums, Scoped};
 use dkvs_core::quorum::slots::Slots;
 use dkvs_metrics::Permit;
@@ -22,8 +21,9 @@ use crate::metrics::ClientReply;
 /// The admission of requests bounds them.
 #[derive(Default)]
 pub(in crate::coordinator) struct EditQueues {
-    /// A queue exists while it is ready, or has a round under way.
-    waiting: RefCell<HashMap<QueueName, Vec<WaitingEdit>>>,
+    /// A key is busy while it is ready, or has a round under way.
+    waiting: RefCell<KeyQueue<QueueName, WaitingEdit>>,
+    /// The queues whose next round begins at the end of this tick.
     ready: RefCell<Vec<QueueName>>,
 }
 
@@ -68,42 +68,37 @@ pub(super) struct PlannedRound {
 impl EditQueues {
     /// Returns whether the caller has to see to [`EditQueues::take_ready`].
     pub(super) fn add(&self, name: QueueName, edit: WaitingEdit) -> bool {
-        match self.waiting.borrow_mut().entry(name.clone()) {
-            Entry::Occupied(queue) => {
-                queue.into_mut().push(edit);
-                false
-            }
-            Entry::Vacant(queue) => {
-                queue.insert(vec![edit]);
-                self.make_ready(name)
-            }
+        let was_idle = self.waiting.borrow_mut().push(name.clone(), edit);
+        if !was_idle {
+            return false;
         }
+        self.make_ready(name)
     }
 
     /// Begins a round in each queue that is ready.
     pub(super) fn take_ready(&self) -> Vec<Round> {
         let mut waiting = self.waiting.borrow_mut();
         let round = |name| {
-            let queue = waiting.get_mut(&name).expect("a queue that is ready exists");
             let mut commands = 0;
-            let fits = |edit: &&WaitingEdit| {
+            let fits = |edit: &WaitingEdit| {
                 commands += edit.commands.len();
                 commands <= COMMANDS_MAX
             };
-            let later = queue.split_off(queue.iter().take_while(fits).count());
-            Round { name, edits: std::mem::replace(queue, later), began: Instant::now(), turn: None }
+            let edits = waiting.take(&name, fits);
+            Round { name, edits, began: Instant::now(), turn: None }
         };
         self.ready.take().into_iter().map(round).collect()
     }
 
     /// Returns the same as [`EditQueues::add`].
     pub(super) fn end_round(&self, name: QueueName) -> bool {
-        let mut waiting = self.waiting.borrow_mut();
-        let Some(queue) = waiting.remove(&name).filter(|queue| !queue.is_empty()) else { return false };
-        waiting.insert(name.clone(), queue);
+        if self.waiting.borrow_mut().try_release(&name) {
+            return false;
+        }
         self.make_ready(name)
     }
 
+    /// Returns whether the queue is the first of its tick. One task begins the rounds of all.
     fn make_ready(&self, name: QueueName) -> bool {
         let mut ready = self.ready.borrow_mut();
         ready.push(name);

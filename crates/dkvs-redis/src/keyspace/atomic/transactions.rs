@@ -12,8 +12,7 @@
 //! The reply to a pop is the only record of what it has removed. So a commit whose replies carry data is repeated until
 //! its outcome is known, however long the owners are away. That also covers `GETDEL`, and scripts that pop.
 
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use dkvs::ErrorKind;
 use dkvs::register::Basis;
 use dkvs_commands::pages::{Changes, Miss, PageMap};
 use dkvs_commands::{Command, Reply};
+use dkvs_core::key_queue::KeyQueue;
 use dkvs_proto::page::total_len;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -50,7 +50,7 @@ const BEHIND_UNDECIDED: Failure =
 
 /// The keys that have a task, each with the transactions that the task has not seen yet.
 #[derive(Default)]
-pub(super) struct Arrivals(Mutex<HashMap<RegisterName, Vec<Queued>>>);
+pub(super) struct Arrivals(Mutex<KeyQueue<RegisterName, Queued>>);
 
 struct Queued {
     transaction: Arc<Transaction>,
@@ -101,12 +101,9 @@ impl Registers {
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
         let (caller, outcome) = oneshot::channel();
         let queued = Queued { transaction: Arc::new(transaction), caller, is_alone: false };
-        match lock(&self.arrivals.0).entry(name) {
-            Entry::Occupied(mut arrivals) => arrivals.get_mut().push(queued),
-            Entry::Vacant(vacant) => {
-                tokio::spawn(self.clone().serve(vacant.key().clone()));
-                vacant.insert(vec![queued]);
-            }
+        let was_idle = lock(&self.arrivals.0).push(name.clone(), queued);
+        if was_idle {
+            tokio::spawn(self.clone().serve(name));
         }
         async { outcome.await.map_err(|_| Failure::STOPPING)? }
     }
@@ -115,13 +112,7 @@ impl Registers {
     async fn serve(self: Arc<Self>, name: RegisterName) {
         let mut queue = VecDeque::new();
         loop {
-            // In one step, because another thread may add a transaction at any time.
-            if let Entry::Occupied(mut arrivals) = lock(&self.arrivals.0).entry(name.clone()) {
-                queue.extend(std::mem::take(arrivals.get_mut()));
-                if queue.is_empty() {
-                    return drop(arrivals.remove());
-                }
-            }
+            self.take_arrivals(&name, &mut queue);
             let outcomes = self.decide(&name, &mut queue).await;
             for (Queued { caller, .. }, outcome) in queue.drain(..outcomes.len()).zip(outcomes) {
                 let charged =
@@ -129,11 +120,14 @@ impl Registers {
                 // A connection may have ended meanwhile.
                 drop(caller.send(charged));
             }
+            if queue.is_empty() && lock(&self.arrivals.0).try_release(&name) {
+                return;
+            }
         }
     }
 
     fn take_arrivals(&self, name: &RegisterName, queue: &mut VecDeque<Queued>) {
-        queue.extend(lock(&self.arrivals.0).get_mut(name).map(std::mem::take).unwrap_or_default());
+        queue.extend(lock(&self.arrivals.0).take(name, |_| true));
     }
 
     /// The outcomes of a prefix of `queue`, after at most one write.

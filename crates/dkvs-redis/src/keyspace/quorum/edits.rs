@@ -1,13 +1,12 @@
 //! Serializes the changes of each key that merges. All that wait go to its owner as one edit, in their order.
 
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
 use std::slice;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs::Edited;
 use dkvs_commands::{Command, CommandError, Reply};
+use dkvs_core::key_queue::KeyQueue;
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use tokio::sync::oneshot;
 
@@ -25,12 +24,11 @@ pub(crate) struct Edits {
     backpressure: Arc<Backpressure>,
     /// A value that is too long has its whole edit refused, so it must not share one.
     shared_len_max: usize,
-    /// The keys that have a task.
-    waiting: Arc<Mutex<HashMap<QueueName, VecDeque<Waiting>>>>,
+    waiting: Arc<Mutex<KeyQueue<QueueName, WaitingCommands>>>,
 }
 
 /// The commands of one client, which stay together.
-struct Waiting {
+struct WaitingCommands {
     commands: Vec<Command>,
     client: oneshot::Sender<Result<Edited, Failure>>,
 }
@@ -57,17 +55,17 @@ impl Edits {
         commands: Vec<Command>,
     ) -> impl Future<Output = Result<Edited, Failure>> + use<> {
         let (client, edited) = oneshot::channel();
-        let mut waiting = lock(&self.waiting);
-        let queue = waiting.entry(QueueName { key, choice }).or_insert_with_key(|name| {
-            tokio::spawn(self.clone().send_all(name.clone()));
-            VecDeque::new()
-        });
-        queue.push_back(Waiting { commands, client });
+        let name = QueueName { key, choice };
+        let was_idle = lock(&self.waiting).push(name.clone(), WaitingCommands { commands, client });
+        if was_idle {
+            tokio::spawn(self.clone().serve(name));
+        }
         async { edited.await.unwrap_or(Err(Failure::STOPPING)) }
     }
 
-    async fn send_all(self: Arc<Self>, name: QueueName) {
-        while let Some(round) = self.next_round(name.clone()) {
+    /// Edits a key until no more commands wait for it.
+    async fn serve(self: Arc<Self>, name: QueueName) {
+        while let Some(round) = self.next_round(&name) {
             let edited = self.send(&name, &round).await;
             if round.len() > 1 && edited.as_ref().is_ok_and(has_overfilled) {
                 // Nothing was changed. Only those that do not fit may get the error.
@@ -81,28 +79,25 @@ impl Edits {
         }
     }
 
-    async fn send(&self, name: &QueueName, round: &[Waiting]) -> Result<Edited, Failure> {
+    async fn send(&self, name: &QueueName, round: &[WaitingCommands]) -> Result<Edited, Failure> {
         let commands: Vec<_> = round.iter().flat_map(|waiting| &waiting.commands).cloned().collect();
         Ok(self.backpressure.edit(&name.key, name.choice, &commands).await?)
     }
 
-    /// Takes as many as fit an edit. If nobody waits, it removes the queue.
-    fn next_round(&self, name: QueueName) -> Option<Vec<Waiting>> {
+    /// Takes as many as fit an edit. If nobody waits, it releases the key.
+    fn next_round(&self, name: &QueueName) -> Option<Vec<WaitingCommands>> {
         let mut waiting = lock(&self.waiting);
-        let Entry::Occupied(mut queue) = waiting.entry(name) else { return None };
-        if queue.get().is_empty() {
-            queue.remove();
+        if waiting.try_release(name) {
             return None;
         }
         let mut count = 0;
         let mut len = 0;
-        let fits = |waiting: &&Waiting| {
+        let fits = |waiting: &WaitingCommands| {
             count += waiting.commands.len();
             len += waiting.commands.iter().map(Command::carried_len).sum::<usize>();
             count <= COMMANDS_MAX && len <= self.shared_len_max
         };
-        let fitting = queue.get().iter().take_while(fits).count().max(1);
-        Some(queue.get_mut().drain(..fitting).collect())
+        Some(waiting.take(name, fits))
     }
 }
 
@@ -112,8 +107,8 @@ fn has_overfilled(edited: &Edited) -> bool {
 }
 
 /// Gives each client the replies to its own commands.
-fn tell(round: impl IntoIterator<Item = Waiting>, mut edited: Result<Edited, Failure>) {
-    for Waiting { commands, client } in round {
+fn tell(round: impl IntoIterator<Item = WaitingCommands>, mut edited: Result<Edited, Failure>) {
+    for WaitingCommands { commands, client } in round {
         let own = match &mut edited {
             Ok(Edited { replies, acked }) => {
                 Ok(Edited { replies: replies.drain(..commands.len()).collect(), acked: *acked })

@@ -11,10 +11,10 @@ use dkvs::Got;
 use tokio::sync::oneshot;
 
 use super::reads::{Fetched, Reads, expires, shown};
-use super::waiting::{Outcome, tell};
+use super::waiting::{Outcome, QueueName, tell};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Backpressure;
-use crate::requests::{Change, Expiry, QuorumChoice};
+use crate::requests::{Change, Expiry};
 
 const NOT_MATCHING: Failure = Failure::fixed(
     "ERR the key holds a counter or a collection that merges: add its pattern to redis_merge_keys",
@@ -59,11 +59,10 @@ enum Presence {
 pub(super) async fn run_some(
     backpressure: &Arc<Backpressure>,
     reads: &Arc<Reads>,
-    key: &Bytes,
-    choice: QuorumChoice,
+    name: &QueueName,
     updates: &mut VecDeque<Update>,
 ) {
-    let got = match reads.get(key, choice).await {
+    let got = match reads.get(&name.key, name.choice).await {
         Ok(got) => got,
         Err(failure) => return tell(updates.drain(..).map(|update| update.updater), Err(failure)),
     };
@@ -73,10 +72,10 @@ pub(super) async fn run_some(
         None => Presence::Missing,
     };
     let (steps, edit) = fold(read, updates);
-    let acked = match change(key, &got, edit) {
+    let acked = match change(&name.key, &got, edit) {
         Some(_) if got.is_merged() && edit != Edit::Delete => Err(NOT_MATCHING),
         Some(change) => backpressure
-            .put(change, choice)
+            .put(change, name.choice)
             .await
             .map(|written| Some(written.acked().len()))
             .map_err(Failure::from),

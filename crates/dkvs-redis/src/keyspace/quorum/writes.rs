@@ -5,12 +5,12 @@
 //!
 //! Writes with a client's context do not queue. Writes of different keys never wait for each other.
 
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs::{Error, Written};
+use dkvs_core::key_queue::KeyQueue;
 use futures::future::Either;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
@@ -28,15 +28,17 @@ pub(crate) struct Writes {
     backpressure: Arc<Backpressure>,
     reads: Arc<Reads>,
     value_len_max: usize,
-    under_way: Arc<Mutex<UnderWay>>,
+    waiting: Arc<Mutex<KeyQueue<QueueName, WriteOrUpdate>>>,
 }
 
-/// The keys with a write in flight, each with its next round of commands.
-type UnderWay = HashMap<QueueName, Option<Box<Round>>>;
+enum WriteOrUpdate {
+    Write(Write),
+    Update(Update),
+}
 
-/// The commands waiting for a key. No connection has commands in both lists, so either list may run first.
+/// The commands taken from a queue. No connection has commands in both lists, so either list may run first.
 #[derive(Default)]
-struct Round {
+struct WriteRound {
     writes: SmallVec<[Write; 1]>,
     updates: VecDeque<Update>,
 }
@@ -48,12 +50,12 @@ struct Write {
 
 impl Writes {
     pub(crate) fn new(backpressure: Arc<Backpressure>, reads: Arc<Reads>, value_len_max: usize) -> Arc<Self> {
-        Arc::new(Self { backpressure, reads, value_len_max, under_way: Arc::default() })
+        Arc::new(Self { backpressure, reads, value_len_max, waiting: Arc::default() })
     }
 
     /// The same queues, for another thread. A key's queue is served by the thread that has found it empty.
     pub(crate) fn with_thread(&self, backpressure: Arc<Backpressure>, reads: Arc<Reads>) -> Arc<Self> {
-        Arc::new(Self { backpressure, reads, under_way: self.under_way.clone(), ..*self })
+        Arc::new(Self { backpressure, reads, waiting: self.waiting.clone(), ..*self })
     }
 
     /// Writes a key. A change without a context starts at once, and continues even if the future is dropped.
@@ -69,7 +71,7 @@ impl Writes {
             return Either::Right(async { Ok(Arc::new(putting.await?)) });
         }
         let (writer, written) = oneshot::channel();
-        self.add(change.key.clone(), choice, |round| round.writes.push(Write { change, writer }));
+        self.add(change.key.clone(), choice, WriteOrUpdate::Write(Write { change, writer }));
         Either::Left(answered(written))
     }
 
@@ -81,46 +83,35 @@ impl Writes {
         edit: Box<dyn Fn(Option<i64>) -> Edit + Send>,
     ) -> impl Future<Output = Result<Arc<Updated>, Failure>> + use<> {
         let (updater, updated) = oneshot::channel();
-        self.add(key, choice, |round| round.updates.push_back(Update { edit, updater }));
+        self.add(key, choice, WriteOrUpdate::Update(Update { edit, updater }));
         answered(updated)
     }
 
-    fn add(self: &Arc<Self>, key: Bytes, choice: QuorumChoice, add: impl FnOnce(&mut Round)) {
-        match lock(&self.under_way).entry(QueueName { key: key.clone(), choice }) {
-            Entry::Vacant(entry) => {
-                entry.insert(None);
-                let mut round = Round::default();
-                add(&mut round);
-                tokio::spawn(self.clone().send(key, choice, round));
-            }
-            Entry::Occupied(entry) => add(entry.into_mut().get_or_insert_default()),
-        }
+    fn add(self: &Arc<Self>, key: Bytes, choice: QuorumChoice, command: WriteOrUpdate) {
+        let name = QueueName { key, choice };
+        let Some(first) = lock(&self.waiting).start_or_push(name.clone(), command) else { return };
+        let mut round = WriteRound::default();
+        round.push(first);
+        tokio::spawn(self.clone().serve(name, round));
     }
 
     /// Writes a key until no more commands wait for it.
-    async fn send(self: Arc<Self>, key: Bytes, choice: QuorumChoice, mut round: Round) {
+    async fn serve(self: Arc<Self>, name: QueueName, mut round: WriteRound) {
         loop {
             while !round.writes.is_empty() {
-                self.write_some(&mut round.writes, choice).await;
+                self.write_some(&mut round.writes, name.choice).await;
             }
             while !round.updates.is_empty() {
                 // Boxed, to keep the future of a plain write small.
-                Box::pin(updates::run_some(
-                    &self.backpressure,
-                    &self.reads,
-                    &key,
-                    choice,
-                    &mut round.updates,
-                ))
-                .await;
+                Box::pin(updates::run_some(&self.backpressure, &self.reads, &name, &mut round.updates)).await;
             }
-            let mut under_way = lock(&self.under_way);
-            let Entry::Occupied(mut entry) = under_way.entry(QueueName { key: key.clone(), choice }) else {
+            if lock(&self.waiting).try_release(&name) {
                 return;
-            };
-            match entry.get_mut().take() {
-                Some(next) => round = *next,
-                None => return drop(entry.remove()),
+            }
+            let arrived = lock(&self.waiting).take(&name, |_| true);
+            round.writes.reserve(arrived.len());
+            for command in arrived {
+                round.push(command);
             }
         }
     }
@@ -136,5 +127,14 @@ impl Writes {
         let is_refused = matches!(written, Err(Error::Usage(_) | Error::Refused { .. }));
         let replaced = writes.drain(..if is_refused { 0 } else { alike - 1 });
         tell(replaced.map(|write| write.writer).chain([writer]), written);
+    }
+}
+
+impl WriteRound {
+    fn push(&mut self, command: WriteOrUpdate) {
+        match command {
+            WriteOrUpdate::Write(write) => self.writes.push(write),
+            WriteOrUpdate::Update(update) => self.updates.push_back(update),
+        }
     }
 }
