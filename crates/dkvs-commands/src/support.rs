@@ -8,7 +8,7 @@
 pub enum Support {
     /// It works in every database. Some options may still need an atomic one, such as `NX` of `SET`.
     Everywhere,
-    /// It needs a register.
+    /// It needs a register, or a key that merges if the command [does](crate::Command::merges).
     Atomic,
     /// It is atomic only on registers, and if all its keys are the same.
     OneKey,

@@ -7,9 +7,10 @@
 //!                                         └─> pubsub ──> peers ──> other front ends
 //! ```
 //! Commands behave as in Redis 7.2, as far as a leaderless store allows. Concurrent writes of a quorum key leave
-//! *siblings*, of which Redis clients see the latest. Commands that need an atomic read-modify-write, such as `INCR`,
-//! run only on registers, which database 0 can be set to have too. `docs/reference/redis-commands.md` lists all
-//! commands and all differences.
+//! *siblings*, of which Redis clients see the latest. Commands that need agreement, such as `SETNX` and `LPOP`, run
+//! only on registers, which database 0 can be set to have too. `INCR`, `HSET` and others whose changes merge also run
+//! on the quorum keys that match `redis_merge_keys`. `docs/reference/redis-commands.md` lists all commands and all
+//! differences.
 //!
 //! The front end is an ordinary client of the cluster. It holds no data and knows nothing of storage, so it can stop at
 //! any time. In a cluster with a key, each client must authenticate, and may run only the commands of its role.

@@ -1,7 +1,7 @@
 //! A Redis command as commands on single keys.
 //!
 //! A plan says what to run and how to make the reply, but not where. Its steps run concurrently on registers, in order
-//! within a transaction, or on the results of quorum reads.
+//! within a transaction, on the results of quorum reads, or as edits of keys that merge.
 
 use std::collections::HashMap;
 use std::iter;

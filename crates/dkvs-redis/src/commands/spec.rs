@@ -95,9 +95,9 @@ pub(crate) enum Handler {
     Database(fn(&Caller, Keyspace, &[Bytes]) -> Result<Running, Failure>),
     /// Its plan only reads, so it suits both kinds.
     Reads(Planner),
-    /// Has a plan for registers, and a function for quorum keys.
+    /// Has a plan for registers and for changes of one key that merges, and a function for all other cases.
     Both(Planner, Start),
-    /// Has a plan for registers. Quorum keys refuse it.
+    /// Has only a plan. Quorum keys run it if both the plan and its keys [merge](super::merging), and else refuse it.
     Atomic(Planner),
     /// Changes registers of the given database one after the other. Quorum keys refuse it.
     Sequence(fn(&Caller, u8, &[Bytes]) -> Result<Running, Failure>),
@@ -249,7 +249,7 @@ impl Spec {
         if self.arity < 0 { arguments >= arity } else { arguments == arity }
     }
 
-    /// Whether quorum keys refuse it.
+    /// Whether plain quorum keys refuse it. Keys that [merge](super::merging) run some of these commands.
     pub(crate) fn needs_register(&self) -> bool {
         matches!(self.run, Run::Watch | Run::Keys(_, Handler::Atomic(_) | Handler::Sequence(_)))
     }

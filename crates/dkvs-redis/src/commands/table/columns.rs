@@ -43,7 +43,8 @@ pub(super) const EACH: KeyPositions = KeyPositions { first: 1, last: -1, step: 1
 pub(super) const BUT_LAST: KeyPositions = KeyPositions { first: 1, last: -2, step: 1 };
 pub(super) const PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
 
-// Handlers for commands that `dkvs-commands` parses and runs. All but the first need a register.
+// Handlers for commands that `dkvs-commands` parses and runs. All but the first need a register, or a key
+// that merges if the command does.
 pub(super) const READS_ANY: Run = Keys(Read, Reads(values::one));
 pub(super) const READS: Run = Keys(Read, Atomic(values::one));
 pub(super) const CHANGES: Run = Keys(Change, Atomic(values::one));

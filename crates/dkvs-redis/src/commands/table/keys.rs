@@ -8,8 +8,9 @@ use crate::commands::handlers::{
 #[rustfmt::skip]
 pub(super) const STRING: &[Spec] = &[
     row("append", "key value", WRITE_NEW, FIRST, CHANGES, "Appends to a value. Needs a register"),
-    row("decr", "key", WRITE_NEW, FIRST, CHANGES, "Subtracts 1 from a number. Needs a register"),
-    row("decrby", "key number", WRITE_NEW, FIRST, CHANGES, "Subtracts from a number. Needs a register"),
+    row("decr", "key", WRITE_NEW, FIRST, CHANGES, "Subtracts 1 from a number. Needs a register or a key that merges"),
+    row("decrby", "key number", WRITE_NEW, FIRST, CHANGES,
+        "Subtracts from a number. Needs a register or a key that merges"),
     row("delifeq", "key value", WRITE, FIRST, CHANGES, "Deletes a key if it has this value. Needs a register"),
     row("get", "key", READ, FIRST, Keys(Read, Both(values::one, quorum_values::get)), "Gets the last write of a key"),
     row("getdel", "key", WRITE, FIRST, CHANGES, "Gets a value and deletes it. Needs a register"),
@@ -18,8 +19,8 @@ pub(super) const STRING: &[Spec] = &[
     row("getrange", "key start end", READ_ALL, FIRST, READS_ANY, "Gets a part of a value"),
     row("getset", "key value", WRITE_NEW, FIRST, CHANGES,
         "Sets a key, and gets its old value. Needs a register"),
-    row("incr", "key", WRITE_NEW, FIRST, CHANGES, "Adds 1 to a number. Needs a register"),
-    row("incrby", "key number", WRITE_NEW, FIRST, CHANGES, "Adds to a number. Needs a register"),
+    row("incr", "key", WRITE_NEW, FIRST, CHANGES, "Adds 1 to a number. Needs a register or a key that merges"),
+    row("incrby", "key number", WRITE_NEW, FIRST, CHANGES, "Adds to a number. Needs a register or a key that merges"),
     row("incrbyfloat", "key number", WRITE_NEW, FIRST, CHANGES,
         "Adds to a number with decimals. Needs a register"),
     row("lcs", "key key [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]", READ_ALL, TWO, Keys(Read, Reads(lcs::lcs)),

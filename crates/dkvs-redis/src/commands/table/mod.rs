@@ -47,7 +47,7 @@ pub(crate) static COMMANDS: LazyLock<Vec<Spec>> = LazyLock::new(|| {
     all
 });
 
-/// The commands that quorum keys refuse, as the metrics name them.
+/// The commands that plain quorum keys refuse, as the metrics name them.
 pub(crate) fn refused_by_quorum_keys() -> impl Iterator<Item = String> {
     let commands = COMMANDS.iter().filter(|spec| spec.needs_register()).map(|spec| spec.name);
     commands.chain(READING_SETS).chain(["eval"]).map(str::to_uppercase)
@@ -71,6 +71,11 @@ mod tests {
     use super::*;
     use crate::commands::spec::with_subcommands;
 
+    fn reference() -> String {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/redis-commands.md");
+        std::fs::read_to_string(path).unwrap()
+    }
+
     #[test]
     fn every_command_is_found_in_any_case() {
         for command in &*COMMANDS {
@@ -84,11 +89,7 @@ mod tests {
 
     #[test]
     fn the_documentation_has_every_command() {
-        let page = std::fs::read_to_string(concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../docs/reference/redis-commands.md"
-        ))
-        .unwrap();
+        let page = reference();
         for command in &*COMMANDS {
             let name = command.name.to_uppercase();
             let quoted = ["`", " "].iter().any(|end| page.contains(&format!("`{name}{end}")));
@@ -99,6 +100,23 @@ mod tests {
                 let quoted = page.contains(&format!("`{last}")) || page.contains(&format!("`{name}"));
                 assert!(quoted, "docs/reference/redis-commands.md lacks {name}");
             }
+        }
+    }
+
+    #[test]
+    fn help_and_documentation_say_whether_keys_that_merge_have_a_command() {
+        let page = reference();
+        let rows: String = page.lines().filter(|row| row.contains("Keys that merge have them too")).collect();
+        for spec in COMMANDS.iter().filter(|spec| spec.help.contains("Needs a register")) {
+            let arguments: Vec<_> = [spec.name, "key", "1", "1"]
+                .into_iter()
+                .take(spec.arity.unsigned_abs() as usize)
+                .map(Into::into)
+                .collect();
+            let merges = spec.planner().is_some_and(|plan| plan(&arguments).is_ok_and(|plan| plan.merges()));
+            assert_eq!(spec.help.ends_with("or a key that merges"), merges, "the help of {}", spec.name);
+            let quoted = format!("`{}`", spec.name.to_uppercase());
+            assert_eq!(rows.contains(&quoted), merges, "the row of {quoted}");
         }
     }
 
