@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 
-use super::edit::Edit;
+use super::edit::TableEdit;
 use super::flat::Element;
 use super::paged::Paged;
 use super::table::Table;
@@ -49,7 +49,7 @@ impl Draft<'_> {
     }
 
     /// A command applies at most one edit.
-    pub(super) fn apply(&mut self, edit: Edit<'_>) -> Result<(), CommandError> {
+    pub(super) fn apply(&mut self, edit: TableEdit<'_>) -> Result<(), CommandError> {
         if !edit.added.is_empty() || edit.removed.iter().any(|removed| !removed.is_empty()) {
             self.write(edit)?;
         }
@@ -58,7 +58,7 @@ impl Draft<'_> {
 
     /// Replaces the entry at `position`, or else adds one at the end.
     pub(super) fn put(&mut self, position: Option<usize>, entry: Element<'_>) -> Result<(), CommandError> {
-        let mut edit = Edit::default();
+        let mut edit = TableEdit::default();
         edit.removed.extend(position.map(one));
         edit.added.push((position.unwrap_or(self.table.len()), entry));
         self.apply(edit)
@@ -68,7 +68,7 @@ impl Draft<'_> {
         &mut self,
         removed: impl IntoIterator<Item = Range<usize>>,
     ) -> Result<(), CommandError> {
-        self.apply(Edit { removed: removed.into_iter().collect(), added: Vec::new() })
+        self.apply(TableEdit { removed: removed.into_iter().collect(), added: Vec::new() })
     }
 
     /// Removes all entries outside `kept`.
@@ -79,7 +79,7 @@ impl Draft<'_> {
     /// Like [`keep`](Self::keep), for a command that writes a new value, which has no expiry.
     pub(super) fn store(&mut self, kept: Range<usize>) -> Result<(), CommandError> {
         let removed = vec![0..kept.start, kept.end..self.table.len()];
-        self.write(Edit { removed, added: Vec::new() })?;
+        self.write(TableEdit { removed, added: Vec::new() })?;
         self.keeps_expiry = false;
         Ok(())
     }
@@ -93,7 +93,7 @@ impl Draft<'_> {
         Ok(Reply::length(positions.len()))
     }
 
-    fn write(&mut self, edit: Edit<'_>) -> Result<(), CommandError> {
+    fn write(&mut self, edit: TableEdit<'_>) -> Result<(), CommandError> {
         let written = match self.table {
             Table::Paged(paged) => paged.apply(edit),
             // Merges may leave a quorum key beyond the limit, and it must be able to shrink.

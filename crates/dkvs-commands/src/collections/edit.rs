@@ -9,7 +9,7 @@ use crate::error::CommandError;
 
 /// Changes to a table. All positions are those of the old table.
 #[derive(Default)]
-pub(super) struct Edit<'a> {
+pub(super) struct TableEdit<'a> {
     /// In any order. They may overlap.
     pub(super) removed: Vec<Range<usize>>,
     /// Each goes before its position. Those with the same position keep their order.
@@ -17,20 +17,20 @@ pub(super) struct Edit<'a> {
 }
 
 /// A part of the new table.
-enum Part<'a> {
+enum TablePiece<'a> {
     Kept(Range<usize>),
     Added(Element<'a>),
 }
 
-impl<'a> Edit<'a> {
+impl<'a> TableEdit<'a> {
     /// The new table. `None` if no entry is left.
     pub(super) fn apply(self, old: Flat<'_>, len_max: usize) -> Result<Option<Bytes>, CommandError> {
         let old = old.checked()?;
         let parts = self.parts(old.len());
         let span = |kept: &Range<usize>| old.start(kept.start)..old.start(kept.end);
         let (count, data_len) = parts.iter().fold((0, 0), |(count, len), part| match part {
-            Part::Kept(kept) => (count + kept.len(), len + span(kept).len()),
-            Part::Added(entry) => (count + 1, len + entry.stored_len(old.kind)),
+            TablePiece::Kept(kept) => (count + kept.len(), len + span(kept).len()),
+            TablePiece::Added(entry) => (count + 1, len + entry.stored_len(old.kind)),
         });
         let numbers = 1 + if has_index(old.kind) { 2 * count } else { count };
         let len = numbers * size_of::<Number>() + data_len;
@@ -51,15 +51,15 @@ impl<'a> Edit<'a> {
         }
         for part in &parts {
             match part {
-                Part::Kept(kept) => bytes.extend_from_slice(&old.data[span(kept)]),
-                Part::Added(entry) => entry.write(old.kind, &mut bytes),
+                TablePiece::Kept(kept) => bytes.extend_from_slice(&old.data[span(kept)]),
+                TablePiece::Added(entry) => entry.write(old.kind, &mut bytes),
             }
         }
         Ok(Some(bytes.into()))
     }
 
     /// The new table in order, for an old one of `len` entries.
-    fn parts(mut self, len: usize) -> Vec<Part<'a>> {
+    fn parts(mut self, len: usize) -> Vec<TablePiece<'a>> {
         self.removed.sort_unstable_by_key(|removed| removed.start);
         self.added.sort_by_key(|(position, _)| *position);
         let mut parts = Vec::with_capacity(2 * self.added.len() + self.removed.len() + 1);
@@ -68,13 +68,13 @@ impl<'a> Edit<'a> {
         for removed in self.removed.into_iter().chain(std::iter::once(len..len)) {
             let mut keep_until = |end: usize, parts: &mut Vec<_>| {
                 if next < end.min(len) {
-                    parts.push(Part::Kept(next..end.min(len)));
+                    parts.push(TablePiece::Kept(next..end.min(len)));
                     next = end;
                 }
             };
             while let Some((position, entry)) = added.next_if(|(position, _)| *position <= removed.start) {
                 keep_until(position, &mut parts);
-                parts.push(Part::Added(entry));
+                parts.push(TablePiece::Added(entry));
             }
             keep_until(removed.start, &mut parts);
             next = next.max(removed.end);
@@ -83,12 +83,12 @@ impl<'a> Edit<'a> {
     }
 }
 
-fn write_ends(old: Flat<'_>, parts: &[Part<'_>], ends: &mut [Number]) {
+fn write_ends(old: Flat<'_>, parts: &[TablePiece<'_>], ends: &mut [Number]) {
     let mut position = 0;
     let mut offset = 0;
     for part in parts {
         match part {
-            Part::Kept(kept) => {
+            TablePiece::Kept(kept) => {
                 let start = old.start(kept.start);
                 for (new, end) in ends[position..].iter_mut().zip(&old.ends[kept.clone()]) {
                     *new = number(read(end) - start + offset);
@@ -96,7 +96,7 @@ fn write_ends(old: Flat<'_>, parts: &[Part<'_>], ends: &mut [Number]) {
                 position += kept.len();
                 offset = offset + old.start(kept.end) - start;
             }
-            Part::Added(entry) => {
+            TablePiece::Added(entry) => {
                 offset += entry.stored_len(old.kind);
                 ends[position] = number(offset);
                 position += 1;
@@ -106,20 +106,20 @@ fn write_ends(old: Flat<'_>, parts: &[Part<'_>], ends: &mut [Number]) {
 }
 
 /// Merges the added names into the old index, without comparing the old ones. `None` if that index is junk.
-fn write_index(old: Flat<'_>, parts: &[Part<'_>], index: &mut [Number]) -> Option<()> {
+fn write_index(old: Flat<'_>, parts: &[TablePiece<'_>], index: &mut [Number]) -> Option<()> {
     const REMOVED: Number = [u8::MAX; 4];
     let mut moved = vec![REMOVED; old.len()];
     let mut added = Vec::new();
     let mut position = 0;
     for part in parts {
         match part {
-            Part::Kept(kept) => {
+            TablePiece::Kept(kept) => {
                 for (moved, to) in moved[kept.clone()].iter_mut().zip(position..) {
                     *moved = number(to);
                 }
                 position += kept.len();
             }
-            Part::Added(entry) => {
+            TablePiece::Added(entry) => {
                 added.push((old.rank_by_name(entry.name), entry.name, number(position)));
                 position += 1;
             }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::draft::{Draft, one};
-use super::edit::Edit;
+use super::edit::TableEdit;
 use super::flat::Element;
 use super::plain::merged;
 use super::random::Sample;
@@ -147,7 +147,7 @@ impl HashCommand {
 fn set(draft: &mut Draft<'_>, pairs: &Items) -> Result<usize, CommandError> {
     let hash = draft.table;
     let mut words = pairs.words();
-    let mut edit = Edit::default();
+    let mut edit = TableEdit::default();
     for entry in merged(std::iter::from_fn(|| Some(Element::field(words.next()?, words.next()?)))) {
         let position = hash.position(entry.name);
         edit.removed.extend(position.map(one));

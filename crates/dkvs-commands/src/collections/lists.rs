@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::draft::{Draft, one};
-use super::edit::Edit;
+use super::edit::TableEdit;
 use super::flat::Element;
 use super::ranges::is_few;
 use super::shown::Shown;
@@ -135,7 +135,7 @@ impl ListCommand {
             Self::Insert { pivot, element, is_after } => {
                 let Some(at) = matches(list, pivot, false, 0)?.next() else { return Ok(Reply::Integer(-1)) };
                 let added = vec![(at + usize::from(*is_after), Element::named(element))];
-                draft.apply(Edit { removed: Vec::new(), added }).map(|()| Reply::length(list.len() + 1))
+                draft.apply(TableEdit { removed: Vec::new(), added }).map(|()| Reply::length(list.len() + 1))
             }
             Self::Set(index, element) => {
                 let position = position(list, *index)?.ok_or(CommandError::NoIndex)?;
@@ -161,7 +161,7 @@ impl ListCommand {
             Self::Move { from, to } => {
                 let popped = list.end(1, *from == End::Last);
                 let entry = list.entry(popped.start);
-                draft.apply(Edit { removed: vec![popped], added: vec![(to.position(list), entry)] })?;
+                draft.apply(TableEdit { removed: vec![popped], added: vec![(to.position(list), entry)] })?;
                 Ok(Reply::copy_or_nil(Some(entry.name)))
             }
         }
@@ -222,7 +222,7 @@ fn push(draft: &mut Draft<'_>, end: End, elements: &Items) -> Result<Reply, Comm
         added.reverse();
     }
     let reply = Reply::length(draft.table.len() + added.len());
-    draft.apply(Edit { removed: Vec::new(), added }).map(|()| reply)
+    draft.apply(TableEdit { removed: Vec::new(), added }).map(|()| reply)
 }
 
 /// The position that an index stands for. `None` if it is out of range.

@@ -20,7 +20,7 @@ use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::{Child, Descriptor, key_of};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::edit::Edit;
+use super::edit::TableEdit;
 use super::flat::{Element, Flat, partition_point, set_order};
 use crate::error::CommandError;
 use crate::pages::pager::Pager;
@@ -163,7 +163,10 @@ impl<'a> Paged<'a> {
     }
 
     /// The new descriptor. `None` if no element is left.
-    pub(super) fn apply(&self, Edit { removed, added }: Edit<'_>) -> Result<Option<Bytes>, CommandError> {
+    pub(super) fn apply(
+        &self,
+        TableEdit { removed, added }: TableEdit<'_>,
+    ) -> Result<Option<Bytes>, CommandError> {
         if added.is_empty() && removed.contains(&(0..self.len())) {
             return Ok(None);
         }

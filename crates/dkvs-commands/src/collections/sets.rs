@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::draft::{Draft, one};
-use super::edit::Edit;
+use super::edit::TableEdit;
 use super::flat::{Element, set_order};
 use super::random::{Generator, Sample};
 use super::scan::Scan;
@@ -106,5 +106,5 @@ fn add(draft: &mut Draft<'_>, members: &Items) -> Result<Reply, CommandError> {
     new.dedup();
     let added =
         new.iter().map(|member| Element::named(member)).map(|member| (set.rank(member), member)).collect();
-    draft.apply(Edit { removed: Vec::new(), added }).map(|()| Reply::length(new.len()))
+    draft.apply(TableEdit { removed: Vec::new(), added }).map(|()| Reply::length(new.len()))
 }

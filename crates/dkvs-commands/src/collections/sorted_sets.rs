@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::draft::{Draft, one};
-use super::edit::Edit;
+use super::edit::TableEdit;
 use super::flat::Element;
 use super::lists::End;
 use super::random::Sample;
@@ -231,7 +231,7 @@ fn add(draft: &mut Draft<'_>, pairs: &Items, flags: Flags) -> Result<Reply, Comm
     let mut entries: Vec<_> =
         scores.into_iter().map(|(member, score)| Element::scored(member, score)).collect();
     entries.sort_unstable_by(Element::by_score);
-    draft.apply(Edit {
+    draft.apply(TableEdit {
         removed,
         added: entries.into_iter().map(|entry| (set.rank(entry), entry)).collect(),
     })?;

@@ -19,7 +19,7 @@ struct Format<'a> {
 }
 
 struct Field {
-    kind: Kind,
+    kind: FieldType,
     /// The bytes to skip before the field.
     padding: usize,
     /// 0 for a string whose length is not in the format.
@@ -27,7 +27,7 @@ struct Field {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Kind {
+enum FieldType {
     Signed,
     Unsigned,
     Float,
@@ -48,24 +48,24 @@ fn pack(call: &Call<'_>) -> Outcome {
         out.put(&[0; INTEGER_SIZE_MAX][..padding])?;
         let mut bytes = [0; INTEGER_SIZE_MAX];
         match kind {
-            Kind::Zero => {}
-            Kind::Float if size == 4 => {
+            FieldType::Zero => {}
+            FieldType::Float if size == 4 => {
                 bytes[..4].copy_from_slice(&number::single(call.number(index)?).to_le_bytes());
             }
-            Kind::Float => bytes[..8].copy_from_slice(&call.number(index)?.to_le_bytes()),
-            Kind::Signed | Kind::Unsigned => {
+            FieldType::Float => bytes[..8].copy_from_slice(&call.number(index)?.to_le_bytes()),
+            FieldType::Signed | FieldType::Unsigned => {
                 bytes[..8].copy_from_slice(&number::word(call.number(index)?).to_le_bytes());
             }
-            Kind::Characters | Kind::String => {
+            FieldType::Characters | FieldType::String => {
                 let string = call.string(index)?.as_bytes();
                 index += 1;
                 let part = if size == 0 { Some(&*string) } else { string.get(..size) };
                 out.put(part.ok_or_else(|| Failure::argument(index, "string too short"))?)?;
-                out.put(if kind == Kind::String { &[0] } else { &[] })?;
+                out.put(if kind == FieldType::String { &[0] } else { &[] })?;
                 continue;
             }
         }
-        index += usize::from(kind != Kind::Zero);
+        index += usize::from(kind != FieldType::Zero);
         if format.is_big_endian {
             bytes[..size].reverse();
         }
@@ -90,10 +90,10 @@ fn unpack(call: &Call<'_>) -> Outcome {
         }
         at = at.saturating_add(padding);
         let rest = data.get(at..).ok_or_else(too_short)?;
-        if kind == Kind::String {
+        if kind == FieldType::String {
             size =
                 1 + memchr::memchr(0, rest).ok_or_else(|| Failure::message("unfinished string in data"))?;
-        } else if kind == Kind::Characters && size == 0 {
+        } else if kind == FieldType::Characters && size == 0 {
             let previous = call.to_number(&values.pop_back().unwrap_or_default())?;
             let previous = previous.ok_or_else(|| Failure::message("format 'c0' needs a previous size"))?;
             size = usize::try_from(number::truncate(previous)).map_err(|_| too_short())?;
@@ -101,10 +101,10 @@ fn unpack(call: &Call<'_>) -> Outcome {
         let bytes = rest.get(..size).ok_or_else(too_short)?;
         at += size;
         values.push_back(match kind {
-            Kind::Zero => continue,
-            Kind::Characters => call.text(bytes)?,
-            Kind::String => call.text(&bytes[..size - 1])?,
-            Kind::Signed | Kind::Unsigned | Kind::Float => {
+            FieldType::Zero => continue,
+            FieldType::Characters => call.text(bytes)?,
+            FieldType::String => call.text(&bytes[..size - 1])?,
+            FieldType::Signed | FieldType::Unsigned | FieldType::Float => {
                 Value::Number(read_number(kind, bytes, format.is_big_endian))
             }
         });
@@ -118,8 +118,8 @@ fn size(call: &Call<'_>) -> Outcome {
     let mut format = Format::new(call.meter, &text)?;
     let mut total = 0;
     while let Some(Field { kind, padding, size }) = format.next(total)? {
-        if kind == Kind::String || (kind == Kind::Characters && size == 0) {
-            let option = if kind == Kind::String { "s" } else { "c0" };
+        if kind == FieldType::String || (kind == FieldType::Characters && size == 0) {
+            let option = if kind == FieldType::String { "s" } else { "c0" };
             return Err(Failure::argument(1, format!("option '{option}' has no fixed size")));
         }
         total = total.saturating_add(padding + size);
@@ -128,17 +128,17 @@ fn size(call: &Call<'_>) -> Outcome {
 }
 
 /// Of an integer with more than eight bytes, only the low ones count.
-fn read_number(kind: Kind, bytes: &[u8], is_big_endian: bool) -> f64 {
+fn read_number(kind: FieldType, bytes: &[u8], is_big_endian: bool) -> f64 {
     let append = |high: u64, byte: &u8| high << 8 | u64::from(*byte);
     let word = if is_big_endian { bytes.iter().fold(0, append) } else { bytes.iter().rfold(0, append) };
     let spare_bits = 64 - 8 * bytes.len().clamp(1, 8);
     match kind {
-        Kind::Float if bytes.len() == 4 => {
+        FieldType::Float if bytes.len() == 4 => {
             f32::from_bits(number::low_bits(word.cast_signed()).cast_unsigned()).into()
         }
-        Kind::Float => f64::from_bits(word),
-        Kind::Signed => ((word << spare_bits).cast_signed() >> spare_bits) as f64,
-        Kind::Unsigned | Kind::Zero | Kind::Characters | Kind::String => word as f64,
+        FieldType::Float => f64::from_bits(word),
+        FieldType::Signed => ((word << spare_bits).cast_signed() >> spare_bits) as f64,
+        FieldType::Unsigned | FieldType::Zero | FieldType::Characters | FieldType::String => word as f64,
     }
 }
 
@@ -157,23 +157,23 @@ impl<'a> Format<'a> {
     fn next(&mut self, offset: usize) -> Outcome<Option<Field>> {
         while let Some(&option) = self.rest.split_off_first() {
             self.meter.charge(VALUE_STEPS)?;
-            let integer = if option.is_ascii_lowercase() { Kind::Signed } else { Kind::Unsigned };
+            let integer = if option.is_ascii_lowercase() { FieldType::Signed } else { FieldType::Unsigned };
             let (kind, size) = match option {
                 b'b' | b'B' => (integer, 1),
                 b'h' | b'H' => (integer, 2),
                 b'i' | b'I' => (integer, self.integer_size()?),
                 b'l' | b'L' | b'T' => (integer, 8),
-                b'f' => (Kind::Float, 4),
-                b'd' => (Kind::Float, 8),
-                b'x' => (Kind::Zero, 1),
-                b'c' => (Kind::Characters, self.count_or(1)?),
-                b's' => (Kind::String, 0),
+                b'f' => (FieldType::Float, 4),
+                b'd' => (FieldType::Float, 8),
+                b'x' => (FieldType::Zero, 1),
+                b'c' => (FieldType::Characters, self.count_or(1)?),
+                b's' => (FieldType::String, 0),
                 _ => {
                     self.configure(option)?;
                     continue;
                 }
             };
-            let mask = if kind == Kind::Characters { 0 } else { size.clamp(1, self.alignment_max) - 1 };
+            let mask = if kind == FieldType::Characters { 0 } else { size.clamp(1, self.alignment_max) - 1 };
             return Ok(Some(Field { kind, padding: (mask + 1 - (offset & mask)) & mask, size }));
         }
         Ok(None)

@@ -70,7 +70,7 @@ pub(crate) fn enqueue(
     job: Job,
     finish: Option<Finish>,
 ) -> Result<Running, Failure> {
-    caller.changed_register();
+    caller.note_register_change();
     let front_end = caller.front_end.clone();
     let transaction = front_end.registers.transact(name, vec![job], None);
     Ok(Box::pin(async move {
@@ -137,7 +137,7 @@ fn start_steps<R: AsRef<[StepReply]> + Send + 'static, H: Send + 'static>(
 fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failure> {
     let is_read = plan.is_read();
     if !is_read && keyspace != Keyspace::Quorum {
-        caller.changed_register();
+        caller.note_register_change();
     }
     if plan.steps.len() > 1 {
         return if is_read {

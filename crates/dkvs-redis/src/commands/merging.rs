@@ -6,14 +6,14 @@
 use bytes::Bytes;
 
 use crate::commands::plan::Plan;
-use crate::commands::spec::{Handler, Run, Spec};
+use crate::commands::spec::{Execution, Handler, Spec};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 
 /// Whether a command that changes keys has only one, which merges.
 pub(crate) fn is_edit(front_end: &FrontEnd, spec: &Spec, arguments: &[Bytes]) -> bool {
     !front_end.config.merge_keys.is_empty()
-        && matches!(spec.run, Run::Keys(_, Handler::Both(..) | Handler::Atomic(_)))
+        && matches!(spec.run, Execution::Keys(_, Handler::Both(..) | Handler::Atomic(_)))
         && !spec.is_read()
         && spec.keys.last == 1
         && front_end.merges(&arguments[1])

@@ -32,7 +32,7 @@ pub(crate) struct Spec {
     pub(crate) arity: i32,
     pub(crate) flags: Flags,
     pub(crate) keys: KeyPositions,
-    pub(crate) run: Run,
+    pub(crate) run: Execution,
     pub(crate) subcommands: &'static [Spec],
     pub(crate) runs_before_auth: bool,
     pub(crate) runs_while_listening: bool,
@@ -65,9 +65,9 @@ pub(crate) struct KeyPositions {
     pub(crate) step: usize,
 }
 
-/// The function that runs a command.
+/// How a command is executed.
 #[derive(Clone, Copy)]
-pub(crate) enum Run {
+pub(crate) enum Execution {
     /// Reads or writes keys. The access is that to quorum keys.
     Keys(Access, Handler),
     /// Needs no keys.
@@ -127,7 +127,7 @@ pub(super) const fn row(
     usage: &'static str,
     flags: Flags,
     keys: KeyPositions,
-    run: Run,
+    run: Execution,
     help: &'static str,
 ) -> Spec {
     Spec {
@@ -142,7 +142,7 @@ pub(super) const fn row(
         subcommands: &[],
         runs_before_auth: false,
         runs_while_listening: false,
-        is_queued: !matches!(run, Run::Multi | Run::Exec | Run::Discard),
+        is_queued: !matches!(run, Execution::Multi | Execution::Exec | Execution::Discard),
         is_blocking: false,
         while_draining: WhileDraining::Runs,
         support: None,
@@ -240,7 +240,7 @@ impl Spec {
 
 impl Spec {
     pub(crate) fn is_read(&self) -> bool {
-        matches!(self.run, Run::Keys(Access::Read, _))
+        matches!(self.run, Execution::Keys(Access::Read, _))
     }
 
     /// Whether it can have this number of arguments.
@@ -251,12 +251,13 @@ impl Spec {
 
     /// Whether plain quorum keys refuse it. Keys that [merge](super::merging) run some of these commands.
     pub(crate) fn needs_register(&self) -> bool {
-        matches!(self.run, Run::Watch | Run::Keys(_, Handler::Atomic(_) | Handler::Sequence(_)))
+        matches!(self.run, Execution::Watch | Execution::Keys(_, Handler::Atomic(_) | Handler::Sequence(_)))
     }
 
     /// The planner, if the command is a plan on registers.
     pub(crate) fn planner(&self) -> Option<Planner> {
-        let Run::Keys(_, Handler::Both(plan, _) | Handler::Reads(plan) | Handler::Atomic(plan)) = self.run
+        let Execution::Keys(_, Handler::Both(plan, _) | Handler::Reads(plan) | Handler::Atomic(plan)) =
+            self.run
         else {
             return None;
         };
@@ -279,7 +280,7 @@ impl Spec {
 
     /// The operation that it counts as in the metrics. `None` if it neither reads nor writes keys.
     pub(crate) fn operation(&self) -> Option<Operation> {
-        self.flags.operation.filter(|_| matches!(self.run, Run::Keys(..) | Run::Script))
+        self.flags.operation.filter(|_| matches!(self.run, Execution::Keys(..) | Execution::Script))
     }
 
     #[cfg(test)]

@@ -41,7 +41,7 @@ impl Connection {
         };
         let front_end = self.session.caller.front_end.clone();
         let ticket = front_end.blocked.ticket();
-        self.session.caller.changed_register();
+        self.session.caller.note_register_change();
         let mut taken = Box::pin(self.take_first(&pop, db)).await?;
         // The wait is no latency.
         let took = begun.elapsed();

@@ -10,7 +10,7 @@ use super::under_way::{Held, Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::lookup::checked;
 use crate::commands::merging;
-use crate::commands::spec::{Access, Answer, Handler, Run, Spec};
+use crate::commands::spec::{Access, Answer, Execution, Handler, Spec};
 use crate::commands::table::COMMANDS;
 use crate::connection::footprint::Footprint;
 use crate::connection::multi::Queue;
@@ -57,7 +57,7 @@ impl Connection {
         }
         self.session.client.about().command = spec.name;
         match &self.queue {
-            Some(_) if matches!(spec.run, Run::Watch) => {
+            Some(_) if matches!(spec.run, Execution::Watch) => {
                 self.answer(Err(Failure::fixed("ERR WATCH inside MULTI is not allowed"))).await
             }
             Some(queue) if spec.is_queued => self.enqueue(spec, queue.db, arguments).await,
@@ -101,7 +101,7 @@ impl Connection {
         if let Some(spec) = spec {
             self.session.front_end().note_failure(spec.name, &failure);
         }
-        let is_exec = spec.is_some_and(|spec| matches!(spec.run, Run::Exec));
+        let is_exec = spec.is_some_and(|spec| matches!(spec.run, Execution::Exec));
         let failure = match &mut self.queue {
             _ if is_exec => {
                 self.end_multi();
@@ -131,7 +131,8 @@ impl Connection {
 
     /// The keys that a command works on while `db` is selected.
     async fn keyspace_of(&mut self, spec: &Spec, db: u8) -> Result<Keyspace, Failure> {
-        let is_selected = matches!(spec.run, Run::Keys(_, handler) if !matches!(handler, Handler::Own(_)));
+        let is_selected =
+            matches!(spec.run, Execution::Keys(_, handler) if !matches!(handler, Handler::Own(_)));
         if is_selected { self.keyspace(db).await } else { Ok(Keyspace::Quorum) }
     }
 
@@ -144,40 +145,40 @@ impl Connection {
 
     pub(super) async fn execute(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) -> Result<(), End> {
         match spec.run {
-            Run::Keys(..) if spec.is_blocking => Box::pin(self.blocking_pop(spec, arguments)).await,
-            Run::Keys(access, handler) => self.start(spec, access, handler, arguments).await,
+            Execution::Keys(..) if spec.is_blocking => Box::pin(self.blocking_pop(spec, arguments)).await,
+            Execution::Keys(access, handler) => self.start(spec, access, handler, arguments).await,
             // Boxed, to keep the future of other commands small.
-            Run::Script => Box::pin(self.start_script(spec, &arguments)).await,
-            Run::Subscribe(kind) => Box::pin(self.subscribe(spec, kind, &arguments[1..])).await,
-            Run::Unsubscribe(kind) => Box::pin(self.unsubscribe(spec, kind, &arguments[1..])).await,
-            Run::Session(run) => {
+            Execution::Script => Box::pin(self.start_script(spec, &arguments)).await,
+            Execution::Subscribe(kind) => Box::pin(self.subscribe(spec, kind, &arguments[1..])).await,
+            Execution::Unsubscribe(kind) => Box::pin(self.unsubscribe(spec, kind, &arguments[1..])).await,
+            Execution::Session(run) => {
                 self.flush_pipeline().await?;
                 let answer = run(&mut self.session, &arguments);
                 self.answer_to(spec.name, answer).await
             }
-            Run::Commands(run) => self.answer(run(&COMMANDS, &arguments)).await,
-            Run::Subcommand => self.answer(Err(Failure::arity(spec.name))).await,
-            Run::Multi if self.queue.is_some() => {
+            Execution::Commands(run) => self.answer(run(&COMMANDS, &arguments)).await,
+            Execution::Subcommand => self.answer(Err(Failure::arity(spec.name))).await,
+            Execution::Multi if self.queue.is_some() => {
                 self.answer(Err(Failure::fixed("ERR MULTI calls can not be nested"))).await
             }
-            Run::Multi => {
+            Execution::Multi => {
                 self.queue = Some(Queue::new(self.session.caller.db));
                 self.session.client.about().queued = Some(0);
                 self.answer(Ok(Reply::OK)).await
             }
-            Run::Discard if self.queue.is_none() => {
+            Execution::Discard if self.queue.is_none() => {
                 self.answer(Err(Failure::fixed("ERR DISCARD without MULTI"))).await
             }
-            Run::Discard => {
+            Execution::Discard => {
                 self.end_multi();
                 self.answer(Ok(Reply::OK)).await
             }
-            Run::Watch => {
+            Execution::Watch => {
                 self.flush_pipeline().await?;
                 let answer = Box::pin(self.watch(&arguments[1..])).await;
                 self.answer_to(spec.name, answer).await
             }
-            Run::Exec => Box::pin(self.exec()).await,
+            Execution::Exec => Box::pin(self.exec()).await,
         }
     }
 
@@ -249,7 +250,7 @@ impl Connection {
     }
 
     fn push(&mut self, spec: &'static Spec, footprint: Footprint, stage: Stage, begun: Instant) {
-        let version = self.wants_reply().then_some(self.session.version);
+        let version = self.advance_reply_mode().then_some(self.session.version);
         self.under_way.push_back(UnderWay { spec, footprint, stage, begun, version });
     }
 
@@ -264,7 +265,7 @@ impl Connection {
     /// Appends a reply that is ready.
     pub(super) async fn answer(&mut self, answer: Answer) -> Result<(), End> {
         self.flush_pipeline().await?;
-        if self.wants_reply() {
+        if self.advance_reply_mode() {
             self.output.push(&answer.unwrap_or_else(Reply::from), self.session.version);
         }
         if self.output.len() >= WRITE_LEN {
@@ -273,8 +274,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether the client wants the reply to this command (`CLIENT REPLY`).
-    pub(super) fn wants_reply(&mut self) -> bool {
+    /// Moves the mode of `CLIENT REPLY` past one command. Returns whether the client wants the reply to it.
+    pub(super) fn advance_reply_mode(&mut self) -> bool {
         let (wants, next) = match self.session.replies {
             Replies::On => (true, Replies::On),
             Replies::Off => (false, Replies::Off),

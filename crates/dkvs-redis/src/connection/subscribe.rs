@@ -28,7 +28,7 @@ impl Connection {
             return self.answer(Err(failure)).await;
         }
         // A confirmation is sent whatever `CLIENT REPLY` says, but it counts as the reply to skip.
-        self.wants_reply();
+        self.advance_reply_mode();
         Ok(())
     }
 
@@ -58,7 +58,7 @@ impl Connection {
             self.confirm(spec, kind, Reply::Bulk(name));
         }
         self.session.subscriber.take_if(|subscriber| subscriber.is_empty());
-        self.wants_reply();
+        self.advance_reply_mode();
         Ok(())
     }
 

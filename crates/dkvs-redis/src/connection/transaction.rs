@@ -24,7 +24,7 @@ use crate::commands::execute::reply_of;
 use crate::commands::handlers::pubsub;
 use crate::commands::handlers::scripting::load_script;
 use crate::commands::plan::{Finish, Plan};
-use crate::commands::spec::{Answer, Run};
+use crate::commands::spec::{Answer, Execution};
 use crate::connection::multi::Queued;
 use crate::failure::Failure;
 use crate::keyspace::atomic::Job;
@@ -37,7 +37,7 @@ const SEVERAL_KEYS: Failure =
     Failure::fixed("ERR WATCH takes one key here: DKVS cannot check several keys in one step");
 
 /// What a queued command does.
-enum Part {
+enum ExecStep {
     /// It works on this register. A command comes with the finish of its plan.
     Job(RegisterName, Job, Option<Finish>),
     /// It works on this key that merges.
@@ -50,32 +50,38 @@ enum Part {
     Alone,
 }
 
-impl Part {
+impl ExecStep {
     fn name(&self) -> Option<&RegisterName> {
         if let Self::Job(name, ..) = self { Some(name) } else { None }
     }
 }
 
 /// The register, if the watched one and those of all commands are the same.
-fn only_register(watched: Option<RegisterName>, parts: &VecDeque<(Part, Queued)>) -> Option<RegisterName> {
+fn only_register(
+    watched: Option<RegisterName>,
+    parts: &VecDeque<(ExecStep, Queued)>,
+) -> Option<RegisterName> {
     let name = watched.or_else(|| parts.iter().find_map(|(part, _)| part.name().cloned()))?;
-    let fits = |part: &Part| {
-        !matches!(part, Part::Alone | Part::Edit(..)) && part.name().is_none_or(|own| *own == name)
+    let fits = |part: &ExecStep| {
+        !matches!(part, ExecStep::Alone | ExecStep::Edit(..)) && part.name().is_none_or(|own| *own == name)
     };
     parts.iter().all(|(part, _)| fits(part)).then_some(name)
 }
 
 /// The key, if the commands at the front are several of one key that merges, and change it.
-fn shared_edit(parts: &VecDeque<(Part, Queued)>) -> Option<Bytes> {
-    let (Part::Edit(key, ..), _) = parts.front()? else { return None };
+fn shared_edit(parts: &VecDeque<(ExecStep, Queued)>) -> Option<Bytes> {
+    let (ExecStep::Edit(key, ..), _) = parts.front()? else { return None };
     let is_change = commands_on(key, parts).any(|command| command.class() != Class::Read);
     (is_change && commands_on(key, parts).count() > 1).then(|| key.clone())
 }
 
 /// The commands at the front that have this key, as far as they fit an edit.
-fn commands_on<'a>(key: &'a Bytes, parts: &'a VecDeque<(Part, Queued)>) -> impl Iterator<Item = &'a Command> {
+fn commands_on<'a>(
+    key: &'a Bytes,
+    parts: &'a VecDeque<(ExecStep, Queued)>,
+) -> impl Iterator<Item = &'a Command> {
     parts.iter().take(COMMANDS_MAX).map_while(move |(part, _)| {
-        let Part::Edit(own, command, _) = part else { return None };
+        let ExecStep::Edit(own, command, _) = part else { return None };
         (own == key).then_some(command)
     })
 }
@@ -134,7 +140,7 @@ impl Connection {
         let mut parts = VecDeque::with_capacity(queue.commands.len());
         for queued in queue.commands {
             let part = self.part(&queued).await;
-            if let Part::Wrong(failure) = &part
+            if let ExecStep::Wrong(failure) = &part
                 && failure.is_limit()
             {
                 return self.answer_to(queued.spec.name, Err(failure.aborting())).await;
@@ -155,7 +161,7 @@ impl Connection {
         }
     }
 
-    async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> Part {
+    async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> ExecStep {
         let keyless_failure = match spec.name {
             // A later `EVALSHA` must find it.
             "script|load" => load_script(&self.session.caller.front_end, &arguments[2]).await.err(),
@@ -163,63 +169,63 @@ impl Connection {
             _ => None,
         };
         if let Some(failure) = keyless_failure {
-            return Part::Wrong(failure);
+            return ExecStep::Wrong(failure);
         }
-        let (key, job, finish) = if matches!(spec.run, Run::Script) {
+        let (key, job, finish) = if matches!(spec.run, Execution::Script) {
             match parse_eval(&self.session, *db, spec, arguments).await {
                 Ok(invocation) => match invocation.only_key() {
                     Some(key) => (key.clone(), Job::Script(invocation), None),
-                    None => return if invocation.has_keys() { Part::Alone } else { Part::Keyless },
+                    None => return if invocation.has_keys() { ExecStep::Alone } else { ExecStep::Keyless },
                 },
-                Err(failure) => return Part::Wrong(failure),
+                Err(failure) => return ExecStep::Wrong(failure),
             }
         } else {
             match spec.planner().map(|plan| plan(arguments)) {
                 Some(Ok(Plan { steps, finish })) => match steps.into_inner() {
                     Ok([step]) => (step.key, Job::Command(step.command, step.count), Some(finish)),
-                    Err(_) => return Part::Alone,
+                    Err(_) => return ExecStep::Alone,
                 },
                 // It tries several keys one after the other.
                 Some(Err(_))
                     if spec.is_blocking && BlockingPop::parse(&arguments[0], &arguments[1..]).is_ok() =>
                 {
-                    return Part::Alone;
+                    return ExecStep::Alone;
                 }
                 // Plans have the limits of registers.
                 Some(Err(failure))
                     if failure.is_limit() && self.keyspace(*db).await == Ok(Keyspace::Quorum) =>
                 {
-                    return Part::Alone;
+                    return ExecStep::Alone;
                 }
-                Some(Err(failure)) => return Part::Wrong(failure),
-                None => return if spec.operation().is_some() { Part::Alone } else { Part::Keyless },
+                Some(Err(failure)) => return ExecStep::Wrong(failure),
+                None => return if spec.operation().is_some() { ExecStep::Alone } else { ExecStep::Keyless },
             }
         };
         match self.keyspace(*db).await {
             Ok(Keyspace::Atomic(db)) => match (job, spec.planner()) {
                 (Job::Command(command, _), _) if command.is_too_long() => {
-                    Part::Wrong(CommandError::TooLong.into())
+                    ExecStep::Wrong(CommandError::TooLong.into())
                 }
                 (Job::Command(Command::Fetch, _), Some(planner)) => {
                     let combining = Combining { planner, arguments: arguments.clone() };
-                    Part::Job(RegisterName { db, key }, Job::Script(Arc::new(combining)), None)
+                    ExecStep::Job(RegisterName { db, key }, Job::Script(Arc::new(combining)), None)
                 }
-                (job, _) => Part::Job(RegisterName { db, key }, job, finish),
+                (job, _) => ExecStep::Job(RegisterName { db, key }, job, finish),
             },
             Ok(Keyspace::Quorum) => match (job, finish) {
                 (Job::Command(command, 1), Some(finish))
                     if command.merges() && self.session.front_end().merges(&key) =>
                 {
-                    Part::Edit(key, command, finish)
+                    ExecStep::Edit(key, command, finish)
                 }
-                _ => Part::Alone,
+                _ => ExecStep::Alone,
             },
-            Err(_) => Part::Alone,
+            Err(_) => ExecStep::Alone,
         }
     }
 
     /// Runs the commands in order.
-    async fn batch(&mut self, mut parts: VecDeque<(Part, Queued)>) -> Result<(), End> {
+    async fn batch(&mut self, mut parts: VecDeque<(ExecStep, Queued)>) -> Result<(), End> {
         self.begin_replies(parts.len());
         loop {
             if let Some(key) = shared_edit(&parts) {
@@ -244,13 +250,13 @@ impl Connection {
     }
 
     /// Runs the commands at the front that have this key as one edit.
-    async fn edit(&mut self, key: Bytes, parts: &mut VecDeque<(Part, Queued)>) -> Result<(), End> {
+    async fn edit(&mut self, key: Bytes, parts: &mut VecDeque<(ExecStep, Queued)>) -> Result<(), End> {
         self.flush_pipeline().await?;
         let begun = Instant::now();
         let mut commands = Vec::new();
         let mut finishes = Vec::new();
         for (part, queued) in parts.drain(..commands_on(&key, parts).count()) {
-            if let Part::Edit(_, command, finish) = part {
+            if let ExecStep::Edit(_, command, finish) = part {
                 commands.push(command);
                 finishes.push((finish, queued.spec));
             }
@@ -275,7 +281,7 @@ impl Connection {
     async fn transact(
         &mut self,
         name: RegisterName,
-        parts: Vec<(Part, Queued)>,
+        parts: Vec<(ExecStep, Queued)>,
         watched: Option<u64>,
         is_whole: bool,
     ) -> Result<(), End> {
@@ -288,15 +294,15 @@ impl Connection {
         };
         let mut jobs = Vec::new();
         let mut split = |part| match part {
-            Part::Job(_, job, finish) => {
+            ExecStep::Job(_, job, finish) => {
                 jobs.push(job);
                 Some(Ok(finish))
             }
-            Part::Wrong(failure) => Some(Err(failure)),
-            Part::Keyless | Part::Alone | Part::Edit(..) => None,
+            ExecStep::Wrong(failure) => Some(Err(failure)),
+            ExecStep::Keyless | ExecStep::Alone | ExecStep::Edit(..) => None,
         };
         let parts: Vec<_> = parts.into_iter().map(|(part, queued)| (split(part), queued)).collect();
-        self.session.caller.changed_register();
+        self.session.caller.note_register_change();
         let (results, _charge) = match front_end.registers.transact(name, jobs, watched).await {
             Ok((Some(results), charge)) => (results, charge),
             Ok((None, _)) => return self.answer(Ok(Reply::NullArray)).await,
@@ -337,7 +343,7 @@ impl Connection {
     }
 
     fn begin_replies(&mut self, count: usize) {
-        if self.wants_reply() {
+        if self.advance_reply_mode() {
             self.output.begin_array(count);
         }
     }

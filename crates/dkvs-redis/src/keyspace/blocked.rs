@@ -22,7 +22,7 @@ const TURN_BYTES_MAX: usize = 64 << 20;
 const TURN_LEN: usize = 512;
 
 pub(crate) struct Blocked {
-    queues: Mutex<BTreeMap<QueueName, Queue>>,
+    queues: Mutex<BTreeMap<QueueName, WaiterQueue>>,
     tickets: AtomicU64,
     turn_bytes: Budget,
 }
@@ -33,16 +33,16 @@ struct QueueName {
     is_sorted: bool,
 }
 
-struct Queue {
+struct WaiterQueue {
     /// By ticket.
-    turns: BTreeMap<u64, Turn>,
+    turns: BTreeMap<u64, WaiterTurn>,
     /// The elements of the key, or why the watch cannot tell.
     len: Result<usize, Failure>,
     watch: AbortHandle,
 }
 
 /// One client's wait for one key.
-struct Turn {
+struct WaiterTurn {
     count: usize,
     is_called: bool,
     bell: Arc<Notify>,
@@ -93,11 +93,12 @@ impl Blocked {
             let queue = queues.entry(name.clone()).or_insert_with(|| {
                 let lengths = name.register.register(cluster, None).watch_reply(&pop.length());
                 let watch = tokio::spawn(self.clone().follow(name.clone(), lengths)).abort_handle();
-                Queue { turns: BTreeMap::new(), len: Ok(0), watch }
+                WaiterQueue { turns: BTreeMap::new(), len: Ok(0), watch }
             });
-            queue
-                .turns
-                .insert(ticket, Turn { count: pop.count.unwrap_or(1), is_called: false, bell: bell.clone() });
+            queue.turns.insert(
+                ticket,
+                WaiterTurn { count: pop.count.unwrap_or(1), is_called: false, bell: bell.clone() },
+            );
             queue.call();
         }
         Ok(Waiter { blocked: self.clone(), names, ticket, bell, _bytes })
@@ -121,7 +122,7 @@ impl Blocked {
     }
 }
 
-impl Queue {
+impl WaiterQueue {
     /// Calls the clients for which there are elements. After a failure, each that leaves calls the next one.
     fn call(&mut self) {
         let mut left = *self.len.as_ref().unwrap_or(&1);
@@ -142,7 +143,7 @@ impl Waiter {
         loop {
             let called = |name: &QueueName| {
                 let mut queues = lock(&self.blocked.queues);
-                let Queue { turns, len, .. } = queues.get_mut(name)?;
+                let WaiterQueue { turns, len, .. } = queues.get_mut(name)?;
                 let is_called = std::mem::take(&mut turns.get_mut(&self.ticket)?.is_called) && *len != Ok(0);
                 is_called.then(|| len.clone().map(|_| name.register.clone()))
             };

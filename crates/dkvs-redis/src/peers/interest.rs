@@ -97,7 +97,7 @@ impl Told {
     }
 
     /// It has confirmed news that left at `version`, in the state `before`. It may have asked again meanwhile.
-    pub(super) fn has_forgotten(&mut self, before: Self, version: u64) {
+    pub(super) fn note_forgotten(&mut self, before: Self, version: u64) {
         self.version = version;
         self.until = self.until.filter(|_| self.answers != before.answers);
     }
@@ -129,9 +129,9 @@ mod tests {
         let before = told;
         told.answer(1, now);
         assert!(told.is_before(1, now), "it may still use the earlier answer");
-        told.has_forgotten(before, 1);
+        told.note_forgotten(before, 1);
         assert!(!told.is_before(1, now) && told.is_before(2, now));
-        told.has_forgotten(told, 2);
+        told.note_forgotten(told, 2);
         assert!(!told.is_before(3, now));
     }
 }

@@ -142,7 +142,7 @@ impl Peers {
             let peer = outbox.peer();
             outbox.close();
             for address in peer.address.iter().filter(|_| peer.takes_clients()) {
-                self.went_down(address);
+                self.note_down(address);
             }
         }
         in_order
@@ -274,7 +274,7 @@ impl Peers {
     }
 
     /// Some clients follow any sentinel that tells of a failover, so one that does not want them must stay silent.
-    fn went_down(self: &Arc<Self>, address: &Address) {
+    fn note_down(self: &Arc<Self>, address: &Address) {
         if self.drain_reason().is_none() && !is_unfit(self.inbox.health()) {
             self.subscriptions.tell_failover(address);
         }

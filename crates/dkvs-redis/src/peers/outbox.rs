@@ -259,7 +259,7 @@ impl Outbox {
                 Err(nameless) => nameless == Nameless::Unreachable,
             };
             if is_told {
-                self.told().has_forgotten(before, version);
+                self.told().note_forgotten(before, version);
                 self.has_told.notify_waiters();
             } else {
                 self.queue_probe();
@@ -297,7 +297,7 @@ impl Outbox {
             if failures == 2 || has_turned_unfit {
                 let peers = peers.upgrade()?;
                 if let Some(address) = &before.address {
-                    peers.went_down(address);
+                    peers.note_down(address);
                 }
             }
             if before.is_up() != (failures == 0) {

@@ -11,7 +11,7 @@ use dkvs_resp::Reply;
 use super::Invocation;
 use crate::commands::handlers::{pubsub, server};
 use crate::commands::lookup::checked;
-use crate::commands::spec::{Answer, Run, Spec};
+use crate::commands::spec::{Answer, Execution, Spec};
 use crate::failure::Failure;
 use crate::keyspace::atomic::WorkingCopy;
 use crate::keyspace::databases;
@@ -74,7 +74,7 @@ impl<'a, 'p> Host<'a, 'p> {
             ("ping", _) => Err(Failure::arity("ping")),
             ("publish" | "spublish", _) => self.publish(pubsub::message(words)?),
             ("select", [_, db]) if databases::parse(db)? == self.invocation.db => Ok(Reply::OK),
-            _ if matches!(spec.run, Run::Keys(..)) && !spec.flags.names.contains(&"noscript")
+            _ if matches!(spec.run, Execution::Keys(..)) && !spec.flags.names.contains(&"noscript")
                 || spec.name == "select" =>
             {
                 self.refuse(format_args!("{} reaches beyond that key", spec.name.to_uppercase()))

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use super::recent_writes::RecentWrites;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::quorum::{Edit, Fetched, Updated};
+use crate::keyspace::quorum::{Fetched, UpdateAction, Updated};
 use crate::lock;
 use crate::requests::{Change, QuorumChoice};
 
@@ -58,7 +58,7 @@ impl Caller {
     pub(crate) fn update(
         &self,
         key: Bytes,
-        edit: impl Fn(Option<i64>) -> Edit + Send + 'static,
+        edit: impl Fn(Option<i64>) -> UpdateAction + Send + 'static,
     ) -> BoxFuture<'static, Result<Arc<Updated>, Failure>> {
         let updating = self.front_end.writes.update(key.clone(), self.quorum_choice, Box::new(edit));
         let recent_writes = self.recent_writes.clone();
@@ -96,7 +96,7 @@ impl Caller {
         }
     }
 
-    pub(crate) fn changed_register(&self) {
+    pub(crate) fn note_register_change(&self) {
         self.recent_writes().has_registers = true;
     }
 

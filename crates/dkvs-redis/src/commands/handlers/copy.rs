@@ -28,7 +28,7 @@ pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Runni
         return Err(Failure::fixed("ERR source and destination objects are the same"));
     }
     let front_end = caller.front_end.clone();
-    caller.changed_register();
+    caller.note_register_change();
     start(async move {
         if to.db == 0 && front_end.databases.await_db0().await? == Keyspace::Quorum {
             return Err(front_end.refuse("COPY"));

@@ -117,7 +117,7 @@ impl Flush<'_> {
         if self.keyspace == Keyspace::Quorum {
             return self.caller.put(Change::delete(key)).await.map(drop);
         }
-        self.caller.changed_register();
+        self.caller.note_register_change();
         run_step(self.caller, self.keyspace, key, Command::DELETE).await.map(drop)
     }
 }

@@ -7,7 +7,7 @@ use dkvs_commands::{glob, is};
 use dkvs_resp::Reply;
 
 use super::scripting::split_eval;
-use crate::commands::spec::{Answer, Run, Spec, with_subcommands};
+use crate::commands::spec::{Answer, Execution, Spec, with_subcommands};
 use crate::failure::Failure;
 
 /// The release that introduced the commands.
@@ -54,7 +54,7 @@ pub(crate) fn info(all: &'static [Spec], arguments: &[Bytes]) -> Answer {
 pub(crate) fn getkeys(all: &'static [Spec], arguments: &[Bytes]) -> Answer {
     let command = &arguments[2..];
     let spec = find(all, &command[0]).ok_or(Failure::fixed("ERR Invalid command specified"))?;
-    if matches!(spec.run, Run::Script) && spec.takes(command.len()) {
+    if matches!(spec.run, Execution::Script) && spec.takes(command.len()) {
         return Ok(Reply::Array(split_eval(command)?.0.iter().cloned().map(Reply::Bulk).collect()));
     }
     if spec.keys.first == 0 {

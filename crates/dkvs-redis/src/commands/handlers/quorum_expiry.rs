@@ -12,7 +12,7 @@ use dkvs_resp::Reply;
 
 use crate::commands::spec::Running;
 use crate::failure::Failure;
-use crate::keyspace::quorum::{Edit, plain, shown};
+use crate::keyspace::quorum::{UpdateAction, plain, shown};
 use crate::machine::time;
 use crate::requests::Expiry;
 use crate::session::Caller;
@@ -25,7 +25,11 @@ pub(crate) fn expire(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fa
     };
     let edit = edit(time)?;
     let time = time.at(time::now())?.min(i64::try_from(EXPIRES_MAX).unwrap_or(i64::MAX));
-    count_edit(caller, &arguments[1], move |end| if conditions.allow(end, time) { edit } else { Edit::Keep })
+    count_edit(
+        caller,
+        &arguments[1],
+        move |end| if conditions.allow(end, time) { edit } else { UpdateAction::Keep },
+    )
 }
 
 /// `PERSIST key`
@@ -39,13 +43,13 @@ pub(crate) fn getex(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fai
         unreachable!("GETEX is parsed as itself");
     };
     let edit = lifetime.and_then(|lifetime| match lifetime {
-        Lifetime::Keep => Ok(Edit::Keep),
-        Lifetime::Forever => Ok(Edit::Expire(None)),
+        Lifetime::Keep => Ok(UpdateAction::Keep),
+        Lifetime::Forever => Ok(UpdateAction::Expire(None)),
         Lifetime::Until(time) => edit(time),
     });
     let updated = caller.update(arguments[1].clone(), move |end| match edit {
-        Ok(Edit::Expire(None)) => remove_end(end),
-        edit => edit.unwrap_or(Edit::Keep),
+        Ok(UpdateAction::Expire(None)) => remove_end(end),
+        edit => edit.unwrap_or(UpdateAction::Keep),
     });
     Ok(Box::pin(async move {
         let updated = updated.await?;
@@ -75,16 +79,16 @@ pub(crate) fn expiry(asked: Time) -> Result<Option<Expiry>, CommandError> {
 fn count_edit(
     caller: &Caller,
     key: &Bytes,
-    edit: impl Fn(Option<i64>) -> Edit + Send + 'static,
+    edit: impl Fn(Option<i64>) -> UpdateAction + Send + 'static,
 ) -> Result<Running, Failure> {
     let updated = caller.update(key.clone(), edit);
     Ok(Box::pin(async move { Ok(Reply::Integer(updated.await?.acked.is_some().into())) }))
 }
 
-fn edit(time: Time) -> Result<Edit, CommandError> {
-    Ok(expiry(time)?.map_or(Edit::ExpireNow, |expiry| Edit::Expire(Some(expiry))))
+fn edit(time: Time) -> Result<UpdateAction, CommandError> {
+    Ok(expiry(time)?.map_or(UpdateAction::ExpireNow, |expiry| UpdateAction::Expire(Some(expiry))))
 }
 
-fn remove_end(end: Option<i64>) -> Edit {
-    end.map_or(Edit::Keep, |_| Edit::Expire(None))
+fn remove_end(end: Option<i64>) -> UpdateAction {
+    end.map_or(UpdateAction::Keep, |_| UpdateAction::Expire(None))
 }

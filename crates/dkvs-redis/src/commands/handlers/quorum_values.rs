@@ -13,7 +13,7 @@ use crate::commands::plan::Distinct;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, check_keys, each, start, start_holding};
 use crate::failure::Failure;
-use crate::keyspace::quorum::{Edit, plain, shown};
+use crate::keyspace::quorum::{UpdateAction, plain, shown};
 use crate::reply_budget::ReplyValues;
 use crate::requests::Change;
 use crate::session::Caller;
@@ -59,7 +59,7 @@ pub(crate) fn del(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
             if caller.front_end.merges(&name) {
                 Ok(caller.edit(name, vec![Command::DELETE]).await? == [StepReply::Integer(1)])
             } else {
-                Ok(caller.update(name, |_| Edit::Delete).await?.found.is_some())
+                Ok(caller.update(name, |_| UpdateAction::Delete).await?.found.is_some())
             }
         };
         let deleted = all_written(each(names, delete).await)?;

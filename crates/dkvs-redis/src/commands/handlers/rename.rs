@@ -39,7 +39,7 @@ fn move_value(
     let [from, to] = [1, 2].map(|index| RegisterName { db, key: arguments[index].clone() });
     let registers = caller.front_end.registers.clone();
     let cluster = caller.front_end.cluster.clone();
-    caller.changed_register();
+    caller.note_register_change();
     async move {
         let (fetched, _charge) = registers.fetch_for(&from, &to).await?;
         let value @ Some(_) = fetched.value else { return Err(NO_KEY) };

@@ -6,12 +6,12 @@ pub(super) use dkvs_proto::message::front_end::TopicKind::{Channel, Pattern, Sha
 
 use crate::commands::handlers::values;
 pub(super) use crate::commands::spec::Access::{All, Change, Publish, Read, Replace};
-pub(super) use crate::commands::spec::Handler::{Atomic, Both, Database, Own, Reads, Sequence};
-pub(super) use crate::commands::spec::Run::{
+pub(super) use crate::commands::spec::Execution::{
     Commands, Discard, Exec, Keys, Multi, Script, Session, Subcommand, Subscribe, Unsubscribe, Watch,
 };
+pub(super) use crate::commands::spec::Handler::{Atomic, Both, Database, Own, Reads, Sequence};
+use crate::commands::spec::{Execution, KeyPositions};
 pub(super) use crate::commands::spec::{Flags, Spec, row};
-use crate::commands::spec::{KeyPositions, Run};
 pub(super) use crate::peers::drain::WhileDraining::{Closes, Fails, FailsIfAlone};
 
 // Flags.
@@ -45,19 +45,19 @@ pub(super) const PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 
 
 // Handlers for commands that `dkvs-commands` parses and runs. All but the first need a register, or a key
 // that merges if the command does.
-pub(super) const READS_ANY: Run = Keys(Read, Reads(values::one));
-pub(super) const READS: Run = Keys(Read, Atomic(values::one));
-pub(super) const CHANGES: Run = Keys(Change, Atomic(values::one));
-pub(super) const CHANGES_SEVERAL: Run = Keys(Change, Atomic(values::several));
-pub(super) const POPS: Run = Keys(All, Atomic(values::blocking_pop));
+pub(super) const READS_ANY: Execution = Keys(Read, Reads(values::one));
+pub(super) const READS: Execution = Keys(Read, Atomic(values::one));
+pub(super) const CHANGES: Execution = Keys(Change, Atomic(values::one));
+pub(super) const CHANGES_SEVERAL: Execution = Keys(Change, Atomic(values::several));
+pub(super) const POPS: Execution = Keys(All, Atomic(values::blocking_pop));
 /// A `numkeys` tells where the keys are, so the pipeline does not know them.
-pub(super) const COUNTED: Run = Keys(All, Atomic(values::several));
+pub(super) const COUNTED: Execution = Keys(All, Atomic(values::several));
 
 /// A command with subcommands. `run` is for a request that names none.
 pub(super) const fn family(
     name: &'static str,
     subcommands: &'static [Spec],
-    run: Run,
+    run: Execution,
     help: &'static str,
 ) -> Spec {
     Spec { subcommands, ..row(name, "", TALK, NONE, run, help).arity(-2) }

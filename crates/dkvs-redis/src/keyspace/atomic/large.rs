@@ -43,7 +43,7 @@ impl Registers {
         &self,
         from: &RegisterName,
         to: &RegisterName,
-    ) -> Result<Charged<Fetched>, Failure> {
+    ) -> Result<Charged<CopySource>, Failure> {
         reply_budget::admit(&self.budget).await?;
         let mut opened = from.register(&self.cluster, None).open().await?;
         if from != to {
@@ -51,12 +51,11 @@ impl Registers {
         }
         let value = opened.slot.value;
         let charge = reply_budget::charge(&self.budget, value.as_ref().map_or(0, |value| value.bytes.len()));
-        Ok((Fetched { value, version: opened.version }, charge))
+        Ok((CopySource { value, version: opened.version }, charge))
     }
 }
 
-/// The source of a copy.
-pub(crate) struct Fetched {
+pub(crate) struct CopySource {
     pub(crate) value: Option<Value>,
     pub(crate) version: u64,
 }

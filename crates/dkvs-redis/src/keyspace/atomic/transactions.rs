@@ -50,9 +50,9 @@ const BEHIND_UNDECIDED: Failure =
 
 /// The keys that have a task, each with the transactions that the task has not seen yet.
 #[derive(Default)]
-pub(super) struct Arrivals(Mutex<KeyQueue<RegisterName, Queued>>);
+pub(super) struct Arrivals(Mutex<KeyQueue<RegisterName, QueuedTransaction>>);
 
-struct Queued {
+struct QueuedTransaction {
     transaction: Arc<Transaction>,
     caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
     /// Whether it must have a batch to itself.
@@ -100,7 +100,7 @@ impl Registers {
         transaction: Transaction,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
         let (caller, outcome) = oneshot::channel();
-        let queued = Queued { transaction: Arc::new(transaction), caller, is_alone: false };
+        let queued = QueuedTransaction { transaction: Arc::new(transaction), caller, is_alone: false };
         let was_idle = lock(&self.arrivals.0).push(name.clone(), queued);
         if was_idle {
             tokio::spawn(self.clone().serve(name));
@@ -114,7 +114,7 @@ impl Registers {
         loop {
             self.take_arrivals(&name, &mut queue);
             let outcomes = self.decide(&name, &mut queue).await;
-            for (Queued { caller, .. }, outcome) in queue.drain(..outcomes.len()).zip(outcomes) {
+            for (QueuedTransaction { caller, .. }, outcome) in queue.drain(..outcomes.len()).zip(outcomes) {
                 let charged =
                     outcome.map(|(results, len)| (results, reply_budget::charge(&self.budget, len)));
                 // A connection may have ended meanwhile.
@@ -126,12 +126,12 @@ impl Registers {
         }
     }
 
-    fn take_arrivals(&self, name: &RegisterName, queue: &mut VecDeque<Queued>) {
+    fn take_arrivals(&self, name: &RegisterName, queue: &mut VecDeque<QueuedTransaction>) {
         queue.extend(lock(&self.arrivals.0).take(name, |_| true));
     }
 
     /// The outcomes of a prefix of `queue`, after at most one write.
-    async fn decide(&self, name: &RegisterName, queue: &mut VecDeque<Queued>) -> Vec<Outcome> {
+    async fn decide(&self, name: &RegisterName, queue: &mut VecDeque<QueuedTransaction>) -> Vec<Outcome> {
         let turn = match self.wait_for_memory(name, queue).await {
             Ok(turn) => turn,
             Err(failure) => return vec![Err(failure); queue.len()],
@@ -182,9 +182,9 @@ impl Registers {
     }
 
     /// Refuses all transactions but the first `undecided` ones, so that they need not wait for the end of an outage.
-    fn refuse_behind(&self, name: &RegisterName, queue: &mut VecDeque<Queued>, undecided: usize) {
+    fn refuse_behind(&self, name: &RegisterName, queue: &mut VecDeque<QueuedTransaction>, undecided: usize) {
         self.take_arrivals(name, queue);
-        for Queued { caller, .. } in queue.drain(undecided..) {
+        for QueuedTransaction { caller, .. } in queue.drain(undecided..) {
             drop(caller.send(Err(BEHIND_UNDECIDED)));
         }
     }
@@ -193,7 +193,7 @@ impl Registers {
     async fn wait_for_memory(
         &self,
         name: &RegisterName,
-        queue: &VecDeque<Queued>,
+        queue: &VecDeque<QueuedTransaction>,
     ) -> Result<Option<Turn>, Failure> {
         if self.budget.is_overdrawn()
             && matches!(name.register(&self.cluster, None).run(&FETCH_SHORT).await?.result, Reply::Integer(_))
@@ -209,7 +209,7 @@ impl Registers {
     async fn run_batch(
         &self,
         name: &RegisterName,
-        queue: &VecDeque<Queued>,
+        queue: &VecDeque<QueuedTransaction>,
         basis: &Basis,
         pages: Option<Arc<PageMap>>,
         older_len: usize,
@@ -241,13 +241,13 @@ impl Registers {
 }
 
 /// How many transactions may share the next batch.
-fn batch_len(queue: &VecDeque<Queued>) -> usize {
+fn batch_len(queue: &VecDeque<QueuedTransaction>) -> usize {
     if queue.front().is_some_and(|first| first.is_alone) { 1 } else { queue.len().min(JOBS_MAX) }
 }
 
 /// Handles an error after which the first `len` transactions have had no effect. If they are several, none has an
 /// outcome yet, and each runs again alone.
-fn fail_or_separate(queue: &mut VecDeque<Queued>, len: usize, error: dkvs::Error) -> Vec<Outcome> {
+fn fail_or_separate(queue: &mut VecDeque<QueuedTransaction>, len: usize, error: dkvs::Error) -> Vec<Outcome> {
     if len == 1 {
         return vec![Err(error.into())];
     }
@@ -258,7 +258,7 @@ fn fail_or_separate(queue: &mut VecDeque<Queued>, len: usize, error: dkvs::Error
 }
 
 /// Whether somebody waits for one of these outcomes, and would lose data without it.
-fn must_be_known(queue: &VecDeque<Queued>, outcomes: &[Outcome]) -> bool {
+fn must_be_known(queue: &VecDeque<QueuedTransaction>, outcomes: &[Outcome]) -> bool {
     queue.iter().zip(outcomes).any(|(queued, outcome)| {
         let carries_data = outcome.as_ref().is_ok_and(|(_, len)| *len > 0);
         (carries_data || queued.transaction.must_be_known) && !queued.caller.is_closed()

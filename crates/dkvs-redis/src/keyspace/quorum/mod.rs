@@ -20,5 +20,5 @@ mod waiting;
 
 pub(crate) use self::edits::Edits;
 pub(crate) use self::reads::{Fetched, Reads, plain, shown};
-pub(crate) use self::updates::{Edit, Updated};
+pub(crate) use self::updates::{UpdateAction, Updated};
 pub(crate) use self::writes::Writes;

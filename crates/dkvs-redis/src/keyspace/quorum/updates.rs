@@ -22,7 +22,7 @@ const NOT_MATCHING: Failure = Failure::fixed(
 
 /// What a command does to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Edit {
+pub(crate) enum UpdateAction {
     Keep,
     /// Sets or clears the expiry.
     Expire(Option<Expiry>),
@@ -42,7 +42,7 @@ pub(crate) struct Updated {
 /// A queued update.
 pub(super) struct Update {
     /// Maps the value's expiry, in Unix milliseconds, to an edit.
-    pub(super) edit: Box<dyn Fn(Option<i64>) -> Edit + Send>,
+    pub(super) edit: Box<dyn Fn(Option<i64>) -> UpdateAction + Send>,
     pub(super) updater: oneshot::Sender<Outcome<Updated>>,
 }
 
@@ -73,7 +73,7 @@ pub(super) async fn run_some(
     };
     let (steps, edit) = fold(read, updates);
     let acked = match change(&name.key, &got, edit) {
-        Some(_) if got.is_merged() && edit != Edit::Delete => Err(NOT_MATCHING),
+        Some(_) if got.is_merged() && edit != UpdateAction::Delete => Err(NOT_MATCHING),
         Some(change) => backpressure
             .put(change, name.choice)
             .await
@@ -84,13 +84,13 @@ pub(super) async fn run_some(
     let updated =
         |state, acked| Updated { found: matches!(state, Presence::Ends(_)).then(|| got.clone()), acked };
     for (update, (state, edit)) in updates.drain(..steps.len()).zip(steps) {
-        let has_edited = edit != Edit::Keep;
+        let has_edited = edit != UpdateAction::Keep;
         let may_have_edited =
             |failure: &Failure| has_edited && failure.outcome() == dkvs_metrics::Outcome::Unknown;
         let result = match &acked {
             Ok(acked) => Ok(updated(state, acked.filter(|_| has_edited))),
             // If the write failed, each command sees the key as it was read.
-            Err(failure) if read.edit(&update) != Edit::Keep || may_have_edited(failure) => {
+            Err(failure) if read.edit(&update) != UpdateAction::Keep || may_have_edited(failure) => {
                 Err(failure.clone())
             }
             Err(_) => Ok(updated(read, None)),
@@ -100,20 +100,20 @@ pub(super) async fn run_some(
 }
 
 /// Applies a prefix of `updates`. Returns the state that each saw with its edit, and the net edit.
-fn fold(mut state: Presence, updates: &VecDeque<Update>) -> (Vec<(Presence, Edit)>, Edit) {
+fn fold(mut state: Presence, updates: &VecDeque<Update>) -> (Vec<(Presence, UpdateAction)>, UpdateAction) {
     let mut steps = Vec::with_capacity(updates.len());
-    let mut last = Edit::Keep;
+    let mut last = UpdateAction::Keep;
     for update in updates {
         let edit = state.edit(update);
         let next = match edit {
-            Edit::Keep => state,
-            Edit::Expire(expiry) => Presence::Ends(expiry.map(Expiry::time)),
+            UpdateAction::Keep => state,
+            UpdateAction::Expire(expiry) => Presence::Ends(expiry.map(Expiry::time)),
             // Values and deletions never share a write, because a full disk accepts only deletions.
-            Edit::ExpireNow | Edit::Delete if last != Edit::Keep => break,
-            Edit::ExpireNow | Edit::Delete => Presence::Missing,
+            UpdateAction::ExpireNow | UpdateAction::Delete if last != UpdateAction::Keep => break,
+            UpdateAction::ExpireNow | UpdateAction::Delete => Presence::Missing,
         };
         steps.push((std::mem::replace(&mut state, next), edit));
-        if edit != Edit::Keep {
+        if edit != UpdateAction::Keep {
             last = edit;
         }
     }
@@ -122,25 +122,25 @@ fn fold(mut state: Presence, updates: &VecDeque<Update>) -> (Vec<(Presence, Edit
 
 /// The write for an edit. A value is rewritten with the read's context and its original timestamp, so it cannot hide a
 /// concurrent write.
-fn change(key: &Bytes, got: &Got, edit: Edit) -> Option<Change> {
+fn change(key: &Bytes, got: &Got, edit: UpdateAction) -> Option<Change> {
     let context = Some(got.context().clone());
     match edit {
-        Edit::Keep => None,
-        Edit::Expire(expires) => {
+        UpdateAction::Keep => None,
+        UpdateAction::Expire(expires) => {
             let (value, version) = shown(got)?;
             let written = Some(version.written);
             Some(Change { expires, context, written, ..Change::set(key.clone(), value.clone()) })
         }
-        Edit::ExpireNow => Some(Change { context, ..Change::delete(key.clone()) }),
-        Edit::Delete => Some(Change::delete(key.clone())),
+        UpdateAction::ExpireNow => Some(Change { context, ..Change::delete(key.clone()) }),
+        UpdateAction::Delete => Some(Change::delete(key.clone())),
     }
 }
 
 impl Presence {
-    fn edit(self, update: &Update) -> Edit {
+    fn edit(self, update: &Update) -> UpdateAction {
         match self {
-            Self::Unseen if (update.edit)(None) == Edit::Delete => Edit::Delete,
-            Self::Missing | Self::Unseen => Edit::Keep,
+            Self::Unseen if (update.edit)(None) == UpdateAction::Delete => UpdateAction::Delete,
+            Self::Missing | Self::Unseen => UpdateAction::Keep,
             Self::Ends(end) => (update.edit)(end),
         }
     }

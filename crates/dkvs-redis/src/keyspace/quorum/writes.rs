@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::reads::Reads;
-use super::updates::{self, Edit, Update, Updated};
+use super::updates::{self, Update, UpdateAction, Updated};
 use super::waiting::{Outcome, QueueName, answered, tell};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Backpressure;
@@ -80,7 +80,7 @@ impl Writes {
         self: &Arc<Self>,
         key: Bytes,
         choice: QuorumChoice,
-        edit: Box<dyn Fn(Option<i64>) -> Edit + Send>,
+        edit: Box<dyn Fn(Option<i64>) -> UpdateAction + Send>,
     ) -> impl Future<Output = Result<Arc<Updated>, Failure>> + use<> {
         let (updater, updated) = oneshot::channel();
         self.add(key, choice, WriteOrUpdate::Update(Update { edit, updater }));
