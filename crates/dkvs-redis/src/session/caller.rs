@@ -54,13 +54,13 @@ impl Caller {
         }
     }
 
-    /// Starts a read-modify-write. If the key has a value, `edit` is called with its expiry.
+    /// Starts a read-modify-write. If the key has a value, `decide` is called with its expiry.
     pub(crate) fn update(
         &self,
         key: Bytes,
-        edit: impl Fn(Option<i64>) -> UpdateAction + Send + 'static,
+        decide: impl Fn(Option<i64>) -> UpdateAction + Send + 'static,
     ) -> BoxFuture<'static, Result<Arc<Updated>, Failure>> {
-        let updating = self.front_end.writes.update(key.clone(), self.quorum_choice, Box::new(edit));
+        let updating = self.front_end.writes.update(key.clone(), self.quorum_choice, Box::new(decide));
         let recent_writes = self.recent_writes.clone();
         Box::pin(async move {
             let updated = updating.await?;

@@ -23,18 +23,18 @@ pub(crate) fn expire(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fa
     else {
         unreachable!("the table has this handler only for EXPIRE and its kin");
     };
-    let edit = edit(time)?;
+    let action = action(time)?;
     let time = time.at(time::now())?.min(i64::try_from(EXPIRES_MAX).unwrap_or(i64::MAX));
-    count_edit(
+    count_update(
         caller,
         &arguments[1],
-        move |end| if conditions.allow(end, time) { edit } else { UpdateAction::Keep },
+        move |end| if conditions.allow(end, time) { action } else { UpdateAction::Keep },
     )
 }
 
 /// `PERSIST key`
 pub(crate) fn persist(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    count_edit(caller, &arguments[1], remove_end)
+    count_update(caller, &arguments[1], remove_end)
 }
 
 /// `GETEX key [EX seconds | PX milliseconds | EXAT time | PXAT time | PERSIST]`
@@ -42,14 +42,14 @@ pub(crate) fn getex(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fai
     let Command::String(StringCommand::GetEx(lifetime)) = Command::parse(b"getex", &arguments[2..])? else {
         unreachable!("GETEX is parsed as itself");
     };
-    let edit = lifetime.and_then(|lifetime| match lifetime {
+    let action = lifetime.and_then(|lifetime| match lifetime {
         Lifetime::Keep => Ok(UpdateAction::Keep),
         Lifetime::Forever => Ok(UpdateAction::Expire(None)),
-        Lifetime::Until(time) => edit(time),
+        Lifetime::Until(time) => action(time),
     });
-    let updated = caller.update(arguments[1].clone(), move |end| match edit {
+    let updated = caller.update(arguments[1].clone(), move |end| match action {
         Ok(UpdateAction::Expire(None)) => remove_end(end),
-        edit => edit.unwrap_or(UpdateAction::Keep),
+        action => action.unwrap_or(UpdateAction::Keep),
     });
     Ok(Box::pin(async move {
         let updated = updated.await?;
@@ -58,7 +58,7 @@ pub(crate) fn getex(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fai
             return Ok(Reply::Null);
         };
         // Like Redis, report an invalid time only if there is a value.
-        Ok(edit.map(|_| Reply::Bulk(value.clone()))?)
+        Ok(action.map(|_| Reply::Bulk(value.clone()))?)
     }))
 }
 
@@ -75,17 +75,17 @@ pub(crate) fn expiry(asked: Time) -> Result<Option<Expiry>, CommandError> {
     }))
 }
 
-/// Replies 1 if the value was edited, and otherwise 0.
-fn count_edit(
+/// Replies 1 if the value was changed, and otherwise 0.
+fn count_update(
     caller: &Caller,
     key: &Bytes,
-    edit: impl Fn(Option<i64>) -> UpdateAction + Send + 'static,
+    decide: impl Fn(Option<i64>) -> UpdateAction + Send + 'static,
 ) -> Result<Running, Failure> {
-    let updated = caller.update(key.clone(), edit);
+    let updated = caller.update(key.clone(), decide);
     Ok(Box::pin(async move { Ok(Reply::Integer(updated.await?.acked.is_some().into())) }))
 }
 
-fn edit(time: Time) -> Result<UpdateAction, CommandError> {
+fn action(time: Time) -> Result<UpdateAction, CommandError> {
     Ok(expiry(time)?.map_or(UpdateAction::ExpireNow, |expiry| UpdateAction::Expire(Some(expiry))))
 }
 

@@ -1,5 +1,8 @@
 //! Read-modify-write commands, which delete a value or change its expiry. Those of one key share a read and a write.
 //!
+//! ```text
+//!   read the key ──> apply the updates in order, in memory ──> write the last action ──> answer each update
+//! ```
 //! Each applies to the result of the one before, and only the final result is written. As concurrent writes they would
 //! each leave a sibling, and every `DEL` would count the key.
 
@@ -35,24 +38,33 @@ pub(crate) enum UpdateAction {
 pub(crate) struct Updated {
     /// The read, if the key had a value when this command was applied.
     pub(crate) found: Option<Arc<Fetched>>,
-    /// The number of owners that acknowledged the edit. `None` if nothing was edited.
+    /// The number of owners that acknowledged the write. `None` if this command has changed nothing.
     pub(crate) acked: Option<usize>,
 }
 
 /// A queued update.
 pub(super) struct Update {
-    /// Maps the value's expiry, in Unix milliseconds, to an edit.
-    pub(super) edit: Box<dyn Fn(Option<i64>) -> UpdateAction + Send>,
+    /// Maps the value's expiry, in Unix milliseconds, to an action.
+    pub(super) decide: Box<dyn Fn(Option<i64>) -> UpdateAction + Send>,
     pub(super) updater: oneshot::Sender<Outcome<Updated>>,
 }
 
 /// All that an update sees of a key: whether it has a value, and its expiry.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Presence {
+#[derive(Clone, Copy)]
+enum KeyState {
     Missing,
-    /// Missing here, but it may have been written in another datacenter. A deletion has to hide that write.
-    Unseen,
-    Ends(Option<i64>),
+    /// Missing here, but it may have been written in another datacenter.
+    MissingHere,
+    Present {
+        expires: Option<i64>,
+    },
+}
+
+/// An update that was applied in memory.
+struct AppliedUpdate {
+    /// What the updates before it have left.
+    seen: KeyState,
+    action: UpdateAction,
 }
 
 /// Answers a non-empty prefix of `updates` with one read and at most one write.
@@ -66,67 +78,76 @@ pub(super) async fn run_some(
         Ok(got) => got,
         Err(failure) => return tell(updates.drain(..).map(|update| update.updater), Err(failure)),
     };
-    let read = match shown(&got) {
-        Some(_) => Presence::Ends(expires(&got)),
-        None if backpressure.has_far_writers() => Presence::Unseen,
-        None => Presence::Missing,
+    let stored = match shown(&got) {
+        Some(_) => KeyState::Present { expires: expires(&got) },
+        None if backpressure.has_far_writers() => KeyState::MissingHere,
+        None => KeyState::Missing,
     };
-    let (steps, edit) = fold(read, updates);
-    let acked = match change(&name.key, &got, edit) {
-        Some(_) if got.is_merged() && edit != UpdateAction::Delete => Err(NOT_MATCHING),
-        Some(change) => backpressure
-            .put(change, name.choice)
-            .await
-            .map(|written| Some(written.acked().len()))
-            .map_err(Failure::from),
-        None => Ok(None),
-    };
-    let updated =
-        |state, acked| Updated { found: matches!(state, Presence::Ends(_)).then(|| got.clone()), acked };
-    for (update, (state, edit)) in updates.drain(..steps.len()).zip(steps) {
-        let has_edited = edit != UpdateAction::Keep;
-        let may_have_edited =
-            |failure: &Failure| has_edited && failure.outcome() == dkvs_metrics::Outcome::Unknown;
-        let result = match &acked {
-            Ok(acked) => Ok(updated(state, acked.filter(|_| has_edited))),
-            // If the write failed, each command sees the key as it was read.
-            Err(failure) if read.edit(&update) != UpdateAction::Keep || may_have_edited(failure) => {
+
+    let (applied, last_action) = apply_prefix(stored, updates);
+    let written = write(backpressure, name, &got, last_action).await;
+
+    for (update, AppliedUpdate { seen, action }) in updates.drain(..applied.len()).zip(applied) {
+        let has_changed = action != UpdateAction::Keep;
+        let result = match &written {
+            Ok(acked) if has_changed => Ok(Updated::new(&got, seen, *acked)),
+            Ok(_) => Ok(Updated::new(&got, seen, None)),
+            // The updates before it have failed, so it meets the stored key, and would have to change that.
+            Err(failure) if update.action_on(stored) != UpdateAction::Keep => Err(failure.clone()),
+            // The write may still take effect, and this update with it.
+            Err(failure) if has_changed && failure.outcome() == dkvs_metrics::Outcome::Unknown => {
                 Err(failure.clone())
             }
-            Err(_) => Ok(updated(read, None)),
+            // It leaves the stored key alone, so the read is enough for its reply.
+            Err(_) => Ok(Updated::new(&got, stored, None)),
         };
         tell([update.updater], result);
     }
 }
 
-/// Applies a prefix of `updates`. Returns the state that each saw with its edit, and the net edit.
-fn fold(mut state: Presence, updates: &VecDeque<Update>) -> (Vec<(Presence, UpdateAction)>, UpdateAction) {
-    let mut steps = Vec::with_capacity(updates.len());
-    let mut last = UpdateAction::Keep;
+/// Applies as many updates as can share a write. Also returns the last action other than `Keep`, if there is one. That
+/// overrides all before it.
+fn apply_prefix(mut state: KeyState, updates: &VecDeque<Update>) -> (Vec<AppliedUpdate>, UpdateAction) {
+    let mut applied = Vec::with_capacity(updates.len());
+    let mut last_action = UpdateAction::Keep;
     for update in updates {
-        let edit = state.edit(update);
-        let next = match edit {
-            UpdateAction::Keep => state,
-            UpdateAction::Expire(expiry) => Presence::Ends(expiry.map(Expiry::time)),
+        let action = update.action_on(state);
+        let deletes = matches!(action, UpdateAction::ExpireNow | UpdateAction::Delete);
+        if deletes && last_action != UpdateAction::Keep {
             // Values and deletions never share a write, because a full disk accepts only deletions.
-            UpdateAction::ExpireNow | UpdateAction::Delete if last != UpdateAction::Keep => break,
-            UpdateAction::ExpireNow | UpdateAction::Delete => Presence::Missing,
-        };
-        steps.push((std::mem::replace(&mut state, next), edit));
-        if edit != UpdateAction::Keep {
-            last = edit;
+            break;
+        }
+        applied.push(AppliedUpdate { seen: state, action });
+        state = state.after(action);
+        if action != UpdateAction::Keep {
+            last_action = action;
         }
     }
-    (steps, last)
+    (applied, last_action)
 }
 
-/// The write for an edit. A value is rewritten with the read's context and its original timestamp, so it cannot hide a
-/// concurrent write.
-fn change(key: &Bytes, got: &Got, edit: UpdateAction) -> Option<Change> {
+/// Returns how many owners have acknowledged the action, or `None` if it needs no write.
+async fn write(
+    backpressure: &Arc<Backpressure>,
+    name: &QueueName,
+    got: &Got,
+    action: UpdateAction,
+) -> Result<Option<usize>, Failure> {
+    let Some(change) = change_for(&name.key, got, action) else { return Ok(None) };
+    if got.is_merged() && action != UpdateAction::Delete {
+        // Only an edit can change the expiry of a counter or a collection. A put would replace it.
+        return Err(NOT_MATCHING);
+    }
+    let written = backpressure.put(change, name.choice).await?;
+    Ok(Some(written.acked().len()))
+}
+
+fn change_for(key: &Bytes, got: &Got, action: UpdateAction) -> Option<Change> {
     let context = Some(got.context().clone());
-    match edit {
+    match action {
         UpdateAction::Keep => None,
         UpdateAction::Expire(expires) => {
+            // With the read's context and its original timestamp, the value cannot hide a concurrent write.
             let (value, version) = shown(got)?;
             let written = Some(version.written);
             Some(Change { expires, context, written, ..Change::set(key.clone(), value.clone()) })
@@ -136,12 +157,33 @@ fn change(key: &Bytes, got: &Got, edit: UpdateAction) -> Option<Change> {
     }
 }
 
-impl Presence {
-    fn edit(self, update: &Update) -> UpdateAction {
-        match self {
-            Self::Unseen if (update.edit)(None) == UpdateAction::Delete => UpdateAction::Delete,
-            Self::Missing | Self::Unseen => UpdateAction::Keep,
-            Self::Ends(end) => (update.edit)(end),
+impl Update {
+    fn action_on(&self, state: KeyState) -> UpdateAction {
+        match state {
+            KeyState::Present { expires } => (self.decide)(expires),
+            // A deletion has to hide a write that is still on its way from another datacenter.
+            KeyState::MissingHere if (self.decide)(None) == UpdateAction::Delete => UpdateAction::Delete,
+            KeyState::MissingHere | KeyState::Missing => UpdateAction::Keep,
         }
+    }
+}
+
+impl KeyState {
+    fn after(self, action: UpdateAction) -> Self {
+        match action {
+            UpdateAction::Keep => self,
+            UpdateAction::Expire(expiry) => Self::Present { expires: expiry.map(Expiry::time) },
+            UpdateAction::ExpireNow | UpdateAction::Delete => Self::Missing,
+        }
+    }
+}
+
+impl Updated {
+    fn new(got: &Arc<Fetched>, seen: KeyState, acked: Option<usize>) -> Self {
+        let found = match seen {
+            KeyState::Present { .. } => Some(got.clone()),
+            KeyState::Missing | KeyState::MissingHere => None,
+        };
+        Self { found, acked }
     }
 }

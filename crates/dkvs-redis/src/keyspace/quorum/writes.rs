@@ -75,15 +75,15 @@ impl Writes {
         Either::Left(answered(written))
     }
 
-    /// Starts a read-modify-write. If the key has a value, `edit` is called with its expiry.
+    /// Starts a read-modify-write. If the key has a value, `decide` is called with its expiry.
     pub(crate) fn update(
         self: &Arc<Self>,
         key: Bytes,
         choice: QuorumChoice,
-        edit: Box<dyn Fn(Option<i64>) -> UpdateAction + Send>,
+        decide: Box<dyn Fn(Option<i64>) -> UpdateAction + Send>,
     ) -> impl Future<Output = Result<Arc<Updated>, Failure>> + use<> {
         let (updater, updated) = oneshot::channel();
-        self.add(key, choice, WriteOrUpdate::Update(Update { edit, updater }));
+        self.add(key, choice, WriteOrUpdate::Update(Update { decide, updater }));
         answered(updated)
     }
 
