@@ -59,7 +59,7 @@ impl CollectionCommand {
     }
 
     /// Repeats on a record what the command has done to its value.
-    pub(crate) fn edit(
+    pub(crate) fn write_intent(
         &self,
         editor: &mut Editor<'_>,
         before: Option<&Value>,

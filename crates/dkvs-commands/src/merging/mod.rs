@@ -2,6 +2,15 @@
 //!
 //! A command runs on the value that the record shows, as it would on a register. That gives its reply. Then its intent
 //! is written into the record's [parts](dkvs_core::merging): an increment stays an increment, whatever sum it has seen.
+//!
+//! For example, server B runs `INCR` on a counter to which A has added 5 and B has added 2:
+//!
+//! ```text
+//!   shown          the shares A: 5, B: 2 show the string "7"
+//!   reply_to       INCR makes "8" of a copy of that string, and replies 8
+//!   write_intent   the shares become A: 5, B: 3
+//! ```
+//! Storing "8" would lose an increment that A makes at the same time. Changing only B's share does not.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -17,6 +26,9 @@ use crate::expiry::Lifetime;
 use crate::reply::{Class, Reply};
 use crate::slot::Slot;
 use crate::strings::StringCommand;
+
+/// A counter is stored like a hash with one field, which has this name.
+const COUNTER_NAME: &[u8] = &[];
 
 /// Runs commands on one record.
 pub struct MergingRun<'a> {
@@ -103,14 +115,8 @@ impl<'a> MergingRun<'a> {
         if let Command::Create(value) = command {
             return self.create(value.clone());
         }
-        let mut slot = Slot::new(self.slot.value.clone(), self.slot.now);
-        let edited = reply_to(command, &mut slot, self.editor.now())
-            .and_then(|reply| self.edit(command, &slot).map(|()| reply));
-        match edited {
-            Ok(reply) => {
-                self.slot = slot;
-                reply
-            }
+        match self.try_run(command) {
+            Ok(reply) => reply,
             Err(error @ (CommandError::NotInteger | CommandError::FieldNotInteger)) => {
                 self.add_beyond_64_bits(command).unwrap_or(Reply::Error(error))
             }
@@ -118,12 +124,21 @@ impl<'a> MergingRun<'a> {
         }
     }
 
+    fn try_run(&mut self, command: &Command) -> Result<Reply, CommandError> {
+        // On a copy, so that a command that fails leaves nothing for the next one to see.
+        let mut after = Slot::new(self.slot.value.clone(), self.slot.now);
+        let reply = reply_to(command, &mut after, self.editor.now())?;
+        self.write_intent(command, &after)?;
+        self.slot = after;
+        Ok(reply)
+    }
+
     /// Concurrent increments can take a sum beyond 64 bits, which a register's commands do not take for a number. An
     /// increment may bring it back. `None` if the value is really no number.
     fn add_beyond_64_bits(&mut self, command: &Command) -> Option<Reply> {
         let now = self.editor.now();
         let (name, by, ttl_ms) = if let Command::Add { by, ttl_ms } = command {
-            (&[][..], *by, *ttl_ms)
+            (COUNTER_NAME, *by, *ttl_ms)
         } else if let Command::Collection(command) = command {
             command.increment().map(|(field, by)| (field, by, None))?
         } else {
@@ -153,7 +168,7 @@ impl<'a> MergingRun<'a> {
     }
 
     /// Makes the record show `after`, which is the command's result.
-    fn edit(&mut self, command: &Command, after: &Slot) -> Result<(), CommandError> {
+    fn write_intent(&mut self, command: &Command, after: &Slot) -> Result<(), CommandError> {
         let replaces = matches!(command, Command::Store { .. } | Command::String(StringCommand::Set { .. }));
         let expires = after.expires().map(|at| at.min(EXPIRES_MAX));
         if let Command::Collection(command) = command {
@@ -171,13 +186,15 @@ impl<'a> MergingRun<'a> {
         if replaces {
             self.store(value, expires)?;
         } else if let Command::Collection(command) = command {
-            command.edit(&mut self.editor, self.slot.value.as_ref(), value)?;
+            command.write_intent(&mut self.editor, self.slot.value.as_ref(), value)?;
         } else if let Command::Add { by, .. } = command {
-            self.editor.add(Kind::STRING, &[], *by);
+            // The amount, not the sum in `value`, so that concurrent increments add up.
+            self.editor.add(Kind::STRING, COUNTER_NAME, *by);
             if after.expires() != self.slot.expires() {
                 self.editor.expire(Kind::STRING, expires);
             }
         } else if after.is_changed {
+            // All other commands that merge change only the expiry.
             self.editor.expire(value.kind, expires);
         }
         Ok(())
@@ -203,7 +220,7 @@ pub fn merged_value(reading: &MergedValue<'_>) -> Option<Value> {
     Some(Value { kind: reading.kind(), bytes, expires: reading.expires() })
 }
 
-/// Of plain siblings, commands see the last write.
+/// The value that a record shows. Of plain siblings, commands see the last write.
 fn shown(record: &Record, now: WallMs) -> Option<Value> {
     if let Some(reading) = MergedValue::of(record, now) {
         return merged_value(&reading);
@@ -212,6 +229,7 @@ fn shown(record: &Record, now: WallMs) -> Option<Value> {
     Some(Value { expires: last.write.expires, ..Value::string(last.write.body.value()?.clone()) })
 }
 
+/// Runs a command on `slot` as a register would, but within the limits of a key that merges.
 fn reply_to(command: &Command, slot: &mut Slot, now: WallMs) -> Result<Reply, CommandError> {
     if !command.merges() {
         return Err(CommandError::NeedsAgreement);

@@ -31,6 +31,7 @@ pub(crate) fn begin(
     arguments: &[Bytes],
 ) -> Result<Running, Failure> {
     match (handler, keyspace) {
+        // `SET`, `EXPIRE` and the like on a key that merges.
         (Handler::Both(plan, plain), Keyspace::Quorum)
             if merging::is_edit(&caller.front_end, spec, arguments) =>
         {
@@ -40,9 +41,12 @@ pub(crate) fn begin(
         }
         (Handler::Own(start), _) | (Handler::Both(_, start), Keyspace::Quorum) => start(caller, arguments),
         (Handler::Database(start), _) => start(caller, keyspace, arguments),
-        // Another database would not cure a mistake in the arguments, so the plan comes first.
-        (Handler::Atomic(plan), Keyspace::Quorum) => {
-            run(caller, keyspace, merging::admitted(&caller.front_end, spec, plan(arguments)?)?)
+        // `INCR`, `HSET` and the like, which quorum keys run only if they merge.
+        (Handler::Atomic(planner), Keyspace::Quorum) => {
+            // Another database would not cure a mistake in the arguments, so that is reported first.
+            let plan = planner(arguments)?;
+            let plan = merging::admitted(&caller.front_end, spec, plan)?;
+            run(caller, keyspace, plan)
         }
         (Handler::Sequence(_), Keyspace::Quorum) => Err(caller.front_end.refuse(&spec.name.to_uppercase())),
         (Handler::Sequence(start), Keyspace::Atomic(db)) => start(caller, db, arguments),
@@ -201,6 +205,7 @@ pub(crate) fn run_step(
     command: Command,
 ) -> impl Future<Output = Result<Charged<StepReply>, Failure>> + use<> {
     match keyspace {
+        // The key merges: changes of plain quorum keys have handlers of their own.
         Keyspace::Quorum if command.class() != Class::Read => {
             let replies = caller.edit(key, vec![command]);
             Either::Right(async move { Ok((replies.await?.remove(0), None)) }.boxed())

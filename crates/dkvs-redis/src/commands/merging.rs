@@ -2,6 +2,12 @@
 //!
 //! A command does if its keys match `redis_merge_keys`, and it needs no agreement. It then follows its plan for
 //! registers: a read runs on the result of a get, and a change is an [edit](crate::keyspace::quorum::Edits).
+//!
+//! `INCR visits` takes these steps:
+//! 1. [`begin`](super::execute::begin) parses it into a plan with one `Command::Add`, which [`admitted`] lets pass.
+//! 2. [`run_step`](super::execute::run_step) queues that command for its key.
+//! 3. The commands in that queue go to an owner as one edit.
+//! 4. The owner reads a quorum, runs them with [`dkvs_commands::MergingRun`], and replicates the record like a put.
 
 use bytes::Bytes;
 
@@ -19,14 +25,16 @@ pub(crate) fn is_edit(front_end: &FrontEnd, spec: &Spec, arguments: &[Bytes]) ->
         && front_end.merges(&arguments[1])
 }
 
-/// Passes a plan that quorum keys can run, and refuses any other with its cures.
+/// Passes a plan that quorum keys can run, and refuses any other with an error that says what to do.
 pub(crate) fn admitted(front_end: &FrontEnd, spec: &Spec, plan: Plan) -> Result<Plan, Failure> {
     let refusal = || front_end.refuse(&spec.name.to_uppercase());
     if !plan.merges() {
-        Err(refusal())
-    } else if plan.steps.iter().all(|step| front_end.merges(&step.key)) {
-        Ok(plan)
-    } else {
-        Err(refusal().or_merge())
+        // It needs agreement, as `SETNX` does, so only a register helps.
+        return Err(refusal());
     }
+    if !plan.steps.iter().all(|step| front_end.merges(&step.key)) {
+        // Here a pattern in `redis_merge_keys` would help too.
+        return Err(refusal().or_merge());
+    }
+    Ok(plan)
 }

@@ -1,4 +1,7 @@
 //! Serializes the changes of each key that merges. All that wait go to its owner as one edit, in their order.
+//!
+//! The owner queues edits by key once more. The queue here keeps the order of a pipeline, and saves requests. The one
+//! there lets the edits of all front ends and clients share a read and a write.
 
 use std::slice;
 use std::sync::{Arc, Mutex};
