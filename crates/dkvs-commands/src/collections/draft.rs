@@ -19,7 +19,7 @@ use crate::slot::Slot;
 pub(super) struct Draft<'a> {
     /// The collection before the command. It is empty if the key has no value.
     pub(super) table: Table<'a>,
-    /// `Some(None)` if the last element is gone.
+    /// The new flat value or descriptor. `Some(None)` if the last element is gone.
     written: Option<Option<Bytes>>,
     keeps_expiry: bool,
     /// Whether the cluster has pages, so that a flat result may be longer than a stored value.
@@ -27,6 +27,7 @@ pub(super) struct Draft<'a> {
 }
 
 impl Draft<'_> {
+    /// Runs `command` on the collection in `slot`, which must be of one of `kinds`, and stores what it has written.
     pub(super) fn with(
         slot: &mut Slot,
         pager: Option<&Pager<'_>>,

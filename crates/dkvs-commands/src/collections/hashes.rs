@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::draft::{Draft, one};
 use super::edit::TableEdit;
 use super::flat::Element;
-use super::plain::merged;
+use super::plain::last_of_each_name;
 use super::random::Sample;
 use super::scan::Scan;
 use super::shown::Shown;
@@ -143,16 +143,22 @@ impl HashCommand {
     }
 }
 
-/// Returns the number of new fields.
+/// `HSET`, on a flat or a paged hash. Returns the number of new fields.
 fn set(draft: &mut Draft<'_>, pairs: &Items) -> Result<usize, CommandError> {
     let hash = draft.table;
     let mut words = pairs.words();
+    let fields = std::iter::from_fn(|| Some(Element::field(words.next()?, words.next()?)));
     let mut edit = TableEdit::default();
-    for entry in merged(std::iter::from_fn(|| Some(Element::field(words.next()?, words.next()?)))) {
-        let position = hash.position(entry.name);
-        edit.removed.extend(position.map(one));
-        edit.added.push((position.unwrap_or(hash.len()), entry));
+    for field in last_of_each_name(fields) {
+        // A hash lists its fields in the order of their insertion, so one that exists keeps its place.
+        if let Some(position) = hash.position(field.name) {
+            edit.removed.push(one(position));
+            edit.added.push((position, field));
+        } else {
+            edit.added.push((hash.len(), field));
+        }
     }
-    let added = edit.added.len() - edit.removed.len();
-    draft.apply(edit).map(|()| added)
+    let new_fields = edit.added.len() - edit.removed.len();
+    draft.apply(edit)?;
+    Ok(new_fields)
 }

@@ -10,7 +10,7 @@ use dkvs_core::register::{Kind, Value};
 use super::command::{CollectionCommand, Operation};
 use super::flat::{Element, Flat, set_order};
 use super::hashes::HashCommand;
-use super::plain::{Collection, merged};
+use super::plain::{Collection, last_of_each_name};
 use super::sets::SetCommand;
 use super::sorted_sets::SortedSetCommand;
 use crate::error::CommandError;
@@ -72,8 +72,10 @@ impl CollectionCommand {
             Some(Intent::Insert(names)) => {
                 let written =
                     names.into_iter().filter_map(|name| after.position(name)).map(|at| after.entry(at));
-                editor
-                    .insert(kind, merged(written).into_iter().map(|element| member(kind, element)).collect());
+                editor.insert(
+                    kind,
+                    last_of_each_name(written).into_iter().map(|element| member(kind, element)).collect(),
+                );
             }
             Some(Intent::Add(name, by)) => editor.add(kind, name, by),
             Some(Intent::Remove) if after.len() < len_before => {

@@ -38,6 +38,15 @@ pub(crate) struct Paged<'a> {
     tree: Tree<'a>,
 }
 
+/// A new entry, and the position before which it goes. It sorts as the tree does: by key, then by name.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PlacedEntry<'a> {
+    key: u64,
+    name: &'a [u8],
+    position: usize,
+    entry: Vec<u8>,
+}
+
 impl<'a> Paged<'a> {
     /// `None` unless the value is a descriptor.
     pub(crate) fn of(value: Option<&Value>, pager: Option<&'a Pager<'a>>) -> Option<Self> {
@@ -162,7 +171,7 @@ impl<'a> Paged<'a> {
         (self.elements(start..end), next)
     }
 
-    /// The new descriptor. `None` if no element is left.
+    /// Writes the pages that an edit changes, and returns the new descriptor. `None` if no element is left.
     pub(super) fn apply(
         &self,
         TableEdit { removed, added }: TableEdit<'_>,
@@ -172,36 +181,48 @@ impl<'a> Paged<'a> {
         }
         let mut splice = Splice { removed, added: Vec::new() };
         if self.kind == Kind::SORTED_SET {
+            // Each member has a second entry, by which its name is found.
             let members = splice.removed.iter().flat_map(|positions| self.elements(positions.clone()));
             let by_name: Vec<_> = members.map(|member| self.rank_by_name(member.name)).collect();
             splice.removed.extend(by_name.into_iter().map(|position| position..position + 1));
         }
+        // Only lists and sorted sets have entries at the positions that the command has chosen.
         let ordered = |&(position, element)| Some((position, ordered_entry(self.kind, element)?));
         splice.added.extend(added.iter().filter_map(ordered));
 
         let mut insertions = self.descriptor.insertions;
         if self.kind != Kind::LIST {
-            let mut hashed = Vec::with_capacity(added.len());
-            for (position, element) in added {
-                let (position, number) = if self.kind == Kind::HASH && position < self.len() {
-                    (position, insertion(self.tree.entry(position)))
-                } else {
-                    insertions = insertions.wrapping_add(1);
-                    (self.rank_by_name(element.name), insertions)
-                };
-                hashed.push((
-                    hash(element.name),
-                    element.name,
-                    position,
-                    hashed_entry(self.kind, element, number),
-                ));
-            }
-            hashed.sort_unstable();
-            splice.added.extend(hashed.into_iter().map(|(_, _, position, entry)| (position, entry)));
+            let hashed = self.place_by_hash(added, &mut insertions);
+            splice.added.extend(hashed.into_iter().map(|placed| (placed.position, placed.entry)));
         }
-        let describe =
-            |root| Descriptor { root, flat_len: flat_len(self.kind, root), insertions, ..self.descriptor };
-        Ok(splice.apply(&self.tree)?.map(|root| describe(root).encode()))
+        let Some(root) = splice.apply(&self.tree)? else { return Ok(None) };
+        let descriptor =
+            Descriptor { root, flat_len: flat_len(self.kind, root), insertions, ..self.descriptor };
+        Ok(Some(descriptor.encode()))
+    }
+
+    /// Finds the places of added elements among the [`hashed`](Self::hashed) entries, and counts their `insertions`.
+    fn place_by_hash<'e>(
+        &self,
+        added: Vec<(usize, Element<'e>)>,
+        insertions: &mut u64,
+    ) -> Vec<PlacedEntry<'e>> {
+        let mut placed = Vec::with_capacity(added.len());
+        for (position, element) in added {
+            let replaces_field = self.kind == Kind::HASH && position < self.len();
+            let (position, number) = if replaces_field {
+                // It keeps its number, and so its place in the reply to `HGETALL`.
+                (position, insertion(self.tree.entry(position)))
+            } else {
+                *insertions = insertions.wrapping_add(1);
+                (self.rank_by_name(element.name), *insertions)
+            };
+            let entry = hashed_entry(self.kind, element, number);
+            placed.push(PlacedEntry { key: hash(element.name), name: element.name, position, entry });
+        }
+        // Several may fall between the same two old entries, and a splice adds those in the order given.
+        placed.sort_unstable();
+        placed
     }
 
     /// The positions of the entries that are ordered by the hashes of their names.

@@ -82,10 +82,12 @@ impl Collection {
 
     fn encode_within(&self, len_max: usize) -> Result<Bytes, CommandError> {
         let entries = match self {
-            Self::Hash(fields) => merged(fields.iter().map(|(name, value)| Element::field(name, value))),
+            Self::Hash(fields) => {
+                last_of_each_name(fields.iter().map(|(name, value)| Element::field(name, value)))
+            }
             Self::List(elements) => elements.iter().map(|element| Element::named(element)).collect(),
             Self::Set(members) => {
-                let mut entries = merged(members.iter().map(|member| Element::named(member)));
+                let mut entries = last_of_each_name(members.iter().map(|member| Element::named(member)));
                 entries.sort_by_cached_key(|entry| set_order(entry.name));
                 entries
             }
@@ -93,7 +95,8 @@ impl Collection {
                 return Err(CommandError::NotFloat);
             }
             Self::SortedSet(members) => {
-                let mut entries = merged(members.iter().map(|(name, score)| Element::scored(name, *score)));
+                let mut entries =
+                    last_of_each_name(members.iter().map(|(name, score)| Element::scored(name, *score)));
                 entries.sort_unstable_by(Element::by_score);
                 entries
             }
@@ -105,7 +108,7 @@ impl Collection {
 }
 
 /// The last entry of each name, at the place of the first.
-pub(super) fn merged<'a>(entries: impl Iterator<Item = Element<'a>>) -> Vec<Element<'a>> {
+pub(super) fn last_of_each_name<'a>(entries: impl Iterator<Item = Element<'a>>) -> Vec<Element<'a>> {
     let mut merged = Vec::new();
     let mut indices = BTreeMap::new();
     for entry in entries {

@@ -12,6 +12,13 @@
 //! - A server runs commands with a [`Runner`]. Only it turns a flat collection into pages, and back.
 //! - A transaction runs them with a [`Journal`]. Its pages are scratch: the proposer replays its commands. Positions do
 //!   not depend on how entries are divided into pages, so both get the same result.
+//!
+//! The register's value is only a *descriptor*, which names the root. An `HSET` in a large hash takes these steps:
+//! 1. [`Runner::change`] runs the command with a `Pager`, which reads stored pages and collects new ones.
+//! 2. `set` in `collections/hashes.rs` looks up the field, and lists what to remove and to add, as for a small hash.
+//! 3. `Paged::apply` in `collections/paged.rs` encodes that as entries of the tree.
+//! 4. `Splice::apply` copies the leaf and the path to it. The new root goes into a new descriptor.
+//! 5. [`Runner::finish`] returns the new pages, which the proposer sends to the owners along with the descriptor.
 
 mod runner;
 

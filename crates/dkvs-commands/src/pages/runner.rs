@@ -66,6 +66,7 @@ impl<'a> Runner<'a> {
         if slot.is_changed
             && let Some(stored) = command.stored_value()
         {
+            // The whole value was replaced, so later changes build on its tree.
             self.base.set(Descriptor::of(stored));
         }
         let may_fit_alone = others_len > 0 && pager.made_len.get() <= others_len + CHANGE_LEN_MAX;
@@ -88,14 +89,18 @@ impl<'a> Runner<'a> {
     /// Ends a proposal whose last command has left `value`, and counts its garbage there. `None` if it has no pages.
     pub fn finish(self, value: &mut Value) -> Option<Delta> {
         let mut descriptor = Descriptor::of(value)?;
+        // A later command may have replaced the pages of an earlier one.
         let pages = reachable(descriptor.root.id, &mut self.pager.made.take());
+        // A whole tree has one page more than it has links. Any further link leads to a stored page.
         let is_all_new = pages.iter().flat_map(Page::children).count() + 1 == pages.len();
-        let base = self.base.get().filter(|_| !is_all_new);
+        let base = if is_all_new { None } else { self.base.get() };
         if let Some(base) = base.filter(|base| base.root != descriptor.root) {
+            // What was stored or is added, less what the new tree still uses.
             descriptor.garbage += (base.root.len + total_len(&pages)).saturating_sub(descriptor.root.len);
             if descriptor.garbage > GARBAGE_MIN.max(descriptor.root.len / 2)
                 || self.pager.limits.sweeps_always
             {
+                // A new generation makes a sweep due.
                 descriptor.garbage = 0;
                 descriptor.generation = descriptor.generation.wrapping_add(1);
             }
@@ -104,6 +109,8 @@ impl<'a> Runner<'a> {
         Some(Delta { base: base.map(|base| base.root.id), pages })
     }
 
+    /// Gives pages to a collection that has grown, and flattens one that has shrunk. The two limits lie apart, so that
+    /// a collection near one of them does not change its form with each command.
     fn reshape(&self, value: &mut Value) -> Result<(), CommandError> {
         let len = Descriptor::flat_len_of(value);
         let flat_len_max = self.pager.limits.flat_len_max;

@@ -45,7 +45,8 @@ impl Splice {
         let mut rewrite = Rewrite { tree, removed: &self.removed, added: &self.added };
         let entries = tree.top().and_then(|top| rewrite.node(top, 0));
         tree.pager.check()?;
-        Ok(entries.map_or(Some(tree.root), |entries| root(tree.root.id.level(), entries, tree.pager)))
+        let Some(entries) = entries else { return Ok(Some(tree.root)) };
+        Ok(root(tree.root.id.level(), entries, tree.pager))
     }
 }
 
@@ -88,7 +89,7 @@ impl<'a> Rewrite<'a> {
         let tree = self.tree;
         let level_below = node.page.id().level() - 1;
         let mut entries = Entries::with_capacity(node.page.count() + 1);
-        // The entries of adjacent children that have changed.
+        // The entries of adjacent children that have changed. They are packed into new pages together.
         let mut loose = Entries::new();
         for (branch, entry) in node.branches(start).zip(node.page.entries()) {
             let positions = &branch.positions;
@@ -120,6 +121,7 @@ impl<'a> Rewrite<'a> {
                 }
                 pack(level_below, &mut loose, &mut entries, tree.pager);
             }
+            // This child is unchanged, so the old and the new tree share it.
             entries.push(entry.into());
         }
         pack(level_below, &mut loose, &mut entries, tree.pager);
