@@ -147,7 +147,9 @@ impl Clients {
             credentials.shown(credential.as_ref().unwrap_or(&open));
             let max = match state {
                 Activity::Idle if credential.is_none() && !credentials.is_open() => Some(STALL_MAX),
-                Activity::Idle => idle_max.filter(|_| !about.is_subscriber()),
+                // A subscriber only listens, so its silence means nothing.
+                Activity::Idle if about.is_subscriber() => None,
+                Activity::Idle => idle_max,
                 Activity::Stalled => Some(STALL_MAX),
                 Activity::Busy => None,
             };

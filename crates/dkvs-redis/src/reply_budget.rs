@@ -71,7 +71,7 @@ impl ReplyValues {
 
 /// Charges a result of `len` bytes, unless it is short.
 pub(crate) fn charge(budget: &Budget, len: usize) -> Option<Permit> {
-    (len > FREE_LEN_MAX).then(|| budget.charge(len))
+    if len > FREE_LEN_MAX { Some(budget.charge(len)) } else { None }
 }
 
 /// Waits until the budget is no longer overdrawn, or fails after [`EXHAUSTED_MAX`].

@@ -154,7 +154,8 @@ fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, F
     let finish = plan.finish;
     let step = run_step(caller, keyspace, key, command);
     let front_end = caller.front_end.clone();
-    let mut reply_values = (count > 1).then(|| ReplyValues::new(&front_end.budget));
+    // A key that is named several times is read once, but its value fills the reply each time.
+    let mut reply_values = if count > 1 { Some(ReplyValues::new(&front_end.budget)) } else { None };
     let step = async move {
         let (reply, charge) = step.await?;
         if let Some(reply_values) = &mut reply_values {

@@ -280,7 +280,7 @@ impl Spec {
 
     /// The operation that it counts as in the metrics. `None` if it neither reads nor writes keys.
     pub(crate) fn operation(&self) -> Option<Operation> {
-        self.flags.operation.filter(|_| matches!(self.run, Execution::Keys(..) | Execution::Script))
+        if matches!(self.run, Execution::Keys(..) | Execution::Script) { self.flags.operation } else { None }
     }
 
     #[cfg(test)]
@@ -296,7 +296,8 @@ impl KeyPositions {
             Ok(last) => last + 1,
             Err(_) => (arguments.len() + 1).saturating_sub(self.last.unsigned_abs()),
         };
-        let range = arguments.get(self.first..end.min(arguments.len())).filter(|_| self.first > 0);
+        let has_keys = self.first > 0;
+        let range = if has_keys { arguments.get(self.first..end.min(arguments.len())) } else { None };
         range.unwrap_or_default().iter().step_by(self.step.max(1))
     }
 }

@@ -76,11 +76,11 @@ impl Connection {
             Ok(Keyspace::Quorum) if spec.needs_register() => {
                 // Another database would not cure what the plan refuses.
                 let front_end = self.session.front_end();
-                let admitted = match spec.planner().filter(|_| !spec.is_blocking) {
-                    Some(plan) => {
+                let admitted = match spec.planner() {
+                    Some(plan) if !spec.is_blocking => {
                         plan(&arguments).and_then(|plan| merging::admitted(front_end, spec, plan)).map(drop)
                     }
-                    None => Err(front_end.refuse(&spec.name.to_uppercase())),
+                    Some(_) | None => Err(front_end.refuse(&spec.name.to_uppercase())),
                 };
                 if let Err(failure) = admitted {
                     return self.reject(Some(spec), failure).await;
@@ -240,7 +240,8 @@ impl Connection {
             Err(failure) => return self.answer_to(spec.name, Err(failure)).await,
         };
         let keyspace = if invocation.has_keys() { self.keyspace(db).await } else { Ok(Keyspace::Quorum) };
-        let key = invocation.only_key().filter(|_| matches!(keyspace, Ok(Keyspace::Atomic(_))));
+        // A register's queue keeps its scripts in order. Any other script waits for the whole pipeline.
+        let key = if matches!(keyspace, Ok(Keyspace::Atomic(_))) { invocation.only_key() } else { None };
         let mut footprint = Footprint::of(if key.is_some() { Access::Replace } else { Access::All }, key);
         self.make_way(&mut footprint, false).await?;
         let running = keyspace.and_then(|keyspace| eval(&self.session.caller, keyspace, invocation));
@@ -250,7 +251,8 @@ impl Connection {
     }
 
     fn push(&mut self, spec: &'static Spec, footprint: Footprint, stage: Stage, begun: Instant) {
-        let version = self.advance_reply_mode().then_some(self.session.version);
+        let wants_reply = self.advance_reply_mode();
+        let version = if wants_reply { Some(self.session.version) } else { None };
         self.under_way.push_back(UnderWay { spec, footprint, stage, begun, version });
     }
 
@@ -265,7 +267,8 @@ impl Connection {
     /// Appends a reply that is ready.
     pub(super) async fn answer(&mut self, answer: Answer) -> Result<(), End> {
         self.flush_pipeline().await?;
-        if self.advance_reply_mode() {
+        let wants_reply = self.advance_reply_mode();
+        if wants_reply {
             self.output.push(&answer.unwrap_or_else(Reply::from), self.session.version);
         }
         if self.output.len() >= WRITE_LEN {

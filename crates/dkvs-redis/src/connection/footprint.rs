@@ -26,7 +26,8 @@ pub(crate) struct Footprint {
 
 impl Footprint {
     pub(crate) fn new(spec: &Spec, access: Access, arguments: &[Bytes]) -> Self {
-        let generation = (usize::try_from(spec.keys.last) == Ok(spec.keys.first)).then_some(0);
+        let is_multi_key = usize::try_from(spec.keys.last) != Ok(spec.keys.first);
+        let generation = if is_multi_key { None } else { Some(0) };
         Self { generation, ..Self::of(access, spec.keys.of(arguments)) }
     }
 

@@ -41,7 +41,9 @@ impl Connection {
     ) -> Result<(), End> {
         self.flush_pipeline().await?;
         let mut names = names.to_vec();
-        if let Some(subscriber) = self.session.subscriber.as_ref().filter(|_| names.is_empty()) {
+        if names.is_empty()
+            && let Some(subscriber) = &self.session.subscriber
+        {
             names = subscriber.names(kind);
         }
         if names.is_empty() {

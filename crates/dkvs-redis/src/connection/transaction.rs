@@ -65,14 +65,14 @@ fn only_register(
     let fits = |part: &ExecStep| {
         !matches!(part, ExecStep::Alone | ExecStep::Edit(..)) && part.name().is_none_or(|own| *own == name)
     };
-    parts.iter().all(|(part, _)| fits(part)).then_some(name)
+    if parts.iter().all(|(part, _)| fits(part)) { Some(name) } else { None }
 }
 
 /// The key, if the commands at the front are several of one key that merges, and change it.
 fn shared_edit(parts: &VecDeque<(ExecStep, Queued)>) -> Option<Bytes> {
     let (ExecStep::Edit(key, ..), _) = parts.front()? else { return None };
     let is_change = commands_on(key, parts).any(|command| command.class() != Class::Read);
-    (is_change && commands_on(key, parts).count() > 1).then(|| key.clone())
+    if is_change && commands_on(key, parts).count() > 1 { Some(key.clone()) } else { None }
 }
 
 /// The commands at the front that have this key, as far as they fit an edit.
@@ -82,7 +82,7 @@ fn commands_on<'a>(
 ) -> impl Iterator<Item = &'a Command> {
     parts.iter().take(COMMANDS_MAX).map_while(move |(part, _)| {
         let ExecStep::Edit(own, command, _) = part else { return None };
-        (own == key).then_some(command)
+        if own == key { Some(command) } else { None }
     })
 }
 
@@ -343,7 +343,8 @@ impl Connection {
     }
 
     fn begin_replies(&mut self, count: usize) {
-        if self.advance_reply_mode() {
+        let wants_reply = self.advance_reply_mode();
+        if wants_reply {
             self.output.begin_array(count);
         }
     }

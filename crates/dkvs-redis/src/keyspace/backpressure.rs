@@ -138,9 +138,10 @@ impl Backpressure {
         let count = keys.len();
         let mut total_len = 0;
         let expected = self.batched_len.get().saturating_mul(count).clamp(BATCH_LEN_MIN, BYTES_MAX);
-        let Some(_permit) = self.batches.try_take(expected).filter(|_| !self.replies.is_overdrawn()) else {
+        let Some(_permit) = self.batches.try_take(expected) else { return };
+        if self.replies.is_overdrawn() {
             return;
-        };
+        }
         let found = |index, got| {
             total_len += len(&got);
             found(index, got);

@@ -144,8 +144,11 @@ impl Waiter {
             let called = |name: &QueueName| {
                 let mut queues = lock(&self.blocked.queues);
                 let WaiterQueue { turns, len, .. } = queues.get_mut(name)?;
-                let is_called = std::mem::take(&mut turns.get_mut(&self.ticket)?.is_called) && *len != Ok(0);
-                is_called.then(|| len.clone().map(|_| name.register.clone()))
+                let is_called = std::mem::take(&mut turns.get_mut(&self.ticket)?.is_called);
+                if !is_called || *len == Ok(0) {
+                    return None;
+                }
+                Some(len.clone().map(|_| name.register.clone()))
             };
             if let Some(turn) = self.names.iter().find_map(called) {
                 return turn;

@@ -88,7 +88,10 @@ impl Databases {
         let mode = self.cluster.redis_db0();
         let agrees =
             self.has_asked.load(Ordering::Relaxed) && self.setting.is_none_or(|setting| setting == mode);
-        agrees.then_some(match mode {
+        if !agrees {
+            return None;
+        }
+        Some(match mode {
             Db0::Quorum => Keyspace::Quorum,
             Db0::Atomic => Keyspace::Atomic(0),
         })

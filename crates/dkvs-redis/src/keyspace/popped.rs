@@ -53,7 +53,11 @@ impl Popped {
 
 impl Drop for Popped {
     fn drop(&mut self) {
-        let Some(elements) = self.elements().filter(|_| !self.is_delivered) else { return };
+        if self.is_delivered {
+            return;
+        }
+        // No client has got these elements, so they would be lost unless they go back.
+        let Some(elements) = self.elements() else { return };
         let Ok(runtime) = Handle::try_current() else { return };
         let registers = self.registers.clone();
         let name = self.name.clone();

@@ -96,9 +96,11 @@ impl Reason {
             Some(Self::Outside(health))
         } else if have_most_quorums(ring, &silent) {
             Some(Self::CutOff)
+        } else if is_unfit(health) && peers.iter().any(|(_, peer)| peer.takes_clients()) {
+            // Sending clients away helps only if another server takes them.
+            Some(Self::Unfit(health))
         } else {
-            (is_unfit(health) && peers.iter().any(|(_, peer)| peer.takes_clients()))
-                .then_some(Self::Unfit(health))
+            None
         }
     }
 
@@ -106,7 +108,10 @@ impl Reason {
     pub(crate) fn refusal(self, command: WhileDraining) -> Option<Failure> {
         let is_alone = matches!(self, Self::CutOff | Self::Outside(_));
         let fails = command == WhileDraining::Fails || command == WhileDraining::FailsIfAlone && is_alone;
-        fails.then(|| Failure::new(format!("MASTERDOWN this server {self}: use another one")))
+        if !fails {
+            return None;
+        }
+        Some(Failure::new(format!("MASTERDOWN this server {self}: use another one")))
     }
 }
 

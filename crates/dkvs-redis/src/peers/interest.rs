@@ -99,7 +99,10 @@ impl Told {
     /// It has confirmed news that left at `version`, in the state `before`. It may have asked again meanwhile.
     pub(super) fn note_forgotten(&mut self, before: Self, version: u64) {
         self.version = version;
-        self.until = self.until.filter(|_| self.answers != before.answers);
+        let has_asked_again = self.answers != before.answers;
+        if !has_asked_again {
+            self.until = None;
+        }
     }
 }
 

@@ -141,7 +141,9 @@ impl Peers {
         for (outbox, _) in left.into_values() {
             let peer = outbox.peer();
             outbox.close();
-            for address in peer.address.iter().filter(|_| peer.takes_clients()) {
+            if let Some(address) = &peer.address
+                && peer.takes_clients()
+            {
                 self.note_down(address);
             }
         }
@@ -154,7 +156,7 @@ impl Peers {
         for outbox in outboxes {
             let datacenter =
                 ring.servers().position(&outbox.server).and_then(|server| ring.datacenter_of(server));
-            let far = datacenter.filter(|_| home.is_some() && datacenter != home);
+            let far = if home.is_some() && datacenter != home { datacenter } else { None };
             outbox.set_far(far.is_some());
             far.map_or(&mut sorted.near, |far| sorted.far.entry(far).or_default()).push(outbox.clone());
         }
@@ -210,8 +212,10 @@ impl Peers {
 
     /// The topics here, if the front end of `server` can be told of new ones.
     fn tell_interest(self: &Arc<Self>, server: &str) -> Option<Vec<Topic>> {
-        let outbox =
-            self.outbox(server).filter(|_| self.cluster.ring().features().speaks(NEIGHBORS_PROTOCOL))?;
+        let outbox = self.outbox(server)?;
+        if !self.cluster.ring().features().speaks(NEIGHBORS_PROTOCOL) {
+            return None;
+        }
         // First, so that a subscription on another thread is either in the answer or announced.
         outbox.told().answer(self.subscriptions.version(), Instant::now());
         self.subscriptions.all_topics()
@@ -226,8 +230,10 @@ impl Peers {
         if let Some(name) = self.own_name.get() {
             return Ok(name.clone());
         }
-        let is_spoken = self.cluster.ring().features().speaks(NEIGHBORS_PROTOCOL);
-        for server in self.cluster.own_servers().into_iter().filter(|_| is_spoken) {
+        if !self.cluster.ring().features().speaks(NEIGHBORS_PROTOCOL) {
+            return Err(Nameless::Unreachable);
+        }
+        for server in self.cluster.own_servers() {
             let answer = self.cluster.ask_front_end(&server, FrontEndAsk::Subscribers(Vec::new())).await;
             if answer.ok_or(Nameless::Unknown)? != FrontEndAnswer::Absent {
                 return Ok(self.own_name.get_or_init(|| server.to_string()).clone());

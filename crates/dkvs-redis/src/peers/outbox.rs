@@ -141,7 +141,10 @@ impl Outbox {
     /// The way of the last message that is still under way, unless the server is down.
     pub(super) fn way_in_use(&self) -> Option<Way> {
         let state = lock(&self.state);
-        state.waiting.back().map(|(way, _)| *way).or(state.sending).filter(|_| state.peer.is_up())
+        if !state.peer.is_up() {
+            return None;
+        }
+        state.waiting.back().map(|(way, _)| *way).or(state.sending)
     }
 
     pub(super) fn doubt_interest(&self) {
@@ -207,8 +210,13 @@ impl Outbox {
 
     /// Queues a message unless the outbox is full. Returns its number of receivers if that is worth waiting for.
     pub(super) fn push(&self, message: Published, way: Way) -> Option<oneshot::Receiver<u32>> {
-        let mut state = Some(lock(&self.state)).filter(|state| state.waiting_len < WAITING_LEN_MAX)?;
-        let (publisher, count) = state.peer.is_up().then(oneshot::channel).unzip();
+        let mut state = lock(&self.state);
+        if state.waiting_len >= WAITING_LEN_MAX {
+            return None;
+        }
+        // No publisher waits for a server that is down.
+        let channel = if state.peer.is_up() { Some(oneshot::channel()) } else { None };
+        let (publisher, count) = channel.unzip();
         state.waiting_len += message_len(&message);
         state.waiting.push_back((way, (message, publisher)));
         self.has_work.notify_one();

@@ -87,7 +87,10 @@ impl Subscriptions {
         });
         let fitting = |topic: Topic| {
             len += topic.name.len() + if topic.kind == TopicKind::Pattern { PATTERN_LEN } else { ENTRY_LEN };
-            (len <= TOPICS_LEN_MAX).then_some(topic)
+            if len > TOPICS_LEN_MAX {
+                return None;
+            }
+            Some(topic)
         };
         topics.map(fitting).collect()
     }

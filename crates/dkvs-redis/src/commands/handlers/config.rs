@@ -35,9 +35,11 @@ fn parameters(caller: &Caller) -> Vec<(&'static str, String)> {
 pub(crate) fn get(session: &mut Session, arguments: &[Bytes]) -> Answer {
     let shown = |name: &'static str| {
         let patterns = &arguments[2..];
-        let typed = patterns.iter().find(|pattern| is(pattern, name)).cloned().map(Reply::Bulk);
+        if let Some(typed) = patterns.iter().find(|pattern| is(pattern, name)) {
+            return Some(Reply::Bulk(typed.clone()));
+        }
         let matches = |pattern: &Bytes| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes());
-        typed.or_else(|| patterns.iter().any(matches).then(|| Reply::text(name)))
+        if patterns.iter().any(matches) { Some(Reply::text(name)) } else { None }
     };
     let found = parameters(&session.caller).into_iter();
     Ok(Reply::Map(found.filter_map(|(name, value)| Some((shown(name)?, Reply::text(value)))).collect()))

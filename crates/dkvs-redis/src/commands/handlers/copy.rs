@@ -20,8 +20,10 @@ pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Runni
     while let Some(option) = options.next() {
         if is(option, "REPLACE") {
             replaces = true;
+        } else if is(option, "DB") {
+            to.db = databases::parse(options.next().ok_or(Failure::SYNTAX)?)?;
         } else {
-            to.db = databases::parse(options.next().filter(|_| is(option, "DB")).ok_or(Failure::SYNTAX)?)?;
+            return Err(Failure::SYNTAX);
         }
     }
     if from == to {

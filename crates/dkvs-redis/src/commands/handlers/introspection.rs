@@ -147,7 +147,10 @@ fn split(arguments: &'static str) -> impl Iterator<Item = (&'static str, bool)> 
         let (argument, after) = rest.split_at(rest.find(is_end).unwrap_or(rest.len()));
         rest = after;
         let inside = argument.strip_prefix('[').and_then(|inside| inside.strip_suffix(']'));
-        (!argument.is_empty()).then(|| (inside.unwrap_or(argument), inside.is_some()))
+        if argument.is_empty() {
+            return None;
+        }
+        Some((inside.unwrap_or(argument), inside.is_some()))
     })
 }
 

@@ -83,7 +83,8 @@ async fn of_kind(
 ) -> Result<Vec<Bytes>, Failure> {
     let check = |key: Bytes| async move {
         let (reply, _) = run_step(caller, keyspace, key.clone(), Command::Key(KeyCommand::Type)).await?;
-        Ok(matches!(reply, StepReply::Kind(Some(kind)) if is(name, kind.name())).then_some(key))
+        let has_type = matches!(reply, StepReply::Kind(Some(kind)) if is(name, kind.name()));
+        Ok(if has_type { Some(key) } else { None })
     };
     each(found, check).await.into_iter().filter_map(Result::transpose).collect()
 }

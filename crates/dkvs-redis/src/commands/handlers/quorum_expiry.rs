@@ -67,8 +67,11 @@ pub(crate) fn getex(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fai
 pub(crate) fn expiry(asked: Time) -> Result<Option<Expiry>, CommandError> {
     let now = time::now();
     let time = asked.at(now)?;
+    if time <= now {
+        return Ok(None);
+    }
     let number = asked.number.unsigned_abs();
-    Ok((time > now).then(|| match asked.unit {
+    Ok(Some(match asked.unit {
         Unit::Seconds => Expiry::After(Duration::from_secs(number)),
         Unit::Milliseconds => Expiry::After(Duration::from_millis(number)),
         Unit::UnixSeconds | Unit::UnixMilliseconds => Expiry::At(time::wall(time)),

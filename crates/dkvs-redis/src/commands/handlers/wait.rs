@@ -42,7 +42,9 @@ pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
         let RecentWrites { keys: written, fewest_before, has_registers } =
             std::mem::take(&mut *caller.recent_writes());
         let majority = caller.front_end.cluster.ring().copies() / 2 + 1;
-        let fewest_before = fewest_before.into_iter().chain(has_registers.then_some(majority)).min();
+        // A change of a register is only known to have reached a majority.
+        let register_copies = if has_registers { Some(majority) } else { None };
+        let fewest_before = fewest_before.into_iter().chain(register_copies).min();
         let confirmed = each(written, |(key, acked)| {
             let caller = &caller;
             async move {

@@ -141,6 +141,7 @@ impl Registers {
         let mut transaction = name.register(&self.cluster, timeout).transaction(forecast).with_pages();
         loop {
             self.take_arrivals(name, queue);
+            // Only these have arrived before the read begins.
             let before_read = queue.len();
             let basis = match transaction.read().await {
                 Ok(basis) => basis,
@@ -172,6 +173,7 @@ impl Registers {
                     lock(&self.forecasts).put(name, forecast);
                     return outcomes;
                 }
+                // The basis was out of date, so the batch runs again.
                 Ok(None) => {}
                 Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::DiskFull) => {
                     return fail_or_separate(queue, outcomes.len(), error);
