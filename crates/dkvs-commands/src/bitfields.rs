@@ -143,7 +143,8 @@ impl Access {
         let new = match overflow {
             Overflow::Wrap => self.wrapped(wanted),
             Overflow::Saturate => wanted.clamp(start, end - 1),
-            Overflow::Fail => self.values().contains(&wanted).then_some(wanted)?,
+            Overflow::Fail if self.values().contains(&wanted) => wanted,
+            Overflow::Fail => return None,
         };
         for (shift, bit) in self.bits().rev().enumerate() {
             let byte = &mut string[bit / 8];

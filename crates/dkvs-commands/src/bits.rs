@@ -123,8 +123,10 @@ impl Span {
 
 fn is_in_bits(unit: Option<&Bytes>) -> Result<bool, CommandError> {
     match unit {
-        Some(unit) if !is(unit, "BYTE") => is(unit, "BIT").then_some(true).ok_or(CommandError::Syntax),
-        Some(_) | None => Ok(false),
+        None => Ok(false),
+        Some(unit) if is(unit, "BYTE") => Ok(false),
+        Some(unit) if is(unit, "BIT") => Ok(true),
+        Some(_) => Err(CommandError::Syntax),
     }
 }
 

@@ -51,7 +51,8 @@ pub fn double_text(number: f64) -> String {
 
 /// Reads a score or a weight. A number that rounds to zero or infinity is none.
 pub(crate) fn exact(text: &[u8]) -> Option<f64> {
-    parse(text).and_then(|(number, is_in_range)| is_in_range.then_some(number))
+    let (number, is_in_range) = parse(text)?;
+    if is_in_range { Some(number) } else { None }
 }
 
 /// Reads as C's `strtod`: a NUL ends the text, spaces may lead, and nothing is 0. Also tells if the number is in range.
@@ -76,7 +77,10 @@ fn parse(text: &[u8]) -> Option<(f64, bool)> {
 }
 
 fn hexadecimal(text: &str) -> Option<f64> {
-    let text = float::canonical(&text.to_ascii_lowercase()).filter(|_| text.len() <= float::TEXT_LEN_MAX)?;
+    if text.len() > float::TEXT_LEN_MAX {
+        return None;
+    }
+    let text = float::canonical(&text.to_ascii_lowercase())?;
     let read = ieee::Double::from_str_r(&text, Round::NearestTiesToEven).ok()?;
     u64::try_from(read.value.to_bits()).ok().map(f64::from_bits)
 }

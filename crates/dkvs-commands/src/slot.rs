@@ -57,8 +57,10 @@ impl Slot {
     /// Gives the value an expiry. A time that is not in the future deletes it.
     pub(crate) fn expire_at(&mut self, time: i64) {
         let expires = WallMs::try_from(time).ok().filter(|time| *time > self.now);
-        let value = self.value.clone().filter(|_| expires.is_some());
-        self.replace(value.map(|value| Value { expires, ..value }));
+        if expires.is_none() {
+            return self.replace(None);
+        }
+        self.replace(self.value.clone().map(|value| Value { expires, ..value }));
     }
 
     /// Removes the expiry. Returns whether there was one.

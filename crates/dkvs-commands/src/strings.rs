@@ -240,7 +240,7 @@ fn set(
     if only_if.is_some_and(|wanted| slot.value.is_some() != (wanted == Presence::Present)) {
         return Ok(old.unwrap_or(Reply::Nil));
     }
-    let expires = slot.expires().filter(|_| lifetime == Lifetime::Keep);
+    let expires = if lifetime == Lifetime::Keep { slot.expires() } else { None };
     slot.replace(Some(Value { expires, ..Value::string(value.clone()) }));
     if let Some(end) = end {
         slot.expire_at(end);

@@ -70,7 +70,10 @@ impl Shebang {
             let Some(flags) = word.strip_prefix("flags=") else {
                 return Err(format!("ERR Unknown lua shebang option: {word:.200}"));
             };
-            for flag in flags.split(',').filter(|_| !flags.is_empty()) {
+            if flags.is_empty() {
+                continue;
+            }
+            for flag in flags.split(',') {
                 if flag == "no-writes" {
                     is_read_only = true;
                 } else if !IGNORED_FLAGS.contains(&flag) {

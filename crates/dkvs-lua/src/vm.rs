@@ -82,10 +82,10 @@ impl Vm {
     /// Prepares for the next run. `None` if the VM holds too much memory, be it in compiled scripts or in stacks.
     pub(crate) fn recycle(self) -> Option<Self> {
         self.state.thrown.take();
-        if self.lua.used_memory() > IDLE_BYTES_MAX {
+        if self.lua.used_memory() > IDLE_BYTES_MAX || self.compiled.len() >= COMPILED_MAX {
             return None;
         }
-        (self.compiled.len() < COMPILED_MAX).then_some(self)
+        Some(self)
     }
 
     fn function(&mut self, script: &Script) -> Outcome<Result<Function, String>> {

@@ -59,8 +59,11 @@ fn quoted(mut word: BytesMut, mut rest: &[u8], quote: u8) -> Option<(Bytes, &[u8
             }
             [b'\\', escaped, after @ ..] if quote == b'"' => (unescaped(*escaped), after),
             [byte, after @ ..] if *byte == quote => {
-                let ends = after.first().is_none_or(|next| is_space(*next));
-                return ends.then(|| (word.freeze(), after));
+                if after.first().is_some_and(|next| !is_space(*next)) {
+                    // A closing quote must end its word.
+                    return None;
+                }
+                return Some((word.freeze(), after));
             }
             [byte, after @ ..] => (*byte, after),
         };

@@ -43,7 +43,7 @@ impl Draft<'_> {
         let mut draft = Draft { table, written: None, keeps_expiry: true, has_pages: pager.is_some() };
         let reply = command(&mut draft)?;
         if let Some(bytes) = draft.written {
-            let expires = slot.expires().filter(|_| draft.keeps_expiry);
+            let expires = if draft.keeps_expiry { slot.expires() } else { None };
             slot.replace_if_different(bytes.map(|bytes| Value { kind, bytes, expires }));
         }
         Ok(reply)

@@ -142,5 +142,9 @@ fn write_index(old: Flat<'_>, parts: &[TablePiece<'_>], index: &mut [Number]) ->
             *free.next()? = position;
         }
     }
-    free.next().is_none().then_some(())
+    if free.next().is_some() {
+        // The old index has left out an entry.
+        return None;
+    }
+    Some(())
 }

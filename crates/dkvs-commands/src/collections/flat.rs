@@ -76,11 +76,15 @@ impl<'a> Flat<'a> {
                 return Err(CommandError::CollectionTooLong);
             }
         }
+        if ends.is_empty() {
+            // A collection without elements is no value.
+            return Ok(None);
+        }
         let unindexed = Flat { kind, ends: &ends, index: &[], data: &data };
         let mut index: Vec<_> = (0..if has_index(kind) { ends.len() } else { 0 }).map(number).collect();
         index.sort_by_cached_key(|position| unindexed.entry(read(position)).name);
         let parts = [&number(ends.len()), ends.as_flattened(), index.as_flattened(), &data];
-        Ok((!ends.is_empty()).then(|| parts.concat().into()))
+        Ok(Some(parts.concat().into()))
     }
 
     /// Takes constant time.
@@ -91,7 +95,7 @@ impl<'a> Flat<'a> {
             let (ends, rest) = rest.split_at_checked(table_len)?;
             let (index, data) = rest.split_at_checked(if has_index(kind) { table_len } else { 0 })?;
             let table = Self { kind, ends: ends.as_chunks().0, index: index.as_chunks().0, data };
-            (table.start(table.len()) == data.len()).then_some(table)
+            if table.start(table.len()) == data.len() { Some(table) } else { None }
         };
         outline().ok_or(CommandError::Malformed)
     }
@@ -125,7 +129,7 @@ impl<'a> Flat<'a> {
             Kind::SET => self.rank(Element::named(name)),
             _ => read(self.index.get(self.rank_by_name(name))?),
         };
-        (position < self.len() && self.entry(position).name == name).then_some(position)
+        if position < self.len() && self.entry(position).name == name { Some(position) } else { None }
     }
 
     /// The position at which a set or sorted set has `member`, or would have it.

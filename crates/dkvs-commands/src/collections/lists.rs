@@ -242,7 +242,7 @@ fn matches<'a>(
     let compared = len.min(limit(compared_max));
     // Growing windows read few pages for an early match, and few times for a late one.
     let windows = std::iter::successors(Some(0..compared.min(1)), move |last| {
-        (last.end < compared).then(|| last.end..compared.min(2 * last.end))
+        if last.end < compared { Some(last.end..compared.min(2 * last.end)) } else { None }
     });
     let entries = windows.take_while(move |_| !list.is_void()).flat_map(move |window| {
         let positions = if is_reversed { len - window.end..len - window.start } else { window.clone() };

@@ -103,7 +103,7 @@ impl CollectionCommand {
                 Some(Intent::Remove)
             }
             Operation::Hash(_) | Operation::Set(_) | Operation::SortedSet(_) | Operation::Sort(_) => {
-                (self.class() == Class::Read).then_some(Intent::Read)
+                if self.class() == Class::Read { Some(Intent::Read) } else { None }
             }
             Operation::List(_) | Operation::Store(..) => None,
         }

@@ -235,9 +235,12 @@ impl<'a> Paged<'a> {
     }
 
     fn lookup(&self, name: &[u8]) -> Option<(usize, Element<'_>)> {
-        let position = Some(self.rank_by_name(name)).filter(|position| *position < self.hashed().end)?;
+        let position = self.rank_by_name(name);
+        if position >= self.hashed().end {
+            return None;
+        }
         let element = self.element(position);
-        (element.name == name).then_some((position, element))
+        if element.name == name { Some((position, element)) } else { None }
     }
 
     fn rank_by_name(&self, name: &[u8]) -> usize {

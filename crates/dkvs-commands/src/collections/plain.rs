@@ -37,7 +37,10 @@ impl Collection {
             _ => return None,
         };
         // A collection has only one encoding, so this checks order, index and uniqueness.
-        (collection.encode_within(bytes.len()).ok()? == bytes).then_some(collection)
+        if collection.encode_within(bytes.len()).ok()? != bytes {
+            return None;
+        }
+        Some(collection)
     }
 
     /// The kind of the value.

@@ -50,7 +50,9 @@ impl Sample {
         let shown = if self.has_pairs { pairs } else { Shown::Names };
         let mut generator = Generator(seed);
         let entry = |position| table.entry(position);
-        let mut any = std::iter::from_fn(|| (!table.is_empty()).then(|| entry(generator.below(table.len()))));
+        let mut any = std::iter::from_fn(|| {
+            if table.is_empty() { None } else { Some(entry(generator.below(table.len()))) }
+        });
         let len_max = table.reply_len_max();
         match self.count {
             None => Ok(Reply::copy_or_nil(any.next().map(|entry| entry.name))),

@@ -70,6 +70,6 @@ impl Sort {
 }
 
 fn score(text: &[u8]) -> Option<f64> {
-    double::lenient(text)
-        .and_then(|(score, is_in_range)| (is_in_range && !score.is_subnormal()).then_some(score))
+    let (score, is_in_range) = double::lenient(text)?;
+    if is_in_range && !score.is_subnormal() { Some(score) } else { None }
 }

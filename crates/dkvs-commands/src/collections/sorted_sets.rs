@@ -212,10 +212,14 @@ fn add(draft: &mut Draft<'_>, pairs: &Items, flags: Flags) -> Result<Reply, Comm
     let mut last = None;
     for (score, member) in pairs.doubles().zip(pairs.words()) {
         let old = scores.get(member).copied().or_else(|| set.find(member).map(|entry| entry.score));
-        if if old.is_some() { flags.nx } else { flags.xx } {
+        let is_excluded = if old.is_some() { flags.nx } else { flags.xx };
+        if is_excluded {
             continue;
         }
-        let new = old.filter(|_| flags.incr).map_or(score, |old| old + score);
+        let new = match old {
+            Some(old) if flags.incr => old + score,
+            Some(_) | None => score,
+        };
         if new.is_nan() {
             return Err(CommandError::ScoreNotNumber);
         } else if old.is_some_and(|old| (flags.gt && new <= old) || (flags.lt && new >= old)) {

@@ -65,10 +65,11 @@ impl<'a> Journal<'a> {
     /// Like [`Command::run`], for any collection.
     pub fn run(&mut self, command: &Command, slot: &mut Slot) -> Reply {
         self.is_last_void = false;
-        let Some(pager) = self.pager.as_ref().filter(|_| Descriptor::root_of(slot.value.as_ref()).is_some())
-        else {
-            return command.run_with(slot, self.pager.as_ref());
-        };
+        let Some(pager) = &self.pager else { return command.run_with(slot, None) };
+        let is_paged = Descriptor::root_of(slot.value.as_ref()).is_some();
+        if !is_paged {
+            return command.run_with(slot, Some(pager));
+        }
         if self.voided.basis.is_none() {
             self.voided.basis = slot.value.clone();
         }

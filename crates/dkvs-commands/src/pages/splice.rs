@@ -68,7 +68,7 @@ impl<'a> Rewrite<'a> {
         let entries = if node.is_leaf() { self.leaf(node, start) } else { self.inner(node, start) };
         let is_same = entries.len() == node.page.count()
             && entries.iter().map(|entry| &**entry).eq(node.page.entries());
-        (!is_same).then_some(entries)
+        if is_same { None } else { Some(entries) }
     }
 
     fn leaf(&mut self, leaf: &'a Node, start: usize) -> Entries<'a> {

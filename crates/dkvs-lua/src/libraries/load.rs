@@ -23,7 +23,7 @@ pub(crate) fn compile(call: &Call<'_>, source: &[u8], name: &[u8]) -> Outcome<Re
     // The parser does not anchor its copy of the name (CVE-2025-49844). Without a NUL, that copy is this very string.
     let name = call.text(until_nul(&name[..name.len().min(EXCERPT_LEN_MAX)]))?;
     // After a space, bytecode is just a syntax error.
-    let lead = source.starts_with(&[ESCAPE]).then_some(&b" "[..]);
+    let lead = if source.starts_with(&[ESCAPE]) { Some(&b" "[..]) } else { None };
     let mut pieces = lead.into_iter().chain(source.chunks(PIECE_LEN));
     let mut results = lua.scope(|scope| {
         let reader = scope.create_function_mut(|lua, ()| {

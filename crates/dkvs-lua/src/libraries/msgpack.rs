@@ -80,7 +80,9 @@ impl Packer<'_> {
                 len => self.long_header(0xda, len),
             }?;
             Ok(self.out.put(&text)?)
-        } else if let Some(table) = value.as_table().filter(|_| depth < PACK_DEPTH_MAX) {
+        } else if let Some(table) = value.as_table()
+            && depth < PACK_DEPTH_MAX
+        {
             self.table(table, depth + 1)
         } else if let Some(number) = number::of(value) {
             self.number(number)

@@ -59,7 +59,8 @@ impl<'a> Matcher<'a> {
             self.meter.charge(2)?;
             let (end, rest) = match pattern {
                 [] => return Ok(Some(at)),
-                [b'$'] => return Ok((at == self.subject.len()).then_some(at)),
+                [b'$'] if at == self.subject.len() => return Ok(Some(at)),
+                [b'$'] => return Ok(None),
                 [b'(', b')', rest @ ..] => return self.open(Capture::Position(at), at, rest, depth),
                 [b'(', rest @ ..] => return self.open(Capture::Open(at), at, rest, depth),
                 [b')', rest @ ..] => return self.close(at, rest, depth),
@@ -79,7 +80,8 @@ impl<'a> Matcher<'a> {
                         }
                         (Some(at), rest)
                     }
-                    (class, rest) => (self.is_at(at, class)?.then_some(at + 1), rest),
+                    (class, rest) if self.is_at(at, class)? => (Some(at + 1), rest),
+                    (_, rest) => (None, rest),
                 },
             };
             let Some(end) = end else { return Ok(None) };
@@ -167,14 +169,16 @@ impl<'a> Matcher<'a> {
         let has = |offset: Option<usize>| {
             contains(class, *offset.and_then(|at| self.subject.get(at)).unwrap_or(&0))
         };
-        Ok(((!has(at.checked_sub(1)) && has(Some(at))).then_some(at), rest))
+        let is_frontier = !has(at.checked_sub(1)) && has(Some(at));
+        Ok((if is_frontier { Some(at) } else { None }, rest))
     }
 
     fn back_reference(&self, at: usize, digit: u8) -> Outcome<Option<usize>> {
         match digit.checked_sub(b'1').and_then(|index| self.captures.get(usize::from(index))) {
             Some(Capture::Closed(range)) => {
                 self.meter.charge_bytes(range.len())?;
-                Ok(self.subject[at..].starts_with(&self.subject[range.clone()]).then_some(at + range.len()))
+                let is_repeated = self.subject[at..].starts_with(&self.subject[range.clone()]);
+                Ok(if is_repeated { Some(at + range.len()) } else { None })
             }
             Some(Capture::Position(_)) => Ok(None),
             Some(Capture::Open(_)) | None => Err(Failure::message("invalid capture index")),

@@ -65,7 +65,10 @@ impl Encoder<'_> {
         if is_sparse && !converts_sparse {
             return Err(refusal("table", "excessively sparse array"));
         }
-        Ok((!is_sparse && len > 0).then_some(len))
+        if is_sparse || len <= 0 {
+            return Ok(None);
+        }
+        Ok(Some(len))
     }
 
     fn object(&mut self, table: &Table, depth: i64) -> Outcome<()> {
