@@ -277,7 +277,7 @@ fn exposed(file: &File) -> io::Result<Option<u32>> {
     let metadata = file.metadata()?;
     let mode = metadata.mode() & 0o777;
     let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
-    Ok((metadata.is_file() && mode & forbidden != 0).then_some(mode))
+    if metadata.is_file() && mode & forbidden != 0 { Ok(Some(mode)) } else { Ok(None) }
 }
 
 #[cfg(not(unix))]

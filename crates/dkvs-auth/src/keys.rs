@@ -60,7 +60,11 @@ impl Accepted {
         let is_revoked = role != Role::Server
             && !self.revoked.is_empty()
             && self.revoked.contains(&name.to_ascii_lowercase());
-        self.secrets.credential_of(role, name, secret).filter(|_| !is_revoked)
+        let credential = self.secrets.credential_of(role, name, secret)?;
+        if is_revoked {
+            return None;
+        }
+        Some(credential)
     }
 }
 

@@ -288,7 +288,10 @@ fn read_key(label: &str, shown: &str) -> Option<Key> {
     }
     let mut key = Zeroizing::new([0; KEY_LEN]);
     key.copy_from_slice(&bytes[..KEY_LEN]);
-    (checksum(label, &key) == bytes[KEY_LEN..]).then_some(key)
+    if checksum(label, &key) != bytes[KEY_LEN..] {
+        return None;
+    }
+    Some(key)
 }
 
 fn checksum(label: &str, key: &Key) -> [u8; CHECKSUM_LEN] {

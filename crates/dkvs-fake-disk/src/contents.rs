@@ -62,7 +62,7 @@ impl Entries<'_> {
             None => Bound::Included((keyspace, Bytes::new())),
         };
         let entries = self.0.range((from, Bound::Unbounded));
-        entries.map_while(move |((space, key), value)| (*space == keyspace).then_some((key, value)))
+        entries.take_while(move |((space, _), _)| *space == keyspace).map(|((_, key), value)| (key, value))
     }
 }
 

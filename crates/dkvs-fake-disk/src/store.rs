@@ -87,11 +87,11 @@ impl FakeStore {
         let now = self.disk.observer.now_us();
         let mut platter = self.platter()?;
         platter.check_poison()?;
-        let is_full = platter.conditions.free == 0;
-        if let Some(reason) =
-            platter.script.failing.take().or(is_full.then(|| "no space left on device".into()))
-        {
+        if let Some(reason) = platter.script.failing.take() {
             return Err(platter.fail(reason, now));
+        }
+        if platter.conditions.free == 0 {
+            return Err(platter.fail("no space left on device".into(), now));
         }
         // The caller of the last commit may not have waited for its end.
         platter.answer(now);
@@ -188,7 +188,10 @@ impl Store for FakeStore {
         let mut platter = self.platter().ok()?;
         let hits = platter.page_cache_hits;
         let is_hit = hits > 0.0 && platter.random.random_bool(hits);
-        is_hit.then(|| Entries(&platter.visible).get(keyspace, key).ok())?
+        if !is_hit {
+            return None;
+        }
+        Entries(&platter.visible).get(keyspace, key).ok()
     }
 
     async fn commit(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {

@@ -87,7 +87,10 @@ impl Budget {
     /// Takes `amount` if it fits and no task is waiting on this budget.
     #[must_use]
     pub fn try_take(&self, amount: usize) -> Option<Permit> {
-        self.try_add(amount).then(|| self.permit(amount))
+        if !self.try_add(amount) {
+            return None;
+        }
+        Some(self.permit(amount))
     }
 
     /// Waits for `amount`, in FIFO order. An amount above the limit takes the whole budget.
@@ -123,7 +126,9 @@ impl Budget {
     /// When charges went over the limit, if they still are.
     #[must_use]
     pub fn overdrawn_since(&self) -> Option<Instant> {
-        self.0.overdrawn_at.lock().unwrap_or_else(PoisonError::into_inner).filter(|_| self.is_overdrawn())
+        let overdrawn_at = self.0.overdrawn_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = (*overdrawn_at)?;
+        if self.is_overdrawn() { Some(since) } else { None }
     }
 
     /// Waits until [`Budget::is_overdrawn`] returns this. For budgets that are only charged: meanwhile

@@ -188,8 +188,10 @@ impl Network {
     fn pass_datagram(&self, from: SocketAddr, to: SocketAddr, len: usize) -> Option<Duration> {
         let now = Instant::now();
         let Some(wire) = &mut *lock(&self.bottleneck) else { return Some(Duration::ZERO) };
-        let has_room = wire.idle_at[usize::from(from < to)] <= now + wire.queue;
-        has_room.then(|| wire.enqueue(from, to, len) - now)
+        if wire.idle_at[usize::from(from < to)] > now + wire.queue {
+            return None; // The queue is full.
+        }
+        Some(wire.enqueue(from, to, len) - now)
     }
 
     fn counted(&self, stream: DuplexStream) -> Stream {

@@ -32,7 +32,8 @@ pub(crate) fn not_after(mut certificate: &[u8]) -> Option<WallMs> {
 
 /// Takes the next element if it has this tag, and returns its contents.
 fn expect<'a>(bytes: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
-    element(bytes).and_then(|(found, contents)| (found == tag).then_some(contents))
+    let (found, contents) = element(bytes)?;
+    if found == tag { Some(contents) } else { None }
 }
 
 /// Takes the next element, and returns its tag and its contents.

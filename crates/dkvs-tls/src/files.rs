@@ -73,9 +73,11 @@ impl Files {
         let text = pem_text(&key).map_err(|reason| self.unsupported_key(&reason))?;
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
             let is_absent = matches!(error, pem::Error::NoItemsFound);
-            let absent = is_absent.then_some("it has no line -----BEGIN PRIVATE KEY-----");
-            let reason = found(&text, NO_PRIVATE_KEY).or(absent);
-            reason.map_or_else(|| bad_key(error), |reason| self.unsupported_key(reason))
+            match found(&text, NO_PRIVATE_KEY) {
+                Some(reason) => self.unsupported_key(reason),
+                None if is_absent => self.unsupported_key("it has no line -----BEGIN PRIVATE KEY-----"),
+                None => bad_key(error),
+            }
         })?;
         let key = provider.key_provider.load_private_key(key).map_err(|_| self.unsupported_key(KEY_KINDS))?;
 

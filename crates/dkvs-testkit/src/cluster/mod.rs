@@ -113,8 +113,8 @@ impl Cluster {
             let standings = join_all(self.servers().into_iter().map(|server| self.standing(server))).await;
             let (view, _) = standings[0].clone();
             let is_settled = !view.lacks_disks() && view.new.is_none();
-            (is_settled && standings.iter().all(|(theirs, serves)| *serves && *theirs == view))
-                .then_some(view)
+            let all_serve = standings.iter().all(|(theirs, serves)| *serves && *theirs == view);
+            if is_settled && all_serve { Some(view) } else { None }
         });
         self.ring = Arc::new(Ring::of(&view.await).expect("a ring"));
     }

@@ -100,7 +100,10 @@ impl Cluster {
         let entries = self.entries(holder, Keyspace::Hints);
         let hint = |(place, value)| {
             let Kept { target: of, key, record, .. } = decode_kept(&place, &value)?;
-            (of == target).then(|| (key, record.expect("a whole hint")))
+            if of != target {
+                return None;
+            }
+            Some((key, record.expect("a whole hint")))
         };
         entries.into_iter().filter_map(hint).collect()
     }
