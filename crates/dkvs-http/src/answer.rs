@@ -132,7 +132,10 @@ impl Body for Value {
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let len = self.rest.len().min(PIECE_LEN);
         let piece = self.rest.split_to(len);
-        Poll::Ready((len > 0).then_some(Ok(Frame::data(piece))))
+        if len == 0 {
+            return Poll::Ready(None);
+        }
+        Poll::Ready(Some(Ok(Frame::data(piece))))
     }
 
     fn is_end_stream(&self) -> bool {

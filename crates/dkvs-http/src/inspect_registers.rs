@@ -19,8 +19,10 @@ pub(crate) async fn statuses(client: &Client, time_max: Duration) -> HashMap<Ser
         Some((ring.servers()[server].name.clone(), status))
     };
     let statuses = join_all(ring.servers().indices().map(ask)).await;
-    // On another ring the same index means another server.
-    statuses.into_iter().flatten().filter(|_| client.ring().id() == ring.id()).collect()
+    if client.ring().id() != ring.id() {
+        return HashMap::new(); // On another ring the same index means another server.
+    }
+    statuses.into_iter().flatten().collect()
 }
 
 /// Shows each acceptor's promise and state, the proposer's first. Settles no difference.

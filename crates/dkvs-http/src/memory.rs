@@ -62,7 +62,10 @@ impl ValueMemory {
     /// `None` if so many bytes do not fit now.
     pub(crate) fn try_take(&self, len: usize) -> Option<Reservation> {
         let mut reserved = self.empty_reservation();
-        self.try_grow(&mut reserved, len).then_some(reserved)
+        if !self.try_grow(&mut reserved, len) {
+            return None;
+        }
+        Some(reserved)
     }
 
     /// Whether so many bytes fit the budget now, without the overdraft.

@@ -170,8 +170,10 @@ fn gauges(front_end: &FrontEnd, status: &Status) -> Vec<Metric> {
         gauge("converges_seconds", help, time.as_secs_f64())
     }));
     let ring = front_end.client.ring();
-    // On another ring the same index means another server.
-    for peer in status.peers.iter().filter(|_| status.ring == ring.id().to_string()) {
+    if status.ring != ring.id().to_string() {
+        return metrics; // On another ring a peer's index means another server.
+    }
+    for peer in &status.peers {
         let Some(entry) = ring.servers().get(peer.server) else { continue };
         let name = entry.name.to_string();
         metrics.extend(peer_gauges(peer, status).into_iter().map(|metric| metric.label("peer", &*name)));

@@ -186,9 +186,10 @@ pub(crate) async fn list(
 
 fn cursor(text: &str) -> Result<Partition, Early> {
     let is_cursor = text.len() == 4 && text.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
-    let partition = u16::from_str_radix(text, 16).ok().filter(|_| is_cursor).map(Partition::new);
-    partition
-        .ok_or_else(|| usage("from must be the field next of the previous page: four hexadecimal digits"))
+    match u16::from_str_radix(text, 16) {
+        Ok(number) if is_cursor => Ok(Partition::new(number)),
+        _ => Err(usage("from must be the field next of the previous page: four hexadecimal digits")),
+    }
 }
 
 /// The register that a path names after `route`.

@@ -112,13 +112,19 @@ fn weighted(element: &str) -> (&str, f64) {
 /// The token of `Authorization`, if it has this scheme (§11.4).
 pub(crate) fn token<'h>(headers: &'h HeaderMap, scheme: &str) -> Option<&'h str> {
     let (named, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    named.eq_ignore_ascii_case(scheme).then(|| token.trim_start())
+    if !named.eq_ignore_ascii_case(scheme) {
+        return None;
+    }
+    Some(token.trim_start())
 }
 
 /// The value of a header. Several lines mean the same as one with commas (§5.3), which no single value has.
 pub(crate) fn joined(headers: &HeaderMap, name: &str) -> Option<String> {
     let lines: Vec<_> = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
-    (!lines.is_empty()).then(|| String::from_utf8_lossy(&lines.join(&b',')).into_owned())
+    if lines.is_empty() {
+        return None;
+    }
+    Some(String::from_utf8_lossy(&lines.join(&b',')).into_owned())
 }
 
 #[cfg(test)]

@@ -95,9 +95,10 @@ pub(crate) fn long_poll_of<A: FromStr>(
     let time = Duration::try_from_secs_f64(seconds).ok().filter(|time| *time <= WAIT_MAX);
     let time =
         time.ok_or_else(|| usage("wait must be a number of seconds from 0 to 600, such as 30 or 0.5"))?;
-    let Some(tags) = preconditions.if_none_match.as_ref().filter(|_| !time.is_zero()) else {
+    if time.is_zero() {
         return Ok(None);
-    };
+    }
+    let Some(tags) = &preconditions.if_none_match else { return Ok(None) };
     let tag = match tags {
         Tags::List(tags) if tags.len() == 1 => tags[0].parse().ok(),
         Tags::List(_) | Tags::Any => None,
