@@ -41,9 +41,9 @@ async fn has_quorum_key(client: &Client, key: &Bytes) -> bool {
 
 /// The first database in which a register of this name has a value.
 async fn database_with(client: &Client, key: &Bytes) -> Option<u8> {
-    let ask = async |db| {
-        matches!(client.register(db, key.clone()).get().await, Ok(Some(_)) | Err(RegisterError::Rejected(_)))
-            .then_some(db)
+    let ask = async |db| match client.register(db, key.clone()).get().await {
+        Ok(Some(_)) | Err(RegisterError::Rejected(_)) => Some(db),
+        Ok(None) | Err(_) => None,
     };
     join_all((0..DATABASES).map(ask)).await.into_iter().flatten().next()
 }

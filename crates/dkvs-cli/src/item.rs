@@ -132,7 +132,9 @@ async fn list(
 
 /// A script that asks for the latest items gets no remark.
 fn note_cursor(next: Option<&RangeCursor>, is_verbose: bool) {
-    if let Some(next) = next.filter(|_| is_verbose || io::stderr().is_terminal()) {
+    if let Some(next) = next
+        && (is_verbose || io::stderr().is_terminal())
+    {
         note(&format!("there may be more: add --cursor {next}"));
     }
 }
@@ -164,7 +166,10 @@ async fn delete(args: &RangeArgs, common: &Common, out: &mut Output<impl Write>)
             })?;
         all += deleted;
         progress.update(0, || format!("{} items deleted", grouped(all as u64)));
-        let Some(next) = next.filter(|_| left(args, all) > 0) else { break };
+        let Some(next) = next else { break };
+        if left(args, all) == 0 {
+            break;
+        }
         range = range.cursor(next).limit(left(args, all));
     }
     drop(progress);

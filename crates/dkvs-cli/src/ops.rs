@@ -137,7 +137,7 @@ fn leftmost(haystack: &[u8], needle: &[u8]) -> Option<usize> {
         }
         matched = longer_match(needle, &borders, matched, byte);
     }
-    (matched == needle.len()).then(|| haystack.len() - matched)
+    if matched == needle.len() { Some(haystack.len() - matched) } else { None }
 }
 
 /// For each prefix of `needle`: the length of the longest shorter prefix that is also its suffix.

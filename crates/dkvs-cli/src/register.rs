@@ -75,7 +75,10 @@ pub(crate) async fn run(
 /// started together with it waits too. Any failure here is left to the command.
 pub(crate) async fn await_lone_server(client: &Client) {
     let ring = client.ring();
-    let Some(server) = ring.servers().indices().next().filter(|_| ring.servers().len() == 1) else { return };
+    if ring.servers().len() != 1 {
+        return;
+    }
+    let Some(server) = ring.servers().indices().next() else { return };
     let is_checking = async || {
         let status = timeout(LONE_ANSWER_MAX, client.register_status(server)).await;
         matches!(status, Ok(Ok(Some(status))) if status.voting == Voting::Checking)
@@ -135,8 +138,10 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
 
 /// The collection in a register. `None` if it holds a string.
 pub(crate) fn collection_of(key: &[u8], got: &Versioned) -> Result<Option<Collection>, Failure> {
-    let collection = || got.collection().ok_or_else(|| Failure::UnknownType(Bytes::copy_from_slice(key)));
-    (got.kind != Kind::STRING).then(collection).transpose()
+    if got.kind == Kind::STRING {
+        return Ok(None);
+    }
+    got.collection().map(Some).ok_or_else(|| Failure::UnknownType(Bytes::copy_from_slice(key)))
 }
 
 pub(crate) fn show_collection(

@@ -168,6 +168,9 @@ impl BenchOp {
 
     /// Length of a run; `None` if only the number of operations ends it.
     pub(crate) fn duration(&self) -> Option<Duration> {
-        self.duration.or_else(|| (self.ops() == u64::MAX).then_some(DURATION_DEFAULT))
+        if self.duration.is_none() && self.ops() == u64::MAX {
+            return Some(DURATION_DEFAULT); // Nothing else would end the run.
+        }
+        self.duration
     }
 }

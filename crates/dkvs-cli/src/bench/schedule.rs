@@ -30,7 +30,7 @@ impl Schedule {
         let rate = self.rate.unwrap_or(u64::MAX);
         let nanos = u128::from(number) * 1_000_000_000 / u128::from(rate);
         let due = Duration::from_nanos(u64::try_from(nanos).ok()?);
-        self.has(number, due).then_some(due)
+        if self.has(number, due) { Some(due) } else { None }
     }
 }
 

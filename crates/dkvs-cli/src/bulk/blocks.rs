@@ -38,7 +38,9 @@ pub(super) fn open(path: &Path) -> Result<(File, Option<u64>), Failure> {
     let unreadable = |error: io::Error| Failure::Usage(format!("cannot read {}: {error}", path.display()));
     let file = File::open(path).map_err(unreadable)?;
     let metadata = file.metadata().map_err(unreadable)?;
-    Ok((file, metadata.is_file().then_some(metadata.len())))
+    // The length of a pipe or a device says nothing about its contents.
+    let len = if metadata.is_file() { Some(metadata.len()) } else { None };
+    Ok((file, len))
 }
 
 /// A line without its byte order mark and the white space around it.

@@ -154,8 +154,10 @@ impl Export {
              and no collections that merge",
         );
         let cluster = Cluster::of_server(common, server).await?;
-        let has_items = has_item_copies(&cluster).await?;
-        let sections = [Section::Keys].into_iter().chain(has_items.then_some(Section::Items)).collect();
+        let mut sections = vec![Section::Keys];
+        if has_item_copies(&cluster).await? {
+            sections.push(Section::Items);
+        }
         Ok(Self { cluster, sections, registers_left_out: true, is_of_server: true, has_parts: false })
     }
 
@@ -179,7 +181,9 @@ impl Export {
             }
         };
         let mut sections = vec![Section::Keys];
-        sections.extend(has_items(&cluster).await?.then_some(Section::Items));
+        if has_items(&cluster).await? {
+            sections.push(Section::Items);
+        }
         sections.extend(databases.iter().flatten().copied().map(Section::Registers));
         let has_parts = sections.iter().any(|section| section.db().is_some()) && has_parts(&cluster).await?;
         Ok(Self {
@@ -245,10 +249,8 @@ pub(super) async fn databases_in_use(cluster: &Cluster) -> Result<Vec<u8>, dkvs:
     if !client.has_registers() {
         return Ok(Vec::new());
     }
-    let in_use = |db| async move {
-        has_keys(cluster, Section::Registers(db)).await.map(|is_used| is_used.then_some(db))
-    };
-    Ok(try_join_all((0..DATABASES).map(in_use)).await?.into_iter().flatten().collect())
+    let in_use = try_join_all((0..DATABASES).map(|db| has_keys(cluster, Section::Registers(db)))).await?;
+    Ok((0..DATABASES).filter(|&db| in_use[usize::from(db)]).collect())
 }
 
 async fn has_parts(cluster: &Cluster) -> Result<bool, dkvs::Error> {

@@ -66,7 +66,10 @@ impl Keyspace {
             Self::Quorum { .. } => (dkvs::check_key(key), "empty or too long"),
             Self::Registers { .. } => (register::check_key(key), "too long"),
         };
-        checked.is_err().then(|| format!("whose names are {names}"))
+        if checked.is_ok() {
+            return None;
+        }
+        Some(format!("whose names are {names}"))
     }
 }
 

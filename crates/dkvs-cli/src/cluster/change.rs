@@ -124,7 +124,7 @@ pub(super) async fn run(
             copies: next.old.all_copies(),
             copies_becoming: next.goal().all_copies(),
             keys_moving: if is_done { 0.0 } else { moving.keys },
-            bytes_moving: bytes.filter(|_| !is_done),
+            bytes_moving: if is_done { None } else { bytes },
             registers_may_go_back,
         }),
     }
@@ -207,7 +207,9 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
         }
         ClusterCommand::Remove { server, lost: is_lost } => {
             let server = server.name()?;
-            lost.extend(is_lost.then(|| server.clone()));
+            if *is_lost {
+                lost.insert(server.clone());
+            }
             // An earlier command may have removed it already, and now somebody knows that it will not return.
             if *is_lost && view.old.has(&server) && !latest.has(&server) {
                 Ok(latest.clone())
@@ -217,13 +219,17 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
         }
         ClusterCommand::Replace { server, with_ip, with_port, lost: is_lost } => {
             let server = server.name()?;
-            lost.extend(is_lost.then(|| server.clone()));
+            if *is_lost {
+                lost.insert(server.clone());
+            }
             cluster::replace(latest, &server, name(with_ip, with_port)?)
         }
         ClusterCommand::AddMachine { first, count, zone } => machines::names(&first.name()?, *count)
             .and_then(|names| machines::add(latest, &names, None, zone.as_ref())),
         ClusterCommand::RemoveMachine { host, lost: is_lost } => {
-            lost.extend(machines::servers(&view.old, host).into_iter().flatten().filter(|_| *is_lost));
+            if *is_lost {
+                lost.extend(machines::servers(&view.old, host).into_iter().flatten());
+            }
             if !lost.is_empty() && lost.iter().all(|server| !latest.has(server)) {
                 Ok(latest.clone())
             } else {
@@ -231,7 +237,9 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
             }
         }
         ClusterCommand::ReplaceMachine { host, with_host, lost: is_lost } => {
-            lost.extend(machines::servers(latest, host).into_iter().flatten().filter(|_| *is_lost));
+            if *is_lost {
+                lost.extend(machines::servers(latest, host).into_iter().flatten());
+            }
             machines::replace(latest, host, with_host)
         }
         ClusterCommand::NameDatacenter { name } => dkvs::datacenters::name(latest, name),

@@ -28,7 +28,10 @@ pub(super) fn add(
     }
     let with_zone = |server: &ServerName| {
         let beside = servers.iter().filter(|other| other.host() == server.host()).count();
-        (server.clone(), (1 < beside && beside < servers.len()).then(|| Zone::of_host(server.host())))
+        // Servers that share a host fail together. A zone spreads the copies, if there is another host.
+        let zone =
+            if 1 < beside && beside < servers.len() { Some(Zone::of_host(server.host())) } else { None };
+        (server.clone(), zone)
     };
     datacenters::add(layout, name, &Vec::from_iter(servers.iter().map(with_zone)), None, copies)
 }
@@ -80,9 +83,12 @@ pub(super) fn copies_in_words(layout: &Layout) -> String {
 
 /// What registers wait for, and which losses they survive. `None` without several datacenters.
 pub(crate) fn registers_in_words(datacenters: &[Datacenter]) -> Option<String> {
+    if datacenters.len() < 2 {
+        return None;
+    }
     let all: usize = datacenters.iter().map(|datacenter| datacenter.copies).sum();
     let majority = all / 2 + 1;
-    let largest = datacenters.iter().max_by_key(|it| it.copies).filter(|_| datacenters.len() > 1)?;
+    let largest = datacenters.iter().max_by_key(|it| it.copies)?;
     let spare = datacenters.iter().filter(|it| all - it.copies >= majority).map(|it| it.name.as_str());
     let spare: Vec<_> = spare.collect();
     let survive = match spare.len() {

@@ -46,7 +46,7 @@ pub(crate) async fn run(
 pub(crate) fn under_way(status: &ClusterStatus) -> String {
     let list = |names: Vec<String>, one: &str, many: &str| {
         let verb = if names.len() == 1 { one } else { many };
-        (!names.is_empty()).then(|| format!("{} {verb}", names.join(", ")))
+        if names.is_empty() { None } else { Some(format!("{} {verb}", names.join(", "))) }
     };
     let left = match status.left() {
         0 => "almost done".into(),

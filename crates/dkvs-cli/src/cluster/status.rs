@@ -214,10 +214,10 @@ fn advice(status: &ClusterStatus, Member { server, state }: &Member) -> Option<S
             Some(format!("{name} is down: start it. If it is gone for good: dkvs-client {without}"))
         }
         MemberState::OtherDisk => {
-            let command = match recovery(status).filter(|_| !can_replace(status, server)) {
-                Some(recover) => recover,
-                None if view.goal().has(server) => format!("cluster replace --lost {name} {name}"),
-                None => format!("cluster remove --lost {name}"),
+            let command = match recovery(status) {
+                Some(recover) if !can_replace(status, server) => recover,
+                _ if view.goal().has(server) => format!("cluster replace --lost {name} {name}"),
+                _ => format!("cluster remove --lost {name}"),
             };
             Some(format!(
                 "the cluster knows {name} with another disk. Is its --data-dir right? If that disk is lost, start it \
@@ -236,7 +236,8 @@ fn silent_datacenter<'a>(
     let datacenter = |server| view.old.servers[view.old.servers.position(server)?].datacenter();
     let name = datacenter(server)?;
     let mut there = members.iter().filter(|member| datacenter(&member.server) == Some(name));
-    there.all(|member| matches!(member.state, MemberState::Silent { .. })).then_some(name)
+    let are_all_silent = there.all(|member| matches!(member.state, MemberState::Silent { .. }));
+    if are_all_silent { Some(name) } else { None }
 }
 
 /// Whether the servers that are up can decide that this one has a new disk.

@@ -46,10 +46,10 @@ pub(super) async fn run(
     // A cluster without registers refuses, and is not down.
     let is_refusal =
         |error: &&dkvs::Error| error.kind() == dkvs::ErrorKind::Invalid || !client.has_registers();
-    if let Some(refusal) = errors().find(is_refusal).filter(|_| !has_answer) {
+    if !has_answer && let Some(refusal) = errors().find(is_refusal) {
         return Err(refusal.clone().into());
     }
-    let failure = (!has_answer).then_some(Failure::NobodyAnswered);
+    let failure = if has_answer { None } else { Some(Failure::NobodyAnswered) };
     let votes: Vec<_> = acceptors.iter().map(vote).collect();
     let decided = is_decided(&votes, ring.is_changing());
     let position = Position::of_key(key).to_string();
@@ -94,11 +94,14 @@ fn is_decided<B: Ord>(votes: &[Option<B>], is_changing: bool) -> Option<bool> {
     let holding = votes.iter().flatten().filter(|ballot| *ballot == newest).count();
     let missing = votes.iter().filter(|vote| vote.is_none()).count();
     if is_changing {
-        (holding == votes.len()).then_some(true)
+        // It takes a majority of each layout, which a majority of all these votes need not be.
+        if holding == votes.len() { Some(true) } else { None }
     } else if 2 * holding > votes.len() {
         Some(true)
+    } else if 2 * (holding + missing) <= votes.len() {
+        Some(false)
     } else {
-        (2 * (holding + missing) <= votes.len()).then_some(false)
+        None // The missing votes could complete a majority.
     }
 }
 

@@ -32,8 +32,10 @@ pub(super) fn stopped_registers(ring: &Ring, members: &[Option<&Status>]) -> Opt
     };
     let stopped = datacenters.iter().filter(|here| reached(here).is_some_and(|copies| 2 * copies <= all));
     let names: Vec<_> = stopped.map(|datacenter| datacenter.name.as_str()).collect();
-    (!names.is_empty())
-        .then(|| format!("registers have stopped in {}, for lack of a majority", names.join(" and ")))
+    if names.is_empty() {
+        return None;
+    }
+    Some(format!("registers have stopped in {}, for lack of a majority", names.join(" and ")))
 }
 
 /// The most copies of a key in a datacenter that the server with this status can reach.

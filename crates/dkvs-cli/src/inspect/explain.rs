@@ -27,7 +27,7 @@ struct ExplainedJson {
 
 pub(crate) async fn run(cluster: &Cluster, key: &Bytes, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let copies = Copies::ask(&cluster.client, key, cluster.n()).await;
-    let failure = (!copies.has_answer()).then_some(Failure::NobodyAnswered);
+    let failure = if copies.has_answer() { None } else { Some(Failure::NobodyAnswered) };
     match out.format() {
         Format::Text | Format::Raw => write_owners(key, &copies, out)?,
         Format::Json => {

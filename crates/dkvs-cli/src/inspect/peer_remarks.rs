@@ -44,7 +44,8 @@ pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer
     }
     // Writes are always on their way to another datacenter, so the two are seldom equal. The lag tells how they do.
     let is_far = ring.servers().position(name).is_some_and(|me| ring.is_far(me, peer.server));
-    if let Some(within) = status.converges.filter(|_| !is_far)
+    if !is_far
+        && let Some(within) = status.converges
         && peer.liveness == Liveness::Up
         && let disagree = peer.agreed.unwrap_or(status.uptime).min(peer.since)
         && disagree > within
@@ -92,7 +93,10 @@ fn link<'r>(ring: &'r Ring, remark: &Remark<'_>) -> Option<Link<'r>> {
     let datacenter = |name| ring.servers()[ring.servers().position(name)?].datacenter();
     let one = datacenter(remark.by)?;
     let other = datacenter(remark.about)?;
-    (one != other).then(|| (remark.kind, one.min(other), one.max(other)))
+    if one == other {
+        return None;
+    }
+    Some((remark.kind, one.min(other), one.max(other)))
 }
 
 fn far_counts<'r>(ring: &'r Ring, remarks: &[Remark<'_>]) -> BTreeMap<Link<'r>, usize> {

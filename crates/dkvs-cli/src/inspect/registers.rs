@@ -85,12 +85,13 @@ pub(super) fn unconfirmed(ring: &Ring, statuses: &[Option<RegisterStatus>]) -> O
     };
     let checking = names(|voting| voting == Some(Voting::Checking));
     let away = names(|voting| voting.is_none());
-    (!checking.is_empty() && !away.is_empty()).then(|| {
-        format!(
-            "{checking} cannot vote on registers before the others have confirmed its disk: start {away}, or give it \
-             up as 'dkvs-client cluster status' says"
-        )
-    })
+    if checking.is_empty() || away.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "{checking} cannot vote on registers before the others have confirmed its disk: start {away}, or give it \
+         up as 'dkvs-client cluster status' says"
+    ))
 }
 
 /// Names the refused Redis commands, by their reasons. Many libraries swallow those errors, so nobody else may tell.

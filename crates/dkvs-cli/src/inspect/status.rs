@@ -66,7 +66,7 @@ pub(super) async fn run(
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     let answers = ask_all(client).await;
-    let unsettled = unsettled(&answers).filter(|_| has_waited_in_vain);
+    let unsettled = if has_waited_in_vain { unsettled(&answers) } else { None };
     let Answers { ring, reports, registers, change } = answers;
     let db0 = client.redis_db0();
     let mut problems = problems(&ring, &reports);
@@ -76,8 +76,10 @@ pub(super) async fn run(
     let warnings = shared_hosts::warnings(&ring);
     let failure = if reports.iter().all(|report| report.health.is_err()) {
         Some(Failure::NobodyAnswered)
+    } else if problems.is_empty() {
+        None
     } else {
-        (!problems.is_empty()).then(|| Failure::Unhealthy(problems.clone()))
+        Some(Failure::Unhealthy(problems.clone()))
     };
     let datacenters = DatacenterJson::all(&ring, &reports);
     let rows: Vec<_> = names(&ring).zip(reports).collect();
@@ -164,7 +166,10 @@ fn unsettled(Answers { ring, reports, registers, change }: &Answers) -> Option<S
             .iter()
             .flat_map(|report| &report.health)
             .any(|health| health.state == HealthState::Filling);
-        change.clone().or_else(|| is_filling.then(|| "a server still pulls a large collection".into()))
+        if change.is_none() && is_filling {
+            return Some("a server still pulls a large collection".into());
+        }
+        change.clone()
     }
 }
 
@@ -224,7 +229,10 @@ pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
 /// nobody, or its indices mean other servers.
 fn member(ServerHealth { health, status, .. }: &ServerHealth) -> Option<&Status> {
     let state = health.as_ref().ok()?.state;
-    status.as_ref().ok().filter(|_| !state.is_excluded() && state != HealthState::OtherRing)
+    if state.is_excluded() || state == HealthState::OtherRing {
+        return None;
+    }
+    status.as_ref().ok()
 }
 
 /// Asks all servers at once, so that many silent ones take no longer than one. The client's timeout ends the wait.

@@ -52,10 +52,12 @@ impl Signals {
 
     pub(crate) async fn next(&mut self) -> Signal {
         let caught = poll_fn(|cx| {
-            let mut streams = self.streams.iter_mut();
-            let caught =
-                streams.find_map(|(signal, stream)| stream.poll_recv(cx).is_ready().then_some(*signal));
-            caught.map_or(Poll::Pending, Poll::Ready)
+            for (signal, stream) in &mut self.streams {
+                if stream.poll_recv(cx).is_ready() {
+                    return Poll::Ready(*signal);
+                }
+            }
+            Poll::Pending
         });
         let signal = caught.await;
         *self.last.insert(signal)

@@ -113,7 +113,9 @@ impl Completion {
         let mut found = Vec::new();
         let search = async {
             let mut next = Some(Partition::new(0));
-            while let Some(from) = next.filter(|_| found.len() < KEYS_MAX) {
+            while let Some(from) = next
+                && found.len() < KEYS_MAX
+            {
                 let Ok(page) = key_page(&cluster.client, db, from).await else { return };
                 let texts = page.keys.iter().filter_map(|key| std::str::from_utf8(key).ok());
                 found.extend(
@@ -207,7 +209,7 @@ fn files(start: &str) -> Vec<String> {
         let file = entry.file_name().into_string().ok().filter(|file| can_be_typed(file))?;
         let is_wanted = file.starts_with(name) && (!file.starts_with('.') || name.starts_with('.'));
         let slash = if entry.path().is_dir() { "/" } else { "" };
-        is_wanted.then(|| format!("{directory}{file}{slash}"))
+        if is_wanted { Some(format!("{directory}{file}{slash}")) } else { None }
     };
     let mut paths: Vec<String> = entries.flatten().filter_map(path).collect();
     paths.sort_unstable();

@@ -185,8 +185,9 @@ async fn probe(redis: &Redis, found: &mut Measured, kind: Kind, len_max: usize) 
         // If its type has changed, the read of its value will tell.
         let Some((next, words)) = piece(redis, &found.key, kind, cursor, count).await? else { return Ok(()) };
         for element in words.chunks_exact(width) {
-            let element_len =
-                element[0].len() + element.get(1).filter(|_| kind == Kind::HASH).map_or(0, Bytes::len);
+            // The second word of a sorted set is the score, which `overhead` includes.
+            let value_len = if kind == Kind::HASH { element[1].len() } else { 0 };
+            let element_len = element[0].len() + value_len;
             found.has_long_element |= element_len > VALUE_LEN_MAX;
             len += overhead + element_len;
         }

@@ -58,7 +58,7 @@ pub(super) async fn read(
 
 /// Makes a collection of the words that Redis lists it with. `None` if they are no such list.
 fn collection(kind: Kind, words: Vec<Bytes>) -> Option<Collection> {
-    let pairs = || words.len().is_multiple_of(2).then(|| words.chunks_exact(2));
+    let pairs = || if words.len().is_multiple_of(2) { Some(words.chunks_exact(2)) } else { None };
     match kind {
         Kind::HASH => {
             Some(Collection::Hash(pairs()?.map(|pair| (pair[0].clone(), pair[1].clone())).collect()))

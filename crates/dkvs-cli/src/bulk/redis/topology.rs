@@ -59,9 +59,15 @@ impl Topology {
     pub(super) async fn connect(&self, server: usize) -> Result<Redis, Failure> {
         let Some(ours) = &self.masters else { return self.seed.connect().await };
         let Master { id, is_myself, address: (host, port), .. } = &ours[server];
-        // Behind NAT, only the seed's address may lead to the seed.
-        let announced = (!host.is_empty()).then(|| self.seed.at(host, *port));
-        for way in is_myself.then(|| self.seed.clone()).into_iter().chain(announced) {
+        let mut ways = Vec::new();
+        if *is_myself {
+            // Behind NAT, only the seed's address may lead to the seed.
+            ways.push(self.seed.clone());
+        }
+        if !host.is_empty() {
+            ways.push(self.seed.at(host, *port));
+        }
+        for way in ways {
             let redis = way.connect().await?;
             let theirs = masters(&redis).await?.unwrap_or_default();
             // Only the two ends of a migration know of it.

@@ -24,7 +24,8 @@ pub(super) struct Archive {
 impl Archive {
     pub(super) async fn open(path: &Path) -> Result<Self, Failure> {
         let name = if is_dash(path) { "stdin".into() } else { path.display().to_string() };
-        let file = match (!is_dash(path)).then(|| open(path)).transpose()? {
+        let opened = if is_dash(path) { None } else { Some(open(path)?) };
+        let file = match opened {
             Some((file, Some(_))) => file,
             Some((_, None)) if path.is_dir() => {
                 return Err(Failure::Usage(format!(

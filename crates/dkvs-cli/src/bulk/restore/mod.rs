@@ -196,7 +196,9 @@ impl<'a> Restore<'a> {
     /// The sections that may have keys in the cluster and that the restore covers, in the order of the file.
     async fn sections(&self) -> Result<Vec<Section>, Failure> {
         let mut sections = vec![Section::Keys];
-        sections.extend(self.cluster.client.has_items().then_some(Section::Items));
+        if self.cluster.client.has_items() {
+            sections.push(Section::Items);
+        }
         if !self.summary.origin.registers_left_out {
             let in_use = databases_in_use(&self.cluster).await.map_err(Failure::of_registers)?;
             sections.extend(in_use.into_iter().map(Section::Registers));

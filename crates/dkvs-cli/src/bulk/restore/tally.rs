@@ -99,7 +99,9 @@ impl Tally {
             row("delete", self.deleted.keys, self.deleted.examples()),
             row("keep", self.same, "as in the backup".into()),
         ];
-        rows.extend((self.gone > 0).then(|| row("skip", self.gone, "expired since the backup".into())));
+        if self.gone > 0 {
+            rows.push(row("skip", self.gone, "expired since the backup".into()));
+        }
         wrapped(&rows).join("\n")
     }
 

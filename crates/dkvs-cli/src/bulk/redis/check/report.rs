@@ -45,7 +45,7 @@ pub(super) fn show(survey: &Survey, verdict: &Verdict, out: &mut Output<impl Wri
     let databases: Vec<_> = databases.collect();
     let commands = (!survey.lacks_calls).then(|| survey.calls.classes());
     if out.format() == Format::Json {
-        let failure = (!verdict.fits()).then_some(Failure::DoesNotFit);
+        let failure = if verdict.fits() { None } else { Some(Failure::DoesNotFit) };
         let outcome = OutcomeJson::of(failure.as_ref());
         return out.json(&CheckJson { outcome, masters: survey.masters, databases, commands, verdict });
     }

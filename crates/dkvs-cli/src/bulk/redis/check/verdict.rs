@@ -79,7 +79,11 @@ impl Verdict {
     }
 
     fn add_caveats(&mut self, survey: &Survey, classes: &Classes<'_>) {
-        let mut add = |applies: bool, caveat: String| self.caveats.extend(applies.then_some(caveat));
+        let mut add = |applies: bool, caveat: String| {
+            if applies {
+                self.caveats.push(caveat);
+            }
+        };
         add(
             !classes.one_key.is_empty(),
             format!(
@@ -112,8 +116,9 @@ impl Verdict {
 /// Quorum keys are the default and faster, so they are chosen if they are known to do, or if only they hold all keys.
 fn db0_mode(survey: &Survey, classes: &Classes<'_>, url: &RedisUrl) -> Option<&'static str> {
     let empty = Database::default();
+    // A Redis without keys still needs a mode, which then follows from its commands alone.
     let db0 =
-        survey.databases.get(&0).or((survey.databases.is_empty() && url.database == 0).then_some(&empty))?;
+        if survey.databases.is_empty() && url.database == 0 { &empty } else { survey.databases.get(&0)? };
     let needs_registers = db0.needs_registers || !classes.atomic.is_empty() || !classes.one_key.is_empty();
     let may_need_registers = survey.lacks_calls && db0.left_out.keys() == 0;
     Some(if needs_registers || may_need_registers { ATOMIC } else { QUORUM })
