@@ -378,7 +378,9 @@ impl Flags {
         set_option(&mut config.threads, self.threads.as_ref());
         // `log` is left to `logging`, because RUST_LOG ranks between the flag and the file.
         config.insecure |= self.insecure;
-        set_option(&mut config.redis_flush, self.redis_flush.then_some(&true));
+        if self.redis_flush {
+            config.redis_flush = Some(true);
+        }
         config.memory = self.memory || (config.memory && self.data_dir.is_none());
     }
 }

@@ -78,7 +78,7 @@ fn write_credential(path: &Path, line: &str, key: &Path) -> anyhow::Result<()> {
     let shown = path.display();
     check_path("--output", path, Path::new(""))?;
     // Reading a pipe or a terminal would wait.
-    let present = path.is_file().then(|| fs::read_to_string(path).ok()).flatten();
+    let present = if path.is_file() { fs::read_to_string(path).ok() } else { None };
     ensure!(
         present.is_none_or(|text| Secrets::parse(text.trim_start_matches('\u{feff}'), "").is_err())
             && fs::canonicalize(path).ok() != fs::canonicalize(key).ok(),

@@ -177,8 +177,10 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
             has_http: ports[0].has(Protocol::Http),
         };
         settings.connections = process.claim(settings.connections);
-        let sites: Vec<_> =
-            std::iter::once(settings.clone()).chain(has_datacenters.then(|| settings.beside())).collect();
+        let mut sites = vec![settings.clone()];
+        if has_datacenters {
+            sites.push(settings.beside());
+        }
         let mut signals = Signals::new()?;
         let (servers, mut banner, _link) = Box::pin(start(servers, &sites, &mut signals)).await?;
         let names = banner.servers.iter().map(|row| row.name.clone());
@@ -194,7 +196,9 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
             banner.hints.extend(opened.hints().into_iter().map(|hint| hint + &site));
             front_ends.push(opened);
         }
-        banner.hints.extend(has_datacenters.then(FarLink::hint));
+        if has_datacenters {
+            banner.hints.push(FarLink::hint());
+        }
         if settings.keys().has_secrets() {
             banner.hints.push(KEY_HINT.into());
         }

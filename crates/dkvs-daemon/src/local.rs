@@ -130,8 +130,10 @@ async fn grow(servers: &ServerList, settings: &Settings) -> anyhow::Result<Optio
     let names = servers.iter().map(|entry| &entry.name);
     let first = names.clone().next().context("a cluster has a server")?.to_string();
     let (added, _) = join::join(&first, names, Some(NODES), settings).await?;
-    Ok((added > 0)
-        .then(|| format!("new servers: {added}. They get their keys now: see `dkvs-client cluster status`")))
+    if added == 0 {
+        return Ok(None);
+    }
+    Ok(Some(format!("new servers: {added}. They get their keys now: see `dkvs-client cluster status`")))
 }
 
 fn entry(address: SocketAddr) -> anyhow::Result<ServerEntry> {
@@ -194,12 +196,13 @@ async fn open_all(
 fn other_list(servers: &ServerList) -> Option<String> {
     let text = fs::read_to_string(RING_FILE_DEFAULT).ok()?;
     let is_this_ring = parse(&text, RING_FILE_DEFAULT).is_ok_and(|listed| listed == *servers);
-    (!is_this_ring).then(|| {
-        format!(
-            "clients read {RING_FILE_DEFAULT} in this directory, which describes another cluster: \
-             start them in another directory, or with --connect"
-        )
-    })
+    if is_this_ring {
+        return None;
+    }
+    Some(format!(
+        "clients read {RING_FILE_DEFAULT} in this directory, which describes another cluster: \
+         start them in another directory, or with --connect"
+    ))
 }
 
 /// Claims `root` for this cluster and returns its initial servers. Fails if `servers` omits one that has data.

@@ -84,7 +84,9 @@ async fn settings_of(machine: &Settings, name: &ServerName, number: u16) -> anyh
             *root = own;
         }
     }
-    if let Some(first) = config.listen.as_mut().filter(|_| number > 0) {
+    if number > 0
+        && let Some(first) = &mut config.listen
+    {
         let address = listen::address(first).await?;
         let port = address.port().checked_add(number);
         let port =

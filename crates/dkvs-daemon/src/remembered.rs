@@ -75,10 +75,13 @@ pub(crate) fn difference(before: &ServerList, now: &ServerList) -> Option<String
         if nodes != nodes_before {
             return Some(format!("the COUNT of {name} is {nodes} and was {nodes_before}"));
         }
+        if zone == zone_before {
+            return None;
+        }
         let or_none = |zone: &Option<Zone>| zone.as_ref().map_or("none".to_owned(), Zone::to_string);
         let is = or_none(zone);
         let was = or_none(zone_before);
-        (zone != zone_before).then(|| format!("the ZONE of {name} is {is} and was {was}"))
+        Some(format!("the ZONE of {name} is {is} and was {was}"))
     });
     let added = missing_in(now, before);
     let removed = missing_in(before, now);
@@ -87,9 +90,11 @@ pub(crate) fn difference(before: &ServerList, now: &ServerList) -> Option<String
     let changed = if is_alone { None } else { listed(changed) };
     let parts =
         [added.map(|names| format!("added {names}")), removed.map(|names| format!("removed {names}"))];
-    let copies = (before.own_copies() != now.own_copies()).then(|| "the line of copies differs".to_owned());
-    let parts: Vec<String> = parts.into_iter().chain([changed, copies]).flatten().collect();
-    (!parts.is_empty()).then(|| parts.join("; "))
+    let mut parts: Vec<String> = parts.into_iter().chain([changed]).flatten().collect();
+    if before.own_copies() != now.own_copies() {
+        parts.push("the line of copies differs".to_owned());
+    }
+    if parts.is_empty() { None } else { Some(parts.join("; ")) }
 }
 
 /// Joins the first items and counts the rest. Returns `None` if there are no items.
@@ -100,7 +105,7 @@ pub(crate) fn listed(items: impl Iterator<Item = String>) -> Option<String> {
         items.truncate(LISTED_MAX);
         items.push(format!("and {more} more"));
     }
-    (!items.is_empty()).then(|| items.join(", "))
+    if items.is_empty() { None } else { Some(items.join(", ")) }
 }
 
 #[cfg(test)]

@@ -122,7 +122,7 @@ impl Settings {
             ..DiskConfig::default()
         };
         Ok(Self {
-            store: (!config.memory).then_some(store),
+            store: if config.memory { None } else { Some(store) },
             stop_grace: Duration::from_millis(config.stop_grace_ms),
             endpoint: endpoint.validated()?,
             tls: tls(&config)?,
@@ -172,7 +172,10 @@ impl Settings {
         let Config { n, r, w, .. } = self.config;
         let config = Config { n: None, r: None, w: None, ..self.config.clone() };
         let alone = Self { config, ..self.clone() }.server(ring, me, addresses, data_dir)?;
-        let later = Quorum::with_defaults(usize::MAX, n, r, w).ok().filter(|_| r.or(w).is_some());
+        if r.is_none() && w.is_none() {
+            return Ok(alone);
+        }
+        let later = Quorum::with_defaults(usize::MAX, n, r, w);
         Ok(ServerConfig { quorum: later.unwrap_or(alone.quorum), ..alone })
     }
 

@@ -54,7 +54,9 @@ pub(crate) fn start() -> io::Result<()> {
 pub(crate) fn flush() {
     let deadline = Instant::now() + FLUSH_TIME_MAX;
     let mut queue = queue();
-    while let Some(moved_at) = queue.moved_at.filter(|_| queue.len > 0) {
+    while queue.len > 0
+        && let Some(moved_at) = queue.moved_at
+    {
         let Some(left) = deadline.min(moved_at + STALL_MAX).checked_duration_since(Instant::now()) else {
             return;
         };

@@ -49,7 +49,10 @@ pub(crate) fn stray_characters(value: &str) -> Option<&'static str> {
     } else {
         return None;
     };
-    (!Path::new(value).exists()).then_some(slip)
+    if Path::new(value).exists() {
+        return None; // A file really has this odd name.
+    }
+    Some(slip)
 }
 
 #[cfg(test)]

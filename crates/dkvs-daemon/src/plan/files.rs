@@ -33,7 +33,7 @@ pub(super) fn all(
     // An IPv6 socket serves IPv4 too, but some machines have no IPv6.
     let has_ipv6 = sources.iter().any(|source| source.address.is_ipv6());
     let wildcard = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    let firewall = (!allow.is_empty()).then(|| firewall(&sources, &native_ports(count)));
+    let firewall = if allow.is_empty() { None } else { Some(firewall(&sources, &native_ports(count))) };
     for host in firsts(servers).map(ServerName::host) {
         let directory = Path::new(HOSTS).join(host.to_string());
         files.extend([
