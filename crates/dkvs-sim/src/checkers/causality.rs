@@ -79,7 +79,10 @@ impl<'a> Sight<'a> {
             replaced_by_shown: VersionVector::new(),
         };
         for write in &key.writes {
-            let Some(context) = write.context.filter(|_| covers_any(seen, write)) else { continue };
+            let Some(context) = write.context else { continue };
+            if !covers_any(seen, write) {
+                continue;
+            }
             sight.replaced.merge(context);
             if sight.shows(write) {
                 sight.replaced_by_shown.merge(context);

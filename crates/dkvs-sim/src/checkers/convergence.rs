@@ -28,8 +28,11 @@ pub fn copies(history: &History, key: &str) -> BTreeMap<ServerIndex, Record> {
 /// Returns the record that a read from all owners would find, or `None` if the history has no disks.
 #[must_use]
 pub fn merged(history: &History, key: &str) -> Option<Record> {
+    if history.disks.is_empty() {
+        return None;
+    }
     let mut copies = copies(history, key).into_values();
-    let first = copies.next().filter(|_| !history.disks.is_empty())?;
+    let first = copies.next()?;
     Some(copies.fold(first, |mut all, copy| {
         all.merge(&copy);
         all

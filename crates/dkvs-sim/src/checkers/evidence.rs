@@ -437,7 +437,9 @@ pub fn knows_a_write(seen: &VersionVector) -> bool {
 
 impl Care {
     fn new(history: &History, key: &Key<'_>, n: usize) -> Self {
-        let owners = history.owners.get(&(key.name.to_owned(), n)).filter(|_| !history.servers_change);
+        // The history has only the last owners. If servers changed, any server may have been one.
+        let owners =
+            if history.servers_change { None } else { history.owners.get(&(key.name.to_owned(), n)) };
         let is_owners =
             |(_, server): &(Micros, ServerIndex)| owners.is_none_or(|owners| owners.contains(server));
         let lost = history.damage.iter().filter_map(|damage| damaged(damage, key.name));
@@ -464,10 +466,11 @@ impl Care {
                 .min()
                 .unwrap_or(Micros::MAX)
         };
-        let may_mislead = !history.servers_change;
-        let unsettled =
-            damage.iter().filter(|_| may_mislead).map(|&(at, _)| (at, repaired_after(at))).collect();
-        let is_unseen = |damage: &&Damage| may_mislead && !matches!(damage, Damage::Flipped { .. });
+        if history.servers_change {
+            return Self { damage, repairs, unsettled: Vec::new(), unsettled_for_gets: Vec::new() };
+        }
+        let unsettled = damage.iter().map(|&(at, _)| (at, repaired_after(at))).collect();
+        let is_unseen = |damage: &&Damage| !matches!(damage, Damage::Flipped { .. });
         let unseen = history.damage.iter().filter(is_unseen).filter_map(|damage| damaged(damage, key.name));
         let unsettled_for_gets = unseen.filter(is_owners).map(|(at, _)| (at, repaired_after(at))).collect();
         Self { damage, repairs, unsettled, unsettled_for_gets }
@@ -480,7 +483,8 @@ fn damaged(damage: &Damage, name: &str) -> Option<(Micros, ServerIndex)> {
         Damage::Wiped { server, at }
         | Damage::Restored { server, at, .. }
         | Damage::Unflushed { server, at } => Some((at, server)),
-        Damage::Flipped { server, at, ref key } => (key == name).then_some((at, server)),
+        Damage::Flipped { server, at, ref key } if key == name => Some((at, server)),
+        Damage::Flipped { .. } => None,
     }
 }
 

@@ -89,8 +89,11 @@ impl<'a> MergingKey<'a> {
 
 impl<'a> Edit<'a> {
     fn of(history: &History, write: &Write<'a>) -> Option<Self> {
+        if write.fate == Fate::Failed {
+            return None;
+        }
         let op = write.op;
-        let edit = history.merging.edits.get(&op.id).filter(|_| write.fate != Fate::Failed)?;
+        let edit = history.merging.edits.get(&op.id)?;
         let ends = |ttl_ms| {
             let last = if write.is_acknowledged() { end(op) } else { op.deadline };
             let (earliest, latest) = clocks::of_edit(history, op.called, last);

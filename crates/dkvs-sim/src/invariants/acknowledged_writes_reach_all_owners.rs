@@ -47,7 +47,10 @@ const CROSSED: Duration = Duration::from_secs(2);
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let history = evidence.history;
-    for key in evidence.keys.values().filter(|_| !history.quiet_disks.is_empty()) {
+    if history.quiet_disks.is_empty() {
+        return;
+    }
+    for key in evidence.keys.values() {
         for write in &key.writes {
             let Some(owners) = history.owners.get(&(key.name.to_owned(), write.op.n)) else { continue };
             let Fate::Acknowledged(context) = write.fate else { continue };
@@ -113,7 +116,8 @@ fn may_have_lost_relay(
 }
 
 fn may_have_ended(history: &History, holder: ServerIndex, called: Micros, until: Micros) -> bool {
-    let full_disks = history.full_disks.iter().filter(|_| history.background_is_scarce);
+    // A full disk loses a hint only if the server may try just once to write it.
+    let full_disks = if history.background_is_scarce { &history.full_disks[..] } else { &[] };
     history
         .ends
         .iter()

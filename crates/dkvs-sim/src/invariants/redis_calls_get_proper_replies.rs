@@ -12,7 +12,9 @@ use crate::trace::micros;
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let (history, registers) = (evidence.history, &evidence.history.registers);
-    let settled = history.healed.filter(|_| !registers.is_scarce).map_or(u64::MAX, |healed| {
+    // Under scarce limits, calls may fail without any fault.
+    let healed = if registers.is_scarce { None } else { history.healed };
+    let settled = healed.map_or(u64::MAX, |healed| {
         let during_faults = registers.redis.iter().filter(|call| call.called <= healed);
         during_faults.map(|call| call.returned).fold(healed, u64::max) + micros(SETTLE)
     });

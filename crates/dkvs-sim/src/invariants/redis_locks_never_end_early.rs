@@ -51,7 +51,10 @@ impl<'a> Grant<'a> {
     fn of(call: &'a Call, all: &'a [Call]) -> Option<Self> {
         let Request::Lock(token, ttl_ms) = call.request else { return None };
         let frees = |other: &&Call| other.request == Request::Unlock(token) && may_be_granted(other);
-        is_granted(call).then(|| Self { call, token, ttl_ms, unlocks: all.iter().filter(frees).collect() })
+        if !is_granted(call) {
+            return None;
+        }
+        Some(Self { call, token, ttl_ms, unlocks: all.iter().filter(frees).collect() })
     }
 
     /// Whether the lock cannot have ended before `call` ran.

@@ -34,6 +34,7 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
 fn lock_of<'a>(call: &'a Call, calls: &'a [Call]) -> Option<(&'a Call, u64)> {
     calls.iter().find_map(|lock| {
         let Request::Lock(token, ttl_ms) = lock.request else { return None };
-        (lock.number == call.number || call.tokens() == Some(&[token])).then_some((lock, ttl_ms))
+        let is_its_lock = lock.number == call.number || call.tokens() == Some(&[token]);
+        if is_its_lock { Some((lock, ttl_ms)) } else { None }
     })
 }

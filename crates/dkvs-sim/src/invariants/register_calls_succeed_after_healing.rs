@@ -15,7 +15,10 @@ use crate::trace::micros;
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let (history, registers) = (evidence.history, &evidence.history.registers);
-    let Some(healed) = history.healed.filter(|_| !registers.is_scarce) else { return };
+    if registers.is_scarce {
+        return; // Calls may then fail without any fault.
+    }
+    let Some(healed) = history.healed else { return };
     let during_faults = registers.calls.iter().filter(|call| call.operation.called <= healed);
     let settled = during_faults.map(|call| call.operation.returned).fold(healed, u64::max) + micros(SETTLE);
     let was_ahead = cluster_time::was_far_ahead(history);

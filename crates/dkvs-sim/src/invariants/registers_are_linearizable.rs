@@ -98,8 +98,10 @@ fn after(all: &[Operation], start: Micros) -> Option<Vec<Operation>> {
             } else {
                 *operation
             })
+        } else if is_over {
+            None
         } else {
-            (!is_over).then(|| unanswered(operation))
+            Some(unanswered(operation))
         }
     });
     Some(kept.collect())

@@ -116,8 +116,10 @@ impl<'a> Search<'a> {
             None => return None,
         };
         let fits = state.value.is_none_or(|value| next.value == Some(value));
-        (fits && state.last.called <= self.due(&next))
-            .then_some(Position { version: Some(state.version), ..next })
+        if !fits || state.last.called > self.due(&next) {
+            return None;
+        }
+        Some(Position { version: Some(state.version), ..next })
     }
 
     /// Explains the answers that found no value and were called by the time `until`, if the position has none.
@@ -158,7 +160,7 @@ impl<'a> Search<'a> {
         let free = self.unknown.iter().filter_map(|(request, calls)| {
             let called = calls.partition_point(|called| *called <= until);
             let free = called.saturating_sub(used.get(request).copied().unwrap_or(0));
-            (free > 0).then_some((*request, free))
+            if free > 0 { Some((*request, free)) } else { None }
         });
         let free: Vec<_> = free.collect();
         // Increments in a row are only worth trying on the way to a number that somebody has seen.
@@ -213,7 +215,7 @@ fn apply(request: Request, position: Position) -> Option<Position> {
     };
     let (value, expires_from) = match (request, position.value) {
         (Request::Set { value, when, expires_from }, _) if holds(when) => {
-            let kept = position.expires_from.filter(|_| matches!(when, Condition::Holds(_)));
+            let kept = if matches!(when, Condition::Holds(_)) { position.expires_from } else { None };
             (Some(value), expires_from.or(kept))
         }
         (Request::Add(by), None) => (Some(Value::Number(by)), None),
