@@ -34,6 +34,14 @@ pub(crate) struct Started {
     pub(crate) seeds: Option<String>,
 }
 
+/// The servers that this one knows of before it has opened its data.
+struct ConfiguredRing<'a> {
+    servers: ServerList,
+    source: Source,
+    /// Servers of the cluster that it is told to join.
+    seeds: Option<&'a str>,
+}
+
 /// Starts one of the servers of a `machine`.
 pub(crate) async fn start(
     name: ServerName,
@@ -43,44 +51,16 @@ pub(crate) async fn start(
     signals: &mut Signals,
 ) -> anyhow::Result<Started> {
     let config = &settings.config;
-    let data_dir = settings.store.is_some().then(|| {
-        let default = || Path::new(DATA_DIRS_DEFAULT).join(directory_name(&name));
-        config.data_dir.clone().unwrap_or_else(default)
-    });
-    let mut seeds = plan.join.as_deref().or(config.join.as_deref());
-    let (mut ring, mut source) = match (seeds, config.ring_file.as_deref()) {
-        // A joining server learns the membership from its seeds.
-        (Some(_), None) => (alone(&name)?, Source::Alone),
-        (Some(known), file) => match read_ring(&name, file)? {
-            (ring, _) if ring.position(&name).is_none() => (alone(&name)?, Source::Joining),
-            listed => {
-                // A seed that the file lists founds the cluster. So all servers can share their settings.
-                if join::seeds(known)?.iter().any(|seed| machine.contains(seed)) {
-                    seeds = None;
-                }
-                listed
-            }
-        },
-        (None, file) => read_ring(&name, file)?,
-    };
-    // No amount of waiting cures a typo.
-    seeds.map(join::seeds).transpose()?;
-    let unlisted = find(&name, &ring, &source).err();
-    if let Some(unlisted) = unlisted {
-        // A server that was added later has the membership in its data.
-        if !data_dir.as_ref().is_some_and(|path| path.is_dir()) {
-            return Err(unlisted);
-        }
-        ring = alone(&name)?;
-        source = Source::Unlisted(unlisted.to_string());
-    }
-    let me = find(&name, &ring, &source)?;
+    let data_dir = data_dir(&name, settings);
+    let has_data = || data_dir.as_ref().is_some_and(|path| path.is_dir());
+    let ConfiguredRing { servers, mut source, mut seeds } =
+        configured_ring(&name, machine, plan, config, data_dir.as_deref())?;
+    let me = find(&name, &servers, &source)?;
     check_values(&plan.pairs, config.value_len_max)?;
-    let addresses = Addresses::look_up(&ring).await;
-    let ring = Arc::new(Ring::new(ring));
-    // In that case N comes from the cluster, not from the settings.
-    let may_join = !matches!(source, Source::File(..))
-        && (seeds.is_some() || data_dir.as_ref().is_some_and(|path| path.is_dir()));
+    let addresses = Addresses::look_up(&servers).await;
+    let ring = Arc::new(Ring::new(servers));
+    // A server that may join a cluster gets N from there, not from the settings.
+    let may_join = !matches!(source, Source::File(..)) && (seeds.is_some() || has_data());
     let (mut server_config, mut quorum) = if may_join {
         (settings.server_alone(&ring, me, addresses.clone(), data_dir.as_ref())?, Quorum::new(1, 1, 1)?)
     } else {
@@ -88,63 +68,28 @@ pub(crate) async fn start(
         let quorum = config.quorum;
         (config, quorum)
     };
-
-    let (address, remedy) = match &config.listen {
-        Some(listen) => (
-            listen::address(listen).await?,
-            "choose another port with --listen, or with listen in the configuration file",
-        ),
-        None => {
-            let found = listen::resolve_name(&name).await;
-            let address =
-                found.context("without --listen IP:PORT, a server listens on the address of its name")?;
-            (address, "give another PORT")
-        }
-    };
-    listen::check_server(address, config)?;
-    let port = listen::bind(address, remedy)?;
-    if address.ip().to_canonical().is_loopback() && has_other_machines(&ring, &name, &addresses) {
-        let port = address.port();
-        tracing::warn!(
-            %address,
-            "listening on loopback only, so the other machines of the ring cannot reach this server: \
-             start it with --listen 0.0.0.0:{port} --cluster-key FILE, or with listen = \"0.0.0.0:{port}\" and \
-             cluster_key in the configuration file"
-        );
-    }
-    let data = match (data_dir, &settings.store) {
-        (Some(path), Some(store)) => Data::open(path, name.ring_text(), store.clone()).await?,
-        _ => Data::Memory,
-    };
-    let view = data.view().await?;
-    // Before the first membership change, a different server list is a mistake.
-    if let Some(path) = data.path()
-        && view.as_ref().is_none_or(|view| view.is_first_layout() && seeds.is_none())
-        && let Err(reason) = check_ring(path, &name, ring.servers(), &source)
-    {
-        data.close().await?;
-        return Err(reason);
-    }
-    let mut is_in_a_cluster = false;
-    match (view, data.path()) {
-        (Some(view), _) => {
-            quorum = settings.quorum_in(&view)?;
-            server_config.quorum = quorum;
-            is_in_a_cluster = true;
-            if !(view.is_first_layout() && matches!(source, Source::File(..))) {
-                source = Source::Data(view);
-            }
-        }
-        (None, Some(path)) => remembered::remember(path, ring.servers())?,
-        (None, None) => {}
-    }
-
     server_config.is_joining = seeds.is_some() && ring.servers().len() == 1;
     if machine.first() != Some(&name) {
         // The servers share one Redis front end, which must get each message once, and be counted once.
         server_config.refused_commands = Arc::new(Vec::new);
         server_config.front_end = None;
     }
+
+    let (address, remedy) = listen_address(&name, config).await?;
+    listen::check_server(address, config)?;
+    let port = listen::bind(address, remedy)?;
+    warn_if_unreachable(address, &ring, &name, &addresses);
+
+    let (data, view) = open_data(data_dir, &name, ring.servers(), &source, seeds.is_some(), settings).await?;
+    if let Some(view) = view {
+        quorum = settings.quorum_in(&view)?;
+        server_config.quorum = quorum;
+        seeds = None; // It is in a cluster already.
+        if !(view.is_first_layout() && matches!(source, Source::File(..))) {
+            source = Source::Data(view);
+        }
+    }
+
     let banner = Banner {
         what: format!("server {name}, {source}"),
         servers: vec![Row {
@@ -160,13 +105,12 @@ pub(crate) async fn start(
         pairs: plan.pairs.len(),
         note: None,
     };
-    let seeds = seeds.filter(|_| !is_in_a_cluster).map(str::to_owned);
     // A server that has yet to join serves nobody.
     if seeds.is_none() {
         signals.begin_serving()?;
     }
     let server = Running::start(port, data, plan.pairs.clone(), server_config).await?;
-    Ok(Started { server, banner, seeds })
+    Ok(Started { server, banner, seeds: seeds.map(str::to_owned) })
 }
 
 /// Takes the server's name from the configuration, if the command line has none.
@@ -215,6 +159,51 @@ impl std::fmt::Display for Source {
             }
         }
     }
+}
+
+/// `None` if the server keeps its data in memory.
+fn data_dir(name: &ServerName, settings: &Settings) -> Option<PathBuf> {
+    match (&settings.store, &settings.config.data_dir) {
+        (None, _) => None,
+        (Some(_), Some(path)) => Some(path.clone()),
+        (Some(_), None) => Some(Path::new(DATA_DIRS_DEFAULT).join(directory_name(name))),
+    }
+}
+
+fn configured_ring<'a>(
+    name: &ServerName,
+    machine: &[ServerName],
+    plan: &'a SinglePlan,
+    config: &'a Config,
+    data_dir: Option<&Path>,
+) -> anyhow::Result<ConfiguredRing<'a>> {
+    let mut seeds = plan.join.as_deref().or(config.join.as_deref());
+    let (mut ring, mut source) = match (seeds, config.ring_file.as_deref()) {
+        // A joining server learns the membership from its seeds.
+        (Some(_), None) => (alone(name)?, Source::Alone),
+        (Some(known), file) => match read_ring(name, file)? {
+            (ring, _) if ring.position(name).is_none() => (alone(name)?, Source::Joining),
+            listed => {
+                // A seed that the file lists founds the cluster. So all servers can share their settings.
+                if join::seeds(known)?.iter().any(|seed| machine.contains(seed)) {
+                    seeds = None;
+                }
+                listed
+            }
+        },
+        (None, file) => read_ring(name, file)?,
+    };
+    // No amount of waiting cures a typo.
+    seeds.map(join::seeds).transpose()?;
+    if let Err(unlisted) = find(name, &ring, &source) {
+        // A server that was added later has the membership in its data.
+        if !data_dir.is_some_and(Path::is_dir) {
+            return Err(unlisted);
+        }
+        ring = alone(name)?;
+        source = Source::Unlisted(unlisted.to_string());
+    }
+    Ok(ConfiguredRing { servers: ring, source, seeds })
 }
 
 fn read_ring(name: &ServerName, file: Option<&Path>) -> anyhow::Result<(ServerList, Source)> {
@@ -269,6 +258,29 @@ fn check_values(pairs: &[(Bytes, Bytes)], value_len_max: usize) -> anyhow::Resul
     Ok(())
 }
 
+/// Where to listen, and what to tell the user if that port is taken.
+async fn listen_address(name: &ServerName, config: &Config) -> anyhow::Result<(SocketAddr, &'static str)> {
+    if let Some(listen) = &config.listen {
+        let remedy = "choose another port with --listen, or with listen in the configuration file";
+        return Ok((listen::address(listen).await?, remedy));
+    }
+    let found = listen::resolve_name(name).await;
+    let address = found.context("without --listen IP:PORT, a server listens on the address of its name")?;
+    Ok((address, "give another PORT"))
+}
+
+fn warn_if_unreachable(address: SocketAddr, ring: &Ring, name: &ServerName, addresses: &Addresses) {
+    if address.ip().to_canonical().is_loopback() && has_other_machines(ring, name, addresses) {
+        let port = address.port();
+        tracing::warn!(
+            %address,
+            "listening on loopback only, so the other machines of the ring cannot reach this server: \
+             start it with --listen 0.0.0.0:{port} --cluster-key FILE, or with listen = \"0.0.0.0:{port}\" and \
+             cluster_key in the configuration file"
+        );
+    }
+}
+
 /// Whether the ring is known to have a server on a different machine from `name`.
 fn has_other_machines(ring: &Ring, name: &ServerName, addresses: &Addresses) -> bool {
     let servers = ring.servers();
@@ -277,6 +289,36 @@ fn has_other_machines(ring: &Ring, name: &ServerName, addresses: &Addresses) -> 
         servers[server].name.host() != name.host()
             && address.is_ok_and(|address| !address.ip().to_canonical().is_loopback())
     })
+}
+
+/// Opens the server's data, and reads the view in it. Data without a view remembers `servers` for the next start.
+async fn open_data(
+    data_dir: Option<PathBuf>,
+    name: &ServerName,
+    servers: &ServerList,
+    source: &Source,
+    has_seeds: bool,
+    settings: &Settings,
+) -> anyhow::Result<(Data, Option<View>)> {
+    let data = match (data_dir, &settings.store) {
+        (Some(path), Some(store)) => Data::open(path, name.ring_text(), store.clone()).await?,
+        _ => Data::Memory,
+    };
+    let view = data.view().await?;
+    // Before the first membership change, a different server list is a mistake.
+    if let Some(path) = data.path()
+        && view.as_ref().is_none_or(|view| view.is_first_layout() && !has_seeds)
+        && let Err(reason) = check_ring(path, name, servers, source)
+    {
+        data.close().await?;
+        return Err(reason);
+    }
+    if view.is_none()
+        && let Some(path) = data.path()
+    {
+        remembered::remember(path, servers)?;
+    }
+    Ok((data, view))
 }
 
 /// Refuses data that was written on another ring. Reads would look for its keys on other servers.
