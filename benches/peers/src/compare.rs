@@ -14,7 +14,7 @@ use crate::report::{Name, Report, Row};
 use crate::rounds::{Contender, Schedule, System};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Part {
+pub(crate) enum Comparison {
     /// SETs and GETs of redis-benchmark; part of the default run
     RedisBenchmark,
     /// Gets and synced puts of each system's native client; part of the default run
@@ -59,16 +59,16 @@ struct Trial {
     loads: Vec<Load>,
 }
 
-pub(crate) fn run(only: &[Part], schedule: Schedule, installed: Installed) -> Result<Report> {
-    let parts = if only.is_empty() { &Part::DEFAULT } else { only };
+pub(crate) fn run(only: &[Comparison], schedule: Schedule, installed: Installed) -> Result<Report> {
+    let parts = if only.is_empty() { &Comparison::DEFAULT } else { only };
     let mut rows = Vec::new();
-    for trial in parts.iter().copied().flat_map(Part::trials) {
+    for trial in parts.iter().copied().flat_map(Comparison::trials) {
         rows.extend(trial.run(schedule, installed)?);
     }
     Ok(Report(rows))
 }
 
-impl Part {
+impl Comparison {
     const DEFAULT: [Self; 7] = [
         Self::RedisBenchmark,
         Self::Native,

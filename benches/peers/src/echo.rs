@@ -119,7 +119,7 @@ fn ask(servers: &[SocketAddrV4], outstanding: usize, time: Duration) -> Result<H
 }
 
 /// Datagrams that arrived together.
-struct Run {
+struct DatagramBatch {
     from: SocketAddr,
     len: usize,
     datagram_len: usize,
@@ -140,14 +140,14 @@ impl Socket {
     }
 
     /// Waits for datagrams. There are none when the read timeout has passed.
-    fn receive(&self, buffer: &mut [u8]) -> Result<Option<Run>> {
+    fn receive(&self, buffer: &mut [u8]) -> Result<Option<DatagramBatch>> {
         let mut metas = [RecvMeta::default()];
         // With more than one buffer, the system would wait until all of them are filled.
         let mut buffers = [IoSliceMut::new(buffer)];
         match self.state.recv(UdpSockRef::from(&self.udp), &mut buffers, &mut metas) {
             Ok(_) => {
                 let [RecvMeta { addr: from, len, stride, .. }] = metas;
-                Ok(Some(Run { from, len, datagram_len: stride.max(1) }))
+                Ok(Some(DatagramBatch { from, len, datagram_len: stride.max(1) }))
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
             Err(error) => Err(error.into()),

@@ -71,7 +71,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Parser, Subcommand, value_parser};
 
-use crate::compare::Part;
+use crate::compare::Comparison;
 use crate::curves::Curve;
 use crate::installed::Installed;
 use crate::rounds::Schedule;
@@ -102,7 +102,7 @@ must be on a disk.";
 struct Args {
     /// Measure only these parts, separated by commas
     #[arg(long, value_enum, value_name = "PART", value_delimiter = ',')]
-    only: Vec<Part>,
+    only: Vec<Comparison>,
 
     /// Number of measurements of each system [default: 5, or 3 with --curves]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]

@@ -23,10 +23,10 @@ const IN_USE_FOR: Duration = Duration::from_secs(60);
 
 /// The keys of one endpoint: the credential that it calls with, and the credentials that it accepts.
 #[derive(Clone)]
-pub struct Keys(Kind);
+pub struct Keys(KeyHolder);
 
 #[derive(Clone)]
-enum Kind {
+enum KeyHolder {
     /// No authentication.
     Open,
     /// A client, which accepts no calls.
@@ -71,14 +71,14 @@ impl Accepted {
 impl std::fmt::Debug for Keys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.0 {
-            Kind::Open => write!(f, "Keys(none)"),
-            Kind::Client(own) => write!(f, "Keys({own:?})"),
-            Kind::Server(shared) => {
+            KeyHolder::Open => write!(f, "Keys(none)"),
+            KeyHolder::Client(own) => write!(f, "Keys({own:?})"),
+            KeyHolder::Server(shared) => {
                 let accepted = shared.accepted.borrow();
                 let numbers: Vec<u16> = accepted.secrets.numbers().collect();
                 write!(f, "Keys(holders of secrets {numbers:?} but {:?})", accepted.revoked)
             }
-            Kind::Beside(_, role, name) => write!(f, "Keys({role} {name}, beside a server)"),
+            KeyHolder::Beside(_, role, name) => write!(f, "Keys({role} {name}, beside a server)"),
         }
     }
 }
@@ -87,20 +87,20 @@ impl Keys {
     /// For a cluster without secrets. Datagrams are sealed, but anyone who can reach the port has full access.
     #[must_use]
     pub fn open() -> Self {
-        Self(Kind::Open)
+        Self(KeyHolder::Open)
     }
 
     /// For a client with this credential.
     #[must_use]
     pub fn client(own: Credential) -> Self {
-        Self(Kind::Client(own))
+        Self(KeyHolder::Client(own))
     }
 
     /// For a server. It refuses clients whose names are in `revoked`, ignoring case.
     #[must_use]
     pub fn server(secrets: Secrets, revoked: BTreeSet<String>) -> Self {
         let accepted = watch::Sender::new(Accepted::new(secrets, revoked));
-        Self(Kind::Server(Arc::new(Shared { accepted, shown: Mutex::default() })))
+        Self(KeyHolder::Server(Arc::new(Shared { accepted, shown: Mutex::default() })))
     }
 
     /// Keys for a client inside this server's process, such as a front end. Its credential is derived from the server's
@@ -108,14 +108,14 @@ impl Keys {
     #[must_use]
     pub fn of_client_beside(&self, role: Role, name: &str) -> Self {
         match &self.0 {
-            Kind::Server(shared) => Self(Kind::Beside(shared.clone(), role, name.into())),
-            Kind::Open | Kind::Client(_) | Kind::Beside(..) => self.clone(),
+            KeyHolder::Server(shared) => Self(KeyHolder::Beside(shared.clone(), role, name.into())),
+            KeyHolder::Open | KeyHolder::Client(_) | KeyHolder::Beside(..) => self.clone(),
         }
     }
 
     /// Replaces a server's secrets and revoked names, in all clones. Has no effect on other kinds of keys.
     pub fn replace(&self, secrets: Secrets, revoked: BTreeSet<String>) {
-        if let Kind::Server(shared) = &self.0 {
+        if let KeyHolder::Server(shared) = &self.0 {
             shared.accepted.send_replace(Accepted::new(secrets, revoked));
         }
     }
@@ -124,8 +124,10 @@ impl Keys {
     #[must_use]
     pub fn changes(&self) -> Changes {
         match &self.0 {
-            Kind::Open | Kind::Client(_) => Changes(None),
-            Kind::Server(shared) | Kind::Beside(shared, ..) => Changes(Some(shared.accepted.subscribe())),
+            KeyHolder::Open | KeyHolder::Client(_) => Changes(None),
+            KeyHolder::Server(shared) | KeyHolder::Beside(shared, ..) => {
+                Changes(Some(shared.accepted.subscribe()))
+            }
         }
     }
 
@@ -133,28 +135,30 @@ impl Keys {
     #[must_use]
     pub fn is_open(&self) -> bool {
         match &self.0 {
-            Kind::Open => true,
-            Kind::Client(_) | Kind::Beside(..) => false,
-            Kind::Server(shared) => shared.accepted.borrow().secrets.has_open(),
+            KeyHolder::Open => true,
+            KeyHolder::Client(_) | KeyHolder::Beside(..) => false,
+            KeyHolder::Server(shared) => shared.accepted.borrow().secrets.has_open(),
         }
     }
 
     /// Whether there are secrets, so that callers can present credentials.
     #[must_use]
     pub fn has_secrets(&self) -> bool {
-        !matches!(self.0, Kind::Open)
+        !matches!(self.0, KeyHolder::Open)
     }
 
     /// The credential for outgoing calls.
     #[must_use]
     pub fn own(&self) -> Credential {
         match &self.0 {
-            Kind::Open => Credential::open(),
-            Kind::Client(own) => own.clone(),
-            Kind::Server(shared) => {
+            KeyHolder::Open => Credential::open(),
+            KeyHolder::Client(own) => own.clone(),
+            KeyHolder::Server(shared) => {
                 shared.accepted.borrow().secrets.own_credential(Role::Server, SERVER_NAME)
             }
-            Kind::Beside(shared, role, name) => shared.accepted.borrow().secrets.own_credential(*role, name),
+            KeyHolder::Beside(shared, role, name) => {
+                shared.accepted.borrow().secrets.own_credential(*role, name)
+            }
         }
     }
 
@@ -162,12 +166,12 @@ impl Keys {
     #[must_use]
     pub fn accepted(&self, role: Role, name: &str, secret: u16) -> Option<Credential> {
         match &self.0 {
-            Kind::Open => Some(Credential::open()).filter(|open| {
+            KeyHolder::Open => Some(Credential::open()).filter(|open| {
                 let claimed = (role, name, secret);
                 claimed == (open.role, open.name.as_str(), open.secret)
             }),
-            Kind::Client(_) | Kind::Beside(..) => None,
-            Kind::Server(shared) => shared.accepted.borrow().credential(role, name, secret),
+            KeyHolder::Client(_) | KeyHolder::Beside(..) => None,
+            KeyHolder::Server(shared) => shared.accepted.borrow().credential(role, name, secret),
         }
     }
 
@@ -176,8 +180,10 @@ impl Keys {
     pub fn contexts(&self) -> Arc<ContextKeys> {
         static OPEN: LazyLock<Arc<ContextKeys>> = LazyLock::new(|| Arc::new(ContextKeys::open()));
         match &self.0 {
-            Kind::Open | Kind::Client(_) => OPEN.clone(),
-            Kind::Server(shared) | Kind::Beside(shared, ..) => shared.accepted.borrow().contexts.clone(),
+            KeyHolder::Open | KeyHolder::Client(_) => OPEN.clone(),
+            KeyHolder::Server(shared) | KeyHolder::Beside(shared, ..) => {
+                shared.accepted.borrow().contexts.clone()
+            }
         }
     }
 
@@ -196,8 +202,8 @@ impl Keys {
     #[doc(hidden)]
     pub fn allow(&self, credential: &Credential) -> bool {
         match &self.0 {
-            Kind::Open | Kind::Client(_) => true,
-            Kind::Server(shared) | Kind::Beside(shared, ..) => {
+            KeyHolder::Open | KeyHolder::Client(_) => true,
+            KeyHolder::Server(shared) | KeyHolder::Beside(shared, ..) => {
                 let Credential { role, name, secret, .. } = credential;
                 let accepted = shared.accepted.borrow().credential(*role, name, *secret);
                 accepted.is_some_and(|accepted| accepted == *credential)
@@ -216,7 +222,7 @@ impl Keys {
 
     /// Records that a caller has presented this valid credential. See [`Keys::secrets_in_use`].
     pub fn shown(&self, credential: &Credential) {
-        if let Kind::Server(shared) = &self.0 {
+        if let KeyHolder::Server(shared) = &self.0 {
             shared
                 .shown
                 .lock()
@@ -228,7 +234,7 @@ impl Keys {
     /// The numbers of the secrets whose credentials callers have presented in the last minute.
     #[must_use]
     pub fn secrets_in_use(&self) -> Vec<u16> {
-        let Kind::Server(shared) = &self.0 else { return Vec::new() };
+        let KeyHolder::Server(shared) = &self.0 else { return Vec::new() };
         let accepted: BTreeSet<u16> = shared.accepted.borrow().secrets.numbers().collect();
         let mut shown = shared.shown.lock().unwrap_or_else(PoisonError::into_inner);
         shown.retain(|number, last| accepted.contains(number) && last.elapsed() < IN_USE_FOR);

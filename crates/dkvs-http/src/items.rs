@@ -27,7 +27,7 @@ use crate::answer::{
 };
 use crate::api::{self, Api};
 use crate::json_body::{Checked, NoString, Text, parsed};
-use crate::keys::{DurabilityLevel, Writing, check_unconditional, checked_context, scope, siblings};
+use crate::keys::{DurabilityLevel, KeyWriteQuery, check_unconditional, checked_context, scope, siblings};
 use crate::request::{self, bytes_in_query, item_name, settings, unescaped};
 use crate::syntax::Flag;
 use crate::watch::Event;
@@ -251,7 +251,7 @@ struct NewItem {
 
 pub(crate) async fn put_many(
     State(front_end): State<Arc<FrontEnd>>,
-    query: Result<Query<Writing>, QueryRejection>,
+    query: Result<Query<KeyWriteQuery>, QueryRejection>,
     request: Request,
 ) -> Response {
     let answer = async {
@@ -289,7 +289,7 @@ async fn send_all(puts: Vec<Put>, time_max: Option<Duration>) -> Vec<Result<Writ
 fn checked_puts(
     front_end: &FrontEnd,
     head: &Parts,
-    settings: &Writing,
+    settings: &KeyWriteQuery,
     items: Vec<NewItem>,
 ) -> Result<Vec<Put>, Early> {
     let partition_key = partition_key_in(&head.uri);

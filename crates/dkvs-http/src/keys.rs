@@ -37,7 +37,7 @@ const STAND_INS: HeaderName = HeaderName::from_static("dkvs-stand-ins");
 /// Query parameters of a get. Unknown ones are errors, so that a typo cannot go unnoticed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Reading {
+pub(crate) struct KeyGetQuery {
     n: Option<usize>,
     r: Option<usize>,
     scope: Option<String>,
@@ -53,7 +53,7 @@ pub(crate) struct Reading {
 /// Query parameters of a put or a delete.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Writing {
+pub(crate) struct KeyWriteQuery {
     n: Option<usize>,
     w: Option<usize>,
     scope: Option<String>,
@@ -99,7 +99,7 @@ fn add_stand_ins(answer: &mut Response, stand_ins: &[StandIn]) {
 
 pub(crate) async fn get(
     State(front_end): State<Arc<FrontEnd>>,
-    query: Result<Query<Reading>, QueryRejection>,
+    query: Result<Query<KeyGetQuery>, QueryRejection>,
     head: Parts,
 ) -> Response {
     let wants_events = watch::wants_events(&head.headers);
@@ -131,7 +131,7 @@ pub(crate) async fn get(
     front_end.count_get(waits, answer).await
 }
 
-impl Reading {
+impl KeyGetQuery {
     fn apply(&self, mut get: Get) -> Result<Get, Early> {
         if let Some(n) = self.n {
             get = get.n(n);
@@ -227,7 +227,7 @@ pub(crate) fn siblings(api: Api, got: &Got) -> Json_ {
 
 pub(crate) async fn put(
     State(front_end): State<Arc<FrontEnd>>,
-    query: Result<Query<Writing>, QueryRejection>,
+    query: Result<Query<KeyWriteQuery>, QueryRejection>,
     request: Request,
 ) -> Response {
     let answer = async {
@@ -245,7 +245,7 @@ pub(crate) async fn put(
 
 pub(crate) async fn delete(
     State(front_end): State<Arc<FrontEnd>>,
-    query: Result<Query<Writing>, QueryRejection>,
+    query: Result<Query<KeyWriteQuery>, QueryRejection>,
     head: Parts,
 ) -> Response {
     let answer = async {
@@ -261,7 +261,7 @@ pub(crate) async fn delete(
     front_end.count(Operation::Delete, answer).await
 }
 
-impl Writing {
+impl KeyWriteQuery {
     pub(crate) fn apply(&self, mut put: Put, context: Option<Context>) -> Result<Put, Early> {
         if let Some(ttl) = request::ttl(self.ttl)? {
             put = put.ttl(ttl);

@@ -51,21 +51,21 @@ pub(crate) struct NoSettings {}
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Reading {
+pub(crate) struct RegisterGetQuery {
     /// The seconds of a long poll.
     wait: Option<f64>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Setting {
+pub(crate) struct RegisterSetQuery {
     /// In seconds.
     ttl: Option<f64>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Adding {
+pub(crate) struct RegisterAddQuery {
     add: i64,
     /// In seconds. It applies only to a counter that has no expiry yet.
     ttl: Option<f64>,
@@ -73,7 +73,7 @@ pub(crate) struct Adding {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Listing {
+pub(crate) struct RegisterListQuery {
     /// The `next` of the previous page.
     from: Option<String>,
 }
@@ -87,7 +87,7 @@ struct CollectionJson<'a> {
 }
 
 /// What the three kinds of changes have in common.
-struct Writing<'a> {
+struct RegisterWrite<'a> {
     front_end: &'a FrontEnd,
     register: Register,
     preconditions: Preconditions,
@@ -99,14 +99,14 @@ struct Writing<'a> {
 
 pub(crate) async fn get(
     State(front_end): State<Arc<FrontEnd>>,
-    query: Result<Query<Reading>, QueryRejection>,
+    query: Result<Query<RegisterGetQuery>, QueryRejection>,
     head: Parts,
 ) -> Response {
     let wants_events = watch::wants_events(&head.headers);
     let waits = wants_events || query.as_ref().is_ok_and(|query| query.wait.is_some());
     let answer = async {
         let register = register_in(&front_end, &head, ROUTE)?;
-        let Reading { wait } = settings(query)?;
+        let RegisterGetQuery { wait } = settings(query)?;
         let preconditions = Preconditions::parse(&head.headers)?;
         let found = if wants_events {
             let seen = watch::last_event_id(&head.headers)?;
@@ -170,7 +170,7 @@ fn elements(found: &Versioned) -> Result<Bytes, Early> {
 pub(crate) async fn list(
     State(front_end): State<Arc<FrontEnd>>,
     uri: Uri,
-    query: Result<Query<Listing>, QueryRejection>,
+    query: Result<Query<RegisterListQuery>, QueryRejection>,
 ) -> Response {
     let answer = async {
         let db = database(Api::rest_of(uri.path(), ROUTE).unwrap_or_default())?;
@@ -204,12 +204,12 @@ pub(crate) fn register_in(front_end: &FrontEnd, head: &Parts, route: &str) -> Re
 
 pub(crate) async fn put(
     State(front_end): State<Arc<FrontEnd>>,
-    query: Result<Query<Setting>, QueryRejection>,
+    query: Result<Query<RegisterSetQuery>, QueryRejection>,
     request: Request,
 ) -> Response {
     let answer = async {
         let (head, body) = request.into_parts();
-        let writing = Writing::parse(&front_end, &head)?;
+        let writing = RegisterWrite::parse(&front_end, &head)?;
         let ttl = request::ttl(settings(query)?.ttl)?;
         let (len_max, limit) = (front_end.value_len_max, "value_len_max").min((VALUE_LEN_MAX, "a register"));
         let (value, _permit) = request::value(body, &front_end.memory, len_max, limit).await?;
@@ -222,13 +222,13 @@ pub(crate) async fn put(
 /// Adds to a counter, and answers with the sum.
 pub(crate) async fn post(
     State(front_end): State<Arc<FrontEnd>>,
-    query: Result<Query<Adding>, QueryRejection>,
+    query: Result<Query<RegisterAddQuery>, QueryRejection>,
     request: Request,
 ) -> Response {
     let answer = async {
         let (head, body) = request.into_parts();
-        let writing = Writing::parse(&front_end, &head)?;
-        let Adding { add, ttl } = settings(query)?;
+        let writing = RegisterWrite::parse(&front_end, &head)?;
+        let RegisterAddQuery { add, ttl } = settings(query)?;
         check_empty(body).await?;
         let changed = writing.send(writing.register.add(add), request::ttl(ttl)?).await?;
         Ok(done(changed.result.to_string(), changed.version))
@@ -242,7 +242,7 @@ pub(crate) async fn delete(
     head: Parts,
 ) -> Response {
     let answer = async {
-        let writing = Writing::parse(&front_end, &head)?;
+        let writing = RegisterWrite::parse(&front_end, &head)?;
         let NoSettings {} = settings(query)?;
         let had_value = writing.send(writing.register.delete(), None).await?.result;
         if had_value {
@@ -259,7 +259,7 @@ async fn check_empty(body: Body) -> Result<(), Early> {
     to_bytes(body, 0).await.map(drop).map_err(|_| usage(reason))
 }
 
-impl<'a> Writing<'a> {
+impl<'a> RegisterWrite<'a> {
     fn parse(front_end: &'a FrontEnd, head: &Parts) -> Result<Self, Early> {
         let register = register_in(front_end, head, ROUTE)?;
         let headers = &head.headers;

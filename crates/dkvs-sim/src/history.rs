@@ -123,7 +123,7 @@ pub enum Outcome {
         /// The context returned. Empty if the key had no record.
         context: VersionVector,
     },
-    /// A [`Page`] was answered, and does not have this item.
+    /// A [`RecordedPage`] was answered, and does not have this item.
     NotShown,
     /// The operation certainly had no effect.
     Failed,
@@ -135,7 +135,7 @@ pub enum Outcome {
 
 /// A page of a range. Each item that it could have is a get among the operations.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct RecordedPage {
     /// The gets of the items up to its end, in the direction of the range.
     pub passed: Vec<usize>,
     /// The names of its items, as they came.
@@ -259,7 +259,7 @@ pub struct History {
     /// All operations, in the order of their calls.
     pub operations: Vec<Operation>,
     /// The pages of ranges that were answered.
-    pub pages: Vec<Page>,
+    pub pages: Vec<RecordedPage>,
     /// Empty unless the keys merge.
     pub merging: Merging,
     /// All that happened to registers.

@@ -72,8 +72,8 @@ pub(crate) fn strikes(plan: &Plan) -> Vec<Strike> {
 }
 
 /// Draws faults of a few kinds, at random times.
-fn mixed(plan: &Plan, kinds: &[Kind], random: &mut StdRng) -> Vec<Strike> {
-    let kinds: Vec<Kind> = kinds.iter().copied().filter(|_| random.random_bool(0.4)).collect();
+fn mixed(plan: &Plan, kinds: &[FaultDraw], random: &mut StdRng) -> Vec<Strike> {
+    let kinds: Vec<FaultDraw> = kinds.iter().copied().filter(|_| random.random_bool(0.4)).collect();
     if kinds.is_empty() {
         return Vec::new();
     }
@@ -145,9 +145,9 @@ fn end(world: &mut World, strike: &Strike) {
 }
 
 /// Draws a fault of one kind; `None` if the run has no use for it.
-type Kind = fn(&Plan, &mut StdRng) -> Option<Fault>;
+type FaultDraw = fn(&Plan, &mut StdRng) -> Option<Fault>;
 
-const KINDS: [Kind; 16] = [
+const KINDS: [FaultDraw; 16] = [
     network::storm,
     network::bad_host,
     network::isolation,
@@ -167,7 +167,7 @@ const KINDS: [Kind; 16] = [
 ];
 
 /// These stop most work, so only a share of the runs may draw them.
-const OUTAGES: [Kind; 2] = [network::narrow, disk::unreadable];
+const OUTAGES: [FaultDraw; 2] = [network::narrow, disk::unreadable];
 const OUTAGE_RUNS: f64 = 0.3;
 
 impl Fault {

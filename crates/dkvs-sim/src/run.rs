@@ -100,7 +100,8 @@ pub fn run_plan(plan: Plan, shown: bool) -> Report {
     SEED.set(seed);
     let trace = Arc::new(Trace::new(shown));
     let recorder = Arc::new(Recorder::default());
-    let ran = catch_unwind(AssertUnwindSafe(|| Run::new(plan, trace.clone(), recorder.clone()).finish()));
+    let ran =
+        catch_unwind(AssertUnwindSafe(|| Simulation::new(plan, trace.clone(), recorder.clone()).finish()));
     let (simulated, mut violations) = match ran {
         Ok(ended) => ended,
         Err(_) => (Duration::ZERO, vec![]),
@@ -115,7 +116,7 @@ pub fn run_plan(plan: Plan, shown: bool) -> Report {
     Report { seed, hash: trace.hash(), events: trace.events(), simulated, history, violations }
 }
 
-struct Run {
+struct Simulation {
     world: World,
     nemesis: Nemesis,
     swaps: Swaps,
@@ -123,7 +124,7 @@ struct Run {
     violations: Vec<Violation>,
 }
 
-impl Run {
+impl Simulation {
     fn new(plan: Plan, trace: Arc<Trace>, recorder: Arc<Recorder>) -> Self {
         trace.note(0, format_args!("{plan:?}"));
         let mut sim = turmoil::Builder::new()

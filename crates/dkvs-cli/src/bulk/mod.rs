@@ -177,7 +177,7 @@ fn is_stdout(path: &Path) -> bool {
 }
 
 /// The keys of some partitions.
-struct Page {
+struct ListedKeys {
     keys: Vec<Bytes>,
     partitions: u64,
 }
@@ -187,7 +187,7 @@ fn pages(
     cluster: &Cluster,
     section: Section,
     ranges: Vec<RangeInclusive<Partition>>,
-) -> mpsc::Receiver<Result<Page, Failure>> {
+) -> mpsc::Receiver<Result<ListedKeys, Failure>> {
     let (sender, pages) = mpsc::channel(1);
     for range in ranges {
         let mut walk = cluster.client.walk_keys(KeyWalk { from: *range.start(), ..walk_of(section) });
@@ -224,14 +224,14 @@ async fn has_items(cluster: &Cluster) -> Result<bool, dkvs::Error> {
 }
 
 /// Cuts off the partitions of a page that belong to the next range.
-fn within(KeyPage { mut keys, next }: KeyPage, from: Partition, last: Partition) -> Page {
+fn within(KeyPage { mut keys, next }: KeyPage, from: Partition, last: Partition) -> ListedKeys {
     let end = last.number().checked_add(1).map(Partition::new);
     let reached = next.filter(|next| end.is_none_or(|end| *next < end)).or(end);
     if reached != next {
         keys.truncate(keys.partition_point(|key| Partition::of_key(key) <= last));
     }
     let reached = reached.map_or(PARTITIONS, |reached| reached.number().into());
-    Page { keys, partitions: reached - u64::from(from.number()) }
+    ListedKeys { keys, partitions: reached - u64::from(from.number()) }
 }
 
 /// Retries a request while too few servers answer. The time counts from the first failure, because a full pipe may

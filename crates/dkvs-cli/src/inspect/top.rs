@@ -95,7 +95,7 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
         tokio::select! {
             event = keys.next() => match event {
                 Some(Ok(Event::Key(key))) => {
-                    if !view.takes(key) {
+                    if !view.handle_key(key) {
                         return Ok(());
                     }
                 }
@@ -145,7 +145,7 @@ impl View {
     }
 
     /// Reacts to a key. Returns false if it ends the view.
-    fn takes(&mut self, key: KeyEvent) -> bool {
+    fn handle_key(&mut self, key: KeyEvent) -> bool {
         if key.kind == KeyEventKind::Release {
             return true;
         }

@@ -38,7 +38,7 @@ pub const STEPS_MAX: usize = 1_000_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Op<V> {
     /// The kind of operation, with its values.
-    pub kind: Kind<V>,
+    pub kind: OpKind<V>,
     /// The time of the call.
     pub called: Micros,
     /// The time of the return. A write without a return may take effect at any time after its call, or never.
@@ -52,7 +52,7 @@ pub struct Op<V> {
 
 /// The kind of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kind<V> {
+pub enum OpKind<V> {
     /// A write of this value.
     Write(V),
     /// A read that accepts any of these values.
@@ -137,7 +137,7 @@ impl<'a, V: Copy + Eq + Hash> Search<'a, V> {
         let after = must.iter().map(|&(place, ..)| place_in_must[ops[place].after?]).collect();
 
         let open_write =
-            |&place: &usize| ops[place].returned.is_none() && matches!(ops[place].kind, Kind::Write(_));
+            |&place: &usize| ops[place].returned.is_none() && matches!(ops[place].kind, OpKind::Write(_));
         let mut may: Vec<usize> = (0..ops.len()).filter(open_write).collect();
         may.sort_by_key(|&place| (ops[place].called, place));
         Self {
@@ -214,8 +214,8 @@ impl<'a, V: Copy + Eq + Hash> Search<'a, V> {
     /// Returns the values that a read accepts, and nothing for a write.
     fn accepted(&self, at: usize) -> &'a [V] {
         match &self.ops[self.must[at].0].kind {
-            Kind::Read(values) => values,
-            Kind::Write(_) => &[],
+            OpKind::Read(values) => values,
+            OpKind::Write(_) => &[],
         }
     }
 
@@ -243,7 +243,7 @@ impl<'a, V: Copy + Eq + Hash> Search<'a, V> {
         let mut moves = Vec::new();
         let mut offered: Vec<V> = Vec::new();
         for (nth, &place) in self.may.iter().enumerate() {
-            let Op { kind: Kind::Write(value), called, .. } = self.ops[place] else { continue };
+            let Op { kind: OpKind::Write(value), called, .. } = self.ops[place] else { continue };
             if called > first_return {
                 break;
             }
@@ -256,7 +256,7 @@ impl<'a, V: Copy + Eq + Hash> Search<'a, V> {
         let mut writes: Vec<(bool, Micros, usize)> = Vec::new();
         for &at in &candidates {
             let (place, _, returned) = self.must[at];
-            if let Kind::Write(value) = self.ops[place].kind {
+            if let OpKind::Write(value) = self.ops[place].kind {
                 writes.push((!wanted(value), returned, at));
             }
         }
@@ -280,7 +280,7 @@ impl<'a, V: Copy + Eq + Hash> Search<'a, V> {
                 self.may[nth]
             }
         };
-        if let Kind::Write(value) = self.ops[place].kind {
+        if let OpKind::Write(value) = self.ops[place].kind {
             self.trail.push(Done::Value(std::mem::replace(&mut self.value, value)));
         }
     }

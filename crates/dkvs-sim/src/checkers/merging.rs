@@ -13,11 +13,11 @@ use crate::history::{History, Micros, Operation};
 pub(crate) struct MergingKey<'a> {
     pub(crate) key: &'a Key<'a>,
     /// Those that have not failed.
-    edits: Vec<Edit<'a>>,
+    edits: Vec<EditEvidence<'a>>,
     pub(crate) reads: Vec<Read<'a>>,
 }
 
-pub(crate) struct Edit<'a> {
+pub(crate) struct EditEvidence<'a> {
     pub(crate) op: &'a Operation,
     /// The operation with its read quorum.
     as_read: Operation,
@@ -36,7 +36,7 @@ pub(crate) struct Read<'a> {
 
 /// An acknowledged change of the expiry.
 struct Extension<'a> {
-    edit: &'a Edit<'a>,
+    edit: &'a EditEvidence<'a>,
     /// The latest time of any clock until it has returned.
     ended: WallMs,
     /// From then on it may have missed elements: an edit has added them concurrently, to a key that was emptied.
@@ -49,7 +49,7 @@ impl<'a> MergingKey<'a> {
     }
 
     fn of(history: &'a History, key: &'a Key<'a>) -> Self {
-        let edits: Vec<_> = key.writes.iter().filter_map(|write| Edit::of(history, write)).collect();
+        let edits: Vec<_> = key.writes.iter().filter_map(|write| EditEvidence::of(history, write)).collect();
         let extensions: Vec<_> =
             edits.iter().filter_map(|edit| Extension::of(history, key, edit, &edits)).collect();
         let read = |op: &'a Operation| {
@@ -58,7 +58,7 @@ impl<'a> MergingKey<'a> {
             let by_then =
                 clocks::latest(history, op.called, end(op)).max(clocks::latest_of_two(history, end(op)));
             let known = extensions.iter().filter(|it| end(op) < it.whole_until && key.keeps(it.edit.op, op));
-            let may_have_ended = |edit: &Edit<'_>| {
+            let may_have_ended = |edit: &EditEvidence<'_>| {
                 let Some((earliest, _)) = edit.expires else { return false };
                 let is_replaced =
                     known.clone().any(|it| edit.is_seen_by(key, it.edit) && it.ended < earliest);
@@ -72,22 +72,22 @@ impl<'a> MergingKey<'a> {
     }
 
     /// The edits that a read may show.
-    pub(crate) fn edits_until(&self, read: &Read<'_>) -> impl Iterator<Item = &Edit<'a>> + Clone {
+    pub(crate) fn edits_until(&self, read: &Read<'_>) -> impl Iterator<Item = &EditEvidence<'a>> + Clone {
         self.edits.iter().take_while(|edit| edit.op.called <= end(read.op))
     }
 
     /// The edits that a read must know of.
-    pub(crate) fn edits_known_to(&self, read: &Read<'_>) -> impl Iterator<Item = &Edit<'a>> {
+    pub(crate) fn edits_known_to(&self, read: &Read<'_>) -> impl Iterator<Item = &EditEvidence<'a>> {
         self.edits_until(read).filter(|edit| edit.is_acknowledged && self.key.keeps(edit.op, read.op))
     }
 
     /// Whether an edit must have read the result of a successful operation.
-    pub(crate) fn has_seen(&self, edit: &Edit<'_>, earlier: &Operation) -> bool {
+    pub(crate) fn has_seen(&self, edit: &EditEvidence<'_>, earlier: &Operation) -> bool {
         self.key.keeps(earlier, &edit.as_read)
     }
 }
 
-impl<'a> Edit<'a> {
+impl<'a> EditEvidence<'a> {
     fn of(history: &History, write: &Write<'a>) -> Option<Self> {
         if write.fate == Fate::Failed {
             return None;
@@ -109,19 +109,24 @@ impl<'a> Edit<'a> {
     }
 
     /// Whether a later edit must have read this one.
-    fn is_seen_by(&self, key: &Key<'_>, later: &Edit<'_>) -> bool {
+    fn is_seen_by(&self, key: &Key<'_>, later: &EditEvidence<'_>) -> bool {
         self.is_acknowledged && key.keeps(self.op, &later.as_read)
     }
 }
 
 impl<'a> Extension<'a> {
-    fn of(history: &History, key: &Key<'_>, edit: &'a Edit<'a>, all: &[Edit<'a>]) -> Option<Self> {
+    fn of(
+        history: &History,
+        key: &Key<'_>,
+        edit: &'a EditEvidence<'a>,
+        all: &[EditEvidence<'a>],
+    ) -> Option<Self> {
         if !edit.is_acknowledged || !matches!(edit.change, Change::Expire | Change::Persist) {
             return None;
         }
         let mut others = all.iter().filter(|other| other.op.id != edit.op.id);
         let concurrent = others.find(|other| !other.is_seen_by(key, edit) && !edit.is_seen_by(key, other));
-        let is_removal = |other: &&Edit<'_>| {
+        let is_removal = |other: &&EditEvidence<'_>| {
             matches!(other.change, Change::Remove(_) | Change::Set(_) | Change::Delete | Change::BlindDelete)
         };
         let both = concurrent.zip(all.iter().find(is_removal));

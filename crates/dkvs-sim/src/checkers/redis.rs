@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::history::History;
-use crate::history::redis::{Call, Kind, Outcome};
+use crate::history::redis::{Call, KeyUse, Outcome};
 
 /// Returns the calls on each key of a kind. A register that may have gone back counts only up to that moment.
 #[must_use]
-pub fn by_key(history: &History, kind: Kind) -> Vec<Vec<Call>> {
+pub fn by_key(history: &History, kind: KeyUse) -> Vec<Vec<Call>> {
     let mut keys: BTreeMap<_, Vec<Call>> = BTreeMap::new();
     for call in history.registers.redis.iter().filter(|call| call.kind == kind) {
         let end = history.registers.lost.get(&call.name).copied().unwrap_or(u64::MAX);

@@ -12,7 +12,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{Worker, with_quorum};
-use crate::history::merging::{Change, DIGITS, Edit, Term};
+use crate::history::merging::{Change, DIGITS, RecordedEdit, Term};
 use crate::history::{Action, Outcome};
 use crate::names::key_of;
 use crate::plan::{KeyPlan, MergingKeyPlan, QuorumPlan, Theme};
@@ -120,7 +120,7 @@ impl Worker {
 
     fn note_edit(&self, id: usize, change: Change, quorum: QuorumPlan, home: Option<usize>) {
         let (read_counts, read_quorum) = self.counts(quorum, quorum.r, home);
-        let edit = Edit { change, read_quorum, read_counts };
+        let edit = RecordedEdit { change, read_quorum, read_counts };
         self.recorded.shared.recorder.with(|history| history.merging.edits.insert(id, edit));
     }
 

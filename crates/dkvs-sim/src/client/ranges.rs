@@ -1,7 +1,7 @@
 //! Reads and deletes ranges of items.
 //!
 //! A page goes into the history as a get of each item that it could have. So all invariants of gets check the items
-//! that it shows. The [`Page`] itself tells their order, and which ones it has left out.
+//! that it shows. The [`RecordedPage`] itself tells their order, and which ones it has left out.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{Worker, open, with_quorum};
-use crate::history::{Action, Outcome, Page};
+use crate::history::{Action, Outcome, RecordedPage};
 use crate::names::split;
 use crate::plan::{KeyPlan, Plan, QuorumPlan, SORT_KEYS};
 use crate::seed::pick;
@@ -103,7 +103,8 @@ impl Worker {
             let name =
                 |item: &Item| format!("{}/{}", plan.partition_key, String::from_utf8_lossy(&item.sort_key));
             let shown = items.iter().map(name).collect();
-            let page = Page { passed: gets[..passed].to_vec(), shown, limit, goes_on: next.is_some() };
+            let page =
+                RecordedPage { passed: gets[..passed].to_vec(), shown, limit, goes_on: next.is_some() };
             self.recorded.shared.trace.note(now(), format_args!("client {} gets {page:?}", self.number));
             self.recorded.shared.recorder.with(|history| history.pages.push(page));
             if next.is_none() || passed == 0 {

@@ -14,7 +14,7 @@ pub const DIGITS: u32 = 31;
 #[derive(Clone, Debug, Default)]
 pub struct Merging {
     /// The edits.
-    pub edits: BTreeMap<usize, Edit>,
+    pub edits: BTreeMap<usize, RecordedEdit>,
     /// The sum of each name, in the reads that were answered.
     pub sums: BTreeMap<usize, BTreeMap<u32, u64>>,
     /// Whether servers evict keys with a TTL.
@@ -25,7 +25,7 @@ pub struct Merging {
 
 /// An edit. Its operation has its write quorum and its TTL.
 #[derive(Clone, Debug)]
-pub struct Edit {
+pub struct RecordedEdit {
     /// What it does.
     pub change: Change,
     /// The quorum of its read.

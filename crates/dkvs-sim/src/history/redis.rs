@@ -16,7 +16,7 @@ const FORGOTTEN: &str = "too many changes have followed";
 
 /// The use that clients make of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum KeyUse {
     /// A string to which tokens are appended.
     Journal,
     /// A list of tokens, pushed at one end and popped at the other.
@@ -35,7 +35,7 @@ pub struct Call {
     /// The key.
     pub name: Name,
     /// The use of the key.
-    pub kind: Kind,
+    pub kind: KeyUse,
     /// The time at which the client began to send it.
     pub called: Micros,
     /// The time of the reply, or at which the client gave up.

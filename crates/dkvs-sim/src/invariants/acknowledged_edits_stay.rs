@@ -8,7 +8,7 @@
 
 use super::Findings;
 use crate::checkers::evidence::{Evidence, in_words, precedes};
-use crate::checkers::merging::{Edit, MergingKey};
+use crate::checkers::merging::{EditEvidence, MergingKey};
 use crate::history::merging::Change;
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
@@ -26,7 +26,7 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     }
 }
 
-fn may_undo(key: &MergingKey<'_>, removal: &Edit<'_>, edit: &Edit<'_>) -> bool {
+fn may_undo(key: &MergingKey<'_>, removal: &EditEvidence<'_>, edit: &EditEvidence<'_>) -> bool {
     match (removal.change, edit.change) {
         // Its client may have left an attempt at another server, which spreads later.
         (Change::BlindDelete, Change::Increment(_)) => true,

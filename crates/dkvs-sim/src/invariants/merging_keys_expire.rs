@@ -3,14 +3,14 @@
 use super::Findings;
 use crate::checkers::clocks;
 use crate::checkers::evidence::{Evidence, in_words};
-use crate::checkers::merging::{Edit, MergingKey, end};
+use crate::checkers::merging::{EditEvidence, MergingKey, end};
 use crate::history::merging::Change;
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     for key in MergingKey::all(evidence) {
         for read in &key.reads {
             let now = clocks::earliest(evidence.history, read.op.called, end(read.op));
-            let may_last = |edit: &Edit<'_>| match edit.expires {
+            let may_last = |edit: &EditEvidence<'_>| match edit.expires {
                 Some((_, latest)) => latest >= now,
                 None => edit.change.term().is_some() || edit.change == Change::Persist,
             };

@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use super::Findings;
 use crate::checkers::evidence::Evidence;
 use crate::checkers::redis::by_key;
-use crate::history::redis::{Call, Kind, Request, Token};
+use crate::history::redis::{Call, KeyUse, Request, Token};
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
-    for calls in by_key(evidence.history, Kind::Journal) {
+    for calls in by_key(evidence.history, KeyUse::Journal) {
         let places = places(&calls, findings);
         let spans: Vec<_> = calls.iter().filter_map(|call| Some((call, span(call, &places)?))).collect();
         for (call, (before, _)) in &spans {

@@ -11,7 +11,7 @@ use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
 use crate::checkers::redis::by_key;
 use crate::history::History;
-use crate::history::redis::{Call, Kind, Request, Token};
+use crate::history::redis::{Call, KeyUse, Request, Token};
 
 /// A lock that was granted.
 struct Grant<'a> {
@@ -24,7 +24,7 @@ struct Grant<'a> {
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let history = evidence.history;
-    for calls in by_key(history, Kind::Lock) {
+    for calls in by_key(history, KeyUse::Lock) {
         let grants: Vec<_> = calls.iter().filter_map(|call| Grant::of(call, &calls)).collect();
         for grant in &grants {
             let is_later = |call: &&Call| call.answer().is_some() && grant.call.precedes(call);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use super::Findings;
 use crate::checkers::evidence::Evidence;
 use crate::checkers::redis::by_key;
-use crate::history::redis::{Call, Kind, Request, Token};
+use crate::history::redis::{Call, KeyUse, Request, Token};
 
 /// The calls on one queue.
 #[derive(Default)]
@@ -24,7 +24,7 @@ struct Queue<'a> {
 }
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
-    for calls in by_key(evidence.history, Kind::Queue) {
+    for calls in by_key(evidence.history, KeyUse::Queue) {
         let queue = Queue {
             has_blocking_pops: evidence.history.registers.has_blocking_pops,
             ..Queue::of(&calls, findings)

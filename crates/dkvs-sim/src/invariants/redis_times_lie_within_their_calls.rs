@@ -7,10 +7,10 @@ use super::Findings;
 use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
 use crate::checkers::redis::by_key;
-use crate::history::redis::{Call, Kind, Request};
+use crate::history::redis::{Call, KeyUse, Request};
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
-    let kinds = [Kind::Journal, Kind::Queue, Kind::Lock];
+    let kinds = [KeyUse::Journal, KeyUse::Queue, KeyUse::Lock];
     let calls = &kinds.map(|kind| by_key(evidence.history, kind).concat()).concat();
     for call in calls {
         let Some(answer) = call.answer() else { continue };

@@ -6,13 +6,13 @@
 
 use super::Findings;
 use crate::checkers::evidence::{Evidence, in_words};
-use crate::checkers::merging::{Edit, MergingKey};
+use crate::checkers::merging::{EditEvidence, MergingKey};
 use crate::history::merging::Change;
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     for key in MergingKey::all(evidence) {
         for read in &key.reads {
-            let is_sure = |edit: &&Edit<'_>| {
+            let is_sure = |edit: &&EditEvidence<'_>| {
                 matches!(edit.change, Change::Delete | Change::Set(_))
                     || matches!(edit.change, Change::Remove(_)) && !read.may_follow_an_end
             };
@@ -35,7 +35,7 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     }
 }
 
-fn covers(key: &MergingKey<'_>, removal: &Edit<'_>, source: &Edit<'_>) -> bool {
+fn covers(key: &MergingKey<'_>, removal: &EditEvidence<'_>, source: &EditEvidence<'_>) -> bool {
     let has_seen_it = source.is_acknowledged && key.has_seen(removal, source.op);
     if let Change::Increment(term) = source.change {
         return has_seen_it

@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 
 use super::Findings;
 use crate::checkers::evidence::{Evidence, Fate, Key, Read, Write, in_words};
-use crate::checkers::linearizability::{self, Kind, Op, STEPS_MAX, Verdict};
+use crate::checkers::linearizability::{self, Op, OpKind, STEPS_MAX, Verdict};
 use crate::history::{Operation, ValueId};
 
 /// The content of the register.
@@ -100,7 +100,7 @@ fn register<'a>(key: &Key<'a>) -> (Vec<&'a Operation>, Vec<Op<State>>) {
     let mut last_write = None;
     for write in &key.writes {
         let op = |returned, after| Op {
-            kind: Kind::Write(State::from(write.value)),
+            kind: OpKind::Write(State::from(write.value)),
             called: write.op.called,
             returned,
             after,
@@ -139,8 +139,12 @@ fn register<'a>(key: &Key<'a>) -> (Vec<&'a Operation>, Vec<Op<State>>) {
         }
         places.insert(read.op.id, register.len());
         operations.push(read.op);
-        let op =
-            Op { kind: Kind::Read(states), called: read.op.called, returned: read.op.returned, after: None };
+        let op = Op {
+            kind: OpKind::Read(states),
+            called: read.op.called,
+            returned: read.op.returned,
+            after: None,
+        };
         register.push(op);
     }
     // Operations of one client at the same time happened in the order of their calls.

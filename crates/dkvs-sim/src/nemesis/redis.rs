@@ -14,7 +14,7 @@ use crate::seed::{self, pick};
 const LASTS_MIN: Duration = Duration::from_millis(150);
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum FrontEndFault {
     /// The first front end stands still.
     Pause,
     /// It hears its clients, but the answers of servers are late.
@@ -29,7 +29,14 @@ enum Kind {
 /// Draws faults of two kinds, which follow each other through a rush that begins at `start`.
 pub(crate) fn plan(plan: &Plan, start: Duration) -> Vec<Strike> {
     let random = &mut seed::random(plan.seed, "faults in the rush", 0);
-    let all = [Kind::Pause, Kind::Deaf, Kind::Deaf, Kind::Mute, Kind::Kill, Kind::Failover];
+    let all = [
+        FrontEndFault::Pause,
+        FrontEndFault::Deaf,
+        FrontEndFault::Deaf,
+        FrontEndFault::Mute,
+        FrontEndFault::Kill,
+        FrontEndFault::Failover,
+    ];
     let kinds = [*pick(&all, random), *pick(&all, random)];
     let mut strikes = Vec::new();
     let mut at = start;
@@ -43,16 +50,18 @@ pub(crate) fn plan(plan: &Plan, start: Duration) -> Vec<Strike> {
     strikes
 }
 
-fn faults(plan: &Plan, kind: Kind, lasts: Duration, random: &mut StdRng) -> Vec<Fault> {
+fn faults(plan: &Plan, kind: FrontEndFault, lasts: Duration, random: &mut StdRng) -> Vec<Fault> {
     let front_end = plan.redis.front_ends[0];
     let others = (0..usize::from(plan.servers)).filter(|other| *other != front_end);
     match kind {
-        Kind::Pause => vec![Fault::Process(ProcessFault::Pause(front_end))],
-        Kind::Deaf => others.map(|other| Fault::Late(LateFault::HeldUp(other, front_end, lasts))).collect(),
-        Kind::Mute => {
+        FrontEndFault::Pause => vec![Fault::Process(ProcessFault::Pause(front_end))],
+        FrontEndFault::Deaf => {
+            others.map(|other| Fault::Late(LateFault::HeldUp(other, front_end, lasts))).collect()
+        }
+        FrontEndFault::Mute => {
             vec![Fault::Network(NetworkFault::Cut(others.map(|other| (front_end, other)).collect()))]
         }
-        Kind::Kill => vec![Fault::Process(ProcessFault::Kill(vec![server(plan, random)]))],
-        Kind::Failover => vec![Fault::Owners(OwnerFault::Unreachable(0, 0))],
+        FrontEndFault::Kill => vec![Fault::Process(ProcessFault::Kill(vec![server(plan, random)]))],
+        FrontEndFault::Failover => vec![Fault::Owners(OwnerFault::Unreachable(0, 0))],
     }
 }

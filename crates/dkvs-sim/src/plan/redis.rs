@@ -10,7 +10,7 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::{KEY_PREFIX, Plan};
-use crate::history::redis::Kind;
+use crate::history::redis::KeyUse;
 use crate::history::registers::Name;
 use crate::host::Host;
 use crate::seed::{self, pick};
@@ -69,7 +69,7 @@ pub struct RedisPlan {
     /// The servers that have a front end.
     pub front_ends: Vec<Host>,
     /// The keys. They have the names of quorum keys, so the faults of a key's owners hit them too.
-    pub keys: Vec<(Name, Kind)>,
+    pub keys: Vec<(Name, KeyUse)>,
     /// Connections of each machine with clients.
     pub connections_per_host: u16,
     /// The forms of requests. Frequent ones are listed several times.
@@ -109,7 +109,7 @@ impl RedisPlan {
         front_ends.shuffle(random);
         front_ends.truncate(*pick(&[2, 2, 3], random));
         let keys = (0..*pick(&[1, 1, 2, 3], random))
-            .map(|number| (name(number), *pick(&[Kind::Journal, Kind::Queue, Kind::Lock], random)))
+            .map(|number| (name(number), *pick(&[KeyUse::Journal, KeyUse::Queue, KeyUse::Lock], random)))
             .collect();
         let mut forms = vec![*pick(&[Form::Script, Form::TimedScript, Form::Multi], random)];
         for form in [Form::Plain, Form::Script, Form::TimedScript, Form::Multi, Form::Watch] {
@@ -142,7 +142,7 @@ impl RedisPlan {
     pub(super) fn with_collections(self, plan: &Plan) -> Self {
         let random = &mut seed::random(plan.seed, "collections", 0);
         let keys = (0..*pick(&[1, 2], random))
-            .map(|number| (name(number), *pick(&[Kind::Journal, Kind::Queue], random)))
+            .map(|number| (name(number), *pick(&[KeyUse::Journal, KeyUse::Queue], random)))
             .collect();
         let page_limits = PageLimits {
             flat_len_max: *pick(&[0, 0, 64], random),
@@ -171,7 +171,7 @@ impl RedisPlan {
     /// All keys become locks that scripts take, and that outlast a failover.
     fn with_slow_timekeeper(self, server: Host) -> Self {
         Self {
-            keys: (0..LOCKS).map(|number| (name(number), Kind::Lock)).collect(),
+            keys: (0..LOCKS).map(|number| (name(number), KeyUse::Lock)).collect(),
             forms: vec![Form::Script],
             pipeline_max: LOCKS,
             ttl_max: self.rush,

@@ -5,7 +5,7 @@
 use dkvs_resp::Reply;
 
 use super::connection::Words;
-use crate::history::redis::{Answer, Kind, Outcome, Request, Token};
+use crate::history::redis::{Answer, KeyUse, Outcome, Request, Token};
 use crate::history::registers::Name;
 use crate::plan::{Form, Shape};
 
@@ -24,7 +24,7 @@ const UNLOCK: &str = "redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL'
 #[derive(Clone, Debug)]
 pub(super) struct Order {
     pub(super) name: Name,
-    pub(super) kind: Kind,
+    pub(super) kind: KeyUse,
     pub(super) request: Request,
     pub(super) form: Form,
     pub(super) shape: Shape,
@@ -85,18 +85,18 @@ impl Order {
     fn read(&self) -> (&'static str, Words) {
         let all = vec!["0".into(), "-1".into()];
         match (self.kind, self.shape) {
-            (Kind::Queue, _) | (Kind::Journal, Shape::List) => ("LRANGE", all),
-            (Kind::Lock, _) | (Kind::Journal, Shape::String) => ("GET", vec![]),
-            (Kind::Journal, Shape::Hash) => ("HVALS", vec![]),
-            (Kind::Journal, Shape::SortedSet) => ("ZRANGE", all),
+            (KeyUse::Queue, _) | (KeyUse::Journal, Shape::List) => ("LRANGE", all),
+            (KeyUse::Lock, _) | (KeyUse::Journal, Shape::String) => ("GET", vec![]),
+            (KeyUse::Journal, Shape::Hash) => ("HVALS", vec![]),
+            (KeyUse::Journal, Shape::SortedSet) => ("ZRANGE", all),
         }
     }
 
     fn probe(&self) -> (&'static str, Words) {
         match self.kind {
-            Kind::Journal => self.read(),
-            Kind::Queue => ("LLEN", vec![]),
-            Kind::Lock => ("PEXPIRETIME", vec![]),
+            KeyUse::Journal => self.read(),
+            KeyUse::Queue => ("LLEN", vec![]),
+            KeyUse::Lock => ("PEXPIRETIME", vec![]),
         }
     }
 
@@ -201,16 +201,16 @@ impl Order {
     fn probed(&self, answer: Answer, probe: &Reply) -> Option<Answer> {
         let found = answer.tokens.as_ref().map(Vec::len).filter(|_| self.request == Request::Read);
         match (self.kind, probe) {
-            (Kind::Journal, _) => {
+            (KeyUse::Journal, _) => {
                 let after = tokens(probe)?;
                 let is_consistent = found.or(answer.len).is_none_or(|len| len == after.len());
                 let len = found.is_none().then_some(after.len());
                 is_consistent.then_some(Answer { tokens: Some(after), len, ..answer })
             }
-            (Kind::Queue, Reply::Integer(len)) => {
+            (KeyUse::Queue, Reply::Integer(len)) => {
                 found.is_none_or(|found| usize::try_from(*len) == Ok(found)).then_some(answer)
             }
-            (Kind::Lock, Reply::Integer(expires)) => {
+            (KeyUse::Lock, Reply::Integer(expires)) => {
                 let is_taken = matches!(self.request, Request::Lock(..)) && answer.is_granted;
                 let has_holder = is_taken || found == Some(1);
                 let expires = if has_holder { Some(u64::try_from(*expires).ok()?) } else { None };

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::connection::{Connection, Words};
 use super::requests::Order;
 use crate::history::SETTLE;
-use crate::history::redis::{Call, Kind, Outcome, Request, Token};
+use crate::history::redis::{Call, KeyUse, Outcome, Request, Token};
 use crate::history::registers::Name;
 use crate::host::Host;
 use crate::plan::{Form, REDIS_DB, Shape};
@@ -110,7 +110,7 @@ impl Worker {
     }
 
     async fn read_all(&mut self) {
-        let read = |(name, kind): &(Name, Kind)| Order {
+        let read = |(name, kind): &(Name, KeyUse)| Order {
             name: name.clone(),
             kind: *kind,
             request: Request::Read,
@@ -136,16 +136,16 @@ impl Worker {
         let token = self.shared.recorder.new_register_write();
         let is_consumer = plan.has_consumers && self.front_end == plan.front_ends[0];
         let request = match (kind, random.random_range(0..10)) {
-            (Kind::Journal, 0..5) | (Kind::Queue, 0..1) | (Kind::Lock, 0..2) => Request::Read,
-            (Kind::Journal, _) if is_consumer => Request::Read,
-            (Kind::Journal, _) => Request::Append(token),
+            (KeyUse::Journal, 0..5) | (KeyUse::Queue, 0..1) | (KeyUse::Lock, 0..2) => Request::Read,
+            (KeyUse::Journal, _) if is_consumer => Request::Read,
+            (KeyUse::Journal, _) => Request::Append(token),
             // More pops than pushes keep a queue short, and often empty.
-            (Kind::Queue, 1..5) if !is_consumer => Request::Push(token),
+            (KeyUse::Queue, 1..5) if !is_consumer => Request::Push(token),
             // A tree needs some more elements.
-            (Kind::Queue, 5..7) if plan.page_limits.is_some() => Request::Push(token),
-            (Kind::Queue, _) => Request::Pop,
-            (Kind::Lock, 2..4) if self.locks.contains_key(&name) => Request::Unlock(self.locks[&name]),
-            (Kind::Lock, _) => Request::Lock(token, random.random_range(1..=micros(plan.ttl_max) / 1_000)),
+            (KeyUse::Queue, 5..7) if plan.page_limits.is_some() => Request::Push(token),
+            (KeyUse::Queue, _) => Request::Pop,
+            (KeyUse::Lock, 2..4) if self.locks.contains_key(&name) => Request::Unlock(self.locks[&name]),
+            (KeyUse::Lock, _) => Request::Lock(token, random.random_range(1..=micros(plan.ttl_max) / 1_000)),
         };
         let form = match (*pick(&plan.forms, random), request) {
             (Form::Plain | Form::Multi | Form::Watch, Request::Unlock(_)) => Form::Script,

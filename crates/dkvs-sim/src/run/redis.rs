@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::Run;
+use super::Simulation;
 use crate::faults::{Fault, ProcessFault, Strike};
 use crate::nemesis;
 use crate::trace::micros;
@@ -13,7 +13,7 @@ use crate::trace::micros;
 /// Time for servers to start and meet, and for clients to learn of the rush.
 const RECOVERY: Duration = Duration::from_millis(1_500);
 
-impl Run {
+impl Simulation {
     pub(super) fn second_rush(&mut self) -> bool {
         let shared = self.shared.clone();
         if shared.plan.redis_workers() == 0 {

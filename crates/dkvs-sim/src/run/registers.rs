@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dkvs_core::ring::ServerIndex;
 
-use super::{LOOK_PAUSE, Run, WIND_UP};
+use super::{LOOK_PAUSE, Simulation, WIND_UP};
 use crate::clock::SkewedClock;
 use crate::history::registers::{Census, Held};
 use crate::invariants::are_registers_at_rest;
@@ -16,7 +16,7 @@ use crate::shared::{Shared, Task};
 /// Time for a change to reach the owners that its quorum did not need.
 const SPREADS: Duration = Duration::from_secs(2);
 
-impl Run {
+impl Simulation {
     /// Cures the servers, lets them repair and collect by themselves, and then has every register read and changed.
     pub(super) fn audit_registers(&mut self) -> bool {
         self.shared.recorder.close_quorum_keys();

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use crate::bulk::contents::{Contents, Name};
 use crate::bulk::line::Holds;
 use crate::bulk::section::Section;
-use crate::bulk::{Page, pages};
+use crate::bulk::{ListedKeys, pages};
 use crate::connect::Cluster;
 use crate::failure::Failure;
 
@@ -33,7 +33,7 @@ struct Listing<'a> {
     cluster: &'a Cluster,
     sections: vec::IntoIter<Section>,
     section: Section,
-    pages: Option<mpsc::Receiver<Result<Page, Failure>>>,
+    pages: Option<mpsc::Receiver<Result<ListedKeys, Failure>>>,
     keys: vec::IntoIter<Bytes>,
 }
 

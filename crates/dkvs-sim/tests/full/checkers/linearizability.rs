@@ -1,4 +1,4 @@
-use dkvs_sim::checkers::linearizability::{Kind, Op, STEPS_MAX, Verdict, check};
+use dkvs_sim::checkers::linearizability::{Op, OpKind, STEPS_MAX, Verdict, check};
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -6,20 +6,20 @@ use rand::{RngExt, SeedableRng};
 type Value = u32;
 
 fn write(value: Value, called: u64, returned: u64) -> Op<Value> {
-    Op { kind: Kind::Write(value), called, returned: Some(returned), after: None }
+    Op { kind: OpKind::Write(value), called, returned: Some(returned), after: None }
 }
 
 /// A write with an unknown outcome.
 fn perhaps(value: Value, called: u64) -> Op<Value> {
-    Op { kind: Kind::Write(value), called, returned: None, after: None }
+    Op { kind: OpKind::Write(value), called, returned: None, after: None }
 }
 
 fn read(value: Value, called: u64, returned: u64) -> Op<Value> {
-    Op { kind: Kind::Read(vec![value]), called, returned: Some(returned), after: None }
+    Op { kind: OpKind::Read(vec![value]), called, returned: Some(returned), after: None }
 }
 
 fn one_of(values: &[Value], called: u64, returned: u64) -> Op<Value> {
-    Op { kind: Kind::Read(values.to_vec()), called, returned: Some(returned), after: None }
+    Op { kind: OpKind::Read(values.to_vec()), called, returned: Some(returned), after: None }
 }
 
 fn after(place: usize, op: Op<Value>) -> Op<Value> {
@@ -128,8 +128,8 @@ fn brute_force(value: Value, ops: &[Op<Value>], done: &mut Vec<bool>) -> bool {
             .any(|first| open_and_must(first, done) && ops[first].returned < Some(op.called))
             || op.after.is_some_and(|first| open_and_must(first, done));
         let next = match &op.kind {
-            Kind::Write(new) => Some(*new),
-            Kind::Read(values) => values.contains(&value).then_some(value),
+            OpKind::Write(new) => Some(*new),
+            OpKind::Read(values) => values.contains(&value).then_some(value),
         };
         if let Some(next) = next.filter(|_| !must_wait) {
             done[at] = true;
@@ -146,14 +146,14 @@ fn brute_force(value: Value, ops: &[Op<Value>], done: &mut Vec<bool>) -> bool {
 fn any_op(place: usize) -> impl Strategy<Value = Op<Value>> {
     let value = 0..4u32;
     let kind = prop_oneof![
-        value.clone().prop_map(Kind::Write),
-        value.clone().prop_map(|value| Kind::Read(vec![value])),
-        prop::collection::vec(value, 1..3).prop_map(Kind::Read),
+        value.clone().prop_map(OpKind::Write),
+        value.clone().prop_map(|value| OpKind::Read(vec![value])),
+        prop::collection::vec(value, 1..3).prop_map(OpKind::Read),
     ];
     let after = prop::option::weighted(0.1, 0..place.max(1));
     (kind, 0..12u64, 0..6u64, prop::bool::weighted(0.2), after).prop_map(
         move |(kind, called, lasting, open, after)| {
-            let open = open && matches!(kind, Kind::Write(_));
+            let open = open && matches!(kind, OpKind::Write(_));
             let returned = (!open).then_some(called + lasting);
             Op { kind, called, returned, after: after.filter(|_| place > 0 && returned.is_some()) }
         },
@@ -212,7 +212,7 @@ fn played(seed: u64, len: usize, clients: usize) -> Vec<Op<Value>> {
 fn ten_thousand_operations_of_five_clients_are_no_trouble() {
     let mut ops = played(1, 10_000, 5);
     assert_eq!(check(0, &ops, STEPS_MAX), Verdict::Linearizable);
-    let stale = ops.iter().rposition(|op| matches!(op.kind, Kind::Read(_))).expect("there are reads");
-    ops[stale].kind = Kind::Read(vec![0]);
+    let stale = ops.iter().rposition(|op| matches!(op.kind, OpKind::Read(_))).expect("there are reads");
+    ops[stale].kind = OpKind::Read(vec![0]);
     assert!(matches!(check(0, &ops, STEPS_MAX), Verdict::NotLinearizable { .. }));
 }

@@ -2,7 +2,7 @@
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_sim::history::redis::Request::{Append, Lock, Pop, Push, Read, Unlock};
-use dkvs_sim::history::redis::{Answer, Call, Kind, Outcome, Request, Token};
+use dkvs_sim::history::redis::{Answer, Call, KeyUse, Outcome, Request, Token};
 use dkvs_sim::history::registers::Name;
 use dkvs_sim::history::{ClockState, History};
 use dkvs_sim::invariants;
@@ -21,7 +21,7 @@ fn name() -> Name {
 }
 
 /// Each call has a connection of its own.
-fn history(kind: Kind, steps: &[Step]) -> History {
+fn history(kind: KeyUse, steps: &[Step]) -> History {
     let mut history = History::default();
     for (number, (called, returned, request, outcome)) in steps.iter().cloned().enumerate() {
         history.registers.redis.push(Call {
@@ -39,7 +39,7 @@ fn history(kind: Kind, steps: &[Step]) -> History {
 }
 
 /// Calls at 0 ms, 100 ms and so on, which take 50 ms each.
-fn in_turn(kind: Kind, calls: &[(Request, Outcome)]) -> History {
+fn in_turn(kind: KeyUse, calls: &[(Request, Outcome)]) -> History {
     let step = |(at, (request, outcome))| (at, at + 50, request, outcome);
     history(kind, &(0..).step_by(100).zip(calls.iter().cloned()).map(step).collect::<Vec<_>>())
 }
@@ -120,7 +120,7 @@ fn a_journal_shows_each_append_once_and_in_one_order() {
     ];
     for (histories, verdict) in [(&right[..], None), (&wrong[..], Some(JOURNALS))] {
         for calls in histories {
-            assert_eq!(broken(&in_turn(Kind::Journal, calls)), verdict, "{calls:?}");
+            assert_eq!(broken(&in_turn(KeyUse::Journal, calls)), verdict, "{calls:?}");
         }
     }
 }
@@ -150,7 +150,7 @@ fn a_queue_gives_out_each_element_once_and_in_order() {
     ];
     for (histories, verdict) in [(&right[..], None), (&wrong[..], Some(QUEUES))] {
         for calls in histories {
-            assert_eq!(broken(&in_turn(Kind::Queue, calls)), verdict, "{calls:?}");
+            assert_eq!(broken(&in_turn(KeyUse::Queue, calls)), verdict, "{calls:?}");
         }
     }
 }
@@ -158,9 +158,9 @@ fn a_queue_gives_out_each_element_once_and_in_order() {
 #[test]
 fn concurrent_calls_have_any_order_unless_they_share_a_pipeline() {
     let table = [
-        (Kind::Journal, [(Append(1), len(1)), (Read, shows(&[]))], JOURNALS),
-        (Kind::Queue, [(Push(1), done()), (Pop, shows(&[]))], QUEUES),
-        (Kind::Lock, [(Lock(1, 900), granted()), (Read, shows(&[]))], LOCKS),
+        (KeyUse::Journal, [(Append(1), len(1)), (Read, shows(&[]))], JOURNALS),
+        (KeyUse::Queue, [(Push(1), done()), (Pop, shows(&[]))], QUEUES),
+        (KeyUse::Lock, [(Lock(1, 900), granted()), (Read, shows(&[]))], LOCKS),
     ];
     for (kind, calls, invariant) in table {
         assert_eq!(broken(&at_once(in_turn(kind, &calls))), None);
@@ -171,7 +171,7 @@ fn concurrent_calls_have_any_order_unless_they_share_a_pipeline() {
 #[test]
 fn a_register_may_go_back_once_a_majority_has_lost_its_votes() {
     for (lost_ms, verdict) in [(120, None), (200, Some(JOURNALS))] {
-        let mut history = in_turn(Kind::Journal, &[(Append(1), len(1)), (Read, shows(&[]))]);
+        let mut history = in_turn(KeyUse::Journal, &[(Append(1), len(1)), (Read, shows(&[]))]);
         history.registers.lost.insert(name(), lost_ms * 1_000);
         assert_eq!(broken(&history), verdict);
     }
@@ -197,16 +197,16 @@ fn a_lock_has_one_holder_until_it_is_freed() {
     ];
     for (histories, verdict) in [(&right[..], None), (&wrong[..], Some(LOCKS))] {
         for calls in histories {
-            assert_eq!(broken(&in_turn(Kind::Lock, calls)), verdict, "{calls:?}");
+            assert_eq!(broken(&in_turn(KeyUse::Lock, calls)), verdict, "{calls:?}");
         }
     }
-    assert_eq!(broken(&at_once(in_turn(Kind::Lock, &taken(&[second()])))), Some(LOCKS));
+    assert_eq!(broken(&at_once(in_turn(KeyUse::Lock, &taken(&[second()])))), Some(LOCKS));
 }
 
 #[test]
 fn only_small_jumps_or_two_wild_clocks_excuse_a_lock_that_ends_early() {
     let again_at = |at| {
-        history(Kind::Lock, &[(0, 500, Lock(1, 3_000), granted()), (at - 50, at, Lock(2, 9), granted())])
+        history(KeyUse::Lock, &[(0, 500, Lock(1, 3_000), granted()), (at - 50, at, Lock(2, 9), granted())])
     };
     assert_eq!(broken(&again_at(3_000)), None);
     assert_eq!(broken(&again_at(2_900)), Some(LOCKS));
@@ -222,16 +222,16 @@ fn only_small_jumps_or_two_wild_clocks_excuse_a_lock_that_ends_early() {
 fn times_and_expiries_lie_within_their_calls() {
     let timed = |ms| {
         let answer = Answer { tokens: Some(vec![]), time_ms: Some(wall(ms)), ..Answer::default() };
-        history(Kind::Journal, &[(1_000, 1_200, Read, Outcome::Done(answer))])
+        history(KeyUse::Journal, &[(1_000, 1_200, Read, Outcome::Done(answer))])
     };
     let taken = |ms: u64| {
         let answer = Answer { is_granted: true, expires: Some(wall(ms + 5_000)), ..Answer::default() };
-        history(Kind::Lock, &[(1_000, 1_200, Lock(1, 5_000), Outcome::Done(answer))])
+        history(KeyUse::Lock, &[(1_000, 1_200, Lock(1, 5_000), Outcome::Done(answer))])
     };
     let read = |ms: u64| {
         let answer = Answer { tokens: Some(vec![1]), expires: Some(wall(ms + 5_000)), ..Answer::default() };
         let read = (2_000, 2_100, Read, Outcome::Done(answer));
-        history(Kind::Lock, &[(1_000, 1_200, Lock(1, 5_000), granted()), read])
+        history(KeyUse::Lock, &[(1_000, 1_200, Lock(1, 5_000), granted()), read])
     };
     for history in [&timed as &dyn Fn(u64) -> History, &taken, &read] {
         let verdicts = [900, 1_000, 1_200, 1_300].map(|ms| broken(&history(ms)));
@@ -244,7 +244,7 @@ fn times_and_expiries_lie_within_their_calls() {
 #[test]
 fn calls_fail_only_around_faults_and_no_reply_is_malformed() {
     let healed =
-        |at, outcome| History { healed: Some(0), ..history(Kind::Queue, &[(at, at + 9, Pop, outcome)]) };
+        |at, outcome| History { healed: Some(0), ..history(KeyUse::Queue, &[(at, at + 9, Pop, outcome)]) };
     for failure in [refused(), unknown()] {
         assert_eq!(broken(&healed(4_000, failure.clone())), None);
         assert_eq!(broken(&healed(6_000, failure)), Some(REPLIES));

@@ -23,8 +23,8 @@ use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Level;
 use dkvs_replica::Target;
 use dkvs_sim::history::{
-    Action, ClockState, Count, Counted, Damage, Given, History, Life, Operation, Outcome, Page, Reaped,
-    Stored, ValueId,
+    Action, ClockState, Count, Counted, Damage, Given, History, Life, Operation, Outcome, Reaped,
+    RecordedPage, Stored, ValueId,
 };
 use dkvs_sim::invariants;
 
@@ -103,7 +103,12 @@ impl Story {
     pub(crate) fn page(mut self, gets: usize, shown: &str) -> Self {
         let end = self.history.operations.len();
         let shown = shown.split_whitespace().map(str::to_owned).collect();
-        self.history.pages.push(Page { passed: (end - gets..end).collect(), shown, limit: 2, goes_on: true });
+        self.history.pages.push(RecordedPage {
+            passed: (end - gets..end).collect(),
+            shown,
+            limit: 2,
+            goes_on: true,
+        });
         self
     }
 
