@@ -71,6 +71,7 @@ fn old_names_mean_what_the_new_ones_do() {
     let _ = (dkvs_net::Addresses::is_at, dkvs_net::Addresses::is_not_at);
     let _ = (Replica::<dkvs_storage::MemoryStore>::mend, Replica::<dkvs_storage::MemoryStore>::room);
     let _ = (dkvs_core::entry::Entry::mend, dkvs_net::Endpoint::<dkvs_net::Port>::ask_encoded);
+    let _ = dkvs_net::credential::Changes::has_come;
 }
 
 #[test]

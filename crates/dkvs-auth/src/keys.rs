@@ -268,14 +268,20 @@ impl Changes {
         pending::<()>().await;
     }
 
-    /// Whether the keys were replaced since the last call.
+    /// Returns whether the keys were replaced since the last call, and marks that change as seen.
     #[doc(hidden)]
-    pub fn has_come(&mut self) -> bool {
+    pub fn take_change(&mut self) -> bool {
         let Some(changes) = &mut self.0 else { return false };
         let has_come = changes.has_changed().unwrap_or(false);
         if has_come {
             changes.mark_unchanged();
         }
         has_come
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `take_change`")]
+    pub fn has_come(&mut self) -> bool {
+        self.take_change()
     }
 }

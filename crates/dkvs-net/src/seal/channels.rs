@@ -216,7 +216,7 @@ impl Channels {
     /// Resets the tick's quota of hellos, and applies replaced keys.
     pub(crate) fn begin_tick(&mut self) {
         self.budget.in_tick = 0;
-        if self.key_changes.has_come() {
+        if self.key_changes.take_change() {
             self.end_refused();
         }
     }
