@@ -13,7 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::generator::{self, Keys};
-use crate::load::{Client, Data, Durability, Load, Op, REDIS_CLIENTS, Sample};
+use crate::load::{Client, Data, Durability, ITEMS_IN_FLIGHT, Load, Op, REDIS_CLIENTS, Sample};
 use crate::process::{Process, cpu_times, data_directory, free_ports, output, retry, sibling};
 use crate::redis_benchmark::RedisBenchmark;
 use crate::registers::Registers;
@@ -122,7 +122,7 @@ impl Dkvs {
 
     fn put(&self, are_items: bool, keys: Keys) -> Result<Sample> {
         let connect = async { Ok(ranges::Puts { client: self.registers.connect().await?, are_items }) };
-        generator::run(connect, Op::Put, ranges::IN_FLIGHT, keys)
+        generator::run(connect, Op::Put, ITEMS_IN_FLIGHT, keys)
     }
 
     fn require_health(&self) -> Result<()> {

@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use crate::ranges::{IN_FLIGHT, RANGE_LEN};
+/// Items in one range.
+pub(crate) const RANGE_LEN: u32 = 50;
+
+/// Concurrent requests of [`Client::Range`] and [`Client::Library`].
+pub(crate) const ITEMS_IN_FLIGHT: usize = 64;
 
 /// Commands in a pipeline of pairs.
 pub(crate) const PAIRS_PIPELINE: usize = 16;
@@ -169,7 +173,7 @@ impl fmt::Display for Load {
                 write!(f, "{}, {in_flight} in flight", self.verb())
             }
             Client::Range { len } => write!(f, "{} of {RANGE_LEN} among {len} items", self.verb()),
-            Client::Library { .. } => write!(f, "{}, {IN_FLIGHT} in flight", self.verb()),
+            Client::Library { .. } => write!(f, "{}, {ITEMS_IN_FLIGHT} in flight", self.verb()),
             Client::Watch { .. } => write!(f, "{} to its watcher", self.verb()),
             Client::Lock { contenders } => write!(f, "{}, {contenders} contenders", self.verb()),
             Client::Counter { connections } => {

@@ -12,15 +12,12 @@ use dkvs::Client;
 use rand::distr::{Alphanumeric, SampleString};
 
 use crate::generator::{self, Keys, Store};
-use crate::load::{Data, Op, Sample};
+use crate::load::{Data, ITEMS_IN_FLIGHT, Op, RANGE_LEN, Sample};
 use crate::resp::command;
 use crate::{callers, signals};
 
 /// The items in each of the two partitions.
 pub(crate) const LENS: [u32; 2] = [1_000, 1_000_000];
-
-pub(crate) const RANGE_LEN: u32 = 50;
-pub(crate) const IN_FLIGHT: usize = 64;
 
 /// Items in one write of the fill. A transaction of etcd takes 128.
 const BATCH_LEN: u32 = 100;
@@ -76,7 +73,7 @@ pub(crate) fn run(
     generator::run(
         Partition::open(connect, len),
         Op::Get,
-        IN_FLIGHT,
+        ITEMS_IN_FLIGHT,
         Keys::Random { count: len - RANGE_LEN, time },
     )
 }
@@ -101,7 +98,7 @@ pub(crate) fn run_redis(server: SocketAddrV4, len: u32, time: Duration) -> Resul
         let [min, below] = [format!("[{}", Data::key(first)), format!("({}", Data::key(first + RANGE_LEN))];
         command(&[b"ZRANGEBYLEX", name(len).as_bytes(), min.as_bytes(), below.as_bytes()])
     };
-    callers::run(&[server], IN_FLIGHT, time, request).map(|tally| tally.sample())
+    callers::run(&[server], ITEMS_IN_FLIGHT, time, request).map(|tally| tally.sample())
 }
 
 fn name(len: u32) -> String {
