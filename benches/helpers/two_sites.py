@@ -10,8 +10,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from servers import Redis, Server
-from wide_area import Link
+from .servers import Redis, Server
+from .wide_area import Link
 
 ROUND_TRIP_S = 0.08
 NAMES = ("eu", "us")

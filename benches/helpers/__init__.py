@@ -1,0 +1,1 @@
+"""What the benchmarks share, and the client programs that they start."""
