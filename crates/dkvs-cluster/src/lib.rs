@@ -64,6 +64,8 @@ mod cluster_clock;
 
 mod deadline;
 
+mod client_reply;
+
 mod key;
 
 mod kind;

@@ -18,8 +18,8 @@ use futures::future::LocalBoxFuture;
 
 use super::hints::UndeliveredWrite;
 use super::timer::{Timer, Times};
+use crate::client_reply::ClientReply;
 use crate::deadline::CallDeadline;
-use crate::metrics::ClientReply;
 
 /// A put that the coordinator has written, and is replicating.
 pub(super) struct ActivePut {

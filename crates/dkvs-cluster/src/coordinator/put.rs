@@ -35,7 +35,7 @@ use super::forward::NotCoordinated;
 use super::replicate::Replication;
 use super::timer::{Timer, Times};
 use super::{Coordinator, number, quorum_missed};
-use crate::metrics::ClientReply;
+use crate::client_reply::ClientReply;
 use crate::owners::Owners;
 
 /// A put that waits for the end of its tick.

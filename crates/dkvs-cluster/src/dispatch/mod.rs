@@ -48,11 +48,12 @@ use dkvs_replica::{ReplicaError, Stored, Target, WriteOptions};
 use tokio::time::Instant;
 
 use self::role::permit;
+use crate::client_reply::ClientReply;
 use crate::coordinator::Coordinator;
 use crate::key::{check_item, check_key, check_range};
 use crate::kind::{PerKind, RecordKind};
 use crate::membership::Membership;
-use crate::metrics::{ClientReply, Metrics};
+use crate::metrics::Metrics;
 use crate::owners::{Merging, Owners, without_digests};
 use crate::peers::far::fetches_records;
 use crate::register::Registers;
@@ -97,8 +98,10 @@ impl Dispatcher {
 
     fn refuse(&self, request: &Request, refusal: Refusal, reply: Responder) {
         match request {
-            Request::Client(request) => ClientReply::new(reply, request, &self.metrics, &self.owners.replica)
-                .send(ClientAnswer::Failed(Failure::Refused(refusal))),
+            Request::Client(request) => {
+                ClientReply::new(reply, request, &self.metrics.requests, &self.owners.replica)
+                    .send(ClientAnswer::Failed(Failure::Refused(refusal)))
+            }
             Request::Replica(_) => answer(reply, Err(refusal)),
             Request::Admin(_) => reply.send(&Answer::Admin(AdminAnswer::Refused(refusal))),
         }
@@ -130,7 +133,7 @@ impl Dispatcher {
         if !matches!(request, ClientRequest::FrontEnd(_) | ClientRequest::Watch(_)) {
             self.owners.replica.pieces.client_asked();
         }
-        let reply = ClientReply::new(reply, &request, &self.metrics, &self.owners.replica);
+        let reply = ClientReply::new(reply, &request, &self.metrics.requests, &self.owners.replica);
         let refuse = |reply: ClientReply, refusal| {
             reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
         };

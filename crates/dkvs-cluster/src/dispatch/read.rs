@@ -16,8 +16,8 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::Dispatcher;
+use crate::client_reply::ClientReply;
 use crate::key::check_key;
-use crate::metrics::ClientReply;
 
 /// A batch waits this long for the keys that miss the cache, and for this many of them.
 const LOAD_TIME_MAX: Duration = Duration::from_millis(10);

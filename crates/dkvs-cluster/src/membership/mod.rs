@@ -27,6 +27,8 @@ mod hand_over;
 
 mod voters;
 
+pub(crate) mod metrics;
+
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -52,8 +54,8 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use self::metrics::MembershipMetrics;
 use crate::kind::{PerKind, RecordKind};
-use crate::metrics::Metrics;
 use crate::owners::Owners;
 
 /// How often to check for an upgrade or an empty disk.
@@ -102,7 +104,7 @@ pub(crate) struct Membership {
     pub(crate) owners: Rc<Owners>,
     pub(crate) anti_entropy: PerKind<Rc<AntiEntropy>>,
     pub(crate) views: Rc<Views>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<MembershipMetrics>,
     /// The newest protocol that this server speaks, and its setting.
     pub(crate) wish: Wish,
     /// The number of initial keys. A disk with nothing else counts as empty.

@@ -91,7 +91,7 @@ impl Parts {
             owners: owners.clone(),
             anti_entropy: anti_entropy.clone(),
             views: views.clone(),
-            metrics: metrics.clone(),
+            metrics: metrics.membership.clone(),
             wish: config.wish(),
             initial_keys: self.initial_keys,
             has_handed_over: Cell::new(false),
@@ -124,7 +124,7 @@ impl Parts {
         };
         let coordinator = Rc::new(coordinator);
         let metrics = metrics.clone();
-        let watches = Watches::new(owners.clone(), registers.clone(), metrics.clone());
+        let watches = Watches::new(owners.clone(), registers.clone(), metrics.watches.clone());
         Rc::new(Dispatcher {
             owners,
             coordinator,

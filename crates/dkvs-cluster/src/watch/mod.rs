@@ -19,11 +19,12 @@ mod index;
 
 mod notice;
 
+pub(crate) mod budgets;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_net::Responder;
@@ -36,10 +37,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::budgets::WatchBudgets;
 use self::index::Index;
 use self::notice::{Copies, Subject};
 use self::session::{Arrival, Session};
-use crate::metrics::Metrics;
 use crate::owners::Owners;
 use crate::register::Registers;
 
@@ -52,7 +53,7 @@ type SessionId = (u64, u64);
 /// The sessions on one ring.
 pub(crate) struct Watches {
     copies: Copies,
-    metrics: Arc<Metrics>,
+    budgets: WatchBudgets,
     index: Rc<Index>,
     sessions: RefCell<BTreeMap<SessionId, Served>>,
     answers: Cell<u64>,
@@ -65,13 +66,13 @@ struct Served {
 }
 
 impl Watches {
-    pub(crate) fn new(owners: Rc<Owners>, registers: Rc<Registers>, metrics: Arc<Metrics>) -> Rc<Self> {
+    pub(crate) fn new(owners: Rc<Owners>, registers: Rc<Registers>, budgets: WatchBudgets) -> Rc<Self> {
         let index = Rc::<Index>::default();
         owners.replica.observe(Rc::<Index>::downgrade(&index));
         Rc::new(Self {
             closed: owners.peers.over.child_token(),
             copies: Copies { owners, registers, start: Instant::now() },
-            metrics,
+            budgets,
             index,
             sessions: RefCell::default(),
             answers: Cell::new(0),
@@ -97,7 +98,7 @@ impl Watches {
             Entry::Vacant(_) if watch.revision != 1 || watch.add.is_empty() => {
                 return answer(reply, Ok(None));
             }
-            Entry::Vacant(vacant) => match Session::new(self.index.clone(), &self.metrics.watches) {
+            Entry::Vacant(vacant) => match Session::new(self.index.clone(), &self.budgets) {
                 Some(session) => vacant.insert(Served { session: Rc::new(session.into()), task: None }),
                 None => return answer(reply, Err(Refusal::Overloaded)),
             },

@@ -8,9 +8,9 @@ use dkvs_metrics::Permit;
 use dkvs_proto::message::watch::{PARKED_MAX, Watch};
 use tokio::time::Instant;
 
+use super::budgets::WatchBudgets;
 use super::index::{Index, IndexEntry, Marks};
 use super::notice::{Reading, Subject, Timer, TimerClock};
-use crate::metrics::WatchBudgets;
 
 /// About the memory of a session with its task, and that of a key beside its bytes.
 const SESSION_LEN: usize = 4_096;

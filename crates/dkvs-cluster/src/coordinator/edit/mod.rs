@@ -40,7 +40,7 @@ use dkvs_proto::message::edit::{COMMANDS_MAX, Edit};
 use self::round::{QueueName, Round, WaitingEdit};
 use super::Coordinator;
 use super::timer::Times;
-use crate::metrics::ClientReply;
+use crate::client_reply::ClientReply;
 
 impl Coordinator {
     /// Queues an edit.

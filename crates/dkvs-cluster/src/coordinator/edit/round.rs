@@ -15,8 +15,8 @@ use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_replica::UnderWay;
 use tokio::time::Instant;
 
+use crate::client_reply::ClientReply;
 use crate::coordinator::timer::Times;
-use crate::metrics::ClientReply;
 
 /// The admission of requests bounds them.
 #[derive(Default)]
