@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_core::causal::entry::Event;
 use dkvs_core::merkle::EntryHash;
-use dkvs_core::quorum::scope::Scoped;
+use dkvs_core::quorum::Quorum;
+use dkvs_core::quorum::scope::{Quorums, Scoped};
+use dkvs_core::quorum::slots::{Needed, Slots};
 use dkvs_core::quorum::write::Write;
 use dkvs_core::ring::Ring;
 use dkvs_metrics::Permit;
@@ -17,9 +19,11 @@ use dkvs_replica::{Target, UnderWay, WriteOptions};
 use futures::future::LocalBoxFuture;
 
 use super::hints::UndeliveredWrite;
+use super::number;
 use super::timer::{Timer, Times};
 use crate::client_reply::ClientReply;
 use crate::deadline::CallDeadline;
+use crate::owners::Owners;
 
 /// A put that the coordinator has written, and is replicating.
 pub(super) struct ActivePut {
@@ -37,14 +41,10 @@ pub(super) struct ActivePut {
     /// Set if this server is a stand-in. The events then go into the hint for this owner.
     pub(super) hint_for: Option<Target>,
 
-    /// N and W as the client has sent them. 0 leaves the number to the layout.
-    pub(super) asked_n: u16,
-    pub(super) asked_w: u16,
+    pub(super) asked: AskedWriteQuorum,
     /// The W on the client's ring, for the report of a missed quorum.
     pub(super) w: u16,
-    pub(super) scoped: Scoped,
-    pub(super) is_sloppy: bool,
-    /// `scoped` and the answer name servers and datacenters by their indices in this ring.
+    /// `asked` and the answer name servers and datacenters by their indices in this ring.
     pub(super) clients_ring: Arc<Ring>,
 
     pub(super) lease: Lease,
@@ -62,6 +62,35 @@ pub(super) struct ActivePut {
     pub(super) shared_in_use: Option<Rc<Option<UnderWay>>>,
 }
 
+/// A record that a put or an edit has written at its coordinator.
+pub(super) struct LocalWrite {
+    pub(super) key: Bytes,
+    pub(super) event: Option<Event>,
+    pub(super) record: Bytes,
+    pub(super) commit: u64,
+    pub(super) options: WriteOptions,
+    /// Whether it came without a context, and so must also replace the values that only other owners have.
+    pub(super) is_blind: bool,
+    pub(super) in_use: UnderWay,
+}
+
+/// The quorum as the client has sent it. On a new ring, the put is planned from this again.
+pub(super) struct AskedWriteQuorum {
+    /// For N and W, 0 leaves the number to the layout.
+    pub(super) n: u16,
+    pub(super) w: u16,
+    pub(super) scoped: Scoped,
+    pub(super) is_sloppy: bool,
+}
+
+/// Who has to confirm a put.
+pub(super) struct PutPlan {
+    pub(super) quorums: Quorums,
+    pub(super) slots: Slots,
+    /// Set if this server stands in for an owner.
+    pub(super) hint_for: Option<Target>,
+}
+
 /// Who waits for the end of a put.
 pub(super) enum Requester {
     Client(ClientReply),
@@ -70,6 +99,43 @@ pub(super) enum Requester {
 }
 
 impl ActivePut {
+    /// A put for which nobody waits yet.
+    // Inlined, so that its large arguments are not copied for each put.
+    #[inline(always)]
+    pub(super) fn new(
+        owners: &Owners,
+        written: LocalWrite,
+        plan: PutPlan,
+        asked: AskedWriteQuorum,
+        lease: Lease,
+        times: Times,
+    ) -> Box<Self> {
+        let Owners { peers, replica, .. } = owners;
+        let LocalWrite { key, event, record, commit, options, is_blind, in_use } = written;
+        let PutPlan { quorums, slots, hint_for } = plan;
+        Box::new(Self {
+            event,
+            record,
+            commit,
+            digest: if hint_for.is_none() { replica.newest_digest(&key) } else { None },
+            write: Write::new(slots, Needed::in_counts(&quorums, Quorum::w), peers.me, is_blind),
+            key,
+            options,
+            hint_for,
+            asked,
+            w: number(quorums.total(Quorum::w)),
+            clients_ring: Arc::clone(&peers.ring),
+            lease,
+            times,
+            timer: Timer::new(times),
+            client: None,
+            hints: Vec::new(),
+            background_bytes: None,
+            in_use: Some(in_use),
+            shared_in_use: None,
+        })
+    }
+
     pub(super) fn with_client(mut self: Box<Self>, client: ClientReply) -> Box<Self> {
         self.client = Some(Requester::Client(client));
         self

@@ -14,9 +14,9 @@ use futures::{StreamExt, stream};
 use tokio::sync::mpsc;
 
 use super::Coordinator;
-use super::active_put::{ActivePut, Requester};
+use super::active_put::{ActivePut, PutPlan, Requester};
 use super::get::QuorumGet;
-use super::put::{Plan, PutRequest};
+use super::put::PutRequest;
 use super::timer::Times;
 
 const TIMEOUT_MS: u32 = 5_000;
@@ -73,7 +73,7 @@ impl Coordinator {
         replica.load(key).await.ok()?;
         replica.newest_digest(key).filter(|digest| *digest == EntryHash::of(key, record))?;
         let request = PutRequest { put: self.delete_of(key, record, *copies), scoped, lease, times };
-        self.write_checked(request, Plan { quorums, slots, hint_for: None }, in_use).ok()
+        self.write_checked(request, PutPlan { quorums, slots, hint_for: None }, in_use).ok()
     }
 
     fn delete_of(&self, key: &Bytes, record: &Record, n: u16) -> Put {

@@ -12,16 +12,13 @@
 //! A message or a task costs far more than one more record in it. That is why the puts of a tick share both.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_core::causal::record::Body;
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
 use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::route::End;
-use dkvs_core::quorum::scope::{Quorums, Scoped};
-use dkvs_core::quorum::slots::{Needed, Slots};
-use dkvs_core::quorum::write::Write;
+use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
@@ -30,10 +27,10 @@ use dkvs_proto::message::replica::Cause;
 use dkvs_replica::{ClientWrite, Made, ReplicaError, Target, UnderWay, WriteOptions};
 use tokio::time::timeout_at;
 
-use super::active_put::ActivePut;
+use super::active_put::{ActivePut, AskedWriteQuorum, LocalWrite, PutPlan};
 use super::forward::NotCoordinated;
 use super::replicate::Replication;
-use super::timer::{Timer, Times};
+use super::timer::Times;
 use super::{Coordinator, number, quorum_missed};
 use crate::client_reply::ClientReply;
 use crate::owners::Owners;
@@ -51,14 +48,6 @@ pub(super) struct PutRequest {
     pub(super) scoped: Scoped,
     pub(super) lease: Lease,
     pub(super) times: Times,
-}
-
-/// Who has to confirm a put.
-pub(super) struct Plan {
-    pub(super) quorums: Quorums,
-    pub(super) slots: Slots,
-    /// Set if this server stands in for an owner.
-    pub(super) hint_for: Option<Target>,
 }
 
 /// How a put that runs alone has begun.
@@ -146,7 +135,7 @@ impl Coordinator {
     }
 
     /// Only a strict put of a key that this server owns joins a batch, and only if it waits for no other datacenter.
-    fn plan_for_batch(&self, request: &PutRequest) -> Option<Plan> {
+    fn plan_for_batch(&self, request: &PutRequest) -> Option<PutPlan> {
         if request.put.sloppy {
             return None;
         }
@@ -154,10 +143,10 @@ impl Coordinator {
         (plan.slots.has(self.owners.peers.me) && !plan.slots.has_far()).then_some(plan)
     }
 
-    fn plan(&self, PutRequest { put, scoped, .. }: &PutRequest) -> Result<Plan, Refusal> {
+    fn plan(&self, PutRequest { put, scoped, .. }: &PutRequest) -> Result<PutPlan, Refusal> {
         let quorums = self.quorums(put.n, 1, put.w, *scoped)?;
         let slots = self.slots(&put.key, &quorums, put.sloppy);
-        Ok(Plan { quorums, slots, hint_for: None })
+        Ok(PutPlan { quorums, slots, hint_for: None })
     }
 
     /// Reads from the disk complete in groups, so their puts form a batch again.
@@ -219,7 +208,7 @@ impl Coordinator {
     fn write_locally(
         &self,
         request: PutRequest,
-        plan: Plan,
+        plan: PutPlan,
         in_use: UnderWay,
     ) -> Result<Box<ActivePut>, Refusal> {
         check_expiry(&request.put)?;
@@ -230,11 +219,10 @@ impl Coordinator {
     pub(super) fn write_checked(
         &self,
         request: PutRequest,
-        plan: Plan,
+        plan: PutPlan,
         in_use: UnderWay,
     ) -> Result<Box<ActivePut>, Refusal> {
         let PutRequest { put, scoped, lease, times } = request;
-        let Plan { quorums, slots, hint_for } = plan;
         let Owners { peers, replica, .. } = &*self.owners;
         peers.check()?;
         let (body, cause) = self.checked_body(put.body)?;
@@ -244,36 +232,16 @@ impl Coordinator {
 
         let is_blind = context.is_none();
         let write = ClientWrite { op: put.op, body, context, expires: put.expires, written: put.written };
-        let options = WriteOptions { durability: put.durability, cause, copies: quorums.extra() };
-        let made = match hint_for {
+        let options = WriteOptions { durability: put.durability, cause, copies: plan.quorums.extra() };
+        let made = match plan.hint_for {
             None => replica.put(&put.key, write, options, &lease),
             Some(target) => replica.put_in_hint(target, &put.key, write, options, &lease),
         };
         let Made { event, record, commit } = made.map_err(ReplicaError::refusal)?;
-        Ok(Box::new(ActivePut {
-            event: Some(event),
-            record,
-            commit,
-            digest: if hint_for.is_none() { replica.newest_digest(&put.key) } else { None },
-            write: Write::new(slots, Needed::in_counts(&quorums, Quorum::w), peers.me, is_blind),
-            key: put.key,
-            options,
-            hint_for,
-            asked_n: put.n,
-            asked_w: put.w,
-            w: number(quorums.total(Quorum::w)),
-            scoped,
-            is_sloppy: put.sloppy,
-            clients_ring: Arc::clone(&peers.ring),
-            lease,
-            times,
-            timer: Timer::new(times),
-            client: None,
-            hints: Vec::new(),
-            background_bytes: None,
-            in_use: Some(in_use),
-            shared_in_use: None,
-        }))
+        let written =
+            LocalWrite { key: put.key, event: Some(event), record, commit, options, is_blind, in_use };
+        let asked = AskedWriteQuorum { n: put.n, w: put.w, scoped, is_sloppy: put.sloppy };
+        Ok(ActivePut::new(&self.owners, written, plan, asked, lease, times))
     }
 
     /// A deletion frees space, so it counts as background work, which a full disk still takes.

@@ -95,7 +95,7 @@ impl Coordinator {
             return Vec::new();
         }
         let partition = self.owners.replica.partition_of(&put.key);
-        let n = Some(usize::from(put.asked_n)).filter(|&n| n > 0);
+        let n = Some(usize::from(put.asked.n)).filter(|&n| n > 0);
         let holders = ring.layouts().iter().flat_map(|layout| layout.holders(partition, n));
         let mut outside: Vec<_> = holders.filter(|&holder| !put.write.has_owner(holder)).collect();
         outside.sort_by_key(|&owner| ring.datacenter_of(owner));

@@ -420,12 +420,15 @@ impl Replication {
         // Without datacenters, a client spells out the cluster's N. With them, that would ask each datacenter for so
         // many copies.
         let gets_datacenters = ring.has_datacenters() && !put.clients_ring.has_datacenters();
-        if gets_datacenters && usize::from(put.asked_n) == put.clients_ring.copies() {
-            put.asked_n = 0;
+        if gets_datacenters && usize::from(put.asked.n) == put.clients_ring.copies() {
+            put.asked.n = 0;
         }
-        let quorums =
-            coordinator.quorums_again(put.asked_n, put.asked_w, put.scoped.moved(&put.clients_ring, ring));
-        let slots = coordinator.slots(&put.key, &quorums, put.is_sloppy);
+        let quorums = coordinator.quorums_again(
+            put.asked.n,
+            put.asked.w,
+            put.asked.scoped.moved(&put.clients_ring, ring),
+        );
+        let slots = coordinator.slots(&put.key, &quorums, put.asked.is_sloppy);
         let is_owner = slots.has(me);
         put.options.copies = quorums.extra();
         put.write.moved(slots, Needed::in_counts(&quorums, Quorum::w), me);

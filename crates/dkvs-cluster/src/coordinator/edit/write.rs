@@ -1,7 +1,6 @@
 //! Runs the commands of a round on this server's record, and replicates that like a put with a context.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::{Class, Command, CommandError, MergingRun, Reply};
@@ -9,10 +8,8 @@ use dkvs_core::causal::record::Record;
 use dkvs_core::limits::RECORD_LEN_MAX;
 use dkvs_core::membership::features::FOLDING_PROTOCOL;
 use dkvs_core::merging::Editor;
-use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::scope::{Count, Quorums};
-use dkvs_core::quorum::slots::{Needed, Slots};
-use dkvs_core::quorum::write::Write;
+use dkvs_core::quorum::slots::Slots;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure};
@@ -22,8 +19,8 @@ use dkvs_replica::{Edited, ReplicaError, UnderWay, WriteOptions};
 
 use super::chores::Chores;
 use super::round::{PlannedRound, QueueName, Round, WaitingEdit};
-use crate::coordinator::active_put::{ActivePut, Requester};
-use crate::coordinator::timer::{Timer, Times};
+use crate::coordinator::active_put::{ActivePut, AskedWriteQuorum, LocalWrite, PutPlan, Requester};
+use crate::coordinator::timer::Times;
 use crate::coordinator::{Coordinator, number};
 use crate::owners::Owners;
 
@@ -87,31 +84,10 @@ impl Coordinator {
     /// The put that replicates an edit. Nobody waits for it yet.
     pub(super) fn put_of_edit(&self, written: WrittenEdit, times: Times, lease: Lease) -> Box<ActivePut> {
         let WrittenEdit { name, quorums, slots, in_use, options, record, commit } = written;
-        let Owners { peers, replica, .. } = &*self.owners;
-        Box::new(ActivePut {
-            event: None,
-            record,
-            commit,
-            digest: replica.newest_digest(&name.key),
-            write: Write::new(slots, Needed::in_counts(&quorums, Quorum::w), peers.me, false),
-            key: name.key,
-            options,
-            hint_for: None,
-            asked_n: name.n,
-            asked_w: name.w,
-            w: number(quorums.total(Quorum::w)),
-            scoped: name.scoped,
-            is_sloppy: false,
-            clients_ring: Arc::clone(&peers.ring),
-            lease,
-            times,
-            timer: Timer::new(times),
-            client: None,
-            hints: Vec::new(),
-            background_bytes: None,
-            in_use: Some(in_use),
-            shared_in_use: None,
-        })
+        let asked = AskedWriteQuorum { n: name.n, w: name.w, scoped: name.scoped, is_sloppy: false };
+        let written =
+            LocalWrite { key: name.key, event: None, record, commit, options, is_blind: false, in_use };
+        ActivePut::new(&self.owners, written, PutPlan { quorums, slots, hint_for: None }, asked, lease, times)
     }
 
     /// Whether a round's read meets the quorum of each extension. Only tidying reads several datacenters.
