@@ -58,7 +58,7 @@ struct ActiveGet<'a> {
     key: &'a Bytes,
     /// The state machine that decides its steps.
     read: Read<OwnerAnswer>,
-    /// The terms of its repairs.
+    /// The options of its repairs.
     options: WriteOptions,
     times: Times,
     lease: &'a Lease,

@@ -74,15 +74,9 @@ impl Coordinator {
     }
 
     async fn begin_arrived(self: Rc<Self>) {
-        // A message has one durability and cause for all its records, so only puts with equal terms share a batch.
-        let mut batches: Vec<Vec<Box<ActivePut>>> = Vec::new();
-        for arrived in self.arrived.take() {
-            let Some(put) = self.begin_in_batch(arrived) else { continue };
-            match batches.iter_mut().find(|batch| batch[0].options == put.options) {
-                Some(batch) => batch.push(put),
-                None => batches.push(vec![put]),
-            }
-        }
+        let puts = self.arrived.take().into_iter().filter_map(|arrived| self.begin_in_batch(arrived));
+        // Those that wait for another datacenter have gone on alone.
+        let mut batches = into_batches(puts, |_| true);
         // Usually there is one batch, and it can reuse this task.
         let Some(last) = batches.pop() else { return };
         for batch in batches {
@@ -91,20 +85,12 @@ impl Coordinator {
         Replication::new(self, last).run().await;
     }
 
-    /// Replicates puts that are written locally. Those with equal terms form a batch, unless they wait for
+    /// Replicates puts that are written locally. Those with equal options form a batch, unless they wait for
     /// another datacenter.
     pub(super) fn replicate_in_batches(self: &Rc<Self>, puts: impl IntoIterator<Item = Box<ActivePut>>) {
         let is_near =
             |put: &ActivePut| put.write.answers().all(|(owner, _)| !self.owners.peers.is_far(owner));
-        let mut batches: Vec<Vec<Box<ActivePut>>> = Vec::new();
-        for put in puts {
-            let fits = |first: &ActivePut| first.options == put.options && is_near(first) && is_near(&put);
-            match batches.iter_mut().find(|batch| fits(&batch[0])) {
-                Some(batch) => batch.push(put),
-                None => batches.push(vec![put]),
-            }
-        }
-        for batch in batches {
+        for batch in into_batches(puts, is_near) {
             self.spawn(Replication::new(self.clone(), batch).run());
         }
     }
@@ -261,6 +247,23 @@ impl Coordinator {
         }
         Err(Refusal::TooLong { what: "value".into(), len: len as u64, len_max: self.value_len_max as u64 })
     }
+}
+
+/// A message has one durability and cause for all its records, so only puts with equal options share a batch.
+#[expect(clippy::vec_box, reason = "a put is large, and moves between batches and tasks")]
+fn into_batches(
+    puts: impl IntoIterator<Item = Box<ActivePut>>,
+    may_share: impl Fn(&ActivePut) -> bool,
+) -> Vec<Vec<Box<ActivePut>>> {
+    let mut batches: Vec<Vec<Box<ActivePut>>> = Vec::new();
+    for put in puts {
+        let fits = |first: &ActivePut| first.options == put.options && may_share(first) && may_share(&put);
+        match batches.iter_mut().find(|batch| fits(&batch[0])) {
+            Some(batch) => batch.push(put),
+            None => batches.push(vec![put]),
+        }
+    }
+    batches
 }
 
 fn check_expiry(put: &Put) -> Result<(), Refusal> {

@@ -48,7 +48,7 @@ type PutIndex = usize;
 /// See [`Record::missed_by`](dkvs_core::causal::record::Record::missed_by).
 type UnseenDots = Vec<Dot>;
 
-/// Puts with equal terms, on one ring.
+/// Puts with equal options, on one ring.
 pub(super) struct Replication {
     coordinator: Rc<Coordinator>,
     /// A put becomes `None` when it is done or has split off, so that the others keep their indices.
