@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use dkvs_metrics::{Outcome, Requests};
 use dkvs_net::Responder;
-use dkvs_proto::message::Answer;
 use dkvs_proto::message::admin::Operation;
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Found, OwnCopy, Put, PutBody, Read, ReadMany,
 };
+use dkvs_proto::message::{Answer, Refusal};
 use dkvs_replica::Replica;
 use tokio::time::Instant;
 
@@ -73,6 +73,10 @@ impl ClientReply {
 
     pub(crate) fn may_be_repeated(&self) -> bool {
         self.reply.may_be_repeated()
+    }
+
+    pub(crate) fn refuse(self, refusal: Refusal) {
+        self.send(ClientAnswer::Failed(Failure::Refused(refusal)));
     }
 
     pub(crate) fn send(self, answer: ClientAnswer) {

@@ -12,6 +12,8 @@
 //!   publish ────────────────────────────> the Redis front end of this process
 //!   range, list, background work ───────> a task
 //! ```
+//! This file checks and routes. The handlers are in [`quorum_keys`], [`register`], [`membership`] and [`front_end`].
+//!
 //! Invariants:
 //! - A merge is acknowledged only after its commit, over UDP and TCP alike.
 //! - A [`Dispatcher`] serves one ring. A new view replaces it ([`current`]), and the old one refuses work for its ring.
@@ -19,8 +21,8 @@
 
 pub(crate) mod current;
 mod front_end;
-mod merge;
-mod read;
+mod membership;
+mod quorum_keys;
 mod register;
 mod role;
 
@@ -28,37 +30,35 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Arrived, Lease, Responder};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, NEEDS_DATACENTERS};
-use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Put, Read, ReadMany};
+use dkvs_proto::message::client::{
+    ClientAnswer, ClientRequest, Failure, Get, List, Listed, Put, Read, ReadMany,
+};
 use dkvs_proto::message::range::ReadRange;
-use dkvs_proto::message::register::{Outcome, Propose, ReadRegisters};
+use dkvs_proto::message::register::{Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Refusal, Request};
-use dkvs_proto::record;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::throttle::PIECE_LEN;
-use dkvs_replica::{ReplicaError, Stored, Target, WriteOptions};
+use dkvs_replica::{Replica, ReplicaError, WriteOptions};
 use tokio::time::Instant;
 
 use self::role::permit;
 use crate::client_reply::ClientReply;
 use crate::coordinator::Coordinator;
 use crate::key::{check_item, check_key, check_range};
-use crate::kind::{PerKind, RecordKind};
+use crate::kind::PerKind;
 use crate::membership::Membership;
 use crate::metrics::Metrics;
-use crate::owners::{Merging, Owners, without_digests};
+use crate::owners::{Owners, without_digests};
 use crate::peers::far::fetches_records;
 use crate::register::Registers;
 use crate::status::Status;
-use crate::tombstone_gc::take_step;
 use crate::watch::Watches;
 
 pub(crate) struct Dispatcher {
@@ -99,8 +99,7 @@ impl Dispatcher {
     fn refuse(&self, request: &Request, refusal: Refusal, reply: Responder) {
         match request {
             Request::Client(request) => {
-                ClientReply::new(reply, request, &self.metrics.requests, &self.owners.replica)
-                    .send(ClientAnswer::Failed(Failure::Refused(refusal)))
+                ClientReply::new(reply, request, &self.metrics.requests, &self.owners.replica).refuse(refusal);
             }
             Request::Replica(_) => answer(reply, Err(refusal)),
             Request::Admin(_) => reply.send(&Answer::Admin(AdminAnswer::Refused(refusal))),
@@ -134,10 +133,57 @@ impl Dispatcher {
             self.owners.replica.pieces.client_asked();
         }
         let reply = ClientReply::new(reply, &request, &self.metrics.requests, &self.owners.replica);
-        let refuse = |reply: ClientReply, refusal| {
-            reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
-        };
-        let checked = match &request {
+        if let Err(refusal) = self.for_datacenters(&request, self.check_client(&request)) {
+            return reply.refuse(refusal);
+        }
+        match request {
+            ClientRequest::Read(Read { owner, .. })
+            | ClientRequest::List(List { owner, .. })
+            | ClientRequest::ListItems(List { owner, .. })
+            | ClientRequest::ReadRange(ReadRange { owner, .. })
+            | ClientRequest::ReadMany(ReadMany { owner, .. })
+            | ClientRequest::ListRegisters { list: List { owner, .. }, .. }
+            | ClientRequest::ReadRegisters(ReadRegisters { owner, .. })
+            | ClientRequest::Watch(Watch { owner, .. })
+            | ClientRequest::Propose(Propose { owner, .. })
+                if owner != self.owners.peers.me =>
+            {
+                reply.refuse(Refusal::AnotherServer);
+            }
+
+            // Quorum keys.
+            ClientRequest::Put(put) => self.coordinator.put(put, Scoped::default(), lease, reply),
+            ClientRequest::ScopedPut(put, scoped) => self.coordinator.put(put, scoped, lease, reply),
+            ClientRequest::Edit(edit) => self.coordinator.edit(edit, lease, reply),
+            ClientRequest::Get(get) => self.get(get, Scoped::default(), lease, reply),
+            ClientRequest::ScopedGet(get, scoped) => self.get(get, scoped, lease, reply),
+            ClientRequest::Read(read) => self.read(read, reply),
+            ClientRequest::ReadMany(read) => self.read_many(read, reply),
+            ClientRequest::CheckContext { key, context } => self.check_context(&key, &context, reply),
+            ClientRequest::ReadRange(range) => self.range(range, reply),
+            ClientRequest::List(list) => {
+                self.list(reply, async move |replica| replica.list(list, None).await);
+            }
+            ClientRequest::ListItems(list) => {
+                self.list(reply, async move |replica| replica.list_items(list).await);
+            }
+
+            // Registers.
+            ClientRequest::Propose(propose) => self.propose(propose, lease, reply),
+            ClientRequest::ListRegisters { list, db } => self.list_registers(list, db, reply),
+            ClientRequest::ReadRegisters(read) => self.read_registers(read, reply),
+            ClientRequest::ReadPages(read) => self.read_pages(read, reply),
+            ClientRequest::WritePages(write) => self.write_pages(write, reply),
+            ClientRequest::LargestCollections => self.largest_collections(reply),
+
+            // Watches cover both kinds, and the front end neither.
+            ClientRequest::FrontEnd(ask) => self.front_end(ask, &lease, reply),
+            ClientRequest::Watch(watch) => self.watches.handle(&watch, reply.into_responder()),
+        }
+    }
+
+    fn check_client(&self, request: &ClientRequest) -> Result<(), Refusal> {
+        match request {
             ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) => {
                 self.check(put.ring, &put.key).and_then(|()| check_item(&put.key, &self.owners.peers.ring))
             }
@@ -157,72 +203,20 @@ impl Dispatcher {
             ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)
             | ClientRequest::LargestCollections => self.registers.check(),
-        };
-        if let Err(refusal) = self.for_datacenters(&request, checked) {
-            return refuse(reply, refusal);
-        }
-        match request {
-            ClientRequest::Put(put) => self.coordinator.put(put, Scoped::default(), lease, reply),
-            ClientRequest::ScopedPut(put, scoped) => self.coordinator.put(put, scoped, lease, reply),
-            ClientRequest::Edit(edit) => self.coordinator.edit(edit, lease, reply),
-            ClientRequest::Get(get) => self.get(get, Scoped::default(), lease, reply),
-            ClientRequest::ScopedGet(get, scoped) => self.get(get, scoped, lease, reply),
-            ClientRequest::Read(Read { owner, .. })
-            | ClientRequest::List(List { owner, .. })
-            | ClientRequest::ListItems(List { owner, .. })
-            | ClientRequest::ReadRange(ReadRange { owner, .. })
-            | ClientRequest::ReadMany(ReadMany { owner, .. })
-            | ClientRequest::ListRegisters { list: List { owner, .. }, .. }
-            | ClientRequest::ReadRegisters(ReadRegisters { owner, .. })
-            | ClientRequest::Watch(Watch { owner, .. })
-            | ClientRequest::Propose(Propose { owner, .. })
-                if owner != self.owners.peers.me =>
-            {
-                refuse(reply, Refusal::AnotherServer);
-            }
-            ClientRequest::Read(read) => self.read(read, reply),
-            ClientRequest::ReadMany(read) => self.read_many(read, reply),
-            ClientRequest::FrontEnd(ask) => self.front_end(ask, &lease, reply),
-            ClientRequest::Watch(watch) => self.watches.handle(&watch, reply.into_responder()),
-            ClientRequest::CheckContext { key, context } => {
-                let contexts = self.owners.peers.endpoint.keys().contexts();
-                reply.send(ClientAnswer::Checked(contexts.decode(&key, &context.0).is_ok()));
-            }
-            ClientRequest::ReadRange(range) => self.range(range, reply),
-            ClientRequest::List(list) => {
-                self.list(reply, async move |replica| replica.list(list, None).await);
-            }
-            ClientRequest::ListItems(list) => {
-                self.list(reply, async move |replica| replica.list_items(list).await);
-            }
-            ClientRequest::ListRegisters { list, db } => {
-                let expired_before = self.registers.expired_before();
-                self.list(reply, async move |replica| replica.list_registers(list, db, expired_before).await);
-            }
-            ClientRequest::ReadRegisters(read) => {
-                self.registers.read_all(read, reply.reach(), move |held| match held {
-                    Ok(held) => reply.send(ClientAnswer::Held(held)),
-                    Err(refusal) => refuse(reply, refusal),
-                });
-            }
-            ClientRequest::ReadPages(read) => self.read_pages(read, reply),
-            ClientRequest::WritePages(write) => self.write_pages(write, reply),
-            ClientRequest::LargestCollections => self.largest_collections(reply),
-            // Its client sends it again, marked as repeated.
-            ClientRequest::Propose(propose) if reply.may_be_repeated() => {
-                reply.send(ClientAnswer::Proposed(vec![Outcome::Interrupted; propose.orders.len()]));
-            }
-            ClientRequest::Propose(propose) => {
-                self.registers
-                    .propose(propose, lease, |outcomes| reply.send(ClientAnswer::Proposed(outcomes)));
-            }
         }
     }
 
-    fn get(&self, get: Get, scoped: Scoped, lease: Lease, reply: ClientReply) {
-        let coordinator = self.coordinator.clone();
+    fn list(
+        &self,
+        reply: ClientReply,
+        list: impl AsyncFnOnce(Rc<Replica>) -> Result<Listed, ReplicaError> + 'static,
+    ) {
+        let replica = self.owners.replica.clone();
         self.spawn(async move {
-            reply.send(coordinator.get(get, scoped, &lease).await.unwrap_or_else(ClientAnswer::Failed));
+            reply.send(match list(replica).await {
+                Ok(listed) => ClientAnswer::List(listed),
+                Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
+            });
         });
     }
 
@@ -261,58 +255,12 @@ impl Dispatcher {
                 return answer(reply, Err(Refusal::Overloaded));
             }
         }
-        let replica = &self.owners.replica;
         match ask {
-            Ask::Ping => answer(reply, Ok(ReplicaAnswer::Alive)),
-            Ask::Suspects(suspects) => {
-                self.owners.peers.hear_suspects(&suspects);
-                answer(reply, Ok(ReplicaAnswer::Alive));
-            }
+            // Quorum keys.
             Ask::Merge { key, record, durability, cause } => {
                 let options = WriteOptions { durability, cause, copies: 0 };
                 self.merge_all(address, vec![Entry { key, record }.into()], options, lease, reply);
             }
-            Ask::Fetch { key, known } => {
-                if let Err(refusal) = check_key(&key) {
-                    return answer(reply, Err(refusal));
-                }
-                if replica.is_at_hand(&key) {
-                    return answer(reply, Ok(copy_for(&replica.committed(&key), known)));
-                }
-                let dispatcher = self.clone();
-                self.spawn(async move {
-                    let stored = dispatcher.owners.replica.fetch(&key).await;
-                    let stored = stored.and_then(|stored| dispatcher.still().map(|()| stored));
-                    let copy = stored.map(|stored| copy_for(&stored, known));
-                    answer(reply, copy.map_err(ReplicaError::refusal));
-                });
-            }
-            Ask::MergeHint { key, record, owner, durability, cause } => {
-                let dispatcher = self.clone();
-                self.spawn(async move {
-                    let options = WriteOptions { durability, cause, copies: 0 };
-                    let merging = dispatcher.stand_in(address, &key, &record, owner, options, &lease);
-                    let merged = merging.await;
-                    dispatcher.merged(merged, None, reply);
-                });
-            }
-            Ask::FetchHints { key } => self.later(reply, async move |dispatcher| {
-                check_key(&key)?;
-                let record = dispatcher.owners.stand_in_record(&key).await.map_err(ReplicaError::refusal)?;
-                dispatcher.owners.peers.check()?;
-                let is_empty = record.vv().is_empty();
-                Ok(ReplicaAnswer::Record(if is_empty {
-                    Bytes::new()
-                } else {
-                    record::to_vec(&record).into()
-                }))
-            }),
-            Ask::Repair(compare) => self.later(reply, async move |dispatcher| {
-                let answered = dispatcher.anti_entropy[RecordKind::QuorumKey]
-                    .answer(&dispatcher.owners.replica, from, compare)
-                    .await;
-                answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
-            }),
             Ask::MergeMany { entries, durability, cause } => {
                 let options = WriteOptions { durability, cause, copies: 0 };
                 self.merge_all(address, without_digests(entries), options, lease, reply);
@@ -331,54 +279,39 @@ impl Dispatcher {
             Ask::Relay { entries, durability, cause, copies } => {
                 self.relay(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
             }
-            Ask::Digests(keys) => {
-                let digest = |key: &Bytes| check_key(key).map(|()| self.coordinator.own_digest(key));
-                answer(reply, keys.iter().map(digest).collect::<Result<_, _>>().map(ReplicaAnswer::Digests));
+            Ask::MergeHint { key, record, owner, durability, cause } => {
+                let options = WriteOptions { durability, cause, copies: 0 };
+                self.merge_hint(address, Entry { key, record }, owner, options, lease, reply);
+            }
+            Ask::Digests(keys) => self.digests(&keys, reply),
+            Ask::Fetch { key, known } => self.fetch(key, known, reply),
+            Ask::FetchMany(keys) => self.fetch_many(keys, reply),
+            Ask::FetchHints { key } => self.fetch_hints(key, reply),
+            Ask::Repair(compare) => self.compare_quorum_keys(from, compare, reply),
+            Ask::Reap { round, step, keys } => self.gc_step(from, round, step, keys, lease, reply),
+
+            // Registers.
+            Ask::Register(ask) => self.register(from, ask, reply),
+
+            // Membership and rollback detection.
+            Ask::View { epoch, name } => self.tell_view(epoch, name, reply),
+            Ask::Join(view) => self.join(view, reply),
+            Ask::Vote { ballot, view } => self.vote_on_view(ballot, view, reply),
+            Ask::Count => self.count_gc_round(reply),
+            Ask::Counts(counts) => self.note_gc_counts(counts, reply),
+            Ask::CountOf(disk) => self.tell_gc_count(disk, reply),
+
+            // The state of this server and of its peers.
+            Ask::Ping => answer(reply, Ok(ReplicaAnswer::Alive)),
+            Ask::Suspects(suspects) => {
+                self.owners.peers.hear_suspects(&suspects);
+                answer(reply, Ok(ReplicaAnswer::Alive));
             }
             Ask::Quiet => {
                 let quiet_ms = u32::try_from(self.owners.peers.far.quiet_for().as_millis());
                 answer(reply, Ok(ReplicaAnswer::Quiet(quiet_ms.unwrap_or(u32::MAX))));
             }
-            Ask::FetchMany(keys) => self.later(reply, async move |dispatcher| {
-                keys.iter().try_for_each(|key| check_key(key))?;
-                let read = dispatcher.owners.replica.fetch_many(&keys).await;
-                let (entries, keys) = read.map_err(ReplicaError::refusal)?;
-                Ok(ReplicaAnswer::Many { entries, keys: u32::try_from(keys).unwrap_or(u32::MAX) })
-            }),
-            Ask::View { epoch, name } => self.later(reply, async move |dispatcher| {
-                dispatcher.membership.answer(epoch, &name).await.map_err(ReplicaError::refusal)
-            }),
-            Ask::Join(view) => self.later(reply, async move |dispatcher| {
-                dispatcher.membership.join(&view).await.map_err(ReplicaError::refusal)
-            }),
-            Ask::Vote { ballot, view } => self.later(reply, async move |dispatcher| {
-                dispatcher.membership.vote(ballot, view.as_deref()).await.map_err(ReplicaError::refusal)
-            }),
-            Ask::Count if self.membership.is_count_frozen() => answer(reply, Err(Refusal::Overloaded)),
-            Ask::Count => self.later(reply, async move |dispatcher| {
-                let (disk, count) =
-                    dispatcher.membership.views.count().await.map_err(ReplicaError::refusal)?;
-                Ok(ReplicaAnswer::Count { disk, count })
-            }),
-            Ask::Counts(counts) => self.later(reply, async move |dispatcher| {
-                dispatcher.membership.views.note_counts(&counts).await.map_err(ReplicaError::refusal)?;
-                Ok(ReplicaAnswer::Alive)
-            }),
-            Ask::CountOf(disk) => {
-                answer(reply, Ok(ReplicaAnswer::Count { disk, count: self.membership.views.count_of(disk) }));
-            }
-            Ask::Register(ask) => self.register(from, ask, reply),
-            Ask::Reap { round, step, keys } => self.later(reply, async move |dispatcher| {
-                keys.iter().try_for_each(|asked| check_key(&asked.key))?;
-                let passed = take_step(&dispatcher.owners, from, round, step, &keys, &lease).await;
-                passed.map(ReplicaAnswer::Reap).map_err(ReplicaError::refusal)
-            }),
         }
-    }
-
-    /// Fails if this server left the ring while a task was waiting.
-    fn still(&self) -> Result<(), ReplicaError> {
-        self.owners.peers.check().map_err(ReplicaError::Refused)
     }
 
     /// Checks that a request comes from another server of the ring, and is meant for this one.
@@ -394,36 +327,6 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Sloppy quorum: stores a record as a hint for `owner`.
-    async fn stand_in(
-        &self,
-        address: SocketAddr,
-        key: &Bytes,
-        record: &Bytes,
-        owner: ServerIndex,
-        options: WriteOptions,
-        lease: &Lease,
-    ) -> Merging {
-        let target = self.check_stand_in(key, owner).map_err(ReplicaError::Refused)?;
-        let record = self.owners.received(address, record)?;
-        let Owners { peers, replica, .. } = &*self.owners;
-        replica.load_hints(Some(target), key).await?;
-        self.still()?;
-        let merged = replica.stand_in(target, key, &record, options, lease)?;
-        let peers = peers.clone();
-        replica.after(merged.commit, move |_| peers.work(owner).hinted_handoff.notify_one());
-        Ok(merged)
-    }
-
-    fn check_stand_in(&self, key: &[u8], owner: ServerIndex) -> Result<Target, Refusal> {
-        check_key(key)?;
-        let peers = &self.owners.peers;
-        if owner == peers.me || owner.as_usize() >= peers.ring.servers().len() {
-            return Err(Refusal::Invalid("there is no other server of this number to stand in for".into()));
-        }
-        Ok(peers.target(owner))
-    }
-
     /// Spawns a task that is cancelled when the server stops.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + 'static) {
         let stopping = self.coordinator.stopping.clone();
@@ -437,15 +340,6 @@ impl Dispatcher {
     ) {
         let dispatcher = self.clone();
         self.spawn(async move { answer(reply, work(dispatcher).await) });
-    }
-}
-
-/// Conditional fetch: `Same` if the digests match.
-fn copy_for(stored: &Stored, known: EntryHash) -> ReplicaAnswer {
-    match stored.is_incomplete() {
-        true => ReplicaAnswer::Incomplete(stored.record_bytes()),
-        false if stored.fingerprint() == known => ReplicaAnswer::Same,
-        false => ReplicaAnswer::Record(stored.record_bytes()),
     }
 }
 

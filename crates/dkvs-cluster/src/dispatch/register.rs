@@ -3,11 +3,11 @@
 use std::rc::Rc;
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Responder;
+use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::client::{ClientAnswer, Failure};
+use dkvs_proto::message::client::{ClientAnswer, Failure, List};
 use dkvs_proto::message::pages::{LARGEST_MAX, ReadPages, WritePages};
-use dkvs_proto::message::register::RegisterAsk;
+use dkvs_proto::message::register::{Outcome, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::ReplicaError;
@@ -75,6 +75,26 @@ impl Dispatcher {
                 self.confirm(reply, async move |dispatcher| dispatcher.registers.forget(&tombstones).await);
             }
         }
+    }
+
+    pub(super) fn propose(&self, propose: Propose, lease: Lease, reply: ClientReply) {
+        if reply.may_be_repeated() {
+            // Its client sends it again, marked as repeated.
+            return reply.send(ClientAnswer::Proposed(vec![Outcome::Interrupted; propose.orders.len()]));
+        }
+        self.registers.propose(propose, lease, |outcomes| reply.send(ClientAnswer::Proposed(outcomes)));
+    }
+
+    pub(super) fn read_registers(&self, read: ReadRegisters, reply: ClientReply) {
+        self.registers.read_all(read, reply.reach(), move |held| match held {
+            Ok(held) => reply.send(ClientAnswer::Held(held)),
+            Err(refusal) => reply.refuse(refusal),
+        });
+    }
+
+    pub(super) fn list_registers(&self, list: List, db: u8, reply: ClientReply) {
+        let expired_before = self.registers.expired_before();
+        self.list(reply, async move |replica| replica.list_registers(list, db, expired_before).await);
     }
 
     pub(super) fn read_pages(&self, read: ReadPages, reply: ClientReply) {

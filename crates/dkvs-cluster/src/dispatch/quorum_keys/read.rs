@@ -1,5 +1,4 @@
-//! Answers clients' direct reads, ranges and listings from this server's own copies. The caller has checked role and
-//! ring.
+//! Answers clients' direct reads and ranges from this server's own copies. The caller has checked role and ring.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -8,15 +7,15 @@ use bytes::Bytes;
 use dkvs_net::Reach;
 use dkvs_proto::limits::LONG_COPY_LEN_MAX;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::client::{ClientAnswer, Failure, Listed, OwnCopy, Read, ReadMany};
+use dkvs_proto::message::client::{ClientAnswer, Failure, OwnCopy, Read, ReadMany};
 use dkvs_proto::message::range::ReadRange;
 use dkvs_replica::client_view::own_copy;
-use dkvs_replica::{Replica, ReplicaError, Stored};
+use dkvs_replica::{ReplicaError, Stored};
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::Dispatcher;
 use crate::client_reply::ClientReply;
+use crate::dispatch::Dispatcher;
 use crate::key::check_key;
 
 /// A batch waits this long for the keys that miss the cache, and for this many of them.
@@ -24,7 +23,7 @@ const LOAD_TIME_MAX: Duration = Duration::from_millis(10);
 const LOADS_MAX: usize = 512;
 
 impl Dispatcher {
-    pub(super) fn read(self: &Rc<Self>, read: Read, reply: ClientReply) {
+    pub(in crate::dispatch) fn read(self: &Rc<Self>, read: Read, reply: ClientReply) {
         if let Some(stored) = self.owners.replica.committed_now(&read.key) {
             return reply.send(self.copy(&read, &stored));
         }
@@ -42,7 +41,7 @@ impl Dispatcher {
     }
 
     /// A key that is left out costs its client another round trip. So the batch waits for loads, while they are quick.
-    pub(super) fn read_many(self: &Rc<Self>, read: ReadMany, reply: ClientReply) {
+    pub(in crate::dispatch) fn read_many(self: &Rc<Self>, read: ReadMany, reply: ClientReply) {
         let copies = self.copies(&read, reply.reach());
         let replica = &self.owners.replica;
         let left_out = read.keys.iter().zip(&copies).filter(|(_, copy)| copy.is_none()).map(|(key, _)| key);
@@ -64,7 +63,7 @@ impl Dispatcher {
         });
     }
 
-    pub(super) fn range(&self, range: ReadRange, reply: ClientReply) {
+    pub(in crate::dispatch) fn range(&self, range: ReadRange, reply: ClientReply) {
         let owners = self.owners.clone();
         self.spawn(async move {
             let read = owners.replica.range(range).await.map_err(ReplicaError::refusal);
@@ -72,20 +71,6 @@ impl Dispatcher {
             reply.send(match owners.peers.check().and(read) {
                 Ok(range) => ClientAnswer::Range(range),
                 Err(refusal) => ClientAnswer::Failed(Failure::Refused(refusal)),
-            });
-        });
-    }
-
-    pub(super) fn list(
-        &self,
-        reply: ClientReply,
-        list: impl AsyncFnOnce(Rc<Replica>) -> Result<Listed, ReplicaError> + 'static,
-    ) {
-        let replica = self.owners.replica.clone();
-        self.spawn(async move {
-            reply.send(match list(replica).await {
-                Ok(listed) => ClientAnswer::List(listed),
-                Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
             });
         });
     }

@@ -11,12 +11,12 @@ use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Merged, ReplicaError, WriteOptions};
 use tokio::time::Instant;
 
-use super::{Dispatcher, answer};
+use crate::dispatch::{Dispatcher, answer};
 use crate::key::check_key;
 use crate::owners::Merging;
 
 impl Dispatcher {
-    pub(super) fn merge_all(
+    pub(in crate::dispatch) fn merge_all(
         self: &Rc<Self>,
         from: SocketAddr,
         entries: Vec<DigestedEntry>,
@@ -46,7 +46,7 @@ impl Dispatcher {
         });
     }
 
-    pub(super) fn relay(
+    pub(in crate::dispatch) fn relay(
         &self,
         from: SocketAddr,
         entries: Vec<Entry>,

@@ -1,0 +1,60 @@
+//! Handles the requests of peers about views, and about the counts of rollback detection.
+
+use std::rc::Rc;
+
+use dkvs_core::membership::paxos::Ballot;
+use dkvs_core::membership::view::DiskId;
+use dkvs_net::Responder;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::replica::ReplicaAnswer;
+use dkvs_proto::message::view::ViewReport;
+use dkvs_replica::ReplicaError;
+
+use super::{Dispatcher, answer};
+
+impl Dispatcher {
+    pub(super) fn tell_view(self: &Rc<Self>, epoch: u64, name: String, reply: Responder) {
+        self.later(reply, async move |dispatcher| {
+            dispatcher.membership.answer(epoch, &name).await.map_err(ReplicaError::refusal)
+        });
+    }
+
+    pub(super) fn join(self: &Rc<Self>, view: Box<ViewReport>, reply: Responder) {
+        self.later(reply, async move |dispatcher| {
+            dispatcher.membership.join(&view).await.map_err(ReplicaError::refusal)
+        });
+    }
+
+    pub(super) fn vote_on_view(
+        self: &Rc<Self>,
+        ballot: Ballot,
+        view: Option<Box<ViewReport>>,
+        reply: Responder,
+    ) {
+        self.later(reply, async move |dispatcher| {
+            dispatcher.membership.vote(ballot, view.as_deref()).await.map_err(ReplicaError::refusal)
+        });
+    }
+
+    pub(super) fn count_gc_round(self: &Rc<Self>, reply: Responder) {
+        if self.membership.is_count_frozen() {
+            // Until this disk is checked, a peer with a newer count would make it look rolled back.
+            return answer(reply, Err(Refusal::Overloaded));
+        }
+        self.later(reply, async move |dispatcher| {
+            let (disk, count) = dispatcher.membership.views.count().await.map_err(ReplicaError::refusal)?;
+            Ok(ReplicaAnswer::Count { disk, count })
+        });
+    }
+
+    pub(super) fn note_gc_counts(self: &Rc<Self>, counts: Vec<(DiskId, u64)>, reply: Responder) {
+        self.later(reply, async move |dispatcher| {
+            dispatcher.membership.views.note_counts(&counts).await.map_err(ReplicaError::refusal)?;
+            Ok(ReplicaAnswer::Alive)
+        });
+    }
+
+    pub(super) fn tell_gc_count(&self, disk: DiskId, reply: Responder) {
+        answer(reply, Ok(ReplicaAnswer::Count { disk, count: self.membership.views.count_of(disk) }));
+    }
+}

@@ -1,0 +1,129 @@
+//! Handles the requests about quorum keys. The caller has checked role and ring.
+//!
+//! [`read`] has the direct reads of clients. [`merge`] takes records as an owner, and [`stand_in`] in place of one.
+
+mod merge;
+mod read;
+mod stand_in;
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::scope::Scoped;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::tombstone_gc::ForgetStep;
+use dkvs_net::{Lease, Responder};
+use dkvs_proto::message::client::{ClientAnswer, Get, Token};
+use dkvs_proto::message::reap::ReapKey;
+use dkvs_proto::message::repair::Compare;
+use dkvs_proto::message::replica::ReplicaAnswer;
+use dkvs_proto::record;
+use dkvs_replica::{ReplicaError, Stored};
+
+use super::{Dispatcher, answer};
+use crate::client_reply::ClientReply;
+use crate::key::check_key;
+use crate::kind::RecordKind;
+use crate::tombstone_gc::take_step;
+
+impl Dispatcher {
+    pub(super) fn get(&self, get: Get, scoped: Scoped, lease: Lease, reply: ClientReply) {
+        let coordinator = self.coordinator.clone();
+        self.spawn(async move {
+            reply.send(coordinator.get(get, scoped, &lease).await.unwrap_or_else(ClientAnswer::Failed));
+        });
+    }
+
+    pub(super) fn check_context(&self, key: &[u8], context: &Token, reply: ClientReply) {
+        let contexts = self.owners.peers.endpoint.keys().contexts();
+        reply.send(ClientAnswer::Checked(contexts.decode(key, &context.0).is_ok()));
+    }
+
+    pub(super) fn fetch(self: &Rc<Self>, key: Bytes, known: EntryHash, reply: Responder) {
+        if let Err(refusal) = check_key(&key) {
+            return answer(reply, Err(refusal));
+        }
+        let replica = &self.owners.replica;
+        if replica.is_at_hand(&key) {
+            return answer(reply, Ok(copy_for(&replica.committed(&key), known)));
+        }
+        let dispatcher = self.clone();
+        self.spawn(async move {
+            let stored = dispatcher.owners.replica.fetch(&key).await;
+            let stored = stored.and_then(|stored| dispatcher.check_still_on_ring().map(|()| stored));
+            let copy = stored.map(|stored| copy_for(&stored, known));
+            answer(reply, copy.map_err(ReplicaError::refusal));
+        });
+    }
+
+    pub(super) fn fetch_many(self: &Rc<Self>, keys: Vec<Bytes>, reply: Responder) {
+        self.later(reply, async move |dispatcher| {
+            keys.iter().try_for_each(|key| check_key(key))?;
+            let read = dispatcher.owners.replica.fetch_many(&keys).await;
+            let (entries, keys) = read.map_err(ReplicaError::refusal)?;
+            Ok(ReplicaAnswer::Many { entries, keys: u32::try_from(keys).unwrap_or(u32::MAX) })
+        });
+    }
+
+    pub(super) fn fetch_hints(self: &Rc<Self>, key: Bytes, reply: Responder) {
+        self.later(reply, async move |dispatcher| {
+            check_key(&key)?;
+            let record = dispatcher.owners.stand_in_record(&key).await.map_err(ReplicaError::refusal)?;
+            dispatcher.owners.peers.check()?;
+            let is_empty = record.vv().is_empty();
+            Ok(ReplicaAnswer::Record(if is_empty { Bytes::new() } else { record::to_vec(&record).into() }))
+        });
+    }
+
+    pub(super) fn digests(&self, keys: &[Bytes], reply: Responder) {
+        let digest = |key: &Bytes| check_key(key).map(|()| self.coordinator.own_digest(key));
+        answer(reply, keys.iter().map(digest).collect::<Result<_, _>>().map(ReplicaAnswer::Digests));
+    }
+
+    /// A step of a peer's round of anti-entropy.
+    pub(super) fn compare_quorum_keys(
+        self: &Rc<Self>,
+        from: ServerIndex,
+        compare: Compare,
+        reply: Responder,
+    ) {
+        self.later(reply, async move |dispatcher| {
+            let answered = dispatcher.anti_entropy[RecordKind::QuorumKey]
+                .answer(&dispatcher.owners.replica, from, compare)
+                .await;
+            answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
+        });
+    }
+
+    /// A step of a peer's round of tombstone GC.
+    pub(super) fn gc_step(
+        self: &Rc<Self>,
+        from: ServerIndex,
+        round: u64,
+        step: ForgetStep,
+        keys: Vec<ReapKey>,
+        lease: Lease,
+        reply: Responder,
+    ) {
+        self.later(reply, async move |dispatcher| {
+            keys.iter().try_for_each(|asked| check_key(&asked.key))?;
+            let passed = take_step(&dispatcher.owners, from, round, step, &keys, &lease).await;
+            passed.map(ReplicaAnswer::Reap).map_err(ReplicaError::refusal)
+        });
+    }
+
+    /// Fails if this server left the ring while a task was waiting.
+    fn check_still_on_ring(&self) -> Result<(), ReplicaError> {
+        self.owners.peers.check().map_err(ReplicaError::Refused)
+    }
+}
+
+/// Conditional fetch: `Same` if the digests match.
+fn copy_for(stored: &Stored, known: EntryHash) -> ReplicaAnswer {
+    match stored.is_incomplete() {
+        true => ReplicaAnswer::Incomplete(stored.record_bytes()),
+        false if stored.fingerprint() == known => ReplicaAnswer::Same,
+        false => ReplicaAnswer::Record(stored.record_bytes()),
+    }
+}
