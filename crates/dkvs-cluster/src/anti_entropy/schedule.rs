@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::exchanges::{ExchangePermits, Halt};
 use super::large::Rests;
-use super::{Ended, Round, Unwanted};
+use super::round::Ended;
+use super::{Round, Unwanted};
 use crate::datacenters::turns::Turns;
 use crate::kind::RecordKind;
 use crate::owners::Owners;
