@@ -70,13 +70,15 @@ impl Deadline {
 
     /// The end of the next step of overtime, if the request gets one.
     pub(crate) fn overtime(self, lease: &Lease) -> Option<Instant> {
-        self.next_step().filter(|_| self.is_awaited(lease))
+        let step = self.next_step()?;
+        if self.is_awaited(lease) { Some(step) } else { None }
     }
 
     /// One more step if a timer has fired long after it was `due`. This process has stood still then, and has heard
     /// neither the client nor the owners.
     pub(crate) fn after_pause(self, due: Instant) -> Option<Instant> {
-        self.next_step().filter(|_| due.elapsed() > REPORT_MAX)
+        let step = self.next_step()?;
+        if due.elapsed() > REPORT_MAX { Some(step) } else { None }
     }
 
     /// When to look again after a timer that was `due`. `None` if the time is up.
@@ -119,7 +121,10 @@ impl Deadline {
     fn next_step(self) -> Option<Instant> {
         let now = Instant::now();
         let limit = self.extension.limit;
-        (now < limit).then(|| limit.min(now + OVERTIME_STEP))
+        if now >= limit {
+            return None;
+        }
+        Some(limit.min(now + OVERTIME_STEP))
     }
 }
 

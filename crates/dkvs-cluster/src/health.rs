@@ -144,7 +144,7 @@ impl Monitor {
         let features = peers.ring.features();
         let overdue_witnesses = self.registers.overdue_witnesses();
         let facts = Facts {
-            exclusion: peers.exclusion.get().filter(|_| !is_joining),
+            exclusion: if is_joining { None } else { peers.exclusion.get() },
             awaits_far_views: peers.exclusion.get().is_none() && peers.far.are_views_overdue(),
             store_failure: replica.poisoned(),
             stall: replica.stalled_by(),
@@ -196,7 +196,9 @@ impl Monitor {
             let name = peers.name(server);
             let blocked = &mut self.published.lock().tcp_blocked;
             blocked.retain(|other| other != name && peers.ring.servers().position(other).is_some());
-            blocked.extend(is_blocked.then(|| name.clone()));
+            if is_blocked {
+                blocked.insert(name.clone());
+            }
         }
     }
 }

@@ -24,8 +24,10 @@ pub(crate) fn check_item(key: &[u8], ring: &Ring) -> Result<(), Refusal> {
     if !has_mark(key) {
         return Ok(());
     }
-    let item = ItemName::of(key).filter(|_| ring.features().speaks(ITEMS_PROTOCOL));
-    item.map_or(Err(ItemError::Mark), ItemName::check).map_err(invalid)
+    if !ring.features().speaks(ITEMS_PROTOCOL) {
+        return Err(invalid(ItemError::Mark));
+    }
+    ItemName::of(key).map_or(Err(ItemError::Mark), ItemName::check).map_err(invalid)
 }
 
 pub(crate) fn check_range(range: &ReadRange) -> Result<(), Refusal> {

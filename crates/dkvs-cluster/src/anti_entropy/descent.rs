@@ -118,6 +118,7 @@ impl Round<'_> {
             if last.is_empty() {
                 return Ok(None);
             }
+            // Without progress, the same page would be compared forever.
             if last <= after {
                 let refusal = Refusal::Invalid("nothing compared".into());
                 return Err(Halt::NotAnswered(OwnerAnswer::Refused(refusal)));

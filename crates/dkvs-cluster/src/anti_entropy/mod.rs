@@ -92,7 +92,10 @@ pub(crate) fn takes_at_most(
     let waits = CAPACITY_PAUSE * VISIT_TRIES + CONFIRM_PAUSE;
     let moves = anti_entropy.pace.takes(bytes.saturating_add(entries.saturating_mul(RECORD_LEN as u64)));
     let interval = anti_entropy.interval;
-    (!interval.is_zero()).then(|| ((interval + waits) * turns).saturating_add(moves))
+    if interval.is_zero() {
+        return None;
+    }
+    Some(((interval + waits) * turns).saturating_add(moves))
 }
 
 /// Digests of records that the peer refused permanently, so that they are not sent in every round.

@@ -150,7 +150,10 @@ impl Rounds {
 
     /// The peer's datacenter, if it is another one and this kind is relayed there.
     fn far_datacenter(&self) -> Option<&str> {
-        self.owners.peers.far_datacenter(self.server).filter(|_| self.anti_entropy.with(self.server).is_far)
+        if !self.anti_entropy.with(self.server).is_far {
+            return None;
+        }
+        self.owners.peers.far_datacenter(self.server)
     }
 
     /// Whether only a round can tell how far the peer's datacenter is behind.

@@ -207,6 +207,7 @@ impl Round<'_> {
 
     async fn exchange_now(&self, key: Bytes) -> Result<(), Halt> {
         let Owners { peers, replica, clock, .. } = &**self.owners;
+        // Tombstone GC must wait for this exchange, which may carry an older value.
         let _in_use = replica.in_use().begin(&key);
         // A record that is incomplete after corruption is never sent, but it still takes the peer's values.
         let ours = replica.fetch(&key).await?;

@@ -79,7 +79,10 @@ impl ClusterClock {
             self.jumped.notify_one();
             return None;
         }
-        (heard.is_enough || peers.others().next().is_none()).then_some(time)
+        if !heard.is_enough && peers.others().next().is_some() {
+            return None; // Too few witnesses have answered yet.
+        }
+        Some(time)
     }
 
     pub(crate) fn as_wall_clock(self: &Arc<Self>) -> WallClock {

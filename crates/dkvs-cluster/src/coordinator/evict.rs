@@ -57,7 +57,10 @@ impl Coordinator {
         let replica = &self.owners.replica;
         let scoped = self.own_scope();
         let quorums = self.quorums_again(*copies, 0, scoped);
-        let slots = Some(self.slots(key, &quorums, false)).filter(|slots| slots.has(self.owners.peers.me))?;
+        let slots = self.slots(key, &quorums, false);
+        if !slots.has(self.owners.peers.me) {
+            return None; // Only an owner coordinates a strict delete.
+        }
         let in_use = replica.in_use().begin(key);
         let lease = Lease::unlimited();
         let times = Times::new(TIMEOUT_MS, self.timeout_max, &lease);
@@ -68,10 +71,14 @@ impl Coordinator {
                 .read_quorum(QuorumGet { key, quorums, is_sloppy: false, times, lease: &lease })
                 .await
                 .ok()?;
-            record.includes(&read.record).then_some(())?;
+            if !record.includes(&read.record) {
+                return None; // Another owner has a newer edit.
+            }
         }
         replica.load(key).await.ok()?;
-        replica.newest_digest(key).filter(|digest| *digest == EntryHash::of(key, record))?;
+        if replica.newest_digest(key)? != EntryHash::of(key, record) {
+            return None; // The key was written after it was chosen.
+        }
         let request = PutRequest { put: self.delete_of(key, record, *copies), scoped, lease, times };
         self.write_checked(request, PutPlan { quorums, slots, hint_for: None }, in_use).ok()
     }

@@ -244,7 +244,8 @@ impl ActiveGet<'_> {
     fn outcome(&self, quorums: &Quorums) -> Result<QuorumRead, Failure> {
         let read = &self.read;
         let stand_ins = stand_ins(read.stand_ins());
-        let Some(merged) = read.target().filter(|_| read.progress() == Progress::Reached) else {
+        // The merged record is known after R replies, but is the answer only once R owners hold it.
+        let (Some(merged), Progress::Reached) = (read.target(), read.progress()) else {
             return Err(quorum_missed(
                 number(quorums.total(Quorum::r)),
                 read.answers(),

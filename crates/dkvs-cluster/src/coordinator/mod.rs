@@ -182,7 +182,8 @@ impl Coordinator {
         }
         let ring = &self.owners.peers.ring;
         let zero_means_default = ring.is_changing() || ring.has_datacenters();
-        let number = |number: u16| (number > 0 || !zero_means_default).then_some(usize::from(number));
+        let number =
+            |number: u16| if zero_means_default { unless_default(number) } else { Some(usize::from(number)) };
         let quorums = self.quorums_of(Numbers { n: number(n), r: number(r), w: number(w) }, scoped);
         let quorums = quorums.map_err(|error| Refusal::Invalid(error.to_string()))?;
         *last = Some((asked, quorums.clone()));
@@ -203,18 +204,21 @@ impl Coordinator {
     fn at_least_configured(&self, quorums: Vec<Quorum>, Numbers { r, w, .. }: Numbers) -> Vec<Quorum> {
         let configured = self.configured;
         let raised = |quorum: Quorum| {
+            if quorum.n() != configured.n() {
+                return quorum; // The configured R and W are meant for another N.
+            }
             let r = if r.is_none() { quorum.r().max(configured.r()) } else { quorum.r() };
             let w = if w.is_none() { quorum.w().max(configured.w()) } else { quorum.w() };
-            Quorum::new(quorum.n(), r, w).ok().filter(|_| quorum.n() == configured.n()).unwrap_or(quorum)
+            Quorum::new(quorum.n(), r, w).unwrap_or(quorum)
         };
         quorums.into_iter().map(raised).collect()
     }
 
     /// The quorums of a put that continues on a new ring. Falls back to the defaults if N or W no longer fit.
     fn quorums_again(&self, n: u16, w: u16, scoped: Scoped) -> Quorums {
-        let number = |number: u16| (number > 0).then_some(usize::from(number));
+        let asked = Numbers { n: unless_default(n), r: Some(1), w: unless_default(w) };
         let own = || self.quorums_of(Numbers::default(), scoped).expect("a ring allows its own numbers");
-        self.quorums_of(Numbers { n: number(n), r: Some(1), w: number(w) }, scoped).unwrap_or_else(|_| own())
+        self.quorums_of(asked, scoped).unwrap_or_else(|_| own())
     }
 
     /// The owners of a key in a request's scope, plus the candidate stand-ins if the request is sloppy.
@@ -253,13 +257,19 @@ fn quorum_missed<'a>(
 ) -> Failure {
     let is_over = Instant::now() >= times.deadline.regular;
     let part = |(server, answer)| match answer {
-        Answer::Waiting => is_over.then_some((server, OwnerAnswer::TimedOut)),
+        Answer::Waiting if is_over => Some((server, OwnerAnswer::TimedOut)),
+        Answer::Waiting => None,
         Answer::Ok => Some((server, OwnerAnswer::Ok)),
         Answer::Failed(reason) => Some((server, OwnerAnswer::clone(reason))),
     };
     let owners = owners.filter_map(part).collect();
     let waited_ms = u32::try_from(times.start.elapsed().as_millis()).unwrap_or(u32::MAX);
     Failure::Quorum(QuorumMissed { needed, owners, waited_ms, stand_ins })
+}
+
+/// In a message, an N, R or W of 0 asks for the default.
+fn unless_default(number: u16) -> Option<usize> {
+    if number == 0 { None } else { Some(usize::from(number)) }
 }
 
 fn number(servers: usize) -> u16 {

@@ -134,7 +134,7 @@ impl Coordinator {
             return self.relay_here(entries(), options).await;
         }
         let may_go = peers.is_up(receiver) && !peers.window(receiver).is_congested();
-        if let Some(_call) = may_go.then(|| self.outbox.calls.try_take(1)).flatten() {
+        if may_go && let Some(_call) = self.outbox.calls.try_take(1) {
             let relay = async |deadline| self.owners.relay(receiver, entries(), options, deadline).await;
             let relayed = peers.transfer_now(Transfer { to: receiver, len, work_max: ANSWER_MAX }, relay);
             if let Some(Ok(_)) = self.stopping.run_until_cancelled(relayed).await {

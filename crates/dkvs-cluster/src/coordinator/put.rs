@@ -126,7 +126,10 @@ impl Coordinator {
             return None;
         }
         let plan = self.plan(request).ok()?;
-        (plan.slots.has(self.owners.peers.me) && !plan.slots.has_far()).then_some(plan)
+        if !plan.slots.has(self.owners.peers.me) || plan.slots.has_far() {
+            return None;
+        }
+        Some(plan)
     }
 
     fn plan(&self, PutRequest { put, scoped, .. }: &PutRequest) -> Result<PutPlan, Refusal> {
@@ -171,7 +174,9 @@ impl Coordinator {
                 return Err(failure);
             }
             plan.hint_for = plan.slots.take_over(peers.me).map(|owner| peers.target(owner));
-            unknown = (end == End::MaybeDone).then_some(failure);
+            if end == End::MaybeDone {
+                unknown = Some(failure);
+            }
         }
         let in_use = self.owners.replica.in_use().begin(&put.key);
         let Some(loaded) = times.deadline.run(lease, self.load(&put.key, plan.hint_for)).await else {

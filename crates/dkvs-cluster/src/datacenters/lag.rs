@@ -83,7 +83,8 @@ impl Lags {
             by_name.entry(name.into()).or_insert_with(|| {
                 let oldest = self.stored.as_ref().and_then(|stored| stored.get(name)).copied().unwrap_or(now);
                 let unsure = Unsure { oldest, noted: now, compared: PartitionSet::empty() };
-                let unsure = (self.stored.is_some() || is_changing).then_some(unsure);
+                // The datacenter may lack writes of an earlier run, or from before it joined.
+                let unsure = if self.stored.is_some() || is_changing { Some(unsure) } else { None };
                 Rc::new(RefCell::new(Lag { unsure, ..Lag::default() }))
             });
         }

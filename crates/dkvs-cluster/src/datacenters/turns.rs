@@ -61,10 +61,12 @@ impl Turns {
         }
         let pair = ours.min(quiet_for(peers, far).await?);
         // Other pairs may still be moving the same records. In a large cluster, few of them share any.
-        let others = peers.others().filter(|&other| other != far && peers.is_up(other));
-        let others = others.filter(|_| pair >= ALL_AFTER && !peers.is_large());
-        let theirs = join_all(others.map(|other| quiet_for(peers, other))).await;
-        let all = theirs.into_iter().flatten().fold(pair, Duration::min);
+        let mut all = pair;
+        if pair >= ALL_AFTER && !peers.is_large() {
+            let others = peers.others().filter(|&other| other != far && peers.is_up(other));
+            let theirs = join_all(others.map(|other| quiet_for(peers, other))).await;
+            all = theirs.into_iter().flatten().fold(pair, Duration::min);
+        }
         Ok(if all >= ALL_AFTER {
             Turn::All
         } else if pair >= LEAD_AFTER && may_lead {

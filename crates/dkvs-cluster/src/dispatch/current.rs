@@ -138,7 +138,10 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
         )
         | Request::Admin(_) => return None,
     };
-    (arrived.role >= Role::Admin).then_some(ring)
+    if arrived.role < Role::Admin {
+        return None;
+    }
+    Some(ring)
 }
 
 /// Whether a request is safe before rollback detection ends: it cannot spread a record to other servers.

@@ -97,7 +97,10 @@ impl Evictor {
         victims.retain(|victim| {
             let since = left_before.get(&victim.name).copied().unwrap_or_else(Instant::now);
             let is_due = self.leads(victim) || since.elapsed() >= PATIENCE;
-            left.extend((!is_due).then(|| (victim.name.clone(), since)));
+            if !is_due {
+                // Its first owner has probably chosen it too, and one delete is enough.
+                left.insert(victim.name.clone(), since);
+            }
             is_due
         });
         let mut evicted_len = 0;

@@ -53,9 +53,10 @@ impl Membership {
     /// failure.
     pub(super) async fn spread_view(&self) {
         let peers = &self.owners.peers;
-        let Some(first) = self.first().filter(|_| peers.ring.epoch() > 0 && peers.is_large()) else {
+        let Some(first) = self.first() else { return };
+        if peers.ring.epoch() == 0 || !peers.is_large() {
             return;
-        };
+        }
         let ping = async |server| drop(peers.ask(server, Ask::Ping, Instant::now() + ANSWER_MAX).await);
         let told =
             peers.others().filter(|&server| peers.is_up(server) && [peers.me, server].contains(&first));

@@ -239,9 +239,10 @@ impl Membership {
         }
         let unless_confirmed = async |server| {
             let standing = self.fetch_standing(server).await;
-            standing
-                .is_none_or(|standing| !standing.is_done || standing.view.epoch != view.epoch)
-                .then_some(server)
+            // A server that is done in another view says nothing about this change.
+            let has_confirmed =
+                standing.is_some_and(|standing| standing.is_done && standing.view.epoch == view.epoch);
+            if has_confirmed { None } else { Some(server) }
         };
         while !awaited.is_empty() {
             let few = awaited.split_off(awaited.len().saturating_sub(NEIGHBORS_MAX));

@@ -54,7 +54,7 @@ impl Membership {
         // A server that does not answer counts as a voter.
         let without_vote = async |name: &ServerName| {
             let voting = self.voting_of(peers.ring.servers().position(name)?).await?;
-            (voting == Voting::No).then(|| name.clone())
+            if voting == Voting::No { Some(name.clone()) } else { None }
         };
         let non_voters: Vec<_> =
             join_all(standings.keys().map(without_vote)).await.into_iter().flatten().collect();

@@ -86,7 +86,9 @@ impl Peers {
                 for kind in RecordKind::ALL {
                     self.work(server).anti_entropy[kind].request();
                 }
-                if let Some(away) = away.filter(|_| self.is_neighbor(server)) {
+                if let Some(away) = away
+                    && self.is_neighbor(server)
+                {
                     let server = self.name(server);
                     let away_s = away.as_secs();
                     // Same level as "is down" below, so that a log has both messages or neither.

@@ -107,7 +107,7 @@ impl Peers {
 
     /// The name of a far server's datacenter.
     pub(crate) fn far_datacenter(&self, server: ServerIndex) -> Option<&str> {
-        self.is_far(server).then(|| self.ring.servers()[server].datacenter()).flatten()
+        if self.is_far(server) { self.ring.servers()[server].datacenter() } else { None }
     }
 
     /// Whether no record may go to this server yet.

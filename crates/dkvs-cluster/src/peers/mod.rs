@@ -159,12 +159,15 @@ impl Peers {
         let former_indices = ring.servers().iter().map(|entry| before.position(&entry.name));
         let detector = RefCell::new(self.detector.borrow().moved(former_indices, self.now()));
         let next = Self::new(ring, me, self.endpoint.clone(), addresses, self.ping_interval, self.lease_max);
-        for server in next.others().filter(|_| next.is_large()) {
-            let Some(earlier) = before.position(next.name(server)) else { continue };
-            let work = next.work(server);
-            let earlier = self.work(earlier);
-            for kind in RecordKind::ALL {
-                work.anti_entropy[kind].is_done.set(earlier.anti_entropy[kind].is_done.get());
+        // A large cluster does not repeat its first round of anti-entropy with each peer on every ring.
+        if next.is_large() {
+            for server in next.others() {
+                let Some(earlier) = before.position(next.name(server)) else { continue };
+                let work = next.work(server);
+                let earlier = self.work(earlier);
+                for kind in RecordKind::ALL {
+                    work.anti_entropy[kind].is_done.set(earlier.anti_entropy[kind].is_done.get());
+                }
             }
         }
         Self {

@@ -43,7 +43,7 @@ impl Peers {
     /// The window of the path to a server. The servers of another datacenter share one.
     pub(crate) fn window(&self, to: ServerIndex) -> &Window {
         let is_on_path = |&other: &ServerIndex| !self.ring.is_far(other, to);
-        let first = self.is_far(to).then(|| self.ring.servers().indices().find(is_on_path)).flatten();
+        let first = if self.is_far(to) { self.ring.servers().indices().find(is_on_path) } else { None };
         &self.work(first.unwrap_or(to)).window
     }
 

@@ -96,8 +96,11 @@ impl Registers {
                 Phase::Prepare { round, known } => {
                     let promised = replica.prepare(group, name, *round)?;
                     let ballot = promised.held.as_ref().map(|held| held.head().ballot);
-                    let state = promised.held.filter(|_| ballot > *known).map(|held| held.bytes().clone());
-                    let state = state.unwrap_or_default();
+                    let state = match promised.held {
+                        Some(held) if ballot > *known => held.bytes().clone(),
+                        // The proposer needs only a state that is newer than the one that it has.
+                        Some(_) | None => Bytes::new(),
+                    };
                     len.set(len.get() + state.len());
                     Ok((Voted::Promised { ballot, state, floor: promised.floor }, promised.commit))
                 }
@@ -137,7 +140,7 @@ impl Registers {
         answer: impl FnOnce(Answered<Vec<Option<Held>>>) + 'static,
     ) {
         let replica = &self.owners.replica;
-        let command = (!command.is_empty()).then(|| decode(&command, Class::Read)).transpose();
+        let command = if command.is_empty() { Ok(None) } else { decode(&command, Class::Read).map(Some) };
         let command = match self.check().and_then(|()| replica.check_voting()).and(command) {
             Ok(command) if names.len() <= VOTES_MAX => command,
             Ok(_) => return answer(Err(Refusal::Invalid("too many registers in one read".into()))),

@@ -111,11 +111,13 @@ impl Run {
         // The purpose decides whether a nearly full disk takes the state. Removing elements must work there.
         let purpose = if entries.iter().any(|entry| entry.is_listed) {
             let has_shrunk = collection_len(&proposal.state).is_some_and(|len| Some(len) < len_before);
-            has_shrunk.then_some(Purpose::Background)
+            if has_shrunk { Some(Purpose::Background) } else { None }
         } else if jobs.flatten().any(|job| matches!(job, Job::Read(_) | Job::Reserve(..))) {
             Some(Purpose::Read)
+        } else if has_reproposal {
+            Some(Purpose::Background)
         } else {
-            has_reproposal.then_some(Purpose::Background)
+            None
         };
         Self {
             state: proposal.state,

@@ -159,7 +159,9 @@ impl Registers {
                     if is_cut_off {
                         timer.as_mut().reset(deadline);
                     }
-                    let purpose = run.purpose.filter(|_| peers.ring.features().speaks(THIRD_PROTOCOL));
+                    // Older servers know no purposes.
+                    let purpose =
+                        if peers.ring.features().speaks(THIRD_PROTOCOL) { run.purpose } else { None };
                     let phase = accept_phase(purpose, proposal.bytes().clone(), run.delta.take());
                     votes =
                         self.ask_owners(group, &Vote { name: name.clone(), phase }, Some(own_vote), deadline);
@@ -181,7 +183,9 @@ impl Registers {
                 },
                 ProposerStep::Answer => {
                     let (hold, reproposals) = self.answer(name, std::mem::take(commands), run);
-                    if let Some(settled) = settled.filter(|_| !reproposals.is_empty()) {
+                    if let Some(settled) = settled
+                        && !reproposals.is_empty()
+                    {
                         self.answer_reproposals(name, proposer.tally(), votes, settled, reproposals);
                     }
                     return Ok(hold);

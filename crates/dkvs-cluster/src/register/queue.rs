@@ -115,6 +115,21 @@ impl Drop for Request {
     }
 }
 
+impl Queue {
+    /// The outcome for a transaction that asks for its reservation again. `None` if the request is new.
+    fn outcome_if_repeated(&self, op: OpId) -> Option<Outcome> {
+        if let Some(holder) = &self.holder
+            && holder.op == op
+        {
+            return Some(holder.outcome.clone());
+        }
+        if self.ended == Some(op) {
+            return Some(Outcome::Late); // Nobody would release a second reservation.
+        }
+        None
+    }
+}
+
 impl QueuedCommand {
     pub(super) fn deadline(&self) -> Instant {
         self.request.due.get()
@@ -123,7 +138,10 @@ impl QueuedCommand {
     /// `None` if it is the first copy of a change whose client may have gone elsewhere.
     pub(super) fn job_in_time(&self) -> Option<&Job> {
         let is_first_copy = matches!(&self.job, Job::Change(change) if !change.stamp.is_repeated);
-        (!is_first_copy || self.request.lease.holds()).then_some(&self.job)
+        if is_first_copy && !self.request.lease.holds() {
+            return None;
+        }
+        Some(&self.job)
     }
 
     /// The bytes that it may add to the register.
@@ -256,12 +274,7 @@ impl Registers {
         };
         let is_its = |holder: &Reservation| command.job.transaction() == Some(holder.op);
         if let Job::Reserve(op, ..) = command.job
-            && let Some(outcome) = queue
-                .holder
-                .as_ref()
-                .filter(|holder| is_its(holder))
-                .map(|holder| holder.outcome.clone())
-                .or((queue.ended == Some(op)).then_some(Outcome::Late))
+            && let Some(outcome) = queue.outcome_if_repeated(op)
         {
             self.end(command, outcome);
             return false;

@@ -137,7 +137,9 @@ impl Registers {
                 && let Ok(Some((owner, voted))) = timeout_at(deadline, votes.next()).await
             {
                 awaited.retain(|other| *other != owner);
-                settled.holders.extend((voted == Voted::Accepted).then_some(owner));
+                if voted == Voted::Accepted {
+                    settled.holders.push(owner);
+                }
             }
             commands.extend(registers.crossing.borrow_mut().remove(&name).unwrap_or_default());
             for command in commands {

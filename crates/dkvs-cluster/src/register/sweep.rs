@@ -154,9 +154,13 @@ impl Registers {
         };
         let erase = |server| {
             let names: Vec<Bytes> = of(server, false).into_iter().map(|tombstone| tombstone.name).collect();
-            (!names.is_empty()).then_some(RegisterAsk::Erase(names))
+            if names.is_empty() { None } else { Some(RegisterAsk::Erase(names)) }
         };
-        let forget = |server| Some(of(server, true)).filter(|own| !own.is_empty()).map(RegisterAsk::Forget);
+        let forget = |server| {
+            let owned = of(server, true);
+            if owned.is_empty() { None } else { Some(RegisterAsk::Forget(owned)) }
+        };
+        // This server forgets last, so that it still finds the tombstones if the round fails.
         !tombstones.is_empty()
             && self.ask_others(erase).await
             && self.ask_others(forget).await

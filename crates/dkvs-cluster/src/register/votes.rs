@@ -139,9 +139,11 @@ impl Registers {
         // A slow acceptor must neither count as down, nor get the states again.
         let extension = Some(Extension { step: CALL_MAX, limit: asked_at + self.config.timeout_max });
         // The path to a distant one may be narrow, and a second copy of a state would only lengthen its queue.
-        let awaited_until = awaited_until.filter(|_| self.owners.peers.is_distant(to));
-        let deadline =
-            CallDeadline { at: awaited_until.unwrap_or(asked_at).max(asked_at + CALL_MAX), extension };
+        let awaited_until = match awaited_until {
+            Some(until) if self.owners.peers.is_distant(to) => until,
+            Some(_) | None => asked_at,
+        };
+        let deadline = CallDeadline { at: awaited_until.max(asked_at + CALL_MAX), extension };
         let answer = self.owners.peers.ask(to, ask, deadline).await;
         outbox.messages.set(outbox.messages.get() - 1);
         outbox.bytes.set(outbox.bytes.get() - len);

@@ -1,6 +1,7 @@
 //! Follows the views: builds each ring's dispatcher and background tasks from the parts that outlive a ring.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,8 +81,11 @@ impl Parts {
         let peers = Rc::new(peers);
         // A disk that replaces a lost one knows nothing of the writes that the old one had yet to send across.
         let knows_lags = !views.view().lost.contains(&views.name);
-        let far =
-            peers.others().filter_map(|server| peers.far_datacenter(server)).filter(|_| knows_lags).collect();
+        let far = if knows_lags {
+            peers.others().filter_map(|server| peers.far_datacenter(server)).collect()
+        } else {
+            BTreeSet::new()
+        };
         self.lags.enter(&far, peers.ring.is_changing());
         let lags = self.lags.clone();
         let call_max = config.timeout_max.clamp(CALL_MIN, CALL_MAX);

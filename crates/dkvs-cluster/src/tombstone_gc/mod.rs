@@ -152,6 +152,7 @@ impl Round<'_> {
             // The extra eighth lets work in flight finish. Keys with slower work wait for another round.
             sleep_until(fenced_at + self.message_life + self.message_life / 8).await;
             let mut keys = keys.unpack();
+            // Twice, because an older value may reach a server after it has confirmed, and before all have.
             for step in [ForgetStep::Confirm, ForgetStep::Confirm] {
                 keys = self.pass(step, &everybody, keys).await?;
             }
@@ -163,6 +164,7 @@ impl Round<'_> {
         if confirmed.is_empty() {
             return Ok(false);
         }
+        // Before any tombstone goes, so that a backup with the older values is recognized when it starts.
         let counted = rollback_detection::count_all(self.owners, self.views).await;
         counted.map_err(|(server, reason)| Halt::NotAnswered(server, reason))?;
         // This server forgets each batch right after its peers. Otherwise anti-entropy would copy the tombstones back.
@@ -190,7 +192,10 @@ impl Round<'_> {
         let scan = Scan::starting_after(after.clone());
         let batches = stream::try_unfold(scan, async |mut scan| {
             let keys = scan.next(self.owners).await?;
-            Ok::<_, Halt>((!keys.is_empty()).then(|| ((keys, scan.position()), scan)))
+            if keys.is_empty() {
+                return Ok(None);
+            }
+            Ok::<_, Halt>(Some(((keys, scan.position()), scan)))
         });
         let fence = async |(keys, end): (Vec<ReapKey>, Option<Bytes>)| {
             let asked = (keys.len(), key_bytes(&keys));

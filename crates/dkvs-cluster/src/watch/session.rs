@@ -93,10 +93,12 @@ impl Session {
         for id in &watch.remove {
             self.remove(*id);
         }
-        self.refused = added
-            .into_iter()
-            .filter_map(|(id, subject)| self.add(id, subject).is_none().then_some(id))
-            .collect();
+        self.refused = Vec::new();
+        for (id, subject) in added {
+            if self.add(id, subject).is_none() {
+                self.refused.push(id);
+            }
+        }
         Arrival::New
     }
 
@@ -106,8 +108,11 @@ impl Session {
 
     /// Marks the keys of the last answer again, unless the client has it.
     fn hear(&mut self, heard: u64) {
-        let is_lost = self.answer.take() != Some(heard);
-        for id in self.unheard.drain(..).filter(|_| is_lost) {
+        if self.answer.take() == Some(heard) {
+            self.unheard.clear();
+            return;
+        }
+        for id in self.unheard.drain(..) {
             if let Some(watched) = self.keys.get_mut(&id) {
                 watched.told = None;
                 self.marks.mark(id);

@@ -192,7 +192,10 @@ impl Coordinator {
     /// The digest of this server's newest record. `None` if that is corrupt, or would have to come from the disk.
     pub(crate) fn own_digest(&self, key: &Bytes) -> Option<EntryHash> {
         let replica = &self.owners.replica;
-        replica.load_now([key]).then(|| replica.newest_digest(key))?
+        if !replica.load_now([key]) {
+            return None;
+        }
+        replica.newest_digest(key)
     }
 }
 

@@ -27,10 +27,10 @@ use tokio::time::{Instant, sleep};
 use super::chores::Chores;
 use super::round::QueueName;
 use super::write::WrittenEdit;
-use crate::coordinator::Coordinator;
 use crate::coordinator::active_put::Requester;
 use crate::coordinator::get::QuorumGet;
 use crate::coordinator::timer::Times;
+use crate::coordinator::{Coordinator, unless_default};
 
 /// The chores of a key's edits gather for so long.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -148,7 +148,7 @@ impl Coordinator {
     fn in_each_datacenter(&self, key: &[u8], copies: u16, r: fn(usize) -> usize) -> Option<Quorums> {
         let peers = &self.owners.peers;
         let each = Scoped { scope: Scope::Each, ..self.own_scope() };
-        let n = (copies > 0).then_some(usize::from(copies));
+        let n = unless_default(copies);
         let defaults = self.quorums_of(Numbers { n, ..Numbers::default() }, each).ok()?;
         let n_max = defaults.counts().iter().map(|count| count.quorum.n()).max()?;
         let quorums = self.quorums_of(Numbers { n, r: Some(r(n_max)), w: None }, each).ok()?;
@@ -157,7 +157,10 @@ impl Coordinator {
             |owner| if owner == peers.me || peers.is_up(owner) { Answer::Ok } else { Answer::Failed(()) };
         let progress =
             self.slots(key, &quorums, false).progress(Needed::in_counts(&quorums, Quorum::r), if_up);
-        (progress == Progress::Reached).then_some(quorums)
+        if progress != Progress::Reached {
+            return None;
+        }
+        Some(quorums)
     }
 
     async fn read_to_tidy(&self, key: &Bytes, quorums: &Quorums) -> Option<Record> {

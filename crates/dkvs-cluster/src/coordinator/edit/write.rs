@@ -145,5 +145,8 @@ fn run_edit(run: &mut MergingRun<'_>, edit: &WaitingEdit) -> Replies {
         replies_len += reply.carried_len();
         reply.encode()
     };
-    edit.lease.holds().then(|| edit.commands.iter().map(reply).collect())
+    if !edit.lease.holds() {
+        return None; // Its client may have given up, or turned to another server.
+    }
+    Some(edit.commands.iter().map(reply).collect())
 }

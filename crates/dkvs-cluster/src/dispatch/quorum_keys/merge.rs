@@ -27,8 +27,10 @@ impl Dispatcher {
         if let Err(refusal) = entries.iter().try_for_each(|entry| check_key(&entry.key)) {
             return answer(reply, Err(refusal));
         }
-        let client_since = (options.cause == Cause::Put).then(Instant::now);
-        if client_since.is_some() {
+        let mut client_since = None;
+        if options.cause == Cause::Put {
+            // A client waits behind the coordinator, so background work gives way here too.
+            client_since = Some(Instant::now());
             self.owners.replica.pieces.client_asked();
         }
         // Only background work sends a full piece or more. Such a batch is throttled, so it needs a task.

@@ -161,7 +161,10 @@ impl Registers {
             backlog.pruned_len = added_len;
             backlog.permit.release();
         }
-        backlog.permit.try_grow(added_len).then_some(backlog)
+        if !backlog.permit.try_grow(added_len) {
+            return None;
+        }
+        Some(backlog)
     }
 
     /// The register's catch-up, which is begun if there is none. `None` if there are too many.
@@ -191,7 +194,8 @@ impl Registers {
             let base = catch_up.backlog.borrow().as_ref().map(|backlog| backlog.base.clone());
             if let Some(root) = catch_up.wanted.get() {
                 let pull = async { self.pull(&*self.owners.replica.pin(&name, root)?, is_needed).await };
-                catch_up.failed.set(pull.await.is_err().then_some(root));
+                let has_failed = pull.await.is_err();
+                catch_up.failed.set(if has_failed { Some(root) } else { None });
                 catch_up.wanted.set(catch_up.wanted.get().filter(|wanted| *wanted != root));
             } else if let Some(base) = base {
                 let pull = async {

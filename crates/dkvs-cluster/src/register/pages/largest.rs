@@ -14,7 +14,8 @@ pub(crate) struct Largest {
 
 impl Largest {
     pub(super) fn of(CollectionSize { name, len, .. }: &CollectionSize, len_max: usize) -> Self {
-        let name = name.split_first().filter(|_| *len >= len_max as u64 / 4 * 3);
+        let is_nearly_full = *len >= len_max as u64 / 4 * 3;
+        let name = if is_nearly_full { name.split_first() } else { None };
         Self { len: *len, nearly_full: name.map(|(db, key)| format!("{db}/{}", percent_encoded(key))) }
     }
 }

@@ -119,7 +119,10 @@ impl PageSource for Collector<'_> {
         if let Some(page) = self.pages.borrow().get(&id) {
             return Some(page.clone());
         }
-        let page = (self.len.get() < PAGES_LEN_MAX).then(|| self.source.page(id))??;
+        if self.len.get() >= PAGES_LEN_MAX {
+            return None; // The answer is full.
+        }
+        let page = self.source.page(id)?;
         self.len.update(|len| len + page.bytes().len());
         self.pages.borrow_mut().insert(id, page.clone());
         Some(page)
