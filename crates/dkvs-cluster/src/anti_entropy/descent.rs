@@ -16,13 +16,13 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::runs::Pushed;
 use super::transfer::Differences;
-use super::{DISTANT_AT_ONCE, Halt, Round, partition_of, unexpected};
+use super::{AntiEntropyRound, DISTANT_AT_ONCE, Halt, partition_of, unexpected};
 use crate::kind::Repair;
 
 /// Merkle node hashes per message.
 const NODES_MAX: usize = 1_024;
 
-impl Round<'_> {
+impl AntiEntropyRound<'_> {
     /// Walks down the Merkle tree to the leaves that differ.
     pub(super) async fn descend(&self, within: &PartitionSet) -> Result<Vec<Node>, Halt> {
         let mut differing = vec![Node::ROOT];

@@ -20,7 +20,7 @@ use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_replica::{HashSum, partition_at};
 use tokio::time::Instant;
 
-use super::{Halt, Round, unexpected};
+use super::{AntiEntropyRound, Halt, unexpected};
 use crate::kind::RecordKind;
 
 /// So a pair spends at most a hundredth of its time on a partition that differs only by writes in flight.
@@ -42,7 +42,7 @@ impl Rests {
     }
 
     /// Whether a partition with this leaf still rests. If the writes have stopped, a difference is a real one.
-    fn goes_on(&self, partition: Partition, leaf: Option<EntryHash>) -> bool {
+    fn continue_or_end(&self, partition: Partition, leaf: Option<EntryHash>) -> bool {
         let mut rests = self.0.borrow_mut();
         let Some(rest) = rests.get_mut(&partition) else { return false };
         let is_written = std::mem::replace(&mut rest.leaf, leaf) != leaf;
@@ -54,15 +54,15 @@ impl Rests {
     }
 }
 
-impl Round<'_> {
+impl AntiEntropyRound<'_> {
     /// Whether the peer compares sums of this kind of record.
     pub(super) fn has_sums(&self) -> bool {
         self.kind == RecordKind::QuorumKey && self.owners.peers.ring.features().speaks(ITEMS_PROTOCOL)
     }
 
     /// Whether this round leaves out a partition that differs.
-    pub(super) fn lets_rest(&self, partition: Partition) -> bool {
-        let is_resting = self.rests.goes_on(partition, self.leaf(partition));
+    pub(super) fn skip_if_resting(&self, partition: Partition) -> bool {
+        let is_resting = self.rests.continue_or_end(partition, self.leaf(partition));
         self.has_left_out.set(self.has_left_out.get() || is_resting);
         is_resting
     }

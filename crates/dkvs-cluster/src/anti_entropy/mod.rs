@@ -115,7 +115,7 @@ impl Unwanted {
     }
 }
 
-struct Round<'a> {
+struct AntiEntropyRound<'a> {
     kind: RecordKind,
     owners: &'a Rc<Owners>,
     anti_entropy: &'a AntiEntropy,
@@ -134,7 +134,7 @@ struct Round<'a> {
     is_ahead: Cell<Option<bool>>,
 }
 
-impl Round<'_> {
+impl AntiEntropyRound<'_> {
     fn is_distant(&self) -> bool {
         self.owners.peers.is_distant(self.server)
     }

@@ -9,7 +9,7 @@ use dkvs_proto::message::repair::Compare;
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
-use super::{CONFIRM_PAUSE, DISTANT_AT_ONCE, Halt, Round, partition_of};
+use super::{AntiEntropyRound, CONFIRM_PAUSE, DISTANT_AT_ONCE, Halt, partition_of};
 use crate::datacenters::turns::Turn;
 use crate::kind::RecordKind;
 
@@ -23,7 +23,7 @@ const RUNS_AT_ONCE: usize = 4;
 const DISTANT_GAP_KEYS: u64 = 64;
 const DISTANT_GAP_MAX: u16 = 256;
 
-pub(super) enum Ended {
+pub(super) enum RoundEnd {
     /// The root hashes match.
     Agreed,
     /// This many records were transferred. The next round verifies the result.
@@ -32,10 +32,10 @@ pub(super) enum Ended {
     Later,
 }
 
-impl Round<'_> {
-    pub(super) async fn run(&self) -> Result<Ended, Halt> {
+impl AntiEntropyRound<'_> {
+    pub(super) async fn run(&self) -> Result<RoundEnd, Halt> {
         if self.kind == RecordKind::QuorumKey && self.is_being_filled() {
-            return Ok(Ended::Later);
+            return Ok(RoundEnd::Later);
         }
         // With many peers, even the roots are compared one at a time.
         let first = if self.owners.peers.is_large() { Some(self.exchange_lock.lock().await) } else { None };
@@ -44,11 +44,11 @@ impl Round<'_> {
         let moved_before = self.pair.moved.get();
         if self.differing(0, &[Node::ROOT]).await?.is_empty() {
             self.pair.agreed();
-            return Ok(Ended::Agreed);
+            return Ok(RoundEnd::Agreed);
         }
         let mut turn = self.turn().await?;
         if matches!(turn, Turn::Nothing) {
-            return Ok(Ended::Later);
+            return Ok(RoundEnd::Later);
         }
         let _only_one = if let Some(held) = first { held } else { self.exchange_lock.lock().await };
         if matches!(turn, Turn::All) {
@@ -56,19 +56,19 @@ impl Round<'_> {
             turn = self.turn().await?;
         }
         let exchanged = match turn {
-            Turn::Nothing => return Ok(Ended::Later),
+            Turn::Nothing => return Ok(RoundEnd::Later),
             Turn::Led(led) => {
                 self.exchange_all(&led).await?;
                 self.turns.has_led.set(true);
-                return Ok(Ended::Later);
+                return Ok(RoundEnd::Later);
             }
             Turn::All => self.exchange_all(&self.pair.shared).await,
         };
         // Always release the peer. If this message is lost, the peer times out.
         let _ = self.ask(Compare::Done).await;
         match exchanged {
-            Ok(()) => Ok(Ended::Repaired(self.pair.moved.get() - moved_before)),
-            Err(Halt::Busy | Halt::NotBuilt) => Ok(Ended::Later),
+            Ok(()) => Ok(RoundEnd::Repaired(self.pair.moved.get() - moved_before)),
+            Err(Halt::Busy | Halt::NotBuilt) => Ok(RoundEnd::Later),
             Err(halt) => Err(halt),
         }
     }
@@ -100,7 +100,7 @@ impl Round<'_> {
     /// Repairs the differences within some of the shared partitions.
     async fn exchange_all(&self, within: &PartitionSet) -> Result<(), Halt> {
         let mut differing = if within.is_empty() { Vec::new() } else { self.descend(within).await? };
-        differing.retain(|leaf| !self.lets_rest(partition_of(leaf)));
+        differing.retain(|leaf| !self.skip_if_resting(partition_of(leaf)));
         if differing.is_empty() {
             return Ok(());
         }

@@ -19,7 +19,7 @@ use dkvs_proto::message::replica::DigestedEntry;
 use dkvs_replica::key_at;
 
 use super::transfer::Differences;
-use super::{Halt, Round};
+use super::{AntiEntropyRound, Halt};
 use crate::peers::Transfer;
 
 /// A server counts as being filled for this long after a run has arrived.
@@ -35,7 +35,7 @@ pub(super) enum Pushed {
     All,
 }
 
-impl Round<'_> {
+impl AntiEntropyRound<'_> {
     /// Whether another server pushes runs to this one. A round of its own would only fetch the same records again.
     pub(super) fn is_being_filled(&self) -> bool {
         self.owners.peers.run_arrived_at.get().is_some_and(|at| at.elapsed() < FILLING_STAYS)

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::exchanges::{ExchangePermits, Halt};
 use super::large::Rests;
-use super::round::Ended;
-use super::{Round, Unwanted};
+use super::round::RoundEnd;
+use super::{AntiEntropyRound, Unwanted};
 use crate::datacenters::turns::Turns;
 use crate::kind::RecordKind;
 use crate::owners::Owners;
@@ -27,7 +27,7 @@ const AFTER_REPAIR: Duration = Duration::from_millis(100);
 const FIRST_ROUND_STEP: Duration = Duration::from_millis(100);
 
 /// The rounds for one kind of record with one peer.
-pub(crate) struct Rounds {
+pub(crate) struct AntiEntropySchedule {
     pub(crate) kind: RecordKind,
     pub(crate) server: ServerIndex,
     pub(crate) owners: Rc<Owners>,
@@ -39,14 +39,14 @@ pub(crate) struct Rounds {
 
 /// What a round leaves for the next one.
 #[derive(Default)]
-struct Memory {
+struct RoundMemory {
     unwanted: RefCell<Unwanted>,
     rests: Rests,
     turns: Turns,
     has_failed: bool,
 }
 
-impl Rounds {
+impl AntiEntropySchedule {
     /// Runs until dropped.
     pub(crate) async fn run(self) {
         let Self { kind, server, ref owners, ref anti_entropy, .. } = self;
@@ -71,7 +71,7 @@ impl Rounds {
                 if needs_extra_round { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_turn() };
             needs_extra_round |= timeout(pause, extra_round.requested.notified()).await.is_ok();
         }
-        let mut memory = Memory::default();
+        let mut memory = RoundMemory::default();
         loop {
             let mut pause = until_turn();
             extra_round.is_done.set(!needs_extra_round);
@@ -100,9 +100,9 @@ impl Rounds {
     }
 
     /// Runs one round. If it is complete, the lag and a membership change learn of it.
-    async fn round(&self, memory: &Memory) -> Result<Ended, Halt> {
+    async fn round(&self, memory: &RoundMemory) -> Result<RoundEnd, Halt> {
         let pair = self.anti_entropy.with(self.server);
-        let round = Round {
+        let round = AntiEntropyRound {
             kind: self.kind,
             owners: &self.owners,
             anti_entropy: &self.anti_entropy,
@@ -120,7 +120,7 @@ impl Rounds {
         };
         let began = Instant::now();
         let ended = round.run().await?;
-        if matches!(ended, Ended::Later) {
+        if matches!(ended, RoundEnd::Later) {
             return Ok(ended);
         }
         if let Some(datacenter) = self.far_datacenter() {
@@ -136,11 +136,11 @@ impl Rounds {
     }
 
     /// The pause before a round that has to follow; `None` if the two servers agree, or this one could move nothing.
-    fn next_extra_round(&self, ended: Result<Ended, Halt>) -> Option<Duration> {
+    fn next_extra_round(&self, ended: Result<RoundEnd, Halt>) -> Option<Duration> {
         match ended {
-            Ok(Ended::Agreed | Ended::Repaired(0)) => None,
-            Ok(Ended::Repaired(_)) if !self.anti_entropy.with(self.server).is_far => Some(AFTER_REPAIR),
-            Ok(Ended::Repaired(_) | Ended::Later) => Some(RETRY),
+            Ok(RoundEnd::Agreed | RoundEnd::Repaired(0)) => None,
+            Ok(RoundEnd::Repaired(_)) if !self.anti_entropy.with(self.server).is_far => Some(AFTER_REPAIR),
+            Ok(RoundEnd::Repaired(_) | RoundEnd::Later) => Some(RETRY),
             Err(halt) => {
                 tracing::debug!(server = ?self.server, %halt, "an anti-entropy round could not be finished");
                 Some(RETRY)

@@ -19,7 +19,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
-use super::{Halt, Round};
+use super::{AntiEntropyRound, Halt};
 use crate::owners::{FetchedRecord, Owners, len_of, without_digests};
 use crate::peers::{CAPACITY_PAUSE, Transfer, another_question};
 
@@ -43,7 +43,7 @@ pub(super) struct Differences<'a> {
     pub(super) held: &'a [(Bytes, EntryHash)],
 }
 
-impl Round<'_> {
+impl AntiEntropyRound<'_> {
     /// Copies the records that only one side has. Returns the keys that both have, and that still differ.
     pub(super) async fn copy_missing(&self, differences: &Differences<'_>) -> Result<Vec<Bytes>, Halt> {
         let Differences { here, at_peer, held } = differences;

@@ -64,7 +64,7 @@ struct ActiveGet<'a> {
     lease: &'a Lease,
     /// An owner whose record has the same digest need not send it.
     own_copy: Rc<OwnCopy>,
-    under_way: FuturesUnordered<LocalBoxFuture<'static, Reply>>,
+    under_way: FuturesUnordered<LocalBoxFuture<'static, GetReply>>,
 }
 
 /// The coordinator's record of the key. It is empty if the coordinator is no owner, or could not read it.
@@ -73,7 +73,7 @@ struct OwnCopy {
     record: Record,
 }
 
-enum Reply {
+enum GetReply {
     Fetched(ServerIndex, Result<Record, OwnerAnswer>),
     HintsFetched { owner: ServerIndex, server: ServerIndex, hints: Result<Record, OwnerAnswer> },
     Repaired(ServerIndex, Result<(), OwnerAnswer>),
@@ -200,7 +200,7 @@ impl ActiveGet<'_> {
                 FetchedRecord::Whole(record) => Ok(record),
                 FetchedRecord::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
             });
-            Reply::Fetched(server, record)
+            GetReply::Fetched(server, record)
         }));
     }
 
@@ -211,7 +211,7 @@ impl ActiveGet<'_> {
         let deadline = self.times.deadline.of_call(self.lease);
         self.under_way.push(Box::pin(async move {
             let fetch = || owners.fetch_hints(server, key.clone(), deadline);
-            Reply::HintsFetched { owner, server, hints: on_one_ring(deadline.at, fetch).await }
+            GetReply::HintsFetched { owner, server, hints: on_one_ring(deadline.at, fetch).await }
         }));
     }
 
@@ -222,22 +222,24 @@ impl ActiveGet<'_> {
         let deadline = self.times.deadline.of_call(self.lease);
         self.under_way.push(Box::pin(async move {
             let merge = || owners.merge(server, key.clone(), merged.clone(), options, deadline);
-            Reply::Repaired(server, on_one_ring(deadline.at, merge).await.map(drop))
+            GetReply::Repaired(server, on_one_ring(deadline.at, merge).await.map(drop))
         }));
     }
 
     /// Passes a reply to the state machine.
-    fn report(&mut self, reply: Reply) {
+    fn report(&mut self, reply: GetReply) {
         match reply {
-            Reply::Fetched(owner, Ok(record)) => self.read.replied(owner, record),
-            Reply::Repaired(owner, Ok(())) => self.read.repaired(owner),
-            Reply::Fetched(owner, Err(reason)) | Reply::Repaired(owner, Err(reason)) => {
+            GetReply::Fetched(owner, Ok(record)) => self.read.replied(owner, record),
+            GetReply::Repaired(owner, Ok(())) => self.read.repaired(owner),
+            GetReply::Fetched(owner, Err(reason)) | GetReply::Repaired(owner, Err(reason)) => {
                 self.read.failed(owner, reason);
             }
-            Reply::HintsFetched { owner, server, hints: Ok(record) } => {
+            GetReply::HintsFetched { owner, server, hints: Ok(record) } => {
                 self.read.stood_in(owner, server, record);
             }
-            Reply::HintsFetched { owner, server, hints: Err(_) } => self.read.stand_in_failed(owner, server),
+            GetReply::HintsFetched { owner, server, hints: Err(_) } => {
+                self.read.stand_in_failed(owner, server);
+            }
         }
     }
 

@@ -43,7 +43,7 @@ impl Coordinator {
             while let Err(error) = self.try_store_hint(&write, owner).await {
                 let is_over = self.stopping.is_cancelled() || self.owners.replica.poisoned().is_some();
                 if is_over {
-                    return self.hint_is_lost(&write, owner, &error);
+                    return self.give_up_hint(&write, owner, &error);
                 }
                 let name = self.owners.peers.name(owner);
                 tracing::debug!(owner = %name, %error, "cannot keep a write for an owner that missed it; trying again");
@@ -65,7 +65,7 @@ impl Coordinator {
                 ReplicaError::Refused(Refusal::Overloaded) if !self.stopping.is_cancelled() => {}
                 ReplicaError::Storage(StoreError::Io { .. }) if tries < HINT_TRIES => tries += 1,
                 ReplicaError::Refused(_) | ReplicaError::Storage(_) | ReplicaError::Damaged => {
-                    return self.hint_is_lost(write, owner, &error);
+                    return self.give_up_hint(write, owner, &error);
                 }
             }
             sleep(RETRY_SOON).await;
@@ -101,7 +101,7 @@ impl Coordinator {
         peers.work(owner).anti_entropy[RecordKind::QuorumKey].request();
     }
 
-    fn hint_is_lost(&self, write: &UndeliveredWrite, owner: ServerIndex, error: &ReplicaError) {
+    fn give_up_hint(&self, write: &UndeliveredWrite, owner: ServerIndex, error: &ReplicaError) {
         self.leave_to_anti_entropy(owner, write.since);
         let count = self.owners.replica.hint_not_kept();
         let owner = self.owners.peers.name(owner);

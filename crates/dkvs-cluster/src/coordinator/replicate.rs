@@ -60,10 +60,10 @@ pub(super) struct Replication {
     /// The records that wait to be sent, packed into messages by owner.
     merges: Packer<ServerIndex, PutIndex>,
     message_capacity: Capacity,
-    under_way: FuturesUnordered<LocalBoxFuture<'static, Reply>>,
+    under_way: FuturesUnordered<LocalBoxFuture<'static, PutReply>>,
 }
 
-enum Reply {
+enum PutReply {
     /// The local commit of all puts has ended.
     OwnCopies(Result<(), StoreError>),
     Merged {
@@ -224,7 +224,7 @@ impl Replication {
 
     fn await_own_copies(&mut self, commit: u64) {
         let replica = self.coordinator.owners.replica.clone();
-        self.under_way.push(Box::pin(async move { Reply::OwnCopies(replica.done(commit).await) }));
+        self.under_way.push(Box::pin(async move { PutReply::OwnCopies(replica.done(commit).await) }));
     }
 
     fn queue_merge(&mut self, index: PutIndex, put: &ActivePut, owner: ServerIndex) {
@@ -243,7 +243,7 @@ impl Replication {
         }
     }
 
-    fn merge(&self, index: PutIndex, owner: ServerIndex) -> Option<LocalBoxFuture<'static, Reply>> {
+    fn merge(&self, index: PutIndex, owner: ServerIndex) -> Option<LocalBoxFuture<'static, PutReply>> {
         let put = self.puts[index].as_deref()?;
         let owners = self.coordinator.owners.clone();
         let entry = put.digested_entry();
@@ -251,11 +251,15 @@ impl Replication {
         let deadline = put.call_deadline();
         Some(Box::pin(async move {
             let merge = || owners.merge_entry(owner, entry.clone(), options, deadline);
-            Reply::Merged { put: index, owner, merged: on_one_ring(deadline.at, merge).await }
+            PutReply::Merged { put: index, owner, merged: on_one_ring(deadline.at, merge).await }
         }))
     }
 
-    fn merge_many(&self, puts: Vec<PutIndex>, owner: ServerIndex) -> Option<LocalBoxFuture<'static, Reply>> {
+    fn merge_many(
+        &self,
+        puts: Vec<PutIndex>,
+        owner: ServerIndex,
+    ) -> Option<LocalBoxFuture<'static, PutReply>> {
         let in_message = || puts.iter().filter_map(|&index| self.puts[index].as_deref());
         let most_urgent = in_message().min_by_key(|put| put.times.deadline.regular)?;
         let options = most_urgent.options;
@@ -264,7 +268,7 @@ impl Replication {
         entries.extend(in_message().map(ActivePut::digested_entry));
         let owners = self.coordinator.owners.clone();
         Some(Box::pin(async move {
-            Reply::MergedMany {
+            PutReply::MergedMany {
                 puts,
                 owner,
                 merged: owners.merge_many(owner, entries, options, deadline).await,
@@ -281,7 +285,7 @@ impl Replication {
         self.under_way.push(Box::pin(async move {
             let _counts_as_lag = owners.crossing(owner, start);
             let relay = || owners.relay(owner, vec![entry.clone()], options, deadline);
-            Reply::Relayed { put: index, owner, relayed: on_one_ring(deadline.at, relay).await }
+            PutReply::Relayed { put: index, owner, relayed: on_one_ring(deadline.at, relay).await }
         }));
     }
 
@@ -298,32 +302,32 @@ impl Replication {
         let deadline = put.call_deadline();
         self.under_way.push(Box::pin(async move {
             let stand_in = || owners.stand_in(server, owner, key.clone(), record.clone(), options, deadline);
-            Reply::StoodIn { put: index, owner, server, merged: on_one_ring(deadline.at, stand_in).await }
+            PutReply::StoodIn { put: index, owner, server, merged: on_one_ring(deadline.at, stand_in).await }
         }));
     }
 
     // ------------------------------------------------------------------------------------------------ replies
 
     /// Passes a reply to the state machines of its puts.
-    fn report(&mut self, reply: Reply) {
+    fn report(&mut self, reply: PutReply) {
         match reply {
-            Reply::OwnCopies(done) => {
+            PutReply::OwnCopies(done) => {
                 self.tell_all(|put| {
                     put.write.own_copy(done.clone().map_err(|error| to_owner_answer(error.into())));
                 });
             }
-            Reply::Merged { put, owner, merged } => self.tell(put, |put| match merged {
+            PutReply::Merged { put, owner, merged } => self.tell(put, |put| match merged {
                 Ok(missed) => put.write.acked(owner, &missed),
                 Err(reason) => put.write.failed(owner, reason),
             }),
-            Reply::MergedMany { puts, owner, merged: Ok(missed) } if missed.is_empty() => {
+            PutReply::MergedMany { puts, owner, merged: Ok(missed) } if missed.is_empty() => {
                 for index in puts {
                     self.tell(index, |put| put.write.acked(owner, &[]));
                 }
             }
             // A reply does not say which record was refused, or has missed a value. A timeout may be that of the most
             // urgent put only. So each put asks again alone.
-            Reply::MergedMany { puts, owner, merged } => {
+            PutReply::MergedMany { puts, owner, merged } => {
                 for index in puts {
                     let Some(mut put) = self.puts[index].take() else { continue };
                     if merged == Err(OwnerAnswer::TimedOut) {
@@ -332,11 +336,11 @@ impl Replication {
                     self.split_off(put, None);
                 }
             }
-            Reply::Relayed { put, owner, relayed } => self.tell(put, |put| match relayed {
+            PutReply::Relayed { put, owner, relayed } => self.tell(put, |put| match relayed {
                 Ok(Relayed { holders, missed }) => put.write.relayed(&holders, &missed),
                 Err(reason) => put.write.failed(owner, reason),
             }),
-            Reply::StoodIn { put, owner, server, merged } => self.tell(put, |put| match merged {
+            PutReply::StoodIn { put, owner, server, merged } => self.tell(put, |put| match merged {
                 Ok(missed) => put.write.stood_in(owner, server, &missed),
                 Err(_) => put.write.stand_in_failed(owner, server),
             }),

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::dispatch::Dispatcher;
 use crate::peers::far::AWAITS_VIEWS;
-use crate::server::notice::Notice;
+use crate::server::notice::StopNotice;
 
 /// How often a held request looks whether it should be refused.
 const POLL: Duration = Duration::from_millis(500);
@@ -28,7 +28,7 @@ pub(crate) struct CurrentDispatcher {
     /// False until rollback detection has finished or timed out.
     is_open: Cell<bool>,
     opened: CancellationToken,
-    pub(crate) notice: Notice,
+    pub(crate) notice: StopNotice,
 }
 
 impl CurrentDispatcher {
@@ -37,7 +37,7 @@ impl CurrentDispatcher {
             dispatcher: RefCell::new(dispatcher),
             is_open: Cell::new(false),
             opened: CancellationToken::new(),
-            notice: Notice::new(),
+            notice: StopNotice::new(),
         }
     }
 

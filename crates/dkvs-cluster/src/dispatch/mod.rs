@@ -249,7 +249,7 @@ impl Dispatcher {
                 return answer(reply, Err(refusal));
             }
             if let Some(source) = reply.datagram_source() {
-                self.owners.peers.has_called(from, source);
+                self.owners.peers.note_call_from(from, source);
             }
             if fetches_records(&ask) && self.owners.peers.is_barred(from) {
                 return answer(reply, Err(Refusal::Overloaded));

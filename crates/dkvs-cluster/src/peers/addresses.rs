@@ -16,7 +16,7 @@ use super::Peers;
 
 impl Peers {
     /// Records that a peer has sent a datagram from this address.
-    pub(crate) fn has_called(&self, server: ServerIndex, from: SocketAddr) {
+    pub(crate) fn note_call_from(&self, server: ServerIndex, from: SocketAddr) {
         match self.addresses.current(server) {
             Ok(current) if current == from => {}
             Ok(_) if self.answers(server) => self.expect_answer(server, self.now()),

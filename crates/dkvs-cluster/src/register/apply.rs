@@ -17,7 +17,7 @@ use super::queue::{Change, Job, QueuedCommand};
 
 /// The result of a batch. It has an entry for each command.
 #[derive(Default)]
-pub(super) struct Run {
+pub(super) struct AppliedBatch {
     pub(super) state: State,
     pub(super) must_write: bool,
     pub(super) purpose: Option<Purpose>,
@@ -34,18 +34,23 @@ struct AppliedCommand {
 
 impl Registers {
     /// Runs the commands at once. `None` if their pages need the disk, or are many.
-    pub(super) fn apply_now(&self, name: &[u8], state: State, commands: &[QueuedCommand]) -> Option<Run> {
+    pub(super) fn apply_now(
+        &self,
+        name: &[u8],
+        state: State,
+        commands: &[QueuedCommand],
+    ) -> Option<AppliedBatch> {
         let (proposal, now) = self.begin_proposal(state);
         let jobs = commands.iter().map(QueuedCommand::job_in_time);
         let has_collection =
             collection_len(&proposal.state).is_some() || jobs.clone().flatten().any(makes_collection);
         if !has_collection || !self.has_pages() {
-            return Some(Run::of(jobs, proposal, now, None));
+            return Some(AppliedBatch::of(jobs, proposal, now, None));
         }
         let ids = PageIds::new(now.wall_ms, self.views.random());
         self.owners.replica.with_pages_now(name, INLINE_LEN_MAX * COMMANDS_MAX / 2, |source| {
             let runner = Runner::new(source, self.config.page_limits, ids, proposal.state.value.as_ref());
-            Run::of(jobs, proposal, now, Some(runner))
+            AppliedBatch::of(jobs, proposal, now, Some(runner))
         })
     }
 
@@ -55,7 +60,7 @@ impl Registers {
         name: &Bytes,
         state: State,
         commands: &[QueuedCommand],
-    ) -> Result<Run, Refusal> {
+    ) -> Result<AppliedBatch, Refusal> {
         let in_time = || commands.iter().filter_map(QueuedCommand::job_in_time).count();
         let mut repaired = Vec::new();
         loop {
@@ -66,7 +71,7 @@ impl Registers {
             let limits = self.config.page_limits;
             let run = move |source: &dyn PageSource| {
                 let runner = Runner::new(source, limits, ids, proposal.state.value.as_ref());
-                Run::of(jobs.iter().map(Option::as_ref), proposal, now, Some(runner))
+                AppliedBatch::of(jobs.iter().map(Option::as_ref), proposal, now, Some(runner))
             };
             let read =
                 self.owners.replica.with_pages(name, usize::MAX, run).await.map_err(ReplicaError::refusal)?;
@@ -94,7 +99,7 @@ impl Registers {
     }
 }
 
-impl Run {
+impl AppliedBatch {
     /// A job is `None` if it is late. Without a runner, no value has or gets pages.
     fn of<'a>(
         jobs: impl Iterator<Item = Option<&'a Job>> + Clone,

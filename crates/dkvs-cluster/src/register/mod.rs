@@ -70,7 +70,7 @@ pub(crate) use self::pages::largest::Largest;
 pub(crate) use self::queue::decode;
 use self::queue::{Queue, QueuedCommand};
 use self::rollback::DiskCheck;
-use self::votes::Outbox;
+use self::votes::VoteOutbox;
 use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
 use crate::owners::Owners;
@@ -94,7 +94,7 @@ pub(crate) struct Registers {
     /// The reproposals that are on their way to distant owners, with the commands that have joined them.
     crossing: RefCell<BTreeMap<Bytes, Vec<QueuedCommand>>>,
     /// Indexed by `ServerIndex`.
-    outboxes: Vec<Outbox>,
+    outboxes: Vec<VoteOutbox>,
     disk_check: DiskCheck,
     catch_ups: CatchUps,
     start: Instant,
@@ -111,7 +111,7 @@ impl Registers {
         stopping: CancellationToken,
     ) -> Self {
         Self {
-            outboxes: owners.peers.ring.servers().iter().map(|_| Outbox::default()).collect(),
+            outboxes: owners.peers.ring.servers().iter().map(|_| VoteOutbox::default()).collect(),
             disk_check: DiskCheck::new(&owners.peers.ring, &views.view()),
             catch_ups: CatchUps::new(config.repair_bytes_per_s_max),
             owners,

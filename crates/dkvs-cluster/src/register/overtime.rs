@@ -24,7 +24,7 @@ impl Registers {
         let refusals: &Refusals =
             if let Outcome::NoQuorum { refusals, .. } = missed { refusals } else { &[] };
         for command in
-            commands.extract_if(.., |command| !self.has_time(name, &command.request, refusals, now))
+            commands.extract_if(.., |command| !self.try_continue(name, &command.request, refusals, now))
         {
             let Request { deadline, lease, .. } = &*command.request;
             // Such a client would take `Late` for a slow server, and try again.
@@ -52,7 +52,7 @@ impl Registers {
             if let Some(later) = request.deadline.after_pause(due) {
                 request.due.set(request.due.get().max(later));
             }
-            if !self.has_time(name, request, refusals, now) {
+            if !self.try_continue(name, request, refusals, now) {
                 return None;
             }
         }
@@ -60,7 +60,7 @@ impl Registers {
     }
 
     /// Whether a request may go on with this register. Grants it overtime if necessary.
-    fn has_time(&self, name: &[u8], request: &Request, refusals: &Refusals, now: Instant) -> bool {
+    fn try_continue(&self, name: &[u8], request: &Request, refusals: &Refusals, now: Instant) -> bool {
         let Request { deadline, lease, due, .. } = request;
         if now < due.get() {
             return true;

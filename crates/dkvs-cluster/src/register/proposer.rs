@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::Registers;
-use super::apply::Run;
+use super::apply::AppliedBatch;
 use super::backpressure::{SHORT_LEN, proposal_len};
 use super::queue::{Job, QueuedCommand};
 use super::votes::accept_phase;
@@ -134,7 +134,7 @@ impl Registers {
         let mut timer = pin!(sleep_until(deadline));
         let mut votes = FuturesUnordered::new();
         let mut refusals = Vec::new();
-        let mut run = Run::default();
+        let mut run = AppliedBatch::default();
         let mut settled = None;
         loop {
             let step = proposer.next(&mut self.rounds.borrow_mut());
@@ -224,7 +224,7 @@ impl Registers {
         name: &Bytes,
         base: Base<Accepted>,
         commands: &[QueuedCommand],
-    ) -> Result<Run, Failure> {
+    ) -> Result<AppliedBatch, Failure> {
         // The register may have left the cache during the first phase.
         self.load(name).await?;
         if let Base::Held(accepted) = &base
@@ -291,7 +291,7 @@ impl Registers {
 
     fn accept_here(
         &self,
-        run: &Run,
+        run: &AppliedBatch,
         group: &Group,
         name: &Bytes,
         proposal: &Accepted,
@@ -355,7 +355,7 @@ impl Registers {
         &self,
         name: &[u8],
         commands: Vec<QueuedCommand>,
-        run: Run,
+        run: AppliedBatch,
     ) -> (Option<Hold>, Vec<QueuedCommand>) {
         let mut hold = None;
         let mut reproposals = Vec::new();

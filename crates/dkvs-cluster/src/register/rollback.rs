@@ -115,7 +115,7 @@ impl Registers {
                 sleep(peers.until_turn(server, self.config.ping_interval * TURN_PINGS)).await;
             }
             while self.owners.replica.voting() == Voting::Yes {
-                if peers.is_up(server) && self.is_witness(server).await {
+                if peers.is_up(server) && self.seek_confirmation(server).await {
                     let count = self.vote_count();
                     if count.count > told {
                         let ask = Ask::Register(RegisterAsk::Count(count));
@@ -177,7 +177,7 @@ impl Registers {
     }
 
     /// Whether a server has confirmed the disk. If not, it is asked in the background.
-    async fn is_witness(&self, server: ServerIndex) -> bool {
+    async fn seek_confirmation(&self, server: ServerIndex) -> bool {
         self.has_confirmed(server) || {
             let _visit = self.owners.peers.visit(server).await;
             self.testimony_of(server).await == Testimony::Confirms

@@ -101,7 +101,7 @@ impl Registers {
         self.for_each_due(Due::Deleted, until, is_first, add_page).await;
         let rest = batch.take();
         if rest.len() >= turns.keys_min(peers) && self.collect(rest, until).await {
-            turns.has_run(peers);
+            turns.note_round(peers);
         }
     }
 

@@ -46,7 +46,7 @@ const RETRY: Duration = Duration::from_millis(10);
 
 /// The questions for one other acceptor.
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(super) struct VoteOutbox {
     /// The messages of this tick. Promises seldom wait for a sync, so the key keeps them apart from proposals.
     open: RefCell<Packer<bool, Question>>,
     messages: Cell<usize>,

@@ -49,7 +49,7 @@ pub(crate) async fn await_far_views(membership: &Membership) {
 }
 
 /// Returns once a far server has answered: false if it knows that the disk was rolled back.
-pub(crate) async fn is_latest(membership: &Membership) -> bool {
+pub(crate) async fn verify_disk(membership: &Membership) -> bool {
     let peers = &membership.owners.peers;
     // A server that is joining may not have the counts yet.
     let is_witness = |&server: &_| peers.is_far(server) && peers.ring.layouts()[0].has(server);

@@ -81,8 +81,8 @@ pub(crate) async fn ask(
 }
 
 /// Asks the peers for their view and this disk's count. Adopts a newer view, and returns false if the disk was rolled
-/// back. Calls `is_alone` if there is no verdict after [`ALONE_AFTER`].
-pub(crate) async fn is_latest(membership: &Membership, start: Start, is_alone: impl Fn()) -> bool {
+/// back. Calls `when_alone` if there is no verdict after [`ALONE_AFTER`].
+pub(crate) async fn verify_disk(membership: &Membership, start: Start, when_alone: impl Fn()) -> bool {
     // A full disk may have no id yet. Then it has never taken part in GC.
     let Ok((disk, own)) = membership.views.own_count().await else { return true };
     membership.is_count_frozen.set(start != Start::New);
@@ -94,7 +94,7 @@ pub(crate) async fn is_latest(membership: &Membership, start: Start, is_alone: i
     if let Ok(is_latest) = timeout(ALONE_AFTER, &mut verdict).await {
         return is_latest;
     }
-    is_alone();
+    when_alone();
     verdict.await
 }
 

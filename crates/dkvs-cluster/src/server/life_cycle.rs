@@ -21,7 +21,7 @@ use rand::{Rng, SeedableRng};
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use super::parts::{Background, Parts};
+use super::parts::{Background, ServerParts};
 use super::startup::{
     check_protocol, check_registers, first_dispatcher, first_view, invalid, replica_config, ring_of,
     store_initial_keys,
@@ -39,7 +39,7 @@ const SETTLE_POLL: Duration = Duration::from_millis(5);
 /// boxed, because an `async fn` is compiled again in each crate that awaits it.
 pub(super) struct ServerCore {
     net: dkvs_net::Server<DynSocket, CurrentDispatcher>,
-    parts: Rc<Parts>,
+    parts: Rc<ServerParts>,
     tasks: LifelongTasks,
     background: Rc<Background>,
 }
@@ -97,7 +97,7 @@ impl ServerCore {
         if let Err(error) = views.disk().await {
             tracing::debug!(%error, "the disk gets its number later");
         }
-        let parts = Rc::new(Parts {
+        let parts = Rc::new(ServerParts {
             replica,
             clock,
             views,
@@ -118,7 +118,7 @@ impl ServerCore {
     /// Starts the tasks that serve requests. They hold them until rollback detection has opened the dispatcher.
     fn run(
         net: dkvs_net::Server<DynSocket, CurrentDispatcher>,
-        parts: Rc<Parts>,
+        parts: Rc<ServerParts>,
         group_commit: AbortHandle,
         start: Start,
     ) -> Self {

@@ -23,11 +23,11 @@ const TRANSIT: Duration = Duration::from_millis(500);
 /// Other writes fail over by themselves, but only after a silence. A steady writer gets a refusal instead.
 const WRITER_NOTICE: Duration = Duration::from_millis(200);
 
-pub(crate) struct Notice {
+pub(crate) struct StopNotice {
     until: Cell<Instant>,
 }
 
-impl Notice {
+impl StopNotice {
     pub(crate) fn new() -> Self {
         Self { until: Cell::new(Instant::now()) }
     }

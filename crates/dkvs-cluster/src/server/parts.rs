@@ -18,7 +18,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::anti_entropy::schedule::Rounds;
+use crate::anti_entropy::schedule::AntiEntropySchedule;
 use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
 use crate::coordinator::Coordinator;
@@ -49,7 +49,7 @@ const LAG_NOTE_PAUSE: Duration = Duration::from_secs(30);
 pub(super) type Background = RefCell<JoinSet<()>>;
 
 /// The state that survives ring changes.
-pub(super) struct Parts {
+pub(super) struct ServerParts {
     pub(super) config: Rc<ServerConfig>,
     pub(super) replica: Rc<Replica>,
     pub(super) clock: Rc<Clock>,
@@ -63,7 +63,7 @@ pub(super) struct Parts {
     pub(super) start: Instant,
 }
 
-impl Parts {
+impl ServerParts {
     /// Builds the dispatcher of a ring. `before` is the previous ring's coordinator.
     pub(super) fn dispatcher(&self, peers: Peers, before: Option<&Coordinator>) -> Rc<Dispatcher> {
         let Self { config, replica, clock, views, scrubs, start, .. } = self;
@@ -232,7 +232,7 @@ impl Parts {
             tokio::select! {
                 biased;
                 () = self.views.news.notified() => self.enter(&current, &background, true),
-                is_latest = rollback_detection::far::is_latest(&dispatcher.membership), if awaits_far_witness => {
+                is_latest = rollback_detection::far::verify_disk(&dispatcher.membership), if awaits_far_witness => {
                     if is_latest {
                         peers.far.confirmed.set();
                     } else {
@@ -254,7 +254,7 @@ impl Parts {
             }
             let checked = async {
                 rollback_detection::far::await_far_views(&dispatcher.membership).await;
-                rollback_detection::is_latest(&dispatcher.membership, start, || current.open()).await
+                rollback_detection::verify_disk(&dispatcher.membership, start, || current.open()).await
             };
             tokio::select! {
                 biased;
@@ -317,7 +317,7 @@ fn start_anti_entropy(dispatcher: &Dispatcher, tasks: &mut JoinSet<()>) {
         let near = Rc::new(Mutex::new(()));
         let far = Rc::new(Mutex::new(()));
         for server in owners.peers.others() {
-            let rounds = Rounds {
+            let rounds = AntiEntropySchedule {
                 kind,
                 server,
                 owners: owners.clone(),

@@ -14,7 +14,7 @@ use dkvs_replica::membership::Seat;
 use dkvs_replica::{Replica, ReplicaConfig, ReplicaError, Target, Totals, WriteOptions};
 use dkvs_storage::Start;
 
-use super::parts::{CALL_MIN, Parts};
+use super::parts::{CALL_MIN, ServerParts};
 use crate::config::ServerConfig;
 use crate::dispatch::Dispatcher;
 use crate::exclusion::Exclusion;
@@ -114,7 +114,7 @@ pub(super) fn ring_of(config: &ServerConfig, view: &View) -> Ring {
 /// The dispatcher for the stored view. A server that is no member of it gets one for its own list, which refuses all
 /// work and tells why.
 pub(super) fn first_dispatcher(
-    parts: &Parts,
+    parts: &ServerParts,
     ring: Ring,
     endpoint: Endpoint<DynSocket>,
     start: Start,

@@ -44,14 +44,14 @@ impl PackedKeys {
 }
 
 /// One pass over the tombstone index. It may start anywhere, and wraps around.
-pub(super) struct Scan {
+pub(super) struct TombstoneScan {
     first: Option<Bytes>,
     after: Option<Bytes>,
     has_wrapped: bool,
     is_over: bool,
 }
 
-impl Scan {
+impl TombstoneScan {
     /// `None` is the start of the index.
     pub(super) fn starting_after(first: Option<Bytes>) -> Self {
         Self { after: first.clone(), first, has_wrapped: false, is_over: false }

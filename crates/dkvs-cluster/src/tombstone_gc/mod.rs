@@ -50,7 +50,7 @@ use dkvs_storage::StoreError;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::batches::{PackedKeys, Scan, key_bytes};
+use self::batches::{PackedKeys, TombstoneScan, key_bytes};
 use self::turns::{CALLS_AT_ONCE, GcTurns};
 use crate::owners::Owners;
 use crate::peers::another_question;
@@ -75,14 +75,14 @@ type Passed = Vec<bool>;
 
 /// Why a round stopped early. Its remaining tombstones stay.
 #[derive(Debug, thiserror::Error)]
-enum Halt {
+enum GcHalt {
     #[error("server {0} does not answer: {1:?}")]
     NotAnswered(ServerIndex, OwnerAnswer),
     #[error("this server: {0}")]
     Local(#[from] ReplicaError),
 }
 
-impl From<StoreError> for Halt {
+impl From<StoreError> for GcHalt {
     fn from(error: StoreError) -> Self {
         Self::Local(error.into())
     }
@@ -114,11 +114,11 @@ pub(crate) async fn run(
             continue;
         }
         number = number.wrapping_add(1);
-        let round = Round { owners: &owners, views: &views, message_life, number };
+        let round = GcRound { owners: &owners, views: &views, message_life, number };
         match round.run(&mut after).await {
             Ok(was_full) => {
                 is_behind = was_full;
-                turns.has_run(&owners.peers);
+                turns.note_round(&owners.peers);
             }
             Err(halt) => tracing::debug!(%halt, "cannot remove deleted keys now"),
         }
@@ -130,20 +130,20 @@ async fn has_tombstones(owners: &Owners, keys_min: usize) -> bool {
     if !owners.peers.is_large() {
         return true;
     }
-    let mut scan = Scan::starting_after(None);
+    let mut scan = TombstoneScan::starting_after(None);
     scan.next(owners).await.is_ok_and(|batch| batch.len() >= keys_min || !scan.is_over())
 }
 
-struct Round<'a> {
+struct GcRound<'a> {
     owners: &'a Rc<Owners>,
     views: &'a Views,
     message_life: Duration,
     number: u64,
 }
 
-impl Round<'_> {
+impl GcRound<'_> {
     /// Starts at the cursor `after`, and advances it. Returns whether the round filled up before the scan ended.
-    async fn run(&self, after: &mut Option<Bytes>) -> Result<bool, Halt> {
+    async fn run(&self, after: &mut Option<Bytes>) -> Result<bool, GcHalt> {
         let me = self.owners.peers.me;
         let others: Vec<ServerIndex> = self.owners.peers.others().collect();
         let everybody = [&[me][..], &others].concat();
@@ -156,7 +156,7 @@ impl Round<'_> {
             for step in [ForgetStep::Confirm, ForgetStep::Confirm] {
                 keys = self.pass(step, &everybody, keys).await?;
             }
-            Ok::<_, Halt>(PackedKeys::new(&keys))
+            Ok::<_, GcHalt>(PackedKeys::new(&keys))
         };
         let mut confirmed: Vec<_> =
             stream::iter(fenced).map(confirm).buffered(self.batches_in_flight()).try_collect().await?;
@@ -166,7 +166,7 @@ impl Round<'_> {
         }
         // Before any tombstone goes, so that a backup with the older values is recognized when it starts.
         let counted = rollback_detection::count_all(self.owners, self.views).await;
-        counted.map_err(|(server, reason)| Halt::NotAnswered(server, reason))?;
+        counted.map_err(|(server, reason)| GcHalt::NotAnswered(server, reason))?;
         // This server forgets each batch right after its peers. Otherwise anti-entropy would copy the tombstones back.
         let forget = async |keys: PackedKeys| {
             let mut forgotten = 0;
@@ -174,7 +174,7 @@ impl Round<'_> {
                 let keys = self.pass(ForgetStep::Forget, &others, keys).await?;
                 forgotten += self.pass(ForgetStep::Forget, &[me], keys).await?.len();
             }
-            Ok::<_, Halt>(forgotten)
+            Ok::<_, GcHalt>(forgotten)
         };
         let forgotten = stream::iter(confirmed).map(forget).buffer_unordered(self.batches_in_flight());
         let keys: usize = forgotten.try_collect::<Vec<_>>().await?.into_iter().sum();
@@ -188,14 +188,14 @@ impl Round<'_> {
         &self,
         everybody: &[ServerIndex],
         after: &mut Option<Bytes>,
-    ) -> Result<(Vec<(Instant, PackedKeys)>, bool), Halt> {
-        let scan = Scan::starting_after(after.clone());
+    ) -> Result<(Vec<(Instant, PackedKeys)>, bool), GcHalt> {
+        let scan = TombstoneScan::starting_after(after.clone());
         let batches = stream::try_unfold(scan, async |mut scan| {
             let keys = scan.next(self.owners).await?;
             if keys.is_empty() {
                 return Ok(None);
             }
-            Ok::<_, Halt>(Some(((keys, scan.position()), scan)))
+            Ok::<_, GcHalt>(Some(((keys, scan.position()), scan)))
         });
         let fence = async |(keys, end): (Vec<ReapKey>, Option<Bytes>)| {
             let asked = (keys.len(), key_bytes(&keys));
@@ -260,7 +260,7 @@ impl Round<'_> {
         step: ForgetStep,
         servers: &[ServerIndex],
         keys: Vec<ReapKey>,
-    ) -> Result<Vec<ReapKey>, Halt> {
+    ) -> Result<Vec<ReapKey>, GcHalt> {
         if keys.is_empty() {
             return Ok(keys);
         }
@@ -309,11 +309,11 @@ impl Round<'_> {
         server: ServerIndex,
         step: ForgetStep,
         keys: &[ReapKey],
-    ) -> Result<Passed, Halt> {
+    ) -> Result<Passed, GcHalt> {
         for _ in 1..STEP_TRIES {
             match self.ask(server, step, keys).await {
-                Err(Halt::Local(ReplicaError::Refused(Refusal::Overloaded))) => {}
-                Err(Halt::NotAnswered(..)) if self.owners.peers.is_up(server) => {}
+                Err(GcHalt::Local(ReplicaError::Refused(Refusal::Overloaded))) => {}
+                Err(GcHalt::NotAnswered(..)) if self.owners.peers.is_up(server) => {}
                 answer => return answer,
             }
             sleep(STEP_PAUSE).await;
@@ -322,12 +322,12 @@ impl Round<'_> {
     }
 
     /// Runs one step on one server.
-    async fn ask(&self, server: ServerIndex, step: ForgetStep, keys: &[ReapKey]) -> Result<Passed, Halt> {
+    async fn ask(&self, server: ServerIndex, step: ForgetStep, keys: &[ReapKey]) -> Result<Passed, GcHalt> {
         let round = self.number;
         let indices = if server == self.owners.peers.me {
             take_step(self.owners, server, round, step, keys, &Lease::unlimited()).await?
         } else {
-            let halt = |(server, reason)| Halt::NotAnswered(server, reason);
+            let halt = |(server, reason)| GcHalt::NotAnswered(server, reason);
             let ask = Ask::Reap { round, step, keys: keys.to_vec() };
             let answer = rollback_detection::ask(self.owners, server, ask).await.map_err(halt)?;
             let ReplicaAnswer::Reap(indices) = answer else { return Err(halt((server, another_question()))) };

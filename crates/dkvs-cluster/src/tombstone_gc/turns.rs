@@ -44,7 +44,7 @@ impl GcTurns {
     }
 
     /// Notes a round that all servers have answered. A failed one is tried again at the next turn.
-    pub(crate) fn has_run(&mut self, peers: &Peers) {
+    pub(crate) fn note_round(&mut self, peers: &Peers) {
         self.turns_to_wait = peers.intervals_per_cycle();
     }
 }

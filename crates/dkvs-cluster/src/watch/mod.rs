@@ -120,7 +120,7 @@ impl Watches {
         let notices = self.copies.owners.peers.check().and(notices.ok_or(Refusal::Stopping));
         let number = self.answers.get() + 1;
         self.answers.set(number);
-        session.borrow_mut().answered(number);
+        session.borrow_mut().note_answer(number);
         answer(reply, notices.map(|notices| Some(Notices { number, notices })));
         self.closed.run_until_cancelled(sleep(SESSION_IDLE_MAX)).await;
         self.sessions.borrow_mut().remove(&id);
@@ -152,7 +152,7 @@ impl Watches {
                 session.borrow().marks.put_back(id);
                 return notices;
             }
-            if session.borrow_mut().is_news(id, &reading) {
+            if session.borrow_mut().note_copy(id, &reading) {
                 len += notice_len;
                 notices.push((id, reading.notice));
             }

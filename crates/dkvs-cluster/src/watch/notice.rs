@@ -39,7 +39,7 @@ pub(super) struct Subject {
     pub(super) len: usize,
 }
 
-pub(super) struct Reading {
+pub(super) struct ObservedCopy {
     pub(super) notice: Notice,
     /// Equal for notices that tell the client the same.
     pub(super) digest: u64,
@@ -112,14 +112,14 @@ impl Copies {
     }
 
     /// The notice has at most `len_max` bytes.
-    pub(super) async fn read(&self, subject: &Subject, len_max: usize) -> Reading {
+    pub(super) async fn read(&self, subject: &Subject, len_max: usize) -> ObservedCopy {
         let reading = match &subject.command {
             Some(command) => self.read_register(subject, command).await,
             None => self.read_key(&subject.key).await,
         };
         let mut reading = reading.unwrap_or_else(|| {
             let again = TimerClock::Monotonic.at(self.now(TimerClock::Monotonic) + UNUSABLE_PAUSE_MS);
-            Reading { notice: Notice::Unusable, digest: 0, again: Some(again) }
+            ObservedCopy { notice: Notice::Unusable, digest: 0, again: Some(again) }
         });
         while encoded_len(&reading.notice) > len_max {
             shorten(&mut reading.notice);
@@ -127,7 +127,7 @@ impl Copies {
         reading
     }
 
-    async fn read_key(&self, key: &Bytes) -> Option<Reading> {
+    async fn read_key(&self, key: &Bytes) -> Option<ObservedCopy> {
         let stored = self.owners.replica.fetch(key).await.ok().filter(|stored| !stored.is_incomplete())?;
         let record = stored.entry().record;
         let now = self.now(TimerClock::Wall);
@@ -149,30 +149,30 @@ impl Copies {
         };
         let live = u32::try_from(live().count()).unwrap_or(u32::MAX);
         let context = self.owners.peers.endpoint.keys().contexts().encode(key, record.vv());
-        Some(Reading {
+        Some(ObservedCopy {
             digest: digest((&context, live)),
             notice: Notice::Key { context: Token(context), live, values },
             again,
         })
     }
 
-    async fn read_register(&self, subject: &Subject, command: &Command) -> Option<Reading> {
+    async fn read_register(&self, subject: &Subject, command: &Command) -> Option<ObservedCopy> {
         let replica = &self.owners.replica;
         replica.load_register(&subject.key).await.ok()?;
         replica.check_voting().ok()?;
         let head = replica.synced_register(&subject.key)?.ok()?.map(|accepted| accepted.head());
         let now = self.registers.confirmed_time()?.now;
         let Some(held) = self.registers.show(&subject.key, Some(command), Some(now)) else {
-            return Some(Reading { notice: Notice::Unread, digest: digest(head?.version), again: None });
+            return Some(ObservedCopy { notice: Notice::Unread, digest: digest(head?.version), again: None });
         };
         let again = head.and_then(|head| head.expires).map(|at| TimerClock::Cluster.at(at.saturating_add(1)));
         let Ok(held) = held else {
             // The client reads a large collection itself.
-            return Some(Reading { notice: Notice::Unread, digest: !digest(head?.version), again });
+            return Some(ObservedCopy { notice: Notice::Unread, digest: !digest(head?.version), again });
         };
         let ballot = held.ballot.map(|ballot| (ballot.round.number, ballot.round.random, ballot.step));
         let digest = if subject.is_reply_only { digest(&held.reply) } else { digest(ballot) };
-        Some(Reading { notice: Notice::Register(held), digest, again })
+        Some(ObservedCopy { notice: Notice::Register(held), digest, again })
     }
 }
 

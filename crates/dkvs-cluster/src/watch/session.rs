@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::budgets::WatchBudgets;
 use super::index::{Index, IndexEntry, Marks};
-use super::notice::{Reading, Subject, Timer, TimerClock};
+use super::notice::{ObservedCopy, Subject, Timer, TimerClock};
 
 /// About the memory of a session with its task, and that of a key beside its bytes.
 const SESSION_LEN: usize = 4_096;
@@ -102,7 +102,7 @@ impl Session {
         Arrival::New
     }
 
-    pub(super) fn answered(&mut self, number: u64) {
+    pub(super) fn note_answer(&mut self, number: u64) {
         self.answer = Some(number);
     }
 
@@ -145,7 +145,7 @@ impl Session {
     }
 
     /// Takes a reading of that key. Returns whether the client needs its notice.
-    pub(super) fn is_news(&mut self, id: u64, reading: &Reading) -> bool {
+    pub(super) fn note_copy(&mut self, id: u64, reading: &ObservedCopy) -> bool {
         let Some(watched) = self.keys.get_mut(&id) else { return false };
         if let Some(timer) = std::mem::replace(&mut watched.timer, reading.again) {
             self.timers.remove(&(timer, id));
