@@ -1,5 +1,5 @@
 //! Switches requests to a new [`Dispatcher`] when the view changes, and holds them back at startup until
-//! [`crate::rollback_detection`] lets the server serve.
+//! [`crate::membership::rollback_detection`] lets the server serve.
 //!
 //! A request may be the first news that the next view is decided. It then waits until the server has entered that view.
 
@@ -17,8 +17,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::dispatch::Dispatcher;
-use crate::peers::far::AWAITS_VIEWS;
-use crate::server::notice::StopNotice;
+use crate::dispatch::stop_notice::StopNotice;
+use crate::shared::peers::far::AWAITS_VIEWS;
 
 /// How often a held request looks whether it should be refused.
 const POLL: Duration = Duration::from_millis(500);

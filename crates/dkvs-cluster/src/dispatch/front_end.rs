@@ -6,7 +6,7 @@ use dkvs_proto::message::client::{ClientAnswer, Failure};
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 
 use super::Dispatcher;
-use crate::client_reply::ClientReply;
+use crate::requests::client_reply::ClientReply;
 
 const NOT_DONE: ClientAnswer = ClientAnswer::Failed(Failure::Refused(Refusal::Overloaded));
 

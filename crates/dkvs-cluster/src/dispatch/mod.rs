@@ -25,6 +25,7 @@ mod membership;
 mod quorum_keys;
 mod register;
 mod role;
+mod stop_notice;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -49,17 +50,17 @@ use dkvs_replica::{Replica, ReplicaError, WriteOptions};
 use tokio::time::Instant;
 
 use self::role::permit;
-use crate::client_reply::ClientReply;
-use crate::coordinator::Coordinator;
-use crate::key::{check_item, check_key, check_range};
-use crate::kind::PerKind;
 use crate::membership::Membership;
-use crate::metrics::Metrics;
-use crate::owners::{Owners, without_digests};
-use crate::peers::far::fetches_records;
-use crate::register::Registers;
-use crate::status::Status;
-use crate::watch::Watches;
+use crate::observation::metrics::Metrics;
+use crate::observation::status::Status;
+use crate::requests::client_reply::ClientReply;
+use crate::requests::coordinator::Coordinator;
+use crate::requests::key::{check_item, check_key, check_range};
+use crate::requests::register::Registers;
+use crate::requests::watch::Watches;
+use crate::shared::kind::PerKind;
+use crate::shared::owners::{Owners, without_digests};
+use crate::shared::peers::far::fetches_records;
 
 pub(crate) struct Dispatcher {
     pub(crate) owners: Rc<Owners>,
@@ -99,7 +100,8 @@ impl Dispatcher {
     fn refuse(&self, request: &Request, refusal: Refusal, reply: Responder) {
         match request {
             Request::Client(request) => {
-                ClientReply::new(reply, request, &self.metrics.requests, &self.owners.replica).refuse(refusal);
+                ClientReply::new(reply, request, &self.metrics.requests, &self.owners.replica)
+                    .refuse(refusal);
             }
             Request::Replica(_) => answer(reply, Err(refusal)),
             Request::Admin(_) => reply.send(&Answer::Admin(AdminAnswer::Refused(refusal))),

@@ -13,8 +13,8 @@ use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::ReplicaError;
 
 use super::{Dispatcher, answer};
-use crate::client_reply::ClientReply;
-use crate::kind::RecordKind;
+use crate::requests::client_reply::ClientReply;
+use crate::shared::kind::RecordKind;
 
 impl Dispatcher {
     pub(super) fn register(self: &Rc<Self>, from: ServerIndex, ask: RegisterAsk, reply: Responder) {

@@ -24,8 +24,8 @@ use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 
 use super::{ANSWER_MAX, ChangeProgress, Membership};
-use crate::exclusion::Exclusion;
-use crate::kind::all_totals;
+use crate::shared::exclusion::Exclusion;
+use crate::shared::kind::all_totals;
 
 impl Membership {
     pub(super) fn question(&self) -> Ask {

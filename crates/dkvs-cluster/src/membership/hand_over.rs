@@ -1,6 +1,6 @@
 //! Before an old server confirms a membership change, it transfers three things that anti-entropy does not cover.
 //!
-//! - **GC counts**, which a new server needs for [`crate::rollback_detection`].
+//! - **GC counts**, which a new server needs for [`crate::membership::rollback_detection`].
 //! - **Two bounds of its registers**: the highest round that it has promised, and the *floor*, the highest version of
 //!   a tombstone that it has collected. The new owners must go on above both.
 //! - **Extra copies.** If a put's N exceeds the cluster's, its W copies may all be extra ones. So each extra copy goes
@@ -21,7 +21,7 @@ use dkvs_storage::Keyspace;
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
-use crate::owners::{Owners, to_owner_answer};
+use crate::shared::owners::{Owners, to_owner_answer};
 
 /// Keys in flight. They share group commits at the receivers.
 const KEYS_AT_ONCE: usize = 32;

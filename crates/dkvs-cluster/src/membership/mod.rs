@@ -16,6 +16,7 @@
 //!
 //! [`command`] validates commands, [`gossip`] spreads views, [`disks`] tracks each server's disk, and [`hand_over`]
 //! transfers what anti-entropy does not cover. [`voters`] deals with servers that do not vote on registers.
+//! [`rollback_detection`] excludes a server that starts on an older copy of its disk.
 
 mod command;
 
@@ -26,6 +27,8 @@ mod gossip;
 mod hand_over;
 
 mod voters;
+
+pub(crate) mod rollback_detection;
 
 pub(crate) mod metrics;
 
@@ -55,8 +58,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::metrics::MembershipMetrics;
-use crate::kind::{PerKind, RecordKind};
-use crate::owners::Owners;
+use crate::shared::kind::{PerKind, RecordKind};
+use crate::shared::owners::Owners;
 
 /// How often to check for an upgrade or an empty disk.
 const POLL: Duration = Duration::from_secs(1);
@@ -115,7 +118,7 @@ pub(crate) struct Membership {
     pub(crate) has_handed_over: Cell<bool>,
     /// Whether the change can end without this server's vote on registers. Known only if it has none.
     pub(crate) is_dispensable: Cell<bool>,
-    /// Whether [`crate::rollback_detection`] is still comparing the GC count of this disk.
+    /// Whether [`crate::membership::rollback_detection`] is still comparing the GC count of this disk.
     pub(crate) is_count_frozen: Cell<bool>,
     /// The newest view that was known when this ring began.
     pub(crate) entered: Rc<View>,

@@ -27,9 +27,9 @@ use super::startup::{
     store_initial_keys,
 };
 use crate::config::ServerConfig;
-use crate::datacenters::lag::Lags;
 use crate::dispatch::current::CurrentDispatcher;
-use crate::metrics::Metrics;
+use crate::observation::metrics::Metrics;
+use crate::shared::datacenters::lag::Lags;
 
 /// Caps the wait of a lone server's start, whatever the ping interval is.
 const SETTLE_MAX: Duration = Duration::from_secs(3);
@@ -128,7 +128,8 @@ impl ServerCore {
         let event_loop = spawn_local(async move { ticks.run().await });
         let view_follower =
             spawn_local(parts.clone().follow_views(current.clone(), background.clone(), start));
-        let health_monitor = spawn_local(crate::health::watch(move || current.dispatcher().status.monitor()));
+        let health_monitor =
+            spawn_local(crate::observation::health::watch(move || current.dispatcher().status.monitor()));
         let tasks = LifelongTasks {
             group_commit,
             event_loop: event_loop.abort_handle(),

@@ -12,7 +12,7 @@ mod startup;
 
 mod parts;
 
-pub(crate) mod notice;
+pub(crate) mod hosted;
 
 use std::marker::PhantomData;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ use dkvs_storage::{DynStore, Start, Store, StoreError};
 
 use self::life_cycle::ServerCore;
 use crate::config::ServerConfig;
-use crate::metrics::Metrics;
+use crate::observation::metrics::Metrics;
 
 /// A running server. Dropping it without [`Server::stop`] is equivalent to a crash.
 pub struct Server<S: Socket, T: Store> {

@@ -17,8 +17,8 @@ use dkvs_storage::Start;
 use super::parts::{CALL_MIN, ServerParts};
 use crate::config::ServerConfig;
 use crate::dispatch::Dispatcher;
-use crate::exclusion::Exclusion;
-use crate::peers::Peers;
+use crate::shared::exclusion::Exclusion;
+use crate::shared::peers::Peers;
 
 pub(super) fn invalid(reason: impl ToString) -> ReplicaError {
     ReplicaError::Refused(Refusal::Invalid(reason.to_string()))

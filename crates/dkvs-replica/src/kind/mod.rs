@@ -10,7 +10,7 @@
 //! | `replica/replica/kinds.rs` | an arm in each `match`, which leads to the kind's state |
 //! | `replica/replica/mod.rs`, `replica/replica/group_commit/task.rs` | calls that open, commit and close that state |
 //! | `replica/check/report.rs` | its counts and findings |
-//! | `cluster/kind.rs` | a variant and its entry in `ALL`, by which anti-entropy and membership changes take it up |
+//! | `cluster/shared/kind.rs` | a variant and its entry in `ALL`, by which anti-entropy and membership changes take it up |
 //! | `proto/message/`, `cluster/dispatch/`, `cluster/server/parts.rs` | its messages, and its own background tasks |
 //!
 //! The code that changes its entries is its own. How copies merge differs so much that no trait describes it. So is

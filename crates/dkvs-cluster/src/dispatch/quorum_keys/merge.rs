@@ -12,8 +12,8 @@ use dkvs_replica::{Merged, ReplicaError, WriteOptions};
 use tokio::time::Instant;
 
 use crate::dispatch::{Dispatcher, answer};
-use crate::key::check_key;
-use crate::owners::Merging;
+use crate::requests::key::check_key;
+use crate::shared::owners::Merging;
 
 impl Dispatcher {
     pub(in crate::dispatch) fn merge_all(

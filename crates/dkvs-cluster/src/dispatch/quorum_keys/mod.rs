@@ -22,10 +22,10 @@ use dkvs_proto::record;
 use dkvs_replica::{ReplicaError, Stored};
 
 use super::{Dispatcher, answer};
-use crate::client_reply::ClientReply;
-use crate::key::check_key;
-use crate::kind::RecordKind;
-use crate::tombstone_gc::take_step;
+use crate::background::tombstone_gc::take_step;
+use crate::requests::client_reply::ClientReply;
+use crate::requests::key::check_key;
+use crate::shared::kind::RecordKind;
 
 impl Dispatcher {
     pub(super) fn get(&self, get: Get, scoped: Scoped, lease: Lease, reply: ClientReply) {

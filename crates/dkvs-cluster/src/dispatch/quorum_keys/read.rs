@@ -14,9 +14,9 @@ use dkvs_replica::{ReplicaError, Stored};
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use crate::client_reply::ClientReply;
 use crate::dispatch::Dispatcher;
-use crate::key::check_key;
+use crate::requests::client_reply::ClientReply;
+use crate::requests::key::check_key;
 
 /// A batch waits this long for the keys that miss the cache, and for this many of them.
 const LOAD_TIME_MAX: Duration = Duration::from_millis(10);

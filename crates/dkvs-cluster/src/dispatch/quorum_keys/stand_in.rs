@@ -11,8 +11,8 @@ use dkvs_proto::message::replica::Entry;
 use dkvs_replica::{ReplicaError, Target, WriteOptions};
 
 use crate::dispatch::Dispatcher;
-use crate::key::check_key;
-use crate::owners::{Merging, Owners};
+use crate::requests::key::check_key;
+use crate::shared::owners::{Merging, Owners};
 
 impl Dispatcher {
     pub(in crate::dispatch) fn merge_hint(

@@ -1,0 +1,104 @@
+//! Anti-entropy for a large partition, as the [items](dkvs_core::item) of one partition key can make it.
+//!
+//! One Merkle leaf covers the whole partition, so it cannot say where two copies differ. And under steady writes the
+//! leaves always differ, by the writes in flight. Two things bound the cost:
+//!
+//! - The servers compare one XOR for each 1,024 entries, and single digests only where those differ.
+//! - While the writes go on, the partition then *rests* for a hundred times as long as the XORs took.
+//!
+//! A restart, a dropped hint and a membership change end the rest, because they are how an owner misses writes.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::membership::features::ITEMS_PROTOCOL;
+use dkvs_core::merkle::{EntryHash, LEAF_LEVEL, Node};
+use dkvs_core::ring::position::Partition;
+use dkvs_proto::message::repair::{Compare, RepairAnswer};
+use dkvs_replica::{HashSum, partition_at};
+use tokio::time::Instant;
+
+use super::{AntiEntropyRound, Halt, unexpected};
+use crate::shared::kind::RecordKind;
+
+/// So a pair spends at most a hundredth of its time on a partition that differs only by writes in flight.
+const REST_PER_COMPARISON: u32 = 100;
+
+/// The large partitions that the rounds with one peer leave out for now.
+#[derive(Default)]
+pub(super) struct Rests(RefCell<BTreeMap<Partition, Rest>>);
+
+struct Rest {
+    until: Instant,
+    /// This server's leaf when it last looked.
+    leaf: Option<EntryHash>,
+}
+
+impl Rests {
+    pub(super) fn end_all(&self) {
+        self.0.borrow_mut().clear();
+    }
+
+    /// Whether a partition with this leaf still rests. If the writes have stopped, a difference is a real one.
+    fn continue_or_end(&self, partition: Partition, leaf: Option<EntryHash>) -> bool {
+        let mut rests = self.0.borrow_mut();
+        let Some(rest) = rests.get_mut(&partition) else { return false };
+        let is_written = std::mem::replace(&mut rest.leaf, leaf) != leaf;
+        let goes_on = is_written && Instant::now() < rest.until;
+        if !goes_on {
+            rests.remove(&partition);
+        }
+        goes_on
+    }
+}
+
+impl AntiEntropyRound<'_> {
+    /// Whether the peer compares sums of this kind of record.
+    pub(super) fn has_sums(&self) -> bool {
+        self.kind == RecordKind::QuorumKey && self.owners.peers.ring.features().speaks(ITEMS_PROTOCOL)
+    }
+
+    /// Whether this round leaves out a partition that differs.
+    pub(super) fn skip_if_resting(&self, partition: Partition) -> bool {
+        let is_resting = self.rests.continue_or_end(partition, self.leaf(partition));
+        self.has_left_out.set(self.has_left_out.get() || is_resting);
+        is_resting
+    }
+
+    /// Finds and repairs the differing keys from a storage key to the end of its partition.
+    pub(super) async fn compare_large(&self, start: Bytes) -> Result<(), Halt> {
+        let partition = partition_at(&start);
+        let mut summing = Duration::ZERO;
+        let mut next = Some(start);
+        while let Some(after) = next {
+            let began = Instant::now();
+            let HashSum { sum, end } =
+                self.owners.replica.hash_sum(self.anti_entropy.keyspace, after.clone()).await?;
+            let last = end.clone().unwrap_or_default();
+            let answer = self.ask(Compare::Sum { after: after.clone(), last, sum }).await?;
+            let RepairAnswer::Same(is_same) = answer else { return Err(unexpected(&answer)) };
+            summing += began.elapsed();
+            next = if is_same { end } else { self.compare_pages(after, end.as_ref()).await? };
+        }
+        let rest = Rest { until: Instant::now() + summing * REST_PER_COMPARISON, leaf: self.leaf(partition) };
+        self.rests.0.borrow_mut().insert(partition, rest);
+        Ok(())
+    }
+
+    /// Compares single digests up to `end` at least, or else through the partition. Returns where to go on.
+    async fn compare_pages(&self, mut after: Bytes, end: Option<&Bytes>) -> Result<Option<Bytes>, Halt> {
+        let partition = partition_at(&after);
+        while end.is_none_or(|end| after < end) {
+            let Some(last) = self.compare_page(&after, partition).await? else { return Ok(None) };
+            after = last;
+        }
+        Ok(Some(after))
+    }
+
+    fn leaf(&self, partition: Partition) -> Option<EntryHash> {
+        let node = Node::new(LEAF_LEVEL, partition.number())?;
+        self.owners.replica.tree_sum(self.anti_entropy.keyspace, node, &self.pair.shared)
+    }
+}

@@ -1,0 +1,198 @@
+//! Anti-entropy: pairs of servers compare Merkle trees, and exchange what differs (DeCandia et al. 2007, §4.7).
+//!
+//! Hinted handoff misses a write if the coordinator crashes, a disk is lost, or the hints exceed their budget.
+//! Anti-entropy catches those. A round between equal servers costs one datagram each way. Otherwise the cost grows with
+//! the difference, not with the data:
+//!
+//! ```text
+//!   root hash ──equal──> done
+//!     └──> descend into differing nodes, 16 children each ──> differing partitions
+//!            └── pause ──> recheck them, as writes in flight have landed by now
+//!                  └──> entry hashes ──┬──> key on one side only ──> copied in batches
+//!                                      ├──> key on both sides ─────> merged on both
+//!                                      └──> most keys missing ─────> sorted runs, pushed in bulk
+//! ```
+//! The server listed first in the ring starts a pair's periodic rounds, with a few peers in each interval. Either side
+//! starts an extra round after it starts, when the peer comes back up, and when it had to drop a hint for the peer.
+//! Transfers are rate-limited. They also [give way](dkvs_replica::throttle) to clients.
+//!
+//! Anti-entropy also moves the data in a [membership change](crate::membership). An old server confirms the change only
+//! after a complete round with each new owner of its partitions that move: all records are on the peer's disk,
+//! except a key whose two records are too large to merge, or whose record here is incomplete after corruption.
+//!
+//! Invariant: a hash mismatch only selects keys. Each record is then read afresh and merged, and merging is idempotent.
+//! So a round may stop at any point, or run twice.
+//!
+//! Each [kind of record](crate::shared::kind) has a Merkle tree and rounds of its own. Read [`descent`] first: it finds
+//! the keys that differ, and [`transfer`] repairs them. [`schedule`] starts the rounds, and [`round`] paces one.
+//! [`large`] and [`runs`] are shortcuts for a large partition, and for a peer that lacks most keys. This file has a
+//! round's state.
+//!
+//! Not covered: extra copies written by requests with an N above the cluster's, and unreadable partitions.
+
+mod descent;
+mod exchanges;
+mod large;
+mod round;
+mod runs;
+pub(crate) mod schedule;
+mod transfer;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::merkle::{EntryHash, Node};
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::repair::{Compare, RepairAnswer};
+use dkvs_proto::message::replica::ReplicaAnswer;
+use dkvs_replica::anti_entropy::{AntiEntropy, Pair};
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+
+use self::exchanges::{ExchangePermits, Halt};
+use self::large::Rests;
+use self::transfer::RECORD_LEN;
+use crate::requests::register::Registers;
+use crate::shared::datacenters::turns::Turns;
+use crate::shared::kind::RecordKind;
+use crate::shared::owners::Owners;
+use crate::shared::peers::{CAPACITY_PAUSE, Transfer, another_question};
+
+/// Delay before differing partitions are rechecked. Writes in flight land sooner. A server may have to wait for it
+/// with each peer in a row, so it shrinks in a large cluster.
+const CONFIRM_PAUSE: Duration = Duration::from_millis(500);
+
+/// How long a near peer may work on a comparison.
+const COMPARE_MAX: Duration = Duration::from_secs(1);
+
+/// About the bytes that a comparison has for each hash.
+const HASH_LEN: usize = 20;
+
+/// Attempts while the peer is busy with a third server. Together they outlast most rounds. With fewer, servers on the
+/// same schedule would collide every time.
+const VISIT_TRIES: u32 = 10;
+
+/// Runs, and messages with hashes, that are under way to a distant peer.
+const DISTANT_AT_ONCE: usize = 16;
+
+const UNWANTED_MAX: usize = 1_024;
+
+/// Worst-case time for a pair to converge, if every entry differs. `None` if anti-entropy is disabled.
+pub(crate) fn takes_at_most(
+    anti_entropy: &AntiEntropy,
+    turns: u32,
+    entries: u64,
+    bytes: u64,
+) -> Option<Duration> {
+    let waits = CAPACITY_PAUSE * VISIT_TRIES + CONFIRM_PAUSE;
+    let moves = anti_entropy.pace.takes(bytes.saturating_add(entries.saturating_mul(RECORD_LEN as u64)));
+    let interval = anti_entropy.interval;
+    if interval.is_zero() {
+        return None;
+    }
+    Some(((interval + waits) * turns).saturating_add(moves))
+}
+
+/// Digests of records that the peer refused permanently, so that they are not sent in every round.
+#[derive(Default)]
+struct Unwanted(BTreeMap<Bytes, EntryHash>);
+
+impl Unwanted {
+    fn has(&self, key: &Bytes, fingerprint: EntryHash) -> bool {
+        self.0.get(key) == Some(&fingerprint)
+    }
+
+    fn add(&mut self, key: Bytes, fingerprint: EntryHash) {
+        if self.0.len() >= UNWANTED_MAX {
+            self.0.pop_first();
+        }
+        self.0.insert(key, fingerprint);
+    }
+}
+
+struct AntiEntropyRound<'a> {
+    kind: RecordKind,
+    owners: &'a Rc<Owners>,
+    anti_entropy: &'a AntiEntropy,
+    registers: &'a Rc<Registers>,
+    exchange_lock: &'a Mutex<()>,
+    server: ServerIndex,
+    pair: &'a Pair,
+    turns: &'a Turns,
+    exchanges: ExchangePermits,
+    unwanted: &'a RefCell<Unwanted>,
+    rests: &'a Rests,
+    /// Whether a record was skipped because one side could not send or accept it, or because its partition rests.
+    has_left_out: Cell<bool>,
+    /// Whether this server had the newer record of most keys that it has last pulled from a distant peer. Hashes do not
+    /// tell which of two records is newer, and a wrong guess sends a value across twice.
+    is_ahead: Cell<Option<bool>>,
+}
+
+impl AntiEntropyRound<'_> {
+    fn is_distant(&self) -> bool {
+        self.owners.peers.is_distant(self.server)
+    }
+
+    /// Asks the peer. Retries for a while if it is overloaded or busy with a third server.
+    async fn ask(&self, compare: Compare) -> Result<RepairAnswer, Halt> {
+        let hashes = match &compare {
+            Compare::Hashes { nodes, .. } => nodes.len(),
+            Compare::Keys { entries, .. } => entries.len(),
+            Compare::Sum { .. } => 1,
+            Compare::Done => 0,
+        };
+        let work_max = if self.pair.is_far { self.owners.call_max } else { COMPARE_MAX };
+        let transfer = Transfer { to: self.server, len: hashes * HASH_LEN, work_max };
+        let asked = || async {
+            let ask = self.kind.comparison(compare.clone());
+            let call = async |deadline| self.owners.peers.ask(self.server, ask, deadline).await;
+            let answer = self.owners.peers.transfer(transfer, call).await?;
+            let ReplicaAnswer::Repair(answer) = answer else { return Err(another_question()) };
+            Ok(answer)
+        };
+        for _ in 0..VISIT_TRIES {
+            match self.patiently(asked).await? {
+                Some(RepairAnswer::Busy) => {
+                    sleep(CAPACITY_PAUSE).await;
+                    self.owners.peers.pace(self.server).await;
+                }
+                Some(answer) => return Ok(answer),
+                None => {
+                    let refusal = Refusal::Invalid("refused to compare".into());
+                    return Err(Halt::NotAnswered(OwnerAnswer::Refused(refusal)));
+                }
+            }
+        }
+        Err(Halt::Busy)
+    }
+}
+
+impl From<OwnerAnswer> for Halt {
+    fn from(part: OwnerAnswer) -> Self {
+        Self::NotAnswered(part)
+    }
+}
+
+fn partition_of(leaf: &Node) -> Partition {
+    Partition::new(leaf.digits())
+}
+
+fn unexpected(answer: &RepairAnswer) -> Halt {
+    match answer {
+        RepairAnswer::NotBuilt => Halt::NotBuilt,
+        RepairAnswer::Busy => Halt::Busy,
+        RepairAnswer::Differing(_)
+        | RepairAnswer::Keys { .. }
+        | RepairAnswer::Same(_)
+        | RepairAnswer::Done => Halt::NotAnswered(OwnerAnswer::Refused(Refusal::Invalid(
+            "answered another anti-entropy request".into(),
+        ))),
+    }
+}

@@ -1,0 +1,128 @@
+//! The course of one round: whether the pair has its turn, which partitions rest, and how many go at once.
+//!
+//! A *far* peer is in another datacenter, and such pairs [take turns](crate::shared::datacenters::turns). A *distant*
+//! peer is far, or at least 20 ms away. Distant pairs keep more messages under way, as many as the window of their path
+//! allows.
+
+use dkvs_core::merkle::{LEAF_LEVEL, Node, PartitionSet};
+use dkvs_core::ring::position::{PARTITIONS, Partition};
+use dkvs_proto::message::repair::Compare;
+use futures::stream::{self, StreamExt};
+use tokio::time::{Instant, sleep};
+
+use super::{AntiEntropyRound, CONFIRM_PAUSE, DISTANT_AT_ONCE, Halt, partition_of};
+use crate::shared::datacenters::turns::Turn;
+use crate::shared::kind::RecordKind;
+
+/// Nearby differing partitions are compared as one run of at most `RUN_MAX`. A run may bridge a gap of a few equal
+/// partitions, which are often empty.
+const RUN_MAX: usize = 256;
+const GAP_MAX: u16 = 8;
+const RUNS_AT_ONCE: usize = 4;
+
+/// To a distant peer a round trip costs more than the digests of so many keys, so a gap may have them.
+const DISTANT_GAP_KEYS: u64 = 64;
+const DISTANT_GAP_MAX: u16 = 256;
+
+pub(super) enum RoundEnd {
+    /// The root hashes match.
+    Agreed,
+    /// This many records were transferred. The next round verifies the result.
+    Repaired(u64),
+    /// One side is still building its Merkle tree, or is busy with a third server.
+    Later,
+}
+
+impl AntiEntropyRound<'_> {
+    pub(super) async fn run(&self) -> Result<RoundEnd, Halt> {
+        if self.kind == RecordKind::QuorumKey && self.is_being_filled() {
+            return Ok(RoundEnd::Later);
+        }
+        // With many peers, even the roots are compared one at a time.
+        let first = if self.owners.peers.is_large() { Some(self.exchange_lock.lock().await) } else { None };
+        // Only now, so that pings never queue behind a round for each peer.
+        self.owners.peers.pace(self.server).await;
+        let moved_before = self.pair.moved.get();
+        if self.differing(0, &[Node::ROOT]).await?.is_empty() {
+            self.pair.agreed();
+            return Ok(RoundEnd::Agreed);
+        }
+        let mut turn = self.turn().await?;
+        if matches!(turn, Turn::Nothing) {
+            return Ok(RoundEnd::Later);
+        }
+        let _only_one = if let Some(held) = first { held } else { self.exchange_lock.lock().await };
+        if matches!(turn, Turn::All) {
+            // The round that has held the lock may have begun to move records.
+            turn = self.turn().await?;
+        }
+        let exchanged = match turn {
+            Turn::Nothing => return Ok(RoundEnd::Later),
+            Turn::Led(led) => {
+                self.exchange_all(&led).await?;
+                self.turns.has_led.set(true);
+                return Ok(RoundEnd::Later);
+            }
+            Turn::All => self.exchange_all(&self.pair.shared).await,
+        };
+        // Always release the peer. If this message is lost, the peer times out.
+        let _ = self.ask(Compare::Done).await;
+        match exchanged {
+            Ok(()) => Ok(RoundEnd::Repaired(self.pair.moved.get() - moved_before)),
+            Err(Halt::Busy | Halt::NotBuilt) => Ok(RoundEnd::Later),
+            Err(halt) => Err(halt),
+        }
+    }
+
+    async fn turn(&self) -> Result<Turn, Halt> {
+        Ok(if self.pair.is_far { self.turns.next(&self.owners.peers, self.server).await? } else { Turn::All })
+    }
+
+    /// Tells the lag of a datacenter that the peer has all that this server had when the round `began`.
+    pub(super) fn note_compared(&self, datacenter: &str, began: Instant) {
+        let peers = &self.owners.peers;
+        let there = peers.others().filter(|&other| !peers.ring.is_far(other, self.server));
+        let all: Vec<_> = there.map(|other| &self.anti_entropy.with(other).shared).collect();
+        if !self.has_left_out.get() {
+            self.owners.lags.compared(datacenter, began, &self.pair.shared, &all);
+        }
+    }
+
+    /// The most equal partitions between two that differ in one run.
+    fn gap_max(&self) -> u16 {
+        let ring = &self.owners.peers.ring;
+        let totals = self.kind.totals(&self.owners.replica);
+        let owned = (PARTITIONS * ring.copies() / ring.servers().len()) as u64;
+        let gap = u16::try_from(DISTANT_GAP_KEYS * owned / (totals.keys + totals.tombstones + 1))
+            .unwrap_or(u16::MAX);
+        if self.is_distant() { gap.clamp(GAP_MAX, DISTANT_GAP_MAX) } else { GAP_MAX }
+    }
+
+    /// Repairs the differences within some of the shared partitions.
+    async fn exchange_all(&self, within: &PartitionSet) -> Result<(), Halt> {
+        let mut differing = if within.is_empty() { Vec::new() } else { self.descend(within).await? };
+        differing.retain(|leaf| !self.skip_if_resting(partition_of(leaf)));
+        if differing.is_empty() {
+            return Ok(());
+        }
+        sleep(CONFIRM_PAUSE / if self.pair.is_far { 1 } else { self.owners.peers.intervals_per_cycle() })
+            .await;
+        let differing = self.differing(LEAF_LEVEL, &differing).await?;
+        self.pair.differing.set(differing.len());
+        let gap_max = self.gap_max();
+        // The peer supplied this list, so it may be unsorted.
+        let is_run = |a: &Node, b: &Node| {
+            let gap = b.digits().checked_sub(a.digits());
+            gap.is_some_and(|gap| gap <= gap_max)
+                && (a.digits()..=b.digits()).all(|it| within.contains(Partition::new(it)))
+        };
+        let runs = differing.chunk_by(is_run).flat_map(|run| run.chunks(RUN_MAX));
+        let compared = runs.map(|run| async move {
+            self.compare_keys(run).await?;
+            self.pair.differing.set(self.pair.differing.get().saturating_sub(run.len()));
+            Ok(())
+        });
+        let at_once = if self.is_distant() { DISTANT_AT_ONCE } else { RUNS_AT_ONCE };
+        self.exchanges.finish(stream::iter(compared).buffer_unordered(at_once)).await
+    }
+}

@@ -1,0 +1,163 @@
+//! Decides when the next round with a peer begins.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::message::repair::Compare;
+use dkvs_replica::anti_entropy::AntiEntropy;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::exchanges::{ExchangePermits, Halt};
+use super::large::Rests;
+use super::round::RoundEnd;
+use super::{AntiEntropyRound, Unwanted};
+use crate::requests::register::Registers;
+use crate::shared::datacenters::turns::Turns;
+use crate::shared::kind::RecordKind;
+use crate::shared::owners::Owners;
+
+/// Delay before the next round, after a failed one and after one that repaired something.
+const RETRY: Duration = Duration::from_secs(1);
+const AFTER_REPAIR: Duration = Duration::from_millis(100);
+
+/// The time between the first rounds with two peers. All servers may start at once.
+const FIRST_ROUND_STEP: Duration = Duration::from_millis(100);
+
+/// The rounds for one kind of record with one peer.
+pub(crate) struct AntiEntropySchedule {
+    pub(crate) kind: RecordKind,
+    pub(crate) server: ServerIndex,
+    pub(crate) owners: Rc<Owners>,
+    pub(crate) anti_entropy: Rc<AntiEntropy>,
+    pub(crate) registers: Rc<Registers>,
+    /// All near peers share one, and so do all far ones. So this server exchanges a kind with one of each at a time.
+    pub(crate) exchange_lock: Rc<Mutex<()>>,
+}
+
+/// What a round leaves for the next one.
+#[derive(Default)]
+struct RoundMemory {
+    unwanted: RefCell<Unwanted>,
+    rests: Rests,
+    turns: Turns,
+    has_failed: bool,
+}
+
+impl AntiEntropySchedule {
+    /// Runs until dropped.
+    pub(crate) async fn run(self) {
+        let Self { kind, server, ref owners, ref anti_entropy, .. } = self;
+        let peers = &owners.peers;
+        let pair = anti_entropy.with(server);
+        // The present membership change needs a complete round with this peer.
+        let is_partner = peers.is_partner(server);
+        if anti_entropy.interval.is_zero() && !is_partner || pair.shared.is_empty() {
+            return;
+        }
+        // Writes applied on the previous ring enter the Merkle tree only once they are committed.
+        while let Err(error) = owners.replica.all_done(false).await {
+            tracing::debug!(?server, %error, "cannot compare now");
+            sleep(RETRY).await;
+        }
+        let starts_periodic_rounds = peers.me < server;
+        let extra_round = &peers.work(server).anti_entropy[kind];
+        let until_turn = || peers.until_turn(server, anti_entropy.interval.max(RETRY / 10));
+        let mut needs_extra_round = is_partner || !extra_round.is_done.get() || self.is_lag_unknown();
+        if !is_partner && peers.is_large() {
+            let pause =
+                if needs_extra_round { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_turn() };
+            needs_extra_round |= timeout(pause, extra_round.requested.notified()).await.is_ok();
+        }
+        let mut memory = RoundMemory::default();
+        loop {
+            let mut pause = until_turn();
+            extra_round.is_done.set(!needs_extra_round);
+            if !kind.is_trusted_in(&owners.replica) {
+                pause = RETRY;
+            } else if (needs_extra_round || starts_periodic_rounds) && peers.is_up(server) {
+                // Boxed, because each peer has such a task, and most of them sleep.
+                let ended = Box::pin(self.round(&memory)).await;
+                memory.has_failed = ended.is_err();
+                let again_in = self.next_extra_round(ended);
+                needs_extra_round = again_in.is_some();
+                pause = again_in.unwrap_or(pause);
+            }
+            let is_unsettled = is_partner && !pair.is_settled.get();
+            if is_unsettled {
+                pause = pause.min(RETRY);
+            }
+            let mut needs_whole_round = is_unsettled || self.is_lag_unknown();
+            extra_round.is_done.set(!(needs_extra_round || needs_whole_round));
+            needs_whole_round |= timeout(pause, extra_round.requested.notified()).await.is_ok();
+            if needs_whole_round {
+                needs_extra_round = true;
+                memory.rests.end_all();
+            }
+        }
+    }
+
+    /// Runs one round. If it is complete, the lag and a membership change learn of it.
+    async fn round(&self, memory: &RoundMemory) -> Result<RoundEnd, Halt> {
+        let pair = self.anti_entropy.with(self.server);
+        let round = AntiEntropyRound {
+            kind: self.kind,
+            owners: &self.owners,
+            anti_entropy: &self.anti_entropy,
+            registers: &self.registers,
+            exchange_lock: &self.exchange_lock,
+            server: self.server,
+            pair,
+            turns: &memory.turns,
+            // After a failed round, transfers go one at a time.
+            exchanges: ExchangePermits::new(memory.has_failed),
+            unwanted: &memory.unwanted,
+            rests: &memory.rests,
+            has_left_out: Cell::new(false),
+            is_ahead: Cell::new(None),
+        };
+        let began = Instant::now();
+        let ended = round.run().await?;
+        if matches!(ended, RoundEnd::Later) {
+            return Ok(ended);
+        }
+        if let Some(datacenter) = self.far_datacenter() {
+            memory.turns.has_led.set(false);
+            round.note_compared(datacenter, began);
+        }
+        if self.owners.peers.is_partner(self.server) && !pair.is_settled.get() {
+            // `Done` makes the peer sync its disk. The round has sent none if the roots agreed, and has otherwise
+            // ignored the answer.
+            pair.is_settled.set(!round.has_left_out.get() && round.ask(Compare::Done).await.is_ok());
+        }
+        Ok(ended)
+    }
+
+    /// The pause before a round that has to follow; `None` if the two servers agree, or this one could move nothing.
+    fn next_extra_round(&self, ended: Result<RoundEnd, Halt>) -> Option<Duration> {
+        match ended {
+            Ok(RoundEnd::Agreed | RoundEnd::Repaired(0)) => None,
+            Ok(RoundEnd::Repaired(_)) if !self.anti_entropy.with(self.server).is_far => Some(AFTER_REPAIR),
+            Ok(RoundEnd::Repaired(_) | RoundEnd::Later) => Some(RETRY),
+            Err(halt) => {
+                tracing::debug!(server = ?self.server, %halt, "an anti-entropy round could not be finished");
+                Some(RETRY)
+            }
+        }
+    }
+
+    /// The peer's datacenter, if it is another one and this kind is relayed there.
+    fn far_datacenter(&self) -> Option<&str> {
+        if !self.anti_entropy.with(self.server).is_far {
+            return None;
+        }
+        self.owners.peers.far_datacenter(self.server)
+    }
+
+    /// Whether only a round can tell how far the peer's datacenter is behind.
+    fn is_lag_unknown(&self) -> bool {
+        self.far_datacenter().is_some_and(|datacenter| self.owners.lags.is_unsure(datacenter))
+    }
+}

@@ -1,0 +1,146 @@
+//! Hinted handoff to another datacenter: many hints in a message, and several messages under way.
+//!
+//! A hint stands for all owners in its target's datacenter, because its receiver relays it. If the target is down,
+//! another owner there takes it, and keeps a hint of its own.
+//!
+//! A hint may count towards a sloppy quorum, and then must not end on a disk that has the write already. So only a
+//! server that holds the key itself gives a hint to another than its target, and it keeps the record.
+
+use bytes::Bytes;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Capacity, Packed, Packer};
+use dkvs_proto::message::replica::Entry;
+use dkvs_proto::record;
+use dkvs_replica::{Hint, ReplicaError, WriteOptions};
+use futures::future::try_join_all;
+use tokio::time::Instant;
+
+use super::HintPage;
+use super::delivery::{Courier, Delivery};
+use crate::shared::owners::Owners;
+
+/// Pages of hints that are read ahead for one target. The window of the path decides how much of them is under way.
+pub(super) const PAGES_AT_ONCE: usize = 16;
+
+/// Sends the hints for a far server.
+pub(super) struct BatchSender<'a> {
+    pub(super) courier: Courier<'a>,
+    pub(super) server: ServerIndex,
+}
+
+/// A hint on its way.
+struct Carried {
+    entry: Entry,
+    fingerprint: EntryHash,
+}
+
+impl BatchSender<'_> {
+    /// Returns the worst outcome of the page's hints.
+    pub(super) async fn send_page(&self, page: HintPage) -> Result<Delivery, ReplicaError> {
+        let Owners { peers, replica, .. } = &**self.courier.owners;
+        let _in_use: Vec<_> = page.iter().map(|(key, _)| replica.in_use().begin(key)).collect();
+        let routes = try_join_all(page.iter().map(|(key, hint)| self.route(key, hint.as_ref()))).await?;
+        let capacity = Capacity { bytes: peers.window(self.server).message_len(), ..Capacity::UNLIMITED };
+        let mut packer = Packer::default();
+        let mut alone = Vec::new();
+        for ((key, hint), route) in page.into_iter().zip(routes) {
+            match (route, hint) {
+                (Some(route), Some(Hint { record, .. })) => {
+                    let fingerprint = EntryHash::of(&key, &record);
+                    let entry = Entry { key, record: record::to_vec(&record).into() };
+                    let len = entry.key.len() + entry.record.len();
+                    packer.add(route, Carried { entry, fingerprint }, len, capacity);
+                }
+                (_, hint) => alone.push((key, hint)),
+            }
+        }
+        let mut worst = Delivery::Done;
+        for message in packer {
+            worst = worst.max(self.send(message).await?);
+            if worst == Delivery::GiveUp {
+                return Ok(worst);
+            }
+        }
+        for (key, hint) in alone {
+            let may_go =
+                worst != Delivery::GiveUp && (peers.is_up(self.server) || !peers.ring.stays(self.server));
+            worst =
+                worst.max(if may_go { self.courier.deliver(key, hint).await? } else { Delivery::RetryLater });
+        }
+        Ok(worst)
+    }
+
+    /// The relay for a hint, and the options of its write. `None` if the hint has to go by the rules for all hints.
+    async fn route(
+        &self,
+        key: &Bytes,
+        hint: Option<&Hint>,
+    ) -> Result<Option<(ServerIndex, WriteOptions)>, ReplicaError> {
+        let Owners { peers, replica, .. } = &**self.courier.owners;
+        let Some(Hint { record, durability, .. }) = hint else { return Ok(None) };
+        let copies = replica.fetch(key).await?.entry().copies;
+        let mut holders = peers.ring.all_holders(Partition::of_key(key), copies);
+        if !(holders.contains(&peers.me) && peers.ring.stays(peers.me) && holders.contains(&self.server)) {
+            return Ok(None);
+        }
+        holders.retain(|&holder| !peers.ring.is_far(holder, self.server));
+        holders.sort_by_key(|&holder| holder != self.server);
+        let Some(relay) = peers.best_relay(&holders).filter(|&relay| peers.is_up(relay)) else {
+            return Ok(None);
+        };
+        let options = WriteOptions { durability: *durability, copies, ..self.courier.owners.catch_up() };
+        if relay != self.server || peers.ring.is_changing() {
+            let record = record::to_vec(record).into();
+            let options = WriteOptions { durability: *durability, ..WriteOptions::BACKGROUND };
+            let kept = self.courier.owners.merge(
+                peers.me,
+                key.clone(),
+                record,
+                options,
+                Instant::now() + self.courier.owners.call_max,
+            );
+            if kept.await.is_err() {
+                return Ok(None);
+            }
+        }
+        Ok(Some((relay, options)))
+    }
+
+    async fn send(
+        &self,
+        message: Packed<(ServerIndex, WriteOptions), Carried>,
+    ) -> Result<Delivery, ReplicaError> {
+        let Packed { key: (relay, options), items, .. } = message;
+        let replica = &self.courier.owners.replica;
+        let entries = items.iter().map(|carried| carried.entry.clone()).collect();
+        let sent = self.courier.owners.deliver(relay, entries, options, self.courier.owners.call_max).await;
+        match sent.map_err(|reason| Delivery::failed(&reason)) {
+            Ok(()) => {}
+            // Find the hints that are at fault, so that they do not hold up the others.
+            Err(Delivery::Refused) => return self.send_each_alone(&items).await,
+            Err(failed) => return Ok(failed),
+        }
+        for sent in &items {
+            self.courier.owners.peers.far.caught_up(sent.entry.record.len());
+        }
+        let delete = async |Carried { entry: Entry { key, .. }, fingerprint }: &Carried| {
+            replica.load_hints(Some(self.courier.target), key).await?;
+            replica.hint_delivered(self.courier.target, key, Some(*fingerprint), options.durability)
+        };
+        let commits = try_join_all(items.iter().map(delete)).await?;
+        replica.done(commits.into_iter().max().unwrap_or_default()).await?;
+        Ok(Delivery::Done)
+    }
+
+    async fn send_each_alone(&self, items: &[Carried]) -> Result<Delivery, ReplicaError> {
+        let mut worst = Delivery::Done;
+        for Carried { entry: Entry { key, .. }, .. } in items {
+            if let Some((hint, _)) = self.courier.owners.replica.hint_for(self.courier.target, key).await? {
+                worst = worst.max(self.courier.deliver(key.clone(), hint).await?);
+            }
+        }
+        Ok(worst)
+    }
+}

@@ -1,0 +1,75 @@
+//! [Rollback detection](crate::membership::rollback_detection) across datacenters.
+//!
+//! A datacenter cannot vouch for itself, because all its disks may have been restored together. So a started server
+//! asks a far one for its disk's GC count too. Meanwhile it serves its own datacenter, and lets no record cross.
+//!
+//! Its disks may also have been emptied together, and then look like those of a new cluster. So a server that has no
+//! data and no view serves nobody until each other datacenter has told it its view.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::{join_all, select_ok};
+use tokio::time::{Instant, sleep_until};
+
+use super::witness::{Counter, check_own_disk, highest_seen};
+use crate::membership::Membership;
+
+/// The least time between two attempts.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Far servers that are asked at once. Any one of them decides.
+const WITNESSES: usize = 3;
+
+/// Returns once this server cannot be an emptied member of an older cluster, or has been told that cluster's view.
+pub(crate) async fn await_far_views(membership: &Membership) {
+    let peers = &membership.owners.peers;
+    if peers.ring.epoch() > 0 || membership.entries() > 0 {
+        return;
+    }
+    let mut datacenters: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for server in peers.successors() {
+        if let Some(datacenter) = peers.far_datacenter(server) {
+            datacenters.entry(datacenter).or_default().push(server);
+        }
+    }
+    let await_view = async |mut servers: Vec<_>| loop {
+        let began = Instant::now();
+        // All of them are heard out, since the first to answer may have an empty disk too.
+        let standings = join_all(servers.iter().take(WITNESSES).map(|&server| membership.meet(server))).await;
+        if standings.iter().any(Option::is_some) {
+            return;
+        }
+        servers.rotate_left(1);
+        sleep_until(began + PAUSE).await;
+    };
+    peers.far.views_awaited_since.set(Some(Instant::now()));
+    join_all(datacenters.into_values().map(&await_view)).await;
+    peers.far.views_awaited_since.set(None);
+}
+
+/// Returns once a far server has answered: false if it knows that the disk was rolled back.
+pub(crate) async fn verify_disk(membership: &Membership) -> bool {
+    let peers = &membership.owners.peers;
+    // A server that is joining may not have the counts yet.
+    let is_witness = |&server: &_| peers.is_far(server) && peers.ring.layouts()[0].has(server);
+    let mut far: Vec<_> = peers.successors().filter(is_witness).collect();
+    // A full disk may have no id yet. Then it has never taken part in GC.
+    let Ok((disk, own)) = membership.views.own_count().await else { return true };
+    while !far.is_empty() {
+        let began = Instant::now();
+        let ask = |server| {
+            Box::pin(async move {
+                check_own_disk(peers, server).await?;
+                highest_seen(peers, server, Counter::GcRounds, disk).await
+            })
+        };
+        if let Ok((count, _)) = select_ok(peers.by_liveness(&far).into_iter().take(WITNESSES).map(ask)).await
+        {
+            return count <= own;
+        }
+        far.rotate_left(1);
+        sleep_until(began + PAUSE).await;
+    }
+    true
+}

@@ -1,0 +1,48 @@
+//! The question behind all rollback detection: how far did you see this disk count?
+//!
+//! A disk has counters that only rise, and its peers, the *witnesses*, store the highest that they have heard. If a
+//! witness knows a higher one than the disk has, the disk is an older copy.
+
+use std::time::Duration;
+
+use dkvs_core::membership::view::DiskId;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::register::RegisterAsk;
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use tokio::time::Instant;
+
+use crate::shared::peers::{Peers, another_question};
+
+/// A witness that is silent for this long counts as down.
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy)]
+pub(crate) enum Counter {
+    /// A disk that has missed one of these may resurrect deleted values, so it must not serve.
+    GcRounds,
+    /// A disk that has lost one of these may contradict itself, so it [must not vote](crate::requests::register).
+    Votes,
+}
+
+/// The highest value of a disk's counter that a witness has stored; 0 if it knows none.
+pub(crate) async fn highest_seen(
+    peers: &Peers,
+    witness: ServerIndex,
+    counter: Counter,
+    disk: DiskId,
+) -> Result<u64, OwnerAnswer> {
+    let ask = match counter {
+        Counter::GcRounds => Ask::CountOf(disk),
+        Counter::Votes => Ask::Register(RegisterAsk::CountOf(disk)),
+    };
+    let answer = peers.ask(witness, ask, Instant::now() + ANSWER_MAX).await?;
+    let ReplicaAnswer::Count { count, .. } = answer else { return Err(another_question()) };
+    Ok(count)
+}
+
+/// Checks that a witness is worth hearing. Any server tells a counter, but one on an empty or wrong disk knows none.
+/// Only a server with this view and its own disk answers a ping.
+pub(crate) async fn check_own_disk(peers: &Peers, witness: ServerIndex) -> Result<(), OwnerAnswer> {
+    peers.ask(witness, Ask::Ping, Instant::now() + ANSWER_MAX).await.map(drop)
+}

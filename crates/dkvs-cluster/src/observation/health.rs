@@ -1,0 +1,377 @@
+//! Computes this server's health state. Logs, probes, metrics and `status` only display it.
+//!
+//! ```text
+//!   exclusion, store, age of the commit,  ──> Facts ──judge──> Health ──┬─> the log, at each change of state
+//!   free space, certificate, TCP probes                                 ├─> replies: status, top, the live page
+//!                                                                       └─> Published: probes and metrics
+//! ```
+//! The state is computed once a second and on each query, without waiting for the disk or a peer.
+//!
+//! Pings and small values travel by UDP, so a firewall that blocks TCP would go unnoticed until the first large value.
+//! The monitor therefore opens a TCP connection to its neighbors periodically, and to the other peers in turns.
+//!
+//! Not detected: a disk that hangs while nothing is written, and a firewall between a client and this server.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::membership::view::Db0;
+use dkvs_core::register::COLLECTION_LEN_MAX;
+use dkvs_core::register::state::EXPIRY_GRACE_MS;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_core::utc;
+use dkvs_proto::message::admin::LagReport;
+use dkvs_proto::message::health::{Health, HealthState};
+use dkvs_proto::message::register::Voting;
+use dkvs_proto::message::replica::Ask;
+use dkvs_storage::StoreError;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::config::ServerConfig;
+use crate::requests::register::{Largest, Registers};
+use crate::shared::cluster_clock::ClusterClock;
+use crate::shared::exclusion::Exclusion;
+use crate::shared::owners::Owners;
+use crate::shared::peers::Peers;
+use crate::shared::peers::far::AWAITS_VIEWS;
+
+const TICK: Duration = Duration::from_secs(1);
+
+/// A commit that takes longer means that the disk hangs.
+const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// A certificate with less than 14 days left is reported as expiring.
+const CERTIFICATE_LEFT_MS_MIN: u64 = 14 * 86_400_000;
+
+/// Servers that restart together with another `redis_db0` have changed the mode by then.
+const VOTE_TIME: Duration = Duration::from_secs(3);
+
+/// Ping intervals between two rounds of TCP probes.
+const PROBE_PINGS: u32 = 10;
+
+/// Long enough to survive one lost SYN.
+const CONNECT_TIME_MAX: Duration = Duration::from_millis(2_500);
+
+/// Caps the servers named in a reason, so that the report fits a datagram and needs no TCP.
+const NAMED_MAX: usize = 3;
+
+/// The latest findings, readable from any thread. They survive ring changes.
+#[derive(Debug, Default)]
+pub(crate) struct Published(Mutex<Findings>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    pub(crate) health: Health,
+    pub(crate) certificate_expires: Option<WallMs>,
+    pub(crate) lags: Vec<LagReport>,
+    /// Servers that answered by UDP and not by TCP in the last round of probes.
+    tcp_blocked: BTreeSet<ServerName>,
+}
+
+impl Published {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Findings> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(crate) struct Monitor {
+    pub(crate) owners: Rc<Owners>,
+    pub(crate) config: Rc<ServerConfig>,
+    pub(crate) registers: Rc<Registers>,
+    pub(crate) published: Arc<Published>,
+    pub(crate) cluster_clock: Arc<ClusterClock>,
+}
+
+#[derive(Default)]
+struct Facts<'a> {
+    exclusion: Option<Exclusion>,
+    /// Whether its disk is empty, and another datacenter has not answered since it started.
+    awaits_far_views: bool,
+    store_failure: Option<Arc<str>>,
+    /// The error that keeps flushes from succeeding, if writes are refused for it.
+    stall: Option<StoreError>,
+    commit_age: Duration,
+    data_dir: &'a str,
+    disk_free: Option<u64>,
+    disk_free_min: u64,
+    tcp_blocked: Vec<&'a ServerName>,
+    certificate_expires: Option<WallMs>,
+    now: WallMs,
+    /// How far this server's clock is ahead of the others'.
+    clock_error_ms: i64,
+    is_filling: bool,
+    /// Whether it has been pulling a large collection for long.
+    is_catching_up: bool,
+    largest: Largest,
+    has_lost_votes: bool,
+    /// The servers that have long failed to confirm this one's disk, so that it does not vote.
+    overdue_witnesses: Vec<&'a ServerName>,
+    /// The cluster's mode of Redis database 0, if this server is set to the other one.
+    other_db0: Option<Db0>,
+}
+
+/// Keeps the state current until dropped. `monitor` returns the monitor of the current ring.
+pub(crate) async fn watch(monitor: impl Fn() -> Monitor) {
+    let ticks = async {
+        loop {
+            monitor().check();
+            sleep(TICK).await;
+        }
+    };
+    let probes = async {
+        let ping_interval = monitor().config.ping_interval;
+        sleep(ping_interval).await;
+        for round in 0.. {
+            monitor().probe_tcp(round).await;
+            sleep(ping_interval * PROBE_PINGS).await;
+        }
+    };
+    tokio::join!(biased; ticks, probes);
+}
+
+impl Monitor {
+    /// Computes the state, publishes it, and logs a change.
+    pub(crate) fn check(&self) -> Health {
+        let Owners { peers, replica, clock, .. } = &*self.owners;
+        let blocked = self.published.lock().tcp_blocked.clone();
+        let up = peers.others().filter(|&server| peers.is_up(server)).map(|server| peers.name(server));
+        // A joining server briefly knows no cluster after it starts. That is not a fault.
+        let is_joining = self.config.is_joining && !peers.over.is_cancelled() && peers.ring.epoch() == 0;
+        let features = peers.ring.features();
+        let overdue_witnesses = self.registers.overdue_witnesses();
+        let facts = Facts {
+            exclusion: if is_joining { None } else { peers.exclusion.get() },
+            awaits_far_views: peers.exclusion.get().is_none() && peers.far.are_views_overdue(),
+            store_failure: replica.poisoned(),
+            stall: replica.stalled_by(),
+            commit_age: replica.commit_times.age(),
+            data_dir: &self.config.data_dir,
+            disk_free: replica.peek_free_space(),
+            disk_free_min: replica.free_space_needed(),
+            tcp_blocked: up.filter(|name| blocked.contains(name)).collect(),
+            certificate_expires: (self.config.certificate_expires)(),
+            now: clock.now(),
+            clock_error_ms: self.cluster_clock.time().error_ms,
+            has_lost_votes: replica.voting() == Voting::No,
+            overdue_witnesses: overdue_witnesses.iter().collect(),
+            other_db0: Some(features.db0()).filter(|db0| {
+                features.has_registers()
+                    && peers.now() > VOTE_TIME
+                    && self.config.redis_db0.is_some_and(|own| own != *db0)
+            }),
+            is_catching_up: self.registers.is_catching_up(),
+            largest: self.registers.largest_collection(),
+            is_filling: is_joining || !peers.ring.layouts()[0].has(peers.me),
+        };
+        let health = facts.judge();
+        let before = {
+            let mut findings = self.published.lock();
+            findings.certificate_expires = facts.certificate_expires;
+            findings.lags = self.owners.lag();
+            std::mem::replace(&mut findings.health, health.clone()).state
+        };
+        if health.state != before {
+            log(peers.name(peers.me), before, &health);
+        }
+        health
+    }
+
+    /// Probes the peers one at a time, so that it needs only one file descriptor.
+    async fn probe_tcp(&self, round: usize) {
+        let peers = &self.owners.peers;
+        let in_turn = peers.successors().nth(round % peers.ring.servers().len());
+        let was_blocked = |server| self.published.lock().tcp_blocked.contains(peers.name(server));
+        let is_due =
+            |&server: &_| peers.is_neighbor(server) || Some(server) == in_turn || was_blocked(server);
+        for server in peers.others().filter(is_due) {
+            // An excluded server sends nothing.
+            if peers.check().is_err() {
+                return;
+            }
+            let is_blocked = is_tcp_blocked(peers, server).await;
+            let name = peers.name(server);
+            let blocked = &mut self.published.lock().tcp_blocked;
+            blocked.retain(|other| other != name && peers.ring.servers().position(other).is_some());
+            if is_blocked {
+                blocked.insert(name.clone());
+            }
+        }
+    }
+}
+
+/// Whether a peer answers pings while two TCP connections fail. A peer that is restarting does not.
+async fn is_tcp_blocked(peers: &Peers, server: ServerIndex) -> bool {
+    peers.is_up(server)
+        && connection_fails(peers, server).await
+        && peers.check().is_ok()
+        && peers.ask(server, Ask::Ping, Instant::now() + CONNECT_TIME_MAX).await.is_ok()
+        && connection_fails(peers, server).await
+        // The peer may have stopped again, or this server may be cut off entirely.
+        && peers.check().is_ok()
+        && peers.ask(server, Ask::Ping, Instant::now() + CONNECT_TIME_MAX).await.is_ok()
+}
+
+/// Whether a connection fails the way it would at a firewall. Running out of descriptors or ports does not count.
+async fn connection_fails(peers: &Peers, server: ServerIndex) -> bool {
+    let Ok(address) = peers.addresses.current(server) else { return false };
+    let Ok(connected) = timeout(CONNECT_TIME_MAX, peers.endpoint.probe_tcp(address)).await else {
+        return true;
+    };
+    connected.is_err_and(|error| {
+        matches!(
+            error.kind(),
+            ErrorKind::ConnectionRefused
+                | ErrorKind::ConnectionReset
+                | ErrorKind::HostUnreachable
+                | ErrorKind::NetworkUnreachable
+                | ErrorKind::PermissionDenied
+                | ErrorKind::TimedOut
+        )
+    })
+}
+
+impl Facts<'_> {
+    /// The worst state that applies.
+    fn judge(&self) -> Health {
+        let excluded = |why: Exclusion| {
+            let state = match why {
+                Exclusion::EmptyDisk => HealthState::EmptyDisk,
+                Exclusion::OtherDisk => HealthState::OtherDisk,
+                Exclusion::OlderCopy => HealthState::OlderCopy,
+                Exclusion::OtherCluster => HealthState::OtherCluster,
+                Exclusion::Left => HealthState::Left,
+            };
+            Health::new(state, why.reason())
+        };
+        let certificate_left_ms = self.certificate_expires.map(|time| time.saturating_sub(self.now));
+        let expiry = || utc::format(self.certificate_expires.unwrap_or_default());
+        // Once a server has left, its disk is irrelevant. Any other excluded server needs its disk to rejoin.
+        if self.exclusion == Some(Exclusion::Left) {
+            excluded(Exclusion::Left)
+        } else if let Some(failure) = &self.store_failure {
+            Health::new(HealthState::StoreFailed, &**failure)
+        } else if let Some(error) = &self.stall {
+            let state = if error.is_shortage() { HealthState::DiskFull } else { HealthState::DiskHangs };
+            Health::new(state, format!("it refuses writes until it can flush its WAL: {error}"))
+        } else if self.commit_age > COMMIT_AGE_MAX {
+            let age_s = self.commit_age.as_secs();
+            Health::new(HealthState::DiskHangs, format!("a write to its disk has not ended for {age_s} s"))
+        } else if let Some(why) = self.exclusion {
+            excluded(why)
+        } else if self.awaits_far_views {
+            Health::new(HealthState::EmptyDisk, AWAITS_VIEWS)
+        } else if let Some(free) = self.disk_free.filter(|free| *free < self.disk_free_min) {
+            Health::disk_full(self.data_dir, free, self.disk_free_min)
+        } else if certificate_left_ms == Some(0) {
+            Health::new(HealthState::CertExpired, format!("it was valid until {}", expiry()))
+        } else if self.has_lost_votes {
+            Health::new(
+                HealthState::NoVote,
+                "its disk has lost votes, as an older copy has. It still serves quorum keys",
+            )
+        } else if !self.overdue_witnesses.is_empty() {
+            let reason = format!("its disk is not confirmed by {}", listed(&self.overdue_witnesses));
+            Health::new(HealthState::VoteWithheld, reason)
+        } else if !self.tcp_blocked.is_empty() {
+            let reason = format!("only UDP reaches {}, so long values do not", listed(&self.tcp_blocked));
+            Health::new(HealthState::TcpBlocked, reason)
+        } else if let Some(db0) = self.other_db0 {
+            let reason =
+                format!("the cluster's mode is {}, until all servers are set to the other one", db0.name());
+            Health::new(HealthState::Db0Differs, reason)
+        } else if self.clock_error_ms.unsigned_abs() > EXPIRY_GRACE_MS {
+            let error_s = Duration::from_millis(self.clock_error_ms.unsigned_abs()).as_secs_f64();
+            let direction = if self.clock_error_ms > 0 { "ahead of" } else { "behind" };
+            Health::new(HealthState::ClockOff, format!("it is {error_s:.1} s {direction} the other servers"))
+        } else if certificate_left_ms.is_some_and(|left| left < CERTIFICATE_LEFT_MS_MIN) {
+            Health::new(HealthState::CertExpiring, format!("it is valid until {}", expiry()))
+        } else if self.is_filling {
+            Health::new(HealthState::Filling, "it serves, and gets its keys from the other servers")
+        } else if self.is_catching_up {
+            Health::new(
+                HealthState::Filling,
+                "it serves, and pulls a large collection. Stop no other server meanwhile",
+            )
+        } else if let Largest { len, nearly_full: Some(name) } = &self.largest {
+            let reason =
+                format!("the register {name} has reached {} of {} MiB", len >> 20, COLLECTION_LEN_MAX >> 20);
+            Health::new(HealthState::KeyNearlyFull, reason)
+        } else {
+            Health::default()
+        }
+    }
+}
+
+fn listed(servers: &[&ServerName]) -> String {
+    let named = servers.iter().take(NAMED_MAX).map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    match servers.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+/// Recovery is logged as a warning, so that the default log level shows both ends of a problem.
+fn log(server: &ServerName, before: HealthState, Health { state, reason, .. }: &Health) {
+    let health = state.name();
+    let was = before.name();
+    let summary = state.summary();
+    let reason = Some(reason.as_str()).filter(|reason| !reason.is_empty());
+    let advice = state.advice();
+    if state.is_fault() && *state != HealthState::Left {
+        tracing::error!(%server, health, was, reason, advice, "this server {summary}");
+    } else if advice.is_some() || before.advice().is_some() {
+        tracing::warn!(%server, health, was, reason, advice, "this server {summary}");
+    } else {
+        tracing::info!(%server, health, was, reason, "this server {summary}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flushes_that_fail_are_reported_with_their_error() {
+        const ENOSPC: i32 = 28;
+        let source = Arc::new(std::io::Error::from_raw_os_error(ENOSPC));
+        let stall = Some(StoreError::Io { what: "create a file in", path: "log".into(), source });
+        let health = Facts { stall, ..Facts::default() }.judge();
+        assert_eq!(health.state, HealthState::DiskFull);
+        assert!(health.reason.contains("create a file in log: No space left"), "{health:?}");
+    }
+
+    #[test]
+    fn each_state_outranks_those_before_it() {
+        let other: ServerName = "192.0.2.1:1".parse().unwrap();
+        let mut facts = Facts { now: 1_000, disk_free: Some(5), disk_free_min: 5, ..Facts::default() };
+        (facts.commit_age, facts.certificate_expires) =
+            (COMMIT_AGE_MAX, Some(1_000 + CERTIFICATE_LEFT_MS_MIN));
+        let mut states = vec![facts.judge().state];
+        let mut then = |change: &dyn for<'a> Fn(&mut Facts<'a>, &'a ServerName)| {
+            change(&mut facts, &other);
+            states.push(facts.judge().state);
+        };
+        then(&|facts, _| facts.largest.nearly_full = Some("1/retry".into()));
+        then(&|facts, _| facts.is_filling = true);
+        then(&|facts, _| facts.now += 1);
+        then(&|facts, _| facts.clock_error_ms = -501);
+        then(&|facts, _| facts.other_db0 = Some(Db0::Atomic));
+        then(&|facts, other| facts.tcp_blocked.push(other));
+        then(&|facts, other| facts.overdue_witnesses.push(other));
+        then(&|facts, _| facts.has_lost_votes = true);
+        then(&|facts, _| facts.now += CERTIFICATE_LEFT_MS_MIN);
+        then(&|facts, _| facts.disk_free = Some(4));
+        then(&|facts, _| facts.exclusion = Some(Exclusion::OlderCopy));
+        then(&|facts, _| facts.exclusion = Some(Exclusion::OtherDisk));
+        then(&|facts, _| facts.exclusion = Some(Exclusion::OtherCluster));
+        then(&|facts, _| facts.exclusion = Some(Exclusion::EmptyDisk));
+        then(&|facts, _| facts.commit_age *= 2);
+        then(&|facts, _| facts.store_failure = Some("failed".into()));
+        then(&|facts, _| facts.exclusion = Some(Exclusion::Left));
+        assert_eq!(states, HealthState::REPORTED);
+    }
+}

@@ -1,0 +1,160 @@
+//! Lists a server's metrics. Each mechanism updates its own on the server's thread, and any thread may read them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use dkvs_metrics::{Metric, Requests, Source, US, Value, to_f64};
+use dkvs_net::Counters;
+use dkvs_proto::message::admin::Operation;
+use dkvs_proto::message::health::Health;
+use dkvs_replica::{CommitTimes, Replica};
+use dkvs_storage::Usage;
+
+use crate::background::eviction::metrics::EvictionMetrics;
+use crate::membership::metrics::MembershipMetrics;
+use crate::observation::health::Published;
+use crate::requests::register::metrics::RegisterMetrics;
+use crate::requests::watch::budgets::WatchBudgets;
+use crate::shared::cluster_clock::ClusterClock;
+
+/// The value of the `door` label for the native protocol.
+const FRONT_END: &str = "dkvs";
+
+/// The metrics of one server.
+#[derive(Debug)]
+pub struct Metrics {
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) health: Arc<Published>,
+    pub(crate) registers: Arc<RegisterMetrics>,
+    pub(crate) clock: Arc<ClusterClock>,
+    pub(crate) watches: WatchBudgets,
+    pub(crate) eviction: Arc<EvictionMetrics>,
+    commits: Arc<CommitTimes>,
+    /// `None` without a disk.
+    disk: Option<Arc<Usage>>,
+    network: Arc<Counters>,
+    gc_watched: Arc<dkvs_metrics::Gauge>,
+    pub(crate) membership: Arc<MembershipMetrics>,
+}
+
+impl Metrics {
+    pub(crate) fn new(
+        replica: &Replica,
+        network: Arc<Counters>,
+        clock: Arc<ClusterClock>,
+        eviction: EvictionMetrics,
+    ) -> Self {
+        Self {
+            requests: Arc::new(Requests::new(FRONT_END, &Operation::ALL)),
+            health: Arc::default(),
+            registers: Arc::new(RegisterMetrics::new()),
+            clock,
+            watches: WatchBudgets::new(),
+            eviction: eviction.into(),
+            commits: replica.commit_times.clone(),
+            disk: replica.usage(),
+            network,
+            gc_watched: replica.in_use().gauge().clone(),
+            membership: Arc::default(),
+        }
+    }
+}
+
+impl Source for Metrics {
+    fn metrics(&self) -> Vec<Metric> {
+        let mut metrics = self.requests.metrics();
+        self.commits.list(&mut metrics);
+        self.registers.list(&mut metrics);
+        metrics.extend(self.eviction.list());
+        metrics.extend(self.disk.iter().flat_map(|usage| disk_metrics(usage)));
+        let Counters { received, sent, junk, greeted, unsent, overloaded, expired, .. } = &*self.network;
+        let datagrams = |direction: &str, count| {
+            Metric::new("datagrams", "Datagrams that arrived and left.", Value::count(count))
+                .label("direction", direction)
+        };
+        metrics.extend([datagrams("in", received), datagrams("out", sent)]);
+        let reasons = [("junk", junk), ("unsent", unsent), ("overloaded", overloaded), ("expired", expired)];
+        metrics.extend(reasons.into_iter().map(|(reason, count)| {
+            let help = "Messages that had no effect. Their senders repeat them if they still need an answer.";
+            Metric::new("datagrams_dropped", help, Value::count(count)).label("reason", reason)
+        }));
+        metrics.push(Metric::new(
+            "handshakes",
+            "Handshakes that callers began. Each caller begins one when it starts and one every half minute.",
+            Value::count(greeted),
+        ));
+        metrics.push(Metric::new(
+            "retransmissions",
+            "Requests to other servers that were sent again.",
+            Value::count(&self.network.retransmitted),
+        ));
+        let help = "Answers that asked their callers to slow down, because requests waited in line.";
+        metrics.push(Metric::new("busy_answers", help, Value::count(&self.network.busy)));
+        metrics.push(Metric::new(
+            "turn_duration_seconds",
+            "Time of a turn of the server's thread. All requests wait during a turn.",
+            self.network.ticks_us.value(US),
+        ));
+        let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(to_f64(value)));
+        metrics.extend([
+            gauge(
+                "gc_watched_keys",
+                "Deleted keys in the present rounds of tombstone GC.",
+                self.gc_watched.level("").now,
+            ),
+            gauge(
+                "watched_keys",
+                "Keys that clients watch here, once for each client.",
+                self.watches.keys.level("").now,
+            ),
+        ]);
+        metrics.extend(self.membership.list());
+        let error_ms = self.clock.time().error_ms;
+        let error_s = to_f64(error_ms.unsigned_abs()) / 1_000.0;
+        metrics.push(Metric::new(
+            "clock_error_seconds",
+            "How far this server's clock is ahead of the median of its own and its peers'. Negative if it is behind.",
+            Value::Gauge(if error_ms < 0 { -error_s } else { error_s }),
+        ));
+        metrics.extend(self.health.lock().lags.iter().map(|lag| {
+            let help = "Age of this server's oldest write that another datacenter may lack.";
+            let lag_s = Value::Gauge(to_f64(lag.lag_ms) / 1_000.0);
+            Metric::new("datacenter_lag_seconds", help, lag_s).label("datacenter", &lag.datacenter)
+        }));
+        metrics.extend(self.health.lock().certificate_expires.map(|time| {
+            let help = "When the certificate of the process expires, in seconds since 1970.";
+            gauge("certificate_expiry_timestamp_seconds", help, time / 1_000)
+        }));
+        metrics
+    }
+
+    fn health(&self) -> Option<Health> {
+        Some(self.health.lock().health.clone())
+    }
+}
+
+fn disk_metrics(Usage { disk_bytes, reserved_bytes, stalls, stalled_us }: &Usage) -> [Metric; 4] {
+    let read = |number: &AtomicU64| to_f64(number.load(Ordering::Relaxed));
+    [
+        Metric::new(
+            "disk_bytes",
+            "Bytes of the store's files, garbage included.",
+            Value::Gauge(read(disk_bytes)),
+        ),
+        Metric::new(
+            "disk_reserved_bytes",
+            "Free bytes that are kept for flushes and compactions.",
+            Value::Gauge(read(reserved_bytes)),
+        ),
+        Metric::new(
+            "write_stalls",
+            "Commits that were delayed because the disk was behind.",
+            Value::count(stalls),
+        ),
+        Metric::new(
+            "write_stall_seconds",
+            "Time for which commits were delayed because the disk was behind.",
+            Value::Counter(read(stalled_us) / 1e6),
+        ),
+    ]
+}

@@ -1,0 +1,13 @@
+//! What a server reports about itself. It reads the state and the counters of the mechanisms, which do not know it.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`health`] | judges whether the server is well |
+//! | [`status`] | answers an operator's requests |
+//! | [`metrics`] | lists the counters of all mechanisms |
+
+pub(crate) mod health;
+
+pub(crate) mod status;
+
+pub(crate) mod metrics;

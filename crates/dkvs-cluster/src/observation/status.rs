@@ -1,0 +1,286 @@
+//! Answers admin requests: the server's ring, status, health and records.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_commands::merged_value;
+use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
+use dkvs_core::merging::MergedValue;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::RingId;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::admin::{
+    AdminAnswer, AdminRequest, HintReport, KeyReport, NEEDS_DATACENTERS, PeerReport, RingReport,
+    ScopedDefaults, SiblingReport, StatusReport,
+};
+use dkvs_proto::message::health::HealthState;
+use dkvs_proto::message::register::RegisterReport;
+use dkvs_proto::message::view::ViewReport;
+use dkvs_replica::anti_entropy::AntiEntropy;
+use dkvs_replica::{Hint, ReplicaError, Stored, merkle_rebuild};
+use tokio::time::Instant;
+
+use crate::background::anti_entropy;
+use crate::config::ServerConfig;
+use crate::membership::Membership;
+use crate::observation::health::Monitor;
+use crate::observation::metrics::Metrics;
+use crate::requests::register::{Registers, check_name};
+use crate::shared::datacenters::turns::ALL_AFTER;
+use crate::shared::exclusion::Exclusion;
+use crate::shared::kind::all_totals;
+use crate::shared::owners::Owners;
+
+pub(crate) struct Status {
+    pub(crate) owners: Rc<Owners>,
+    pub(crate) anti_entropy: Rc<AntiEntropy>,
+    pub(crate) membership: Rc<Membership>,
+    pub(crate) registers: Rc<Registers>,
+    pub(crate) config: Rc<ServerConfig>,
+    pub(crate) scrubs: Rc<Cell<u64>>,
+    pub(crate) start: Instant,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+impl Status {
+    pub(crate) async fn answer(&self, request: AdminRequest) -> AdminAnswer {
+        let (request, is_aware) = if let AdminRequest::Aware(request) = request {
+            (request.into(), true)
+        } else {
+            (request, false)
+        };
+        match request {
+            AdminRequest::Ring
+            | AdminRequest::Cluster
+            | AdminRequest::Change(_)
+            | AdminRequest::Recover { .. }
+                if !is_aware && self.membership.views.view().has_datacenters() =>
+            {
+                AdminAnswer::Refused(Refusal::Invalid(NEEDS_DATACENTERS.into()))
+            }
+            AdminRequest::Aware(_) => unreachable!("a request about the view holds no other"),
+            AdminRequest::Lag => AdminAnswer::Lag(self.owners.lag()),
+            AdminRequest::Ring => match self.owners.peers.exclusion.get() {
+                Some(why) if self.has_wrong_ring(why) => AdminAnswer::Refused(why.refusal()),
+                Some(_) | None if is_aware => AdminAnswer::ScopedRing(self.ring(), self.defaults()),
+                Some(_) | None => AdminAnswer::Ring(self.ring()),
+            },
+            AdminRequest::Status => AdminAnswer::Status(Box::new(self.status())),
+            AdminRequest::Scan { after, len_max } => match self.owners.replica.scan(after, len_max).await {
+                Ok(page) => AdminAnswer::Page(page),
+                Err(error) => AdminAnswer::Refused(Refusal::Storage(error.to_string())),
+            },
+            AdminRequest::Cluster
+            | AdminRequest::Change(_)
+            | AdminRequest::Recover { .. }
+            | AdminRequest::RecoverRegisters { .. }
+                if self.owners.peers.check().is_err() =>
+            {
+                // This server has left or is excluded. The client should ask another one.
+                AdminAnswer::Refused(Refusal::WrongRing { ring: self.owners.peers.ring.id() })
+            }
+            AdminRequest::Cluster => AdminAnswer::Cluster(self.membership.report().await),
+            AdminRequest::Change(change) => self.membership.command(change).await,
+            AdminRequest::Recover { epoch, lost } => self.membership.recover(epoch, &lost).await,
+            AdminRequest::RecoverRegisters { epoch } => self.membership.recover_registers(epoch).await,
+            AdminRequest::Registers => AdminAnswer::Registers(self.registers.report()),
+            AdminRequest::RegisterCounts => {
+                let Owners { peers, replica, .. } = &*self.owners;
+                // The copies of a server that casts no votes are stale.
+                match peers.check().and_then(|()| replica.check_voting()) {
+                    Ok(()) => AdminAnswer::RegisterCounts(replica.register_counts()),
+                    Err(refusal) => AdminAnswer::Refused(refusal),
+                }
+            }
+            AdminRequest::ExplainRegister { ring, name } => self
+                .explain_register(ring, &name)
+                .await
+                .map_or_else(AdminAnswer::Refused, AdminAnswer::Register),
+            AdminRequest::Explain { key, .. } if key.is_empty() => {
+                AdminAnswer::Health(self.monitor().check())
+            }
+            AdminRequest::Explain { key, .. } => match self.explain(&key).await {
+                Ok(report) => AdminAnswer::Key(report),
+                Err(error) => AdminAnswer::Refused(error.refusal()),
+            },
+        }
+    }
+
+    pub(crate) fn monitor(&self) -> Monitor {
+        let owners = self.owners.clone();
+        let config = self.config.clone();
+        Monitor {
+            owners,
+            config,
+            published: self.metrics.health.clone(),
+            cluster_clock: self.metrics.clock.clone(),
+            registers: self.registers.clone(),
+        }
+    }
+
+    /// Whether an excluded server has a ring that clients must not mistake for the cluster's.
+    fn has_wrong_ring(&self, why: Exclusion) -> bool {
+        let view = self.membership.views.view();
+        match why {
+            Exclusion::OtherCluster => true,
+            Exclusion::OlderCopy => view.is_alone(),
+            Exclusion::EmptyDisk | Exclusion::OtherDisk | Exclusion::Left => view.epoch == 0,
+        }
+    }
+
+    fn ring(&self) -> RingReport {
+        let view = self.membership.views.view();
+        let copies = view.goal().copies;
+        // The configured R and W apply only to the configured N.
+        let majority = copies / 2 + 1;
+        let is_configured = copies == self.config.quorum.n();
+        let (r, w) = if is_configured {
+            (self.config.quorum.r(), self.config.quorum.w())
+        } else {
+            (majority, majority)
+        };
+        let [r, w] = [r, w].map(|number| u16::try_from(number).unwrap_or(u16::MAX));
+        RingReport { view: ViewReport::from(&*view), r, w, sloppy: self.config.sloppy }
+    }
+
+    fn defaults(&self) -> ScopedDefaults {
+        let ServerConfig { quorum, scope, .. } = *self.config;
+        let quorum =
+            [quorum.n(), quorum.r(), quorum.w()].map(|number| u16::try_from(number).unwrap_or(u16::MAX));
+        ScopedDefaults { scope, quorum }
+    }
+
+    fn status(&self) -> StatusReport {
+        let Owners { peers, replica, clock, .. } = &*self.owners;
+        let totals = replica.totals();
+        let [found, _, waiting] = replica.damage();
+        let counters = peers.endpoint.counters();
+        let disk_free = replica.free_space();
+        let health = self.monitor().check();
+        let is_poisoned = !health.state.takes_writes() && health.state != HealthState::DiskFull;
+        StatusReport {
+            version: env!("CARGO_PKG_VERSION").into(),
+            ring: peers.ring.id(),
+            uptime_ms: ms(self.start.elapsed()),
+            keys: totals.keys,
+            tombstones: totals.tombstones,
+            bytes: totals.bytes,
+            data_dir: self.config.data_dir.clone(),
+            clock_skew_ms: clock.skew_ms_seen(),
+            junk_datagrams: counters.junk.load(Ordering::Relaxed),
+            poisoned: if is_poisoned { health.reason } else { String::new() },
+            disk_free,
+            disk_free_min: replica.free_space_needed(),
+            damaged_found: found,
+            damaged_waiting: waiting + replica.damaged_registers(),
+            scrubs: self.scrubs.get(),
+            siblings_warned: replica.siblings_warned(),
+            partitions_unread: replica.tree_unknown_len() as u64,
+            reaped: replica.reaped(),
+            longest_turn_us: counters.longest_tick_us.load(Ordering::Relaxed),
+            converges_ms: self.converges_in().map(ms),
+            secret: peers.endpoint.keys().own().secret(),
+            secrets_shown: peers.endpoint.keys().secrets_in_use(),
+            requests: self.metrics.requests.report(),
+            peers: peers.others().map(|server| self.peer(server)).collect(),
+        }
+    }
+
+    /// Worst-case time to convergence once all faults have ended: this server was empty, or all others were.
+    fn converges_in(&self) -> Option<Duration> {
+        let has_far = self.owners.peers.ring.datacenters().len() > 1;
+        let noticed = self.config.ping_interval * 2 + if has_far { ALL_AFTER } else { Duration::ZERO };
+        let totals = all_totals(&self.owners.replica);
+        let entries = totals.keys + totals.tombstones;
+        let compared = anti_entropy::takes_at_most(
+            &self.anti_entropy,
+            self.owners.peers.intervals_per_cycle(),
+            entries,
+            totals.bytes,
+        )?;
+        Some(compared.saturating_add(noticed + merkle_rebuild::takes(entries)))
+    }
+
+    fn peer(&self, server: ServerIndex) -> PeerReport {
+        let Owners { peers, replica, .. } = &*self.owners;
+        let (view, since) = peers.shown(server);
+        let pair = self.anti_entropy.with(server);
+        let kept = replica.hints_for(peers.target(server));
+        PeerReport {
+            server,
+            liveness: view.liveness,
+            since_ms: ms(since),
+            reason: peers.in_words(server, view.reason),
+            hints: kept.hints,
+            hint_bytes: kept.bytes,
+            agreed_ms: pair.agreed_ago().map(ms),
+            differing_partitions: pair.differing.get() as u64,
+            records_moved: pair.moved.get(),
+        }
+    }
+
+    async fn explain_register(&self, ring: RingId, name: &Bytes) -> Result<RegisterReport, Refusal> {
+        let Owners { peers, replica, .. } = &*self.owners;
+        peers.check_ring(ring).and_then(|()| check_name(name))?;
+        replica.load_register(name).await.map_err(ReplicaError::refusal)?;
+        Ok(replica.explain_register(self.registers.group(name).id, name))
+    }
+
+    /// This server's record of a key, and its hints for the key. The server need not own the key.
+    async fn explain(&self, key: &Bytes) -> Result<KeyReport, ReplicaError> {
+        let Owners { peers, replica, clock, .. } = &*self.owners;
+        let stored = replica.fetch(key).await?;
+        let is_damaged = stored.is_incomplete();
+        let stored = if is_damaged { Stored::NOTHING } else { stored };
+        let mut hints = Vec::new();
+        let targets = replica.hint_targets();
+        for server in
+            peers.others().filter(|&server| !targets.is_empty() && targets.contains(&peers.target(server)))
+        {
+            if let Some((hint, bytes)) = replica.hint_for(peers.target(server), key).await? {
+                hints.push(hint_report(server, key, hint.as_ref(), bytes));
+            }
+        }
+        let record = stored.entry().record;
+        Ok(KeyReport {
+            clock_ms: clock.now(),
+            is_damaged,
+            hash: stored.fingerprint(),
+            bytes: stored.record_bytes().len() as u64,
+            vv: record.vv().iter().collect(),
+            siblings: sibling_reports(&record),
+            hints,
+        })
+    }
+}
+
+/// All parts of a record appear as one sibling, with their merged value.
+fn sibling_reports(record: &Record) -> Vec<SiblingReport> {
+    let merged = MergedValue::of(record, 0).zip(record.parts().last()).map(|(reading, part)| {
+        let body = merged_value(&reading).map_or(Body::Tombstone, |value| Body::Value(value.bytes));
+        let hlc = record.last_written().unwrap_or_default();
+        let write = Write { op: OpId { client: 0, sequence: 0 }, hlc, expires: reading.expires(), body };
+        Sibling { dot: part.dot, write }
+    });
+    record.siblings().iter().chain(&merged).map(SiblingReport::from).collect()
+}
+
+fn hint_report(target: ServerIndex, key: &[u8], hint: Option<&Hint>, bytes: u64) -> HintReport {
+    let record = hint.map(|hint| &hint.record);
+    HintReport {
+        target,
+        hash: record.map(|record| EntryHash::of(key, record)),
+        bytes,
+        vv: record.into_iter().flat_map(|record| record.vv().iter()).collect(),
+        siblings: record.into_iter().flat_map(sibling_reports).collect(),
+    }
+}
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

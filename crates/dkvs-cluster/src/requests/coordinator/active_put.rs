@@ -1,0 +1,177 @@
+//! The state of a put between its local write and its end.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_core::causal::entry::Event;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::Quorum;
+use dkvs_core::quorum::scope::{Quorums, Scoped};
+use dkvs_core::quorum::slots::{Needed, Slots};
+use dkvs_core::quorum::write::Write;
+use dkvs_core::ring::Ring;
+use dkvs_metrics::Permit;
+use dkvs_net::Lease;
+use dkvs_proto::message::client::{ClientAnswer, Failure, OwnerAnswer, PutDone};
+use dkvs_proto::message::replica::{DigestedEntry, Entry};
+use dkvs_replica::{Target, UnderWay, WriteOptions};
+use futures::future::LocalBoxFuture;
+
+use super::hints::UndeliveredWrite;
+use super::number;
+use super::timer::{Timer, Times};
+use crate::requests::client_reply::ClientReply;
+use crate::shared::deadline::CallDeadline;
+use crate::shared::owners::Owners;
+
+/// A put that the coordinator has written, and is replicating.
+pub(super) struct ActivePut {
+    pub(super) key: Bytes,
+    /// Its latest event. An edit has several, and needs none of them again.
+    pub(super) event: Option<Event>,
+    /// The encoded record with that event, and the local commit that has it.
+    pub(super) record: Bytes,
+    pub(super) commit: u64,
+    /// The digest of that record, if this server has it at hand.
+    pub(super) digest: Option<EntryHash>,
+    /// The state machine that decides its steps.
+    pub(super) write: Write<OwnerAnswer>,
+    pub(super) options: WriteOptions,
+    /// Set if this server is a stand-in. The events then go into the hint for this owner.
+    pub(super) hint_for: Option<Target>,
+
+    pub(super) asked: AskedWriteQuorum,
+    /// The W on the client's ring, for the report of a missed quorum.
+    pub(super) w: u16,
+    /// `asked` and the answer name servers and datacenters by their indices in this ring.
+    pub(super) clients_ring: Arc<Ring>,
+
+    pub(super) lease: Lease,
+    pub(super) times: Times,
+    pub(super) timer: Timer,
+    /// `None` once the client has its answer.
+    pub(super) client: Option<Requester>,
+    /// Each stores a hint for an owner that has missed the put. They run when the other owners have answered.
+    pub(super) hints: Vec<LocalBoxFuture<'static, ()>>,
+
+    /// The budget for the replication that was still pending when the client got its answer.
+    pub(super) background_bytes: Option<Permit>,
+    /// Keeps tombstone GC away from the key. It moves to `shared_in_use` if the outbox needs it too.
+    pub(super) in_use: Option<UnderWay>,
+    pub(super) shared_in_use: Option<Rc<Option<UnderWay>>>,
+}
+
+/// A record that a put or an edit has written at its coordinator.
+pub(super) struct LocalWrite {
+    pub(super) key: Bytes,
+    pub(super) event: Option<Event>,
+    pub(super) record: Bytes,
+    pub(super) commit: u64,
+    pub(super) options: WriteOptions,
+    /// Whether it came without a context, and so must also replace the values that only other owners have.
+    pub(super) is_blind: bool,
+    pub(super) in_use: UnderWay,
+}
+
+/// The quorum as the client has sent it. On a new ring, the put is planned from this again.
+pub(super) struct AskedWriteQuorum {
+    /// For N and W, 0 leaves the number to the layout.
+    pub(super) n: u16,
+    pub(super) w: u16,
+    pub(super) scoped: Scoped,
+    pub(super) is_sloppy: bool,
+}
+
+/// Who has to confirm a put.
+pub(super) struct PutPlan {
+    pub(super) quorums: Quorums,
+    pub(super) slots: Slots,
+    /// Set if this server stands in for an owner.
+    pub(super) hint_for: Option<Target>,
+}
+
+/// Who waits for the end of a put.
+pub(super) enum Requester {
+    Client(ClientReply),
+    /// A round of edits, or eviction.
+    Callback(Box<dyn FnOnce(Result<PutDone, Failure>)>),
+}
+
+impl ActivePut {
+    /// A put for which nobody waits yet.
+    // Inlined, so that its large arguments are not copied for each put.
+    #[inline(always)]
+    pub(super) fn new(
+        owners: &Owners,
+        written: LocalWrite,
+        plan: PutPlan,
+        asked: AskedWriteQuorum,
+        lease: Lease,
+        times: Times,
+    ) -> Box<Self> {
+        let Owners { peers, replica, .. } = owners;
+        let LocalWrite { key, event, record, commit, options, is_blind, in_use } = written;
+        let PutPlan { quorums, slots, hint_for } = plan;
+        Box::new(Self {
+            event,
+            record,
+            commit,
+            digest: if hint_for.is_none() { replica.newest_digest(&key) } else { None },
+            write: Write::new(slots, Needed::in_counts(&quorums, Quorum::w), peers.me, is_blind),
+            key,
+            options,
+            hint_for,
+            asked,
+            w: number(quorums.total(Quorum::w)),
+            clients_ring: Arc::clone(&peers.ring),
+            lease,
+            times,
+            timer: Timer::new(times),
+            client: None,
+            hints: Vec::new(),
+            background_bytes: None,
+            in_use: Some(in_use),
+            shared_in_use: None,
+        })
+    }
+
+    pub(super) fn with_client(mut self: Box<Self>, client: ClientReply) -> Box<Self> {
+        self.client = Some(Requester::Client(client));
+        self
+    }
+
+    /// Only the first answer reaches the client.
+    pub(super) fn answer(&mut self, outcome: Result<PutDone, Failure>) {
+        match self.client.take() {
+            Some(Requester::Client(client)) => {
+                client.send(outcome.map_or_else(ClientAnswer::Failed, ClientAnswer::Put));
+            }
+            Some(Requester::Callback(answer)) => answer(outcome),
+            None => {}
+        }
+    }
+
+    pub(super) fn entry(&self) -> Entry {
+        Entry { key: self.key.clone(), record: self.record.clone() }
+    }
+
+    pub(super) fn digested_entry(&self) -> DigestedEntry {
+        DigestedEntry { digest: self.digest, ..self.entry().into() }
+    }
+
+    pub(super) fn undelivered(&self) -> UndeliveredWrite {
+        let Entry { key, record } = self.entry();
+        UndeliveredWrite { key, record, options: self.options, since: self.times.start }
+    }
+
+    /// The deadline for a call to another server that begins now.
+    pub(super) fn call_deadline(&self) -> CallDeadline {
+        self.times.deadline.of_call(&self.lease)
+    }
+
+    /// Keeps the key in use beyond the end of this put.
+    pub(super) fn share_in_use(&mut self) -> Rc<Option<UnderWay>> {
+        self.shared_in_use.get_or_insert_with(|| Rc::new(self.in_use.take())).clone()
+    }
+}

@@ -1,0 +1,114 @@
+//! An edit: commands for a counter or a collection that [merges](dkvs_core::merging).
+//!
+//! ```text
+//!   arrive ──> wait for the key ──> read a quorum ──> run on the own record ──> replicate, like a put ──> answer
+//! ```
+//! The edits that wait for a key form a [`round`], which shares the [`read`] and the [`write`](mod@write). The rounds
+//! of a tick share messages. Edits go by the cluster's [`time`]. What needs answers from all datacenters is left to
+//! [`tidy`], in the background.
+//!
+//! # Invariants
+//! - The read begins after all edits of its round have arrived. So a removal covers all that was acknowledged before.
+//! - Even a round that changes nothing is replicated. Its replies may rest on an earlier edit that missed its quorum.
+//! - An edit runs at most once. It is never forwarded, and never repeated.
+
+pub(super) mod round;
+
+mod read;
+
+mod write;
+
+mod time;
+
+mod chores;
+
+pub(super) mod tidy;
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_commands::Command;
+use dkvs_core::item::{ItemError, has_mark};
+use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
+use dkvs_core::membership::features::MERGING_PROTOCOL;
+use dkvs_core::register::Kind;
+use dkvs_net::Lease;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::{ClientAnswer, Failure};
+use dkvs_proto::message::edit::{COMMANDS_MAX, Edit};
+
+use self::round::{QueueName, Round, WaitingEdit};
+use super::Coordinator;
+use super::timer::Times;
+use crate::requests::client_reply::ClientReply;
+
+impl Coordinator {
+    /// Queues an edit.
+    pub(crate) fn edit(self: &Rc<Self>, edit: Edit, lease: Lease, reply: ClientReply) {
+        let times = Times::new(edit.timeout_ms, self.timeout_max, &lease);
+        if reply.may_be_repeated() {
+            return reply.send(ClientAnswer::Failed(self.too_late(edit.w, times)));
+        }
+        let commands = match self.checked_commands(&edit) {
+            Ok(commands) => commands,
+            Err(refusal) => return reply.send(ClientAnswer::Failed(Failure::Refused(refusal))),
+        };
+        let Edit { key, n, r, w, scoped, stops_at_error, durability, .. } = edit;
+        let name = QueueName { key, n, r, w, scoped: scoped.unwrap_or_default() };
+        if self.edits.add(name, WaitingEdit { commands, stops_at_error, durability, lease, times, reply }) {
+            self.spawn_rounds();
+        }
+    }
+
+    fn checked_commands(&self, edit: &Edit) -> Result<Vec<Command>, Refusal> {
+        if !self.owners.peers.ring.features().speaks(MERGING_PROTOCOL) {
+            return Err(Refusal::Invalid(format!(
+                "keys that merge need all servers to speak protocol {MERGING_PROTOCOL}"
+            )));
+        }
+        if has_mark(&edit.key) {
+            return Err(Refusal::Invalid(ItemError::Mark.to_string()));
+        }
+        if !(1..=COMMANDS_MAX).contains(&edit.commands.len()) {
+            return Err(Refusal::Invalid(format!("an edit has 1 to {COMMANDS_MAX} commands")));
+        }
+        let checked = |encoded: &Bytes| {
+            let command = Command::decode(encoded)
+                .ok_or_else(|| Refusal::Invalid("a command cannot be read".into()))?;
+            // A restore brings a whole collection, which short changes may have taken beyond a lowered limit.
+            let is_collection = command.stored_value().is_some_and(|value| value.kind != Kind::STRING);
+            if !is_collection || command.carried_len() > VALUE_LEN_MAX_DEFAULT {
+                self.check_value_len(command.carried_len())?;
+            }
+            Ok(command)
+        };
+        edit.commands.iter().map(checked).collect()
+    }
+
+    /// Begins the rounds that are ready at the end of this tick.
+    fn spawn_rounds(self: &Rc<Self>) {
+        let coordinator = self.clone();
+        self.spawn(async move {
+            let rounds = coordinator.edits.take_ready();
+            coordinator.run_rounds(rounds).await;
+        });
+    }
+
+    /// Ends a round that has written nothing.
+    fn fail_round(self: &Rc<Self>, Round { name, edits, .. }: Round, failure: Failure) {
+        let answer = match failure {
+            Failure::Quorum(missed) => ClientAnswer::Edited(Err(missed)),
+            Failure::Refused(_) => ClientAnswer::Failed(failure),
+        };
+        for edit in edits {
+            edit.reply.send(answer.clone());
+        }
+        self.end_round(name);
+    }
+
+    fn end_round(self: &Rc<Self>, name: QueueName) {
+        if self.edits.end_round(name) {
+            self.spawn_rounds();
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The quorum read before an edit.
+//!
+//! The coordinator has usually made the key's last edit itself. So it only asks the other owners for their digests, in
+//! one message for many keys. If too few equal its own, the round goes on alone, with a full [get](super::super::get).
+//!
+//! A round on a long record goes alone from the start. It writes and sends the whole record, however short its commands
+//! are, and only the coordinator knows that length. So such rounds take turns here, and short ones never wait.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_core::causal::record::Record;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::slots::Needed;
+use dkvs_core::quorum::{Answer, Progress, Quorum};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Capacity, Packed, Packer};
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::Failure;
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout_at};
+
+use super::round::{PlannedRound, QueueName, Round, WaitingEdit};
+use crate::requests::coordinator::get::QuorumGet;
+use crate::requests::coordinator::{Coordinator, ENTRY_LEN};
+
+/// The bytes of a digest in an answer.
+const DIGEST_LEN: usize = 17;
+
+/// Rounds that write up to so many bytes need no turn.
+const SHORT_LEN: usize = 32 << 10;
+
+/// A round that waits for digests.
+struct Comparison {
+    planned: PlannedRound,
+    /// The owners that have answered or are not asked, and whether their records equal this server's.
+    is_same: Vec<(ServerIndex, bool)>,
+}
+
+impl Coordinator {
+    /// Reads for each round, and then has it written.
+    pub(super) async fn run_rounds(self: Rc<Self>, rounds: Vec<Round>) {
+        let times = || rounds.iter().map(|round| round.most_patient().times);
+        let Some(impatient) = times().map(|times| times.impatient).min() else { return };
+        let deadline = times().map(|times| times.deadline.regular).fold(impatient, Instant::max);
+        let mut open: Vec<_> = rounds.into_iter().map(|round| self.begin_comparison(round)).collect();
+        let all = 0..open.len();
+        self.settle(&mut open, all);
+
+        let mut under_way = FuturesUnordered::new();
+        for Packed { key: owner, items: indices, .. } in self.pack_questions(&open) {
+            let keys = indices.iter().flat_map(|&index| &open[index]).map(|one| one.key().clone()).collect();
+            let digests = self.digests_at(owner, keys, deadline);
+            under_way.push(async move { (owner, indices, digests.await) });
+        }
+        while open.iter().any(Option::is_some)
+            && let Ok(Some((owner, indices, digests))) = timeout_at(impatient, under_way.next()).await
+        {
+            for (position, &index) in indices.iter().enumerate() {
+                if let Some(comparison) = &mut open[index] {
+                    let own = self.own_digest(comparison.key());
+                    comparison.is_same.push((owner, own.is_some() && digests.get(position) == Some(&own)));
+                }
+            }
+            self.settle(&mut open, indices);
+        }
+        for late in open.into_iter().flatten() {
+            self.spawn(self.clone().run_round_alone(late.planned));
+        }
+    }
+
+    /// `None` if the round is refused, or goes alone.
+    fn begin_comparison(self: &Rc<Self>, round: Round) -> Option<Comparison> {
+        let peers = &self.owners.peers;
+        let QueueName { ref key, n, r, w, scoped } = round.name;
+        let plan = self.quorums(n, r, w, scoped).and_then(|quorums| {
+            let slots = self.slots(key, &quorums, false);
+            if slots.has(peers.me) { Ok((quorums, slots)) } else { Err(Refusal::NotOwner) }
+        });
+        let (quorums, slots) = match plan {
+            Ok(plan) => plan,
+            Err(refusal) => {
+                self.fail_round(round, Failure::Refused(refusal));
+                return None;
+            }
+        };
+        // No question crosses to another datacenter unless the quorum needs that.
+        let if_near = |owner| if peers.is_distant(owner) { Answer::Failed(()) } else { Answer::Ok };
+        let needs_distant =
+            slots.progress(Needed::in_counts(&quorums, Quorum::r), if_near) != Progress::Reached;
+        let is_asked =
+            |owner| owner != peers.me && peers.is_up(owner) && (needs_distant || !peers.is_distant(owner));
+        let not_asked = slots.owners().filter(|&owner| !is_asked(owner));
+        let is_same = not_asked.map(|owner| (owner, owner == peers.me)).collect();
+        let in_use = self.owners.replica.in_use().begin(key);
+        let is_long = self.owners.replica.load_now([key]) && self.written_len(&round) > SHORT_LEN;
+        let planned = PlannedRound { round, quorums, slots, in_use };
+        if is_long || self.expects_witnesses() {
+            self.spawn(self.clone().run_round_alone(planned));
+            return None;
+        }
+        Some(Comparison { planned, is_same })
+    }
+
+    /// About how many bytes a round will write. Its key must be cached.
+    fn written_len(&self, round: &Round) -> usize {
+        self.owners.replica.newest_len(&round.name.key) + round.carried_len()
+    }
+
+    /// The indices of the rounds that each message asks about.
+    fn pack_questions(&self, open: &[Option<Comparison>]) -> Packer<ServerIndex, usize> {
+        let datagram = self.owners.peers.endpoint.batch_capacity();
+        let capacity = Capacity { items: datagram.bytes / DIGEST_LEN, ..datagram };
+        let mut packer = Packer::default();
+        for (index, comparison) in open.iter().enumerate() {
+            let Some(comparison) = comparison else { continue };
+            let owners = comparison.planned.slots.owners();
+            for owner in owners.filter(|&owner| matches!(comparison.answer(owner), Answer::Waiting)) {
+                packer.add(owner, index, ENTRY_LEN + comparison.key().len(), capacity);
+            }
+        }
+        packer
+    }
+
+    /// Takes out those of these rounds that need no further digest, and lets them go on.
+    fn settle(self: &Rc<Self>, open: &mut [Option<Comparison>], indices: impl IntoIterator<Item = usize>) {
+        let mut puts = Vec::new();
+        for index in indices {
+            let Some(comparison) = open[index].take_if(|one| one.progress() != Progress::Pending) else {
+                continue;
+            };
+            if comparison.progress() == Progress::Reached && self.own_digest(comparison.key()).is_some() {
+                puts.extend(self.write_round(comparison.planned, &Record::new()));
+            } else {
+                self.spawn(self.clone().run_round_alone(comparison.planned));
+            }
+        }
+        self.replicate_in_batches(puts);
+    }
+
+    async fn run_round_alone(self: Rc<Self>, mut planned: PlannedRound) {
+        let read = self.stopping.run_until_cancelled(self.read_for(&mut planned)).await;
+        match read.unwrap_or(Err(Failure::Refused(Refusal::Stopping))) {
+            Ok(record) => self.replicate_in_batches(self.write_round(planned, &record)),
+            Err(failure) => self.fail_round(planned.round, failure),
+        }
+    }
+
+    /// Returns the record of a quorum, and leaves the key cached.
+    async fn read_for(
+        &self,
+        PlannedRound { round, quorums, .. }: &mut PlannedRound,
+    ) -> Result<Record, Failure> {
+        let WaitingEdit { times, ref lease, .. } = *round.most_patient();
+        let lease = &lease.clone();
+        self.await_witnesses(times.impatient).await;
+
+        self.load_for(round).await?;
+        let len = self.written_len(round);
+        if len > SHORT_LEN {
+            let turn = times.deadline.run(lease, self.edit_bytes.take(len)).await;
+            round.turn = Some(turn.ok_or(Failure::Refused(Refusal::Overloaded))?);
+        }
+
+        let key = &round.name.key;
+        let read = self.read_quorum(QuorumGet { key, quorums, is_sloppy: false, times, lease }).await?;
+        self.load_for(round).await?;
+        Ok(read.record)
+    }
+
+    async fn load_for(&self, round: &Round) -> Result<(), Failure> {
+        let WaitingEdit { times, ref lease, .. } = *round.most_patient();
+        match times.deadline.run(lease, self.owners.replica.load(&round.name.key)).await {
+            Some(loaded) => loaded.map_err(|error| Failure::Refused(error.refusal())),
+            None => Err(self.too_late(round.name.r, times)),
+        }
+    }
+
+    /// Empty if the owner tells none.
+    async fn digests_at(
+        &self,
+        owner: ServerIndex,
+        keys: Vec<Bytes>,
+        deadline: Instant,
+    ) -> Vec<Option<EntryHash>> {
+        let answer = self.owners.peers.ask(owner, Ask::Digests(keys), deadline).await;
+        if let Ok(ReplicaAnswer::Digests(digests)) = answer { digests } else { Vec::new() }
+    }
+
+    /// The digest of this server's newest record. `None` if that is corrupt, or would have to come from the disk.
+    pub(crate) fn own_digest(&self, key: &Bytes) -> Option<EntryHash> {
+        let replica = &self.owners.replica;
+        if !replica.load_now([key]) {
+            return None;
+        }
+        replica.newest_digest(key)
+    }
+}
+
+impl Comparison {
+    fn key(&self) -> &Bytes {
+        &self.planned.round.name.key
+    }
+
+    fn answer(&self, owner: ServerIndex) -> Answer<()> {
+        match self.is_same.iter().find(|(server, _)| *server == owner) {
+            Some((_, true)) => Answer::Ok,
+            Some((_, false)) => Answer::Failed(()),
+            None => Answer::Waiting,
+        }
+    }
+
+    fn progress(&self) -> Progress {
+        let PlannedRound { quorums, slots, .. } = &self.planned;
+        slots.progress(Needed::in_counts(quorums, Quorum::r), |owner| self.answer(owner))
+    }
+}

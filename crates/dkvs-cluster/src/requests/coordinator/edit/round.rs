@@ -1,0 +1,126 @@
+//! The queues of edits. Each has one round under way, and the edits that arrive meanwhile form the next.
+
+use std::cell::RefCell;
+use std::hash::{Hash, Hasher};
+
+use bytes::Bytes;
+use dkvs_commands::Command;
+use dkvs_core::key_queue::KeyQueue;
+use dkvs_core::quorum::scope::{Quorums, Scoped};
+use dkvs_core::quorum::slots::Slots;
+use dkvs_metrics::Permit;
+use dkvs_net::Lease;
+use dkvs_proto::message::Durability;
+use dkvs_proto::message::edit::COMMANDS_MAX;
+use dkvs_replica::UnderWay;
+use tokio::time::Instant;
+
+use crate::requests::client_reply::ClientReply;
+use crate::requests::coordinator::timer::Times;
+
+/// The admission of requests bounds them.
+#[derive(Default)]
+pub(in crate::requests::coordinator) struct EditQueues {
+    /// A key is busy while it is ready, or has a round under way.
+    waiting: RefCell<KeyQueue<QueueName, WaitingEdit>>,
+    /// The queues whose next round begins at the end of this tick.
+    ready: RefCell<Vec<QueueName>>,
+}
+
+/// A key with the numbers that its clients have sent. So no local edit waits behind one that needs a far datacenter.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct QueueName {
+    pub(super) key: Bytes,
+    pub(super) n: u16,
+    pub(super) r: u16,
+    pub(super) w: u16,
+    pub(super) scoped: Scoped,
+}
+
+pub(super) struct WaitingEdit {
+    pub(super) commands: Vec<Command>,
+    pub(super) stops_at_error: bool,
+    pub(super) durability: Durability,
+    pub(super) lease: Lease,
+    pub(super) times: Times,
+    pub(super) reply: ClientReply,
+}
+
+/// Edits that share a read and a write. There is at least one.
+pub(super) struct Round {
+    pub(super) name: QueueName,
+    pub(super) edits: Vec<WaitingEdit>,
+    /// Its read begins after this.
+    pub(super) began: Instant,
+    /// The turn of a long record. It ends when the edits are answered.
+    pub(super) turn: Option<Permit>,
+}
+
+/// A round, and the owners of its key.
+pub(super) struct PlannedRound {
+    pub(super) round: Round,
+    pub(super) quorums: Quorums,
+    pub(super) slots: Slots,
+    /// Keeps tombstone GC away from what the round reads.
+    pub(super) in_use: UnderWay,
+}
+
+impl EditQueues {
+    /// Returns whether the caller has to see to [`EditQueues::take_ready`].
+    pub(super) fn add(&self, name: QueueName, edit: WaitingEdit) -> bool {
+        let was_idle = self.waiting.borrow_mut().push(name.clone(), edit);
+        if !was_idle {
+            return false;
+        }
+        self.make_ready(name)
+    }
+
+    /// Begins a round in each queue that is ready.
+    pub(super) fn take_ready(&self) -> Vec<Round> {
+        let mut waiting = self.waiting.borrow_mut();
+        let round = |name| {
+            let mut commands = 0;
+            let fits = |edit: &WaitingEdit| {
+                commands += edit.commands.len();
+                commands <= COMMANDS_MAX
+            };
+            let edits = waiting.take(&name, fits);
+            Round { name, edits, began: Instant::now(), turn: None }
+        };
+        self.ready.take().into_iter().map(round).collect()
+    }
+
+    /// Returns the same as [`EditQueues::add`].
+    pub(super) fn end_round(&self, name: QueueName) -> bool {
+        if self.waiting.borrow_mut().try_release(&name) {
+            return false;
+        }
+        self.make_ready(name)
+    }
+
+    /// Returns whether the queue is the first of its tick. One task begins the rounds of all.
+    fn make_ready(&self, name: QueueName) -> bool {
+        let mut ready = self.ready.borrow_mut();
+        ready.push(name);
+        ready.len() == 1
+    }
+}
+
+impl Round {
+    /// The bytes that its commands bring.
+    pub(super) fn carried_len(&self) -> usize {
+        self.edits.iter().flat_map(|edit| &edit.commands).map(Command::carried_len).sum()
+    }
+
+    /// The edit whose timeout the round has.
+    pub(super) fn most_patient(&self) -> &WaitingEdit {
+        self.edits.iter().max_by_key(|edit| edit.times.deadline.regular).expect("a round has an edit")
+    }
+}
+
+// A key seldom has several queues.
+impl Hash for QueueName {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write(&self.key);
+    }
+}

@@ -1,0 +1,172 @@
+//! Tidying: the edits that no client asks for. They keep the record of a key that merges short.
+//!
+//! - Elements that have expired go after a read of a majority in each datacenter, which finds any extension.
+//! - The shares of past coordinators are folded after two reads of all owners. The first gives them the seal, and the
+//!   second gets their last increments.
+//!
+//! No client waits for that, so an edit only leaves its chores here. Neither chore changes what the key shows. One that
+//! fails is left to the key's next edit, or to tombstone GC.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::causal::record::Record;
+use dkvs_core::merging::Editor;
+use dkvs_core::quorum::scope::{Numbers, Quorums, Scope, Scoped};
+use dkvs_core::quorum::slots::Needed;
+use dkvs_core::quorum::{Answer, Progress, Quorum};
+use dkvs_metrics::Budget;
+use dkvs_net::Lease;
+use dkvs_replica::{Edited, WriteOptions};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use super::chores::Chores;
+use super::round::QueueName;
+use super::write::WrittenEdit;
+use crate::requests::coordinator::active_put::Requester;
+use crate::requests::coordinator::get::QuorumGet;
+use crate::requests::coordinator::timer::Times;
+use crate::requests::coordinator::{Coordinator, unless_default};
+
+/// The chores of a key's edits gather for so long.
+const PAUSE: Duration = Duration::from_millis(500);
+
+const TIMEOUT_MS: u32 = 5_000;
+
+/// Further keys are left to their next edit.
+const KEYS_MAX: usize = 1_024;
+
+/// Budget for the records that are being tidied. Each counts as at least `RECORD_LEN_MIN`, which bounds the calls.
+const BYTES_MAX: usize = 4 << 20;
+const RECORD_LEN_MIN: usize = BYTES_MAX / 64;
+
+pub(in crate::requests::coordinator) struct UntidyKeys {
+    /// The keys that have a task, and what their last edit has left for it.
+    waiting: RefCell<HashMap<Bytes, Chores>>,
+    /// Apart from the budget of clients' edits, which must not wait for another datacenter.
+    bytes: Budget,
+}
+
+impl Default for UntidyKeys {
+    fn default() -> Self {
+        Self { waiting: RefCell::default(), bytes: Budget::new(BYTES_MAX) }
+    }
+}
+
+impl Coordinator {
+    /// Frees the space of a key that has expired long ago. Each owner finds that, and the first one acts.
+    pub(crate) async fn remove_expired_parts(self: &Rc<Self>, key: &Bytes) {
+        if self.is_first_owner(key) {
+            self.tidy(key, Chores::Expired).await;
+        }
+    }
+
+    pub(super) fn tidy_soon(self: &Rc<Self>, key: &Bytes, chores: Chores) {
+        if chores == Chores::Nothing {
+            return;
+        }
+        let mut untidy = self.untidy.waiting.borrow_mut();
+        if let Some(waiting) = untidy.get_mut(key) {
+            *waiting = chores;
+        } else if untidy.len() < KEYS_MAX {
+            // A copy, because a slice would keep the whole request in memory.
+            let key = Bytes::copy_from_slice(key);
+            untidy.insert(key.clone(), chores);
+            let coordinator = self.clone();
+            self.spawn(async move {
+                coordinator.stopping.run_until_cancelled(coordinator.tidy_until_done(&key)).await;
+                coordinator.untidy.waiting.borrow_mut().remove(&key);
+            });
+        }
+    }
+
+    async fn tidy_until_done(self: &Rc<Self>, key: &Bytes) {
+        loop {
+            sleep(PAUSE).await;
+            let chores = self.untidy.waiting.borrow_mut().insert(key.clone(), Chores::Nothing);
+            match chores {
+                None | Some(Chores::Nothing) => return,
+                // Boxed, because most of these tasks sleep.
+                Some(chores) => _ = Box::pin(self.tidy(key, chores)).await,
+            }
+        }
+    }
+
+    /// `None` if there was nothing to do, or it cannot be done now.
+    async fn tidy(self: &Rc<Self>, key: &Bytes, chores: Chores) -> Option<()> {
+        let replica = &self.owners.replica;
+        let in_use = replica.in_use().begin(key);
+        replica.load(key).await.ok()?;
+        let copies = replica.committed(key).entry().copies;
+        let majorities = self.in_each_datacenter(key, copies, |n| n / 2 + 1)?;
+        let all = self.in_each_datacenter(key, copies, |n| n);
+        let _turn = self.untidy.bytes.take(replica.newest_len(key).max(RECORD_LEN_MIN)).await;
+
+        let began = Instant::now();
+        let (held_by_all, read) = match all {
+            Some(all) if chores == Chores::Shares && !self.owners.peers.ring.is_changing() => {
+                (self.read_to_tidy(key, &all).await?, self.read_to_tidy(key, &all).await?)
+            }
+            Some(_) | None => (Record::new(), self.read_to_tidy(key, &majorities).await?),
+        };
+        replica.load(key).await.ok()?;
+        self.owners.peers.check().ok()?;
+
+        let scoped = self.own_scope();
+        let quorums = self.quorums_again(copies, 0, scoped);
+        let slots = self.slots(key, &quorums, false);
+        if !slots.has(self.owners.peers.me) {
+            return None;
+        }
+        let do_chores = |editor: Editor<'_>| {
+            let mut editor = editor.with_ended_before(self.extended_before(began));
+            let known_before = editor.record().vv().clone();
+            editor.remove_ended();
+            editor.fold_shares(held_by_all.vv());
+            *editor.record().vv() != known_before
+        };
+        let options = WriteOptions { copies: quorums.extra(), ..WriteOptions::BACKGROUND };
+        let edited = replica.edit_at(self.edit_time(), key, &read, options, do_chores).ok()?;
+        let Edited { result: true, record, commit } = edited else { return None };
+        tracing::debug!(?key, ?chores, "tidied a key that merges");
+
+        let name = QueueName { key: key.clone(), n: copies, r: 0, w: 0, scoped };
+        let written = WrittenEdit { name, quorums, slots, in_use, options, record, commit };
+        let lease = Lease::unlimited();
+        let mut put = self.put_of_edit(written, Times::new(TIMEOUT_MS, self.timeout_max, &lease), lease);
+        let (answer, answered) = oneshot::channel();
+        put.client = Some(Requester::Callback(Box::new(move |_| _ = answer.send(()))));
+        self.replicate_in_batches([put]);
+        answered.await.ok()
+    }
+
+    /// The quorums of a read of `r` of the `n` owners in each datacenter. `None` if too few of them are up.
+    fn in_each_datacenter(&self, key: &[u8], copies: u16, r: fn(usize) -> usize) -> Option<Quorums> {
+        let peers = &self.owners.peers;
+        let each = Scoped { scope: Scope::Each, ..self.own_scope() };
+        let n = unless_default(copies);
+        let defaults = self.quorums_of(Numbers { n, ..Numbers::default() }, each).ok()?;
+        let n_max = defaults.counts().iter().map(|count| count.quorum.n()).max()?;
+        let quorums = self.quorums_of(Numbers { n, r: Some(r(n_max)), w: None }, each).ok()?;
+
+        let if_up =
+            |owner| if owner == peers.me || peers.is_up(owner) { Answer::Ok } else { Answer::Failed(()) };
+        let progress =
+            self.slots(key, &quorums, false).progress(Needed::in_counts(&quorums, Quorum::r), if_up);
+        if progress != Progress::Reached {
+            return None;
+        }
+        Some(quorums)
+    }
+
+    async fn read_to_tidy(&self, key: &Bytes, quorums: &Quorums) -> Option<Record> {
+        let lease = &Lease::unlimited();
+        let times = Times::new(TIMEOUT_MS, self.timeout_max, lease);
+        let read = self.read_quorum(QuorumGet { key, quorums, is_sloppy: false, times, lease }).await;
+        Some(read.ok()?.record)
+    }
+}

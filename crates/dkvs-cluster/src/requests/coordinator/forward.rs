@@ -1,0 +1,116 @@
+//! Forwards a put to an owner of its key, when this server is not one.
+//!
+//! The put goes to the first owner that responds. It fails over to the next owner only when the first can no longer
+//! start it. Otherwise the put could run twice, the second time after newer writes.
+
+use dkvs_core::quorum::Answer as Part;
+use dkvs_core::quorum::route::{End, Route, RouteReply};
+use dkvs_core::quorum::scope::Scoped;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Answered, CallError, CallOptions, Lease};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, OwnerAnswer, Put};
+use dkvs_proto::message::{Answer, Refusal, Request};
+use tokio::time::Instant;
+
+use super::timer::Times;
+use super::{Coordinator, quorum_missed};
+use crate::shared::peers::no_answer;
+
+/// The outcome of a put that no owner coordinated.
+pub(super) struct NotCoordinated {
+    pub(super) failure: Failure,
+    pub(super) end: End,
+}
+
+impl Coordinator {
+    /// Tries the owners that are up first. A sloppy put skips those that are down.
+    pub(super) async fn forward(
+        &self,
+        put: &Put,
+        scoped: Scoped,
+        w: u16,
+        owners: &[ServerIndex],
+        times: Times,
+        lease: &Lease,
+    ) -> Result<ClientAnswer, NotCoordinated> {
+        if put.forwarded {
+            return Err(NotCoordinated { failure: Failure::Refused(Refusal::NotOwner), end: End::NotDone });
+        }
+        let peers = &self.owners.peers;
+        let silence = Some(times.impatient - times.start);
+        let mut owners = owners.to_vec();
+        owners.sort_by_key(|&owner| peers.is_far(owner));
+        let mut candidates = peers.by_liveness(&owners);
+        candidates.retain(|&owner| !put.sloppy || peers.is_up(owner));
+        let last = candidates.last().copied();
+        let scoped = peers.ring.has_datacenters().then_some(scoped);
+        let mut route = Route::new(candidates, true);
+        let mut tried: Vec<(ServerIndex, OwnerAnswer)> = Vec::new();
+        while let Some(owner) = route.next_server() {
+            let left = times.deadline.regular.saturating_duration_since(Instant::now());
+            let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+            let request = ClientRequest::put(Put { timeout_ms, forwarded: true, ..put.clone() }, scoped);
+            let within = Some(lease.clone());
+            let options = CallOptions { silence, within, ..CallOptions::until(times.deadline.regular) };
+            let began = peers.begin();
+            peers.expect_answer(owner, began);
+            let answer = match peers.addresses.current(owner) {
+                Ok(to) => {
+                    peers
+                        .endpoint
+                        .ask(to, &Request::Client(request), options)
+                        .with_failover(Some(owner) != last)
+                        .await
+                }
+                Err(error) => Err(CallError::NoAddress(error)),
+            };
+            if answer.is_ok() {
+                // Only a reply informs the failure detector: a live owner may time out waiting for others.
+                peers.learn(owner, began, None);
+            }
+            let (reply, maybe_done_before, part) = match answer {
+                Ok(Answered { answer: Answer::Client(answer), maybe_done_before, .. }) => {
+                    let (reply, part) = match &answer {
+                        ClientAnswer::Failed(Failure::Refused(refusal)) => {
+                            (RouteReply::Refused, OwnerAnswer::Refused(refusal.clone()))
+                        }
+                        ClientAnswer::Put(_) | ClientAnswer::Failed(Failure::Quorum(_)) => {
+                            (RouteReply::Coordinated, OwnerAnswer::Ok)
+                        }
+                        ClientAnswer::Get(_)
+                        | ClientAnswer::Copy(_)
+                        | ClientAnswer::List(_)
+                        | ClientAnswer::Range(_)
+                        | ClientAnswer::Pages(_)
+                        | ClientAnswer::PagesWritten
+                        | ClientAnswer::LargestCollections(_)
+                        | ClientAnswer::Edited(_)
+                        | ClientAnswer::Copies(_)
+                        | ClientAnswer::Held(_)
+                        | ClientAnswer::Proposed(_)
+                        | ClientAnswer::Watched(_)
+                        | ClientAnswer::Checked(_)
+                        | ClientAnswer::FrontEnd(_) => (RouteReply::Nonsense, OwnerAnswer::TimedOut),
+                    };
+                    if route.heard(reply, maybe_done_before) {
+                        return Ok(answer);
+                    }
+                    tried.push((owner, part));
+                    continue;
+                }
+                Ok(Answered { answer: Answer::Replica(_) | Answer::Admin(_), maybe_done_before, .. }) => {
+                    (RouteReply::Nonsense, maybe_done_before, OwnerAnswer::TimedOut)
+                }
+                Err(error) => {
+                    let maybe_done = !error.nothing_was_done();
+                    let may_begin = error.may_begin_later();
+                    (RouteReply::Unanswered { maybe_done, may_begin }, false, no_answer(&error))
+                }
+            };
+            route.heard(reply, maybe_done_before);
+            tried.push((owner, part));
+        }
+        let parts = tried.iter().map(|(owner, part)| (*owner, Part::Failed(part)));
+        Err(NotCoordinated { failure: quorum_missed(w, parts, Vec::new(), times), end: route.end() })
+    }
+}

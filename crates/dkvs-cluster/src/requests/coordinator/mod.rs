@@ -1,0 +1,284 @@
+//! The coordinator: runs a client's put or get against the owners of a key (DeCandia et al. 2007, §4.5).
+//!
+//! A key has N owners. A put succeeds once W of them have committed it, and a get once R of them hold the same record.
+//! With R + W > N the two sets overlap, so a get sees every acknowledged put. A *sloppy* quorum gives up that overlap
+//! for availability: a stand-in may count in place of an unreachable owner (§4.6).
+//!
+//! The state machines in [`dkvs_core::quorum`] decide each step. The tasks here send the messages and run the timers:
+//! - [`put`] stores the write locally with a new dot, [`replicate`] sends the record to the owners, and [`put_answer`]
+//!   tells the client;
+//! - [`get`] collects the owners' records, and does read repair;
+//! - [`edit`] does both, for a counter or a collection that merges;
+//! - [`forward`] sends a put to an owner when this server is not one;
+//! - [`hints`] stores the record for owners that missed it.
+//!
+//! With datacenters, these deal with the owners in a request's scope. [`outbox`] sends the record to those outside,
+//! where a [`relay`] spreads it.
+//!
+//! When the ring changes, a get is refused and the client retries. A put that has been applied locally continues on the
+//! new ring, and counts its quorum again.
+//!
+//! A request times out shortly before its client does, so the client still learns which owners did not reply.
+
+pub(crate) mod put;
+
+mod active_put;
+
+mod replicate;
+
+mod put_answer;
+
+pub(crate) mod get;
+
+mod edit;
+
+mod evict;
+
+pub(crate) mod forward;
+
+pub(crate) mod hints;
+
+pub(crate) mod outbox;
+
+pub(crate) mod relay;
+
+mod timer;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_core::quorum::scope::{Numbers, Quorums, Scoped};
+use dkvs_core::quorum::slots::Slots;
+use dkvs_core::quorum::{Answer, Quorum, QuorumError};
+use dkvs_core::ring::placement;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Budget;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::{Failure, OwnerAnswer, QuorumMissed, StandIn};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::edit::round::EditQueues;
+use self::edit::tidy::UntidyKeys;
+use self::outbox::Outbox;
+use self::put::ArrivedPut;
+use self::timer::Times;
+use crate::config::ServerConfig;
+use crate::shared::cluster_clock::ClusterClock;
+use crate::shared::owners::Owners;
+
+const RING_PAUSE: Duration = Duration::from_millis(10);
+
+/// Budget for the values held by all gets in flight; further gets are refused at once. Without it, a hundred readers of
+/// the largest value would exhaust memory and all time out. A get is charged by the length of this server's own copy,
+/// so one of a key that it lacks is free.
+const READ_BYTES_MAX: usize = 64 << 20;
+
+/// The edits of long records that one server has under way take this part of `change_bytes_max`: 4 MiB by default.
+const EDIT_BYTES_SHARE: usize = 64;
+
+/// Estimated memory of one RPC beyond its key and values: the task and its bookkeeping.
+pub(crate) const CALL_LEN: usize = 1_024;
+
+/// Records that are too long for a datagram share a TCP message of up to this many bytes.
+pub(crate) const LONG_RECORDS_LEN_MAX: usize = 32 << 10;
+
+/// Encoding overhead of an entry.
+pub(crate) const ENTRY_LEN: usize = 6;
+
+/// State shared by all requests on one ring.
+pub(crate) struct Coordinator {
+    pub(crate) owners: Rc<Owners>,
+    cluster_clock: Arc<ClusterClock>,
+    /// The default quorum.
+    configured: Quorum,
+    pub(crate) value_len_max: usize,
+    pub(crate) timeout_max: Duration,
+    pub(crate) read_bytes: Budget,
+    /// Budget for the long records that edits are writing.
+    pub(crate) edit_bytes: Budget,
+    /// Budget for replication that continues after the client has its reply.
+    pub(crate) background_bytes: Budget,
+    /// Requests in flight, including answered ones that still replicate. Shutdown waits for them.
+    pub(crate) tasks: TaskTracker,
+    /// Cancelled at shutdown. Puts then stop waiting for owners, and store hints.
+    pub(crate) stopping: CancellationToken,
+    /// The puts of the current tick.
+    arrived: RefCell<Vec<ArrivedPut>>,
+    edits: EditQueues,
+    untidy: UntidyKeys,
+    /// The quorums of the last request. The next one mostly asks for the same.
+    last_quorums: RefCell<Option<(AskedQuorums, Quorums)>>,
+    pub(crate) outbox: Outbox,
+    /// The coordinator of the next ring, once there is one.
+    next: RefCell<Option<Rc<Self>>>,
+}
+
+/// N, R and W as a client has sent them, and its scope.
+type AskedQuorums = ([u16; 3], Scoped);
+
+impl Coordinator {
+    pub(crate) fn new(owners: Rc<Owners>, cluster_clock: Arc<ClusterClock>, config: &ServerConfig) -> Self {
+        Self {
+            owners,
+            cluster_clock,
+            configured: config.quorum,
+            value_len_max: config.value_len_max,
+            timeout_max: config.timeout_max,
+            outbox: Outbox::new(config.endpoint.calls_max),
+            read_bytes: Budget::new(READ_BYTES_MAX),
+            edit_bytes: Budget::new(config.change_bytes_max.div_ceil(EDIT_BYTES_SHARE)),
+            background_bytes: Budget::new(config.background_bytes_max),
+            tasks: TaskTracker::new(),
+            stopping: CancellationToken::new(),
+            arrived: RefCell::default(),
+            edits: EditQueues::default(),
+            untidy: UntidyKeys::default(),
+            last_quorums: RefCell::default(),
+            next: RefCell::new(None),
+        }
+    }
+
+    /// The coordinator for the next ring. It shares this one's budgets and tasks.
+    pub(crate) fn for_next_ring(&self, owners: Rc<Owners>) -> Self {
+        Self {
+            owners,
+            cluster_clock: self.cluster_clock.clone(),
+            configured: self.configured,
+            value_len_max: self.value_len_max,
+            timeout_max: self.timeout_max,
+            read_bytes: self.read_bytes.clone(),
+            edit_bytes: self.edit_bytes.clone(),
+            background_bytes: self.background_bytes.clone(),
+            tasks: self.tasks.clone(),
+            stopping: self.stopping.clone(),
+            outbox: self.outbox.follow(),
+            arrived: RefCell::default(),
+            edits: EditQueues::default(),
+            untidy: UntidyKeys::default(),
+            last_quorums: RefCell::default(),
+            next: RefCell::new(None),
+        }
+    }
+
+    /// Ends this ring. Puts in flight continue in `next`.
+    pub(crate) fn hand_over_to(&self, next: &Rc<Self>) {
+        self.next.replace(Some(next.clone()));
+        self.owners.peers.end(next.owners.peers.ring.id());
+    }
+
+    /// Runs a part of a put. Shutdown waits for it instead of cancelling it, because it has to store its hints first.
+    fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        drop(self.tasks.spawn_local(task));
+    }
+
+    /// The quorums of a request in all active layouts. During a membership change or with datacenters, 0 selects each
+    /// layout's default. Otherwise a client spells its numbers out, and 0 is refused.
+    fn quorums(&self, n: u16, r: u16, w: u16, scoped: Scoped) -> Result<Quorums, Refusal> {
+        let asked = ([n, r, w], scoped);
+        let mut last = self.last_quorums.borrow_mut();
+        if let Some((_, quorums)) = last.as_ref().filter(|(before, _)| *before == asked) {
+            return Ok(quorums.clone());
+        }
+        let ring = &self.owners.peers.ring;
+        let zero_means_default = ring.is_changing() || ring.has_datacenters();
+        let number =
+            |number: u16| if zero_means_default { unless_default(number) } else { Some(usize::from(number)) };
+        let quorums = self.quorums_of(Numbers { n: number(n), r: number(r), w: number(w) }, scoped);
+        let quorums = quorums.map_err(|error| Refusal::Invalid(error.to_string()))?;
+        *last = Some((asked, quorums.clone()));
+        Ok(quorums)
+    }
+
+    fn quorums_of(&self, asked: Numbers, scoped: Scoped) -> Result<Quorums, QuorumError> {
+        let ring = &self.owners.peers.ring;
+        if ring.has_datacenters() {
+            return Quorums::of(ring, scoped, asked, Some(self.configured));
+        }
+        let quorums = placement::quorums(ring, asked.n, asked.r, asked.w)?;
+        Ok(Quorums::of_layouts(ring, &self.at_least_configured(quorums, asked)))
+    }
+
+    /// An unspecified R or W is a majority, or the configured value if that is larger. The configured values alone
+    /// would be safe only if both layouts had the configured N.
+    fn at_least_configured(&self, quorums: Vec<Quorum>, Numbers { r, w, .. }: Numbers) -> Vec<Quorum> {
+        let configured = self.configured;
+        let raised = |quorum: Quorum| {
+            if quorum.n() != configured.n() {
+                return quorum; // The configured R and W are meant for another N.
+            }
+            let r = if r.is_none() { quorum.r().max(configured.r()) } else { quorum.r() };
+            let w = if w.is_none() { quorum.w().max(configured.w()) } else { quorum.w() };
+            Quorum::new(quorum.n(), r, w).unwrap_or(quorum)
+        };
+        quorums.into_iter().map(raised).collect()
+    }
+
+    /// The quorums of a put that continues on a new ring. Falls back to the defaults if N or W no longer fit.
+    fn quorums_again(&self, n: u16, w: u16, scoped: Scoped) -> Quorums {
+        let asked = Numbers { n: unless_default(n), r: Some(1), w: unless_default(w) };
+        let own = || self.quorums_of(Numbers::default(), scoped).expect("a ring allows its own numbers");
+        self.quorums_of(asked, scoped).unwrap_or_else(|_| own())
+    }
+
+    /// The owners of a key in a request's scope, plus the candidate stand-ins if the request is sloppy.
+    fn slots(&self, key: &[u8], quorums: &Quorums, is_sloppy: bool) -> Slots {
+        let ring = &self.owners.peers.ring;
+        let me = self.owners.peers.me;
+        Slots::of(ring, self.owners.replica.partition_of(key), quorums, is_sloppy.then_some(me))
+            .relayed_from(ring.datacenter_of(me))
+    }
+}
+
+/// Retries while the peer is on another ring. Gossip brings the stale side up to date within milliseconds.
+async fn on_one_ring<A, F: Future<Output = Result<A, OwnerAnswer>>>(
+    deadline: Instant,
+    ask: impl Fn() -> F,
+) -> Result<A, OwnerAnswer> {
+    loop {
+        match ask().await {
+            Err(OwnerAnswer::Refused(Refusal::WrongRing { .. }))
+                if Instant::now() + RING_PAUSE < deadline =>
+            {
+                sleep(RING_PAUSE).await;
+            }
+            answer => return answer,
+        }
+    }
+}
+
+/// Reports a missed quorum. If failures decided it before the deadline, owners still pending are omitted: the client
+/// would mistake them for unresponsive.
+fn quorum_missed<'a>(
+    needed: u16,
+    owners: impl Iterator<Item = (ServerIndex, Answer<&'a OwnerAnswer>)>,
+    stand_ins: Vec<StandIn>,
+    times: Times,
+) -> Failure {
+    let is_over = Instant::now() >= times.deadline.regular;
+    let part = |(server, answer)| match answer {
+        Answer::Waiting if is_over => Some((server, OwnerAnswer::TimedOut)),
+        Answer::Waiting => None,
+        Answer::Ok => Some((server, OwnerAnswer::Ok)),
+        Answer::Failed(reason) => Some((server, OwnerAnswer::clone(reason))),
+    };
+    let owners = owners.filter_map(part).collect();
+    let waited_ms = u32::try_from(times.start.elapsed().as_millis()).unwrap_or(u32::MAX);
+    Failure::Quorum(QuorumMissed { needed, owners, waited_ms, stand_ins })
+}
+
+/// In a message, an N, R or W of 0 asks for the default.
+fn unless_default(number: u16) -> Option<usize> {
+    if number == 0 { None } else { Some(usize::from(number)) }
+}
+
+fn number(servers: usize) -> u16 {
+    u16::try_from(servers).unwrap_or(u16::MAX)
+}
+
+fn stand_ins(slots: impl Iterator<Item = (ServerIndex, ServerIndex)>) -> Vec<StandIn> {
+    slots.map(|(owner, server)| StandIn { server, owner }).collect()
+}

@@ -1,0 +1,95 @@
+//! The relay: an owner that takes records from another datacenter, and spreads them to the other owners in its own.
+//!
+//! It answers when they have acknowledged, or after a short wait. From then on it is like a coordinator that has
+//! answered its client: each owner gets the records or a hint, unless the relay crashes first.
+//!
+//! A record that waits here is in use for tombstone GC, and ends the watches of its key. Otherwise it could reach an
+//! owner after its tombstone was collected.
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Lease;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::replica::{Entry, ReplicaAnswer};
+use dkvs_replica::{Merged, ReplicaError, WriteOptions};
+use futures::future::{join_all, maybe_done};
+use tokio::time::{Instant, sleep};
+
+use super::hints::UndeliveredWrite;
+use super::{CALL_LEN, Coordinator};
+use crate::shared::owners::{Relayed, len_of, without_digests};
+
+/// How long the answer waits for other owners after the relay's own commit.
+const PATIENCE: Duration = Duration::from_millis(50);
+
+impl Coordinator {
+    pub(crate) async fn relay(
+        self: Rc<Self>,
+        from: SocketAddr,
+        entries: Vec<Entry>,
+        options: WriteOptions,
+        lease: Lease,
+        reply: impl FnOnce(Result<ReplicaAnswer, Refusal>),
+    ) {
+        let owners = &self.owners;
+        let replica = &self.owners.replica;
+        let _in_use: Vec<_> =
+            entries.iter().map(|entry| replica.in_use().begin_passing_on(&entry.key)).collect();
+        let shares = owners.near_shares(&entries, options.copies);
+        let permit = self.background_bytes.try_take(shares.len() * CALL_LEN + len_of(&entries));
+        let entries = without_digests(entries);
+        // The own merge checks lease and records first.
+        let Merged { missed, commit } = match owners.merge_received(from, &entries, options, &lease).await {
+            Ok(merged) => merged,
+            Err(error) => return reply(Err(error.refusal())),
+        };
+        let relayed = RefCell::new(Relayed { holders: vec![owners.peers.me], missed });
+        let pass_on = |(owner, share)| self.pass_on(owner, share, options, &relayed);
+        let mut spread = pin!(maybe_done(join_all(shares.into_iter().map(pass_on))));
+        let mut own = pin!(replica.done(commit));
+        let own = tokio::select! {
+            biased;
+            () = &mut spread => own.await,
+            own = &mut own => own,
+        };
+        tokio::select! {
+            biased;
+            () = &mut spread => {}
+            // Without the budget, the sender waits. That is backpressure.
+            () = sleep(PATIENCE), if permit.is_some() => {}
+        }
+        let Relayed { holders, missed } = relayed.take();
+        reply(
+            own.map(|()| ReplicaAnswer::Relayed { holders, missed })
+                .map_err(|error| ReplicaError::from(error).refusal()),
+        );
+        spread.await;
+    }
+
+    async fn pass_on(
+        self: &Rc<Self>,
+        owner: ServerIndex,
+        share: Vec<Entry>,
+        options: WriteOptions,
+        relayed: &RefCell<Relayed>,
+    ) {
+        let since = Instant::now();
+        if self.owners.peers.is_up(owner) {
+            let merged = self.owners.merge_many(owner, share.clone(), options, since + self.owners.call_max);
+            if let Some(Ok(missed)) = self.stopping.run_until_cancelled(merged).await {
+                let relayed = &mut *relayed.borrow_mut();
+                relayed.holders.push(owner);
+                return relayed.missed.extend(missed);
+            }
+        }
+        let keep = |Entry { key, record }| {
+            self.clone().store_hint_retrying(UndeliveredWrite { key, record, options, since }, owner)
+        };
+        join_all(share.into_iter().map(keep)).await;
+    }
+}

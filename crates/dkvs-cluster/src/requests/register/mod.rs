@@ -1,0 +1,206 @@
+//! Registers: linearizable keys, by CASPaxos. [`dkvs_core::register`] has the idea and the rules.
+//!
+//! ```text
+//!   Propose ──> queue ──> proposer ──> votes ──> acceptor      here, and on the other owners
+//!   ReadRegisters ─────────────────────────────> acceptor
+//! ```
+//! - [`queue`] admits commands, and lines them up by key. Those that wait together share a proposal.
+//! - [`proposer`] drives the two phases, [`apply`] runs the commands, and [`votes`] sends the phases in batches.
+//! - [`backpressure`] paces long states, and [`overtime`] lets commands wait for slow owners.
+//! - [`acceptor`] answers proposers and direct reads.
+//! - [`repropose`] has a state accepted again. That is the only repair: [`crate::background::anti_entropy`] and
+//!   [`sweep`] use it.
+//! - [`sweep`] expires values, collects tombstones and repairs corruption.
+//! - [`pages`] moves and collects the pages of large collections.
+//! - [`rollback`] keeps a disk that has lost votes from casting more.
+//!
+//! A [`Registers`] belongs to one ring. A new view ends its rounds and its commands, and clients repeat those.
+
+mod queue;
+
+mod proposer;
+
+mod backpressure;
+
+mod overtime;
+
+mod apply;
+
+mod votes;
+
+mod acceptor;
+
+mod pages;
+
+mod repropose;
+
+mod sweep;
+
+mod evict;
+
+mod rollback;
+
+pub(crate) mod metrics;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::limits::KEY_LEN_MAX;
+use dkvs_core::membership::view::DiskId;
+use dkvs_core::register::DATABASES;
+use dkvs_core::register::clocks::Time;
+use dkvs_core::register::proposer::Rounds;
+use dkvs_core::register::state::EXPIRY_GRACE_MS;
+use dkvs_core::ring::groups::Group;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::register::VoteCount;
+use dkvs_replica::membership::Views;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::metrics::RegisterMetrics;
+use self::pages::catch_up::CatchUps;
+pub(crate) use self::pages::largest::Largest;
+pub(crate) use self::queue::decode;
+use self::queue::{Queue, QueuedCommand};
+use self::rollback::DiskCheck;
+use self::votes::VoteOutbox;
+use crate::config::ServerConfig;
+use crate::shared::cluster_clock::ClusterClock;
+use crate::shared::owners::Owners;
+
+/// Timeout of a call to another server.
+const CALL_MAX: Duration = Duration::from_secs(2);
+
+/// This server's part in registers, on one ring.
+pub(crate) struct Registers {
+    owners: Rc<Owners>,
+    views: Rc<Views>,
+    config: Rc<ServerConfig>,
+    metrics: Arc<RegisterMetrics>,
+    clock: Arc<ClusterClock>,
+    /// As in the coordinator: shutdown cancels the tasks with `stopping`, and waits for them.
+    tasks: TaskTracker,
+    stopping: CancellationToken,
+    rounds: RefCell<Rounds>,
+    /// The registers that have a task.
+    queues: RefCell<BTreeMap<Bytes, Queue>>,
+    /// The reproposals that are on their way to distant owners, with the commands that have joined them.
+    crossing: RefCell<BTreeMap<Bytes, Vec<QueuedCommand>>>,
+    /// Indexed by `ServerIndex`.
+    outboxes: Vec<VoteOutbox>,
+    disk_check: DiskCheck,
+    catch_ups: CatchUps,
+    start: Instant,
+}
+
+impl Registers {
+    pub(crate) fn new(
+        owners: Rc<Owners>,
+        views: Rc<Views>,
+        config: Rc<ServerConfig>,
+        metrics: Arc<RegisterMetrics>,
+        clock: Arc<ClusterClock>,
+        tasks: TaskTracker,
+        stopping: CancellationToken,
+    ) -> Self {
+        Self {
+            outboxes: owners.peers.ring.servers().iter().map(|_| VoteOutbox::default()).collect(),
+            disk_check: DiskCheck::new(&owners.peers.ring, &views.view()),
+            catch_ups: CatchUps::new(config.repair_bytes_per_s_max),
+            owners,
+            views,
+            config,
+            metrics,
+            clock,
+            tasks,
+            stopping,
+            rounds: RefCell::default(),
+            queues: RefCell::default(),
+            crossing: RefCell::default(),
+            start: Instant::now(),
+        }
+    }
+
+    /// The background work, until dropped.
+    pub(crate) async fn run(self: Rc<Self>) {
+        let others = async {
+            self.confirm_disk().await;
+            tokio::join!(biased; self.tell_counter(), self.repair_corrupt(), self.sweep());
+        };
+        tokio::join!(biased; self.publish_totals(), self.maintain_pages(), others);
+    }
+
+    /// Fails unless the ring has registers, and this server is still on it. Call it again after every wait.
+    pub(crate) fn check(&self) -> Result<(), Refusal> {
+        let peers = &self.owners.peers;
+        peers.check()?;
+        let refusal = || Refusal::Invalid("registers need all servers to have met, with protocol 2".into());
+        if peers.ring.features().has_registers() { Ok(()) } else { Err(refusal()) }
+    }
+
+    /// The cluster's time. `None` while other servers have yet to tell their clocks.
+    pub(crate) fn confirmed_time(&self) -> Option<Time> {
+        self.clock.confirmed_time(&self.owners.peers)
+    }
+
+    /// Every proposer takes a value that expires before this time for expired. 0 while the time is not known.
+    pub(crate) fn expired_before(&self) -> WallMs {
+        self.confirmed_time().map_or(0, |time| time.earliest.saturating_sub(EXPIRY_GRACE_MS))
+    }
+
+    pub(crate) fn group(&self, name: &[u8]) -> &Group {
+        self.owners.peers.ring.group(self.owners.replica.partition_of_register(name))
+    }
+
+    /// The group of a register that this server owns.
+    fn own_group(&self, name: &[u8]) -> Result<&Group, Refusal> {
+        check_name(name)?;
+        Some(self.group(name))
+            .filter(|group| group.owners.contains(&self.owners.peers.me))
+            .ok_or(Refusal::NotOwner)
+    }
+
+    /// The first owner that is able to propose, as far as this server knows.
+    fn proposer(&self, group: &Group) -> Option<ServerIndex> {
+        let peers = &self.owners.peers;
+        let is_able = |&owner: &ServerIndex| {
+            owner == peers.me || peers.is_up(owner) && !self.outboxes[owner.as_usize()].is_suspected.get()
+        };
+        group.owners.iter().copied().find(is_able)
+    }
+
+    fn vote_count(&self) -> VoteCount {
+        VoteCount { disk: self.disk(), count: self.owners.replica.vote_counter() }
+    }
+
+    /// A server that has not been able to store its disk id cannot store votes either.
+    fn disk(&self) -> DiskId {
+        self.views.known_disk().unwrap_or(DiskId::from_bits(0))
+    }
+
+    fn call_deadline(&self) -> Instant {
+        Instant::now() + CALL_MAX
+    }
+
+    fn spawn(&self, work: impl Future<Output = ()> + 'static) {
+        self.tasks.spawn_local(self.stopping.clone().run_until_cancelled_owned(work));
+    }
+}
+
+pub(crate) fn check_name(name: &[u8]) -> Result<(), Refusal> {
+    match name.split_first() {
+        Some((_, key)) if key.len() > KEY_LEN_MAX => {
+            Err(Refusal::TooLong { what: "key".into(), len: key.len() as u64, len_max: KEY_LEN_MAX as u64 })
+        }
+        Some((db, _)) if *db < DATABASES => Ok(()),
+        Some(_) | None => Err(Refusal::Invalid(format!("registers are in databases 0 to {}", DATABASES - 1))),
+    }
+}

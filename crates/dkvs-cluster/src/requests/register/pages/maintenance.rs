@@ -1,0 +1,123 @@
+//! Runs the sweeps that are due, and keeps track of the largest collection.
+//!
+//! Sweeps are not slowed down for clients. Their work is in proportion to the clients' changes, and must keep up.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_replica::ReplicaError;
+use dkvs_replica::registers::Swept;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::largest::Largest;
+use crate::requests::register::Registers;
+
+const TICK: Duration = Duration::from_millis(500);
+
+/// A sweep waits this long after its beginning. So a tree that was held can be read for this long without a pin.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// Most sweeps that have begun, and most that read and delete at a time.
+const BEGUN_MAX: usize = 8_192;
+const WORKING_MAX: usize = 16;
+
+/// The pause after a sweep that has failed.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// The sweeps under way. Dropping it stops them.
+struct Sweeps {
+    /// Each returns its register.
+    tasks: JoinSet<Bytes>,
+    names: BTreeSet<Bytes>,
+    turns: Rc<Semaphore>,
+    /// The last name that was read from the index.
+    cursor: Bytes,
+}
+
+impl Registers {
+    /// Runs until dropped. A server without large collections reads nothing after the first tick.
+    pub(in crate::requests::register) async fn maintain_pages(self: &Rc<Self>) {
+        if !self.has_pages() {
+            return;
+        }
+        let replica = &self.owners.replica;
+        let turns = Rc::new(Semaphore::new(WORKING_MAX));
+        let mut sweeps =
+            Sweeps { tasks: JoinSet::new(), names: BTreeSet::new(), turns, cursor: Bytes::new() };
+        let mut has_news = true;
+        loop {
+            sleep(TICK).await;
+            replica.release_pins();
+            has_news |= replica.take_page_news();
+            while let Some(Ok(name)) = sweeps.tasks.try_join_next() {
+                sweeps.names.remove(&name);
+                has_news = true;
+            }
+            if has_news {
+                let is_done = self.begin_sweeps(&mut sweeps).await;
+                let largest = replica.largest_collections(1).await;
+                has_news = !matches!(is_done, Ok(true)) || largest.is_err();
+                if let Ok(largest) = largest {
+                    let len_max = self.config.page_limits.collection_len_max;
+                    self.metrics.set_largest(
+                        largest.first().map(|size| Largest::of(size, len_max)).unwrap_or_default(),
+                    );
+                }
+            }
+        }
+    }
+
+    pub(crate) fn largest_collection(&self) -> Largest {
+        self.metrics.largest()
+    }
+
+    /// Returns whether it has read the whole index.
+    async fn begin_sweeps(self: &Rc<Self>, sweeps: &mut Sweeps) -> Result<bool, ReplicaError> {
+        let is_from_start = sweeps.cursor.is_empty();
+        while sweeps.names.len() < BEGUN_MAX {
+            let names = self.owners.replica.unswept_registers(&sweeps.cursor).await?;
+            sweeps.cursor = names.last().cloned().unwrap_or_default();
+            if names.is_empty() {
+                return Ok(is_from_start);
+            }
+            for name in names.into_iter().filter(|name| sweeps.names.insert(name.clone())) {
+                sweeps.tasks.spawn_local(self.clone().sweep_pages(name, sweeps.turns.clone()));
+            }
+        }
+        Ok(false)
+    }
+
+    async fn sweep_pages(self: Rc<Self>, name: Bytes, turns: Rc<Semaphore>) -> Bytes {
+        let replica = &self.owners.replica;
+        let mut began = Instant::now();
+        let sweep = async {
+            let sweep = replica.begin_sweep(&name).await?;
+            sleep(GRACE).await;
+            let _turn = turns.acquire().await;
+            began = Instant::now();
+            replica.finish_sweep(sweep).await
+        };
+        let pause = match sweep.await {
+            Ok(Swept::Clean) => Duration::ZERO,
+            // A long pull or read makes one sweep after the other due.
+            Ok(Swept::Again) => began.elapsed(),
+            Ok(Swept::Lost(lost)) => {
+                if self.repair_pages(&name, lost).await {
+                    Duration::ZERO
+                } else {
+                    RETRY + began.elapsed()
+                }
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot sweep the pages of a collection now");
+                RETRY
+            }
+        };
+        sleep(pause).await;
+        name
+    }
+}

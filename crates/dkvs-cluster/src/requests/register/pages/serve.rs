@@ -1,0 +1,130 @@
+//! Reads of large collections, and requests for their pages.
+
+use std::cell::{Cell, RefCell};
+
+use bytes::Bytes;
+use dkvs_commands::pages::{PageMap, PageSource, Runner, prefetch};
+use dkvs_commands::{Command, Slot};
+use dkvs_core::membership::features::PAGES_PROTOCOL;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::pages::{IDS_MAX, PAGES_LEN_MAX, ReadPages, WritePages};
+use dkvs_proto::message::replica::Cause;
+use dkvs_proto::page::{Descriptor, Page, PageId};
+use dkvs_replica::ReplicaError;
+
+use super::INLINE_LEN_MAX;
+use crate::requests::register::{Registers, check_name};
+
+/// Each retransmission repeats a direct read. One that needs more bytes of pages is left to the proposer.
+const DIRECT_LEN_MAX: usize = 16 << 20;
+
+/// Collects the pages of an answer as they are read.
+struct Collector<'a> {
+    source: &'a dyn PageSource,
+    pages: RefCell<PageMap>,
+    len: Cell<usize>,
+}
+
+impl Registers {
+    /// Whether all servers know pages.
+    pub(in crate::requests::register) fn has_pages(&self) -> bool {
+        self.owners.peers.ring.features().speaks(PAGES_PROTOCOL)
+    }
+
+    /// The encoded reply to a read. `None` if that would hold up the event loop.
+    pub(in crate::requests::register) fn read_now(
+        &self,
+        name: &[u8],
+        command: &Command,
+        slot: &mut Slot,
+    ) -> Option<Bytes> {
+        if Descriptor::root_of(slot.value.as_ref()).is_none() {
+            return Some(command.run(slot).encode());
+        }
+        self.owners.replica.with_pages_now(name, INLINE_LEN_MAX, |source| read(source, command, slot))
+    }
+
+    /// The same on a thread of the store. `None` if only the proposer can tell.
+    pub(in crate::requests::register) async fn read_slowly(
+        &self,
+        name: &[u8],
+        command: Command,
+        mut slot: Slot,
+    ) -> Option<Bytes> {
+        let reading = self
+            .owners
+            .replica
+            .with_pages(name, DIRECT_LEN_MAX, move |source| read(source, &command, &mut slot));
+        reading.await.ok().filter(|read| read.is_complete).map(|read| read.result)
+    }
+
+    /// Answers a transaction or a pull.
+    pub(crate) async fn read_pages(&self, request: ReadPages) -> Result<Vec<Page>, Refusal> {
+        let replica = &self.owners.replica;
+        let name = request.name.clone();
+        self.check().and_then(|()| check_name(&name))?;
+        if let Some(root) = request.pin {
+            // Without the pin the reader may have to begin again, which is better than not to begin.
+            let _ = replica.pin(&name, root);
+        }
+        if let Some(pages) =
+            replica.with_pages_now(&name, 2 * PAGES_LEN_MAX, |source| collect(source, &request))
+        {
+            return Ok(pages);
+        }
+        let reading = replica.with_pages(&name, usize::MAX, move |source| collect(source, &request));
+        Ok(reading.await.map_err(ReplicaError::refusal)?.result)
+    }
+
+    /// Stores a part of an upload.
+    pub(crate) async fn write_pages(
+        &self,
+        WritePages { name, root, pages }: WritePages,
+    ) -> Result<(), Refusal> {
+        self.check().and_then(|()| self.own_group(&name))?;
+        if !self.has_pages() {
+            return Err(Refusal::Invalid(
+                "a collection above 1 MiB needs all servers to speak protocol 9".into(),
+            ));
+        }
+        let replica = &self.owners.replica;
+        let store = async {
+            let pin = replica.pin(&name, root)?;
+            // After a restart or a repeated request, the pin does not know them.
+            replica
+                .lacking_pages(&pin, pages.iter().flat_map(Page::children).map(|child| child.id).collect())
+                .await?;
+            replica.admit_client()?;
+            Ok(replica.done(replica.store_pages(&pin, &pages, Cause::Put)?).await?)
+        };
+        store.await.map_err(ReplicaError::refusal)
+    }
+}
+
+fn read(source: &dyn PageSource, command: &Command, slot: &mut Slot) -> Bytes {
+    Runner::for_reads(source).read(command, slot).encode()
+}
+
+fn collect(source: &dyn PageSource, request: &ReadPages) -> Vec<Page> {
+    let collector = Collector { source, pages: RefCell::default(), len: Cell::new(0) };
+    for id in request.ids.iter().take(IDS_MAX) {
+        collector.page(*id);
+    }
+    prefetch(&request.prefetch, &collector);
+    collector.pages.take().into_values().collect()
+}
+
+impl PageSource for Collector<'_> {
+    fn page(&self, id: PageId) -> Option<Page> {
+        if let Some(page) = self.pages.borrow().get(&id) {
+            return Some(page.clone());
+        }
+        if self.len.get() >= PAGES_LEN_MAX {
+            return None; // The answer is full.
+        }
+        let page = self.source.page(id)?;
+        self.len.update(|len| len + page.bytes().len());
+        self.pages.borrow_mut().insert(id, page.clone());
+        Some(page)
+    }
+}

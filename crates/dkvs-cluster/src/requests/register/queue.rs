@@ -1,0 +1,358 @@
+//! Admits commands, and lines them up by register.
+//!
+//! Each register with commands has one task. It takes up to 32 of them, first come, first served, and decides them in
+//! one proposal. So a hot key costs one sync for 32 commands.
+//!
+//! A transaction *reserves* its register: the commands behind it wait until it ends, or for its time limit. Its last
+//! step skips the queue. Reservations only keep transactions from starving. Safety rests on the condition of that last
+//! step.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_commands::{Class, Command};
+use dkvs_core::causal::record::OpId;
+use dkvs_core::register::state::{COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Lease;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
+use dkvs_proto::page::Descriptor;
+use dkvs_replica::registers::Pin;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+use super::Registers;
+use crate::shared::deadline::Deadline;
+
+/// Most commands that wait for one register.
+pub(super) const WAITING_MAX: usize = 1_024;
+
+/// Most commands in one request.
+const ORDERS_MAX: usize = 128;
+
+/// The longest reservation.
+const HOLD_MAX: Duration = Duration::from_secs(2);
+
+/// The commands for one register.
+#[derive(Default)]
+pub(super) struct Queue {
+    waiting: VecDeque<QueuedCommand>,
+    holder: Option<Reservation>,
+    /// The transaction that has ended last. A retransmission of its first step must not reserve the register again.
+    ended: Option<OpId>,
+}
+
+struct Reservation {
+    op: OpId,
+    /// For a retransmission.
+    outcome: Outcome,
+    /// Dropping it wakes the task.
+    _end: oneshot::Sender<()>,
+}
+
+/// A decoded [`Action`].
+#[derive(Clone)]
+pub(super) enum Job {
+    Read(Command),
+    Change(Change),
+    /// With the command that fetches the value.
+    Reserve(OpId, Duration, &'static Command),
+    Release(OpId),
+    Repropose,
+}
+
+#[derive(Clone)]
+pub(super) struct Change {
+    pub(super) command: Command,
+    pub(super) condition: Condition,
+    pub(super) stamp: Stamp,
+    /// Whether an expiry that it sets counts from this server's time.
+    pub(super) has_own_time: bool,
+}
+
+/// A command that has no outcome yet.
+pub(super) struct QueuedCommand {
+    pub(super) job: Job,
+    /// Whether it was in a proposal, which may yet be decided.
+    pub(super) was_proposed: bool,
+    pub(super) request: Rc<Request>,
+    index: usize,
+}
+
+/// What the commands of one request share. The last of them to end sends the answer.
+pub(super) struct Request {
+    pub(super) deadline: Deadline,
+    /// The deadline with the overtime so far.
+    pub(super) due: Cell<Instant>,
+    pub(super) lease: Lease,
+    /// The owners that have failed the client.
+    pub(super) passed_over: Vec<ServerIndex>,
+    /// Keeps the trees that its commands store.
+    uploads: RefCell<Vec<Rc<Pin>>>,
+    outcomes: RefCell<Vec<Outcome>>,
+    answer: Cell<Option<OnOutcomes>>,
+    _end: oneshot::Sender<()>,
+}
+
+type OnOutcomes = Box<dyn FnOnce(Vec<Outcome>)>;
+
+impl Request {
+    fn answer(&self) {
+        if let Some(answer) = self.answer.take() {
+            answer(self.outcomes.take());
+        }
+    }
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        self.answer();
+    }
+}
+
+impl Queue {
+    /// The outcome for a transaction that asks for its reservation again. `None` if the request is new.
+    fn outcome_if_repeated(&self, op: OpId) -> Option<Outcome> {
+        if let Some(holder) = &self.holder
+            && holder.op == op
+        {
+            return Some(holder.outcome.clone());
+        }
+        if self.ended == Some(op) {
+            return Some(Outcome::Late); // Nobody would release a second reservation.
+        }
+        None
+    }
+}
+
+impl QueuedCommand {
+    pub(super) fn deadline(&self) -> Instant {
+        self.request.due.get()
+    }
+
+    /// `None` if it is the first copy of a change whose client may have gone elsewhere.
+    pub(super) fn job_in_time(&self) -> Option<&Job> {
+        let is_first_copy = matches!(&self.job, Job::Change(change) if !change.stamp.is_repeated);
+        if is_first_copy && !self.request.lease.holds() {
+            return None;
+        }
+        Some(&self.job)
+    }
+
+    /// The bytes that it may add to the register.
+    pub(super) fn carried_len(&self) -> usize {
+        if let Job::Change(change) = &self.job { change.command.carried_len() } else { 0 }
+    }
+
+    pub(super) fn is_reproposal(&self) -> bool {
+        matches!(self.job, Job::Repropose)
+    }
+}
+
+impl Job {
+    fn transaction(&self) -> Option<OpId> {
+        match self {
+            Self::Change(change) => Some(change.stamp.op),
+            Self::Reserve(op, ..) | Self::Release(op) => Some(*op),
+            Self::Read(_) | Self::Repropose => None,
+        }
+    }
+}
+
+impl Registers {
+    /// Takes a request. It is answered when all its commands have ended, or at its deadline.
+    pub(crate) fn propose(
+        self: &Rc<Self>,
+        Propose { passed_over, timeout_ms, orders: commands, .. }: Propose,
+        lease: Lease,
+        answer: impl FnOnce(Vec<Outcome>) + 'static,
+    ) {
+        if commands.len() > ORDERS_MAX {
+            return answer(Vec::new());
+        }
+        for outbox in passed_over.iter().filter_map(|owner| self.outboxes.get(owner.as_usize())) {
+            outbox.is_suspected.set(true);
+        }
+        let deadline = Deadline::new(Instant::now(), timeout_ms, self.config.timeout_max, &lease);
+        let due = Cell::new(deadline.regular);
+        let outcomes = RefCell::new(vec![Outcome::Interrupted; commands.len()]);
+        let (_end, ended) = oneshot::channel();
+        let request = Rc::new(Request {
+            deadline,
+            due,
+            lease,
+            passed_over,
+            uploads: RefCell::default(),
+            outcomes,
+            answer: Cell::new(Some(Box::new(answer))),
+            _end,
+        });
+        let is_batch = commands.len() > 1;
+        let mut waits = false;
+        for (index, Order { name, action }) in commands.into_iter().enumerate() {
+            match self.admit(&name, action, &request) {
+                Ok(job) => {
+                    waits |= self.enqueue(
+                        name,
+                        QueuedCommand { job, was_proposed: false, request: request.clone(), index },
+                    );
+                }
+                Err(outcome) => request.outcomes.borrow_mut()[index] = outcome,
+            }
+        }
+        if is_batch && waits {
+            // A command behind a long queue must not make the others miss their deadline.
+            let lease = request.lease.clone();
+            let request = Rc::downgrade(&request);
+            self.spawn(async move {
+                if deadline.run(&lease, ended).await.is_none()
+                    && let Some(request) = request.upgrade()
+                {
+                    request.answer();
+                }
+            });
+        }
+    }
+
+    fn admit(&self, name: &Bytes, action: Action, request: &Request) -> Result<Job, Outcome> {
+        self.check().and_then(|()| self.owners.replica.check_voting()).map_err(Outcome::Refused)?;
+        let group = self.own_group(name).map_err(Outcome::Refused)?;
+        if let Some(other) = self.proposer(group).filter(|proposer| *proposer != self.owners.peers.me) {
+            return Err(Outcome::Elsewhere(other));
+        }
+        if self.should_yield(group, &request.passed_over) {
+            return Err(Outcome::Refused(Refusal::NoVote));
+        }
+        let now = self.confirmed_time().ok_or(Outcome::Refused(Refusal::NoVote))?.now;
+        let change = |command: Bytes, condition, stamp: Stamp, has_own_time| {
+            let ahead_ms = stamp.sent_ms.saturating_sub(now);
+            // Servers that agree on the time may still differ by the grace, and so may their front ends.
+            if ahead_ms > self.config.clock_skew_ms_max.max(EXPIRY_GRACE_MS) {
+                let ahead_s = ahead_ms / 1_000;
+                let reason = format!("the client's clock is {ahead_s} s ahead of the servers': set it right");
+                return Err(Outcome::Refused(Refusal::Invalid(reason)));
+            }
+            let command = decode(&command, Class::Short).map_err(Outcome::Refused)?;
+            if let Some(root) = Descriptor::root_of(command.stored_value()) {
+                // The client goes on to an owner that has got all of its upload.
+                let pin =
+                    self.owners.replica.whole_pin(name, root).ok_or(Outcome::Refused(Refusal::NoVote))?;
+                request.uploads.borrow_mut().push(pin);
+            }
+            Ok(Job::Change(Change { command, condition, stamp, has_own_time }))
+        };
+        let hold = |hold_ms: u16| Duration::from_millis(hold_ms.into()).min(HOLD_MAX);
+        Ok(match action {
+            Action::Read(command) => Job::Read(decode(&command, Class::Read).map_err(Outcome::Refused)?),
+            Action::Change { command, condition, stamp } => change(command, condition, stamp, true)?,
+            Action::Commit { command, version, stamp, has_your_time } => {
+                change(command, Condition::Unchanged(version), stamp, has_your_time)?
+            }
+            Action::Reserve { op, hold_ms } => Job::Reserve(op, hold(hold_ms), &Command::Fetch),
+            Action::ReserveStored { op, hold_ms } => Job::Reserve(op, hold(hold_ms), &Command::FetchStored),
+            Action::Release(op) => Job::Release(op),
+            Action::Settle => Job::Repropose,
+        })
+    }
+
+    /// Returns whether other commands are before it.
+    fn enqueue(self: &Rc<Self>, name: Bytes, command: QueuedCommand) -> bool {
+        let mut queues = self.queues.borrow_mut();
+        let queue = queues.entry(name);
+        let waits = matches!(queue, Entry::Occupied(_));
+        let queue = match queue {
+            Entry::Occupied(queue) => queue.into_mut(),
+            Entry::Vacant(queue) => {
+                self.spawn(self.clone().serve(queue.key().clone()));
+                queue.insert(Queue::default())
+            }
+        };
+        let is_its = |holder: &Reservation| command.job.transaction() == Some(holder.op);
+        if let Job::Reserve(op, ..) = command.job
+            && let Some(outcome) = queue.outcome_if_repeated(op)
+        {
+            self.end(command, outcome);
+            return false;
+        }
+        let ended = queue.holder.take_if(|holder| is_its(holder)).map(|holder| holder.op);
+        queue.ended = ended.or(queue.ended);
+        if matches!(command.job, Job::Release(_)) {
+            self.end(command, Outcome::Done { version: 0, reply: Bytes::new() });
+        } else if ended.is_some() {
+            queue.waiting.push_front(command);
+        } else if queue.waiting.len() < WAITING_MAX {
+            queue.waiting.push_back(command);
+            self.metrics.waiting.set(queue.waiting.len());
+        } else {
+            self.metrics.waiting.was_full();
+            self.end(command, Outcome::Refused(Refusal::Overloaded));
+        }
+        waits
+    }
+
+    /// Decides a register's commands until none is left.
+    async fn serve(self: Rc<Self>, name: Bytes) {
+        while let Some(mut commands) = self.take(&name) {
+            self.join_reproposal(&name, &mut commands);
+            if let Some((hold, ended)) = self.decide(&name, commands).await {
+                let _ = timeout(hold, ended).await;
+            }
+        }
+    }
+
+    /// The commands of the next proposal. A reservation comes last.
+    fn take(&self, name: &[u8]) -> Option<Vec<QueuedCommand>> {
+        let mut queues = self.queues.borrow_mut();
+        let Some(Queue { waiting, holder, .. }) =
+            queues.get_mut(name).filter(|queue| !queue.waiting.is_empty())
+        else {
+            queues.remove(name);
+            return None;
+        };
+        *holder = None;
+        let reserve =
+            waiting.iter().take(COMMANDS_MAX).position(|command| matches!(command.job, Job::Reserve(..)));
+        let commands =
+            waiting.drain(..reserve.map_or(COMMANDS_MAX.min(waiting.len()), |at| at + 1)).collect();
+        self.metrics.waiting.set(waiting.len());
+        Some(commands)
+    }
+
+    /// Reserves a register. The result completes when the transaction ends.
+    pub(super) fn reserve(&self, name: &[u8], op: OpId, outcome: Outcome) -> oneshot::Receiver<()> {
+        let (_end, ended) = oneshot::channel();
+        if let Some(queue) = self.queues.borrow_mut().get_mut(name) {
+            queue.holder = Some(Reservation { op, outcome, _end });
+        }
+        ended
+    }
+
+    /// Stores a command's outcome, and drops it. Dropping the last command of a request sends the answer.
+    pub(super) fn end(&self, command: QueuedCommand, mut outcome: Outcome) {
+        if let Outcome::NoQuorum { was_proposed, .. } = &mut outcome {
+            *was_proposed = command.was_proposed;
+        } else if command.was_proposed && matches!(outcome, Outcome::Refused(_) | Outcome::Late) {
+            outcome = Outcome::Interrupted;
+        }
+        if matches!(command.job, Job::Read(_) | Job::Change(..)) {
+            self.metrics.count(&outcome);
+        }
+        // The request may have been answered at its deadline.
+        if let Some(slot) = command.request.outcomes.borrow_mut().get_mut(command.index) {
+            *slot = outcome;
+        }
+    }
+}
+
+/// Decodes a command that must be of this class.
+pub(crate) fn decode(bytes: &[u8], class: Class) -> Result<Command, Refusal> {
+    let fits = |command: &Command| command.class() == class;
+    let unknown =
+        || Refusal::Invalid("the server does not know this command: is it of an older release?".into());
+    Command::decode(bytes).filter(fits).ok_or_else(unknown)
+}

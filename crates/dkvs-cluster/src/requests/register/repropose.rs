@@ -1,0 +1,190 @@
+//! Repairs registers: has their proposers write the newest state to all owners again, under a new ballot.
+//!
+//! A state that one owner holds may never have been decided. Copying it from owner to owner could put it on a majority
+//! without a promise, and a read would show what the next proposal misses. So every repair is a proposal.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::register::proposer::Tally;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{CallOptions, Lease};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::register::{Action, Order, Outcome, Propose, Settled, Voted};
+use dkvs_proto::message::{Answer, Request};
+use futures::future::join_all;
+use futures::{Stream, StreamExt};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::queue::QueuedCommand;
+use super::{CALL_MAX, Registers};
+use crate::shared::peers::Transfer;
+
+/// Registers in one request, so that the outcomes fit a datagram.
+const BATCH_LEN: usize = 16;
+
+/// Registers that are proposed at once. Each may have a megabyte.
+const AT_ONCE: usize = 4 * BATCH_LEN;
+
+impl Registers {
+    /// Has each register's state proposed again. `None` if no proposer could.
+    pub(crate) async fn repropose(self: &Rc<Self>, names: &[Bytes]) -> Vec<Option<Settled>> {
+        let mut settled = Vec::with_capacity(names.len());
+        while let rest @ [first, ..] = &names[settled.len()..] {
+            let rest = &rest[..rest.len().min(AT_ONCE)];
+            settled.extend(match self.distant_owners(first)[..] {
+                [] => self.repropose_some(rest, CALL_MAX).await,
+                ref distant => self.repropose_across(distant, rest).await,
+            });
+        }
+        settled
+    }
+
+    fn distant_owners(&self, name: &[u8]) -> Vec<ServerIndex> {
+        let peers = &self.owners.peers;
+        let is_distant =
+            |&owner: &ServerIndex| owner != peers.me && peers.is_distant(owner) && peers.is_up(owner);
+        self.group(name).owners.iter().copied().filter(is_distant).collect()
+    }
+
+    /// Has the first registers proposed again, as many as the path to their `distant` owners takes at a time.
+    async fn repropose_across(
+        self: &Rc<Self>,
+        distant: &[ServerIndex],
+        names: &[Bytes],
+    ) -> Vec<Option<Settled>> {
+        let peers = &self.owners.peers;
+        let window = peers.window(distant[0]);
+        // Each of these owners gets its own copy.
+        let count = (window.records_per_message() / distant.len()).clamp(1, names.len());
+        // Their lengths are only a guess.
+        let work_max = peers.fetch_max(distant[0], CALL_MAX);
+        let transfer = Transfer { to: distant[0], len: window.len_of(count * distant.len()), work_max };
+        let repropose = self.repropose_some(&names[..count], work_max);
+        let settled = peers.transfer_indirectly(transfer, repropose).await;
+        let lengths = settled.iter().flatten().map(|settled| settled.len as usize);
+        window.saw_records(lengths.clone().count(), lengths.sum());
+        settled
+    }
+
+    /// Asks each register's first owner that is up, and the next one if that cannot propose. One that is only slow is
+    /// not passed over, because a rival would make it slower.
+    async fn repropose_some(self: &Rc<Self>, names: &[Bytes], time_max: Duration) -> Vec<Option<Settled>> {
+        let peers = &self.owners.peers;
+        let mut settled = vec![None; names.len()];
+        let mut is_open = vec![true; names.len()];
+        for rank in 0.. {
+            // By the owner to ask, and the owners before it.
+            let mut batches: BTreeMap<&[ServerIndex], Vec<usize>> = BTreeMap::new();
+            for (index, name) in names.iter().enumerate().filter(|(index, _)| is_open[*index]) {
+                if let Some(owners) = self.group(name).owners.get(..=rank) {
+                    batches.entry(owners).or_default().push(index);
+                }
+            }
+            if batches.is_empty() || self.check().is_err() {
+                break;
+            }
+            batches.retain(|owners, _| owners[rank] == peers.me || peers.is_up(owners[rank]));
+            let asked = batches.iter().flat_map(|(owners, indices)| {
+                indices.chunks(BATCH_LEN).map(async |indices| {
+                    let command =
+                        |&index: &usize| Order { name: names[index].clone(), action: Action::Settle };
+                    let commands = indices.iter().map(command).collect();
+                    (indices, self.submit_to(owners[rank], &owners[..rank], commands, time_max).await)
+                })
+            });
+            for (indices, outcomes) in join_all(asked).await {
+                for &index in indices {
+                    is_open[index] = false;
+                }
+                for (&index, outcome) in indices.iter().zip(outcomes) {
+                    is_open[index] = matches!(
+                        outcome,
+                        Outcome::Refused(_) | Outcome::NoQuorum { .. } | Outcome::Elsewhere(_)
+                    );
+                    settled[index] = if let Outcome::Settled(state) = outcome { Some(state) } else { None };
+                }
+            }
+        }
+        settled
+    }
+
+    /// Ends the commands that want a state proposed again, once all owners that are up have answered too.
+    pub(super) fn answer_reproposals(
+        self: &Rc<Self>,
+        name: &Bytes,
+        tally: &Tally,
+        mut votes: impl Stream<Item = (ServerIndex, Voted)> + Unpin + 'static,
+        mut settled: Settled,
+        mut commands: Vec<QueuedCommand>,
+    ) {
+        let peers = &self.owners.peers;
+        let is_awaited =
+            |&owner: &ServerIndex| !tally.has_heard(owner) && (owner == peers.me || peers.is_up(owner));
+        let mut awaited: Vec<_> = self.group(name).owners.iter().copied().filter(is_awaited).collect();
+        let deadline = commands.iter().map(QueuedCommand::deadline).min().unwrap_or_else(Instant::now);
+        settled.holders.extend(tally.voters());
+        if awaited.iter().any(|&owner| owner != peers.me && peers.is_distant(owner)) {
+            self.crossing.borrow_mut().entry(name.clone()).or_default();
+        }
+        let registers = self.clone();
+        let name = name.clone();
+        self.spawn(async move {
+            while !awaited.is_empty()
+                && let Ok(Some((owner, voted))) = timeout_at(deadline, votes.next()).await
+            {
+                awaited.retain(|other| *other != owner);
+                if voted == Voted::Accepted {
+                    settled.holders.push(owner);
+                }
+            }
+            commands.extend(registers.crossing.borrow_mut().remove(&name).unwrap_or_default());
+            for command in commands {
+                registers.end(command, Outcome::Settled(settled.clone()));
+            }
+        });
+    }
+
+    /// While a reproposal is on its way to distant owners, every pair of owners finds a difference, and asks for
+    /// another one. Takes such commands out, to share the outcome of the first.
+    pub(super) fn join_reproposal(&self, name: &[u8], commands: &mut Vec<QueuedCommand>) {
+        if let Some(joined) = self.crossing.borrow_mut().get_mut(name) {
+            joined.extend(commands.extract_if(.., |command| command.is_reproposal()));
+        }
+    }
+
+    /// Gives commands to a proposer, as a client would.
+    pub(super) async fn submit_to(
+        self: &Rc<Self>,
+        owner: ServerIndex,
+        before: &[ServerIndex],
+        commands: Vec<Order>,
+        time_max: Duration,
+    ) -> Vec<Outcome> {
+        let peers = &self.owners.peers;
+        let timeout_ms = u32::try_from(time_max.as_millis()).unwrap_or(u32::MAX);
+        let propose = Propose {
+            ring: peers.ring.id(),
+            owner,
+            passed_over: before.to_vec(),
+            timeout_ms,
+            orders: commands,
+        };
+        if owner == peers.me {
+            let (answer, answered) = oneshot::channel();
+            self.propose(propose, Lease::unlimited(), |outcomes| drop(answer.send(outcomes)));
+            return answered.await.unwrap_or_default();
+        }
+        let Ok(address) = peers.addresses.current(owner) else { return Vec::new() };
+        let request = Request::Client(ClientRequest::Propose(propose));
+        let options =
+            CallOptions { silence: Some(CALL_MAX), ..CallOptions::until(Instant::now() + time_max) };
+        match peers.endpoint.call(address, &request, options).await {
+            Ok(Answer::Client(ClientAnswer::Proposed(outcomes))) => outcomes,
+            Ok(_) | Err(_) => Vec::new(),
+        }
+    }
+}

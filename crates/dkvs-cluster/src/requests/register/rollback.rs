@@ -1,0 +1,250 @@
+//! Keeps a disk that has lost votes from casting more.
+//!
+//! A majority that includes such a disk may have forgotten a decision. The view's disk ids expose an empty disk, but an
+//! older copy has the right id. So each disk counts its commits with votes, and the other servers store that counter:
+//!
+//! ```text
+//!   all the time:   votes carry the counter, and a server tells each rise: to its neighbors within a second,
+//!                   and to the others in turns
+//!   at the start:   ask all others for it ──> one knows a higher one: this server votes no more
+//! ```
+//! [`dkvs_core::membership::witnesses`] says whose answers a server waits for. It asks the rest when they return, and
+//! tells them no counter before: a new one would overwrite their evidence.
+//!
+//! A lone server has nobody to ask. On a new or copied disk it may be a member that has forgotten its cluster, so it
+//! waits until the members would have [told it](crate::membership).
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::time::Duration;
+
+use dkvs_core::membership::view::{DiskId, View};
+use dkvs_core::membership::witnesses::{Testimony, is_confirmed};
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::register::{RegisterAsk, VoteCount, Voting};
+use dkvs_proto::message::replica::Ask;
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::{self, select_all};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use super::Registers;
+use crate::membership::rollback_detection::witness::{Counter, check_own_disk, highest_seen};
+use crate::shared::peers::TURN_PINGS;
+
+const ASK_PAUSE: Duration = Duration::from_millis(50);
+
+/// The first questions after a start go to so many witnesses at once. They are not paced, because votes wait for them.
+const WITNESSES_AT_ONCE: usize = 8;
+
+/// Servers that start together have met by then.
+const OVERDUE_AFTER: Duration = Duration::from_secs(10);
+
+/// Until then, servers that are down may only be starting later than this one.
+const STUCK_AFTER: Duration = Duration::from_secs(3);
+
+/// The check of this server's disk, on one ring.
+pub(super) struct DiskCheck {
+    /// The servers' disks, indexed by `ServerIndex`.
+    disks: Vec<Option<DiskId>>,
+    /// Indexed by `ServerIndex`.
+    testimonies: RefCell<Vec<Testimony>>,
+    is_overdue: Cell<bool>,
+}
+
+impl DiskCheck {
+    pub(super) fn new(ring: &Ring, view: &View) -> Self {
+        Self {
+            disks: ring.servers().iter().map(|entry| view.disks.get(&entry.name).copied()).collect(),
+            testimonies: RefCell::new(vec![Testimony::Awaited; ring.servers().len()]),
+            is_overdue: Cell::new(false),
+        }
+    }
+}
+
+impl Registers {
+    /// Returns once this server is an acceptor, which may be never.
+    pub(super) async fn confirm_disk(&self) {
+        let replica = &self.owners.replica;
+        if replica.voting() == Voting::Checking && self.owners.peers.others().next().is_none() {
+            self.await_members().await;
+        } else if replica.voting() == Voting::Checking {
+            let mut heard = pin!(self.hear_witnesses());
+            if timeout(OVERDUE_AFTER, &mut heard).await.is_err() {
+                self.disk_check.is_overdue.set(true);
+                heard.await;
+            }
+        }
+        if replica.voting() != Voting::Yes {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// The witnesses that this server has long been waiting for, without voting.
+    pub(crate) fn overdue_witnesses(&self) -> Vec<ServerName> {
+        let peers = &self.owners.peers;
+        let is_overdue = self.disk_check.is_overdue.get() && self.owners.replica.voting() == Voting::Checking;
+        let missing = peers.others().filter(|&server| is_overdue && !self.has_confirmed(server));
+        missing.map(|server| peers.name(server).clone()).collect()
+    }
+
+    /// Whether the check of this disk waits for a server that is down, so that it will not end in a moment.
+    pub(super) fn is_check_stuck(&self) -> bool {
+        let peers = &self.owners.peers;
+        let is_missed = |server| !self.has_confirmed(server) && !peers.is_up(server);
+        self.start.elapsed() >= STUCK_AFTER && peers.others().any(is_missed)
+    }
+
+    /// What a server may hear of this disk's counter: nothing before it has told what it knew.
+    pub(crate) fn told_to(&self, server: ServerIndex, count: VoteCount) -> VoteCount {
+        if self.has_confirmed(server) { count } else { VoteCount { count: 0, ..count } }
+    }
+
+    /// Tells each other server the counter whenever it has risen, until dropped.
+    pub(super) async fn tell_counter(&self) {
+        let peers = &self.owners.peers;
+        let close = self.close_witnesses();
+        let tell = async |server| {
+            let mut told = 0;
+            if !close.contains(&server) && self.has_confirmed(server) {
+                sleep(peers.until_turn(server, self.config.ping_interval * TURN_PINGS)).await;
+            }
+            while self.owners.replica.voting() == Voting::Yes {
+                if peers.is_up(server) && self.seek_confirmation(server).await {
+                    let count = self.vote_count();
+                    if count.count > told {
+                        let ask = Ask::Register(RegisterAsk::Count(count));
+                        told =
+                            peers.ask(server, ask, self.call_deadline()).await.map_or(told, |_| count.count);
+                    }
+                }
+                let interval = self.config.ping_interval;
+                let is_urgent = close.contains(&server) || !self.has_confirmed(server);
+                sleep(if is_urgent { interval } else { peers.until_turn(server, interval * TURN_PINGS) })
+                    .await;
+            }
+        };
+        join_all(peers.others().map(tell)).await;
+    }
+
+    /// The check of a lone server. Its neighbors ping a member once in an interval, and then tell it their view.
+    async fn await_members(&self) {
+        let Self { owners, config, .. } = self;
+        if owners.replica.may_be_copy() || owners.replica.vote_counter_due() == 0 {
+            sleep((config.ping_interval * 3 / 2).saturating_sub(owners.peers.now())).await;
+        }
+        if self.check().is_ok() {
+            owners.replica.confirm_lone_disk();
+        }
+    }
+
+    /// Asks all other servers until they have confirmed the disk, or one has shown that it lacks votes.
+    async fn hear_witnesses(&self) {
+        let peers = &self.owners.peers;
+        let replica = &self.owners.replica;
+        let testimonies = &self.disk_check.testimonies;
+        let first_round = &Semaphore::new(WITNESSES_AT_ONCE);
+        let attempts = |server: ServerIndex| {
+            Box::pin(stream::unfold(None, move |last| async move {
+                let _permit = match last {
+                    Some(Testimony::Confirms) => return None,
+                    Some(Testimony::Awaited | Testimony::Absent) => {
+                        sleep(peers.stretched(server, ASK_PAUSE)).await;
+                        peers.visit(server).await
+                    }
+                    None if peers.is_large() && !peers.is_neighbor(server) => {
+                        first_round.acquire().await.ok()
+                    }
+                    None => None,
+                };
+                let testimony = self.testimony_of(server).await;
+                testimonies.borrow_mut()[server.as_usize()] = testimony;
+                Some(((), Some(testimony)))
+            }))
+        };
+        let mut attempts = select_all(peers.successors().map(attempts));
+        while attempts.next().await.is_some() && replica.voting() == Voting::Checking {
+            let all: Vec<_> = peers.others().map(|server| testimonies.borrow()[server.as_usize()]).collect();
+            if is_confirmed(&all, replica.may_be_copy()) && self.has_close_one_confirmed() {
+                return replica.confirm_counter(0);
+            }
+        }
+    }
+
+    /// Whether a server has confirmed the disk. If not, it is asked in the background.
+    async fn seek_confirmation(&self, server: ServerIndex) -> bool {
+        self.has_confirmed(server) || {
+            let _visit = self.owners.peers.visit(server).await;
+            self.testimony_of(server).await == Testimony::Confirms
+        }
+    }
+
+    /// Asks a witness, unless it has confirmed already. Ends this server's vote if the witness knows of lost ones.
+    async fn testimony_of(&self, server: ServerIndex) -> Testimony {
+        if !self.has_confirmed(server)
+            && let Err(testimony) = self.hear_witness(server).await
+        {
+            return testimony;
+        }
+        if self.has_confirmed(server) { Testimony::Confirms } else { Testimony::Absent }
+    }
+
+    async fn hear_witness(&self, server: ServerIndex) -> Result<(), Testimony> {
+        let peers = &self.owners.peers;
+        let replica = &self.owners.replica;
+        let silence = |reason| match reason {
+            OwnerAnswer::Refused(Refusal::Overloaded) => Testimony::Awaited,
+            OwnerAnswer::Refused(_)
+            | OwnerAnswer::TimedOut
+            | OwnerAnswer::NoStream { .. }
+            | OwnerAnswer::Closed
+            | OwnerAnswer::Ok => Testimony::Absent,
+        };
+        let ask_counter =
+            async || highest_seen(peers, server, Counter::Votes, self.disk()).await.map_err(silence);
+        let heard = ask_counter().await?;
+        if heard > replica.vote_counter_due() {
+            replica.lose_vote();
+            return Err(Testimony::Absent);
+        }
+        check_own_disk(peers, server).await.map_err(silence)?;
+        // The server may have got that disk only since it told the counter.
+        if ask_counter().await? != heard {
+            return Err(Testimony::Awaited);
+        }
+        if let Some(disk) = self.disk_check.disks[server.as_usize()] {
+            replica.hear_witness(disk, heard);
+        }
+        Ok(())
+    }
+
+    /// The servers that are told each rise at once: the neighbors, and more until they are on two other machines.
+    fn close_witnesses(&self) -> BTreeSet<ServerIndex> {
+        let peers = &self.owners.peers;
+        let mut hosts = BTreeSet::from([peers.name(peers.me).host()]);
+        let elsewhere = peers
+            .neighbors()
+            .chain(peers.successors())
+            .filter(|&server| hosts.insert(peers.name(server).host()));
+        elsewhere.take(2).chain(peers.neighbors()).collect()
+    }
+
+    /// Those on this machine may share its rollback, and count only if there is no other machine.
+    fn has_close_one_confirmed(&self) -> bool {
+        let peers = &self.owners.peers;
+        let close = self.close_witnesses();
+        let has_one_host = close.iter().all(|&server| peers.shares_host(server));
+        let counts = |server| has_one_host || !peers.shares_host(server);
+        close.len() == peers.others().count()
+            || close.into_iter().any(|server| counts(server) && self.has_confirmed(server))
+    }
+
+    fn has_confirmed(&self, server: ServerIndex) -> bool {
+        self.disk_check.disks[server.as_usize()].is_some_and(|disk| self.owners.replica.is_confirmed_by(disk))
+    }
+}

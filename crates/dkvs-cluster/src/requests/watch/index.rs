@@ -1,0 +1,120 @@
+//! Finds the sessions that watch a key, and marks it there.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeSet, HashMap};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_replica::CommitObserver;
+use dkvs_storage::Keyspace;
+use tokio::sync::Notify;
+
+use crate::shared::kind::{PerKind, RecordKind};
+
+#[derive(Default)]
+pub(super) struct Index {
+    watchers: PerKind<RefCell<Watchers>>,
+    entries: Cell<u64>,
+}
+
+/// Those of a key are in the order of their entries.
+type Watchers = HashMap<Bytes, Vec<Watcher>>;
+
+struct Watcher {
+    entry: u64,
+    marks: Rc<Marks>,
+    /// The key's number in that session.
+    id: u64,
+}
+
+/// The keys of one session that may have changed.
+#[derive(Default)]
+pub(super) struct Marks {
+    marked: RefCell<BTreeSet<u64>>,
+    /// Keys take turns from here on, so that hot ones starve no other.
+    cursor: Cell<u64>,
+    news: Notify,
+}
+
+/// Keeps a key in the index until it is dropped.
+pub(super) struct IndexEntry {
+    index: Rc<Index>,
+    keyspace: Keyspace,
+    key: Bytes,
+    number: u64,
+}
+
+impl Index {
+    pub(super) fn add(
+        self: &Rc<Self>,
+        keyspace: Keyspace,
+        key: Bytes,
+        marks: Rc<Marks>,
+        id: u64,
+    ) -> IndexEntry {
+        let number = self.entries.replace(self.entries.get() + 1);
+        let watcher = Watcher { entry: number, marks, id };
+        self.watchers(keyspace)
+            .borrow_mut()
+            .entry(key.clone())
+            .or_insert_with(|| Vec::with_capacity(1))
+            .push(watcher);
+        IndexEntry { index: self.clone(), keyspace, key, number }
+    }
+
+    fn watchers(&self, keyspace: Keyspace) -> &RefCell<Watchers> {
+        &self.watchers[RecordKind::of(keyspace)]
+    }
+}
+
+impl CommitObserver for Index {
+    fn committed(&self, keyspace: Keyspace, key: &[u8]) {
+        if let Some(sessions) = self.watchers(keyspace).borrow().get(key) {
+            for watcher in sessions {
+                watcher.marks.mark(watcher.id);
+            }
+        }
+    }
+}
+
+impl Drop for IndexEntry {
+    fn drop(&mut self) {
+        let mut watchers = self.index.watchers(self.keyspace).borrow_mut();
+        let Some(sessions) = watchers.get_mut(&self.key) else { return };
+        sessions.remove(sessions.partition_point(|watcher| watcher.entry < self.number));
+        if sessions.is_empty() {
+            watchers.remove(&self.key);
+        }
+    }
+}
+
+impl Marks {
+    pub(super) fn mark(&self, id: u64) {
+        self.marked.borrow_mut().insert(id);
+        self.news.notify_waiters();
+    }
+
+    pub(super) fn unmark(&self, id: u64) {
+        self.marked.borrow_mut().remove(&id);
+    }
+
+    pub(super) fn pop(&self) -> Option<u64> {
+        let mut marked = self.marked.borrow_mut();
+        let id = *marked.range(self.cursor.get()..).next().or(marked.first())?;
+        self.cursor.set(id.wrapping_add(1));
+        marked.take(&id)
+    }
+
+    /// Undoes [`Marks::pop`].
+    pub(super) fn put_back(&self, id: u64) {
+        self.cursor.set(id);
+        self.mark(id);
+    }
+
+    /// Waits until a key is marked.
+    pub(super) async fn any(&self) {
+        while self.marked.borrow().is_empty() {
+            self.news.notified().await;
+        }
+    }
+}

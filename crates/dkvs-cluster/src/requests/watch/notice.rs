@@ -1,0 +1,192 @@
+//! Makes a notice of this server's copy of a watched key.
+//!
+//! A copy can change without a commit: its value expires, or the checks after a start end. So reading a copy also
+//! returns when to read it next.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_commands::{Class, Command};
+use dkvs_proto::codec::encoded_len;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::{PutBody, Token};
+use dkvs_proto::message::watch::{Interest, Notice};
+use dkvs_replica::client_view::values;
+use dkvs_storage::Keyspace;
+use tokio::time::Instant;
+
+use crate::requests::key::check_key;
+use crate::requests::register::{Registers, check_name, decode};
+use crate::shared::owners::Owners;
+
+/// The pause between two looks at an unusable copy.
+const UNUSABLE_PAUSE_MS: u64 = 1_000;
+
+/// The pause between two looks at an expired value, until its bytes are dropped.
+const HIDDEN_PAUSE_MS: u64 = 5_000;
+
+/// Bounds the work that one watcher adds to each commit.
+const COMMAND_LEN_MAX: usize = 256;
+
+/// A checked [`Interest`].
+pub(super) struct Subject {
+    /// For a register, its name.
+    pub(super) key: Bytes,
+    /// `None` for a quorum key.
+    command: Option<Box<Command>>,
+    is_reply_only: bool,
+    pub(super) len: usize,
+}
+
+pub(super) struct ObservedCopy {
+    pub(super) notice: Notice,
+    /// Equal for notices that tell the client the same.
+    pub(super) digest: u64,
+    /// When to read the copy again, even if no commit changes it.
+    pub(super) again: Option<Timer>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Timer {
+    pub(super) clock: TimerClock,
+    pub(super) at_ms: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum TimerClock {
+    /// Quorum keys expire by it.
+    Wall,
+    /// Registers do.
+    Cluster,
+    Monotonic,
+}
+
+/// This server's copies and clocks.
+pub(super) struct Copies {
+    pub(super) owners: Rc<Owners>,
+    pub(super) registers: Rc<Registers>,
+    pub(super) start: Instant,
+}
+
+impl TimerClock {
+    pub(super) const ALL: [Self; 3] = [Self::Wall, Self::Cluster, Self::Monotonic];
+
+    fn at(self, at_ms: u64) -> Timer {
+        Timer { clock: self, at_ms }
+    }
+}
+
+impl Subject {
+    pub(super) fn of(interest: &Interest) -> Result<Self, Refusal> {
+        let len = encoded_len(interest);
+        match interest {
+            Interest::Key(key) => {
+                check_key(key).map(|()| Self { key: key.clone(), command: None, is_reply_only: false, len })
+            }
+            Interest::Register { command, .. } if command.len() > COMMAND_LEN_MAX => {
+                Err(Refusal::Invalid(format!("the command of a watch has at most {COMMAND_LEN_MAX} bytes")))
+            }
+            Interest::Register { name, command, is_reply_only } => {
+                check_name(name)?;
+                let command = Some(Box::new(decode(command, Class::Read)?));
+                Ok(Self { key: name.clone(), command, is_reply_only: *is_reply_only, len })
+            }
+        }
+    }
+
+    pub(super) fn keyspace(&self) -> Keyspace {
+        if self.command.is_some() { Keyspace::Registers } else { Keyspace::Records }
+    }
+}
+
+impl Copies {
+    /// In milliseconds.
+    pub(super) fn now(&self, clock: TimerClock) -> u64 {
+        match clock {
+            TimerClock::Wall => self.owners.clock.now(),
+            // Without a time, all timers run out, and find their copies unusable.
+            TimerClock::Cluster => self.registers.confirmed_time().map_or(u64::MAX, |time| time.now),
+            TimerClock::Monotonic => self.start.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
+        }
+    }
+
+    /// The notice has at most `len_max` bytes.
+    pub(super) async fn read(&self, subject: &Subject, len_max: usize) -> ObservedCopy {
+        let reading = match &subject.command {
+            Some(command) => self.read_register(subject, command).await,
+            None => self.read_key(&subject.key).await,
+        };
+        let mut reading = reading.unwrap_or_else(|| {
+            let again = TimerClock::Monotonic.at(self.now(TimerClock::Monotonic) + UNUSABLE_PAUSE_MS);
+            ObservedCopy { notice: Notice::Unusable, digest: 0, again: Some(again) }
+        });
+        while encoded_len(&reading.notice) > len_max {
+            shorten(&mut reading.notice);
+        }
+        reading
+    }
+
+    async fn read_key(&self, key: &Bytes) -> Option<ObservedCopy> {
+        let stored = self.owners.replica.fetch(key).await.ok().filter(|stored| !stored.is_incomplete())?;
+        let record = stored.entry().record;
+        let now = self.now(TimerClock::Wall);
+        let values = values(&record, now);
+        let live = || values.iter().filter(|found| found.body != PutBody::Tombstone);
+        let next_expiry = live().filter_map(|found| found.expires).min();
+        let hides_value = record
+            .siblings()
+            .iter()
+            .any(|sibling| sibling.is_expired(now) && sibling.write.body.value().is_some())
+            || record.heads().any(|head| head.is_expired(now) && !head.is_marked);
+        let again = if hides_value {
+            // This clock may be wrong, and be set back.
+            let pause_ms =
+                next_expiry.map_or(HIDDEN_PAUSE_MS, |at| at.saturating_sub(now).min(HIDDEN_PAUSE_MS));
+            Some(TimerClock::Monotonic.at(self.now(TimerClock::Monotonic) + pause_ms))
+        } else {
+            next_expiry.map(|at| TimerClock::Wall.at(at))
+        };
+        let live = u32::try_from(live().count()).unwrap_or(u32::MAX);
+        let context = self.owners.peers.endpoint.keys().contexts().encode(key, record.vv());
+        Some(ObservedCopy {
+            digest: digest((&context, live)),
+            notice: Notice::Key { context: Token(context), live, values },
+            again,
+        })
+    }
+
+    async fn read_register(&self, subject: &Subject, command: &Command) -> Option<ObservedCopy> {
+        let replica = &self.owners.replica;
+        replica.load_register(&subject.key).await.ok()?;
+        replica.check_voting().ok()?;
+        let head = replica.synced_register(&subject.key)?.ok()?.map(|accepted| accepted.head());
+        let now = self.registers.confirmed_time()?.now;
+        let Some(held) = self.registers.show(&subject.key, Some(command), Some(now)) else {
+            return Some(ObservedCopy { notice: Notice::Unread, digest: digest(head?.version), again: None });
+        };
+        let again = head.and_then(|head| head.expires).map(|at| TimerClock::Cluster.at(at.saturating_add(1)));
+        let Ok(held) = held else {
+            // The client reads a large collection itself.
+            return Some(ObservedCopy { notice: Notice::Unread, digest: !digest(head?.version), again });
+        };
+        let ballot = held.ballot.map(|ballot| (ballot.round.number, ballot.round.random, ballot.step));
+        let digest = if subject.is_reply_only { digest(&held.reply) } else { digest(ballot) };
+        Some(ObservedCopy { notice: Notice::Register(held), digest, again })
+    }
+}
+
+/// Leaves out the values, or else everything.
+fn shorten(notice: &mut Notice) {
+    match notice {
+        Notice::Key { values, .. } if !values.is_empty() => values.clear(),
+        Notice::Register(held) if !held.reply.is_empty() => held.reply.clear(),
+        Notice::Key { .. } | Notice::Register(_) | Notice::Unread | Notice::Unusable | Notice::Full => {
+            *notice = Notice::Unread;
+        }
+    }
+}
+
+fn digest(of: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(of)
+}

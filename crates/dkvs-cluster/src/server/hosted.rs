@@ -1,0 +1,144 @@
+//! A [`Server`] on a dedicated thread, for multi-threaded programs.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_net::{LocalServer, Socket};
+use dkvs_replica::{ReplicaError, WallClock};
+use dkvs_storage::{Start, Store, StoreError};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::{LocalSet, spawn_local};
+
+use crate::config::ServerConfig;
+use crate::observation::metrics::Metrics;
+use crate::server::Server;
+
+type Work<S, T> = Box<dyn FnOnce(Rc<Server<S, T>>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
+
+/// A server on a dedicated thread. Dropping it without [`Hosted::stop`] is equivalent to a crash.
+///
+/// A program should exit if that thread panics, as `dkvs-server` does with [`std::panic::set_hook`]. Tokio catches
+/// panics in tasks, so the server would otherwise continue with half-updated state. A restart loses nothing.
+pub struct Hosted<S: Socket, T: Store> {
+    work: mpsc::UnboundedSender<Work<S, T>>,
+    local_addr: SocketAddr,
+    local: LocalServer,
+    metrics: Arc<Metrics>,
+}
+
+impl<S: Socket, T: Store> std::fmt::Debug for Hosted<S, T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Hosted({})", self.local_addr)
+    }
+}
+
+/// Why a hosted server did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum HostError {
+    /// The thread or the socket could not be created.
+    #[error("{0}")]
+    System(#[from] io::Error),
+    /// The server could not start on its data.
+    #[error("{0}")]
+    Replica(#[from] ReplicaError),
+}
+
+impl<S: Socket, T: Store> Hosted<S, T> {
+    /// Runs [`Server::start`] on a new thread. `open` runs there too, as a socket belongs to the runtime that made it.
+    ///
+    /// # Errors
+    /// When the thread or the socket cannot be created, or the server cannot start on its data.
+    pub async fn start(
+        open: impl FnOnce() -> io::Result<S> + Send + 'static,
+        store: T,
+        start: Start,
+        initial: Vec<(Bytes, Bytes)>,
+        config: ServerConfig,
+    ) -> Result<Self, HostError> {
+        let (work, mut to_do) = mpsc::unbounded_channel::<Work<S, T>>();
+        let (started, starting) =
+            oneshot::channel::<Result<(SocketAddr, LocalServer, Arc<Metrics>), HostError>>();
+        let name = format!("dkvs-{}", config.ring.servers()[config.me].name.port());
+        std::thread::Builder::new().name(name).spawn(move || {
+            let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => runtime,
+                Err(error) => return drop(started.send(Err(error.into()))),
+            };
+            LocalSet::new().block_on(&runtime, async move {
+                let serve = async { Ok(Server::start(open()?, store, start, initial, config).await?) };
+                let server: Result<_, HostError> = serve.await;
+                let server = match server {
+                    Ok(server) => Rc::new(server),
+                    Err(error) => return drop(started.send(Err(error))),
+                };
+                if started.send(Ok((server.local_addr(), server.local(), server.metrics()))).is_err() {
+                    return;
+                }
+                while let Some(work) = to_do.recv().await {
+                    spawn_local(work(server.clone()));
+                }
+            });
+        })?;
+        let gone = || HostError::System(io::Error::other("the server's thread has ended"));
+        let (local_addr, local, metrics) = starting.await.map_err(|_| gone())??;
+        Ok(Self { work, local_addr, local, metrics })
+    }
+
+    /// Returns when a lone server takes commands on registers. On a new or copied store it first waits for a cluster
+    /// that may know it, which takes longer than a client's default timeout. Call this before clients are invited.
+    pub async fn settle_alone(&self) {
+        self.with(|server| async move { server.settle_alone().await }).await;
+    }
+
+    /// The address that the server listens on.
+    #[must_use]
+    pub fn local_addr(&self) -> SocketAddr {
+        self.local_addr
+    }
+
+    /// The way to the server for clients in this process.
+    #[must_use]
+    pub fn local(&self) -> &LocalServer {
+        &self.local
+    }
+
+    /// The server's metrics. Reading them does not involve its thread.
+    #[must_use]
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        &self.metrics
+    }
+
+    /// See [`Server::cluster_clock`].
+    #[must_use]
+    pub fn cluster_clock(&self) -> WallClock {
+        self.metrics.clock.as_wall_clock()
+    }
+
+    /// Runs `work` with the server, on its thread. `None` when that thread has ended.
+    pub async fn with<A: Send + 'static, F: Future<Output = A> + 'static>(
+        &self,
+        work: impl FnOnce(Rc<Server<S, T>>) -> F + Send + 'static,
+    ) -> Option<A> {
+        let (done, result) = oneshot::channel();
+        let work: Work<S, T> = Box::new(move |server| {
+            // The caller may have stopped waiting.
+            Box::pin(async move { drop(done.send(work(server).await)) })
+        });
+        self.work.send(work).ok()?;
+        result.await.ok()
+    }
+
+    /// Shuts down gracefully; see [`Server::stop`].
+    ///
+    /// # Errors
+    /// As [`Server::stop`], and when the server's thread has ended.
+    pub async fn stop(&self, grace: Duration) -> Result<(), StoreError> {
+        let stopped = self.with(move |server| async move { server.stop(grace).await }).await;
+        stopped.unwrap_or(Err(StoreError::Closed))
+    }
+}

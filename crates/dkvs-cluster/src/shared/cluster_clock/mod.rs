@@ -1,0 +1,142 @@
+//! The time that registers use: this server's wall clock, unless most of its witnesses contradict it.
+//!
+//! [`dkvs_core::register::clocks`] has the rules. A server asks at most four others, so the cost does not grow with
+//! the cluster. Its front ends read the same time, from their own threads.
+
+pub(crate) mod witness;
+
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::clocks::{Clocks, TOLERANCE_MS, Time, WITNESSES_MAX};
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_replica::WallClock;
+use futures::future::join_all;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use self::witness::{candidates, time_of};
+use crate::config::{ServerConfig, SteadyClock};
+use crate::shared::peers::Peers;
+
+/// A slower answer says too little about a clock.
+const ANSWER_MAX: Duration = Duration::from_millis(500);
+
+/// Ping intervals between two rounds of questions, while all clocks agree. Otherwise it is one.
+const ROUND_PINGS: u32 = 10;
+
+/// The pause between two rounds until a witness has answered.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) struct ClusterClock {
+    wall: WallClock,
+    steady: SteadyClock,
+    heard: Mutex<Heard>,
+    /// Begins the next round at once.
+    jumped: Notify,
+}
+
+#[derive(Default)]
+struct Heard {
+    clocks: Clocks<ServerName>,
+    /// Whether a witness has agreed with the own clock, or all have had their say.
+    is_enough: bool,
+    /// The own wall clock minus the steady one, at the start of the last round that has ended.
+    origin: WallMs,
+}
+
+impl std::fmt::Debug for ClusterClock {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "ClusterClock({:?})", self.time())
+    }
+}
+
+impl ClusterClock {
+    pub(crate) fn new(config: &ServerConfig) -> Arc<Self> {
+        Arc::new(Self {
+            wall: config.wall_clock.clone(),
+            steady: config.steady_clock.clone(),
+            heard: Mutex::default(),
+            jumped: Notify::new(),
+        })
+    }
+
+    /// Until a witness has answered, this is the own clock.
+    pub(crate) fn time(&self) -> Time {
+        self.heard().clocks.time((self.wall)(), (self.steady)())
+    }
+
+    /// The time, if it may decide anything. A server without peers trusts its own clock.
+    ///
+    /// After the own clock has jumped, the witnesses are asked again first. Theirs may have jumped too, or this machine
+    /// may have been suspended.
+    pub(crate) fn confirmed_time(&self, peers: &Peers) -> Option<Time> {
+        let time = self.time();
+        let heard = self.heard();
+        if !time.is_own() && self.origin().abs_diff(heard.origin) > TOLERANCE_MS {
+            self.jumped.notify_one();
+            return None;
+        }
+        if !heard.is_enough && peers.others().next().is_some() {
+            return None; // Too few witnesses have answered yet.
+        }
+        Some(time)
+    }
+
+    pub(crate) fn as_wall_clock(self: &Arc<Self>) -> WallClock {
+        let clock = self.clone();
+        Arc::new(move || clock.time().now)
+    }
+
+    /// Keeps the witnesses' clocks current, until dropped.
+    pub(crate) async fn follow(self: Arc<Self>, peers: Rc<Peers>, ping_interval: Duration) {
+        self.forget_former_members(&peers);
+        while peers.others().next().is_some() {
+            let origin = self.origin();
+            let witnesses = candidates(&peers).into_iter().take(WITNESSES_MAX);
+            join_all(witnesses.map(|witness| self.ask(&peers, witness))).await;
+            self.heard().origin = origin;
+            if self.heard().clocks.is_empty() {
+                sleep(FIRST_PAUSE).await;
+                continue;
+            }
+            self.heard().is_enough = true;
+            for _ in 0..ROUND_PINGS {
+                let has_jumped = timeout(ping_interval, self.jumped.notified()).await.is_ok();
+                if has_jumped || !self.heard().clocks.all_agree((self.wall)(), (self.steady)()) {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn forget_former_members(&self, peers: &Peers) {
+        let heard = &mut *self.heard();
+        heard.clocks.retain(|name| peers.others().any(|other| peers.name(other) == name));
+        heard.is_enough &= !heard.clocks.is_empty();
+    }
+
+    async fn ask(&self, peers: &Peers, witness: ServerIndex) {
+        let sent = (self.steady)();
+        if let Ok(Some(wall_ms)) = timeout(ANSWER_MAX, time_of(peers, witness)).await {
+            if !peers.shares_host(witness) {
+                // Another server of its machine may have been the witness before.
+                let name = peers.name(witness);
+                self.heard().clocks.retain(|other| other == name || other.host() != name.host());
+            }
+            self.heard().clocks.hear(peers.name(witness).clone(), wall_ms, sent, (self.steady)());
+            let agrees = self.time().is_own();
+            self.heard().is_enough |= agrees;
+        }
+    }
+
+    fn origin(&self) -> WallMs {
+        (self.wall)().wrapping_sub(u64::try_from((self.steady)().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    fn heard(&self) -> MutexGuard<'_, Heard> {
+        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,85 @@
+//! Orders the rounds of anti-entropy between two datacenters, so that a record crosses about once.
+//!
+//! With three owners on each side, nine pairs find the same difference, and hints may be on their way too. So a pair
+//! waits until neither of its servers has been [catching up](crate::shared::peers::far) for a while:
+//!
+//! ```text
+//!   quiet for   0 s ──────────── 2 s ─────────────────────────── 6 s ──────────────
+//!               hints, and the   the first owners of each side   every pair compares
+//!               own datacenter   compare their partitions        all that it shares
+//! ```
+//! What crosses is relayed, so little is left for the last step. Only that one settles a pair, and in a small cluster
+//! it waits for all servers to be quiet. A new datacenter has nothing to wait for, so its first owners begin at once.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use dkvs_core::merkle::PartitionSet;
+use dkvs_core::ring::placement::{is_in_new_datacenter, led_partitions};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use crate::shared::peers::{Peers, another_question};
+
+const LEAD_AFTER: Duration = Duration::from_secs(2);
+
+/// The first owners need the time in between to find their differences.
+pub(crate) const ALL_AFTER: Duration = Duration::from_secs(6);
+
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// What a far pair may compare now.
+pub(crate) enum Turn {
+    Nothing,
+    /// The partitions of which they are the first owners.
+    Led(PartitionSet),
+    All,
+}
+
+/// The turns of one far pair.
+#[derive(Default)]
+pub(crate) struct Turns {
+    /// Whether the led partitions were compared since the last complete round.
+    pub(crate) has_led: Cell<bool>,
+}
+
+impl Turns {
+    pub(crate) async fn next(&self, peers: &Peers, far: ServerIndex) -> Result<Turn, OwnerAnswer> {
+        let ring = &peers.ring;
+        let me = peers.me;
+        let may_lead = me < far && !self.has_led.get();
+        if may_lead && (is_in_new_datacenter(ring, me) || is_in_new_datacenter(ring, far)) {
+            return Ok(Turn::Led(led_partitions(ring, me, far)));
+        }
+        let (_, up_for) = peers.shown(far);
+        let ours = peers.far.quiet_for().min(up_for);
+        if ours < if may_lead { LEAD_AFTER } else { ALL_AFTER } {
+            return Ok(Turn::Nothing);
+        }
+        let pair = ours.min(quiet_for(peers, far).await?);
+        // Other pairs may still be moving the same records. In a large cluster, few of them share any.
+        let mut all = pair;
+        if pair >= ALL_AFTER && !peers.is_large() {
+            let others = peers.others().filter(|&other| other != far && peers.is_up(other));
+            let theirs = join_all(others.map(|other| quiet_for(peers, other))).await;
+            all = theirs.into_iter().flatten().fold(pair, Duration::min);
+        }
+        Ok(if all >= ALL_AFTER {
+            Turn::All
+        } else if pair >= LEAD_AFTER && may_lead {
+            Turn::Led(led_partitions(ring, me, far))
+        } else {
+            Turn::Nothing
+        })
+    }
+}
+
+/// How long ago another server was catching up.
+async fn quiet_for(peers: &Peers, server: ServerIndex) -> Result<Duration, OwnerAnswer> {
+    let answer = peers.ask(server, Ask::Quiet, Instant::now() + ANSWER_MAX).await?;
+    let ReplicaAnswer::Quiet(ms) = answer else { return Err(another_question()) };
+    Ok(Duration::from_millis(ms.into()))
+}

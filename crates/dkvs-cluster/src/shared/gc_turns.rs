@@ -1,0 +1,59 @@
+//! Decides when this server leads a round of tombstone GC, so that a delete takes as few messages in any cluster.
+//!
+//! A round calls every server, however few keys it has. So in a large cluster the leaders take turns, and each waits
+//! until it has several keys for each server. A few tombstones take little space, and can wait.
+//!
+//! ```text
+//!   servers   a turn every   keys that fill a round   fewer keys wait for at most    (with the default interval)
+//!   3         10 s           1                        10 s
+//!   30        70 s           240                      8 minutes
+//!   500       21 minutes     4,000                    2 days
+//! ```
+
+use crate::shared::peers::Peers;
+
+const KEYS_PER_SERVER: usize = 8;
+
+/// The keys of a batch in a small cluster.
+const BATCH_KEYS_MIN: usize = 512;
+
+/// Steps that are under way at once. Each has a copy of its batch's keys.
+pub(crate) const CALLS_AT_ONCE: usize = 32;
+
+/// One leader's schedule, for one kind of record.
+#[derive(Default)]
+pub(crate) struct GcTurns {
+    /// The number of the next interval in its cycle.
+    interval: u32,
+    /// The turns that have to pass before a round may have few keys. The first round need not wait.
+    turns_to_wait: u32,
+}
+
+impl GcTurns {
+    /// Call it once in each interval. Returns whether this server has the turn.
+    pub(crate) fn next_interval(&mut self, peers: &Peers) -> bool {
+        let has_turn = peers.has_turn(self.interval);
+        self.interval = (self.interval + 1) % peers.intervals_per_cycle();
+        self.turns_to_wait = self.turns_to_wait.saturating_sub(has_turn.into());
+        has_turn
+    }
+
+    /// The fewest keys that are worth a round at this turn.
+    pub(crate) fn keys_min(&self, peers: &Peers) -> usize {
+        if self.turns_to_wait == 0 { 1 } else { full_round(peers) }
+    }
+
+    /// Notes a round that all servers have answered. A failed one is tried again at the next turn.
+    pub(crate) fn note_round(&mut self, peers: &Peers) {
+        self.turns_to_wait = peers.intervals_per_cycle();
+    }
+}
+
+/// The keys that share the messages of each step.
+pub(crate) fn batch_keys(peers: &Peers) -> usize {
+    full_round(peers).max(BATCH_KEYS_MIN)
+}
+
+fn full_round(peers: &Peers) -> usize {
+    KEYS_PER_SERVER * peers.ring.servers().len()
+}

@@ -1,0 +1,28 @@
+//! What requests, background tasks and membership stand on. It uses none of them.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`owners`] | one interface to local and remote copies |
+//! | [`peers`] | calls to other servers, and the failure detector |
+//! | [`datacenters`] | the lag of other datacenters, and the turns of anti-entropy with them |
+//! | [`cluster_clock`] | the median of the servers' clocks |
+//! | [`deadline`] | when a request or a call times out |
+//! | [`exclusion`] | why a server refuses all work |
+//! | [`kind`] | what the tasks need to know of quorum keys and of registers |
+//! | [`gc_turns`] | when this server leads tombstone GC, for either kind |
+
+pub(crate) mod owners;
+
+pub(crate) mod peers;
+
+pub(crate) mod datacenters;
+
+pub(crate) mod cluster_clock;
+
+pub(crate) mod deadline;
+
+pub(crate) mod exclusion;
+
+pub(crate) mod kind;
+
+pub(crate) mod gc_turns;

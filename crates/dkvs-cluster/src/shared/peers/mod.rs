@@ -1,0 +1,368 @@
+//! RPC to the other servers of the ring. The outcome of each call feeds the [`failure_detector`].
+//!
+//! A [`Peers`] belongs to one ring. A new view replaces it, and [`Peers::over`] tells its remaining users.
+
+mod addresses;
+mod failure_detector;
+pub(crate) mod far;
+mod latch;
+mod neighbors;
+mod pings;
+mod transfer;
+mod window;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_core::membership::failure_detector::{CallEnd, FailureDetector};
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_core::ring::{Ring, RingId, placement};
+use dkvs_net::pacer::Pacer;
+use dkvs_net::{Addresses, CallError, CallOptions, Endpoint};
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::register::RegisterAsk;
+use dkvs_proto::message::repair::Compare;
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::{Answer, Refusal, Request};
+use dkvs_replica::Target;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use self::failure_detector::outcome;
+use self::far::Far;
+pub(crate) use self::neighbors::TURN_PINGS;
+use self::pings::PingState;
+pub(crate) use self::transfer::Transfer;
+use self::window::Window;
+use crate::shared::deadline::CallDeadline;
+use crate::shared::exclusion::Exclusion;
+use crate::shared::kind::{PerKind, RecordKind};
+
+/// A call with a long message may take so many round trips: to announce it, to connect, to shake hands, and two for TCP
+/// to gain speed.
+const CALL_ROUND_TRIPS: u32 = 5;
+
+/// Backoff of background work after a call has failed because the peer or this server is overloaded.
+pub(crate) const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The state of the background tasks that serve one peer.
+#[derive(Default)]
+pub(crate) struct Work {
+    /// The peer is up again, or has a new hint.
+    pub(crate) hinted_handoff: Notify,
+    /// Starts anti-entropy: the peer is up again, or is known to have missed a write.
+    pub(crate) anti_entropy: PerKind<ExtraRound>,
+    pings: PingState,
+    /// When it last failed to relay records.
+    pub(crate) failed_as_relay: Cell<Option<Instant>>,
+    /// When it last answered a [`Transfer`].
+    transferred_at: Cell<Option<Instant>>,
+    /// See [`Peers::window`].
+    window: Window,
+}
+
+/// A round of anti-entropy that does not wait for its turn. One is due at the start, and it stays due on the next ring.
+#[derive(Debug, Default)]
+pub(crate) struct ExtraRound {
+    pub(crate) requested: Notify,
+    pub(crate) is_done: Cell<bool>,
+}
+
+impl ExtraRound {
+    pub(crate) fn request(&self) {
+        self.is_done.set(false);
+        self.requested.notify_one();
+    }
+}
+
+pub(crate) struct Peers {
+    pub(crate) ring: Arc<Ring>,
+    /// See [`Ring::first_id`].
+    pub(crate) first_id: Option<RingId>,
+    pub(crate) me: ServerIndex,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) addresses: Addresses,
+    detector: RefCell<FailureDetector>,
+    /// Indexed by `ServerIndex`.
+    work: Vec<Work>,
+    neighbors: BTreeSet<ServerIndex>,
+    /// See [`placement::partners_in_change`].
+    partners: BTreeSet<ServerIndex>,
+    visits: Semaphore,
+    pacer: Rc<Pacer>,
+    pub(crate) far: Far,
+    /// When one of them has last filled this server in bulk.
+    pub(crate) run_arrived_at: Cell<Option<Instant>>,
+    /// Peers found to be on another ring.
+    elsewhere: RefCell<BTreeSet<ServerIndex>>,
+    /// The ring that the last of them has named.
+    pub(crate) other_ring: Cell<Option<RingId>>,
+    /// Notified when `elsewhere` grows.
+    pub(crate) elsewhere_news: Notify,
+    /// Peers at whose addresses a member of another cluster has answered last.
+    strangers: RefCell<BTreeSet<ServerIndex>>,
+    /// Set once this server has moved to another ring.
+    next_ring: Cell<Option<RingId>>,
+    pub(crate) exclusion: Cell<Option<Exclusion>>,
+    /// Cancelled when this server leaves the ring.
+    pub(crate) over: CancellationToken,
+    ping_interval: Duration,
+    /// No message may live longer, because tombstone GC waits only so long for it.
+    lease_max: Duration,
+    start: Instant,
+}
+
+impl Peers {
+    pub(crate) fn new(
+        ring: Arc<Ring>,
+        me: ServerIndex,
+        endpoint: Endpoint,
+        addresses: Addresses,
+        ping_interval: Duration,
+        lease_max: Duration,
+    ) -> Self {
+        let servers = ring.servers().len();
+        Self {
+            first_id: ring.first_id(),
+            neighbors: neighbors::of(&ring, me),
+            partners: placement::partners_in_change(&ring, me),
+            visits: Semaphore::new(neighbors::VISITS_MAX),
+            pacer: Rc::default(),
+            far: Far::new(latch::Latch::default()),
+            run_arrived_at: Cell::new(None),
+            ring,
+            me,
+            endpoint,
+            addresses,
+            detector: RefCell::new(FailureDetector::new(servers, ping_interval, Duration::ZERO)),
+            work: (0..servers).map(|_| Work::default()).collect(),
+            elsewhere: RefCell::default(),
+            elsewhere_news: Notify::new(),
+            other_ring: Cell::new(None),
+            strangers: RefCell::default(),
+            next_ring: Cell::new(None),
+            exclusion: Cell::new(None),
+            over: CancellationToken::new(),
+            ping_interval,
+            lease_max,
+            start: Instant::now(),
+        }
+    }
+
+    /// The peers of the next ring. Failure detector state carries over.
+    pub(crate) fn follow(&self, ring: Arc<Ring>, me: ServerIndex, addresses: Addresses) -> Self {
+        let before = self.ring.servers();
+        let former_indices = ring.servers().iter().map(|entry| before.position(&entry.name));
+        let detector = RefCell::new(self.detector.borrow().moved(former_indices, self.now()));
+        let next = Self::new(ring, me, self.endpoint.clone(), addresses, self.ping_interval, self.lease_max);
+        // A large cluster does not repeat its first round of anti-entropy with each peer on every ring.
+        if next.is_large() {
+            for server in next.others() {
+                let Some(earlier) = before.position(next.name(server)) else { continue };
+                let work = next.work(server);
+                let earlier = self.work(earlier);
+                for kind in RecordKind::ALL {
+                    work.anti_entropy[kind].is_done.set(earlier.anti_entropy[kind].is_done.get());
+                }
+            }
+        }
+        Self {
+            detector,
+            exclusion: Cell::new(self.exclusion.get().filter(|why| *why == Exclusion::OlderCopy)),
+            start: self.start,
+            pacer: self.pacer.clone(),
+            far: Far::new(self.far.confirmed.clone()),
+            ..next
+        }
+    }
+
+    /// Marks this ring as superseded by `next`.
+    pub(crate) fn end(&self, next: RingId) {
+        self.next_ring.set(Some(next));
+        self.over.cancel();
+    }
+
+    /// Fails if this server has left the ring or is excluded. Call it again after every wait: a copy that is read or
+    /// written after a ring change must not count towards a quorum on the old ring.
+    pub(crate) fn check(&self) -> Result<(), Refusal> {
+        if let Some(ring) = self.next_ring.get() {
+            return Err(Refusal::WrongRing { ring });
+        }
+        self.exclusion.get().map_or(Ok(()), |why| Err(why.refusal()))
+    }
+
+    /// Like [`Self::check`], for a request that names its ring. An excluded server first redirects the caller to the
+    /// newest ring it knows. To a caller on that ring it looks down.
+    pub(crate) fn check_ring(&self, ring: RingId) -> Result<(), Refusal> {
+        let newest = self.next_ring.get().unwrap_or(self.ring.id());
+        match self.exclusion.get() {
+            Some(why) if ring == newest || self.next_ring.get().is_none() => Err(why.refusal()),
+            Some(_) | None if ring != newest => Err(Refusal::WrongRing { ring: newest }),
+            Some(_) | None => self.check(),
+        }
+    }
+
+    /// The other servers, except those declared lost.
+    pub(crate) fn others(&self) -> impl Iterator<Item = ServerIndex> {
+        let counts = |server| self.ring.layouts().iter().any(|layout| layout.has(server));
+        self.ring.servers().indices().filter(move |&server| server != self.me && counts(server))
+    }
+
+    /// Schedules gossip with a peer that is on another ring: one of the two has a stale view.
+    pub(crate) fn schedule_gossip(&self, server: ServerIndex) {
+        self.elsewhere.borrow_mut().insert(server);
+        self.elsewhere_news.notify_one();
+    }
+
+    pub(crate) fn take_elsewhere(&self) -> BTreeSet<ServerIndex> {
+        self.elsewhere.take()
+    }
+
+    pub(crate) fn name(&self, server: ServerIndex) -> &ServerName {
+        &self.ring.servers()[server].name
+    }
+
+    /// The name under which a peer's hints are stored.
+    pub(crate) fn target(&self, server: ServerIndex) -> Target {
+        Target::of(self.name(server))
+    }
+
+    pub(crate) fn work(&self, server: ServerIndex) -> &Work {
+        &self.work[server.as_usize()]
+    }
+
+    /// The time since the server started.
+    pub(crate) fn now(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    /// The shortest recent round trip to a peer. Zero until it is measured.
+    pub(crate) fn distance(&self, server: ServerIndex) -> Duration {
+        self.addresses.current(server).map_or(Duration::ZERO, |address| self.endpoint.distance(address))
+    }
+
+    /// The least time that a call to a peer must be given.
+    fn time_for_distance(&self, server: ServerIndex) -> Duration {
+        (self.distance(server) * CALL_ROUND_TRIPS).min(self.lease_max)
+    }
+
+    /// Calls a peer. A background call gets at least the time that the peer's distance needs. An error has the form in
+    /// which clients are told of it.
+    pub(crate) async fn ask(
+        &self,
+        to: ServerIndex,
+        ask: Ask,
+        deadline: impl Into<CallDeadline>,
+    ) -> Result<ReplicaAnswer, OwnerAnswer> {
+        let CallDeadline { at: mut deadline, extension } = deadline.into();
+        if extension.is_none() {
+            deadline = deadline.max(Instant::now() + self.time_for_distance(to));
+        }
+        if self.is_barred(to) && far::sends_records(&ask) {
+            timeout_at(deadline, self.far.confirmed.wait()).await.map_err(|_| OwnerAnswer::TimedOut)?;
+        }
+        let began = self.now();
+        let is_ping = ask == Ask::Ping;
+        let is_for_any_ring = ask.is_for_any_ring();
+        if !is_for_any_ring {
+            self.expect_answer(to, began);
+        }
+        // The time of a far server's answer shows its distance, not its load.
+        let is_quick = is_quick(&ask) && !self.is_far(to);
+        let wants_link = matches!(ask, Ask::Relay { .. } | Ask::Register(RegisterAsk::Pages(_)));
+        let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
+        let address = self.addresses.current(to).ok();
+        let answer = match address {
+            Some(address) => self
+                .endpoint
+                .ask_owned(address, request, CallOptions::until(deadline))
+                .with_extension(extension)
+                .over_link(wants_link)
+                .await
+                .map(|answered| answered.answer),
+            // A server without an address counts as a silent one.
+            None => {
+                sleep_until(deadline).await;
+                Err(CallError::TimedOut)
+            }
+        };
+        if let Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::AnotherServer))) = answer {
+            // Another server has taken over the address, so the intended one did not reply.
+            self.learn(to, began, Some(&CallError::TimedOut));
+            if let Some(address) = address {
+                self.addresses.note_address_taken(to, address);
+            }
+            self.addresses.look_again(to);
+            return Err(OwnerAnswer::Refused(Refusal::AnotherServer));
+        }
+        let end = match &answer {
+            Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::WrongRing { ring }))) => {
+                self.other_ring.set(Some(*ring));
+                self.schedule_gossip(to);
+                CallEnd::Runs
+            }
+            // A server with a failed store still answers pings, so a refused ping means exclusion.
+            Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::Storage(_)))) if is_ping => CallEnd::Excluded,
+            Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::Storage(_)))) => CallEnd::SaysNothing,
+            Ok(_) if is_for_any_ring => CallEnd::Runs,
+            answer => outcome(answer.as_ref().err()),
+        };
+        if is_quick && answer.is_ok() {
+            self.pacer.sample(self.now().saturating_sub(began));
+        }
+        self.note(to, began, end);
+        match answer {
+            Ok(Answer::Replica(ReplicaAnswer::Refused(refusal))) => Err(OwnerAnswer::Refused(refusal)),
+            Ok(Answer::Replica(answer)) => Ok(answer),
+            Ok(Answer::Client(_) | Answer::Admin(_)) => Err(another_question()),
+            Err(CallError::Full | CallError::Overloaded { .. }) => {
+                Err(OwnerAnswer::Refused(Refusal::Overloaded))
+            }
+            Err(error) => {
+                tracing::debug!(server = %self.name(to), %error, "a server did not answer");
+                Err(no_answer(&error))
+            }
+        }
+    }
+}
+
+/// Whether a background call needs no disk, so that its time shows the load.
+fn is_quick(ask: &Ask) -> bool {
+    matches!(
+        ask,
+        Ask::Ping
+            | Ask::Suspects(_)
+            | Ask::View { .. }
+            | Ask::CountOf(_)
+            | Ask::Repair(Compare::Hashes { .. })
+            | Ask::Register(RegisterAsk::CountOf(_) | RegisterAsk::Compare(Compare::Hashes { .. }))
+    )
+}
+
+/// The error for a reply of the wrong type.
+pub(crate) fn another_question() -> OwnerAnswer {
+    OwnerAnswer::Refused(Refusal::Invalid("answered another question".into()))
+}
+
+/// Translates a transport error for clients.
+pub(crate) fn no_answer(error: &CallError) -> OwnerAnswer {
+    match error {
+        CallError::NoStream { port, .. } => OwnerAnswer::NoStream { port: *port },
+        CallError::Broken(_) | CallError::Ended => OwnerAnswer::Closed,
+        CallError::NoAddress(_)
+        | CallError::Absent(_)
+        | CallError::Silent(_)
+        | CallError::TimedOut
+        | CallError::Full
+        | CallError::Overloaded { .. }
+        | CallError::TooLong { .. }
+        | CallError::Restarted
+        | CallError::Closed
+        | CallError::LongAnswer
+        | CallError::Malformed(_) => OwnerAnswer::TimedOut,
+    }
+}

@@ -1,0 +1,121 @@
+//! Whom a server visits when: its [neighbors](dkvs_core::membership::neighbors) often, and the others in turns.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
+use dkvs_core::membership::neighbors::{are_neighbors, turns};
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::servers::ServerIndex;
+use tokio::sync::SemaphorePermit;
+
+use super::Peers;
+use crate::shared::kind::RecordKind;
+
+/// Work that needs all servers asks so many at once, beside the neighbors. All may start at the same moment.
+pub(super) const VISITS_MAX: usize = 8;
+
+/// Ping intervals in a turn. Anti-entropy has the same default, so all visits to a peer share one handshake.
+pub(crate) const TURN_PINGS: u32 = 10;
+
+/// The neighbors of a server. Older protocols spread no news of failures, so there all servers are neighbors.
+pub(super) fn of(ring: &Ring, server: ServerIndex) -> BTreeSet<ServerIndex> {
+    let counts = |other: &ServerIndex| ring.layouts().iter().any(|layout| layout.has(*other));
+    let members: Vec<_> = ring.servers().indices().filter(counts).collect();
+    let is_old = ring.epoch() > 0 && !ring.features().speaks(NEIGHBORS_PROTOCOL);
+    let own = members.partition_point(|&member| member < server);
+    let positions =
+        (0..members.len()).filter(|&position| is_old || are_neighbors(own, position, members.len()));
+    positions.map(|position| members[position]).filter(|&member| member != server).collect()
+}
+
+impl Peers {
+    pub(crate) fn neighbors(&self) -> impl Iterator<Item = ServerIndex> {
+        self.neighbors.iter().copied()
+    }
+
+    pub(crate) fn is_neighbor(&self, server: ServerIndex) -> bool {
+        self.neighbors.contains(&server)
+    }
+
+    /// The other servers, from the next one in the list. Servers that work through them do not all ask the same one.
+    pub(crate) fn successors(&self) -> impl Iterator<Item = ServerIndex> {
+        self.others().filter(|&other| other > self.me).chain(self.others().filter(|&other| other < self.me))
+    }
+
+    pub(crate) fn shares_host(&self, server: ServerIndex) -> bool {
+        self.name(server).host() == self.name(self.me).host()
+    }
+
+    /// The intervals that it takes to visit all peers.
+    pub(crate) fn intervals_per_cycle(&self) -> u32 {
+        turns(self.ring.servers().len() - 1)
+    }
+
+    /// Whether there are too many peers to visit all in each interval.
+    pub(crate) fn is_large(&self) -> bool {
+        self.intervals_per_cycle() > 1
+    }
+
+    /// Whether this server may call all others in the interval with this number.
+    pub(crate) fn has_turn(&self, interval: u32) -> bool {
+        interval % self.intervals_per_cycle() == u32::from(self.me.number()) % self.intervals_per_cycle()
+    }
+
+    /// The time until a peer's next turn, if a few peers are visited in each `interval`.
+    pub(crate) fn until_turn(&self, server: ServerIndex, interval: Duration) -> Duration {
+        if !self.is_large() {
+            return interval;
+        }
+        let period = (interval * self.intervals_per_cycle()).as_millis().max(1);
+        let phase = period * u128::from(self.steps_to(server)) / self.ring.servers().len() as u128;
+        let left = period - (self.now().as_millis() + period - phase) % period;
+        Duration::from_millis(u64::try_from(left).unwrap_or(u64::MAX))
+    }
+
+    /// How far a peer lies ahead in the list, which wraps around.
+    pub(crate) fn steps_to(&self, server: ServerIndex) -> u32 {
+        let servers = u32::try_from(self.ring.servers().len()).expect("servers are counted in 16 bits");
+        (u32::from(server.number()) + servers - u32::from(self.me.number())) % servers
+    }
+
+    /// `pause` for a neighbor. For the others it grows with their number.
+    pub(crate) fn stretched(&self, server: ServerIndex, pause: Duration) -> Duration {
+        if self.is_neighbor(server) { pause } else { pause * self.intervals_per_cycle() }
+    }
+
+    /// Waits until work that needs all servers may ask this one.
+    pub(crate) async fn visit(&self, server: ServerIndex) -> Option<SemaphorePermit<'_>> {
+        if self.is_neighbor(server) {
+            return None;
+        }
+        let permit = self.visits.acquire().await.ok();
+        self.pace(server).await;
+        permit
+    }
+
+    /// Waits until a background call to this peer may begin. A few servers cannot overload each other that way.
+    pub(crate) async fn pace(&self, server: ServerIndex) {
+        if self.is_large() && !self.is_neighbor(server) {
+            self.pacer.wait().await;
+        }
+    }
+
+    /// Leaves distant peers to their turns. A new disk is in a new cluster, or a membership change fills it.
+    pub(crate) fn skip_first_rounds(&self) {
+        for work in self
+            .others()
+            .filter(|&server| self.is_large() && !self.is_neighbor(server))
+            .map(|server| self.work(server))
+        {
+            for kind in RecordKind::ALL {
+                work.anti_entropy[kind].is_done.set(true);
+            }
+        }
+    }
+
+    /// Whether the membership change needs an exchange with this peer.
+    pub(crate) fn is_partner(&self, server: ServerIndex) -> bool {
+        self.partners.contains(&server)
+    }
+}
