@@ -21,6 +21,8 @@ mod disk;
 #[doc(hidden)]
 pub mod network;
 mod plan;
+#[doc(hidden)]
+pub mod simulated;
 
 use std::collections::BTreeSet;
 use std::net::{TcpListener, UdpSocket};

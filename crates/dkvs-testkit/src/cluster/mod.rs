@@ -1,5 +1,6 @@
 //! Starts and kills the servers of a [`Plan`].
 
+pub(crate) mod host;
 mod stores;
 
 use std::collections::BTreeMap;
@@ -10,10 +11,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig, Ring, ServerIndex, ServerList, ServerName};
-use dkvs_cluster::{AskFrontEnd, HostError, Hosted, ServerConfig};
+use dkvs_cluster::{AskFrontEnd, HostError, ServerConfig};
 use dkvs_core::membership::view::View;
 use dkvs_net::faults::FaultySocket;
-use dkvs_net::{Addresses, Bound, CallOptions, Endpoint, EndpointConfig, LocalServer, Port};
+use dkvs_net::{Addresses, CallOptions, Endpoint, EndpointConfig, LocalServer, Port};
 use dkvs_proto::PROTOCOL;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::FrontEndAnswer;
@@ -22,9 +23,10 @@ use dkvs_storage::{Keyspace, Start};
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use self::host::{Host, Launch, Threads};
 use crate::disk::TestDisk;
 use crate::plan::{Plan, name};
-use crate::{PATIENCE, POLL, SILENCE_MAX, eventually, free_ports};
+use crate::{PATIENCE, POLL, SILENCE_MAX, eventually};
 
 /// A socket of a test: real, with faults.
 pub type TestSocket = FaultySocket<Port>;
@@ -38,9 +40,9 @@ pub const WALL_MS: i64 = 1_700_000_000_000;
 /// The addresses that servers' host names have.
 type Names = Arc<Mutex<BTreeMap<ServerName, SocketAddr>>>;
 
-struct Member {
+struct Member<R> {
     store: Arc<TestDisk>,
-    running: Option<Hosted<TestSocket, Arc<TestDisk>>>,
+    running: Option<R>,
     skew_ms: Arc<AtomicI64>,
     starts: u64,
     /// The protocol that it speaks.
@@ -51,7 +53,8 @@ struct Member {
 }
 
 /// Servers in this process.
-pub struct Cluster {
+pub struct Cluster<H: Host = Threads> {
+    host: H,
     plan: Plan,
     /// The ring of `servers.txt`.
     first: Arc<Ring>,
@@ -59,9 +62,9 @@ pub struct Cluster {
     ring: Arc<Ring>,
     addresses: Vec<SocketAddr>,
     names: Names,
-    members: Vec<Member>,
+    members: Vec<Member<H::Running>>,
     /// The ports of silent servers stay bound, so that no other process answers on them.
-    silent: Vec<Bound>,
+    silent: Vec<H::Bound>,
     /// The time that the test has let pass.
     advanced_ms: Arc<AtomicI64>,
 }
@@ -69,14 +72,38 @@ pub struct Cluster {
 impl Cluster {
     /// Starts this number of servers, or those of a [`Plan`], and waits until they have met.
     pub async fn start(plan: impl Into<Plan>) -> Self {
-        let mut plan = plan.into();
+        Self::start_on_host(plan.into()).await
+    }
+
+    /// Makes a running server hand pub/sub to a Redis front end. Returns its name, and the way to it in this process.
+    #[doc(hidden)]
+    pub fn attach(&self, server: ServerIndex, front_end: AskFrontEnd) -> (ServerName, LocalServer) {
+        let member = &self.members[server.as_usize()];
+        member.front_end.get_or_init(|| front_end);
+        (
+            self.ring.servers()[server].name.clone(),
+            member.running.as_ref().expect("the server runs").local().clone(),
+        )
+    }
+
+    /// An ordinary client, with a timeout that a busy machine does not exceed. It needs a plan with real names.
+    pub async fn connect(&self) -> Client {
+        let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
+        let servers: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
+        Client::connect_with(&servers.join(","), config).await.expect("a server that answers")
+    }
+}
+
+impl<H: Host> Cluster<H> {
+    pub(crate) async fn start_on_host(mut plan: Plan) -> Self {
+        let host = H::default();
         if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
             let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         }
-        let mut ports: Vec<_> = plan.servers.iter().map(|_| free_port()).collect();
+        let mut ports: Vec<_> = plan.servers.iter().map(|_| host.bind_free()).collect();
         // A ring sorts its servers by name.
-        ports.sort_by_key(Bound::local_addr);
-        let addresses: Vec<_> = ports.iter().map(Bound::local_addr).collect();
+        ports.sort_by_key(H::address);
+        let addresses: Vec<_> = ports.iter().map(H::address).collect();
         if plan.is_real {
             let entries = plan.servers.iter_mut().zip(&addresses);
             entries.for_each(|(entry, address)| entry.name = name("127.0.0.1", address.port()));
@@ -97,7 +124,7 @@ impl Cluster {
         let silent = ports.split_off(ports.len() - plan.silent);
         let advanced_ms = Arc::default();
         let mut cluster =
-            Self { plan, first: ring.clone(), ring, addresses, names, members, silent, advanced_ms };
+            Self { host, plan, first: ring.clone(), ring, addresses, names, members, silent, advanced_ms };
         for (server, port) in cluster.servers().into_iter().zip(ports) {
             cluster.run(server, port, Start::New).await;
         }
@@ -122,18 +149,7 @@ impl Cluster {
     /// The view of a running server, and whether it serves in it.
     pub async fn standing(&self, server: ServerIndex) -> (View, bool) {
         let running = self.members[server.as_usize()].running.as_ref().expect("the server runs");
-        running.with(|server| async move { server.standing() }).await.expect("the server runs")
-    }
-
-    /// Makes a running server hand pub/sub to a Redis front end. Returns its name, and the way to it in this process.
-    #[doc(hidden)]
-    pub fn attach(&self, server: ServerIndex, front_end: AskFrontEnd) -> (ServerName, LocalServer) {
-        let member = &self.members[server.as_usize()];
-        member.front_end.get_or_init(|| front_end);
-        (
-            self.ring.servers()[server].name.clone(),
-            member.running.as_ref().expect("the server runs").local().clone(),
-        )
+        H::with(running, |server| async move { server.standing() }).await
     }
 
     /// The ring.
@@ -174,11 +190,11 @@ impl Cluster {
         self.addresses[server.as_usize()]
     }
 
-    async fn run(&mut self, server: ServerIndex, port: Bound, start: Start) {
+    async fn run(&mut self, server: ServerIndex, port: H::Bound, start: Start) {
         self.try_run(server, port, start).await.expect("a server on a good store");
     }
 
-    async fn try_run(&mut self, server: ServerIndex, port: Bound, start: Start) -> Result<(), HostError> {
+    async fn try_run(&mut self, server: ServerIndex, port: H::Bound, start: Start) -> Result<(), HostError> {
         let (seed, initial) = (self.plan.seed, self.plan.initial.clone());
         let addresses = self.looked_up().await;
         let member = &mut self.members[server.as_usize()];
@@ -205,8 +221,6 @@ impl Cluster {
         config.reap_interval = self.plan.reap_interval.unwrap_or(Duration::ZERO);
         config.timeout_max = self.plan.timeout_max;
         config.ping_interval = self.plan.ping_interval;
-        let faults = self.plan.faults;
-        let open = move || Ok(FaultySocket::new(port.open()?, faults, unique));
         config.protocol = member.protocol;
         let attached = member.front_end.clone();
         config.front_end = Some(Arc::new(move |ask| match attached.get() {
@@ -215,9 +229,9 @@ impl Cluster {
         }));
         config.is_original = !std::mem::take(&mut member.is_copy);
         (self.plan.configure)(&mut config);
-        let running = Hosted::start(open, member.store.clone(), start, initial, config).await?;
-        running.settle_alone().await;
-        member.running = Some(running);
+        let store = member.store.clone();
+        let launch = Launch { faults: self.plan.faults, fault_seed: unique, store, start, initial, config };
+        member.running = Some(H::run(port, launch).await?);
         Ok(())
     }
 
@@ -225,7 +239,7 @@ impl Cluster {
     pub fn kill(&mut self, server: ServerIndex) {
         if self.members[server.as_usize()].running.take().is_some() {
             // The server's thread finishes its tick, and then frees the port. Until then it may still write.
-            while Bound::new(self.address(server)).is_err() {
+            while self.host.bind(self.address(server)).is_none() {
                 std::thread::sleep(POLL);
             }
         }
@@ -246,7 +260,8 @@ impl Cluster {
     pub async fn stop_within(&mut self, server: ServerIndex, grace: Duration) {
         let member = &mut self.members[server.as_usize()];
         let running = member.running.take().expect("the server runs");
-        running.stop(grace).await.expect("a store in memory");
+        let stopping = H::with(&running, move |server| async move { server.stop(grace).await });
+        stopping.await.expect("a store in memory");
         member.store.reopen();
     }
 
@@ -270,14 +285,14 @@ impl Cluster {
         }
         self.members[server.as_usize()].protocol = protocol;
         let address = self.address(server);
-        let port = eventually("the port to be free", || async { Bound::new(address).ok() }).await;
+        let port = eventually("the port to be free", || async { self.host.bind(address) }).await;
         self.try_run(server, port, Start::Clean).await
     }
 
     async fn start_again(&mut self, server: ServerIndex, start: Start) {
         let address = self.address(server);
         // The port becomes free when the last task of the old server ends.
-        let port = eventually("the port to be free", || async { Bound::new(address).ok() }).await;
+        let port = eventually("the port to be free", || async { self.host.bind(address) }).await;
         self.members[server.as_usize()].store.reopen();
         self.run(server, port, start).await;
     }
@@ -290,18 +305,18 @@ impl Cluster {
 
     /// Starts a removed server with its stored data, on another port. Its name leads there from now on.
     pub async fn restart_elsewhere(&mut self, server: ServerIndex) {
-        let port = free_port();
-        self.addresses[server.as_usize()] = port.local_addr();
+        let port = self.host.bind_free();
+        self.addresses[server.as_usize()] = H::address(&port);
         let name = self.ring.servers()[server].name.clone();
-        self.names.lock().expect("no panic while it is held").insert(name, port.local_addr());
+        self.names.lock().expect("no panic while it is held").insert(name, H::address(&port));
         self.members[server.as_usize()].store.reopen();
         self.run(server, port, Start::Unclean).await;
     }
 
     /// Starts a killed server on another port. Its name leads to `stale` from now on, as in a DNS cache.
     pub async fn restart_behind_stale_name(&mut self, server: ServerIndex, stale: SocketAddr) {
-        let port = free_port();
-        self.addresses[server.as_usize()] = port.local_addr();
+        let port = self.host.bind_free();
+        self.addresses[server.as_usize()] = H::address(&port);
         self.mislead(server, stale);
         self.members[server.as_usize()].store.reopen();
         self.run(server, port, Start::Unclean).await;
@@ -348,15 +363,8 @@ impl Cluster {
         self.advanced_ms.fetch_add(ms, Ordering::Relaxed);
     }
 
-    /// An ordinary client, with a timeout that a busy machine does not exceed. It needs a plan with real names.
-    pub async fn connect(&self) -> Client {
-        let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
-        let servers: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
-        Client::connect_with(&servers.join(","), config).await.expect("a server that answers")
-    }
-
     /// A client whose socket has the faults of the plan. Its timeouts are long, so that a busy machine fails no test.
-    pub async fn client(&self) -> TestClient {
+    pub async fn client(&self) -> Client<FaultySocket<H::Socket>> {
         self.client_with(ClientConfig {
             timeout: PATIENCE,
             silence_max: SILENCE_MAX,
@@ -366,7 +374,8 @@ impl Cluster {
     }
 
     /// A client with this configuration.
-    pub async fn client_with(&self, config: ClientConfig) -> TestClient {
+    pub async fn client_with(&self, mut config: ClientConfig) -> Client<FaultySocket<H::Socket>> {
+        config.seed = config.seed.or(self.host.prepare_client(&mut config.endpoint));
         let socket = self.socket().await;
         let client = Client::with_socket(socket, (*self.ring).clone(), self.looked_up().await, None, config);
         let client = client.expect("a valid configuration");
@@ -376,16 +385,17 @@ impl Cluster {
         client
     }
 
-    async fn socket(&self) -> TestSocket {
-        let port = Port::for_calls(&self.addresses).expect("a free port");
+    async fn socket(&self) -> FaultySocket<H::Socket> {
+        let port = self.host.client_socket(&self.addresses);
         FaultySocket::new(port, self.plan.faults, self.plan.seed)
     }
 
     /// Sends a request to this server, which coordinates it, even if it does not own the key.
     pub async fn ask(&self, coordinator: ServerIndex, request: ClientRequest) -> ClientAnswer {
         let socket = self.socket().await;
-        let config = EndpointConfig::default();
-        let endpoint = Endpoint::start(socket, config, rand::random());
+        let mut config = EndpointConfig::default();
+        let seed = self.host.prepare_client(&mut config).unwrap_or_else(rand::random);
+        let endpoint = Endpoint::start(socket, config, seed);
         let options = CallOptions::until(Instant::now() + PATIENCE);
         match endpoint.call(self.address(coordinator), &Request::Client(request), options).await {
             Ok(Answer::Client(answer)) => answer,
@@ -397,10 +407,4 @@ impl Cluster {
 fn real_ms() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970");
     i64::try_from(now.as_millis()).expect("milliseconds fit")
-}
-
-/// A port below the kernel's ephemeral range: nobody takes it while its server is down.
-fn free_port() -> Bound {
-    let port = || SocketAddr::from(([127, 0, 0, 1], free_ports(1)[0]));
-    std::iter::repeat_with(|| Bound::new(port()).ok()).flatten().next().expect("it goes on for ever")
 }

@@ -10,8 +10,9 @@ use dkvs_storage::{Batch, Durability, Keyspace, Store};
 use futures::future::join_all;
 
 use super::Cluster;
+use super::host::Host;
 
-impl Cluster {
+impl<H: Host> Cluster<H> {
     /// Corrupts the stored record of a key while the server is stopped. A running server would go on with the
     /// record in its memory.
     pub async fn damage_stopped(&mut self, server: ServerIndex, key: &str) {
@@ -70,8 +71,8 @@ impl Cluster {
     pub async fn readable(&self, server: ServerIndex, key: &str) -> Option<Record> {
         let running = self.members[server.as_usize()].running.as_ref().expect("the server runs");
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let read = running.with(move |server| async move { server.fetch(&key).await });
-        read.await.expect("the server runs").ok()
+        let read = H::with(running, move |server| async move { server.fetch(&key).await });
+        read.await.ok()
     }
 
     /// All records of a server that are not corrupt, by key. The server need not run.
