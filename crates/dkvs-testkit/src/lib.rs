@@ -43,8 +43,11 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 /// short enough to skip killed servers.
 pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// Time between two looks at a condition.
+/// The shortest time between two looks at a condition.
 const POLL: Duration = Duration::from_millis(2);
+
+/// The longest such time.
+const POLL_MAX: Duration = Duration::from_millis(50);
 
 /// Repeats `attempt` until it returns something. Fails after four times [`PATIENCE`]: beside the other tests on two
 /// cores, work of a few seconds can take more than half a minute.
@@ -58,13 +61,14 @@ pub async fn eventually_within<A, F: Future<Output = Option<A>>>(
     what: &str,
     attempt: impl Fn() -> F,
 ) -> A {
-    let deadline = Instant::now() + patience;
+    let start = Instant::now();
     loop {
         if let Some(result) = attempt().await {
             return result;
         }
-        assert!(Instant::now() < deadline, "waited {patience:?} in vain for {what}");
-        tokio::time::sleep(POLL).await;
+        assert!(start.elapsed() < patience, "waited {patience:?} in vain for {what}");
+        // A look may read whole stores, so a long wait looks less often.
+        tokio::time::sleep((start.elapsed() / 50).clamp(POLL, POLL_MAX)).await;
     }
 }
 
