@@ -2,11 +2,8 @@
 
 #![allow(dead_code, reason = "each tier uses only a part")]
 
-pub(crate) mod anti_entropy;
 pub(crate) mod changes;
 pub(crate) mod datacenters;
-pub(crate) mod hints;
 pub(crate) mod long_values;
 pub(crate) mod real_disks;
-pub(crate) mod reaping;
 pub(crate) mod strangers;

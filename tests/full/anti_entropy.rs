@@ -1,10 +1,9 @@
 //! Anti-entropy moves thousands of records.
 
 use dkvs_storage::Keyspace;
+use dkvs_tests::background::anti_entropy::{comparing, converged};
 use dkvs_tests::many::{client, delete_all, key, put_all};
 use dkvs_tests::{Cluster, Plan};
-
-use crate::common::anti_entropy::{comparing, converged};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_missed_many_puts_and_deletes_gets_them_though_nobody_has_kept_hints() {

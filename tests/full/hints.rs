@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
+use dkvs_tests::background::hints::converged;
 use dkvs_tests::many::{client, delete_all, key, put_all};
 use dkvs_tests::{Cluster, Plan, eventually};
-
-use crate::common::hints::converged;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_missed_ten_thousand_puts_and_a_thousand_deletes_gets_them_with_nobody_reading() {

@@ -5,11 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::ServerIndex;
 use dkvs_storage::Keyspace;
+use dkvs_tests::background::reaping::{ROUND, count, reaped, reaping, value};
 use dkvs_tests::many::{client, delete_all, key, put_all};
 use dkvs_tests::{Cluster, PATIENCE, eventually};
 use tokio::time::Instant;
-
-use crate::common::reaping::{ROUND, count, reaped, reaping, value};
 
 /// One server was down during the deletes, and gets them later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

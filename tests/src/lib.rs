@@ -3,7 +3,6 @@
 pub mod fleet;
 pub mod http;
 pub mod keys;
-pub mod many;
 pub mod processes;
 pub mod redis;
 pub mod sandbox;

@@ -4,10 +4,9 @@
 use std::time::Duration;
 
 use dkvs_storage::Keyspace;
+use dkvs_tests::background::anti_entropy::{comparing, converged};
 use dkvs_tests::many::{client, key, put_all};
 use dkvs_tests::{Cluster, Plan, eventually};
-
-use crate::common::anti_entropy::{comparing, converged};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_comes_back_is_compared_at_once_where_no_hints_were_kept_for_it() {

@@ -6,11 +6,10 @@ use bytes::Bytes;
 use dkvs::{Liveness, ServerIndex};
 use dkvs_core::causal::record::Record;
 use dkvs_storage::Keyspace;
+use dkvs_tests::background::hints::converged;
 use dkvs_tests::many::{client, key, put_all};
 use dkvs_tests::{Cluster, Plan, TestClient, eventually};
 use futures::{StreamExt, stream};
-
-use crate::common::hints::converged;
 
 /// Waits until these servers keep hints for another one of all their records.
 async fn hinted(cluster: &Cluster, holders: &[ServerIndex], target: ServerIndex) {

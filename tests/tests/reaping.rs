@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use dkvs_storage::Keyspace;
+use dkvs_tests::background::reaping::{ROUND, count, reaped, reaping, value};
 use dkvs_tests::many::{client, delete_all, key, put_all};
 use dkvs_tests::{Cluster, Plan, TestClient, eventually};
 use tokio::time::Instant;
-
-use crate::common::reaping::{ROUND, count, reaped, reaping, value};
 
 async fn forgotten(cluster: &Cluster, client: &TestClient) -> u64 {
     let mut sum = 0;

@@ -16,8 +16,12 @@
 //! and a [`Plan`] adds packet loss. Its functions panic where a test cannot go on. `RUST_LOG=debug` shows the servers'
 //! log.
 
+#[doc(hidden)]
+pub mod background;
 mod cluster;
 mod disk;
+#[doc(hidden)]
+pub mod many;
 #[doc(hidden)]
 pub mod network;
 mod plan;

@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use dkvs_tests::{Cluster, PATIENCE, Plan, eventually_within};
+use crate::cluster::host::Host;
+use crate::{Cluster, PATIENCE, Plan, eventually_within};
 
 /// Servers that compare all the time.
-pub(crate) fn comparing(servers: u16) -> Plan {
+pub fn comparing(servers: u16) -> Plan {
     Plan { repair_interval: Some(Duration::from_millis(50)), ..Plan::of(servers) }
 }
 
 /// Waits until three servers, which own all keys, hold the same records of this number of keys.
-pub(crate) async fn converged(cluster: &Cluster, keys: usize) {
+pub async fn converged(cluster: &Cluster<impl Host>, keys: usize) {
     // With many records, each one may wait longer, in particular on a busy machine.
-    let patience = 4 * PATIENCE + Duration::from_millis(20) * u32::try_from(keys).unwrap();
+    let patience = 4 * PATIENCE + Duration::from_millis(20) * u32::try_from(keys).expect("the count fits");
     eventually_within(patience, "all servers to hold the same", async || {
         cluster.is_converged(keys).then_some(())
     })

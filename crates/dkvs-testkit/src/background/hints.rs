@@ -1,10 +1,12 @@
 //! The end of a hinted handoff.
 
 use dkvs_storage::Keyspace;
-use dkvs_tests::{Cluster, eventually};
+
+use crate::cluster::host::Host;
+use crate::{Cluster, eventually};
 
 /// Waits until all servers hold the same records of this number of keys, and no hints are left.
-pub(crate) async fn converged(cluster: &Cluster, keys: usize) {
+pub async fn converged(cluster: &Cluster<impl Host>, keys: usize) {
     let servers = cluster.servers();
     eventually("all owners to hold the same and no hint to be left", async || {
         let is_done = servers.iter().all(|&server| cluster.entries(server, Keyspace::Hints).is_empty());

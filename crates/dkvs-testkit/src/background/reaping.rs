@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs::Client;
+use dkvs_net::Socket;
 use dkvs_storage::Keyspace;
-use dkvs_tests::{Cluster, Plan, TestClient, eventually};
+
+use crate::cluster::host::Host;
+use crate::{Cluster, Plan, eventually};
 
 /// Longer than the lifetime of messages in these tests.
-pub(crate) const ROUND: Duration = Duration::from_secs(6);
+pub const ROUND: Duration = Duration::from_secs(6);
 
 /// Servers that remove deleted keys as soon as they may, and compare all the time.
-pub(crate) fn reaping(servers: u16) -> Plan {
+pub fn reaping(servers: u16) -> Plan {
     Plan {
         repair_interval: Some(Duration::from_millis(50)),
         reap_interval: Some(Duration::from_millis(50)),
@@ -19,12 +23,12 @@ pub(crate) fn reaping(servers: u16) -> Plan {
     }
 }
 
-pub(crate) fn count(cluster: &Cluster, keyspace: Keyspace) -> usize {
+pub fn count(cluster: &Cluster<impl Host>, keyspace: Keyspace) -> usize {
     cluster.servers().into_iter().map(|server| cluster.entries(server, keyspace).len()).sum()
 }
 
 /// Waits until this number of keys is on the disks of all three owners, and no deleted key is left.
-pub(crate) async fn reaped(cluster: &Cluster, keys: usize) {
+pub async fn reaped(cluster: &Cluster<impl Host>, keys: usize) {
     eventually("tombstones to be forgotten", async || {
         let is_done =
             count(cluster, Keyspace::Records) == 3 * keys && count(cluster, Keyspace::Tombstones) == 0;
@@ -33,6 +37,6 @@ pub(crate) async fn reaped(cluster: &Cluster, keys: usize) {
     .await;
 }
 
-pub(crate) async fn value(client: &TestClient, key: &str) -> Option<Bytes> {
-    client.get(key.to_owned()).r(2).await.unwrap().value().unwrap().cloned()
+pub async fn value(client: &Client<impl Socket>, key: &str) -> Option<Bytes> {
+    client.get(key.to_owned()).r(2).await.expect("two owners are up").value().expect("no siblings").cloned()
 }

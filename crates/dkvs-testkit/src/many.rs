@@ -3,10 +3,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use dkvs::{ClientConfig, Error, ErrorKind};
+use dkvs::{Client, ClientConfig, Error, ErrorKind};
+use dkvs_net::Socket;
+use dkvs_net::faults::FaultySocket;
 use futures::{StreamExt, stream};
 
-use crate::{Cluster, SILENCE_MAX, TestClient, eventually};
+use crate::cluster::host::Host;
+use crate::{Cluster, SILENCE_MAX, eventually};
 
 /// Requests at one time.
 const SIDE_BY_SIDE: usize = 64;
@@ -19,7 +22,7 @@ pub fn key(number: usize) -> String {
 
 /// A client with a timeout that a busy machine rarely exceeds. After it, servers write hints for those that are
 /// down.
-pub async fn client(cluster: &Cluster) -> TestClient {
+pub async fn client<H: Host>(cluster: &Cluster<H>) -> Client<FaultySocket<H::Socket>> {
     let timeout = Duration::from_secs(5);
     let config = ClientConfig { timeout, silence_max: SILENCE_MAX, ..ClientConfig::default() };
     cluster.client_with(config).await
@@ -29,7 +32,7 @@ pub async fn client(cluster: &Cluster) -> TestClient {
 ///
 /// # Panics
 /// When two owners of one do not acknowledge it.
-pub async fn put_all(client: &TestClient, numbers: Range<usize>, value: &str) {
+pub async fn put_all(client: &Client<impl Socket>, numbers: Range<usize>, value: &str) {
     write_all(numbers, |number| client.put(key(number), format!("{value} {number}")).w(2)).await;
 }
 
@@ -37,7 +40,7 @@ pub async fn put_all(client: &TestClient, numbers: Range<usize>, value: &str) {
 ///
 /// # Panics
 /// When two owners of one do not acknowledge it.
-pub async fn delete_all(client: &TestClient, numbers: Range<usize>) {
+pub async fn delete_all(client: &Client<impl Socket>, numbers: Range<usize>) {
     write_all(numbers, |number| client.delete(key(number)).w(2)).await;
 }
 
