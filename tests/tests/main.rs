@@ -1,8 +1,9 @@
 //! The first tier's tests across crates, in one program. So the whole system is linked only once.
 //!
 //! Most files run clusters in this process, on real sockets, with data in memory. The last ones start the real
-//! server and client, kill them and corrupt their files. `cargo test --workspace --test tests hints` runs the tests of
-//! one file. Long runs, and tests that need other programs, are in `../full`.
+//! server and client, kill them and corrupt their files. `cargo test --workspace --test tests lossy` runs the tests of
+//! one file. Long runs, and tests that need other programs, are in `../full`. Tests that mostly wait are stories of
+//! `dkvs-cluster`, in simulated time.
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
@@ -10,20 +11,14 @@
 mod common;
 mod load;
 
-mod anti_entropy;
 mod basics;
 mod causality;
 mod changes;
-mod empty_disks;
-mod expiry;
-mod explain;
 mod failures;
-mod hints;
 mod keys;
 mod library;
 mod lossy;
 mod placement;
-mod reaping;
 mod recipes;
 mod redis;
 mod redis_atomic;
@@ -36,14 +31,12 @@ mod redis_rs;
 mod redis_scripts;
 mod redis_slow_clients;
 mod releases;
-mod repair;
-mod sloppy;
-mod storage;
 
 mod credentials;
 mod datacenters;
 mod deprecated;
 mod durability;
+mod empty_disks;
 mod eviction;
 mod frozen;
 mod health;

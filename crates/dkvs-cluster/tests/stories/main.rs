@@ -2,20 +2,32 @@
 //!
 //! Some rules matter only in a rare interleaving, which the simulator may miss in thousands of seeds. A story forces
 //! that interleaving by cutting a link or stalling a disk at the right moment. Each story names one rule.
+//!
+//! Those stories play on a [`stage`]. The others kill servers, damage disks and wait for timeouts or background work.
+//! They use the test kit's cluster, from [`dkvs_testkit::simulated`].
 
 #![expect(clippy::unwrap_used, reason = "a story that cannot be played has failed")]
 
+mod anti_entropy;
+mod bad_disks;
+mod causality;
 mod changes;
 mod clusters;
 mod counts;
-
+mod empty_disks;
+mod expiry;
+mod explain;
+mod failures;
 mod full_disks;
 mod health;
+mod hints;
 mod items;
 mod large_collections;
 mod listings;
 mod long_jobs;
 mod neighbors;
+mod read_repair;
+mod reaping;
 mod redis_stage;
 mod register_clocks;
 mod register_disks;
@@ -24,6 +36,7 @@ mod registers;
 mod requests;
 mod restarts;
 mod rollbacks;
+mod sloppy;
 mod slow_servers;
 mod tombstone_gc;
 mod transactions;

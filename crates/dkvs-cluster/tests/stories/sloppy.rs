@@ -7,14 +7,15 @@ use bytes::Bytes;
 use dkvs::{ClientConfig, Error, ServerIndex, ServerName};
 use dkvs_core::causal::record::Body;
 use dkvs_storage::Keyspace;
-use dkvs_tests::{Cluster, Plan, SILENCE_MAX, TestClient, eventually};
+use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::{Plan, SILENCE_MAX, eventually};
 
 const KEY: &str = "k";
 
 /// Five servers. The first two or three in the key's order of preference own it. The others can stand in.
 struct Story {
-    cluster: Cluster,
-    client: TestClient,
+    cluster: SimCluster,
+    client: SimClient,
     /// All servers, in the key's order of preference.
     preference: Vec<ServerIndex>,
 }
@@ -25,7 +26,7 @@ impl Story {
     }
 
     async fn begin_with(plan: Plan) -> Self {
-        let cluster = Cluster::start(plan).await;
+        let cluster = simulate(plan).await;
         let timeout = Duration::from_secs(10);
         let config = ClientConfig { timeout, silence_max: SILENCE_MAX, ..ClientConfig::default() };
         let client = cluster.client_with(config).await;
@@ -90,7 +91,7 @@ fn text(got: &dkvs::Got) -> BTreeSet<&str> {
     values.map(|value: &Bytes| std::str::from_utf8(value).unwrap()).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn with_all_owners_down_a_put_succeeds_a_get_returns_it_and_the_owners_get_it_when_they_are_back() {
     for delete in [false, true] {
         let mut story = Story::begin().await;
@@ -120,7 +121,7 @@ async fn with_all_owners_down_a_put_succeeds_a_get_returns_it_and_the_owners_get
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn one_owner_down_is_made_up_for_and_the_answer_says_two_owners_and_a_stand_in() {
     let mut story = Story::begin().await;
     story.kill(&[2]);
@@ -136,7 +137,7 @@ async fn one_owner_down_is_made_up_for_and_the_answer_says_two_owners_and_a_stan
     story.came_home(3, &["v"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn with_all_owners_up_a_sloppy_answer_is_a_strict_one() {
     let story = Story::begin().await;
     let written = story.put("v", 3, 3).await;
@@ -146,7 +147,7 @@ async fn with_all_owners_up_a_sloppy_answer_is_a_strict_one() {
     story.came_home(3, &["v"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_strict_request_fails_where_a_sloppy_one_succeeds() {
     let mut story = Story::begin().await;
     story.kill(&[1, 2]);
@@ -160,7 +161,7 @@ async fn a_strict_request_fails_where_a_sloppy_one_succeeds() {
     assert_eq!(text(&story.get(3, 2).await), BTreeSet::from(["sloppy"]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn stand_ins_keep_what_counted_over_their_own_end_and_over_the_budget() {
     let mut story = Story::begin_with(Plan { hint_bytes_max: 0, ..Plan::of(5) }).await;
     story.kill(&[0, 1]);
@@ -175,7 +176,7 @@ async fn stand_ins_keep_what_counted_over_their_own_end_and_over_the_budget() {
 }
 
 /// The stand-ins do not know the values of the owners.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_put_without_a_context_through_stand_ins_leaves_what_owners_held_as_a_sibling() {
     let mut story = Story::begin().await;
     story.client.put(KEY, "before").n(2).w(2).await.unwrap();
@@ -186,7 +187,7 @@ async fn a_put_without_a_context_through_stand_ins_leaves_what_owners_held_as_a_
     story.came_home(2, &["after", "before"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_put_through_stand_ins_and_one_through_owners_that_have_not_heard_of_it_leave_siblings() {
     let mut story = Story::begin().await;
     story.kill(&[0, 1]);
@@ -201,7 +202,7 @@ async fn a_put_through_stand_ins_and_one_through_owners_that_have_not_heard_of_i
 
 /// Each put replaces the previous one, even with another coordinator. The stand-ins need no epochs of their
 /// own in the version vector.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn puts_through_stand_ins_one_after_the_other_replace_each_other_and_do_not_lengthen_the_vector() {
     let mut story = Story::begin().await;
     story.kill(&[0, 1]);
@@ -215,9 +216,9 @@ async fn puts_through_stand_ins_one_after_the_other_replace_each_other_and_do_no
     assert!(vv.len() <= 3, "at most one actor for each server: {vv:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn without_servers_left_over_nobody_stands_in() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let [.., down_a, down_b] = cluster.owners(KEY, 3)[..] else { panic!("three owners") };
     cluster.kill(down_a);
@@ -229,7 +230,7 @@ async fn without_servers_left_over_nobody_stands_in() {
 }
 
 /// The choice in a request overrides the client's configuration.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_client_may_be_sloppy_by_default_and_a_request_strict() {
     let mut story = Story::begin().await;
     let timeout = Duration::from_secs(10);

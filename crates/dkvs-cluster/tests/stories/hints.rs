@@ -6,13 +6,14 @@ use bytes::Bytes;
 use dkvs::{Liveness, ServerIndex};
 use dkvs_core::causal::record::Record;
 use dkvs_storage::Keyspace;
-use dkvs_tests::background::hints::converged;
-use dkvs_tests::many::{client, key, put_all};
-use dkvs_tests::{Cluster, Plan, TestClient, eventually};
+use dkvs_testkit::background::hints::converged;
+use dkvs_testkit::many::{client, key, put_all};
+use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::{Plan, eventually};
 use futures::{StreamExt, stream};
 
 /// Waits until these servers keep hints for another one of all their records.
-async fn hinted(cluster: &Cluster, holders: &[ServerIndex], target: ServerIndex) {
+async fn hinted(cluster: &SimCluster, holders: &[ServerIndex], target: ServerIndex) {
     eventually("hints of everything", async || {
         let mut hints: BTreeMap<Bytes, Record> = BTreeMap::new();
         for (key, record) in holders.iter().flat_map(|&holder| cluster.hints(holder, target)) {
@@ -25,8 +26,8 @@ async fn hinted(cluster: &Cluster, holders: &[ServerIndex], target: ServerIndex)
 }
 
 /// Three servers. The last one is down and has missed this number of puts. The others keep hints for it.
-async fn hinting(keys: usize) -> (Cluster, TestClient, [ServerIndex; 2], ServerIndex) {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+async fn hinting(keys: usize) -> (SimCluster, SimClient, [ServerIndex; 2], ServerIndex) {
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = client(&cluster).await;
     let [up_a, up_b, down] = cluster.servers()[..] else { panic!("three servers") };
     cluster.kill(down);
@@ -35,7 +36,7 @@ async fn hinting(keys: usize) -> (Cluster, TestClient, [ServerIndex; 2], ServerI
     (cluster, client, [up_a, up_b], down)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn hints_survive_the_end_of_their_holders() {
     let (mut cluster, _client, [up_a, up_b], down) = hinting(20).await;
     for holder in [up_a, up_b] {
@@ -48,9 +49,9 @@ async fn hints_survive_the_end_of_their_holders() {
 
 /// If the coordinator has no memory to wait for an owner after the answer, it keeps the hint before the
 /// answer.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_put_that_cannot_leave_a_hint_for_later_keeps_it_before_its_answer_though_a_read_fails() {
-    let mut cluster = Cluster::start(Plan { background_bytes_max: 0, ..Plan::of(3) }).await;
+    let mut cluster = simulate(Plan { background_bytes_max: 0, ..Plan::of(3) }).await;
     let client = cluster.client().await;
     let [coordinator, _, down] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     cluster.kill(down);
@@ -61,9 +62,9 @@ async fn a_put_that_cannot_leave_a_hint_for_later_keeps_it_before_its_answer_tho
 }
 
 /// When a coordinator stops, it writes hints for owners that have not answered yet.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn hints_survive_an_orderly_stop_of_their_holders_and_are_written_by_it() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     // With this client's long timeout, the requests are still waiting when the servers stop.
     let client = cluster.client().await;
     let [up_a, up_b, down] = cluster.servers()[..] else { panic!("three servers") };
@@ -83,7 +84,7 @@ async fn hints_survive_an_orderly_stop_of_their_holders_and_are_written_by_it() 
     converged(&cluster, 20).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_holder_that_is_killed_while_it_delivers_goes_on_when_it_is_back() {
     let (mut cluster, _client, [up_a, up_b], down) = hinting(400).await;
     let before: Vec<_> = [up_a, up_b].map(|holder| cluster.hints(holder, down).len()).to_vec();
@@ -99,7 +100,7 @@ async fn a_holder_that_is_killed_while_it_delivers_goes_on_when_it_is_back() {
     converged(&cluster, 400).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_hint_that_is_delivered_twice_and_late_changes_nothing_and_brings_nothing_back() {
     let (mut cluster, client, [up_a, up_b], down) = hinting(20).await;
     let hints = [up_a, up_b].map(|holder| (holder, cluster.entries(holder, Keyspace::Hints)));
@@ -119,10 +120,10 @@ async fn a_hint_that_is_delivered_twice_and_late_changes_nothing_and_brings_noth
 }
 
 /// Anti-entropy would copy the other writes, but it is turned off here.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn hints_stay_within_their_budget_and_status_shows_them() {
     const BUDGET: u64 = 2_000;
-    let mut cluster = Cluster::start(Plan { hint_bytes_max: BUDGET, ..Plan::of(3) }).await;
+    let mut cluster = simulate(Plan { hint_bytes_max: BUDGET, ..Plan::of(3) }).await;
     let client = client(&cluster).await;
     let [up_a, up_b, down] = cluster.servers()[..] else { panic!("three servers") };
     cluster.kill(down);

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use dkvs_storage::Keyspace;
-use dkvs_tests::background::reaping::{ROUND, count, reaped, reaping, value};
-use dkvs_tests::many::{client, delete_all, key, put_all};
-use dkvs_tests::{Cluster, Plan, TestClient, eventually};
+use dkvs_testkit::background::reaping::{ROUND, count, reaped, reaping, value};
+use dkvs_testkit::many::{client, delete_all, key, put_all};
+use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::{Plan, eventually};
 use tokio::time::Instant;
 
-async fn forgotten(cluster: &Cluster, client: &TestClient) -> u64 {
+async fn forgotten(cluster: &SimCluster, client: &SimClient) -> u64 {
     let mut sum = 0;
     for server in cluster.servers() {
         sum += client.status(server).await.unwrap().reaped;
@@ -16,9 +17,9 @@ async fn forgotten(cluster: &Cluster, client: &TestClient) -> u64 {
     sum
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn deleted_keys_go_from_all_disks_and_stay_gone() {
-    let mut cluster = Cluster::start(reaping(5)).await;
+    let mut cluster = simulate(reaping(5)).await;
     let client = client(&cluster).await;
     put_all(&client, 0..300, "v").await;
     delete_all(&client, 100..300).await;
@@ -38,9 +39,9 @@ async fn deleted_keys_go_from_all_disks_and_stay_gone() {
     assert_eq!(value(&client, &key(155)).await.unwrap(), "anew 155");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_owner_that_lost_its_disk_after_the_delete_does_not_keep_anything_from_being_forgotten() {
-    let mut cluster = Cluster::start(reaping(3)).await;
+    let mut cluster = simulate(reaping(3)).await;
     let client = client(&cluster).await;
     let lost = cluster.servers()[0];
     put_all(&client, 0..100, "v").await;
@@ -53,9 +54,9 @@ async fn an_owner_that_lost_its_disk_after_the_delete_does_not_keep_anything_fro
 }
 
 /// At every moment of a round, a client writes one of the keys again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_key_that_is_written_anew_meanwhile_stays() {
-    let cluster = Cluster::start(reaping(3)).await;
+    let cluster = simulate(reaping(3)).await;
     let client = client(&cluster).await;
     put_all(&client, 0..400, "v").await;
     delete_all(&client, 0..400).await;
@@ -71,10 +72,10 @@ async fn a_key_that_is_written_anew_meanwhile_stays() {
 }
 
 /// A pair given at a start would come back at the next start.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_deleted_key_that_was_given_at_a_start_is_not_forgotten() {
     let initial = vec![("given".into(), "v".into())];
-    let mut cluster = Cluster::start(Plan { initial, ..reaping(3) }).await;
+    let mut cluster = simulate(Plan { initial, ..reaping(3) }).await;
     let client = client(&cluster).await;
     put_all(&client, 0..10, "v").await;
     client.delete("given").w(3).await.unwrap();
@@ -92,10 +93,10 @@ async fn a_deleted_key_that_was_given_at_a_start_is_not_forgotten() {
 }
 
 /// The value's bytes are freed some time after the expiry. The rest is removed like a deleted key.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_value_that_has_expired_is_forgotten_as_well() {
     let scrub_pause = Some(Duration::from_millis(20));
-    let cluster = Cluster::start(Plan { scrub_pause, ..reaping(3) }).await;
+    let cluster = simulate(Plan { scrub_pause, ..reaping(3) }).await;
     let client = client(&cluster).await;
     client.put("short", "v").ttl(Duration::from_secs(3_600)).w(3).await.unwrap();
     client.put("long", "v").w(3).await.unwrap();
@@ -105,10 +106,10 @@ async fn a_value_that_has_expired_is_forgotten_as_well() {
 }
 
 /// This data directory has no list of its deleted keys, like those of an earlier release.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn tombstones_of_an_earlier_release_are_found_and_forgotten() {
     let scrub_pause = Some(Duration::from_millis(20));
-    let mut cluster = Cluster::start(Plan { scrub_pause, ..reaping(3) }).await;
+    let mut cluster = simulate(Plan { scrub_pause, ..reaping(3) }).await;
     let client = client(&cluster).await;
     put_all(&client, 0..20, "v").await;
     delete_all(&client, 0..10).await;
@@ -120,9 +121,9 @@ async fn tombstones_of_an_earlier_release_are_found_and_forgotten() {
     reaped(&cluster, 10).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn deleted_keys_do_not_return_from_an_old_copy_of_a_disk() {
-    let mut cluster = Cluster::start(reaping(3)).await;
+    let mut cluster = simulate(reaping(3)).await;
     let client = client(&cluster).await;
     let [first, second, restored] = cluster.servers()[..] else { panic!("three servers") };
     put_all(&client, 0..10, "v").await;

@@ -5,15 +5,16 @@ use std::time::Duration;
 use dkvs::{Error, KeyReport, ServerIndex, SiblingState};
 use dkvs_core::merkle::EntryHash;
 use dkvs_storage::Keyspace;
-use dkvs_tests::{Cluster, Plan, TestClient, eventually};
+use dkvs_testkit::simulated::{SimClient, simulate};
+use dkvs_testkit::{Plan, eventually};
 
-async fn explain(client: &TestClient, server: ServerIndex, key: &'static str) -> KeyReport {
+async fn explain(client: &SimClient, server: ServerIndex, key: &'static str) -> KeyReport {
     client.explain(server, key).await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn explain_tells_owners_apart_that_hold_different_records_and_repairs_nothing() {
-    let mut cluster = Cluster::start(Plan::of(4)).await;
+    let mut cluster = simulate(Plan::of(4)).await;
     let client = cluster.client().await;
     let [first, second, third, stranger] = cluster.owners("k", 4)[..] else { panic!("four servers") };
     client.put("k", "old").w(3).await.unwrap();
@@ -54,9 +55,9 @@ async fn explain_tells_owners_apart_that_hold_different_records_and_repairs_noth
     assert!(nothing.vv.is_empty() && nothing.siblings.is_empty() && nothing.bytes == 0, "{nothing:?}");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn explain_tells_deletions_from_values_that_expired_and_from_those_that_lost_their_bytes() {
-    let cluster = Cluster::start(Plan::of(3)).await;
+    let cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let nothing = client.get("k").await.unwrap();
     let owner = cluster.owners("k", 1)[0];
@@ -80,9 +81,9 @@ async fn explain_tells_deletions_from_values_that_expired_and_from_those_that_lo
     eventually("the bytes to be dropped", async || (states().await == dropped).then_some(())).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn explain_says_when_a_record_was_damaged_and_refuses_keys_that_cannot_be() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let [first, second, third] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     client.put("k", "v").w(3).await.unwrap();
@@ -96,9 +97,9 @@ async fn explain_says_when_a_record_was_damaged_and_refuses_keys_that_cannot_be(
 }
 
 /// The answer is too long for a datagram.
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn explain_shows_a_hundred_siblings() {
-    let cluster = Cluster::start(Plan::of(3)).await;
+    let cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let missing = client.get("k").await.unwrap();
     for number in 1..=100_usize {

@@ -1,11 +1,12 @@
 //! A get makes the owners agree before it answers.
 
 use bytes::Bytes;
-use dkvs_tests::{Cluster, Plan};
+use dkvs_testkit::Plan;
+use dkvs_testkit::simulated::simulate;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_value_that_reached_one_server_only_is_on_two_after_a_get_with_r_2() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let [only, other_a, other_b] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     cluster.kill(other_a);
@@ -24,9 +25,9 @@ async fn a_value_that_reached_one_server_only_is_on_two_after_a_get_with_r_2() {
     assert_eq!(cluster.stored(other_a, "k").await, record, "the repair was waited for");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn differing_replicas_are_merged_and_the_merge_is_written_back() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let [first, second, third] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     cluster.kill(third);
@@ -45,9 +46,9 @@ async fn differing_replicas_are_merged_and_the_merge_is_written_back() {
     assert_eq!(got.value(), Ok(Some(&Bytes::from_static(b"resolved"))));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_get_of_all_owners_repairs_one_that_missed_a_write_and_is_kept_no_hint() {
-    let mut cluster = Cluster::start(Plan { hint_bytes_max: 0, ..Plan::of(3) }).await;
+    let mut cluster = simulate(Plan { hint_bytes_max: 0, ..Plan::of(3) }).await;
     let client = cluster.client().await;
     let [first, second, late] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     cluster.kill(late);

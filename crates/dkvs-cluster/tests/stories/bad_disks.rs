@@ -8,8 +8,9 @@ use dkvs_core::causal::record::Body;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, OwnerAnswer};
 use dkvs_storage::Keyspace;
-use dkvs_tests::many::{delete_all, key, put_all};
-use dkvs_tests::{Cluster, Plan, TestClient, eventually};
+use dkvs_testkit::many::{delete_all, key, put_all};
+use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::{Plan, eventually};
 
 /// The default of `disk_free_bytes_min`.
 const FREE_MIN: u64 = 256 << 20;
@@ -18,7 +19,7 @@ const FREE_MIN: u64 = 256 << 20;
 const SPACE_KNOWN_FOR: Duration = Duration::from_millis(1_001);
 
 /// This server's answer to a get from all owners.
-async fn answer_of_all(cluster: &Cluster, server: ServerIndex, key: &'static str) -> ClientAnswer {
+async fn answer_of_all(cluster: &SimCluster, server: ServerIndex, key: &'static str) -> ClientAnswer {
     let ring = cluster.ring().id();
     let get = Get { ring, key: key.into(), n: 3, r: 3, timeout_ms: 300, sloppy: false };
     cluster.ask(server, ClientRequest::Get(get)).await
@@ -48,7 +49,7 @@ fn refuses_as_damaged(answer: &ClientAnswer, server: ServerIndex) -> bool {
     }
 }
 
-async fn repaired(cluster: &Cluster, server: ServerIndex, like: ServerIndex, key: &str) {
+async fn repaired(cluster: &SimCluster, server: ServerIndex, like: ServerIndex, key: &str) {
     let whole = cluster.stored(like, key).await;
     eventually("the repair", || async {
         cluster.readable(server, key).await.filter(|record| *record == whole)
@@ -57,18 +58,18 @@ async fn repaired(cluster: &Cluster, server: ServerIndex, like: ServerIndex, key
 }
 
 /// Sets the free space on the disks of these servers, and waits until they have noticed.
-async fn fill(cluster: &Cluster, servers: &[ServerIndex], free_bytes: u64) {
+async fn fill(cluster: &SimCluster, servers: &[ServerIndex], free_bytes: u64) {
     servers.iter().for_each(|&server| cluster.set_free_bytes(server, free_bytes));
     tokio::time::sleep(SPACE_KNOWN_FOR).await;
 }
 
-async fn value(client: &TestClient, key: &'static str, r: usize) -> Option<Bytes> {
+async fn value(client: &SimClient, key: &'static str, r: usize) -> Option<Bytes> {
     client.get(key).r(r).await.unwrap().value().unwrap().cloned()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_damaged_record_is_not_shown_and_is_repaired_from_the_other_owners() {
-    let mut cluster = Cluster::start(Plan::of(4)).await;
+    let mut cluster = simulate(Plan::of(4)).await;
     let client = cluster.client().await;
     client.put("k", "v").w(3).await.unwrap();
     let owners = cluster.owners("k", 3);
@@ -80,9 +81,9 @@ async fn a_damaged_record_is_not_shown_and_is_repaired_from_the_other_owners() {
     assert_eq!((status.damaged_found, status.damaged_waiting), (1, 0));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_get_of_all_owners_waits_for_the_repair_of_a_copy_that_it_finds_damaged() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     client.put("k", "v").w(3).await.unwrap();
     for damaged in cluster.owners("k", 3) {
@@ -92,9 +93,9 @@ async fn a_get_of_all_owners_waits_for_the_repair_of_a_copy_that_it_finds_damage
 }
 
 /// The server cannot tell whether the record is on the list already, or how many records are.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_record_found_damaged_while_the_list_of_such_cannot_be_read_is_repaired_when_found_again() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     client.put("k", "v").w(3).await.unwrap();
     let damaged = cluster.owners("k", 3)[0];
@@ -110,9 +111,9 @@ async fn a_record_found_damaged_while_the_list_of_such_cannot_be_read_is_repaire
 }
 
 /// The corrupt copy may have had writes that only one other server has as well.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_damaged_record_is_refused_until_all_other_owners_have_told_what_they_hold() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let [damaged, up, down] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     cluster.kill(up);
@@ -140,9 +141,9 @@ async fn a_damaged_record_is_refused_until_all_other_owners_have_told_what_they_
     assert_eq!(value(&client, "k", 2).await, Some("v".into()));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_restart_does_not_forget_what_is_to_be_repaired() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     client.put("k", "v").w(3).await.unwrap();
     let [damaged, up, down] = cluster.owners("k", 3)[..] else { panic!("three owners") };
@@ -161,9 +162,9 @@ async fn a_restart_does_not_forget_what_is_to_be_repaired() {
     repaired(&cluster, damaged, up, "k").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn what_is_written_to_a_damaged_key_is_kept_with_what_is_repaired() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     client.put("k", "old").w(3).await.unwrap();
     let owners = cluster.owners("k", 3);
@@ -174,9 +175,9 @@ async fn what_is_written_to_a_damaged_key_is_kept_with_what_is_repaired() {
     assert_eq!(got.siblings(), [Some(Bytes::from_static(b"new"))]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn two_damaged_copies_of_three_are_repaired_from_the_third() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     client.put("k", "v").w(3).await.unwrap();
     let [first, second, third] = cluster.owners("k", 3)[..] else { panic!("three owners") };
@@ -189,9 +190,9 @@ async fn two_damaged_copies_of_three_are_repaired_from_the_third() {
 }
 
 /// A put had a larger N than the cluster. Only one of the cluster's first n owners was up at that time.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_damaged_record_is_repaired_from_copies_beyond_the_clusters_n_too() {
-    let mut cluster = Cluster::start(Plan { hint_bytes_max: 0, ..Plan::of(5) }).await;
+    let mut cluster = simulate(Plan { hint_bytes_max: 0, ..Plan::of(5) }).await;
     let client = cluster.client().await;
     let [damaged, away_a, away_b, beyond_a, beyond_b] = cluster.owners("k", 5)[..] else { panic!("five") };
     for away in [away_a, away_b] {
@@ -211,9 +212,9 @@ async fn a_damaged_record_is_repaired_from_copies_beyond_the_clusters_n_too() {
 
 /// Two copies acknowledged a write. One had been corrupted before, the other was corrupted afterwards. The first
 /// one still has the write.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_damaged_copy_tells_what_was_written_to_it_since() {
-    let mut cluster = Cluster::start(Plan { hint_bytes_max: 0, ..Plan::of(3) }).await;
+    let mut cluster = simulate(Plan { hint_bytes_max: 0, ..Plan::of(3) }).await;
     let client = cluster.client().await;
     client.put("k", "old").w(3).await.unwrap();
     let [first, second, third] = cluster.owners("k", 3)[..] else { panic!("three owners") };
@@ -241,9 +242,9 @@ async fn a_damaged_copy_tells_what_was_written_to_it_since() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_key_damaged_on_all_owners_is_refused_until_it_is_written_anew() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     client.put("k", "lost").w(3).await.unwrap();
     let owners = cluster.owners("k", 3);
@@ -263,10 +264,10 @@ async fn a_key_damaged_on_all_owners_is_refused_until_it_is_written_anew() {
     assert_eq!(value(&client, "k", 3).await, Some("new".into()));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn damage_is_found_and_repaired_with_nobody_reading() {
     let plan = Plan { scrub_pause: Some(Duration::from_millis(20)), ..Plan::of(3) };
-    let mut cluster = Cluster::start(plan).await;
+    let mut cluster = simulate(plan).await;
     let client = cluster.client().await;
     client.put("k", "v").w(3).await.unwrap();
     let server = cluster.owners("k", 3)[2];
@@ -279,10 +280,10 @@ async fn damage_is_found_and_repaired_with_nobody_reading() {
     assert!(cluster.readable(server, "k").await.is_some());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_damaged_copy_of_a_record_that_is_in_memory_is_written_again_by_the_scrub() {
     let plan = Plan { scrub_pause: Some(Duration::from_millis(20)), ..Plan::of(3) };
-    let cluster = Cluster::start(plan).await;
+    let cluster = simulate(plan).await;
     let client = cluster.client().await;
     client.put("k", "v").w(3).await.unwrap();
     let server = cluster.owners("k", 3)[2];
@@ -296,10 +297,10 @@ async fn a_damaged_copy_of_a_record_that_is_in_memory_is_written_again_by_the_sc
 }
 
 /// Each server has memory for a single record.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn records_that_do_not_fit_in_memory_are_read_from_the_disk_and_changed_there() {
     const KEYS: usize = 200;
-    let cluster = Cluster::start(Plan { table_bytes_max: 0, ..Plan::of(3) }).await;
+    let cluster = simulate(Plan { table_bytes_max: 0, ..Plan::of(3) }).await;
     let client = cluster.client().await;
     put_all(&client, 0..KEYS, "first").await;
     put_all(&client, 0..KEYS, "second").await;
@@ -313,9 +314,9 @@ async fn records_that_do_not_fit_in_memory_are_read_from_the_disk_and_changed_th
     assert_eq!((status.keys, status.tombstones), (KEYS as u64 / 2, KEYS as u64 / 2));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_key_that_only_one_server_holds_is_refused_when_damaged_and_can_be_written_anew() {
-    let mut cluster = Cluster::start(Plan::of(1)).await;
+    let mut cluster = simulate(Plan::of(1)).await;
     let client = cluster.client().await;
     client.put("k", "lost").await.unwrap();
     let server = cluster.servers()[0];
@@ -331,9 +332,9 @@ async fn a_key_that_only_one_server_holds_is_refused_when_damaged_and_can_be_wri
     assert_eq!(value(&client, "k", 1).await, Some("new".into()));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn on_full_disks_puts_are_refused_and_deletes_reads_and_repairs_go_on() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let [first, second, third] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     client.put("other", "v").w(3).await.unwrap();
@@ -371,9 +372,9 @@ async fn on_full_disks_puts_are_refused_and_deletes_reads_and_repairs_go_on() {
     assert_eq!(value(&client, "k", 3).await, Some("w".into()));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn one_full_disk_leaves_the_others_to_take_puts() {
-    let cluster = Cluster::start(Plan::of(3)).await;
+    let cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     for full in cluster.owners("k", 3) {
         fill(&cluster, &[full], 0).await;
@@ -384,10 +385,10 @@ async fn one_full_disk_leaves_the_others_to_take_puts() {
 }
 
 /// The server is tested as a coordinator and as another owner.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_server_whose_store_failed_says_so_and_is_read_and_the_others_go_on_without_it() {
     const REASON: &str = "input/output error";
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     client.put("other", "v").w(3).await.unwrap();
     for failed in cluster.owners("k", 3) {

@@ -9,7 +9,8 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Expiry, Failure, Get, Put, PutBody};
 use dkvs_proto::message::{Durability, Refusal};
 use dkvs_storage::Keyspace;
-use dkvs_tests::{Cluster, Plan, TestClient, eventually};
+use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::{Plan, eventually};
 
 const TTL: Duration = Duration::from_secs(30);
 const TTL_MS: i64 = 30_000;
@@ -21,17 +22,17 @@ fn text(text: &str) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(text.as_bytes()))
 }
 
-async fn values(client: &TestClient, key: &'static str) -> Vec<Option<Bytes>> {
+async fn values(client: &SimClient, key: &'static str) -> Vec<Option<Bytes>> {
     client.get(key).await.unwrap().siblings().to_vec()
 }
 
-fn get_through(cluster: &Cluster, key: &str, r: u16) -> ClientRequest {
+fn get_through(cluster: &SimCluster, key: &str, r: u16) -> ClientRequest {
     let (ring, key) = (cluster.ring().id(), Bytes::copy_from_slice(key.as_bytes()));
     ClientRequest::Get(Get { ring, key, n: 3, r, timeout_ms: 30_000, sloppy: false })
 }
 
 /// A put without a context. All puts from this function are repetitions of one operation.
-fn put(cluster: &Cluster, value: &str, w: u16, ttl_ms: Option<u64>) -> ClientRequest {
+fn put(cluster: &SimCluster, value: &str, w: u16, ttl_ms: Option<u64>) -> ClientRequest {
     let (ring, key, op) = (cluster.ring().id(), "k".into(), OpId { client: 7, sequence: 1 });
     let (body, durability) = (PutBody::Value(value.to_owned().into()), Durability::Memory);
     let (context, n, timeout_ms, forwarded) = (None, 3, 30_000, false);
@@ -54,12 +55,12 @@ fn put(cluster: &Cluster, value: &str, w: u16, ttl_ms: Option<u64>) -> ClientReq
 }
 
 /// The result of a get from all owners through this server.
-async fn shown_by(cluster: &Cluster, server: ServerIndex, key: &str) -> Vec<PutBody> {
+async fn shown_by(cluster: &SimCluster, server: ServerIndex, key: &str) -> Vec<PutBody> {
     shown_of(cluster, server, key, 3).await
 }
 
 /// The result of a get from `r` owners through this server.
-async fn shown_of(cluster: &Cluster, server: ServerIndex, key: &str, r: u16) -> Vec<PutBody> {
+async fn shown_of(cluster: &SimCluster, server: ServerIndex, key: &str, r: u16) -> Vec<PutBody> {
     match cluster.ask(server, get_through(cluster, key, r)).await {
         ClientAnswer::Get(done) => {
             let shown = done.values.into_iter().filter(|found| !found.has_expired());
@@ -85,9 +86,9 @@ async fn shown_of(cluster: &Cluster, server: ServerIndex, key: &str, r: u16) -> 
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_value_is_hidden_from_its_time_on_and_its_context_still_replaces_it() {
-    let cluster = Cluster::start(Plan::of(3)).await;
+    let cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     client.put("k", "v").ttl(TTL).w(3).await.unwrap();
     cluster.advance_clocks(TTL_MS - 1);
@@ -107,7 +108,7 @@ async fn a_value_is_hidden_from_its_time_on_and_its_context_still_replaces_it() 
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn of_a_value_overwritten_on_two_of_three_owners_by_one_that_expires_the_third_never_shows_the_old_one()
 {
     let (cluster, [first, second, third]) = overwritten_on_two(&["k"]).await;
@@ -137,7 +138,7 @@ async fn of_a_value_overwritten_on_two_of_three_owners_by_one_that_expires_the_t
 }
 
 /// Each of these gets must be the first of its key, because it repairs the third server's copy.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_old_value_shows_neither_by_default_through_the_third_nor_in_gets_of_one_through_the_others() {
     let keys = ["default, third", "default, first", "default, second", "one, first", "one, second"];
     let (cluster, [first, second, third]) = overwritten_on_two(&keys).await;
@@ -151,8 +152,8 @@ async fn the_old_value_shows_neither_by_default_through_the_third_nor_in_gets_of
 
 /// Three servers. The last one has an old value of these keys. The others have a newer value, which has
 /// expired.
-async fn overwritten_on_two(keys: &[&'static str]) -> (Cluster, [ServerIndex; 3]) {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+async fn overwritten_on_two(keys: &[&'static str]) -> (SimCluster, [ServerIndex; 3]) {
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let [first, second, third] = cluster.owners(keys[0], 3)[..] else { panic!("three owners") };
     for &key in keys {
@@ -173,13 +174,13 @@ async fn overwritten_on_two(keys: &[&'static str]) -> (Cluster, [ServerIndex; 3]
     (cluster, [first, second, third])
 }
 
-async fn is_old(cluster: &Cluster, server: ServerIndex, key: &str) -> bool {
+async fn is_old(cluster: &SimCluster, server: ServerIndex, key: &str) -> bool {
     cluster.stored(server, key).await.values(0)[0].write.body.value() == text("old").as_ref()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_hint_brings_the_time_of_a_value_with_it() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let [first, second, third] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     cluster.kill(third);
@@ -199,9 +200,9 @@ async fn a_hint_brings_the_time_of_a_value_with_it() {
     assert_eq!(shown_by(&cluster, third, "k").await, []);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_put_without_a_time_over_one_with_stays_and_the_other_way_round_it_goes() {
-    let cluster = Cluster::start(Plan::of(3)).await;
+    let cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     client.put("stays", "short").ttl(TTL).await.unwrap();
     client.put("stays", "long").await.unwrap();
@@ -212,9 +213,9 @@ async fn a_put_without_a_time_over_one_with_stays_and_the_other_way_round_it_goe
     assert_eq!(values(&client, "goes").await, [], "what it replaced does not come back");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn of_siblings_of_which_one_expires_the_others_are_shown_and_counted() {
-    let cluster = Cluster::start(Plan::of(3)).await;
+    let cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let nothing = client.get("k").await.unwrap();
     client.put("k", "lasting").context(nothing.context()).w(3).await.unwrap();
@@ -239,9 +240,9 @@ async fn of_siblings_of_which_one_expires_the_others_are_shown_and_counted() {
 }
 
 /// Servers with different clocks show different values, but hold the same record.
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn each_server_hides_by_its_own_clock_and_none_exchanges_anything_for_it() {
-    let cluster = Cluster::start(Plan::of(3)).await;
+    let cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let [first, second, third] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     client.put("k", "v").ttl(TTL).w(3).await.unwrap();
@@ -257,10 +258,10 @@ async fn each_server_hides_by_its_own_clock_and_none_exchanges_anything_for_it()
     assert_eq!(before, after, "nothing was written");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_bytes_of_what_expired_long_ago_are_dropped_and_counted_as_a_deletion() {
     let plan = Plan { scrub_pause: Some(Duration::from_millis(10)), ..Plan::of(3) };
-    let cluster = Cluster::start(plan).await;
+    let cluster = simulate(plan).await;
     let client = cluster.client().await;
     client.put("k", vec![b'.'; 10_000]).ttl(TTL).w(3).await.unwrap();
     let status = async |server| client.status(server).await.unwrap();
@@ -289,11 +290,11 @@ async fn the_bytes_of_what_expired_long_ago_are_dropped_and_counted_as_a_deletio
     assert_eq!(values(&client, "k").await, []);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn one_clock_that_is_far_ahead_destroys_no_value() {
     const HOUR: Duration = Duration::from_secs(3_600);
     let plan = Plan { scrub_pause: Some(Duration::from_millis(10)), ..Plan::of(3) };
-    let cluster = Cluster::start(plan).await;
+    let cluster = simulate(plan).await;
     let client = cluster.client().await;
     let [right, _, hasty] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     client.put("k", "v").ttl(HOUR).w(3).await.unwrap();
@@ -310,9 +311,9 @@ async fn one_clock_that_is_far_ahead_destroys_no_value() {
 }
 
 /// A repeated put keeps the expiry time that its first coordinator chose.
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_second_execution_of_a_put_keeps_the_time_of_the_first() {
-    let cluster = Cluster::start(Plan::of(3)).await;
+    let cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let [first, second, _] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     client.put("k", "before").w(3).await.unwrap();
@@ -329,9 +330,9 @@ async fn a_second_execution_of_a_put_keeps_the_time_of_the_first() {
 }
 
 /// The coordinator had missed the value that the put replaces. So the final value comes from a second event.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_put_that_needs_a_second_round_keeps_its_time() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let mut cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     let [first, second, third] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     cluster.kill(third);
@@ -349,9 +350,9 @@ async fn a_put_that_needs_a_second_round_keeps_its_time() {
     assert_eq!(values(&client, "k").await, []);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn only_values_expire_and_within_bounds() {
-    let cluster = Cluster::start(Plan::of(3)).await;
+    let cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     for ttl in [Duration::ZERO, Duration::from_micros(999), TTL_MAX + Duration::from_millis(1), Duration::MAX]
     {
@@ -377,9 +378,9 @@ async fn only_values_expire_and_within_bounds() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_value_can_expire_at_a_given_time() {
-    let cluster = Cluster::start(Plan::of(3)).await;
+    let cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
     client.put("k", "v").await.unwrap();
     let written = client.get("k").await.unwrap().versions()[0].written;

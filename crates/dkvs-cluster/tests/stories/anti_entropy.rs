@@ -4,15 +4,16 @@
 use std::time::Duration;
 
 use dkvs_storage::Keyspace;
-use dkvs_tests::background::anti_entropy::{comparing, converged};
-use dkvs_tests::many::{client, key, put_all};
-use dkvs_tests::{Cluster, Plan, eventually};
+use dkvs_testkit::background::anti_entropy::{comparing, converged};
+use dkvs_testkit::many::{client, key, put_all};
+use dkvs_testkit::simulated::simulate;
+use dkvs_testkit::{Plan, eventually};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_server_that_comes_back_is_compared_at_once_where_no_hints_were_kept_for_it() {
     // Regular rounds of anti-entropy are too rare to matter here.
     let plan = Plan { hint_bytes_max: 0, repair_interval: Some(Duration::from_secs(3_600)), ..Plan::of(3) };
-    let mut cluster = Cluster::start(plan).await;
+    let mut cluster = simulate(plan).await;
     let client = client(&cluster).await;
     let down = cluster.servers()[2];
     cluster.kill(down);
@@ -22,9 +23,9 @@ async fn a_server_that_comes_back_is_compared_at_once_where_no_hints_were_kept_f
 }
 
 /// If a server has a corrupt record, anti-entropy finds a difference until the record is repaired.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_write_is_brought_to_a_server_that_missed_it_though_the_copy_to_be_sent_was_damaged() {
-    let mut cluster = Cluster::start(Plan { hint_bytes_max: 0, ..comparing(3) }).await;
+    let mut cluster = simulate(Plan { hint_bytes_max: 0, ..comparing(3) }).await;
     let client = client(&cluster).await;
     let [holder, other, lacks] = cluster.servers()[..] else { panic!("three servers") };
     cluster.kill(lacks);
@@ -48,9 +49,9 @@ async fn a_write_is_brought_to_a_server_that_missed_it_though_the_copy_to_be_sen
     assert_eq!(cluster.stored(lacks, &key(0)).await.siblings().len(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn concurrent_values_on_both_sides_are_merged_and_not_overwritten() {
-    let mut cluster = Cluster::start(comparing(2)).await;
+    let mut cluster = simulate(comparing(2)).await;
     let client = client(&cluster).await;
     let [a, b] = cluster.servers()[..] else { panic!("two servers") };
     // Neither server has seen the other's writes.
@@ -76,9 +77,9 @@ async fn concurrent_values_on_both_sides_are_merged_and_not_overwritten() {
 
 /// After a clean stop the server reads its hash tree from the disk. After a kill it builds the tree again. In
 /// both cases the servers agree, and `status` says so.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn servers_agree_after_any_restart_and_status_says_since_when() {
-    let mut cluster = Cluster::start(comparing(3)).await;
+    let mut cluster = simulate(comparing(3)).await;
     let client = client(&cluster).await;
     put_all(&client, 0..300, "v").await;
     let [a, b, c] = cluster.servers()[..] else { panic!("three servers") };
@@ -99,9 +100,9 @@ async fn servers_agree_after_any_restart_and_status_says_since_when() {
 }
 
 /// A record that is corrupted on the disk is repaired and compared again. The corruption does not spread.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_damaged_record_is_repaired_and_the_servers_agree_again() {
-    let mut cluster = Cluster::start(comparing(3)).await;
+    let mut cluster = simulate(comparing(3)).await;
     let client = client(&cluster).await;
     put_all(&client, 0..50, "v").await;
     converged(&cluster, 50).await;
