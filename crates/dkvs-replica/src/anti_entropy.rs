@@ -24,7 +24,7 @@ use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_storage::{Keyspace, Store};
 use tokio::time::Instant;
 
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 use crate::throttle::Pace;
 use crate::{HashPage, HashSum, Replica, ReplicaError, key_at, partition_at};
 
@@ -94,7 +94,7 @@ impl AntiEntropy {
     ) -> Self {
         let pair = |(server, shared)| Pair {
             shared,
-            is_far: Kind::of(keyspace).schema().is_relayed() && ring.is_far(me, server),
+            is_far: RecordKind::of(keyspace).schema().is_relayed() && ring.is_far(me, server),
             agreed: Cell::default(),
             differing: Cell::default(),
             moved: Cell::default(),

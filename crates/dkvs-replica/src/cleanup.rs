@@ -15,7 +15,7 @@ use dkvs_storage::Store;
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 use crate::replica::{Replica, ReplicaError};
 
 /// Leaves the disk to requests between pages.
@@ -30,7 +30,7 @@ pub async fn run<T: Store>(replica: Rc<Replica<T>>, ring: Arc<Ring>, me: ServerI
         let is_holder = |copies: u16| ring.holders(key, copies.into()).any(|holder| holder == me);
         replica.remove_copy(kind, key, is_holder).await
     };
-    let one_page = async |kind: Kind, after: &Bytes| {
+    let one_page = async |kind: RecordKind, after: &Bytes| {
         if after.is_empty() {
             // The scan sees the previous ring's writes only once they are committed.
             replica.all_done(false).await?;
@@ -39,7 +39,7 @@ pub async fn run<T: Store>(replica: Rc<Replica<T>>, ring: Arc<Ring>, me: ServerI
         try_join_all(page.keys.iter().map(|(key, _)| remove(kind, key))).await?;
         Ok::<_, ReplicaError>(page.end)
     };
-    for kind in Kind::ALL {
+    for kind in RecordKind::ALL {
         let mut next = Some(Bytes::new());
         while let Some(after) = &next {
             match one_page(kind, after).await {

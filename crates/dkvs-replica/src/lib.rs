@@ -77,6 +77,7 @@ pub use commit_times::CommitTimes;
 pub use disk::entry::{Stored, StoredRecord, decode_entry};
 pub use disk::hint::{Hint, Kept, Target, decode_kept};
 pub use disk::{key_at, partition_at, start_of, storage_key_of};
+pub use kind::{PerKind, RecordKind};
 pub use replica::batch_read::{HashPage, HashSum, KeyPage, RECORDS_MAX};
 pub use replica::edit::Edited;
 pub use replica::eviction::{Seen, Victim};

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::disk::entry::Stored;
 use crate::disk::hint::Hint;
 use crate::disk::{expiry, key_at, legacy};
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 use crate::replica::metadata::identity::Identity;
 use crate::replica::metadata::totals::Totals;
 use crate::replica::{corruption, merkle};
@@ -62,7 +62,7 @@ pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Re
     }
     if old.first.is_some() {
         // The stored Merkle leaves and identity do not cover the first layout's records.
-        copy.batch.delete(Keyspace::Meta, merkle::key(Kind::QuorumKey));
+        copy.batch.delete(Keyspace::Meta, merkle::key(RecordKind::QuorumKey));
         Identity::new(None, Start::Unclean, random).stage(&mut copy.batch);
     }
 

@@ -24,7 +24,7 @@ use crate::clock::Clock;
 use crate::disk::note::{self, read_note};
 use crate::disk::pages::{self, Corrupt, beyond};
 use crate::disk::{key_at, partition_at, start_of};
-use crate::kind::{Kind, Scrubbed};
+use crate::kind::{RecordKind, Scrubbed};
 use crate::replica::Replica;
 use crate::throttle::{PIECE_LEN, Pace};
 
@@ -49,7 +49,7 @@ const NOTE: &[u8] = b"scrub";
 /// How far the present pass has come.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Position {
-    /// An index into [`Kind::ALL`].
+    /// An index into [`RecordKind::ALL`].
     kind: u8,
     /// The last storage key that was checked.
     after: Option<Vec<u8>>,
@@ -73,7 +73,7 @@ struct ScrubbedPage {
 impl ScrubbedPage {
     fn read(
         contents: &dyn Contents,
-        kind: Kind,
+        kind: RecordKind,
         after: Option<&[u8]>,
         long_ago: WallMs,
     ) -> Result<Self, StoreError> {
@@ -116,7 +116,7 @@ pub async fn run<T: Store>(
     let mut position: Position = saved.ok().flatten().unwrap_or_default();
     loop {
         let next_kind = position.kind.saturating_add(1);
-        let is_last = usize::from(next_kind) >= Kind::ALL.len();
+        let is_last = usize::from(next_kind) >= RecordKind::ALL.len();
         pass(&replica, position, &clock, bytes_per_s).await;
         position = Position { kind: if is_last { 0 } else { next_kind }, after: None };
         replica.note_at_close(NOTE, note::encode(&position));
@@ -129,7 +129,7 @@ pub async fn run<T: Store>(
 
 /// Scans the remaining entries of one kind.
 async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock: &Clock, bytes_per_s: u64) {
-    let Some(&kind) = Kind::ALL.get(usize::from(position.kind)) else { return };
+    let Some(&kind) = RecordKind::ALL.get(usize::from(position.kind)) else { return };
     let pace = Pace::new(bytes_per_s);
     let entry_len_min =
         usize::try_from(bytes_per_s / ENTRIES_PER_S_MIN).unwrap_or(usize::MAX).min(ENTRY_LEN_MIN);
@@ -182,7 +182,7 @@ async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock:
 /// Reads a page, and waits for a disk whose reads fail.
 async fn read_page<T: Store>(
     replica: &Replica<T>,
-    kind: Kind,
+    kind: RecordKind,
     after: Option<&[u8]>,
     clock: &Clock,
 ) -> Result<ScrubbedPage, StoreError> {

@@ -20,7 +20,7 @@ use crate::disk::hint::{Kept, decode_kept};
 use crate::disk::pages::or_corrupt;
 use crate::disk::register::VoteNote;
 use crate::disk::{key_at, partition_at, storage_key_of};
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 use crate::replica::corruption;
 use crate::replica::metadata::identity;
 
@@ -42,8 +42,8 @@ pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<S
             Read::Gap { first, last, reason } => {
                 report.found(Finding::unreadable(keyspace, first, last, reason));
             }
-            Read::Entry(storage_key, value) => match Kind::stored_in(keyspace) {
-                Some(Kind::Register) if lacks_pages(contents, &storage_key, &value) => {
+            Read::Entry(storage_key, value) => match RecordKind::stored_in(keyspace) {
+                Some(RecordKind::Register) if lacks_pages(contents, &storage_key, &value) => {
                     report.found(Finding::DamagedRegister { name: key_at(&storage_key).unwrap_or_default() });
                 }
                 Some(kind) => kind.schema().check(&storage_key, value, &mut report),

@@ -5,7 +5,7 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
 use crate::disk::pages::{self, Corrupt, or_corrupt};
 use crate::disk::partition_at;
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 4 << 20 };
 
@@ -35,7 +35,7 @@ pub(super) fn read_all(
             met(Read::Gap { first, last: after.as_ref().map_or(0, partition_of).saturating_sub(1), reason });
         }
         // Entries with checksums of their own get findings that name the key. For the others, a scan has to tell.
-        let has_checksums = Kind::stored_in(keyspace).is_some() || keyspace == Keyspace::Hints;
+        let has_checksums = RecordKind::stored_in(keyspace).is_some() || keyspace == Keyspace::Hints;
         if !has_checksums
             && page.corruption.is_none()
             && let Err(Corrupt(reason)) = or_corrupt(contents.scan(keyspace, after.as_deref(), PAGE))?

@@ -6,7 +6,7 @@
 //! | file | what it gets |
 //! |---|---|
 //! | `storage/lib.rs`, `storage/engine/tree.rs` | a keyspace and its trees, which makes a new format |
-//! | this file, and a new one beside it | a variant of [`Kind`], its entry in `ALL`, and its schema |
+//! | this file, and a new one beside it | a variant of [`RecordKind`], its entry in `ALL`, and its schema |
 //! | `replica/replica/kinds.rs` | an arm in each `match`, which leads to the kind's state |
 //! | `replica/replica/mod.rs`, `replica/replica/group_commit/task.rs` | calls that open, commit and close that state |
 //! | `replica/check/report.rs` | its counts and findings |
@@ -20,6 +20,8 @@ mod quorum_key;
 
 mod register;
 
+use std::ops::Index;
+
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::merkle::EntryHash;
@@ -28,18 +30,23 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 use crate::check::report::Report;
 use crate::disk::pages::{self, Corrupt, Page};
 
+/// A kind of record. Each has its own keyspace, cache and Merkle tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum RecordKind {
+    /// A key whose copies merge by their version vectors. Items and CRDTs are quorum keys too.
     QuorumKey,
+    /// A linearizable key, whose states Paxos decides.
     Register,
 }
+
+/// One value for each [`RecordKind`].
+#[derive(Clone, Debug, Default)]
+pub struct PerKind<T>([T; RecordKind::ALL.len()]);
 
 /// How the entries of one kind are stored.
 ///
 /// An *outline* is as much of an entry as tells its state. It leaves out a long value, so that scans need not read it.
 pub(crate) trait Schema: Sync {
-    fn keyspace(&self) -> Keyspace;
-
     /// The name of the note in which a clean stop saves the Merkle leaves.
     fn leaves_note(&self) -> &'static [u8];
 
@@ -117,9 +124,9 @@ pub(crate) enum Scrubbed {
     Sweep(usize),
 }
 
-impl Kind {
+impl RecordKind {
     /// In the order in which scans visit them. The scrub stores a position in this list, so new kinds go last.
-    pub(crate) const ALL: [Self; 2] = [Self::QuorumKey, Self::Register];
+    pub const ALL: [Self; 2] = [Self::QuorumKey, Self::Register];
 
     pub(crate) fn schema(self) -> &'static dyn Schema {
         match self {
@@ -129,7 +136,7 @@ impl Kind {
     }
 
     /// The kind whose entries, hints or index a keyspace holds.
-    pub(crate) fn of(keyspace: Keyspace) -> Self {
+    pub fn of(keyspace: Keyspace) -> Self {
         match keyspace {
             Keyspace::Registers | Keyspace::RegistersDue | Keyspace::Pages => Self::Register,
             Keyspace::Records
@@ -145,8 +152,12 @@ impl Kind {
         Self::ALL.into_iter().find(|kind| kind.keyspace() == keyspace)
     }
 
-    pub(crate) fn keyspace(self) -> Keyspace {
-        self.schema().keyspace()
+    /// The keyspace that holds this kind's entries.
+    pub fn keyspace(self) -> Keyspace {
+        match self {
+            Self::QuorumKey => Keyspace::Records,
+            Self::Register => Keyspace::Registers,
+        }
     }
 
     /// Reads a page of outlines, in storage key order.
@@ -157,5 +168,20 @@ impl Kind {
         limit: ScanLimit,
     ) -> Result<Page, StoreError> {
         pages::shortened(contents, self.keyspace(), Some(after), limit, &|head| self.schema().outline(head))
+    }
+}
+
+impl<T> PerKind<T> {
+    /// Makes the values in the order of [`RecordKind::ALL`].
+    pub fn new(value_for: impl FnMut(RecordKind) -> T) -> Self {
+        Self(RecordKind::ALL.map(value_for))
+    }
+}
+
+impl<T> Index<RecordKind> for PerKind<T> {
+    type Output = T;
+
+    fn index(&self, kind: RecordKind) -> &T {
+        &self.0[kind as usize]
     }
 }

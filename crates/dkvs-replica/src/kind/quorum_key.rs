@@ -16,10 +16,6 @@ use crate::disk::{key_at, partition_at, storage_key_of};
 pub(super) struct QuorumKeySchema;
 
 impl Schema for QuorumKeySchema {
-    fn keyspace(&self) -> Keyspace {
-        Keyspace::Records
-    }
-
     fn leaves_note(&self) -> &'static [u8] {
         b"leaves"
     }

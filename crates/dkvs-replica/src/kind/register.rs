@@ -13,10 +13,6 @@ use crate::disk::{key_at, register};
 pub(super) struct RegisterSchema;
 
 impl Schema for RegisterSchema {
-    fn keyspace(&self) -> Keyspace {
-        Keyspace::Registers
-    }
-
     fn leaves_note(&self) -> &'static [u8] {
         b"register-leaves"
     }

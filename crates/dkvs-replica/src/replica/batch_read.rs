@@ -12,7 +12,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use super::{Replica, ReplicaError};
 use crate::disk::hint::{Hint, Target, split_storage_key, storage_key_of};
 use crate::disk::{key_at, pages, partition_at, start_of};
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 use crate::throttle::PIECE_LEN;
 
 /// Digests per page.
@@ -76,7 +76,7 @@ impl<T: Store> Replica<T> {
         let Some(first) = partitions.next_from(partition_at(after)) else { return Ok(KeyPage::default()) };
         let after = start_of(first).max(after.clone());
         let start = after.clone();
-        let kind = Kind::of(keyspace);
+        let kind = RecordKind::of(keyspace);
         let page = self.read(move |contents| kind.outlines(contents, &start, KEYS));
         let page = self.pieces.next(page).await?;
         // The engine does not report where corruption ends.
@@ -100,7 +100,7 @@ impl<T: Store> Replica<T> {
         after: Bytes,
         until: Partition,
     ) -> Result<HashPage, StoreError> {
-        let kind = Kind::of(keyspace);
+        let kind = RecordKind::of(keyspace);
         self.pieces
             .next(self.read(move |contents| read_hashes(contents, kind, &after, until, HASHES_MAX)))
             .await
@@ -108,7 +108,7 @@ impl<T: Store> Replica<T> {
 
     /// As [`Replica::hashes`], but for a longer page within the partition of `after`, and only its XOR.
     pub async fn hash_sum(&self, keyspace: Keyspace, after: Bytes) -> Result<HashSum, StoreError> {
-        let kind = Kind::of(keyspace);
+        let kind = RecordKind::of(keyspace);
         let read = self.read(move |contents| {
             let HashPage { hashes, end } =
                 read_hashes(contents, kind, &after, partition_at(&after), SUMMED_MAX)?;
@@ -173,7 +173,7 @@ impl<T: Store> Replica<T> {
 
 fn read_hashes(
     contents: &dyn Contents,
-    kind: Kind,
+    kind: RecordKind,
     after: &Bytes,
     until: Partition,
     hashes_max: usize,

@@ -30,7 +30,7 @@ use super::{Replica, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::pages::{Corrupt, or_corrupt};
 use crate::disk::{key_at, partition_at, storage_key_of};
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 
 const PREFIX: &[u8] = b"damaged/";
 
@@ -250,7 +250,7 @@ impl<T: Store> Replica<T> {
     /// Reads a record of the repair list from the disk again. Returns whether it is whole, and takes it off the list
     /// if so. The list must have been read after all earlier repairs were committed.
     pub async fn is_whole_again(self: &Rc<Self>, key: &Bytes) -> Result<bool, ReplicaError> {
-        self.reload_placeholder(Kind::QuorumKey, key).await?;
+        self.reload_placeholder(RecordKind::QuorumKey, key).await?;
         if Stored::trusted(self.state.borrow_mut().records.newest(key)).is_incomplete() {
             return Ok(false);
         }

@@ -1,4 +1,4 @@
-//! Leads from a [`Kind`] to its state, and to the code that changes its entries.
+//! Leads from a [`RecordKind`] to its state, and to the code that changes its entries.
 //!
 //! Reads, scans and cleanup call these functions, and never ask which kind they have. Only opening and group commit
 //! name each kind themselves.
@@ -11,10 +11,11 @@ use dkvs_storage::{Contents, Keyspace, Store, StoreError};
 use super::cache::Cache;
 use super::corruption::CorruptRecord;
 use super::merkle::MerkleTree;
+use super::metadata::totals::Totals;
 use super::registers::corruption::LostRegister;
 use super::{Replica, ReplicaError, ReplicaState};
 use crate::disk::pages::Corrupt;
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 
 /// What is known about an entry that could not be read.
 pub(super) enum CorruptEntry {
@@ -25,15 +26,17 @@ pub(super) enum CorruptEntry {
 impl CorruptEntry {
     /// Looks up what the indexes say about the entry. `len` is its length, if the store has delivered it.
     pub(super) fn find(
-        kind: Kind,
+        kind: RecordKind,
         contents: &dyn Contents,
         storage_key: &Bytes,
         reason: Corrupt,
         len: Option<usize>,
     ) -> Result<Self, StoreError> {
         match kind {
-            Kind::QuorumKey => CorruptRecord::find(contents, storage_key, reason, len).map(Self::QuorumKey),
-            Kind::Register => LostRegister::find(contents, storage_key, reason).map(Self::Register),
+            RecordKind::QuorumKey => {
+                CorruptRecord::find(contents, storage_key, reason, len).map(Self::QuorumKey)
+            }
+            RecordKind::Register => LostRegister::find(contents, storage_key, reason).map(Self::Register),
         }
     }
 }
@@ -44,21 +47,29 @@ impl ReplicaState {
         if keyspace == Keyspace::Hints {
             return &mut self.hints.cache;
         }
-        match Kind::of(keyspace) {
-            Kind::QuorumKey => &mut self.records,
-            Kind::Register => &mut self.registers.cache,
+        match RecordKind::of(keyspace) {
+            RecordKind::QuorumKey => &mut self.records,
+            RecordKind::Register => &mut self.registers.cache,
         }
     }
 
-    pub(super) fn tree(&mut self, kind: Kind) -> &mut MerkleTree {
+    pub(super) fn tree(&mut self, kind: RecordKind) -> &mut MerkleTree {
         match kind {
-            Kind::QuorumKey => &mut self.tree,
-            Kind::Register => &mut self.registers.tree,
+            RecordKind::QuorumKey => &mut self.tree,
+            RecordKind::Register => &mut self.registers.tree,
         }
     }
 }
 
 impl<T: Store> Replica<T> {
+    /// The committed key and byte counts of one kind.
+    pub fn totals_of(&self, kind: RecordKind) -> Totals {
+        match kind {
+            RecordKind::QuorumKey => self.totals(),
+            RecordKind::Register => self.register_totals(),
+        }
+    }
+
     /// Caches a placeholder for a corrupt entry, and lists the entry for repair.
     pub(super) fn list_for_repair(&self, key: &Bytes, corrupt: CorruptEntry) {
         match corrupt {
@@ -69,10 +80,10 @@ impl<T: Store> Replica<T> {
 
     /// Handles an entry that a scan has found corrupt. It is written again if the cache has it, and else listed for
     /// repair.
-    pub(crate) fn handle_corrupt(self: &Rc<Self>, kind: Kind, storage_key: &Bytes) {
+    pub(crate) fn handle_corrupt(self: &Rc<Self>, kind: RecordKind, storage_key: &Bytes) {
         match kind {
-            Kind::QuorumKey => self.rewrite_or_list_record(storage_key),
-            Kind::Register => self.rewrite_register(storage_key),
+            RecordKind::QuorumKey => self.rewrite_or_list_record(storage_key),
+            RecordKind::Register => self.rewrite_register(storage_key),
         }
     }
 
@@ -80,14 +91,14 @@ impl<T: Store> Replica<T> {
     /// and `is_holder` says that this server is among so many.
     pub(crate) async fn remove_copy(
         self: &Rc<Self>,
-        kind: Kind,
+        kind: RecordKind,
         key: &Bytes,
         is_holder: impl Fn(u16) -> bool,
     ) -> Result<(), ReplicaError> {
         self.load_kind(kind, key).await?;
         match kind {
-            Kind::QuorumKey => self.leave(key, is_holder),
-            Kind::Register => self.erase_register(key).map(drop),
+            RecordKind::QuorumKey => self.leave(key, is_holder),
+            RecordKind::Register => self.erase_register(key).map(drop),
         }
     }
 }

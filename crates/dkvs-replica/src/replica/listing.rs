@@ -21,7 +21,7 @@ use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
 use crate::disk::pages;
 use crate::disk::{key_at, start_of, storage_key_of};
-use crate::kind::{Kind, ListingTimes};
+use crate::kind::{ListingTimes, RecordKind};
 
 /// Hard limits for a page of values.
 const PAGE_ENTRIES_MAX: usize = 4_096;
@@ -51,7 +51,7 @@ impl<T: Store> Replica<T> {
         let List { from, after, last, records_max, .. } = request;
         let after = if after.is_empty() { start_of(from) } else { storage_key_of(&after) };
         let times = ListingTimes { now: self.clock.now(), expired_before: 0 };
-        let mut listing = Listing::new(Kind::QuorumKey, records_max, times);
+        let mut listing = Listing::new(RecordKind::QuorumKey, records_max, times);
         let read = self.read(move |contents| {
             let reached = names.fill(&mut listing, contents, &after, last)?;
             Ok((listing, reached))
@@ -91,7 +91,7 @@ impl<T: Store> Replica<T> {
             Ok(stored) if stored.is_incomplete() => None,
             Ok(stored) => scan_entry(key_at(&storage_key)?, &stored.entry().record, now),
             Err(_) => {
-                self.handle_corrupt(Kind::QuorumKey, &storage_key);
+                self.handle_corrupt(RecordKind::QuorumKey, &storage_key);
                 None
             }
         };

@@ -10,7 +10,7 @@ use dkvs_storage::{Contents, ScanLimit, Store, StoreError};
 use super::Replica;
 use crate::disk::key_at;
 use crate::disk::pages::Page;
-use crate::kind::{Kind, ListedAs, ListingTimes};
+use crate::kind::{ListedAs, ListingTimes, RecordKind};
 
 /// Limits per request: records scanned, and bytes of keys returned.
 const RECORDS_MAX: usize = 4_096;
@@ -22,7 +22,7 @@ const AT_ONCE_LEN_MAX: usize = 1 << 20;
 
 /// One page of a listing, of any kind.
 pub(super) struct Listing {
-    kind: Kind,
+    kind: RecordKind,
     times: ListingTimes,
     /// The most entries to visit.
     pub(super) visits_max: usize,
@@ -35,7 +35,7 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    pub(super) fn new(kind: Kind, records_max: u32, times: ListingTimes) -> Self {
+    pub(super) fn new(kind: RecordKind, records_max: u32, times: ListingTimes) -> Self {
         let visits_max = usize::try_from(records_max).unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
         Self { kind, times, visits_max, visits: 0, keys: Vec::new(), keys_len: 0, corrupt: Vec::new() }
     }

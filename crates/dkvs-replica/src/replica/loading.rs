@@ -14,7 +14,7 @@ use super::ReplicaError;
 use super::cache::CacheKey;
 use super::kinds::CorruptEntry;
 use crate::disk::pages::or_corrupt;
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 
 /// The most entries in one read, and the most reads at once.
 const ENTRIES_MAX: usize = 256;
@@ -119,7 +119,7 @@ impl Loaded {
             // A single byte is never a valid hint, so it marks the hint as corrupt.
             return Ok(Self::Entry(read.map_or(Bytes::from_static(&[0]), Option::unwrap_or_default)));
         }
-        let kind = Kind::of(target.keyspace);
+        let kind = RecordKind::of(target.keyspace);
         let storage_key = kind.schema().storage_key(&target.key);
         let corrupt = match or_corrupt(contents.get(target.keyspace, &storage_key))? {
             Ok(None) => return Ok(Self::Entry(Bytes::new())),

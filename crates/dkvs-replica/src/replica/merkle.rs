@@ -29,14 +29,14 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::disk::pages::Page;
 use crate::disk::{partition_at, start_of};
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 
 const LAYOUT_VERSION: u8 = 3;
 const PARTIAL_LAYOUT_VERSION: u8 = 4;
 const LEAF_LEN: usize = 18;
 
 /// The name of the saved leaves.
-pub(crate) fn key(kind: Kind) -> Bytes {
+pub(crate) fn key(kind: RecordKind) -> Bytes {
     Bytes::from_static(kind.schema().leaves_note())
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct LeafChange {
 
 #[derive(Debug)]
 pub(crate) struct MerkleTree {
-    kind: Kind,
+    kind: RecordKind,
     leaves: Leaves,
     reading: Option<Reading>,
     /// Changes committed during the page read in flight; `None` if there is no such read.
@@ -81,7 +81,7 @@ impl Reading {
 impl MerkleTree {
     /// Restores the `kept` leaves after a clean shutdown. The caller must delete them from the store, so that a later
     /// run cannot load stale ones. `salt` is a random number.
-    pub(crate) fn new(kind: Kind, kept: Option<&Bytes>, start: Start, salt: EntryHash) -> Self {
+    pub(crate) fn new(kind: RecordKind, kept: Option<&Bytes>, start: Start, salt: EntryHash) -> Self {
         let leaves = match start {
             Start::New => Leaves::empty(),
             Start::Clean => kept.and_then(decode).unwrap_or_else(Leaves::unknown),
@@ -352,7 +352,7 @@ mod tests {
     #[test]
     fn pages_add_up_whatever_is_committed_before_and_while_they_are_read() {
         let mut store = store();
-        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, SALT);
+        let mut tree = MerkleTree::new(RecordKind::QuorumKey, None, Start::Unclean, SALT);
         assert_eq!(tree.sum(Node::ROOT, &PartitionSet::of(|_| true)), None);
         let mut changing = keys().into_iter().step_by(7);
         let mut commit = |store: &mut Store, tree: &mut MerkleTree| {
@@ -396,7 +396,7 @@ mod tests {
         let truth = truth(&store);
         let held: Vec<Partition> = truth.iter().map(|(partition, _)| *partition).collect();
         let rotten = start_of(held[100])..start_of(held[120]);
-        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, SALT);
+        let mut tree = MerkleTree::new(RecordKind::QuorumKey, None, Start::Unclean, SALT);
         while let Some(after) = tree.begin_page() {
             let mut page = page(&store, &after);
             if let Some(end) = page.entries.iter().position(|(storage_key, _)| rotten.contains(storage_key)) {
@@ -422,7 +422,7 @@ mod tests {
     #[test]
     fn a_rebuild_goes_on_after_each_clean_stop() {
         let store = store();
-        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::Unclean, SALT);
+        let mut tree = MerkleTree::new(RecordKind::QuorumKey, None, Start::Unclean, SALT);
         // Each run reads less than a third of the store.
         for _ in 0..4 {
             for _ in 0..3 {
@@ -432,23 +432,23 @@ mod tests {
             let mut batch = Batch::new();
             tree.stage(&mut batch);
             let kept = batch.writes().find_map(|(_, _, value)| value.cloned());
-            tree = MerkleTree::new(Kind::QuorumKey, kept.as_ref(), Start::Clean, SALT);
+            tree = MerkleTree::new(RecordKind::QuorumKey, kept.as_ref(), Start::Clean, SALT);
         }
         assert_eq!(tree.leaves.known(), Some(truth(&store)));
     }
 
     #[test]
     fn leaves_outlive_a_clean_stop_and_no_other_end() {
-        let mut tree = MerkleTree::new(Kind::QuorumKey, None, Start::New, SALT);
+        let mut tree = MerkleTree::new(RecordKind::QuorumKey, None, Start::New, SALT);
         let storage_key = storage_key_of(b"k");
         assert_eq!(key_at(&storage_key).as_deref(), Some(&b"k"[..]));
         tree.committed([LeafChange { storage_key, change: Some(stored("k", "v").fingerprint()) }]);
         let mut batch = Batch::new();
         tree.stage(&mut batch);
         let kept = batch.writes().find_map(|(_, _, value)| value.cloned()).unwrap();
-        let again = MerkleTree::new(Kind::QuorumKey, Some(&kept), Start::Clean, SALT);
+        let again = MerkleTree::new(RecordKind::QuorumKey, Some(&kept), Start::Clean, SALT);
         assert_eq!(again.leaves.known(), tree.leaves.known());
-        let unclean = MerkleTree::new(Kind::QuorumKey, Some(&kept), Start::Unclean, SALT);
+        let unclean = MerkleTree::new(RecordKind::QuorumKey, Some(&kept), Start::Unclean, SALT);
         let mut batch = Batch::new();
         unclean.stage(&mut batch);
         assert!(unclean.leaves.known().is_none() && batch.is_empty(), "nothing is known yet");

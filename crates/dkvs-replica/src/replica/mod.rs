@@ -106,7 +106,7 @@ use crate::clock::Clock;
 use crate::commit_times::CommitTimes;
 use crate::disk::hint::Target;
 use crate::disk::pages::or_corrupt;
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 use crate::siblings::{SiblingLimits, SiblingWarnings};
 use crate::throttle::Pieces;
 
@@ -176,11 +176,11 @@ impl ReplicaState {
     }
 
     /// Chooses the next page to read. Registers come first, because their listings are slow without the census.
-    fn begin_tree_page(&mut self) -> Option<(Kind, Bytes)> {
+    fn begin_tree_page(&mut self) -> Option<(RecordKind, Bytes)> {
         let begin = |kind| Some((kind, self.tree(kind).begin_page()?));
-        let rebuild = Kind::ALL.into_iter().rev().find_map(begin);
+        let rebuild = RecordKind::ALL.into_iter().rev().find_map(begin);
         let census = &mut self.registers.census;
-        let (kind, after) = rebuild.or_else(|| Some((Kind::Register, census.position()?)))?;
+        let (kind, after) = rebuild.or_else(|| Some((RecordKind::Register, census.position()?)))?;
         census.begin_page(kind, &after);
         Some((kind, after))
     }
@@ -253,7 +253,7 @@ impl SavedMetadata {
         Ok(Self {
             identity: identity::stored(contents)?,
             totals: meta(totals::KEY)?.as_deref().and_then(Totals::decode).unwrap_or_default(),
-            leaves: meta(&merkle::key(Kind::QuorumKey))?,
+            leaves: meta(&merkle::key(RecordKind::QuorumKey))?,
             registers: registers::SavedRegisters::read(contents)?,
             corrupt: RepairList::count(contents)?,
             hints: Hints::count(contents)?,
@@ -278,12 +278,12 @@ impl<T: Store> Replica<T> {
     ) -> Result<Rc<Self>, StoreError> {
         let saved = store.read(SavedMetadata::read).await?;
         let salt = EntryHash::from_bytes(random.random());
-        let tree = MerkleTree::new(Kind::QuorumKey, saved.leaves.as_ref(), start, salt);
+        let tree = MerkleTree::new(RecordKind::QuorumKey, saved.leaves.as_ref(), start, salt);
         let mut batch = Batch::new();
         let registers = Registers::open(saved.registers, start, &config, salt, &mut batch);
         let identity = Identity::new(saved.identity, start, random);
         // The saved leaves go stale with the first write, so a later run must not load them.
-        batch.delete(Keyspace::Meta, merkle::key(Kind::QuorumKey));
+        batch.delete(Keyspace::Meta, merkle::key(RecordKind::QuorumKey));
         identity.stage(&mut batch);
         store.commit(batch, Durability::Fsync).await?;
 
@@ -344,7 +344,7 @@ impl<T: Store> Replica<T> {
 
     /// The hash of a node over the partitions that two servers share; `None` when a leaf is not known.
     pub fn tree_sum(&self, keyspace: Keyspace, node: Node, shared: &PartitionSet) -> Option<EntryHash> {
-        self.state.borrow_mut().tree(Kind::of(keyspace)).sum(node, shared)
+        self.state.borrow_mut().tree(RecordKind::of(keyspace)).sum(node, shared)
     }
 
     /// How many Merkle leaves await a rebuild.
@@ -382,7 +382,7 @@ impl<T: Store> Replica<T> {
     }
 
     /// Rebuilds the leaf of a partition with unreadable records, so that anti-entropy repairs it.
-    pub(crate) fn invalidate(&self, kind: Kind, partition: Partition) {
+    pub(crate) fn invalidate(&self, kind: RecordKind, partition: Partition) {
         let mut state = self.state.borrow_mut();
         state.tree(kind).invalidate(partition);
         if !state.tree(kind).is_known() {

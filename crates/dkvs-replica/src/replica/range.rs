@@ -25,7 +25,7 @@ use crate::client_view::{digest_copy, whole_copy};
 use crate::disk::entry::{self, Stored};
 use crate::disk::pages::or_corrupt;
 use crate::disk::{PARTITION_LEN, storage_key_of};
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 
 /// Records in one answer, tombstones included.
 const RECORDS_MAX: usize = 4_096;
@@ -63,7 +63,7 @@ impl<T: Store> Replica<T> {
         let mut reader = RangeReader::new(&request, self.clock.now(), self.config.keys.contexts());
         let reader = self.read(move |contents| reader.read(contents).map(|()| reader)).await?;
         for storage_key in &reader.corrupt {
-            self.handle_corrupt(Kind::QuorumKey, storage_key);
+            self.handle_corrupt(RecordKind::QuorumKey, storage_key);
         }
         Ok(reader.answer)
     }

@@ -17,7 +17,7 @@ use super::loading::Loaded;
 use super::{Replica, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint, Target};
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 
 /// Pins an entry, so that it is not evicted between its load and its use. The caller must use the entry right after
 /// dropping this, before any await.
@@ -52,15 +52,19 @@ impl<T: Store> Replica<T> {
 
     /// Loads a key's entry into the cache. The caller must use it before its next await.
     pub async fn load(self: &Rc<Self>, key: &Bytes) -> Result<(), ReplicaError> {
-        self.load_kind(Kind::QuorumKey, key).await
+        self.load_kind(RecordKind::QuorumKey, key).await
     }
 
     /// [`Replica::load`] for the register with this name.
     pub async fn load_register(self: &Rc<Self>, name: &Bytes) -> Result<(), ReplicaError> {
-        self.load_kind(Kind::Register, name).await
+        self.load_kind(RecordKind::Register, name).await
     }
 
-    pub(super) async fn load_kind(self: &Rc<Self>, kind: Kind, key: &Bytes) -> Result<(), ReplicaError> {
+    pub(super) async fn load_kind(
+        self: &Rc<Self>,
+        kind: RecordKind,
+        key: &Bytes,
+    ) -> Result<(), ReplicaError> {
         if self.load_all_now(kind, [key]) {
             return Ok(());
         }
@@ -76,7 +80,7 @@ impl<T: Store> Replica<T> {
     /// Loads an entry. If the cache has a [placeholder](super::corruption) for it, the disk gets another chance.
     pub(super) async fn reload_placeholder(
         self: &Rc<Self>,
-        kind: Kind,
+        kind: RecordKind,
         key: &Bytes,
     ) -> Result<(), ReplicaError> {
         let is_placeholder = || {

@@ -9,25 +9,25 @@ use dkvs_storage::Store;
 use super::Replica;
 use crate::disk::entry::Stored;
 use crate::disk::storage_key_in;
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 
 impl<T: Store> Replica<T> {
     /// Loads the entries of these keys, if that needs no wait. Returns whether all of them are cached now.
     pub fn load_now<'a>(&self, keys: impl IntoIterator<Item = &'a Bytes> + Clone) -> bool {
-        self.load_all_now(Kind::QuorumKey, keys)
+        self.load_all_now(RecordKind::QuorumKey, keys)
     }
 
     /// [`Replica::load_now`] for the registers with these names.
     pub fn load_registers_now<'a>(&self, names: impl IntoIterator<Item = &'a Bytes> + Clone) -> bool {
-        self.load_all_now(Kind::Register, names)
+        self.load_all_now(RecordKind::Register, names)
     }
 
     /// The committed entry of a key, if that needs no wait. It need not be cached afterwards.
     pub fn committed_now(&self, key: &Bytes) -> Option<Stored> {
         self.committed_at_hand(key).or_else(|| {
-            let bytes = self.get_now(Kind::QuorumKey, key)?;
+            let bytes = self.get_now(RecordKind::QuorumKey, key)?;
             if self.state.borrow_mut().records.admits_read() {
-                self.add_to_cache(Kind::QuorumKey, key, bytes.clone());
+                self.add_to_cache(RecordKind::QuorumKey, key, bytes.clone());
             }
             Some(Stored::trusted(bytes))
         })
@@ -35,7 +35,7 @@ impl<T: Store> Replica<T> {
 
     pub(super) fn load_all_now<'a>(
         &self,
-        kind: Kind,
+        kind: RecordKind,
         keys: impl IntoIterator<Item = &'a Bytes> + Clone,
     ) -> bool {
         let is_cached = |key: &Bytes| self.state.borrow_mut().cache(kind.keyspace()).has(key);
@@ -50,7 +50,7 @@ impl<T: Store> Replica<T> {
     }
 
     /// The verified bytes of a record or register that is not cached; empty if there is none.
-    fn get_now(&self, kind: Kind, key: &Bytes) -> Option<Bytes> {
+    fn get_now(&self, kind: RecordKind, key: &Bytes) -> Option<Bytes> {
         // A read in flight could return after a write and an eviction, and bring the old entry back.
         if self.state.borrow().loading.has(kind.keyspace(), key) {
             return None;
@@ -63,7 +63,7 @@ impl<T: Store> Replica<T> {
         kind.schema().verify(&bytes).is_ok().then_some(bytes)
     }
 
-    fn add_to_cache(&self, kind: Kind, key: &Bytes, bytes: Bytes) {
+    fn add_to_cache(&self, kind: RecordKind, key: &Bytes, bytes: Bytes) {
         let state = &mut *self.state.borrow_mut();
         state.cache(kind.keyspace()).insert(key, bytes);
         self.balance(state);

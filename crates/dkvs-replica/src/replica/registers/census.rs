@@ -20,7 +20,7 @@ use super::occupancy::{Bitmaps, Occupancy, SLOTS, WrittenSlots, slot_after, slot
 use crate::disk::note::{self, read_note};
 use crate::disk::pages::{Page, beyond, or_corrupt};
 use crate::disk::{PARTITION_LEN, partition_at, start_of};
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 use crate::replica::Replica;
 
 const NOTE: &[u8] = b"register-census";
@@ -111,15 +111,15 @@ impl Census {
     }
 
     /// Notes that a page is being read. Its snapshot must be taken before the next commit ends.
-    pub(in crate::replica) fn begin_page(&mut self, kind: Kind, after: &Bytes) {
-        let is_next = kind == Kind::Register && self.position.as_ref() == Some(after);
+    pub(in crate::replica) fn begin_page(&mut self, kind: RecordKind, after: &Bytes) {
+        let is_next = kind == RecordKind::Register && self.position.as_ref() == Some(after);
         self.in_flight =
             is_next.then(|| PageInFlight { changes: Vec::new(), written: self.occupancy.watch() });
     }
 
     /// Moves the scan beyond these unreadable partitions, if it has run into them.
-    pub(in crate::replica) fn skip(&mut self, kind: Kind, gap: &RangeInclusive<u16>) {
-        if kind == Kind::Register
+    pub(in crate::replica) fn skip(&mut self, kind: RecordKind, gap: &RangeInclusive<u16>) {
+        if kind == RecordKind::Register
             && self.has_gap
             && self
                 .position
@@ -199,7 +199,7 @@ mod tests {
         for turn in 0.. {
             let elsewhere = (turn == 4).then(|| start_of(Partition::new(1)));
             let Some(after) = elsewhere.or(census.position()) else { break };
-            census.begin_page(Kind::Register, &after);
+            census.begin_page(RecordKind::Register, &after);
             let read = (turn != 2).then(|| page(&store, &after));
             commit(&mut store, &mut census);
             census.end_page(read.as_ref());
@@ -218,7 +218,7 @@ mod tests {
     fn an_unreadable_partition_stays_occupied_and_is_counted_at_the_next_start() {
         let mut census = Census::open(None, true, &mut Batch::new());
         for corruption in [Some(Corrupt("a wrong checksum".into())), None] {
-            census.begin_page(Kind::Register, &census.position().unwrap());
+            census.begin_page(RecordKind::Register, &census.position().unwrap());
             census.end_page(Some(&Page { entries: Vec::new(), corruption }));
         }
         let mut batch = Batch::new();

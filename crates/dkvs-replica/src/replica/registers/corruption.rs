@@ -18,7 +18,7 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 use crate::disk::key_at;
 use crate::disk::pages::{self, Corrupt, or_corrupt};
 use crate::disk::register::{Due, storage_key_of};
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 use crate::replica::cache::CacheKey;
 use crate::replica::merkle::LeafChange;
 use crate::replica::{Replica, ReplicaError, ReplicaState};
@@ -49,7 +49,7 @@ fn listed_as(storage_key: &[u8]) -> Bytes {
 }
 
 fn is_mark(bytes: &Bytes) -> bool {
-    Kind::Register.schema().is_placeholder(bytes)
+    RecordKind::Register.schema().is_placeholder(bytes)
 }
 
 impl<T: Store> Replica<T> {
@@ -101,7 +101,7 @@ impl<T: Store> Replica<T> {
         if *entry != listed_as(&storage_key_of(name)) {
             return self.load_register(name).await;
         }
-        self.reload_placeholder(Kind::Register, name).await?;
+        self.reload_placeholder(RecordKind::Register, name).await?;
         let state = &mut *self.state.borrow_mut();
         if state.registers.cache.is_clean(name) && !is_mark(&state.registers.cache.newest(name)) {
             state.registers.listed.delete(Keyspace::RegistersDue, entry.clone());

@@ -15,7 +15,7 @@ use dkvs_storage::{Contents, Store, StoreError};
 
 use super::occupancy::{SLOTS, Slot, slot_after, slot_at};
 use crate::disk::{PARTITION_LEN, key_at, partition_at, register, start_of};
-use crate::kind::{Kind, ListingTimes};
+use crate::kind::{ListingTimes, RecordKind};
 use crate::replica::listing_page::{AT_ONCE_MAX, Listing};
 use crate::replica::{Replica, ReplicaError};
 
@@ -55,7 +55,7 @@ impl<T: Store> Replica<T> {
     ) -> Result<Listed, ReplicaError> {
         let after = if after.is_empty() { start_of(from) } else { register::storage_key_of(&after) };
         let times = ListingTimes { now: self.clock.now(), expired_before };
-        let listing = Listing::new(Kind::Register, records_max, times);
+        let listing = Listing::new(RecordKind::Register, records_max, times);
         let (partitions, written) = self.state.borrow_mut().registers.census.occupancy.begin_listing(db);
         let walk = Walk { db, partitions, last, listing, last_read: None, is_done: false, empty: Vec::new() };
         if walk.position_from(&after).is_none() {

@@ -43,7 +43,7 @@ use super::metadata::totals::Totals;
 use crate::disk::StorageKeys;
 use crate::disk::pages::{Corrupt, or_corrupt};
 use crate::disk::register::{Trust, VoteNote, digest, indexed};
-use crate::kind::Kind;
+use crate::kind::RecordKind;
 
 /// What an earlier run stored.
 pub(super) struct SavedRegisters {
@@ -59,7 +59,9 @@ impl SavedRegisters {
         let first = or_corrupt(contents.scan_heads(Keyspace::Registers, None, one))?;
         Ok(Self {
             note: or_corrupt(VoteNote::read(contents))?,
-            leaves: or_corrupt(contents.get(Keyspace::Meta, &merkle::key(Kind::Register)))?.ok().flatten(),
+            leaves: or_corrupt(contents.get(Keyspace::Meta, &merkle::key(RecordKind::Register)))?
+                .ok()
+                .flatten(),
             census: SavedCensus::read(contents)?,
             has_states: first.map_or(true, |page| !page.is_empty()),
         })
@@ -134,7 +136,7 @@ impl Registers {
         if note.trust != Trust::Proven {
             note.stage(batch);
         }
-        batch.delete(Keyspace::Meta, merkle::key(Kind::Register));
+        batch.delete(Keyspace::Meta, merkle::key(RecordKind::Register));
         let voting = match (note.trust, start) {
             (Trust::Lost, _) => Voting::No,
             (_, Start::New) => Voting::Yes,
@@ -146,7 +148,7 @@ impl Registers {
             saved.census.filter(|census| tree_start == Start::Clean && census.counter == note.counter);
         Self {
             cache: Cache::new(config.table_bytes_max / 2, !saved.has_states, partition_of),
-            tree: MerkleTree::new(Kind::Register, saved.leaves.as_ref(), tree_start, salt),
+            tree: MerkleTree::new(RecordKind::Register, saved.leaves.as_ref(), tree_start, salt),
             census: Census::open(census, saved.has_states, batch),
             pages: Pages::new(config.table_bytes_max / 2),
             promises: Promises::new(note.highest),
