@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use crate::clock::Clock;
 use crate::disk::expiry::{Expiring, start_of};
-use crate::disk::pages;
+use crate::disk::scan;
 use crate::replica::{Replica, ReplicaError};
 use crate::throttle::PIECE_LEN;
 
@@ -85,7 +85,7 @@ async fn drop_values<T: Store>(
     loop {
         let start = after.clone();
         let page = replica
-            .read(move |contents| pages::page(contents, Keyspace::Expiries, Some(&start), PAGE))
+            .read(move |contents| scan::page(contents, Keyspace::Expiries, Some(&start), PAGE))
             .await?;
         let Some(last) = page.last() else {
             // The scrub finds the values beyond a corrupt part of the index.

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::clock::Clock;
 use crate::disk::note::{self, read_note};
-use crate::disk::pages::{self, Corrupt, beyond};
+use crate::disk::scan::{self, Corrupt, beyond};
 use crate::disk::{key_at, partition_at, start_of};
 use crate::kind::{RecordKind, Scrubbed};
 use crate::replica::Replica;
@@ -77,7 +77,7 @@ impl ScrubbedPage {
         after: Option<&[u8]>,
         long_ago: WallMs,
     ) -> Result<Self, StoreError> {
-        let page = pages::page(contents, kind.keyspace(), after, PAGE)?;
+        let page = scan::page(contents, kind.keyspace(), after, PAGE)?;
         let gap = page.gap(contents, kind.keyspace(), after.unwrap_or_default())?;
         let mut scrubbed = Self {
             last: page.last().cloned(),

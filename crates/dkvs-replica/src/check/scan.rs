@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
-use crate::disk::pages::{self, Corrupt, or_corrupt};
 use crate::disk::partition_at;
+use crate::disk::scan::{self, Corrupt, or_corrupt};
 use crate::kind::RecordKind;
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 4 << 20 };
@@ -28,7 +28,7 @@ pub(super) fn read_all(
     let mut after: Option<Bytes> = None;
     let mut gap: Option<(u16, String)> = None;
     loop {
-        let page = pages::page(contents, keyspace, after.as_deref(), PAGE)?;
+        let page = scan::page(contents, keyspace, after.as_deref(), PAGE)?;
         if (page.last().is_some() || page.corruption.is_none())
             && let Some((first, reason)) = gap.take()
         {
@@ -55,7 +55,7 @@ pub(super) fn read_all(
             None => {}
             Some((Corrupt(reason), unreadable)) => {
                 let (first, reason) = gap.take().unwrap_or((after.as_ref().map_or(0, partition_of), reason));
-                after = pages::beyond(Some(&unreadable.end().to_be_bytes()));
+                after = scan::beyond(Some(&unreadable.end().to_be_bytes()));
                 if after.is_none() {
                     met(Read::Gap { first, last: u16::MAX, reason });
                     return Ok(());

@@ -12,7 +12,7 @@ use dkvs_proto::page::{Descriptor, Page, PageId};
 use dkvs_storage::{Contents, KeyRange, Keyspace, StoreError};
 use sha2::{Digest, Sha256};
 
-use super::pages::{Corrupt, or_corrupt};
+use super::scan::{Corrupt, or_corrupt};
 
 /// These follow the reasons of [`Due`](super::register::Due).
 pub(crate) const UNSWEPT: u8 = 3;

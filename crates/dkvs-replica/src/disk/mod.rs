@@ -10,7 +10,7 @@
 //!   meta/        a name                  server metadata                                   [note]
 //! ```
 //! The partition prefix keeps a partition's records contiguous. Entries, hints and notes have a version and checksums,
-//! so a corrupt one is never mistaken for another or for a missing one. [`pages`] reports corruption as a value.
+//! so a corrupt one is never mistaken for another or for a missing one. [`scan`] reports corruption as a value.
 
 pub(crate) mod collection;
 
@@ -24,9 +24,9 @@ pub(crate) mod legacy;
 
 pub(crate) mod note;
 
-pub(crate) mod pages;
-
 pub(crate) mod register;
+
+pub(crate) mod scan;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use dkvs_core::ring::position::Partition;

@@ -28,7 +28,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
 use crate::check::report::Report;
-use crate::disk::pages::{self, Corrupt, Page};
+use crate::disk::scan::{self, Corrupt, EntryPage};
 
 /// A kind of record. Each has its own keyspace, cache and Merkle tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,8 +166,8 @@ impl RecordKind {
         contents: &dyn Contents,
         after: &[u8],
         limit: ScanLimit,
-    ) -> Result<Page, StoreError> {
-        pages::shortened(contents, self.keyspace(), Some(after), limit, &|head| self.schema().outline(head))
+    ) -> Result<EntryPage, StoreError> {
+        scan::shortened(contents, self.keyspace(), Some(after), limit, &|head| self.schema().outline(head))
     }
 }
 

@@ -10,7 +10,7 @@ use dkvs_storage::{Contents, Keyspace, StoreError};
 use super::{Digest, ListedAs, ListingTimes, Schema, Scrubbed};
 use crate::check::report::{Finding, Report};
 use crate::disk::entry::{self, Stored};
-use crate::disk::pages::{Corrupt, or_corrupt};
+use crate::disk::scan::{Corrupt, or_corrupt};
 use crate::disk::{key_at, partition_at, storage_key_of};
 
 pub(super) struct QuorumKeySchema;

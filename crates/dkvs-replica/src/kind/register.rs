@@ -7,7 +7,7 @@ use dkvs_storage::{Contents, Keyspace, StoreError};
 
 use super::{Digest, ListedAs, ListingTimes, Schema, Scrubbed};
 use crate::check::report::{Finding, Report};
-use crate::disk::pages::{Corrupt, or_corrupt};
+use crate::disk::scan::{Corrupt, or_corrupt};
 use crate::disk::{key_at, register};
 
 pub(super) struct RegisterSchema;

@@ -11,7 +11,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::{Replica, ReplicaError};
 use crate::disk::hint::{Hint, Target, split_storage_key, storage_key_of};
-use crate::disk::{key_at, pages, partition_at, start_of};
+use crate::disk::{key_at, partition_at, scan, start_of};
 use crate::kind::RecordKind;
 use crate::throttle::PIECE_LEN;
 
@@ -83,7 +83,7 @@ impl<T: Store> Replica<T> {
         let end = page
             .last()
             .cloned()
-            .or_else(|| page.corruption.as_ref().and_then(|_| pages::beyond(Some(&after))));
+            .or_else(|| page.corruption.as_ref().and_then(|_| scan::beyond(Some(&after))));
         let wanted =
             page.entries.iter().filter(|(storage_key, _)| partitions.contains(partition_at(storage_key)));
         let copies = |outline| kind.schema().copies(outline);
@@ -125,7 +125,7 @@ impl<T: Store> Replica<T> {
     ) -> Result<Vec<(Bytes, Option<Hint>)>, StoreError> {
         let after = key.map_or_else(|| target.start(), |key| storage_key_of(target, key));
         let page =
-            self.read(move |contents| pages::page(contents, Keyspace::Hints, Some(&after), HINTS)).await?;
+            self.read(move |contents| scan::page(contents, Keyspace::Hints, Some(&after), HINTS)).await?;
         let hints = page.entries.into_iter().map_while(|(storage_key, value)| {
             let (of, key) = split_storage_key(&storage_key)?;
             (of == target).then(|| (key, Hint::decode(&value).ok()))
@@ -190,7 +190,7 @@ fn read_hashes(
         let page = kind.outlines(contents, after, limit)?;
         len += page.byte_len();
         let end = match &page.corruption {
-            Some(_) => pages::beyond(Some(page.last().unwrap_or(after))),
+            Some(_) => scan::beyond(Some(page.last().unwrap_or(after))),
             None => page.last().cloned(),
         };
         let wanted = page.entries.into_iter().filter(|(storage_key, _)| is_wanted(storage_key));

@@ -28,7 +28,7 @@ use super::metadata::totals::Totals;
 use super::write::refusal;
 use super::{Replica, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
-use crate::disk::pages::{Corrupt, or_corrupt};
+use crate::disk::scan::{Corrupt, or_corrupt};
 use crate::disk::{key_at, partition_at, storage_key_of};
 use crate::kind::RecordKind;
 

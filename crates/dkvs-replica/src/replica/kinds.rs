@@ -14,7 +14,7 @@ use super::merkle::MerkleTree;
 use super::metadata::totals::Totals;
 use super::registers::corruption::LostRegister;
 use super::{Replica, ReplicaError, ReplicaState};
-use crate::disk::pages::Corrupt;
+use crate::disk::scan::Corrupt;
 use crate::kind::RecordKind;
 
 /// What is known about an entry that could not be read.

@@ -19,7 +19,7 @@ use super::listed_names::{Names, Reached};
 use super::listing_page::Listing;
 use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
-use crate::disk::pages;
+use crate::disk::scan;
 use crate::disk::{key_at, start_of, storage_key_of};
 use crate::kind::{ListingTimes, RecordKind};
 
@@ -73,7 +73,7 @@ impl<T: Store> Replica<T> {
         let bytes_max = usize::try_from(len_max).unwrap_or(PAGE_LEN_MAX).min(PAGE_LEN_MAX);
         let limit = ScanLimit { entries_max: PAGE_ENTRIES_MAX, bytes_max };
         let page = self.read(move |contents| {
-            pages::page(contents, Keyspace::Records, after.as_ref().map(|token| &*token.0), limit)
+            scan::page(contents, Keyspace::Records, after.as_ref().map(|token| &*token.0), limit)
         });
         let page = page.await?;
         let next = page.last().cloned().map(Token);

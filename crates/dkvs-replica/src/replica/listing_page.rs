@@ -9,7 +9,7 @@ use dkvs_storage::{Contents, ScanLimit, Store, StoreError};
 
 use super::Replica;
 use crate::disk::key_at;
-use crate::disk::pages::Page;
+use crate::disk::scan::EntryPage;
 use crate::kind::{ListedAs, ListingTimes, RecordKind};
 
 /// Limits per request: records scanned, and bytes of keys returned.
@@ -50,7 +50,7 @@ impl Listing {
         contents: &dyn Contents,
         after: &[u8],
         entries_max: usize,
-    ) -> Result<Page, StoreError> {
+    ) -> Result<EntryPage, StoreError> {
         let entries_max = entries_max.min(self.visits_max - self.visits);
         self.kind.outlines(contents, after, ScanLimit { entries_max, bytes_max: AT_ONCE_LEN_MAX })
     }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::ReplicaError;
 use super::cache::CacheKey;
 use super::kinds::CorruptEntry;
-use crate::disk::pages::or_corrupt;
+use crate::disk::scan::or_corrupt;
 use crate::kind::RecordKind;
 
 /// The most entries in one read, and the most reads at once.

@@ -27,7 +27,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Batch, Keyspace, Start};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::disk::pages::Page;
+use crate::disk::scan::EntryPage;
 use crate::disk::{partition_at, start_of};
 use crate::kind::RecordKind;
 
@@ -155,7 +155,7 @@ impl MerkleTree {
 
     /// Applies a page; `None` if the read failed. Returns the storage keys of corrupt entries, whose hashes match no
     /// peer's until they are replaced.
-    pub(crate) fn end_page(&mut self, page: Option<&Page>) -> Vec<Bytes> {
+    pub(crate) fn end_page(&mut self, page: Option<&EntryPage>) -> Vec<Bytes> {
         let corrupt = page.map(|page| self.add_page(page)).unwrap_or_default();
         for change in self.meanwhile.take().unwrap_or_default() {
             self.apply(&change);
@@ -163,7 +163,7 @@ impl MerkleTree {
         corrupt
     }
 
-    fn add_page(&mut self, page: &Page) -> Vec<Bytes> {
+    fn add_page(&mut self, page: &EntryPage) -> Vec<Bytes> {
         let mut corrupt = Vec::new();
         let mut now = self.reading.take();
         for (storage_key, bytes) in &page.entries {
@@ -202,7 +202,7 @@ impl MerkleTree {
     }
 
     /// Ends a page that has run into a gap, and skips the partitions of that.
-    pub(crate) fn end_page_at(&mut self, page: &Page, gap: RangeInclusive<u16>) -> Vec<Bytes> {
+    pub(crate) fn end_page_at(&mut self, page: &EntryPage, gap: RangeInclusive<u16>) -> Vec<Bytes> {
         if self.meanwhile.is_none() {
             return Vec::new();
         }
@@ -309,7 +309,7 @@ mod tests {
 
     use super::*;
     use crate::disk::entry::Stored;
-    use crate::disk::pages::Corrupt;
+    use crate::disk::scan::Corrupt;
     use crate::disk::{key_at, storage_key_of};
 
     const SALT: EntryHash = EntryHash::from_bytes([7; 16]);
@@ -333,11 +333,11 @@ mod tests {
             .collect()
     }
 
-    fn page(store: &Store, after: &Bytes) -> Page {
+    fn page(store: &Store, after: &Bytes) -> EntryPage {
         let range = (std::ops::Bound::Excluded(after.clone()), std::ops::Bound::Unbounded);
         let entries =
             store.range(range).take(100).map(|(storage_key, value)| (storage_key.clone(), value.clone()));
-        Page { entries: entries.collect(), corruption: None }
+        EntryPage { entries: entries.collect(), corruption: None }
     }
 
     /// The sums over the store's entries.

@@ -105,7 +105,7 @@ use self::registers::Registers;
 use crate::clock::Clock;
 use crate::commit_times::CommitTimes;
 use crate::disk::hint::Target;
-use crate::disk::pages::or_corrupt;
+use crate::disk::scan::or_corrupt;
 use crate::kind::RecordKind;
 use crate::siblings::{SiblingLimits, SiblingWarnings};
 use crate::throttle::Pieces;

@@ -23,7 +23,7 @@ use dkvs_storage::{Contents, Head, KeyRange, Keyspace, ScanLimit, Store, StoreEr
 use super::{Replica, ReplicaError};
 use crate::client_view::{digest_copy, whole_copy};
 use crate::disk::entry::{self, Stored};
-use crate::disk::pages::or_corrupt;
+use crate::disk::scan::or_corrupt;
 use crate::disk::{PARTITION_LEN, storage_key_of};
 use crate::kind::RecordKind;
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Replica;
 use super::metadata::in_use::UnderWay;
 use crate::disk::entry::Stored;
-use crate::disk::{key_at, pages, partition_at};
+use crate::disk::{key_at, partition_at, scan};
 
 /// Entries per scan. A short scan wastes little beyond the last partition.
 const SCAN_ENTRIES: usize = 256;
@@ -67,7 +67,7 @@ fn read_run(
         && let Some(after) = &scanned.end
     {
         let limit = ScanLimit { entries_max: SCAN_ENTRIES, bytes_max: len_max - len };
-        let page = pages::page(contents, Keyspace::Records, Some(after), limit)?;
+        let page = scan::page(contents, Keyspace::Records, Some(after), limit)?;
         if page.corruption.is_some() {
             return Ok(None);
         }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::cache::CacheKey;
 use super::loading::Loaded;
 use super::{Replica, ReplicaError};
-use crate::disk::{key_at, pages, partition_at};
+use crate::disk::{key_at, partition_at, scan};
 use crate::throttle::PIECE_LEN;
 
 /// The slices of one message are spaced out for this long at most, because its sender waits only for a second.
@@ -55,12 +55,12 @@ impl<T: Store> Replica<T> {
     ) -> Result<(Vec<ReapKey>, Option<Bytes>), StoreError> {
         let start = after.clone();
         let page = self
-            .read(move |contents| pages::page(contents, Keyspace::Tombstones, start.as_deref(), TOMBSTONES));
+            .read(move |contents| scan::page(contents, Keyspace::Tombstones, start.as_deref(), TOMBSTONES));
         let page = page.await?;
         let next = page.last().cloned().or_else(|| {
             let reason = &page.corruption.as_ref()?.0;
             tracing::error!(reason, ?after, "part of the list of deleted keys cannot be read");
-            pages::beyond(after.as_deref())
+            scan::beyond(after.as_deref())
         });
         let wanted = page.entries.iter().filter(|(storage_key, _)| is_wanted(partition_at(storage_key)));
         let keys: Vec<Bytes> = wanted.filter_map(|(storage_key, _)| key_at(storage_key)).collect();

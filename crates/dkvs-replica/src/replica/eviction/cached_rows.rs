@@ -21,7 +21,7 @@ use dkvs_storage::{Keyspace, Store};
 
 use super::{PAGE, RowPage, first_position};
 use crate::disk::register::{Due, indexed, storage_key_of};
-use crate::disk::{PARTITION_LEN, pages};
+use crate::disk::{PARTITION_LEN, scan};
 use crate::replica::{Replica, ReplicaError};
 
 const BYTES_MAX: usize = 4 << 20;
@@ -52,7 +52,7 @@ impl<T: Store> Replica<T> {
         }
         let start = [&[EXPIRING], &after[..]].concat();
         let page = self
-            .read(move |contents| pages::page(contents, Keyspace::RegistersDue, Some(&start), PAGE))
+            .read(move |contents| scan::page(contents, Keyspace::RegistersDue, Some(&start), PAGE))
             .await?;
         let next = page.last().and_then(expiring);
         let mut rows: Vec<_> = page.entries.iter().filter_map(|(row, _)| expiring(row)).collect();

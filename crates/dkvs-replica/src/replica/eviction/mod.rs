@@ -22,7 +22,7 @@ use futures::{StreamExt, stream};
 use self::choice::Choice;
 use self::size::register_len;
 use super::{Replica, ReplicaError};
-use crate::disk::{PARTITION_LEN, key_at, pages};
+use crate::disk::{PARTITION_LEN, key_at, scan};
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 512, bytes_max: 128 << 10 };
 
@@ -87,7 +87,7 @@ impl<T: Store> Replica<T> {
 
     async fn rows_of_keys(&self, after: Bytes) -> Result<RowPage, ReplicaError> {
         let page =
-            self.read(move |contents| pages::page(contents, Keyspace::Expiries, Some(&after), PAGE)).await?;
+            self.read(move |contents| scan::page(contents, Keyspace::Expiries, Some(&after), PAGE)).await?;
         let next = page.last().cloned();
         Ok(RowPage { rows: page.entries.into_iter().map(|(row, _)| row).collect(), next })
     }

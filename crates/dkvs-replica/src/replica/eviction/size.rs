@@ -11,7 +11,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 
-use crate::disk::pages::{self, Page, beyond, or_corrupt};
+use crate::disk::scan::{self, EntryPage, beyond, or_corrupt};
 use crate::disk::{PARTITION_LEN, entry, start_of};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
@@ -73,7 +73,7 @@ impl LiveBytes {
         }
     }
 
-    fn add_page(&mut self, page: &Page<usize>) {
+    fn add_page(&mut self, page: &EntryPage<usize>) {
         for (storage_key, len) in &page.entries {
             self.count(storage_key, 0, *len);
         }
@@ -109,8 +109,8 @@ fn live_lengths(
     contents: &dyn Contents,
     keyspace: Keyspace,
     after: &[u8],
-) -> Result<Page<usize>, StoreError> {
-    let Page { entries: heads, corruption } = pages::heads(contents, keyspace, Some(after), PAGE)?;
+) -> Result<EntryPage<usize>, StoreError> {
+    let EntryPage { entries: heads, corruption } = scan::heads(contents, keyspace, Some(after), PAGE)?;
     let mut entries = Vec::with_capacity(heads.len());
     for (storage_key, head) in heads {
         let kind = if keyspace == Keyspace::Records {
@@ -130,5 +130,5 @@ fn live_lengths(
         };
         entries.push((storage_key, len));
     }
-    Ok(Page { entries, corruption })
+    Ok(EntryPage { entries, corruption })
 }

@@ -23,7 +23,7 @@ use dkvs_proto::message::Durability;
 use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, StoreError};
 
 use crate::disk::hint::{Hint, Target, partition_in, split_storage_key, storage_key_of};
-use crate::disk::pages;
+use crate::disk::scan;
 use crate::replica::cache::Cache;
 
 /// The page size for counting hints at startup.
@@ -79,7 +79,7 @@ impl Hints {
         let mut counted = Counted::default();
         let mut after: Option<Bytes> = None;
         loop {
-            let page = pages::heads(contents, Keyspace::Hints, after.as_deref(), OPEN_PAGE)?;
+            let page = scan::heads(contents, Keyspace::Hints, after.as_deref(), OPEN_PAGE)?;
             for (storage_key, value) in &page.entries {
                 match split_storage_key(storage_key) {
                     Some((target, _)) => {

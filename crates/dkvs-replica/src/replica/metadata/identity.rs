@@ -13,7 +13,7 @@ use dkvs_storage::{Batch, Contents, Keyspace, Start, StoreError};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use crate::disk::pages::or_corrupt;
+use crate::disk::scan::or_corrupt;
 
 const KEY: &[u8] = b"identity";
 const LAYOUT_VERSION: u8 = 3;

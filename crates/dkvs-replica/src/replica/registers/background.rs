@@ -11,8 +11,8 @@ use dkvs_storage::{Keyspace, ScanLimit, Store};
 use futures::future::try_join_all;
 
 use crate::disk::key_at;
-use crate::disk::pages;
 use crate::disk::register::{DUE_LEN, Due, indexed, storage_key_of};
+use crate::disk::scan;
 use crate::replica::{Replica, ReplicaError};
 
 const DUE_PAGE: ScanLimit = ScanLimit { entries_max: 512, bytes_max: 64 << 10 };
@@ -32,7 +32,7 @@ impl<T: Store> Replica<T> {
         let after = after.unwrap_or_else(|| due.indexed(0, &[]));
         let end = due.indexed(until, &[]);
         let page =
-            self.read(move |contents| pages::page(contents, Keyspace::RegistersDue, Some(&after), DUE_PAGE));
+            self.read(move |contents| scan::page(contents, Keyspace::RegistersDue, Some(&after), DUE_PAGE));
         let page = self.pieces.next(page).await?;
         let next = page.last().filter(|last| **last < end).cloned();
         let named =

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::occupancy::{Bitmaps, Occupancy, SLOTS, WrittenSlots, slot_after, slot_at};
 use crate::disk::note::{self, read_note};
-use crate::disk::pages::{Page, beyond, or_corrupt};
+use crate::disk::scan::{EntryPage, beyond, or_corrupt};
 use crate::disk::{PARTITION_LEN, partition_at, start_of};
 use crate::kind::RecordKind;
 use crate::replica::Replica;
@@ -131,7 +131,7 @@ impl Census {
     }
 
     /// Counts a page, if it began at the scan position. `None` if the read failed.
-    pub(in crate::replica) fn end_page(&mut self, page: Option<&Page>) {
+    pub(in crate::replica) fn end_page(&mut self, page: Option<&EntryPage>) {
         let Some(in_flight) = self.in_flight.take() else { return };
         let Some(page) = page else { return };
         let Some(start) = self.position.clone() else { return };
@@ -165,16 +165,16 @@ mod tests {
     use dkvs_core::register::name_of;
 
     use super::*;
-    use crate::disk::pages::Corrupt;
     use crate::disk::register::storage_key_of;
+    use crate::disk::scan::Corrupt;
 
     fn storage_key(number: u8) -> Bytes {
         storage_key_of(&name_of(number % 3, &[number]))
     }
 
-    fn page(store: &BTreeSet<Bytes>, after: &Bytes) -> Page {
+    fn page(store: &BTreeSet<Bytes>, after: &Bytes) -> EntryPage {
         let storage_keys = store.iter().filter(|storage_key| *storage_key > after).take(20);
-        Page {
+        EntryPage {
             entries: storage_keys.map(|storage_key| (storage_key.clone(), Bytes::new())).collect(),
             corruption: None,
         }
@@ -219,7 +219,7 @@ mod tests {
         let mut census = Census::open(None, true, &mut Batch::new());
         for corruption in [Some(Corrupt("a wrong checksum".into())), None] {
             census.begin_page(RecordKind::Register, &census.position().unwrap());
-            census.end_page(Some(&Page { entries: Vec::new(), corruption }));
+            census.end_page(Some(&EntryPage { entries: Vec::new(), corruption }));
         }
         let mut batch = Batch::new();
         census.stage(0, &mut batch);

@@ -16,8 +16,8 @@ use dkvs_proto::register::Accepted;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 
 use crate::disk::key_at;
-use crate::disk::pages::{self, Corrupt, or_corrupt};
 use crate::disk::register::{Due, storage_key_of};
+use crate::disk::scan::{self, Corrupt, or_corrupt};
 use crate::kind::RecordKind;
 use crate::replica::cache::CacheKey;
 use crate::replica::merkle::LeafChange;
@@ -144,7 +144,7 @@ fn count_listed(contents: &dyn Contents) -> Result<u64, StoreError> {
     let mut after = prefix.clone();
     let mut count = 0;
     loop {
-        let page = pages::heads(contents, Keyspace::RegistersDue, Some(&after), PAGE)?;
+        let page = scan::heads(contents, Keyspace::RegistersDue, Some(&after), PAGE)?;
         let listed = page.entries.iter().take_while(|(entry, _)| entry.starts_with(&prefix)).count();
         count += listed as u64;
         match page.last() {

@@ -41,8 +41,8 @@ use super::eviction::size::LiveBytes;
 use super::merkle::{self, LeafChange, MerkleTree};
 use super::metadata::totals::Totals;
 use crate::disk::StorageKeys;
-use crate::disk::pages::{Corrupt, or_corrupt};
 use crate::disk::register::{Trust, VoteNote, digest, indexed};
+use crate::disk::scan::{Corrupt, or_corrupt};
 use crate::kind::RecordKind;
 
 /// What an earlier run stored.

@@ -108,7 +108,7 @@ impl Run {
     async fn check_metadata(&self) {
         while self.life.read_tree_page().await.unwrap() {}
         let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
-        let page = self.life.read(move |contents| pages::page(contents, Keyspace::Records, None, all)).await;
+        let page = self.life.read(move |contents| scan::page(contents, Keyspace::Records, None, all)).await;
         let (mut totals, mut leaves, mut tombstones) = (Totals::default(), Leaves::empty(), Vec::new());
         for (storage_key, bytes) in page.unwrap().entries {
             let stored = Stored::read(bytes).unwrap();

@@ -31,7 +31,7 @@ async fn has_repaired(life: &Life, theirs: &Record, again: u64) {
 /// The Merkle root computed from the records on disk.
 async fn true_sum(life: &Life) -> Option<EntryHash> {
     let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
-    let page = life.read(move |contents| pages::page(contents, Keyspace::Records, None, all)).await.unwrap();
+    let page = life.read(move |contents| scan::page(contents, Keyspace::Records, None, all)).await.unwrap();
     let mut leaves = Leaves::empty();
     for (storage_key, bytes) in page.entries {
         leaves.add(partition_at(&storage_key), Stored::read(bytes).unwrap().fingerprint());

@@ -34,7 +34,7 @@ use super::write::{ClientWrite, Made, WriteOptions};
 use super::*;
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint};
-use crate::disk::pages;
+use crate::disk::scan;
 
 pub(crate) const KEY: Bytes = Bytes::from_static(b"k");
 
@@ -150,7 +150,7 @@ impl Life {
     /// The storage keys in the tombstone index.
     async fn tombstones(&self) -> Vec<Bytes> {
         let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
-        let page = self.read(move |contents| pages::page(contents, Keyspace::Tombstones, None, all)).await;
+        let page = self.read(move |contents| scan::page(contents, Keyspace::Tombstones, None, all)).await;
         page.unwrap().entries.into_iter().map(|(storage_key, _)| storage_key).collect()
     }
 }

@@ -33,13 +33,13 @@ pub(crate) fn or_corrupt<A>(read: Result<A, StoreError>) -> Result<Result<A, Cor
 
 /// A page of entries in storage key order.
 #[derive(Debug)]
-pub(crate) struct Page<V = Bytes> {
+pub(crate) struct EntryPage<V = Bytes> {
     pub(crate) entries: Vec<(Bytes, V)>,
     /// Set if the page ends at an unreadable entry.
     pub(crate) corruption: Option<Corrupt>,
 }
 
-impl<V> Page<V> {
+impl<V> EntryPage<V> {
     /// The last storage key.
     pub(crate) fn last(&self) -> Option<&Bytes> {
         self.entries.last().map(|(storage_key, _)| storage_key)
@@ -57,7 +57,7 @@ impl<V> Page<V> {
     }
 }
 
-impl Page {
+impl EntryPage {
     pub(crate) fn byte_len(&self) -> usize {
         self.entries.iter().map(|(storage_key, bytes)| storage_key.len() + bytes.len()).sum()
     }
@@ -70,9 +70,9 @@ pub(crate) fn page(
     keyspace: Keyspace,
     after: Option<&[u8]>,
     limit: ScanLimit,
-) -> Result<Page, StoreError> {
+) -> Result<EntryPage, StoreError> {
     match or_corrupt(contents.scan(keyspace, after, limit))? {
-        Ok(entries) => Ok(Page { entries, corruption: None }),
+        Ok(entries) => Ok(EntryPage { entries, corruption: None }),
         Err(_) => shortened(contents, keyspace, after, limit, &|_| None),
     }
 }
@@ -85,13 +85,13 @@ pub(crate) fn shortened(
     after: Option<&[u8]>,
     limit: ScanLimit,
     shorten: &dyn Fn(&[u8]) -> Option<Bytes>,
-) -> Result<Page, StoreError> {
-    let Page { entries: heads, corruption } = heads(contents, keyspace, after, limit)?;
+) -> Result<EntryPage, StoreError> {
+    let EntryPage { entries: heads, corruption } = heads(contents, keyspace, after, limit)?;
     let mut entries = Vec::with_capacity(heads.len());
     let mut len = 0;
     for (storage_key, head) in heads {
         if len > 0 && len >= limit.bytes_max {
-            return Ok(Page { entries, corruption: None });
+            return Ok(EntryPage { entries, corruption: None });
         }
         let bytes = match head.is_whole().then(|| head.bytes.clone()).or_else(|| shorten(&head.bytes)) {
             Some(bytes) => bytes,
@@ -100,7 +100,7 @@ pub(crate) fn shortened(
         len += storage_key.len() + bytes.len();
         entries.push((storage_key, bytes));
     }
-    Ok(Page { entries, corruption })
+    Ok(EntryPage { entries, corruption })
 }
 
 /// Reads heads up to the first unreadable key. It fails a whole scan, which is then retried entry by entry.
@@ -109,12 +109,12 @@ pub(crate) fn heads(
     keyspace: Keyspace,
     after: Option<&[u8]>,
     limit: ScanLimit,
-) -> Result<Page<Head>, StoreError> {
+) -> Result<EntryPage<Head>, StoreError> {
     if let Ok(entries) = or_corrupt(contents.scan_heads(keyspace, after, limit))? {
-        return Ok(Page { entries, corruption: None });
+        return Ok(EntryPage { entries, corruption: None });
     }
     let one = ScanLimit { entries_max: 1, ..limit };
-    let mut page = Page { entries: Vec::new(), corruption: None };
+    let mut page = EntryPage { entries: Vec::new(), corruption: None };
     while page.entries.len() < limit.entries_max {
         let after = page.last().map(|storage_key| &storage_key[..]).or(after);
         match or_corrupt(contents.scan_heads(keyspace, after, one))? {
