@@ -25,7 +25,7 @@ use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, Store, StoreError};
 use super::cache::CacheKey;
 use super::merkle::LeafChange;
 use super::metadata::totals::Totals;
-use super::write::refusal;
+use super::quorum_keys::write::refusal;
 use super::{Replica, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::scan::{Corrupt, or_corrupt};

@@ -10,20 +10,19 @@
 //!
 //! Everything here runs on the event loop. Syncs, and reads that need the disk, run on the store's threads.
 //!
-//! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`], [`run`] and [`listing`] scan the
-//!   store.
-//! - [`mod@write`] applies puts and the steps of [`tombstone_gc`], and [`merge`] the records of other servers.
-//! - [`registers`] is the acceptor. It has a cache and a Merkle tree of its own, and shares the commits.
-//! - [`kinds`] leads code that serves both records and registers to the one or the other.
+//! - [`quorum_keys`] and [`registers`] change the two kinds of records. Each has its own cache and Merkle tree, and
+//!   they share the commits.
+//! - [`kinds`] leads code that serves both to the one or the other.
+//! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`] scans the store.
 //! - [`hints`], [`merkle`], [`corruption`] and [`metadata`] hold the remaining state.
 
+pub(crate) mod quorum_keys;
+
+pub(crate) mod registers;
+
+mod kinds;
+
 pub(crate) mod cache;
-
-pub(crate) mod write;
-
-pub(crate) mod merge;
-
-pub(crate) mod edit;
 
 pub(crate) mod eviction;
 
@@ -37,11 +36,7 @@ pub(crate) mod corruption;
 
 pub(crate) mod metadata;
 
-pub(crate) mod registers;
-
 pub(crate) mod batch_read;
-
-pub(crate) mod run;
 
 mod read;
 
@@ -49,19 +44,11 @@ mod read_now;
 
 mod loading;
 
-mod listing;
-
 mod listing_page;
 
 mod listed_names;
 
-mod range;
-
-mod kinds;
-
 mod free_space;
-
-mod tombstone_gc;
 
 mod keep_up;
 

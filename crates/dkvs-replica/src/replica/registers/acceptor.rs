@@ -18,7 +18,7 @@ use dkvs_storage::Store;
 use super::Registers;
 use crate::replica::free_space::Need;
 use crate::replica::metadata::totals::Totals;
-use crate::replica::write::{NOTE_FREE_BYTES_MIN, WriteOptions};
+use crate::replica::quorum_keys::write::{NOTE_FREE_BYTES_MIN, WriteOptions};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
 /// Votes are synced at every durability.

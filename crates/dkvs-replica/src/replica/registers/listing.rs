@@ -1,4 +1,5 @@
-//! Lists the registers of one database for clients, with digests as in the [listing](crate::replica::listing) of keys.
+//! Lists the registers of one database for clients, with digests as in the
+//! [listing](crate::replica::quorum_keys::listing) of keys.
 //!
 //! It seeks from one partition of the database to the next, which [`occupancy`](super::occupancy) names. So its cost
 //! depends on the size of this database, and not on the others.

@@ -9,10 +9,10 @@ use dkvs_core::merging::Editor;
 use dkvs_net::Lease;
 use dkvs_storage::Store;
 
-use super::free_space::Need;
 use super::write::{WriteOptions, too_many_versions};
-use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
+use crate::replica::free_space::Need;
+use crate::replica::{Replica, ReplicaError};
 
 /// The result of an edit.
 #[derive(Clone, Debug)]

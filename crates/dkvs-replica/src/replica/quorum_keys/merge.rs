@@ -15,10 +15,10 @@ use dkvs_proto::message::replica::DigestedEntry;
 use dkvs_proto::record;
 use dkvs_storage::Store;
 
-use super::free_space::Need;
 use super::write::{WriteOptions, refusal};
-use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
+use crate::replica::free_space::Need;
+use crate::replica::{Replica, ReplicaError};
 
 /// The result of a merge.
 #[derive(Clone, Debug)]

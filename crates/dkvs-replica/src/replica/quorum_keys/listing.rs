@@ -15,13 +15,13 @@ use dkvs_proto::message::admin::{ScanEntry, ScanPage};
 use dkvs_proto::message::client::{List, Listed, Token};
 use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
 
-use super::listed_names::{Names, Reached};
-use super::listing_page::Listing;
-use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
 use crate::disk::scan;
 use crate::disk::{key_at, start_of, storage_key_of};
 use crate::kind::{ListingTimes, RecordKind};
+use crate::replica::listed_names::{Names, Reached};
+use crate::replica::listing_page::Listing;
+use crate::replica::{Replica, ReplicaError};
 
 /// Hard limits for a page of values.
 const PAGE_ENTRIES_MAX: usize = 4_096;

@@ -20,12 +20,12 @@ use dkvs_proto::message::client::{OwnCopy, Token};
 use dkvs_proto::message::range::{OwnItem, OwnRange, ReadRange};
 use dkvs_storage::{Contents, Head, KeyRange, Keyspace, ScanLimit, Store, StoreError};
 
-use super::{Replica, ReplicaError};
 use crate::client_view::{digest_copy, whole_copy};
 use crate::disk::entry::{self, Stored};
 use crate::disk::scan::or_corrupt;
 use crate::disk::{PARTITION_LEN, storage_key_of};
 use crate::kind::RecordKind;
+use crate::replica::{Replica, ReplicaError};
 
 /// Records in one answer, tombstones included.
 const RECORDS_MAX: usize = 4_096;

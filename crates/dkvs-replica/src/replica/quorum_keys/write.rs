@@ -20,17 +20,17 @@ use dkvs_proto::message::{self, Refusal};
 use dkvs_storage::{Durability, Keyspace, Store};
 use serde::Serialize;
 
-use super::free_space::Need;
-use super::{Replica, ReplicaConfig, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::expiry::Expiring;
 use crate::disk::note;
+use crate::replica::free_space::Need;
+use crate::replica::{Replica, ReplicaConfig, ReplicaError, ReplicaState};
 
 /// The refusal message for a record that exceeds the format's limits.
 pub const TOO_MANY_VERSIONS: &str = "the key's record would have more versions than a record can hold";
 
 /// Notes are short and rare, so this much free space is enough for them, whatever the settings keep free.
-pub(super) const NOTE_FREE_BYTES_MIN: u64 = 1 << 20;
+pub(in crate::replica) const NOTE_FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// Clients' puts get half of `change_bytes_max`. The rest is for peers' writes, which those puts wait for.
 const CLIENTS_SHARE: usize = 2;
@@ -89,7 +89,7 @@ pub struct Made {
 
 impl<T: Store> Replica<T> {
     /// Refuses a write if its lease has expired, a commit has failed, flushes fail, or memory or disk space is short.
-    pub(super) fn admit(&self, valid: &Lease, need: impl Into<Need>) -> Result<(), ReplicaError> {
+    pub(in crate::replica) fn admit(&self, valid: &Lease, need: impl Into<Need>) -> Result<(), ReplicaError> {
         // While the lease holds, everything stored here predates its expiry. So the write replaces nothing newer.
         if !valid.holds() {
             return Err(ReplicaError::Refused(Refusal::Overloaded));
@@ -114,7 +114,7 @@ impl<T: Store> Replica<T> {
     }
 
     /// Like [`Replica::admit`], for background work that frees space, or is a step of such work.
-    pub(super) fn admit_reclaim(&self) -> Result<(), ReplicaError> {
+    pub(in crate::replica) fn admit_reclaim(&self) -> Result<(), ReplicaError> {
         self.admit(&Lease::unlimited(), Need::Reclaim)
     }
 
@@ -187,7 +187,12 @@ impl<T: Store> Replica<T> {
     }
 
     /// The commit that a reply must wait for, if its write is in commit `newest`.
-    pub(super) fn needed(&self, state: &mut ReplicaState, newest: u64, options: WriteOptions) -> u64 {
+    pub(in crate::replica) fn needed(
+        &self,
+        state: &mut ReplicaState,
+        newest: u64,
+        options: WriteOptions,
+    ) -> u64 {
         let commit = state.commits.needed(newest, level(options.durability));
         if state.commits.is_asked_for() {
             self.changed();
@@ -195,7 +200,7 @@ impl<T: Store> Replica<T> {
         commit
     }
 
-    pub(super) fn event(
+    pub(in crate::replica) fn event(
         &self,
         state: &mut ReplicaState,
         key: &[u8],
@@ -214,19 +219,19 @@ impl<T: Store> Replica<T> {
         made.map_err(|refused| refusal(refused, key, entry, &self.config))
     }
 
-    pub(super) fn stage(&self, state: &mut ReplicaState, key: &Bytes, entry: &mut Entry) {
+    pub(in crate::replica) fn stage(&self, state: &mut ReplicaState, key: &Bytes, entry: &mut Entry) {
         self.drop_expired(entry);
         self.stage_encoded(state, key, &Stored::new(key, entry, self.salt));
     }
 
     /// Each write of an entry drops the bytes of its long-expired values.
-    pub(super) fn drop_expired(&self, entry: &mut Entry) {
+    pub(in crate::replica) fn drop_expired(&self, entry: &mut Entry) {
         if entry.record.has_expiry() {
             entry.record.drop_expired(self.clock.surely_long_ago());
         }
     }
 
-    pub(super) fn stage_encoded(&self, state: &mut ReplicaState, key: &Bytes, stored: &Stored) {
+    pub(in crate::replica) fn stage_encoded(&self, state: &mut ReplicaState, key: &Bytes, stored: &Stored) {
         if state.corruption.waiting > 0 {
             state.replace_if_corrupt(key);
         }
@@ -348,11 +353,16 @@ impl<T: Store> Replica<T> {
     }
 }
 
-pub(super) fn too_many_versions() -> ReplicaError {
+pub(in crate::replica) fn too_many_versions() -> ReplicaError {
     ReplicaError::Refused(Refusal::Invalid(TOO_MANY_VERSIONS.into()))
 }
 
-pub(super) fn refusal(refused: Refused, key: &[u8], entry: &Entry, config: &ReplicaConfig) -> ReplicaError {
+pub(in crate::replica) fn refusal(
+    refused: Refused,
+    key: &[u8],
+    entry: &Entry,
+    config: &ReplicaConfig,
+) -> ReplicaError {
     let count = |number| u32::try_from(number).unwrap_or(u32::MAX);
     ReplicaError::Refused(match refused {
         Refused::TooManyVersions => return too_many_versions(),

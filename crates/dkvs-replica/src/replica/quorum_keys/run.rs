@@ -9,10 +9,10 @@ use dkvs_proto::message::replica::DigestedEntry;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 use tokio::time::Instant;
 
-use super::Replica;
-use super::metadata::in_use::UnderWay;
 use crate::disk::entry::Stored;
 use crate::disk::{key_at, partition_at, scan};
+use crate::replica::Replica;
+use crate::replica::metadata::in_use::UnderWay;
 
 /// Entries per scan. A short scan wastes little beyond the last partition.
 const SCAN_ENTRIES: usize = 256;

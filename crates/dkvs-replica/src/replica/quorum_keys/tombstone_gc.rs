@@ -2,7 +2,7 @@
 //! batches.
 //!
 //! GC works in slices and yields to the event loop between them. Each slice is prefetched in one store read.
-//! The slices [keep up](super::keep_up) with the clients' deletes.
+//! The slices [keep up](crate::replica::keep_up) with the clients' deletes.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use dkvs_proto::message::reap::ReapKey;
 use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
 use tokio::time::Instant;
 
-use super::cache::CacheKey;
-use super::loading::Loaded;
-use super::{Replica, ReplicaError};
 use crate::disk::{key_at, partition_at, scan};
+use crate::replica::cache::CacheKey;
+use crate::replica::loading::Loaded;
+use crate::replica::{Replica, ReplicaError};
 use crate::throttle::PIECE_LEN;
 
 /// The slices of one message are spaced out for this long at most, because its sender waits only for a second.
