@@ -79,6 +79,9 @@ pub use disk::hint::{Hint, Kept, Target, decode_kept};
 pub use disk::{key_at, partition_at, start_of, storage_key_of};
 pub use kind::{PerKind, RecordKind};
 pub use replica::batch_read::{HashPage, HashSum, KeyPage, RECORDS_MAX};
+/// The former name of [`WriteOptions`].
+pub use replica::durability::WriteOptions as Terms;
+pub use replica::durability::WriteOptions;
 pub use replica::eviction::{Seen, Victim};
 pub use replica::group_commit::CommitObserver;
 pub use replica::hints::Tally;
@@ -87,9 +90,7 @@ pub use replica::metadata::totals::Totals;
 pub use replica::quorum_keys::edit::Edited;
 pub use replica::quorum_keys::merge::{Merged, read_record};
 pub use replica::quorum_keys::run::Run;
-/// The former name of [`WriteOptions`].
-pub use replica::quorum_keys::write::WriteOptions as Terms;
-pub use replica::quorum_keys::write::{ClientWrite, Made, TOO_MANY_VERSIONS, WriteOptions};
+pub use replica::quorum_keys::write::{ClientWrite, Made, TOO_MANY_VERSIONS};
 pub use replica::{Replica, ReplicaConfig, ReplicaError};
 pub use siblings::SiblingLimits;
 

@@ -14,6 +14,7 @@
 //!   they share the commits.
 //! - [`kinds`] leads code that serves both to the one or the other.
 //! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`] scans the store.
+//! - [`admission`] may refuse a write, and [`durability`] names the commit that its reply waits for.
 //! - [`hints`], [`merkle`], [`corruption`] and [`metadata`] hold the remaining state.
 
 pub(crate) mod quorum_keys;
@@ -25,6 +26,10 @@ mod kinds;
 pub(crate) mod cache;
 
 pub(crate) mod eviction;
+
+mod admission;
+
+pub(crate) mod durability;
 
 pub(crate) mod group_commit;
 

@@ -14,10 +14,9 @@ use dkvs_storage::{Durability, Store};
 
 use super::Keeping;
 use crate::disk::hint::{Hint, Target, storage_key_of};
+use crate::replica::durability::{WriteOptions, level};
 use crate::replica::quorum_keys::merge::Merged;
-use crate::replica::quorum_keys::write::{
-    ClientWrite, Made, WriteOptions, level, refusal, too_many_versions,
-};
+use crate::replica::quorum_keys::write::{ClientWrite, Made, refusal, too_many_versions};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
 impl<T: Store> Replica<T> {

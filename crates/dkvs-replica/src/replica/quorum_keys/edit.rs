@@ -9,8 +9,9 @@ use dkvs_core::merging::Editor;
 use dkvs_net::Lease;
 use dkvs_storage::Store;
 
-use super::write::{WriteOptions, too_many_versions};
+use super::write::too_many_versions;
 use crate::disk::entry::Stored;
+use crate::replica::durability::WriteOptions;
 use crate::replica::free_space::Need;
 use crate::replica::{Replica, ReplicaError};
 

@@ -15,8 +15,9 @@ use dkvs_proto::message::replica::DigestedEntry;
 use dkvs_proto::record;
 use dkvs_storage::Store;
 
-use super::write::{WriteOptions, refusal};
+use super::write::refusal;
 use crate::disk::entry::Stored;
+use crate::replica::durability::WriteOptions;
 use crate::replica::free_space::Need;
 use crate::replica::{Replica, ReplicaError};
 

@@ -8,6 +8,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::causal::entry::Entry;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::tombstone_gc::ForgetStep;
@@ -15,6 +17,7 @@ use dkvs_proto::message::reap::ReapKey;
 use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
 use tokio::time::Instant;
 
+use crate::disk::entry::Stored;
 use crate::disk::{key_at, partition_at, scan};
 use crate::replica::cache::CacheKey;
 use crate::replica::loading::Loaded;
@@ -123,6 +126,31 @@ impl<T: Store> Replica<T> {
             self.keep_up(keys.len(), Some(latest), slice).await?;
         }
         Ok(passed)
+    }
+
+    /// Takes a GC step for one key, whose entry and hints must be cached. The key passes only if this server has the
+    /// same tombstone or nothing, and no hint.
+    pub fn forget_step(
+        &self,
+        from: ServerIndex,
+        round: u64,
+        step: ForgetStep,
+        ReapKey { key, hash }: &ReapKey,
+        long_ago: WallMs,
+    ) -> bool {
+        let state = &mut *self.state.borrow_mut();
+        let stored = Stored::trusted(state.records.newest(key));
+        let is_same = stored.fingerprint() == *hash && stored.entry().record.is_deleted(long_ago);
+        if !(stored.is_nothing() || is_same) || state.hints.has(key) {
+            return false;
+        }
+        if !self.in_use.step(from, round, step, key) {
+            return false;
+        }
+        if step == ForgetStep::Forget && is_same {
+            self.stage(state, key, &mut Entry::default());
+        }
+        true
     }
 
     /// Loads the short entries of these keys. Long, corrupt and unreadable ones are left to [`Replica::load`].

@@ -1,65 +1,29 @@
-//! Writes to records.
+//! Writes to quorum keys.
 //!
 //! A write applies at once to the newest entry, which must be cached. It returns the commit that its acknowledgement
 //! must wait for. The lease is checked right before the write, so that a paused server cannot replace newer data.
 
 use bytes::Bytes;
 use dkvs_core::causal::entry::{Entry, Event, Refused, Wanted};
-use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::causal::hlc::Hlc;
 use dkvs_core::causal::record::{Body, OpId};
 use dkvs_core::causal::version::VersionVector;
 use dkvs_core::limits::RECORD_LEN_MAX;
 use dkvs_core::merkle::EntryHash;
-use dkvs_core::ring::servers::ServerIndex;
-use dkvs_core::tombstone_gc::ForgetStep;
 use dkvs_net::Lease;
+use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{Expiry, Token};
-use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::replica::Cause;
-use dkvs_proto::message::{self, Refusal};
-use dkvs_storage::{Durability, Keyspace, Store};
-use serde::Serialize;
+use dkvs_storage::{Keyspace, Store};
 
 use crate::disk::entry::Stored;
 use crate::disk::expiry::Expiring;
-use crate::disk::note;
+use crate::replica::durability::WriteOptions;
 use crate::replica::free_space::Need;
 use crate::replica::{Replica, ReplicaConfig, ReplicaError, ReplicaState};
 
 /// The refusal message for a record that exceeds the format's limits.
 pub const TOO_MANY_VERSIONS: &str = "the key's record would have more versions than a record can hold";
-
-/// Notes are short and rare, so this much free space is enough for them, whatever the settings keep free.
-pub(in crate::replica) const NOTE_FREE_BYTES_MIN: u64 = 1 << 20;
-
-/// Clients' puts get half of `change_bytes_max`. The rest is for peers' writes, which those puts wait for.
-const CLIENTS_SHARE: usize = 2;
-
-/// The options of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WriteOptions {
-    /// The required durability, if above the server's own level.
-    pub durability: message::Durability,
-    /// Whether this is a client's value or a background write, which may use the reserved disk space.
-    pub cause: Cause,
-    /// The copies that the request asks for; see [`Entry::copies`].
-    pub copies: u16,
-}
-
-impl WriteOptions {
-    /// The options for repairs and other background writes.
-    pub const BACKGROUND: Self =
-        Self { durability: message::Durability::Memory, cause: Cause::Background, copies: 0 };
-}
-
-/// Converts a durability level from the wire to the store's type.
-pub(crate) fn level(asked: message::Durability) -> Durability {
-    match asked {
-        message::Durability::Memory => Durability::Memory,
-        message::Durability::Interval => Durability::Interval,
-        message::Durability::Fsync => Durability::Fsync,
-    }
-}
 
 /// A client's put or delete.
 #[derive(Clone, Debug)]
@@ -88,47 +52,6 @@ pub struct Made {
 }
 
 impl<T: Store> Replica<T> {
-    /// Refuses a write if its lease has expired, a commit has failed, flushes fail, or memory or disk space is short.
-    pub(in crate::replica) fn admit(&self, valid: &Lease, need: impl Into<Need>) -> Result<(), ReplicaError> {
-        // While the lease holds, everything stored here predates its expiry. So the write replaces nothing newer.
-        if !valid.holds() {
-            return Err(ReplicaError::Refused(Refusal::Overloaded));
-        }
-        self.admit_space(&self.state.borrow(), need.into())?;
-        if let Some(error) = self.stalled_by() {
-            return Err(ReplicaError::Refused(Refusal::Storage(format!(
-                "the WAL cannot be flushed: {error}"
-            ))));
-        }
-        let state = self.state.borrow();
-        if let Some(error) = state.commits.failure() {
-            return Err(ReplicaError::Storage(error.for_later_writes()));
-        }
-        let changes = state.change_bytes + state.under_way.change_bytes;
-        if changes > self.config.change_bytes_max {
-            self.change_bytes.was_full();
-            return Err(ReplicaError::Refused(Refusal::Overloaded));
-        }
-        self.change_bytes.set(changes);
-        Ok(())
-    }
-
-    /// Like [`Replica::admit`], for background work that frees space, or is a step of such work.
-    pub(in crate::replica) fn admit_reclaim(&self) -> Result<(), ReplicaError> {
-        self.admit(&Lease::unlimited(), Need::Reclaim)
-    }
-
-    /// Refuses a client's write when the clients' share of the budget is spent.
-    pub fn admit_client(&self) -> Result<(), ReplicaError> {
-        let state = self.state.borrow();
-        let changes = state.change_bytes + state.under_way.change_bytes;
-        if changes > self.config.change_bytes_max / CLIENTS_SHARE {
-            self.change_bytes.was_full();
-            return Err(ReplicaError::Refused(Refusal::Overloaded));
-        }
-        Ok(())
-    }
-
     /// Makes the event of a put or delete that this server coordinates.
     pub fn put(
         &self,
@@ -186,20 +109,6 @@ impl<T: Store> Replica<T> {
         (!stored.is_incomplete()).then(|| stored.fingerprint())
     }
 
-    /// The commit that a reply must wait for, if its write is in commit `newest`.
-    pub(in crate::replica) fn needed(
-        &self,
-        state: &mut ReplicaState,
-        newest: u64,
-        options: WriteOptions,
-    ) -> u64 {
-        let commit = state.commits.needed(newest, level(options.durability));
-        if state.commits.is_asked_for() {
-            self.changed();
-        }
-        commit
-    }
-
     pub(in crate::replica) fn event(
         &self,
         state: &mut ReplicaState,
@@ -242,8 +151,6 @@ impl<T: Store> Replica<T> {
         self.changed();
     }
 
-    // ----------------------------------------------------------------------------------------------- expiry
-
     /// Drops the bytes of long-expired values, and adds a deleted record to the tombstone index.
     pub(crate) fn reclaim(&self, key: &Bytes) -> Result<(), ReplicaError> {
         self.admit_reclaim()?;
@@ -277,33 +184,6 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    // ----------------------------------------------------------------------------------------- tombstone GC
-
-    /// Takes a GC step for one key, whose entry and hints must be cached. The key passes only if this server has the
-    /// same tombstone or nothing, and no hint.
-    pub fn forget_step(
-        &self,
-        from: ServerIndex,
-        round: u64,
-        step: ForgetStep,
-        ReapKey { key, hash }: &ReapKey,
-        long_ago: WallMs,
-    ) -> bool {
-        let state = &mut *self.state.borrow_mut();
-        let stored = Stored::trusted(state.records.newest(key));
-        let is_same = stored.fingerprint() == *hash && stored.entry().record.is_deleted(long_ago);
-        if !(stored.is_nothing() || is_same) || state.hints.has(key) {
-            return false;
-        }
-        if !self.in_use.step(from, round, step, key) {
-            return false;
-        }
-        if step == ForgetStep::Forget && is_same {
-            self.stage(state, key, &mut Entry::default());
-        }
-        true
-    }
-
     /// Removes a key that this server no longer owns, unless its extra copies `reach` this server.
     pub(crate) fn leave(&self, key: &Bytes, reach: impl Fn(u16) -> bool) -> Result<(), ReplicaError> {
         self.admit_reclaim()?;
@@ -313,43 +193,6 @@ impl<T: Store> Replica<T> {
             self.stage(state, key, &mut Entry::default());
         }
         Ok(())
-    }
-
-    /// Writes an item of server metadata. It is synced when the returned commit is done.
-    pub fn note(&self, name: &'static [u8], note: &impl Serialize) -> Result<u64, ReplicaError> {
-        match self.admit_reclaim() {
-            // A server that cannot persist a view stays on the old ring, and cannot even serve reads.
-            Err(ReplicaError::Refused(Refusal::DiskFull { free, .. })) if free >= NOTE_FREE_BYTES_MIN => {}
-            Err(ReplicaError::Refused(Refusal::Storage(_))) => {}
-            admitted => admitted?,
-        }
-        let state = &mut *self.state.borrow_mut();
-        if let Some(error) = state.commits.failure() {
-            return Err(ReplicaError::Storage(error.for_later_writes()));
-        }
-        state.notes.put(Keyspace::Meta, Bytes::from_static(name), note::encode(note));
-        let newest = state.commits.next();
-        let durability = message::Durability::Fsync;
-        self.changed();
-        Ok(self.needed(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND }))
-    }
-
-    /// Has a clean stop save an encoded note.
-    pub(crate) fn note_at_close(&self, name: &'static [u8], encoded: Vec<u8>) {
-        self.state.borrow_mut().closing_notes.insert(name, encoded);
-    }
-
-    /// Waits until everything so far is committed, and is on the disk if `is_durable`.
-    pub async fn all_done(&self, is_durable: bool) -> Result<(), ReplicaError> {
-        self.admit_reclaim()?;
-        let commit = {
-            let state = &mut *self.state.borrow_mut();
-            let newest = state.newest_commit();
-            let durability =
-                if is_durable { message::Durability::Fsync } else { message::Durability::Memory };
-            self.needed(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND })
-        };
-        Ok(self.done(commit).await?)
     }
 }
 

@@ -16,9 +16,10 @@ use dkvs_proto::register::Accepted;
 use dkvs_storage::Store;
 
 use super::Registers;
+use crate::replica::durability::WriteOptions;
 use crate::replica::free_space::Need;
+use crate::replica::metadata::notes::NOTE_FREE_BYTES_MIN;
 use crate::replica::metadata::totals::Totals;
-use crate::replica::quorum_keys::write::{NOTE_FREE_BYTES_MIN, WriteOptions};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
 /// Votes are synced at every durability.

@@ -29,8 +29,9 @@ use tokio::runtime::Builder;
 use tokio::task::{AbortHandle, LocalSet, spawn_local};
 use tokio::time::sleep;
 
+use super::durability::WriteOptions;
 use super::quorum_keys::merge::Merged;
-use super::quorum_keys::write::{ClientWrite, Made, WriteOptions};
+use super::quorum_keys::write::{ClientWrite, Made};
 use super::*;
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint};

@@ -1,0 +1,57 @@
+//! How durable a write asks to be, and which commit its reply therefore waits for.
+
+use dkvs_proto::message;
+use dkvs_proto::message::replica::Cause;
+use dkvs_storage::{Durability, Store};
+
+use super::{Replica, ReplicaError, ReplicaState};
+
+/// The options of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteOptions {
+    /// The required durability, if above the server's own level.
+    pub durability: message::Durability,
+    /// Whether this is a client's value or a background write, which may use the reserved disk space.
+    pub cause: Cause,
+    /// The copies that the request asks for; see [`Entry::copies`](dkvs_core::causal::entry::Entry::copies).
+    pub copies: u16,
+}
+
+impl WriteOptions {
+    /// The options for repairs and other background writes.
+    pub const BACKGROUND: Self =
+        Self { durability: message::Durability::Memory, cause: Cause::Background, copies: 0 };
+}
+
+/// Converts a durability level from the wire to the store's type.
+pub(crate) fn level(asked: message::Durability) -> Durability {
+    match asked {
+        message::Durability::Memory => Durability::Memory,
+        message::Durability::Interval => Durability::Interval,
+        message::Durability::Fsync => Durability::Fsync,
+    }
+}
+
+impl<T: Store> Replica<T> {
+    /// The commit that a reply must wait for, if its write is in commit `newest`.
+    pub(super) fn needed(&self, state: &mut ReplicaState, newest: u64, options: WriteOptions) -> u64 {
+        let commit = state.commits.needed(newest, level(options.durability));
+        if state.commits.is_asked_for() {
+            self.changed();
+        }
+        commit
+    }
+
+    /// Waits until everything so far is committed, and is on the disk if `is_durable`.
+    pub async fn all_done(&self, is_durable: bool) -> Result<(), ReplicaError> {
+        self.admit_reclaim()?;
+        let commit = {
+            let state = &mut *self.state.borrow_mut();
+            let newest = state.newest_commit();
+            let durability =
+                if is_durable { message::Durability::Fsync } else { message::Durability::Memory };
+            self.needed(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND })
+        };
+        Ok(self.done(commit).await?)
+    }
+}
