@@ -1,7 +1,7 @@
 //! The kinds of records that servers replicate: quorum keys and registers.
 //!
-//! The Merkle tree, the scrub, the offline check, cleanup, listings and the cache treat all kinds alike. What they need
-//! to know about one is in its [`Schema`]. A new kind has to touch these files:
+//! The Merkle tree, the scrub, the offline check, cleanup, listings, the cache and the count of live bytes treat all
+//! kinds alike. What they need to know about one is in its [`Schema`]. A new kind has to touch these files:
 //!
 //! | file | what it gets |
 //! |---|---|
@@ -71,6 +71,20 @@ pub(crate) trait Schema: Sync {
 
     /// The number of copies that a request has asked for, if that is more than N; otherwise 0.
     fn copies(&self, outline: &Bytes) -> u16;
+
+    /// The database that an entry belongs to.
+    fn database(&self, storage_key: &[u8]) -> usize;
+
+    /// The bytes of a verified entry that count against the budget of eviction; 0 for a tombstone.
+    fn live_len(&self, entry: &Bytes) -> usize;
+
+    /// [`Schema::live_len`] for an entry of which a scan has read the first bytes. It reads no long strings.
+    fn scanned_live_len(
+        &self,
+        contents: &dyn Contents,
+        storage_key: &[u8],
+        scanned: &dkvs_storage::Head,
+    ) -> Result<usize, StoreError>;
 
     /// What a listing says about the entry.
     fn listed(&self, storage_key: &[u8], outline: &Bytes, times: ListingTimes) -> ListedAs;

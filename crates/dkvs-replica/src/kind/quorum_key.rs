@@ -49,6 +49,24 @@ impl Schema for QuorumKeySchema {
         entry::copies_in(outline)
     }
 
+    /// Quorum keys have only one.
+    fn database(&self, _: &[u8]) -> usize {
+        0
+    }
+
+    fn live_len(&self, entry: &Bytes) -> usize {
+        if entry::is_deleted(entry) { 0 } else { entry.len() }
+    }
+
+    fn scanned_live_len(
+        &self,
+        _: &dyn Contents,
+        _: &[u8],
+        scanned: &dkvs_storage::Head,
+    ) -> Result<usize, StoreError> {
+        Ok(if entry::is_deleted(&scanned.bytes) { 0 } else { scanned.len })
+    }
+
     fn listed(&self, _: &[u8], outline: &Bytes, ListingTimes { now, .. }: ListingTimes) -> ListedAs {
         let Ok(stored) = Stored::read(outline.clone()) else { return ListedAs::Corrupt };
         if stored.is_incomplete() {

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::Kind as ValueKind;
 use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Contents, Keyspace, StoreError};
 
 use super::{Digest, ListedAs, ListingTimes, Schema, Scrubbed};
 use crate::check::report::{Finding, Report};
 use crate::disk::scan::{Corrupt, or_corrupt};
-use crate::disk::{key_at, register};
+use crate::disk::{PARTITION_LEN, key_at, register};
 
 pub(super) struct RegisterSchema;
 
@@ -47,6 +48,40 @@ impl Schema for RegisterSchema {
     /// A register has exactly N copies.
     fn copies(&self, _: &Bytes) -> u16 {
         0
+    }
+
+    /// The first byte of a register's name.
+    fn database(&self, storage_key: &[u8]) -> usize {
+        storage_key.get(PARTITION_LEN).map_or(0, |db| usize::from(*db))
+    }
+
+    /// The pages of a large collection count too.
+    fn live_len(&self, entry: &Bytes) -> usize {
+        match Head::trusted(entry).and_then(|head| head.kind) {
+            Some(_) => {
+                entry.len() + Accepted::descriptor_in(entry).map_or(0, |descriptor| descriptor.flat_len)
+            }
+            None => 0,
+        }
+    }
+
+    fn scanned_live_len(
+        &self,
+        contents: &dyn Contents,
+        storage_key: &[u8],
+        scanned: &dkvs_storage::Head,
+    ) -> Result<usize, StoreError> {
+        match Head::read(&scanned.bytes).ok().and_then(|head| head.kind) {
+            None => Ok(0),
+            Some(ValueKind::STRING) => Ok(scanned.len),
+            // A collection may have pages, and only the whole state tells their length.
+            Some(_) => {
+                let Ok(Some(entry)) = or_corrupt(contents.get(Keyspace::Registers, storage_key))? else {
+                    return Ok(0);
+                };
+                Ok(Accepted::read(entry).map_or(0, |accepted| self.live_len(accepted.bytes())))
+            }
+        }
     }
 
     fn listed(&self, storage_key: &[u8], outline: &Bytes, times: ListingTimes) -> ListedAs {

@@ -20,9 +20,9 @@ use dkvs_storage::{Keyspace, ScanLimit, Store};
 use futures::{StreamExt, stream};
 
 use self::choice::Choice;
-use self::size::register_len;
 use super::{Replica, ReplicaError};
 use crate::disk::{PARTITION_LEN, key_at, scan};
+use crate::kind::RecordKind;
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 512, bytes_max: 128 << 10 };
 
@@ -111,7 +111,8 @@ impl<T: Store> Replica<T> {
         self.load_register(&name).await.ok()?;
         self.forget_row_if_stale(row, &name);
         let state = self.synced_register(&name)?.ok()??;
-        let len = (PARTITION_LEN + name.len() + register_len(state.bytes())) as u64;
+        let live_len = RecordKind::Register.schema().live_len(state.bytes());
+        let len = (PARTITION_LEN + name.len() + live_len) as u64;
         Some(Victim { name, expires: state.head().expires?, len, seen: Seen::Version(state.head().version) })
     }
 }
