@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `storage/lib.rs`, `storage/engine/tree.rs` | a keyspace and its trees, which makes a new format |
 //! | this file, and a new one beside it | a variant of [`RecordKind`], its entry in `ALL`, and its schema |
+//! | a folder beside `replica/replica/registers/` | its state, around a `KindState`, and the code that changes it |
 //! | `replica/replica/kinds.rs` | an arm in each `match`, which leads to the kind's state |
 //! | `replica/replica/mod.rs`, `replica/replica/group_commit/task.rs` | calls that open, commit and close that state |
 //! | `replica/check/report.rs` | its counts and findings |

@@ -28,7 +28,7 @@ impl<T: Store> Replica<T> {
         if let Some(error) = state.commits.failure() {
             return Err(ReplicaError::Storage(error.for_later_writes()));
         }
-        let changes = state.change_bytes + state.under_way.change_bytes;
+        let changes = state.uncommitted_bytes();
         if changes > self.config.change_bytes_max {
             self.change_bytes.was_full();
             return Err(ReplicaError::Refused(Refusal::Overloaded));
@@ -45,7 +45,7 @@ impl<T: Store> Replica<T> {
     /// Refuses a client's write when the clients' share of the budget is spent.
     pub fn admit_client(&self) -> Result<(), ReplicaError> {
         let state = self.state.borrow();
-        let changes = state.change_bytes + state.under_way.change_bytes;
+        let changes = state.uncommitted_bytes();
         if changes > self.config.change_bytes_max / CLIENTS_SHARE {
             self.change_bytes.was_full();
             return Err(ReplicaError::Refused(Refusal::Overloaded));

@@ -175,7 +175,7 @@ impl RepairList {
 impl ReplicaState {
     /// Prepares a write of a key, in case that replaces a corrupt entry.
     pub(super) fn replace_if_corrupt(&mut self, key: &Bytes) {
-        let stored = Stored::trusted(self.records.newest(key));
+        let stored = self.quorum_keys.newest(key);
         if !stored.is_placeholder() {
             return;
         }
@@ -183,9 +183,9 @@ impl ReplicaState {
         if let Some(len) = self.corruption.replaced(&storage_key) {
             // The commit takes the placeholder out of the totals, so that must stand in for the entry first.
             let corrupt = Totals::of_one(stored.is_live(), storage_key.len() + len);
-            self.totals.replace(corrupt, Totals::of(&storage_key, &stored));
+            self.quorum_keys.common.totals.replace(corrupt, Totals::of(&storage_key, &stored));
             // These overwrite the others when the commit in flight is done.
-            self.under_way.totals.replace(corrupt, Totals::of(&storage_key, &stored));
+            self.quorum_keys.under_way.totals.replace(corrupt, Totals::of(&storage_key, &stored));
         }
     }
 }
@@ -198,7 +198,11 @@ impl<T: Store> Replica<T> {
         CorruptRecord { reason, len, was_deleted, listed }: CorruptRecord,
     ) {
         let state = &mut *self.state.borrow_mut();
-        state.records.insert(key, Stored::placeholder(key, !was_deleted, self.salt).bytes().clone());
+        state
+            .quorum_keys
+            .common
+            .cache
+            .insert(key, Stored::placeholder(key, !was_deleted, self.salt).bytes().clone());
         let storage_key = storage_key_of(key);
         if let Some(len) = len.filter(|_| state.corruption.lens.len() < LENS_MAX) {
             state.corruption.lens.insert(storage_key.clone(), len);
@@ -212,8 +216,12 @@ impl<T: Store> Replica<T> {
             reason = reason.0,
             "a stored record is corrupt: clients do not see it, and the other owners' copies will repair it"
         );
-        state.records.hold(key);
-        state.tree.committed([LeafChange { storage_key: storage_key.clone(), change: None }]);
+        state.quorum_keys.common.cache.hold(key);
+        state
+            .quorum_keys
+            .common
+            .tree
+            .committed([LeafChange { storage_key: storage_key.clone(), change: None }]);
         let list = &mut state.corruption;
         list.count_finding(CacheKey::new(Keyspace::Records, key));
         list.again += u64::from(listed != Listed::No);
@@ -240,7 +248,7 @@ impl<T: Store> Replica<T> {
     /// Writes a cached entry to the disk once more, and has its Merkle leaf rebuilt.
     fn write_again(&self, key: &Bytes) {
         let state = &mut *self.state.borrow_mut();
-        let stored = Stored::trusted(state.records.newest(key));
+        let stored = state.quorum_keys.newest(key);
         if !stored.is_placeholder() {
             state.corruption.next.fresh.insert(storage_key_of(key));
             self.stage(state, key, &mut stored.entry());
@@ -251,7 +259,7 @@ impl<T: Store> Replica<T> {
     /// if so. The list must have been read after all earlier repairs were committed.
     pub async fn is_whole_again(self: &Rc<Self>, key: &Bytes) -> Result<bool, ReplicaError> {
         self.reload_placeholder(RecordKind::QuorumKey, key).await?;
-        if Stored::trusted(self.state.borrow_mut().records.newest(key)).is_incomplete() {
+        if self.state.borrow_mut().quorum_keys.newest(key).is_incomplete() {
             return Ok(false);
         }
         self.admit(&Lease::unlimited(), Cause::Background)?;
@@ -267,7 +275,7 @@ impl<T: Store> Replica<T> {
         self.admit(&Lease::unlimited(), Cause::Background)?;
         let state = &mut *self.state.borrow_mut();
         let storage_key = storage_key_of(key);
-        let mut entry = Stored::trusted(state.records.newest(key)).entry();
+        let mut entry = state.quorum_keys.newest(key).entry();
         if state.corruption.again != again || !entry.is_incomplete || state.corruption.is_fresh(&storage_key)
         {
             return Ok(());

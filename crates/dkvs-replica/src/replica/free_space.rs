@@ -14,7 +14,6 @@ use dkvs_storage::{Store, Usage};
 use tokio::time::Instant;
 
 use super::{Replica, ReplicaError, ReplicaState};
-use crate::disk::entry::Stored;
 
 /// A measurement of free space is valid for this time and this many written bytes. They are fewer than lie between the
 /// levels of two needs.
@@ -135,7 +134,7 @@ impl<T: Store> Replica<T> {
         let mut needed = self.level_of(need);
         if needed > 0 && matches!(need, Need::Put | Need::Repair) {
             // On a slow disk, the writes that wait for their commit could take all that is left for deletes.
-            let unwritten = state.change_bytes + state.under_way.change_bytes;
+            let unwritten = state.uncommitted_bytes();
             needed = needed.max(self.level_of(Need::Repair) + unwritten as u64);
         }
         if free >= needed {
@@ -157,7 +156,7 @@ impl<T: Store> Replica<T> {
         if cause == Cause::Put {
             return Ok(());
         }
-        let before = Stored::trusted(state.records.newest(key));
+        let before = state.quorum_keys.newest(key);
         if after.is_deleted() && !before.is_nothing() {
             self.admit_space(state, Need::to_delete(before.len(), key.len()))
         } else {

@@ -10,7 +10,7 @@ use dkvs_storage::{Contents, Keyspace, Store, StoreError};
 
 use super::cache::Cache;
 use super::corruption::CorruptRecord;
-use super::merkle::MerkleTree;
+use super::kind_state::KindState;
 use super::metadata::totals::Totals;
 use super::registers::corruption::LostRegister;
 use super::{Replica, ReplicaError, ReplicaState};
@@ -42,32 +42,33 @@ impl CorruptEntry {
 }
 
 impl ReplicaState {
+    pub(super) fn of(&self, kind: RecordKind) -> &KindState {
+        match kind {
+            RecordKind::QuorumKey => &self.quorum_keys.common,
+            RecordKind::Register => &self.registers.common,
+        }
+    }
+
+    pub(super) fn of_mut(&mut self, kind: RecordKind) -> &mut KindState {
+        match kind {
+            RecordKind::QuorumKey => &mut self.quorum_keys.common,
+            RecordKind::Register => &mut self.registers.common,
+        }
+    }
+
     /// Hints have a cache too, although they are no kind: no other server holds a copy of them.
     pub(super) fn cache(&mut self, keyspace: Keyspace) -> &mut Cache {
         if keyspace == Keyspace::Hints {
             return &mut self.hints.cache;
         }
-        match RecordKind::of(keyspace) {
-            RecordKind::QuorumKey => &mut self.records,
-            RecordKind::Register => &mut self.registers.cache,
-        }
-    }
-
-    pub(super) fn tree(&mut self, kind: RecordKind) -> &mut MerkleTree {
-        match kind {
-            RecordKind::QuorumKey => &mut self.tree,
-            RecordKind::Register => &mut self.registers.tree,
-        }
+        &mut self.of_mut(RecordKind::of(keyspace)).cache
     }
 }
 
 impl<T: Store> Replica<T> {
     /// The committed key and byte counts of one kind.
     pub fn totals_of(&self, kind: RecordKind) -> Totals {
-        match kind {
-            RecordKind::QuorumKey => self.totals(),
-            RecordKind::Register => self.register_totals(),
-        }
+        self.state.borrow().of(kind).totals
     }
 
     /// Caches a placeholder for a corrupt entry, and lists the entry for repair.

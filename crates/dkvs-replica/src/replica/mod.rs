@@ -10,8 +10,8 @@
 //!
 //! Everything here runs on the event loop. Syncs, and reads that need the disk, run on the store's threads.
 //!
-//! - [`quorum_keys`] and [`registers`] change the two kinds of records. Each has its own cache and Merkle tree, and
-//!   they share the commits.
+//! - [`quorum_keys`] and [`registers`] change the two kinds of records. Each has its own [`kind_state`], and they
+//!   share the commits.
 //! - [`kinds`] leads code that serves both to the one or the other.
 //! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`] scans the store.
 //! - [`admission`] may refuse a write, and [`durability`] names the commit that its reply waits for.
@@ -20,6 +20,8 @@
 pub(crate) mod quorum_keys;
 
 pub(crate) mod registers;
+
+mod kind_state;
 
 mod kinds;
 
@@ -80,20 +82,18 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
 
-use self::cache::Cache;
 use self::corruption::RepairList;
 pub use self::error::ReplicaError;
-use self::eviction::size::LiveBytes;
 use self::free_space::Space;
 use self::group_commit::{CommitObserver, Commits};
 use self::hints::{Counted, Hints, Tally};
 use self::keep_up::Credit;
 use self::loading::Loading;
-use self::merkle::{LeafChange, MerkleTree};
 use self::metadata::identity::{self, Identity};
 use self::metadata::in_use::InUse;
 use self::metadata::totals::{self, Totals};
-use self::registers::Registers;
+use self::quorum_keys::{QuorumKeys, SavedQuorumKeys};
+use self::registers::{Registers, SavedRegisters};
 use crate::clock::Clock;
 use crate::commit_times::CommitTimes;
 use crate::disk::hint::Target;
@@ -136,16 +136,12 @@ pub struct ReplicaConfig {
 
 /// Everything that changes with commits.
 struct ReplicaState {
-    records: Cache,
-    hints: Hints,
+    quorum_keys: QuorumKeys,
     registers: Registers,
+    hints: Hints,
     commits: Commits,
     identity: Identity,
     corruption: RepairList,
-    tree: MerkleTree,
-    totals: Totals,
-    /// Set once eviction has asked.
-    live_bytes: Option<LiveBytes>,
     loading: Loading,
     /// Metadata writes for the next commit.
     notes: Batch,
@@ -153,23 +149,27 @@ struct ReplicaState {
     closing_notes: BTreeMap<&'static [u8], Vec<u8>>,
     /// Bytes of staged writes.
     change_bytes: usize,
-    /// Records removed since startup, by tombstone GC or cleanup.
-    reaped: u64,
-    under_way: CommitEffects,
+    /// Bytes of the writes in the commit in flight.
+    change_bytes_under_way: usize,
 }
 
 impl ReplicaState {
     fn has_staged(&self) -> bool {
-        let has_notes = !self.notes.is_empty() || self.registers.has_staged();
-        self.records.has_staged()
+        self.quorum_keys.has_staged()
+            || self.registers.has_staged()
             || self.hints.cache.has_staged()
             || self.corruption.has_staged()
-            || has_notes
+            || !self.notes.is_empty()
+    }
+
+    /// Bytes of all writes that are staged or in flight.
+    fn uncommitted_bytes(&self) -> usize {
+        self.change_bytes + self.change_bytes_under_way
     }
 
     /// Chooses the next page to read. Registers come first, because their listings are slow without the census.
     fn begin_tree_page(&mut self) -> Option<(RecordKind, Bytes)> {
-        let begin = |kind| Some((kind, self.tree(kind).begin_page()?));
+        let begin = |kind| Some((kind, self.of_mut(kind).tree.begin_page()?));
         let rebuild = RecordKind::ALL.into_iter().rev().find_map(begin);
         let census = &mut self.registers.census;
         let (kind, after) = rebuild.or_else(|| Some((RecordKind::Register, census.position()?)))?;
@@ -181,16 +181,6 @@ impl ReplicaState {
     fn newest_commit(&self) -> u64 {
         self.commits.next() - u64::from(!self.has_staged())
     }
-}
-
-/// Changes that take effect when the commit in flight is done.
-#[derive(Default)]
-struct CommitEffects {
-    totals: Totals,
-    leaves: Vec<LeafChange>,
-    expiries: Vec<WallMs>,
-    reaped: u64,
-    change_bytes: usize,
 }
 
 /// This server's records and hints. A server always uses a [`DynStore`], so it compiles this type once.
@@ -229,12 +219,10 @@ pub struct Replica<T = DynStore> {
 /// The metadata that an earlier run stored.
 struct SavedMetadata {
     identity: Option<(u64, u32)>,
-    totals: Totals,
-    leaves: Option<Bytes>,
+    quorum_keys: SavedQuorumKeys,
+    registers: SavedRegisters,
     corrupt: u64,
     hints: Counted,
-    has_records: bool,
-    registers: registers::SavedRegisters,
 }
 
 impl SavedMetadata {
@@ -242,16 +230,17 @@ impl SavedMetadata {
         let meta =
             |key: &[u8]| or_corrupt(contents.get(Keyspace::Meta, key)).map(|found| found.ok().flatten());
         let one = ScanLimit { entries_max: 1, bytes_max: 1 };
-        Ok(Self {
-            identity: identity::stored(contents)?,
-            totals: meta(totals::KEY)?.as_deref().and_then(Totals::decode).unwrap_or_default(),
-            leaves: meta(&merkle::key(RecordKind::QuorumKey))?,
-            registers: registers::SavedRegisters::read(contents)?,
-            corrupt: RepairList::count(contents)?,
-            hints: Hints::count(contents)?,
-            has_records: or_corrupt(contents.scan_heads(Keyspace::Records, None, one))?
-                .map_or(true, |page| !page.is_empty()),
-        })
+        let identity = identity::stored(contents)?;
+        let totals = meta(totals::KEY)?.as_deref().and_then(Totals::decode).unwrap_or_default();
+        let leaves = meta(&merkle::key(RecordKind::QuorumKey))?;
+        let registers = SavedRegisters::read(contents)?;
+        let corrupt = RepairList::count(contents)?;
+        let hints = Hints::count(contents)?;
+        let first = or_corrupt(contents.scan_heads(Keyspace::Records, None, one))?;
+        // An unreadable record is a record too.
+        let has_records = first.map_or(true, |page| !page.is_empty());
+        let quorum_keys = SavedQuorumKeys { totals, leaves, has_records };
+        Ok(Self { identity, quorum_keys, registers, corrupt, hints })
     }
 }
 
@@ -270,16 +259,14 @@ impl<T: Store> Replica<T> {
     ) -> Result<Rc<Self>, StoreError> {
         let saved = store.read(SavedMetadata::read).await?;
         let salt = EntryHash::from_bytes(random.random());
-        let tree = MerkleTree::new(RecordKind::QuorumKey, saved.leaves.as_ref(), start, salt);
         let mut batch = Batch::new();
         let registers = Registers::open(saved.registers, start, &config, salt, &mut batch);
+        let quorum_keys = QuorumKeys::open(saved.quorum_keys, start, &config, salt, &mut batch);
         let identity = Identity::new(saved.identity, start, random);
-        // The saved leaves go stale with the first write, so a later run must not load them.
-        batch.delete(Keyspace::Meta, merkle::key(RecordKind::QuorumKey));
         identity.stage(&mut batch);
         store.commit(batch, Durability::Fsync).await?;
 
-        let Totals { keys, tombstones, bytes } = saved.totals;
+        let Totals { keys, tombstones, bytes } = quorum_keys.common.totals;
         let incarnation = format!("{:016x}", identity.incarnation());
         // The field has this name in logs that programs read.
         let damaged = saved.corrupt;
@@ -293,21 +280,17 @@ impl<T: Store> Replica<T> {
             }
         }
         let state = ReplicaState {
-            records: Cache::new(config.table_bytes_max, !saved.has_records, Partition::of_key),
+            quorum_keys,
             hints: Hints::new(saved.hints, config.others.clone(), config.hint_bytes_max),
             registers,
             commits: Commits::new(config.durability),
             identity,
             corruption: RepairList::new(damaged),
-            tree,
-            totals: saved.totals,
-            live_bytes: None,
             loading: Loading::new(),
             notes: Batch::new(),
             closing_notes: BTreeMap::new(),
             change_bytes: 0,
-            reaped: 0,
-            under_way: CommitEffects::default(),
+            change_bytes_under_way: 0,
         };
         let watches = Watches::new(config.message_life, config.given.clone());
         Ok(Rc::new(Self {
@@ -336,12 +319,12 @@ impl<T: Store> Replica<T> {
 
     /// The hash of a node over the partitions that two servers share; `None` when a leaf is not known.
     pub fn tree_sum(&self, keyspace: Keyspace, node: Node, shared: &PartitionSet) -> Option<EntryHash> {
-        self.state.borrow_mut().tree(RecordKind::of(keyspace)).sum(node, shared)
+        self.state.borrow().of(RecordKind::of(keyspace)).tree.sum(node, shared)
     }
 
-    /// How many Merkle leaves await a rebuild.
+    /// How many Merkle leaves of the quorum keys await a rebuild.
     pub fn tree_unknown_len(&self) -> usize {
-        self.state.borrow().tree.unknown_len()
+        self.state.borrow().quorum_keys.common.tree.unknown_len()
     }
 
     /// Runs one page of the Merkle rebuild and of the registers' census. Returns `false` if both were complete.
@@ -360,10 +343,10 @@ impl<T: Store> Replica<T> {
             match &read {
                 Ok((page, Some(gap))) => {
                     state.registers.census.skip(kind, gap);
-                    state.tree(kind).end_page_at(page, gap.clone())
+                    state.of_mut(kind).tree.end_page_at(page, gap.clone())
                 }
-                Ok((page, None)) => state.tree(kind).end_page(Some(page)),
-                Err(_) => state.tree(kind).end_page(None),
+                Ok((page, None)) => state.of_mut(kind).tree.end_page(Some(page)),
+                Err(_) => state.of_mut(kind).tree.end_page(None),
             }
         };
         for storage_key in &corrupt {
@@ -376,25 +359,25 @@ impl<T: Store> Replica<T> {
     /// Rebuilds the leaf of a partition with unreadable records, so that anti-entropy repairs it.
     pub(crate) fn invalidate(&self, kind: RecordKind, partition: Partition) {
         let mut state = self.state.borrow_mut();
-        state.tree(kind).invalidate(partition);
-        if !state.tree(kind).is_known() {
+        state.of_mut(kind).tree.invalidate(partition);
+        if !state.of(kind).tree.is_known() {
             self.tree_news.notify_one();
         }
     }
 
     /// The partition of a quorum key. It is cheaper than a hash if the key is cached.
     pub fn partition_of(&self, key: &[u8]) -> Partition {
-        self.state.borrow_mut().records.partition_of(key)
+        self.state.borrow_mut().quorum_keys.common.cache.partition_of(key)
     }
 
     /// [`Replica::partition_of`] for the register with this name.
     pub fn partition_of_register(&self, name: &[u8]) -> Partition {
-        self.state.borrow_mut().registers.cache.partition_of(name)
+        self.state.borrow_mut().registers.common.cache.partition_of(name)
     }
 
-    /// The committed key and byte counts.
+    /// The committed key and byte counts of the quorum keys.
     pub fn totals(&self) -> Totals {
-        self.state.borrow().totals
+        self.totals_of(RecordKind::QuorumKey)
     }
 
     /// Corruption counters: records found since startup, repeat findings before a repair, and pending repairs.
@@ -425,7 +408,7 @@ impl<T: Store> Replica<T> {
 
     /// Records removed since startup, by tombstone GC or cleanup.
     pub fn reaped(&self) -> u64 {
-        self.state.borrow().reaped
+        self.state.borrow().quorum_keys.reaped
     }
 
     /// How often a change saved a key with many siblings.
@@ -458,12 +441,10 @@ impl<T: Store> Replica<T> {
         self.next_expiry.set(self.next_expiry.get().min(time));
     }
 
-    /// Divides the cache's capacity between records and registers. Pages take up to half of it first.
-    fn balance(&self, ReplicaState { records, registers, .. }: &mut ReplicaState) {
-        records.share(
-            &mut registers.cache,
-            self.config.table_bytes_max.saturating_sub(registers.pages.cache.len()),
-        );
+    /// Divides the cache's capacity between quorum keys and registers. Pages take up to half of it first.
+    fn balance(&self, ReplicaState { quorum_keys, registers, .. }: &mut ReplicaState) {
+        let capacity = self.config.table_bytes_max.saturating_sub(registers.pages.cache.len());
+        quorum_keys.common.cache.share(&mut registers.common.cache, capacity);
     }
 
     fn changed(&self) {

@@ -42,7 +42,7 @@ impl Drop for Hold<'_> {
 impl<T: Store> Replica<T> {
     /// Whether a key's entry is cached.
     pub fn is_at_hand(&self, key: &[u8]) -> bool {
-        self.state.borrow().records.has(key)
+        self.state.borrow().quorum_keys.common.cache.has(key)
     }
 
     /// Whether loads take about as long as a message between servers, as far as the recent ones tell.
@@ -199,17 +199,17 @@ impl<T: Store> Replica<T> {
 
     /// The committed entry of a cached key.
     pub fn committed(&self, key: &[u8]) -> Stored {
-        Stored::trusted(self.state.borrow_mut().records.committed(key))
+        Stored::trusted(self.state.borrow_mut().quorum_keys.common.cache.committed(key))
     }
 
     /// The committed entry of a key, if it is cached.
     pub fn committed_at_hand(&self, key: &[u8]) -> Option<Stored> {
-        self.state.borrow_mut().records.committed_if_here(key).map(Stored::trusted)
+        self.state.borrow_mut().quorum_keys.common.cache.committed_if_here(key).map(Stored::trusted)
     }
 
     /// [`Replica::committed_at_hand`] for many keys. It is faster than asking for each.
     pub fn all_committed_at_hand(&self, keys: &[Bytes]) -> impl Iterator<Item = Option<Stored>> + use<T> {
-        let found = self.state.borrow_mut().records.all_committed_if_here(keys);
+        let found = self.state.borrow_mut().quorum_keys.common.cache.all_committed_if_here(keys);
         found.into_iter().map(|bytes| bytes.map(Stored::trusted))
     }
 

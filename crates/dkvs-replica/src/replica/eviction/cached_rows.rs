@@ -65,7 +65,7 @@ impl<T: Store> Replica<T> {
     /// A scan may bring a row back that a commit has removed meanwhile. The register must be cached.
     pub(super) fn forget_row_if_stale(&self, row: &Bytes, name: &Bytes) {
         let registers = &mut self.state.borrow_mut().registers;
-        let current = row_of(&storage_key_of(name), &registers.cache.newest(name));
+        let current = row_of(&storage_key_of(name), &registers.common.cache.newest(name));
         if let Some(cached) = &mut registers.cached_rows
             && current.as_ref() != Some(row)
         {

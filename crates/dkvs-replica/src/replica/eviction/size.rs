@@ -53,11 +53,7 @@ impl<T: Store> Replica<T> {
 
 impl LiveBytes {
     fn of(state: &mut ReplicaState, kind: RecordKind) -> &mut Self {
-        let own = match kind {
-            RecordKind::QuorumKey => &mut state.live_bytes,
-            RecordKind::Register => &mut state.registers.live_bytes,
-        };
-        own.get_or_insert_with(|| Self {
+        state.of_mut(kind).live_bytes.get_or_insert_with(|| Self {
             kind,
             by_database: Default::default(),
             position: Some(start_of(Partition::new(0))),

@@ -2,19 +2,17 @@
 
 use std::rc::{Rc, Weak};
 
-use bytes::Bytes;
 use dkvs_net::others_first;
 use dkvs_storage::{Batch, Durability, Keyspace, Store, StoreError};
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
 use super::{CommitObserver, Release};
-use crate::disk::entry::Stored;
-use crate::disk::{PARTITION_LEN, StorageKeys, expiry};
-use crate::replica::cache::{CacheKey, Change};
+use crate::disk::PARTITION_LEN;
+use crate::kind::RecordKind;
+use crate::replica::cache::CacheKey;
 use crate::replica::merkle::LeafChange;
-use crate::replica::metadata::totals::Totals;
-use crate::replica::{CommitEffects, Replica};
+use crate::replica::{Replica, ReplicaState};
 
 impl<T: Store> Replica<T> {
     /// Calls `release` when `commit` is done or has failed, which may be at once.
@@ -60,7 +58,7 @@ impl<T: Store> Replica<T> {
                 others_first().await;
                 continue;
             };
-            let began = self.commit_times.begin(self.state.borrow().under_way.leaves.len());
+            let began = self.commit_times.begin(self.state.borrow().quorum_keys.changes_under_way().len());
             let result = self.store.commit(batch, durability).await;
             self.commit_times.end(began);
             self.end_commit(&result);
@@ -78,44 +76,16 @@ impl<T: Store> Replica<T> {
             return None;
         }
         let durability = state.commits.begin()?;
-        let changes = state.records.take_staged();
         let mut batch = Batch::new();
-        let leaves = Vec::with_capacity(changes.len());
-        let mut under_way = CommitEffects { totals: state.totals, leaves, ..CommitEffects::default() };
-        let mut storage_keys = StorageKeys::with_capacity(changes.iter().map(|change| change.key.len()));
-        for Change { key, partition, before, after } in changes {
-            let storage_key = storage_keys.make(partition, &key);
-            if let Some(live_bytes) = &mut state.live_bytes {
-                live_bytes.replace(&storage_key, &before, &after);
-            }
-            let before = Stored::trusted(before);
-            let after = Stored::trusted(after);
-            under_way.totals.replace(Totals::of(&storage_key, &before), Totals::of(&storage_key, &after));
-            let is_fresh = state.corruption.is_fresh(&storage_key);
-            let change = (!is_fresh).then(|| before.fingerprint() ^ after.fingerprint());
-            under_way.leaves.push(LeafChange { storage_key: storage_key.clone(), change });
-            under_way.expiries.extend(expiry::stage(&mut batch, &storage_key, &before, &after));
-            if after.is_deleted() {
-                batch.put(Keyspace::Tombstones, storage_key.clone(), Bytes::new());
-            } else if before.is_deleted() || is_fresh {
-                batch.delete(Keyspace::Tombstones, storage_key.clone());
-            }
-            if after.is_nothing() {
-                under_way.reaped += u64::from(!before.is_nothing());
-                batch.delete(Keyspace::Records, storage_key);
-            } else {
-                batch.put(Keyspace::Records, storage_key, after.bytes().clone());
-            }
-        }
+        state.quorum_keys.stage(&state.corruption, &mut batch);
         state.hints.stage(&mut batch);
         state.registers.stage(&mut batch);
         state.corruption.stage(&mut batch);
         batch.append(std::mem::take(&mut state.notes));
         if !batch.is_empty() {
-            under_way.totals.stage(&mut batch);
+            state.quorum_keys.under_way.totals.stage(&mut batch);
         }
-        under_way.change_bytes = std::mem::take(&mut state.change_bytes);
-        state.under_way = under_way;
+        state.change_bytes_under_way = std::mem::take(&mut state.change_bytes);
         if let Some(mut space) = self.space.get() {
             space.written += batch.byte_len();
             self.space.set(Some(space));
@@ -126,33 +96,15 @@ impl<T: Store> Replica<T> {
     fn end_commit(&self, result: &Result<(), StoreError>) {
         let (released, has_corruption, is_tree_known) = {
             let state = &mut *self.state.borrow_mut();
-            let under_way = std::mem::take(&mut state.under_way);
+            state.change_bytes_under_way = 0;
             match result {
-                Ok(()) => {
-                    self.tell_observer(Keyspace::Records, &under_way.leaves);
-                    self.tell_observer(Keyspace::Registers, state.registers.changes_under_way());
-                    state.records.committed_all();
-                    state.hints.committed();
-                    state.totals = under_way.totals;
-                    for time in under_way.expiries {
-                        self.expires_at(time);
-                    }
-                    state.reaped += under_way.reaped;
-                    state.tree.committed(under_way.leaves);
-                    state.registers.committed();
-                    self.balance(state);
-                    self.table_bytes.set(
-                        state.records.len() + state.registers.cache.len() + state.registers.pages.cache.len(),
-                    );
-                }
+                Ok(()) => self.finish_commit(state),
                 Err(error) => {
                     tracing::error!(%error, "a write to disk failed: this server takes no more writes until a restart");
-                    state.records.forget_newer();
+                    state.quorum_keys.abandon_commit();
                     state.hints.failed();
-                    state.registers.failed();
+                    state.registers.abandon_commit();
                     state.change_bytes = 0;
-                    let unknown = |leaf| LeafChange { change: None, ..leaf };
-                    state.tree.committed(under_way.leaves.into_iter().map(unknown));
                 }
             }
             let findings = state.corruption.committed();
@@ -160,11 +112,8 @@ impl<T: Store> Replica<T> {
                 state.cache(*keyspace).release(key);
             }
             let has_corruption = !findings.fresh.is_empty();
-            (
-                state.commits.end(result),
-                has_corruption,
-                state.tree.is_known() && state.registers.tree.is_known(),
-            )
+            let is_tree_known = RecordKind::ALL.into_iter().all(|kind| state.of(kind).tree.is_known());
+            (state.commits.end(result), has_corruption, is_tree_known)
         };
         for release in released {
             release(result.clone());
@@ -175,6 +124,20 @@ impl<T: Store> Replica<T> {
         if !is_tree_known {
             self.tree_news.notify_one();
         }
+    }
+
+    /// Makes the changes of a successful commit visible.
+    fn finish_commit(&self, state: &mut ReplicaState) {
+        self.tell_observer(Keyspace::Records, state.quorum_keys.changes_under_way());
+        self.tell_observer(Keyspace::Registers, state.registers.changes_under_way());
+        for time in state.quorum_keys.finish_commit() {
+            self.expires_at(time);
+        }
+        state.hints.committed();
+        state.registers.finish_commit();
+        self.balance(state);
+        let entry_bytes: usize = RecordKind::ALL.into_iter().map(|kind| state.of(kind).cache.len()).sum();
+        self.table_bytes.set(entry_bytes + state.registers.pages.cache.len());
     }
 
     /// Commits all writes, saves the Merkle leaves and the identity, and closes the store. No writes may follow.
@@ -189,7 +152,7 @@ impl<T: Store> Replica<T> {
             let state = &mut *self.state.borrow_mut();
             // A read in flight may have found corruption and staged a write. No commit begins after this one.
             if !state.has_staged() && state.commits.begin().is_some() {
-                state.tree.stage(&mut batch);
+                state.quorum_keys.close(&mut batch);
                 state.registers.close(&mut batch);
                 state.identity.stage(&mut batch);
                 for (name, note) in std::mem::take(&mut state.closing_notes) {

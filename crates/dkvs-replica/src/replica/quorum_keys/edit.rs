@@ -10,7 +10,6 @@ use dkvs_net::Lease;
 use dkvs_storage::Store;
 
 use super::write::too_many_versions;
-use crate::disk::entry::Stored;
 use crate::replica::durability::WriteOptions;
 use crate::replica::free_space::Need;
 use crate::replica::{Replica, ReplicaError};
@@ -52,7 +51,7 @@ impl<T: Store> Replica<T> {
         self.admit_client()?;
         self.admit(&Lease::unlimited(), Need::at_least(options.cause))?;
         let state = &mut *self.state.borrow_mut();
-        let mut entry = Stored::trusted(state.records.newest(key)).entry();
+        let mut entry = state.quorum_keys.newest(key).entry();
         let own_before = entry.own;
         let is_news = entry.merge(read).map_err(|_| too_many_versions())?;
         let actor = state.identity.actor_after(entry.record.vv(), entry.own);
@@ -70,12 +69,12 @@ impl<T: Store> Replica<T> {
             self.stage(state, key, &mut entry);
             self.credit.earn_for(&entry);
         }
-        let record = Stored::trusted(state.records.newest(key)).record_bytes();
-        Ok(Edited { result, record, commit: self.needed(state, state.records.commit_of(key), options) })
+        let record = state.quorum_keys.newest(key).record_bytes();
+        Ok(Edited { result, record, commit: self.needed(state, state.quorum_keys.commit_of(key), options) })
     }
 
     /// The bytes of a cached key's newest entry, all of which an edit writes and sends.
     pub fn newest_len(&self, key: &[u8]) -> usize {
-        self.state.borrow_mut().records.newest(key).len()
+        self.state.borrow_mut().quorum_keys.newest(key).len()
     }
 }

@@ -96,7 +96,7 @@ impl<T: Store> Replica<T> {
         options: WriteOptions,
     ) -> Result<Merged, ReplicaError> {
         let state = &mut *self.state.borrow_mut();
-        let mut entry = Stored::trusted(state.records.newest(key)).entry();
+        let mut entry = state.quorum_keys.newest(key).entry();
         let siblings = entry.record.siblings().len();
         let missed = entry.record.missed_by(theirs);
         let is_news = entry.merge(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
@@ -112,7 +112,7 @@ impl<T: Store> Replica<T> {
             self.stage_encoded(state, key, &stored);
             self.credit.earn_for(&entry);
         }
-        Ok(Merged { missed, commit: self.needed(state, state.records.commit_of(key), options) })
+        Ok(Merged { missed, commit: self.needed(state, state.quorum_keys.commit_of(key), options) })
     }
 }
 

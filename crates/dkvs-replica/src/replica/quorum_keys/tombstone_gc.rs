@@ -17,7 +17,6 @@ use dkvs_proto::message::reap::ReapKey;
 use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
 use tokio::time::Instant;
 
-use crate::disk::entry::Stored;
 use crate::disk::{key_at, partition_at, scan};
 use crate::replica::cache::CacheKey;
 use crate::replica::loading::Loaded;
@@ -41,7 +40,7 @@ struct Pinned<'a, T> {
 
 impl<T> Drop for Pinned<'_, T> {
     fn drop(&mut self) {
-        let records = &mut self.replica.state.borrow_mut().records;
+        let records = &mut self.replica.state.borrow_mut().quorum_keys.common.cache;
         for key in &self.keys {
             records.release(key);
         }
@@ -139,7 +138,7 @@ impl<T: Store> Replica<T> {
         long_ago: WallMs,
     ) -> bool {
         let state = &mut *self.state.borrow_mut();
-        let stored = Stored::trusted(state.records.newest(key));
+        let stored = state.quorum_keys.newest(key);
         let is_same = stored.fingerprint() == *hash && stored.entry().record.is_deleted(long_ago);
         if !(stored.is_nothing() || is_same) || state.hints.has(key) {
             return false;
@@ -159,7 +158,7 @@ impl<T: Store> Replica<T> {
     async fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Pinned<'_, T> {
         let missing: Vec<Bytes> = keys.filter(|key| !self.is_at_hand(key)).cloned().collect();
         for key in &missing {
-            self.state.borrow_mut().records.hold(key);
+            self.state.borrow_mut().quorum_keys.common.cache.hold(key);
         }
         let pinned = Pinned { replica: self, keys: missing.clone() };
         if missing.is_empty() {
@@ -178,7 +177,7 @@ impl<T: Store> Replica<T> {
         for (target, bytes) in found {
             // Another read in flight could finish after the key has been written and evicted.
             if !state.loading.waiting.contains_key(&target) {
-                state.records.insert(&target.key, bytes);
+                state.quorum_keys.common.cache.insert(&target.key, bytes);
             }
         }
         pinned

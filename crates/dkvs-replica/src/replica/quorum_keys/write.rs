@@ -63,7 +63,7 @@ impl<T: Store> Replica<T> {
         self.admit_client()?;
         self.admit(valid, Need::at_least(options.cause))?;
         let state = &mut *self.state.borrow_mut();
-        let mut entry = Stored::trusted(state.records.newest(key)).entry();
+        let mut entry = state.quorum_keys.newest(key).entry();
         let siblings = entry.record.siblings().len();
         let own = entry.own;
         let event = self.event(state, key, &mut entry, write)?;
@@ -88,7 +88,7 @@ impl<T: Store> Replica<T> {
     ) -> Result<Made, ReplicaError> {
         self.admit(valid, Need::Reclaim)?;
         let state = &mut *self.state.borrow_mut();
-        let mut entry = Stored::trusted(state.records.newest(key)).entry();
+        let mut entry = state.quorum_keys.newest(key).entry();
         let identity = &mut state.identity;
         let event =
             entry.supersede_at(self.clock.tick(), first, missed, |known, own| identity.next_dot(known, own));
@@ -99,13 +99,13 @@ impl<T: Store> Replica<T> {
     }
 
     fn made(&self, state: &mut ReplicaState, key: &Bytes, event: Event, options: WriteOptions) -> Made {
-        let record = Stored::trusted(state.records.newest(key)).record_bytes();
-        Made { event, record, commit: self.needed(state, state.records.commit_of(key), options) }
+        let record = state.quorum_keys.newest(key).record_bytes();
+        Made { event, record, commit: self.needed(state, state.quorum_keys.commit_of(key), options) }
     }
 
     /// The digest of a cached key's newest record, which a put has just [made](Made). `None` if that is incomplete.
     pub fn newest_digest(&self, key: &[u8]) -> Option<EntryHash> {
-        let stored = Stored::trusted(self.state.borrow_mut().records.newest(key));
+        let stored = self.state.borrow_mut().quorum_keys.newest(key);
         (!stored.is_incomplete()).then(|| stored.fingerprint())
     }
 
@@ -146,7 +146,7 @@ impl<T: Store> Replica<T> {
         }
         state.change_bytes += key.len() + stored.len();
         let commit = state.commits.next();
-        state.records.stage(key, stored.bytes().clone(), commit);
+        state.quorum_keys.common.cache.stage(key, stored.bytes().clone(), commit);
         self.in_use.changed(key);
         self.changed();
     }
@@ -155,7 +155,7 @@ impl<T: Store> Replica<T> {
     pub(crate) fn reclaim(&self, key: &Bytes) -> Result<(), ReplicaError> {
         self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
-        let stored = Stored::trusted(state.records.newest(key));
+        let stored = state.quorum_keys.newest(key);
         let mut entry = stored.entry();
         if entry.record.drop_expired(self.clock.surely_long_ago()) || entry.is_deleted() {
             self.stage(state, key, &mut entry);
@@ -170,7 +170,7 @@ impl<T: Store> Replica<T> {
     pub(crate) fn expire(&self, expiring: &Expiring) -> Result<(), ReplicaError> {
         self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
-        let stored = Stored::trusted(state.records.newest(&expiring.key));
+        let stored = state.quorum_keys.newest(&expiring.key);
         if stored.next_expiry() == Some(expiring.time) {
             let mut entry = stored.entry();
             self.drop_expired(&mut entry);
@@ -188,7 +188,7 @@ impl<T: Store> Replica<T> {
     pub(crate) fn leave(&self, key: &Bytes, reach: impl Fn(u16) -> bool) -> Result<(), ReplicaError> {
         self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
-        let entry = Stored::trusted(state.records.newest(key)).entry();
+        let entry = state.quorum_keys.newest(key).entry();
         if !reach(entry.copies) && !entry.is_nothing() {
             self.stage(state, key, &mut Entry::default());
         }

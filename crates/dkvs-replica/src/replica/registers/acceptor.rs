@@ -71,24 +71,24 @@ impl<T: Store> Replica<T> {
 
     /// The committed counts of registers, tombstones and bytes.
     pub fn register_totals(&self) -> Totals {
-        self.state.borrow().registers.totals
+        self.state.borrow().registers.common.totals
     }
 
     /// Whether a register is cached.
     pub fn is_register_at_hand(&self, name: &[u8]) -> bool {
-        self.state.borrow().registers.cache.has(name)
+        self.state.borrow().registers.common.cache.has(name)
     }
 
     /// The state of a register that is on disk, for a direct read. `None` if it is not cached.
     pub fn synced_register(&self, name: &[u8]) -> Option<Result<Option<Accepted>, Refusal>> {
         let registers = &mut self.state.borrow_mut().registers;
-        registers.cache.committed_if_here(name).map(|bytes| registers.usable(bytes))
+        registers.common.cache.committed_if_here(name).map(|bytes| registers.usable(bytes))
     }
 
     /// Describes a cached register.
     pub fn explain_register(&self, group: GroupId, name: &[u8]) -> RegisterReport {
         let registers = &mut self.state.borrow_mut().registers;
-        let accepted = Accepted::trusted(registers.cache.committed(name));
+        let accepted = Accepted::trusted(registers.common.cache.committed(name));
         RegisterReport::new(registers.voting, registers.promises.promised(group), accepted.as_ref())
     }
 
@@ -99,14 +99,14 @@ impl<T: Store> Replica<T> {
     pub fn prepare(&self, group: GroupId, name: &[u8], round: Round) -> Result<Promised, Voted> {
         self.check_voting().map_err(Voted::Refused)?;
         let state = &mut *self.state.borrow_mut();
-        let newest = state.registers.cache.newest(name);
+        let newest = state.registers.common.cache.newest(name);
         let held = state.registers.usable(newest);
         // Even without a state it promises, so that its own proposer never begins a round twice.
         let ballot = held.as_ref().ok().and_then(Option::as_ref).map(|held| held.head().ballot);
         self.change_promises(state, |promises| promises.prepare(group, round, ballot)).map_err(too_late)?;
         let held = held.map_err(Voted::Refused)?;
         let registers = &state.registers;
-        let commit = registers.note_commit.max(registers.cache.commit_of(name));
+        let commit = registers.note_commit.max(registers.common.cache.commit_of(name));
         Ok(Promised { held, floor: registers.promises.highest().floor, commit })
     }
 
@@ -145,7 +145,7 @@ impl<T: Store> Replica<T> {
         delta: Option<&Delta>,
     ) -> Result<u64, Voted> {
         self.check_voting().map_err(Voted::Refused)?;
-        let held = Accepted::trusted(self.state.borrow_mut().registers.cache.newest(name));
+        let held = Accepted::trusted(self.state.borrow_mut().registers.common.cache.newest(name));
         let need = need(purpose, name, held.as_ref(), proposed);
         let held = held.map(|held| held.head()).filter(|held| !held.is_damaged);
         let head = proposed.head();
@@ -166,14 +166,14 @@ impl<T: Store> Replica<T> {
             self.stage_tree(state, name, proposed.bytes(), delta);
             self.stage_register(state, name, proposed.bytes().clone());
         }
-        Ok(state.registers.note_commit.max(state.registers.cache.commit_of(name)))
+        Ok(state.registers.note_commit.max(state.registers.common.cache.commit_of(name)))
     }
 
     /// Whether a disk that refuses repairs can still take a state for a read. Little space is left, so it measures
     /// anew.
     fn has_space_for_read(&self, proposed: &Accepted) -> bool {
         let state = self.state.borrow();
-        let unwritten = state.change_bytes + state.under_way.change_bytes + proposed.bytes().len();
+        let unwritten = state.uncommitted_bytes() + proposed.bytes().len();
         let kept = if proposed.head().kind.is_some() { self.level_of(Need::Read) } else { 0 };
         // A commit also has the state's entries in the index.
         let needed = kept + NOTE_FREE_BYTES_MIN + 2 * unwritten as u64;
@@ -209,7 +209,7 @@ impl<T: Store> Replica<T> {
     pub(super) fn stage_register(&self, state: &mut ReplicaState, name: &Bytes, bytes: Bytes) {
         state.change_bytes += name.len() + bytes.len();
         let commit = self.sync_next(state);
-        state.registers.cache.stage(name, bytes, commit);
+        state.registers.common.cache.stage(name, bytes, commit);
     }
 
     /// Has the next commit synced, and returns it.

@@ -56,7 +56,7 @@ impl<T: Store> Replica<T> {
         self.reload_register(name, entry).await?;
         let state = &mut *self.state.borrow_mut();
         let storage_key = storage_key_of(name);
-        let cache = &mut state.registers.cache;
+        let cache = &mut state.registers.common.cache;
         let is_current = |bytes: Bytes| indexed(&storage_key, Head::trusted(&bytes)).as_ref() == Some(entry);
         if is_current(cache.newest(name)) {
             return Ok(Some(name.clone()));
@@ -72,24 +72,24 @@ impl<T: Store> Replica<T> {
     pub fn erase_register(&self, name: &Bytes) -> Result<u64, ReplicaError> {
         self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
-        if !state.registers.cache.newest(name).is_empty() {
+        if !state.registers.common.cache.newest(name).is_empty() {
             self.stage_tree(state, name, &Bytes::new(), None);
             self.stage_register(state, name, Bytes::new());
         }
-        Ok(state.registers.cache.commit_of(name))
+        Ok(state.registers.common.cache.commit_of(name))
     }
 
     /// Removes a cached register if it is still the tombstone with this ballot. Returns the commit.
     pub fn forget_register(&self, group: GroupId, name: &Bytes, ballot: Ballot) -> Result<u64, ReplicaError> {
         self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
-        let head = Head::trusted(&state.registers.cache.newest(name));
+        let head = Head::trusted(&state.registers.common.cache.newest(name));
         if let Some(head) =
             head.filter(|head| head.ballot == ballot && head.kind.is_none() && !head.is_damaged)
         {
             self.change_promises(state, |promises| promises.forget(group, ballot, head.time));
             self.stage_register(state, name, Bytes::new());
         }
-        Ok(state.registers.cache.commit_of(name))
+        Ok(state.registers.common.cache.commit_of(name))
     }
 }

@@ -65,7 +65,7 @@ impl<T: Store> Replica<T> {
         let [.., a, b, c, d, e, f, g, h] = *self.salt.as_bytes();
         let round = Round { number: 0, random: u64::from_be_bytes([a, b, c, d, e, f, g, h]) };
         let mark = Accepted::damaged(Ballot { round, step: recoveries.into() });
-        state.registers.cache.insert(name, mark.bytes().clone());
+        state.registers.common.cache.insert(name, mark.bytes().clone());
         if listed.is_some() {
             return;
         }
@@ -78,8 +78,12 @@ impl<T: Store> Replica<T> {
             "a stored register is corrupt: the other owners will repair it"
         );
         self.change_promises(state, Promises::lose_state);
-        state.registers.cache.hold(name);
-        state.registers.tree.committed([LeafChange { storage_key: storage_key_of(name), change: None }]);
+        state.registers.common.cache.hold(name);
+        state
+            .registers
+            .common
+            .tree
+            .committed([LeafChange { storage_key: storage_key_of(name), change: None }]);
         self.tree_news.notify_one();
         state.corruption.count_finding(CacheKey::new(Keyspace::Registers, name));
         state.corruption.registers_waiting += 1;
@@ -103,7 +107,8 @@ impl<T: Store> Replica<T> {
         }
         self.reload_placeholder(RecordKind::Register, name).await?;
         let state = &mut *self.state.borrow_mut();
-        if state.registers.cache.is_clean(name) && !is_mark(&state.registers.cache.newest(name)) {
+        if state.registers.common.cache.is_clean(name) && !is_mark(&state.registers.common.cache.newest(name))
+        {
             state.registers.listed.delete(Keyspace::RegistersDue, entry.clone());
             self.write_register_again(state, name);
         }
@@ -123,7 +128,7 @@ impl<T: Store> Replica<T> {
     }
 
     fn write_register_again(&self, state: &mut ReplicaState, name: &Bytes) {
-        let newest = state.registers.cache.newest(name);
+        let newest = state.registers.common.cache.newest(name);
         if state.commits.failure().is_none() && !is_mark(&newest) {
             state.registers.rewritten.insert(name.clone());
             self.stage_register(state, name, newest);

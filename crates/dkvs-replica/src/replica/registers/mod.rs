@@ -37,7 +37,7 @@ use self::pages::Pages;
 use super::ReplicaConfig;
 use super::cache::{Cache, Change};
 use super::eviction::cached_rows::CachedRows;
-use super::eviction::size::LiveBytes;
+use super::kind_state::KindState;
 use super::merkle::{self, LeafChange, MerkleTree};
 use super::metadata::totals::Totals;
 use crate::disk::StorageKeys;
@@ -69,8 +69,7 @@ impl SavedRegisters {
 }
 
 pub(super) struct Registers {
-    pub(super) cache: Cache,
-    pub(super) tree: MerkleTree,
+    pub(super) common: KindState,
     pub(super) census: Census,
     pub(super) pages: Pages,
     promises: Promises,
@@ -88,9 +87,7 @@ pub(super) struct Registers {
     /// The disks whose servers have confirmed that counter.
     witnesses: BTreeSet<DiskId>,
     heard: BTreeMap<DiskId, u64>,
-    totals: Totals,
     /// Set once eviction has asked.
-    pub(super) live_bytes: Option<LiveBytes>,
     pub(super) cached_rows: Option<CachedRows>,
     /// Whether the [`VoteNote`], one record with the promises, the counter and the trust, needs a commit.
     is_note_staged: bool,
@@ -146,9 +143,10 @@ impl Registers {
         let [keys, tombstones, bytes] = note.totals;
         let census =
             saved.census.filter(|census| tree_start == Start::Clean && census.counter == note.counter);
+        let cache = Cache::new(config.table_bytes_max / 2, !saved.has_states, partition_of);
+        let tree = MerkleTree::new(RecordKind::Register, saved.leaves.as_ref(), tree_start, salt);
         Self {
-            cache: Cache::new(config.table_bytes_max / 2, !saved.has_states, partition_of),
-            tree: MerkleTree::new(RecordKind::Register, saved.leaves.as_ref(), tree_start, salt),
+            common: KindState::new(cache, tree, Totals { keys, tombstones, bytes }),
             census: Census::open(census, saved.has_states, batch),
             pages: Pages::new(config.table_bytes_max / 2),
             promises: Promises::new(note.highest),
@@ -161,8 +159,6 @@ impl Registers {
             counter_found: (start != Start::New).then_some(note.counter),
             witnesses: BTreeSet::new(),
             heard: note.heard.into_iter().collect(),
-            totals: Totals { keys, tombstones, bytes },
-            live_bytes: None,
             cached_rows: None,
             is_note_staged: false,
             note_commit: 0,
@@ -179,7 +175,7 @@ impl Registers {
     }
 
     fn has_votes(&self) -> bool {
-        self.cache.has_staged() || self.is_note_staged
+        self.common.cache.has_staged() || self.is_note_staged
     }
 
     /// Adds the staged states and the note to a commit.
@@ -190,9 +186,9 @@ impl Registers {
         // A counter that rose before it was confirmed could hide a rollback.
         let has_votes = self.has_votes() && self.voting == Voting::Yes;
         let counter = self.counter.max(self.counter_min) + u64::from(has_votes);
-        let changes = self.cache.take_staged();
+        let changes = self.common.cache.take_staged();
         let leaves = Vec::with_capacity(changes.len());
-        let mut under_way = VoteEffects { totals: self.totals, leaves, counts: Vec::new(), counter };
+        let mut under_way = VoteEffects { totals: self.common.totals, leaves, counts: Vec::new(), counter };
         // These come first, because a state that replaces a mark takes it off the list.
         batch.append(std::mem::take(&mut self.listed));
         batch.append(std::mem::take(&mut self.pages.staged));
@@ -200,7 +196,7 @@ impl Registers {
         for change in changes {
             let is_rewritten = !self.rewritten.is_empty() && self.rewritten.remove(&change.key[..]);
             let storage_key = storage_keys.make(change.partition, &change.key);
-            if let Some(live_bytes) = &mut self.live_bytes {
+            if let Some(live_bytes) = &mut self.common.live_bytes {
                 live_bytes.replace(&storage_key, &change.before, &change.after);
             }
             if let Some(cached_rows) = &mut self.cached_rows {
@@ -219,31 +215,28 @@ impl Registers {
         self.under_way.as_ref().map_or(&[], |under_way| &under_way.leaves)
     }
 
-    pub(super) fn committed(&mut self) {
+    pub(super) fn finish_commit(&mut self) {
         let Some(VoteEffects { totals, leaves, counts, counter }) = self.under_way.take() else { return };
-        self.cache.committed_all();
         for leaf in &leaves {
             self.census.occupancy.committed(&leaf.storage_key);
         }
         for (storage_key, change) in &counts {
             self.census.count(storage_key, *change);
         }
-        self.tree.committed(leaves);
-        self.totals = totals;
+        self.common.finish_commit(totals, leaves);
         self.counter = counter;
     }
 
-    pub(super) fn failed(&mut self) {
-        self.cache.forget_newer();
-        let leaves = self.under_way.take().into_iter().flat_map(|under_way| under_way.leaves);
-        self.tree.committed(leaves.map(|leaf| LeafChange { change: None, ..leaf }));
+    pub(super) fn abandon_commit(&mut self) {
+        let leaves = self.under_way.take().map(|under_way| under_way.leaves);
+        self.common.abandon_commit(leaves.unwrap_or_default());
     }
 
     /// Adds what a clean stop saves.
     pub(super) fn close(&mut self, batch: &mut Batch) {
         self.stage(batch);
-        if self.totals != Totals::default() {
-            self.tree.stage(batch);
+        if self.common.totals != Totals::default() {
+            self.common.tree.stage(batch);
             self.census.stage(self.counter, batch);
         }
     }

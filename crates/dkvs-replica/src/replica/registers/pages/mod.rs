@@ -112,7 +112,7 @@ impl<T: Store> Replica<T> {
         after: &Bytes,
         delta: Option<&Delta>,
     ) {
-        let before = state.registers.cache.newest(name);
+        let before = state.registers.common.cache.newest(name);
         let was = Accepted::descriptor_in(&before);
         let is = Accepted::descriptor_in(after);
         let needs_sweep = match (was, is) {
@@ -190,5 +190,5 @@ impl<T: Store> Replica<T> {
 }
 
 fn held_root(state: &mut ReplicaState, name: &[u8]) -> Option<PageId> {
-    Accepted::descriptor_in(&state.registers.cache.newest(name)).map(|descriptor| descriptor.root.id)
+    Accepted::descriptor_in(&state.registers.common.cache.newest(name)).map(|descriptor| descriptor.root.id)
 }

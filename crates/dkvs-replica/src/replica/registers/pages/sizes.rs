@@ -26,7 +26,7 @@ impl<T: Store> Replica<T> {
         {
             let name = Bytes::copy_from_slice(&row[2..]);
             self.load_register(&name).await?;
-            let held = Accepted::trusted(self.state.borrow_mut().registers.cache.newest(&name));
+            let held = Accepted::trusted(self.state.borrow_mut().registers.common.cache.newest(&name));
             let head = held.as_ref().map(Accepted::head);
             let descriptor = held.and_then(|held| held.descriptor());
             let is_current =

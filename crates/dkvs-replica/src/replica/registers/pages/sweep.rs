@@ -118,7 +118,7 @@ impl<T: Store> Replica<T> {
     pub async fn begin_sweep(self: &Rc<Self>, name: &Bytes) -> Result<Sweep, ReplicaError> {
         self.load_register(name).await?;
         let state = &mut *self.state.borrow_mut();
-        if Head::trusted(&state.registers.cache.newest(name)).is_some_and(|head| head.is_damaged) {
+        if Head::trusted(&state.registers.common.cache.newest(name)).is_some_and(|head| head.is_damaged) {
             return Err(ReplicaError::Damaged);
         }
         if state.registers.pages.sweep_of(name).is_some() {

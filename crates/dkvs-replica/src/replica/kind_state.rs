@@ -1,0 +1,36 @@
+//! The state that every kind of record has, and how commits change it.
+
+use super::cache::Cache;
+use super::eviction::size::LiveBytes;
+use super::merkle::{LeafChange, MerkleTree};
+use super::metadata::totals::Totals;
+
+/// What quorum keys and registers each have one of. Code that serves both kinds works on this.
+pub(super) struct KindState {
+    pub(super) cache: Cache,
+    pub(super) tree: MerkleTree,
+    /// Of the committed entries.
+    pub(super) totals: Totals,
+    /// Set once eviction has asked.
+    pub(super) live_bytes: Option<LiveBytes>,
+}
+
+impl KindState {
+    pub(super) fn new(cache: Cache, tree: MerkleTree, totals: Totals) -> Self {
+        Self { cache, tree, totals, live_bytes: None }
+    }
+
+    /// Shows the entries of the commit in flight to readers and to anti-entropy.
+    pub(super) fn finish_commit(&mut self, totals: Totals, leaves: Vec<LeafChange>) {
+        self.cache.committed_all();
+        self.tree.committed(leaves);
+        self.totals = totals;
+    }
+
+    /// Drops all uncommitted entries, after the commit in flight has failed.
+    pub(super) fn abandon_commit(&mut self, leaves: Vec<LeafChange>) {
+        self.cache.forget_newer();
+        // The failed commit may be in the store or not, so its leaves have to be rebuilt.
+        self.tree.committed(leaves.into_iter().map(|leaf| LeafChange { change: None, ..leaf }));
+    }
+}
