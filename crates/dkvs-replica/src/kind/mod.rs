@@ -32,7 +32,7 @@ use crate::check::report::Report;
 use crate::disk::scan::{self, Corrupt, EntryPage};
 
 /// A kind of record. Each has its own keyspace, cache and Merkle tree.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordKind {
     /// A key whose copies merge by their version vectors. Items and CRDTs are quorum keys too.
     QuorumKey,

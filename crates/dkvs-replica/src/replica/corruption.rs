@@ -223,7 +223,7 @@ impl<T: Store> Replica<T> {
             .tree
             .committed([LeafChange { storage_key: storage_key.clone(), change: None }]);
         let list = &mut state.corruption;
-        list.count_finding(CacheKey::new(Keyspace::Records, key));
+        list.count_finding(CacheKey::record(RecordKind::QuorumKey, key));
         list.again += u64::from(listed != Listed::No);
         list.waiting += u64::from(listed != Listed::Replaced);
         list.staged.put(Keyspace::Meta, list_key(&storage_key), Bytes::new());

@@ -6,9 +6,9 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_storage::{Contents, Keyspace, Store, StoreError};
+use dkvs_storage::{Contents, Store, StoreError};
 
-use super::cache::Cache;
+use super::cache::{Cache, CacheId};
 use super::corruption::CorruptRecord;
 use super::kind_state::KindState;
 use super::metadata::totals::Totals;
@@ -56,12 +56,11 @@ impl ReplicaState {
         }
     }
 
-    /// Hints have a cache too, although they are no kind: no other server holds a copy of them.
-    pub(super) fn cache(&mut self, keyspace: Keyspace) -> &mut Cache {
-        if keyspace == Keyspace::Hints {
-            return &mut self.hints.cache;
+    pub(super) fn cache(&mut self, id: CacheId) -> &mut Cache {
+        match id {
+            CacheId::Records(kind) => &mut self.of_mut(kind).cache,
+            CacheId::Hints => &mut self.hints.cache,
         }
-        &mut self.of_mut(RecordKind::of(keyspace)).cache
     }
 }
 

@@ -11,7 +11,7 @@ use dkvs_storage::{Contents, Keyspace, StoreError};
 use tokio::sync::oneshot;
 
 use super::ReplicaError;
-use super::cache::CacheKey;
+use super::cache::{CacheId, CacheKey};
 use super::kinds::CorruptEntry;
 use crate::disk::scan::or_corrupt;
 use crate::kind::RecordKind;
@@ -56,8 +56,8 @@ impl Loading {
         }
     }
 
-    pub(super) fn has(&self, keyspace: Keyspace, key: &Bytes) -> bool {
-        !self.waiting.is_empty() && self.waiting.contains_key(&CacheKey::new(keyspace, key))
+    pub(super) fn has(&self, kind: RecordKind, key: &Bytes) -> bool {
+        !self.waiting.is_empty() && self.waiting.contains_key(&CacheKey::record(kind, key))
     }
 
     /// Takes the entries of the next read, if one may begin.
@@ -114,14 +114,21 @@ impl Loaded {
     }
 
     pub(super) fn look_up(contents: &dyn Contents, target: &CacheKey) -> Result<Self, StoreError> {
-        if target.keyspace == Keyspace::Hints {
-            let read = or_corrupt(contents.get(Keyspace::Hints, &target.key))?;
-            // A single byte is never a valid hint, so it marks the hint as corrupt.
-            return Ok(Self::Entry(read.map_or(Bytes::from_static(&[0]), Option::unwrap_or_default)));
+        match target.cache {
+            CacheId::Records(kind) => Self::look_up_record(contents, kind, &target.key),
+            CacheId::Hints => Self::look_up_hint(contents, &target.key),
         }
-        let kind = RecordKind::of(target.keyspace);
-        let storage_key = kind.schema().storage_key(&target.key);
-        let corrupt = match or_corrupt(contents.get(target.keyspace, &storage_key))? {
+    }
+
+    fn look_up_hint(contents: &dyn Contents, storage_key: &[u8]) -> Result<Self, StoreError> {
+        let read = or_corrupt(contents.get(Keyspace::Hints, storage_key))?;
+        // A single byte is never a valid hint, so it marks the hint as corrupt.
+        Ok(Self::Entry(read.map_or(Bytes::from_static(&[0]), Option::unwrap_or_default)))
+    }
+
+    fn look_up_record(contents: &dyn Contents, kind: RecordKind, key: &[u8]) -> Result<Self, StoreError> {
+        let storage_key = kind.schema().storage_key(key);
+        let corrupt = match or_corrupt(contents.get(kind.keyspace(), &storage_key))? {
             Ok(None) => return Ok(Self::Entry(Bytes::new())),
             Ok(Some(bytes)) => match kind.schema().verify(&bytes) {
                 Ok(()) => return Ok(Self::Entry(bytes)),
@@ -144,7 +151,7 @@ mod tests {
             [(usize::MAX, 100, 4, 256), (32, 100, 32, 32), (1, 100, 64, 1), (usize::MAX, 1 << 20, 4, 4)];
         for (gets, len, count, size) in cases {
             let mut loading = Loading::new();
-            loading.next.resize(1_024, CacheKey::new(Keyspace::Records, &Bytes::new()));
+            loading.next.resize(1_024, CacheKey::record(RecordKind::QuorumKey, &Bytes::new()));
             loading.len.saw(len);
             let reads = std::iter::from_fn(|| loading.begin_read(gets)).map(|read| read.len());
             assert_eq!(reads.collect::<Vec<_>>(), vec![size; count]);

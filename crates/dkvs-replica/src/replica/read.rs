@@ -9,7 +9,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_proto::message::Refusal;
-use dkvs_storage::{Contents, Keyspace, Store, StoreError};
+use dkvs_storage::{Contents, Store, StoreError};
 use tokio::sync::oneshot;
 
 use super::cache::CacheKey;
@@ -28,14 +28,14 @@ struct Hold<'a> {
 
 impl<'a> Hold<'a> {
     fn new(state: &'a RefCell<ReplicaState>, held: CacheKey) -> Self {
-        state.borrow_mut().cache(held.keyspace).hold(&held.key);
+        state.borrow_mut().cache(held.cache).hold(&held.key);
         Self { state, held }
     }
 }
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
-        self.state.borrow_mut().cache(self.held.keyspace).release(&self.held.key);
+        self.state.borrow_mut().cache(self.held.cache).release(&self.held.key);
     }
 }
 
@@ -68,8 +68,8 @@ impl<T: Store> Replica<T> {
         if self.load_all_now(kind, [key]) {
             return Ok(());
         }
-        let target = CacheKey::new(kind.keyspace(), key);
-        let is_at_hand = || self.state.borrow_mut().cache(target.keyspace).has(key);
+        let target = CacheKey::record(kind, key);
+        let is_at_hand = || self.state.borrow().of(kind).cache.has(key);
         let _hold = Hold::new(&self.state, target.clone());
         while !is_at_hand() {
             self.read_once(target.clone()).await?;
@@ -85,11 +85,11 @@ impl<T: Store> Replica<T> {
     ) -> Result<(), ReplicaError> {
         let is_placeholder = || {
             let mut state = self.state.borrow_mut();
-            let cache = state.cache(kind.keyspace());
+            let cache = &mut state.of_mut(kind).cache;
             let newest = cache.newest(key);
             cache.is_clean(key) && kind.schema().is_placeholder(&newest)
         };
-        let target = CacheKey::new(kind.keyspace(), key);
+        let target = CacheKey::record(kind, key);
         // While it is pinned, an entry that a write has replaced cannot turn into a placeholder again.
         let _hold = Hold::new(&self.state, target.clone());
         self.load_kind(kind, key).await?;
@@ -100,7 +100,7 @@ impl<T: Store> Replica<T> {
         if let Loaded::Entry(bytes) = loaded
             && is_placeholder()
         {
-            self.state.borrow_mut().cache(kind.keyspace()).correct(key, bytes);
+            self.state.borrow_mut().of_mut(kind).cache.correct(key, bytes);
         }
         Ok(())
     }
@@ -116,14 +116,14 @@ impl<T: Store> Replica<T> {
                 storage_keys.into_iter().find(|storage_key| !state.hints.cache.has(storage_key))
             };
             let Some(storage_key) = missing else { return Ok(()) };
-            holds.push(Hold::new(&self.state, CacheKey::new(Keyspace::Hints, &storage_key)));
-            self.read_once(CacheKey::new(Keyspace::Hints, &storage_key)).await?;
+            holds.push(Hold::new(&self.state, CacheKey::hint(&storage_key)));
+            self.read_once(CacheKey::hint(&storage_key)).await?;
         }
     }
 
     /// Loads a key's entry and all its hints.
     pub async fn load_with_hints(self: &Rc<Self>, key: &Bytes) -> Result<(), ReplicaError> {
-        let _hold = Hold::new(&self.state, CacheKey::new(Keyspace::Records, key));
+        let _hold = Hold::new(&self.state, CacheKey::record(RecordKind::QuorumKey, key));
         loop {
             self.load(key).await?;
             self.load_hints(None, key).await?;
@@ -189,9 +189,9 @@ impl<T: Store> Replica<T> {
         self.begin_reads();
     }
 
-    fn cache_loaded(&self, CacheKey { keyspace, key }: &CacheKey, loaded: Loaded) {
+    fn cache_loaded(&self, CacheKey { cache, key }: &CacheKey, loaded: Loaded) {
         match loaded {
-            Loaded::Entry(bytes) => self.state.borrow_mut().cache(*keyspace).insert(key, bytes),
+            Loaded::Entry(bytes) => self.state.borrow_mut().cache(*cache).insert(key, bytes),
             Loaded::Corrupt(corrupt) => self.list_for_repair(key, corrupt),
         }
         self.balance(&mut self.state.borrow_mut());

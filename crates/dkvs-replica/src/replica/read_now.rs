@@ -38,7 +38,7 @@ impl<T: Store> Replica<T> {
         kind: RecordKind,
         keys: impl IntoIterator<Item = &'a Bytes> + Clone,
     ) -> bool {
-        let is_cached = |key: &Bytes| self.state.borrow_mut().cache(kind.keyspace()).has(key);
+        let is_cached = |key: &Bytes| self.state.borrow().of(kind).cache.has(key);
         let mut has_loaded = false;
         for key in keys.clone().into_iter().filter(|key| !is_cached(key)) {
             let Some(bytes) = self.get_now(kind, key) else { return false };
@@ -52,10 +52,10 @@ impl<T: Store> Replica<T> {
     /// The verified bytes of a record or register that is not cached; empty if there is none.
     fn get_now(&self, kind: RecordKind, key: &Bytes) -> Option<Bytes> {
         // A read in flight could return after a write and an eviction, and bring the old entry back.
-        if self.state.borrow().loading.has(kind.keyspace(), key) {
+        if self.state.borrow().loading.has(kind, key) {
             return None;
         }
-        let partition = self.state.borrow_mut().cache(kind.keyspace()).partition_of(key);
+        let partition = self.state.borrow_mut().of_mut(kind).cache.partition_of(key);
         let storage_key = storage_key_in(partition, key);
         let Some(bytes) = self.store.get_now(kind.keyspace(), &storage_key)? else {
             return Some(Bytes::new());
@@ -65,7 +65,7 @@ impl<T: Store> Replica<T> {
 
     fn add_to_cache(&self, kind: RecordKind, key: &Bytes, bytes: Bytes) {
         let state = &mut *self.state.borrow_mut();
-        state.cache(kind.keyspace()).insert(key, bytes);
+        state.of_mut(kind).cache.insert(key, bytes);
         self.balance(state);
     }
 }

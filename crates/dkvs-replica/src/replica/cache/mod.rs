@@ -18,11 +18,11 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
-use dkvs_storage::Keyspace;
 
 use super::cache::partitions::Partitions;
 use super::cache::queue::Queue;
 use super::cache::table::{Key, Row, Table};
+use crate::kind::RecordKind;
 
 /// Memory per entry beyond its key and value: hash table, queue and reference counts.
 const CELL_LEN: usize = 240;
@@ -63,17 +63,29 @@ impl CacheEntry {
     }
 }
 
+/// Names one of a replica's caches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CacheId {
+    Records(RecordKind),
+    /// Hints are no kind of record: no other server holds a copy of them.
+    Hints,
+}
+
 /// Names an entry among all caches of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CacheKey {
-    pub(crate) keyspace: Keyspace,
+    pub(crate) cache: CacheId,
     /// A record's key, a register's name, or a hint's storage key.
     pub(crate) key: Bytes,
 }
 
 impl CacheKey {
-    pub(crate) fn new(keyspace: Keyspace, key: &Bytes) -> Self {
-        Self { keyspace, key: key.clone() }
+    pub(crate) fn record(kind: RecordKind, key: &Bytes) -> Self {
+        Self { cache: CacheId::Records(kind), key: key.clone() }
+    }
+
+    pub(crate) fn hint(storage_key: &Bytes) -> Self {
+        Self { cache: CacheId::Hints, key: storage_key.clone() }
     }
 }
 

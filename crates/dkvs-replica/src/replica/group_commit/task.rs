@@ -108,8 +108,8 @@ impl<T: Store> Replica<T> {
                 }
             }
             let findings = state.corruption.committed();
-            for CacheKey { keyspace, key } in &findings.held {
-                state.cache(*keyspace).release(key);
+            for CacheKey { cache, key } in &findings.held {
+                state.cache(*cache).release(key);
             }
             let has_corruption = !findings.fresh.is_empty();
             let is_tree_known = RecordKind::ALL.into_iter().all(|kind| state.of(kind).tree.is_known());

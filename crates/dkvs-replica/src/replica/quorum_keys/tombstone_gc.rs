@@ -18,7 +18,8 @@ use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
 use tokio::time::Instant;
 
 use crate::disk::{key_at, partition_at, scan};
-use crate::replica::cache::CacheKey;
+use crate::kind::RecordKind;
+use crate::replica::cache::{CacheId, CacheKey};
 use crate::replica::loading::Loaded;
 use crate::replica::{Replica, ReplicaError};
 use crate::throttle::PIECE_LEN;
@@ -166,7 +167,7 @@ impl<T: Store> Replica<T> {
         }
         let read = self.read(move |contents| {
             let short = |key| {
-                let target = CacheKey { keyspace: Keyspace::Records, key };
+                let target = CacheKey { cache: CacheId::Records(RecordKind::QuorumKey), key };
                 let Ok(Loaded::Entry(bytes)) = Loaded::look_up(contents, &target) else { return None };
                 (bytes.len() <= PREFETCHED_LEN_MAX).then_some((target, bytes))
             };

@@ -85,7 +85,7 @@ impl<T: Store> Replica<T> {
             .tree
             .committed([LeafChange { storage_key: storage_key_of(name), change: None }]);
         self.tree_news.notify_one();
-        state.corruption.count_finding(CacheKey::new(Keyspace::Registers, name));
+        state.corruption.count_finding(CacheKey::record(RecordKind::Register, name));
         state.corruption.registers_waiting += 1;
         state.registers.listed.put(
             Keyspace::RegistersDue,
