@@ -9,13 +9,11 @@ mod scan;
 
 use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
-use dkvs_proto::register::Accepted;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
 use self::report::Report;
 pub use self::report::{Finding, Summary};
 use self::scan::{Read, read_all};
-use crate::disk::collection::PageKeys;
 use crate::disk::hint::{Kept, decode_kept};
 use crate::disk::register::VoteNote;
 use crate::disk::scan::or_corrupt;
@@ -42,27 +40,18 @@ pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<S
             Read::Gap { first, last, reason } => {
                 report.found(Finding::unreadable(keyspace, first, last, reason));
             }
-            Read::Entry(storage_key, value) => match RecordKind::stored_in(keyspace) {
-                Some(RecordKind::Register) if lacks_pages(contents, &storage_key, &value) => {
-                    report.found(Finding::DamagedRegister { name: key_at(&storage_key).unwrap_or_default() });
+            Read::Entry(storage_key, value) => match keyspace {
+                Keyspace::Records | Keyspace::Registers => {
+                    RecordKind::of(keyspace).schema().check(contents, &storage_key, value, &mut report);
                 }
-                Some(kind) => kind.schema().check(&storage_key, value, &mut report),
-                None if keyspace == Keyspace::Hints => check_hint(storage_key, &value, &mut report),
-                None if keyspace == Keyspace::Meta => check_repair_list(contents, &storage_key, &mut report),
+                Keyspace::Hints => check_hint(storage_key, &value, &mut report),
+                Keyspace::Meta => check_repair_list(contents, &storage_key, &mut report),
                 // An index only has to be readable. Pages are checked with their registers.
-                None => {}
+                Keyspace::Tombstones | Keyspace::Expiries | Keyspace::RegistersDue | Keyspace::Pages => {}
             },
         })?;
     }
     Ok(report.summary)
-}
-
-/// Whether a register names a tree that cannot be read in full.
-fn lacks_pages(contents: &dyn Contents, storage_key: &Bytes, state: &Bytes) -> bool {
-    let descriptor = Accepted::read(state.clone()).ok().and_then(|state| state.descriptor());
-    descriptor
-        .zip(key_at(storage_key))
-        .is_some_and(|(descriptor, name)| !PageKeys::of(&name).has_tree(contents, descriptor.root.id))
 }
 
 /// Whether the store has any metadata, corrupt or not.

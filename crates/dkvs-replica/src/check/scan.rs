@@ -5,7 +5,6 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
 use crate::disk::partition_at;
 use crate::disk::scan::{self, Corrupt, or_corrupt};
-use crate::kind::RecordKind;
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 4 << 20 };
 
@@ -34,9 +33,8 @@ pub(super) fn read_all(
         {
             met(Read::Gap { first, last: after.as_ref().map_or(0, partition_of).saturating_sub(1), reason });
         }
-        // Entries with checksums of their own get findings that name the key. For the others, a scan has to tell.
-        let has_checksums = RecordKind::stored_in(keyspace).is_some() || keyspace == Keyspace::Hints;
-        if !has_checksums
+        // Entries that are checked one by one get findings that name the key. For the others, a scan has to tell.
+        if !has_own_check(keyspace)
             && page.corruption.is_none()
             && let Err(Corrupt(reason)) = or_corrupt(contents.scan(keyspace, after.as_deref(), PAGE))?
         {
@@ -63,6 +61,17 @@ pub(super) fn read_all(
                 gap = Some((first, reason));
             }
         }
+    }
+}
+
+fn has_own_check(keyspace: Keyspace) -> bool {
+    match keyspace {
+        Keyspace::Records | Keyspace::Registers | Keyspace::Hints => true,
+        Keyspace::Meta
+        | Keyspace::Tombstones
+        | Keyspace::Expiries
+        | Keyspace::RegistersDue
+        | Keyspace::Pages => false,
     }
 }
 

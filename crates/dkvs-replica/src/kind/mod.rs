@@ -10,8 +10,8 @@
 //! | a folder beside `replica/replica/registers/` | its state, around a `KindState`, and the code that changes it |
 //! | `replica/replica/kinds.rs` | an arm in each `match`, which leads to the kind's state |
 //! | `replica/replica/mod.rs`, `replica/replica/group_commit/task.rs` | calls that open, commit and close that state |
-//! | `replica/check/report.rs` | its counts and findings |
-//! | `cluster/shared/kind.rs` | a variant and its entry in `ALL`, by which anti-entropy and membership changes take it up |
+//! | `replica/check/` | its keyspaces, counts and findings |
+//! | `cluster/shared/kind.rs` | an arm in each `match`, by which anti-entropy and membership changes take it up |
 //! | `proto/message/`, `cluster/dispatch/`, `cluster/server/parts.rs` | its messages, and its own background tasks |
 //!
 //! The code that changes its entries is its own. How copies merge differs so much that no trait describes it. So is
@@ -101,7 +101,7 @@ pub(crate) trait Schema: Sync {
     ) -> Result<Scrubbed, StoreError>;
 
     /// Counts an entry in the offline check, or reports what is wrong with it.
-    fn check(&self, storage_key: &Bytes, entry: Bytes, report: &mut Report<'_>);
+    fn check(&self, contents: &dyn Contents, storage_key: &Bytes, entry: Bytes, report: &mut Report<'_>);
 }
 
 /// An entry's share of its Merkle leaf.
@@ -160,11 +160,6 @@ impl RecordKind {
             | Keyspace::Expiries
             | Keyspace::Meta => Self::QuorumKey,
         }
-    }
-
-    /// The kind whose entries a keyspace holds; `None` for hints, indexes and metadata.
-    pub(crate) fn stored_in(keyspace: Keyspace) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.keyspace() == keyspace)
     }
 
     /// The keyspace that holds this kind's entries.

@@ -108,7 +108,7 @@ impl Schema for QuorumKeySchema {
         Ok(Scrubbed::Nothing)
     }
 
-    fn check(&self, storage_key: &Bytes, entry: Bytes, report: &mut Report<'_>) {
+    fn check(&self, _: &dyn Contents, storage_key: &Bytes, entry: Bytes, report: &mut Report<'_>) {
         let partition = partition_at(storage_key).number();
         report.count_partition(partition);
         report.summary.bytes += (storage_key.len() + entry.len()) as u64;

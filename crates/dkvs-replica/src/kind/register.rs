@@ -8,6 +8,7 @@ use dkvs_storage::{Contents, Keyspace, StoreError};
 
 use super::{Digest, ListedAs, ListingTimes, Schema, Scrubbed};
 use crate::check::report::{Finding, Report};
+use crate::disk::collection::PageKeys;
 use crate::disk::scan::{Corrupt, or_corrupt};
 use crate::disk::{PARTITION_LEN, key_at, register};
 
@@ -113,13 +114,20 @@ impl Schema for RegisterSchema {
         Ok(accepted.descriptor().map_or(Scrubbed::Nothing, |descriptor| Scrubbed::Sweep(descriptor.root.len)))
     }
 
-    fn check(&self, storage_key: &Bytes, entry: Bytes, report: &mut Report<'_>) {
-        match Accepted::read(entry).map(|accepted| accepted.head()) {
-            Ok(Head { kind: Some(_), .. }) => report.summary.registers += 1,
-            Ok(Head { is_damaged: false, .. }) => report.summary.register_tombstones += 1,
-            Ok(_) | Err(_) => {
-                report.found(Finding::DamagedRegister { name: key_at(storage_key).unwrap_or_default() });
-            }
+    fn check(&self, contents: &dyn Contents, storage_key: &Bytes, entry: Bytes, report: &mut Report<'_>) {
+        let damaged = || Finding::DamagedRegister { name: key_at(storage_key).unwrap_or_default() };
+        let Ok(accepted) = Accepted::read(entry) else { return report.found(damaged()) };
+        if let Some(descriptor) = accepted.descriptor()
+            && let Some(name) = key_at(storage_key)
+            && !PageKeys::of(&name).has_tree(contents, descriptor.root.id)
+        {
+            // Some page of its collection is missing or corrupt.
+            return report.found(damaged());
+        }
+        match accepted.head() {
+            Head { kind: Some(_), .. } => report.summary.registers += 1,
+            Head { is_damaged: false, .. } => report.summary.register_tombstones += 1,
+            Head { is_damaged: true, .. } => report.found(damaged()),
         }
     }
 }
