@@ -1,5 +1,7 @@
 //! The paths and names of earlier releases.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::membership::view::View;
@@ -48,6 +50,12 @@ impl<T: Store> Views<T> {
 }
 
 impl<T: Store> Replica<T> {
+    /// Reads a record of the repair list again, and takes it off the list if it is whole.
+    #[deprecated(note = "use `delist_if_whole`")]
+    pub async fn is_whole_again(self: &Rc<Self>, key: &Bytes) -> Result<bool, ReplicaError> {
+        self.delist_if_whole(key).await
+    }
+
     /// A page of the repair list.
     #[deprecated(note = "use `repair_list`")]
     pub async fn damaged_places(&self, after: Option<Bytes>) -> Result<Vec<Bytes>, StoreError> {

@@ -49,7 +49,7 @@ pub async fn run_with<T: Store, F: Future<Output = Option<WallMs>>>(
     remove_parts: impl AsyncFn(&Bytes),
 ) {
     // A cancelled run may have left `next_expiry` too high.
-    replica.expires_at(0);
+    replica.note_expiry(0);
     // On the previous ring this server may have been its own witness.
     clock.witness(0);
     let mut is_next_known = false;
@@ -67,7 +67,7 @@ pub async fn run_with<T: Store, F: Future<Output = Option<WallMs>>>(
         // Commits that end from now on lower it again.
         let from = replica.next_expiry.replace(WallMs::MAX);
         let dropped = drop_values(&replica, from, long_ago, &remove_parts).await;
-        replica.expires_at(dropped.unwrap_or_else(|error| {
+        replica.note_expiry(dropped.unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot free the space of expired values now");
             from
         }));

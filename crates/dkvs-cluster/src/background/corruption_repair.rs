@@ -70,7 +70,7 @@ async fn all(owners: &Rc<Owners>) -> Result<(), ReplicaError> {
 async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
     let Owners { peers, replica, .. } = &**owners;
     let _in_use = replica.in_use().begin(&key);
-    if replica.is_whole_again(&key).await? {
+    if replica.delist_if_whole(&key).await? {
         return Ok(());
     }
     let [_, again, _] = replica.damage();

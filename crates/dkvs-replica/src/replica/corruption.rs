@@ -138,7 +138,7 @@ impl RepairList {
     }
 
     /// Notes that a write replaces a corrupt entry. Returns the length of that, if it is known.
-    pub(crate) fn replaced(&mut self, storage_key: &Bytes) -> Option<usize> {
+    pub(crate) fn note_replaced(&mut self, storage_key: &Bytes) -> Option<usize> {
         self.next.fresh.insert(storage_key.clone());
         self.staged.put(Keyspace::Meta, list_key(storage_key), REPLACED);
         self.lens.remove(storage_key)
@@ -150,7 +150,7 @@ impl RepairList {
     }
 
     /// Takes a repaired record off the list.
-    fn repaired(&mut self, storage_key: &Bytes) {
+    fn note_repaired(&mut self, storage_key: &Bytes) {
         self.waiting = self.waiting.saturating_sub(1);
         self.lens.remove(storage_key);
         self.staged.delete(Keyspace::Meta, list_key(storage_key));
@@ -167,7 +167,7 @@ impl RepairList {
     }
 
     /// Ends a commit.
-    pub(crate) fn committed(&mut self) -> CommitFindings {
+    pub(crate) fn finish_commit(&mut self) -> CommitFindings {
         std::mem::take(&mut self.under_way)
     }
 }
@@ -180,7 +180,7 @@ impl ReplicaState {
             return;
         }
         let storage_key = storage_key_of(key);
-        if let Some(len) = self.corruption.replaced(&storage_key) {
+        if let Some(len) = self.corruption.note_replaced(&storage_key) {
             // The commit takes the placeholder out of the totals, so that must stand in for the entry first.
             let corrupt = Totals::of_one(stored.is_live(), storage_key.len() + len);
             self.quorum_keys.common.totals.replace(corrupt, Totals::of(&storage_key, &stored));
@@ -228,7 +228,7 @@ impl<T: Store> Replica<T> {
         list.waiting += u64::from(listed != Listed::Replaced);
         list.staged.put(Keyspace::Meta, list_key(&storage_key), Bytes::new());
         list.next.fresh.insert(storage_key);
-        self.changed();
+        self.wake_commit_task();
     }
 
     /// Handles suspected corruption: rewrites the entry if it is cached, or else loads it, which lists it for repair.
@@ -257,14 +257,14 @@ impl<T: Store> Replica<T> {
 
     /// Reads a record of the repair list from the disk again. Returns whether it is whole, and takes it off the list
     /// if so. The list must have been read after all earlier repairs were committed.
-    pub async fn is_whole_again(self: &Rc<Self>, key: &Bytes) -> Result<bool, ReplicaError> {
+    pub async fn delist_if_whole(self: &Rc<Self>, key: &Bytes) -> Result<bool, ReplicaError> {
         self.reload_placeholder(RecordKind::QuorumKey, key).await?;
         if self.state.borrow_mut().quorum_keys.newest(key).is_incomplete() {
             return Ok(false);
         }
         self.admit(&Lease::unlimited(), Cause::Background)?;
         self.write_again(key);
-        self.state.borrow_mut().corruption.repaired(&storage_key_of(key));
+        self.state.borrow_mut().corruption.note_repaired(&storage_key_of(key));
         Ok(true)
     }
 
@@ -282,7 +282,7 @@ impl<T: Store> Replica<T> {
         }
         entry.repair(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
         self.stage(state, key, &mut entry);
-        state.corruption.repaired(&storage_key);
+        state.corruption.note_repaired(&storage_key);
         Ok(())
     }
 }

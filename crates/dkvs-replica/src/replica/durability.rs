@@ -33,11 +33,12 @@ pub(crate) fn level(asked: message::Durability) -> Durability {
 }
 
 impl<T: Store> Replica<T> {
-    /// The commit that a reply must wait for, if its write is in commit `newest`.
-    pub(super) fn needed(&self, state: &mut ReplicaState, newest: u64, options: WriteOptions) -> u64 {
-        let commit = state.commits.needed(newest, level(options.durability));
+    /// Returns the commit that a reply must wait for, if its write is in commit `newest`. Asks for another commit if
+    /// the write needs more than the server's own durability.
+    pub(super) fn require_commit(&self, state: &mut ReplicaState, newest: u64, options: WriteOptions) -> u64 {
+        let commit = state.commits.require_commit(newest, level(options.durability));
         if state.commits.is_asked_for() {
-            self.changed();
+            self.wake_commit_task();
         }
         commit
     }
@@ -50,7 +51,7 @@ impl<T: Store> Replica<T> {
             let newest = state.newest_commit();
             let durability =
                 if is_durable { message::Durability::Fsync } else { message::Durability::Memory };
-            self.needed(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND })
+            self.require_commit(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND })
         };
         Ok(self.done(commit).await?)
     }

@@ -22,14 +22,14 @@ impl KindState {
 
     /// Shows the entries of the commit in flight to readers and to anti-entropy.
     pub(super) fn finish_commit(&mut self, totals: Totals, leaves: Vec<LeafChange>) {
-        self.cache.committed_all();
+        self.cache.finish_commit();
         self.tree.committed(leaves);
         self.totals = totals;
     }
 
     /// Drops all uncommitted entries, after the commit in flight has failed.
     pub(super) fn abandon_commit(&mut self, leaves: Vec<LeafChange>) {
-        self.cache.forget_newer();
+        self.cache.abandon_commit();
         // The failed commit may be in the store or not, so its leaves have to be rebuilt.
         self.tree.committed(leaves.into_iter().map(|leaf| LeafChange { change: None, ..leaf }));
     }

@@ -437,7 +437,7 @@ impl<T: Store> Replica<T> {
     }
 
     /// Notes that the expiry index has an entry at `time`.
-    pub(crate) fn expires_at(&self, time: WallMs) {
+    pub(crate) fn note_expiry(&self, time: WallMs) {
         self.next_expiry.set(self.next_expiry.get().min(time));
     }
 
@@ -447,7 +447,7 @@ impl<T: Store> Replica<T> {
         quorum_keys.common.cache.share(&mut registers.common.cache, capacity);
     }
 
-    fn changed(&self) {
+    fn wake_commit_task(&self) {
         self.news.notify_one();
     }
 }

@@ -26,7 +26,7 @@ impl<T: Store> Replica<T> {
     pub fn committed_now(&self, key: &Bytes) -> Option<Stored> {
         self.committed_at_hand(key).or_else(|| {
             let bytes = self.get_now(RecordKind::QuorumKey, key)?;
-            if self.state.borrow_mut().quorum_keys.common.cache.admits_read() {
+            if self.state.borrow_mut().quorum_keys.common.cache.try_admit_read() {
                 self.add_to_cache(RecordKind::QuorumKey, key, bytes.clone());
             }
             Some(Stored::trusted(bytes))

@@ -232,8 +232,8 @@ impl Cache {
         }
     }
 
-    /// Whether to keep an entry that was only read, and came from the page cache.
-    pub(crate) fn admits_read(&mut self) -> bool {
+    /// Counts the read of an entry that came from the page cache, and returns whether to keep the entry.
+    pub(crate) fn try_admit_read(&mut self) -> bool {
         self.reads_since_admission = (self.reads_since_admission + 1) % READS_PER_ADMISSION;
         self.reads_since_admission == 0 || self.len < self.len_max - self.len_max / 64
     }
@@ -298,7 +298,7 @@ impl Cache {
     }
 
     /// Makes the finished commit visible to readers.
-    pub(crate) fn committed_all(&mut self) {
+    pub(crate) fn finish_commit(&mut self) {
         for row in std::mem::take(&mut self.under_way) {
             let (_, cell) = &mut self.cache[row];
             if let Some(entry) = cell.under_way.take() {
@@ -310,7 +310,7 @@ impl Cache {
     }
 
     /// Rolls back all uncommitted versions after a failed commit.
-    pub(crate) fn forget_newer(&mut self) {
+    pub(crate) fn abandon_commit(&mut self) {
         let under_way = std::mem::take(&mut self.under_way);
         let staged = std::mem::take(&mut self.staged);
         for row in under_way.into_iter().chain(staged) {
@@ -374,12 +374,12 @@ mod tests {
         assert_eq!(cache.take_staged().len(), 1);
         cache.stage(&key, bytes("2"), 2);
         assert_eq!((seen(&mut cache), cache.commit_of(&key)), ((bytes(""), bytes("2")), 2));
-        cache.committed_all();
+        cache.finish_commit();
         assert_eq!(seen(&mut cache), (bytes("1"), bytes("2")));
         let changes = cache.take_staged();
         assert_eq!((&changes[0].before, &changes[0].after), (&bytes("1"), &bytes("2")));
         cache.stage(&key, bytes("3"), 3);
-        cache.forget_newer();
+        cache.abandon_commit();
         assert_eq!(seen(&mut cache), (bytes("1"), bytes("1")));
         assert!(!cache.has_staged());
     }
@@ -399,7 +399,7 @@ mod tests {
         }
         assert!(cache.has(&key(0)) && cache.has(&key(999)) && !cache.has(&key(2)));
         cache.take_staged();
-        cache.committed_all();
+        cache.finish_commit();
         (1_000..1_100).for_each(|number| cache.insert(&key(number), Bytes::new()));
         assert!(!cache.has(&key(0)));
         let left = cache.cache.iter().map(|(key, cell)| cell.len(key));
@@ -438,7 +438,7 @@ mod tests {
             }
             let partitions: Vec<_> = cache.take_staged().iter().map(|change| change.partition).collect();
             assert_eq!(partitions, keys.each_ref().map(|key| Partition::of_key(key)));
-            cache.committed_all();
+            cache.finish_commit();
         }
         assert_eq!(HASHES.get(), keys.len());
     }
@@ -449,7 +449,7 @@ mod tests {
         cache.insert(&key, bytes("old"));
         cache.stage(&key, bytes("new"), 1);
         cache.take_staged();
-        cache.committed_all();
+        cache.finish_commit();
         cache.insert(&key, bytes("old"));
         assert_eq!(cache.committed(&key), bytes("new"));
     }

@@ -57,7 +57,7 @@ impl Commits {
 
     /// The commit that a reply must wait for. `newest` holds the newest write that it reports. A request for more than
     /// the server's durability waits for the next commit, which raises all earlier ones to that level.
-    pub(crate) fn needed(&mut self, newest: u64, asked: Durability) -> u64 {
+    pub(crate) fn require_commit(&mut self, newest: u64, asked: Durability) -> u64 {
         if asked <= self.level {
             return newest;
         }
@@ -142,9 +142,13 @@ mod tests {
     #[test]
     fn a_request_may_ask_for_more_than_the_server_s_level() {
         let mut commits = Commits::new(Durability::Interval);
-        assert_eq!(commits.needed(0, Durability::Memory), 0);
+        assert_eq!(commits.require_commit(0, Durability::Memory), 0);
         assert!(!commits.is_asked_for());
-        assert_eq!(commits.needed(0, Durability::Fsync), 1, "the stored record may not be on the disk yet");
+        assert_eq!(
+            commits.require_commit(0, Durability::Fsync),
+            1,
+            "the stored record may not be on the disk yet"
+        );
         assert!(commits.is_asked_for());
         assert_eq!(commits.begin(), Some(Durability::Fsync));
         assert_eq!(commits.durability, Durability::Interval);

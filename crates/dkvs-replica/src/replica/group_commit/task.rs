@@ -102,12 +102,12 @@ impl<T: Store> Replica<T> {
                 Err(error) => {
                     tracing::error!(%error, "a write to disk failed: this server takes no more writes until a restart");
                     state.quorum_keys.abandon_commit();
-                    state.hints.failed();
+                    state.hints.abandon_commit();
                     state.registers.abandon_commit();
                     state.change_bytes = 0;
                 }
             }
-            let findings = state.corruption.committed();
+            let findings = state.corruption.finish_commit();
             for CacheKey { cache, key } in &findings.held {
                 state.cache(*cache).release(key);
             }
@@ -131,9 +131,9 @@ impl<T: Store> Replica<T> {
         self.tell_observer(Keyspace::Records, state.quorum_keys.changes_under_way());
         self.tell_observer(Keyspace::Registers, state.registers.changes_under_way());
         for time in state.quorum_keys.finish_commit() {
-            self.expires_at(time);
+            self.note_expiry(time);
         }
-        state.hints.committed();
+        state.hints.finish_commit();
         state.registers.finish_commit();
         self.balance(state);
         let entry_bytes: usize = RecordKind::ALL.into_iter().map(|kind| state.of(kind).cache.len()).sum();

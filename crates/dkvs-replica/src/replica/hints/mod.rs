@@ -240,13 +240,13 @@ impl Hints {
         self.under_way.clone_from(&self.newest);
     }
 
-    pub(crate) fn committed(&mut self) {
-        self.cache.committed_all();
+    pub(crate) fn finish_commit(&mut self) {
+        self.cache.finish_commit();
         self.committed = std::mem::take(&mut self.under_way);
     }
 
-    pub(crate) fn failed(&mut self) {
-        self.cache.forget_newer();
+    pub(crate) fn abandon_commit(&mut self) {
+        self.cache.abandon_commit();
         self.newest.clone_from(&self.committed);
     }
 }

@@ -34,7 +34,7 @@ impl<T: Store> Replica<T> {
         let state = &mut *self.state.borrow_mut();
         let (record, own) = state.hints.merged(target, key);
         let mut entry = Entry { record, own, ..Entry::default() };
-        let event = self.event(state, key, &mut entry, write)?;
+        let event = self.make_event(state, key, &mut entry, write)?;
         self.made_in_hint(state, target, key, event, entry, options)
     }
 
@@ -106,9 +106,9 @@ impl<T: Store> Replica<T> {
         hint.durability = self.delivered_as(options.durability);
         let commit = state.commits.next();
         state.hints.keep(target, key, hint, true, commit).ok_or_else(too_many_versions)?;
-        self.in_use.changed(key);
-        self.changed();
-        Ok(self.needed(state, commit, options))
+        self.in_use.note_change(key);
+        self.wake_commit_task();
+        Ok(self.require_commit(state, commit, options))
     }
 
     /// The durability that the owner must reach before the hint is deleted. The hint may be synced by then.
@@ -132,10 +132,11 @@ impl<T: Store> Replica<T> {
         let commit = state.commits.next();
         let hint = Hint { record, own: None, durability: message::Durability::default() };
         let keeping = state.hints.keep(target, key, hint, false, commit);
-        self.in_use.changed(key);
-        self.changed();
+        self.in_use.note_change(key);
+        self.wake_commit_task();
         let options = WriteOptions { durability, ..WriteOptions::BACKGROUND };
-        let commit = if state.hints.cache.has_staged() { self.needed(state, commit, options) } else { 0 };
+        let commit =
+            if state.hints.cache.has_staged() { self.require_commit(state, commit, options) } else { 0 };
         Ok((commit, keeping != Some(Keeping::Kept)))
     }
 
@@ -155,8 +156,8 @@ impl<T: Store> Replica<T> {
         }
         let commit = state.commits.next();
         state.hints.keep(target, key, hint, true, commit);
-        self.in_use.changed(key);
-        self.changed();
+        self.in_use.note_change(key);
+        self.wake_commit_task();
         Ok(commit)
     }
 
@@ -176,8 +177,8 @@ impl<T: Store> Replica<T> {
             Some(fingerprint) => state.hints.delivered(target, key, fingerprint, durability, commit),
             None => state.hints.drop_corrupt(target, key, commit),
         }
-        self.in_use.changed(key);
-        self.changed();
+        self.in_use.note_change(key);
+        self.wake_commit_task();
         Ok(if state.hints.cache.has_staged() { commit } else { commit - 1 })
     }
 

@@ -75,7 +75,7 @@ impl InUse {
     }
 
     /// Reports a write to the key's record or hints.
-    pub(crate) fn changed(&self, key: &[u8]) {
+    pub(crate) fn note_change(&self, key: &[u8]) {
         self.watches.borrow_mut().changed(std::iter::once(key));
     }
 

@@ -28,8 +28,8 @@ impl<T: Store> Replica<T> {
         state.notes.put(Keyspace::Meta, Bytes::from_static(name), note::encode(note));
         let newest = state.commits.next();
         let durability = message::Durability::Fsync;
-        self.changed();
-        Ok(self.needed(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND }))
+        self.wake_commit_task();
+        Ok(self.require_commit(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND }))
     }
 
     /// Has a clean stop save an encoded note.

@@ -70,7 +70,11 @@ impl<T: Store> Replica<T> {
             self.credit.earn_for(&entry);
         }
         let record = state.quorum_keys.newest(key).record_bytes();
-        Ok(Edited { result, record, commit: self.needed(state, state.quorum_keys.commit_of(key), options) })
+        Ok(Edited {
+            result,
+            record,
+            commit: self.require_commit(state, state.quorum_keys.commit_of(key), options),
+        })
     }
 
     /// The bytes of a cached key's newest entry, all of which an edit writes and sends.

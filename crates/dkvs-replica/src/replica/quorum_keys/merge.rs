@@ -112,7 +112,7 @@ impl<T: Store> Replica<T> {
             self.stage_encoded(state, key, &stored);
             self.credit.earn_for(&entry);
         }
-        Ok(Merged { missed, commit: self.needed(state, state.quorum_keys.commit_of(key), options) })
+        Ok(Merged { missed, commit: self.require_commit(state, state.quorum_keys.commit_of(key), options) })
     }
 }
 

@@ -66,7 +66,7 @@ impl<T: Store> Replica<T> {
         let mut entry = state.quorum_keys.newest(key).entry();
         let siblings = entry.record.siblings().len();
         let own = entry.own;
-        let event = self.event(state, key, &mut entry, write)?;
+        let event = self.make_event(state, key, &mut entry, write)?;
         self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
         if entry.ask_copies(options.copies) || entry.own != own {
             self.admit_entry(state, key, &entry, options.cause)?;
@@ -100,7 +100,7 @@ impl<T: Store> Replica<T> {
 
     fn made(&self, state: &mut ReplicaState, key: &Bytes, event: Event, options: WriteOptions) -> Made {
         let record = state.quorum_keys.newest(key).record_bytes();
-        Made { event, record, commit: self.needed(state, state.quorum_keys.commit_of(key), options) }
+        Made { event, record, commit: self.require_commit(state, state.quorum_keys.commit_of(key), options) }
     }
 
     /// The digest of a cached key's newest record, which a put has just [made](Made). `None` if that is incomplete.
@@ -109,7 +109,7 @@ impl<T: Store> Replica<T> {
         (!stored.is_incomplete()).then(|| stored.fingerprint())
     }
 
-    pub(in crate::replica) fn event(
+    pub(in crate::replica) fn make_event(
         &self,
         state: &mut ReplicaState,
         key: &[u8],
@@ -147,8 +147,8 @@ impl<T: Store> Replica<T> {
         state.change_bytes += key.len() + stored.len();
         let commit = state.commits.next();
         state.quorum_keys.common.cache.stage(key, stored.bytes().clone(), commit);
-        self.in_use.changed(key);
-        self.changed();
+        self.in_use.note_change(key);
+        self.wake_commit_task();
     }
 
     /// Drops the bytes of long-expired values, and adds a deleted record to the tombstone index.
@@ -161,7 +161,7 @@ impl<T: Store> Replica<T> {
             self.stage(state, key, &mut entry);
         } else if let Some(time) = stored.next_expiry() {
             // The expiry index may have lost it. This makes the expiry task ask a peer for the time.
-            self.expires_at(time);
+            self.note_expiry(time);
         }
         Ok(())
     }
@@ -179,7 +179,7 @@ impl<T: Store> Replica<T> {
             self.stage_encoded(state, &expiring.key, &dropped);
         } else {
             state.notes.delete(Keyspace::Expiries, expiring.indexed.clone());
-            self.changed();
+            self.wake_commit_task();
         }
         Ok(())
     }

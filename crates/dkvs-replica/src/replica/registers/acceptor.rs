@@ -214,8 +214,8 @@ impl<T: Store> Replica<T> {
 
     /// Has the next commit synced, and returns it.
     pub(super) fn sync_next(&self, state: &mut ReplicaState) -> u64 {
-        self.changed();
-        self.needed(state, state.commits.next(), SYNCED)
+        self.wake_commit_task();
+        self.require_commit(state, state.commits.next(), SYNCED)
     }
 }
 

@@ -63,7 +63,7 @@ impl<T: Store> Replica<T> {
         }
         if !is_current(cache.committed(name)) && state.commits.is_done(cache.commit_of(name)) {
             state.notes.delete(Keyspace::RegistersDue, entry.clone());
-            self.changed();
+            self.wake_commit_task();
         }
         Ok(None)
     }

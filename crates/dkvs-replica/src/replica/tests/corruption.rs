@@ -128,7 +128,7 @@ fn a_record_that_was_only_read_stays_on_the_disk_and_may_turn_out_whole() {
             for _ in 0..2 {
                 life.load(&"another key".into()).await.unwrap();
                 assert!(is_found_damaged(&life).await);
-                assert!(!life.is_whole_again(&KEY).await.unwrap());
+                assert!(!life.delist_if_whole(&KEY).await.unwrap());
             }
             assert_eq!(life.damage(), [1, 0, 1]);
             assert_eq!(disk.lock().visible[&storage_key], flipped);
@@ -138,7 +138,7 @@ fn a_record_that_was_only_read_stays_on_the_disk_and_may_turn_out_whole() {
                 drop(life);
                 life = open(&disk).await;
             }
-            assert!(life.is_whole_again(&KEY).await.unwrap());
+            assert!(life.delist_if_whole(&KEY).await.unwrap());
             sleep(A_WHILE).await;
             assert_eq!(life.shown().await, [value("v")]);
             assert_eq!((life.totals(), tree_sum(&life).await), before);

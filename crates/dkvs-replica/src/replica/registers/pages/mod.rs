@@ -173,7 +173,7 @@ impl<T: Store> Replica<T> {
     }
 
     fn page_batch<'a>(&self, state: &'a mut ReplicaState) -> &'a mut Batch {
-        self.changed();
+        self.wake_commit_task();
         let pages = &mut state.registers.pages;
         if pages.commit != state.commits.next() {
             pages.commit = state.commits.next();
