@@ -108,14 +108,18 @@ impl<T: Store> Copy<'_, T> {
 }
 
 /// The values of one storage key in the two layouts. At least one is present.
-struct Pair {
+struct EntryPair {
     storage_key: Bytes,
     first: Option<Bytes>,
     second: Option<Bytes>,
 }
 
 /// Adds a record and its entries in the indexes. Returns its share of the totals.
-fn stage_record(batch: &mut Batch, Pair { storage_key, first, second }: Pair, salt: EntryHash) -> Totals {
+fn stage_record(
+    batch: &mut Batch,
+    EntryPair { storage_key, first, second }: EntryPair,
+    salt: EntryHash,
+) -> Totals {
     let lost = || Entry { is_incomplete: true, ..Entry::default() };
     let stored = match (&first, second.clone().map(Stored::read)) {
         (None, Some(Ok(stored))) => stored,
@@ -146,7 +150,7 @@ fn stage_record(batch: &mut Batch, Pair { storage_key, first, second }: Pair, sa
 }
 
 /// Adds a hint. A corrupt one is dropped: anti-entropy delivers its write.
-fn stage_hint(batch: &mut Batch, Pair { storage_key, first, second }: Pair) {
+fn stage_hint(batch: &mut Batch, EntryPair { storage_key, first, second }: EntryPair) {
     let second = second.and_then(|bytes| Hint::decode(&bytes).ok());
     let merge = |mut hint: Hint, older: Hint| {
         let mut both = hint.record.clone();
@@ -162,17 +166,17 @@ fn stage_hint(batch: &mut Batch, Pair { storage_key, first, second }: Pair) {
     }
 }
 
-type Read = Result<(Bytes, Bytes), StoreError>;
+type ScannedEntry = Result<(Bytes, Bytes), StoreError>;
 
-fn entries(layout: &Option<LegacyLayout>, keyspace: Keyspace) -> impl Iterator<Item = Read> {
+fn entries(layout: &Option<LegacyLayout>, keyspace: Keyspace) -> impl Iterator<Item = ScannedEntry> {
     layout.iter().flat_map(move |layout| layout.entries(keyspace))
 }
 
 /// Merge-joins two sorted sequences by storage key.
 fn pairs(
-    first: impl Iterator<Item = Read>,
-    second: impl Iterator<Item = Read>,
-) -> impl Iterator<Item = Result<Pair, StoreError>> {
+    first: impl Iterator<Item = ScannedEntry>,
+    second: impl Iterator<Item = ScannedEntry>,
+) -> impl Iterator<Item = Result<EntryPair, StoreError>> {
     let mut first = first.peekable();
     let mut second = second.peekable();
     std::iter::from_fn(move || {
@@ -185,6 +189,10 @@ fn pairs(
         let a = first.next_if(|_| order.is_le()).and_then(Result::ok);
         let b = second.next_if(|_| order.is_ge()).and_then(Result::ok);
         let storage_key = a.as_ref().or(b.as_ref())?.0.clone();
-        Some(Ok(Pair { storage_key, first: a.map(|(_, bytes)| bytes), second: b.map(|(_, bytes)| bytes) }))
+        Some(Ok(EntryPair {
+            storage_key,
+            first: a.map(|(_, bytes)| bytes),
+            second: b.map(|(_, bytes)| bytes),
+        }))
     })
 }

@@ -48,7 +48,7 @@ const NOTE: &[u8] = b"scrub";
 
 /// How far the present pass has come.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Position {
+struct ScrubPosition {
     /// An index into [`RecordKind::ALL`].
     kind: u8,
     /// The last storage key that was checked.
@@ -113,12 +113,12 @@ pub async fn run<T: Store>(
     }
     // Without a position that can be read, it is safe to begin anew.
     let saved = replica.read(|contents| read_note(contents, NOTE, Some)).await;
-    let mut position: Position = saved.ok().flatten().unwrap_or_default();
+    let mut position: ScrubPosition = saved.ok().flatten().unwrap_or_default();
     loop {
         let next_kind = position.kind.saturating_add(1);
         let is_last = usize::from(next_kind) >= RecordKind::ALL.len();
         pass(&replica, position, &clock, bytes_per_s).await;
-        position = Position { kind: if is_last { 0 } else { next_kind }, after: None };
+        position = ScrubPosition { kind: if is_last { 0 } else { next_kind }, after: None };
         replica.note_at_close(NOTE, note::encode(&position));
         if is_last {
             passes.set(passes.get() + 1);
@@ -128,7 +128,12 @@ pub async fn run<T: Store>(
 }
 
 /// Scans the remaining entries of one kind.
-async fn pass<T: Store>(replica: &Rc<Replica<T>>, mut position: Position, clock: &Clock, bytes_per_s: u64) {
+async fn pass<T: Store>(
+    replica: &Rc<Replica<T>>,
+    mut position: ScrubPosition,
+    clock: &Clock,
+    bytes_per_s: u64,
+) {
     let Some(&kind) = RecordKind::ALL.get(usize::from(position.kind)) else { return };
     let pace = Pace::new(bytes_per_s);
     let entry_len_min =
@@ -240,7 +245,8 @@ mod tests {
             }
             life.all_done(false).await.unwrap();
             let start = Instant::now();
-            pass(&life.replica, Position::default(), &Clock::new(Arc::new(|| 1_000), 1_000), 4 << 20).await;
+            pass(&life.replica, ScrubPosition::default(), &Clock::new(Arc::new(|| 1_000), 1_000), 4 << 20)
+                .await;
             assert_eq!(start.elapsed().as_secs_f64().round(), 4.0);
         });
     }

@@ -29,19 +29,19 @@ pub(crate) struct Backpressure {
     backlog: AtomicU32,
     /// The full segments that the active one stands for.
     overflow: AtomicU32,
-    pace: Mutex<Pace>,
+    pace: Mutex<FlushPace>,
 }
 
 /// A flush's time includes the garbage collection that it causes.
 #[derive(Debug, Default)]
-struct Pace {
+struct FlushPace {
     /// Of the last flush.
     seconds_per_byte: f64,
     /// The start and size of the flush in progress.
     under_way: Option<(Instant, u64)>,
 }
 
-impl Pace {
+impl FlushPace {
     /// A lower bound on the seconds per byte of the flush in progress.
     fn so_far(&self) -> f64 {
         self.under_way.map_or(0.0, |(start, len)| start.elapsed().as_secs_f64() / len.max(1) as f64)
@@ -65,7 +65,7 @@ impl Backpressure {
 
     pub(crate) fn flush_has_ended(&self) {
         let mut pace = self.pace();
-        *pace = Pace { seconds_per_byte: pace.so_far(), under_way: None };
+        *pace = FlushPace { seconds_per_byte: pace.so_far(), under_way: None };
         self.backlog.fetch_sub(1, Ordering::Relaxed);
     }
 
@@ -89,7 +89,7 @@ impl Backpressure {
         self.backlog.load(Ordering::Relaxed) + self.overflow.load(Ordering::Relaxed)
     }
 
-    fn pace(&self) -> MutexGuard<'_, Pace> {
+    fn pace(&self) -> MutexGuard<'_, FlushPace> {
         self.pace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

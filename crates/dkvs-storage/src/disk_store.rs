@@ -35,7 +35,7 @@ use crate::contents::DiskContents;
 use crate::engine::{Engine, manifest};
 use crate::file_system::{Access, File};
 use crate::files::Dir;
-use crate::follower::Reading;
+use crate::follower::SnapshotRead;
 use crate::threads::spawn;
 use crate::workers::Workers;
 use crate::writer::SharedWriter;
@@ -138,7 +138,7 @@ impl DiskStore {
         copied.recv().map_err(|_| StoreError::Closed)
     }
 
-    fn begin_reading(&self, reading: Reading) -> Result<(), StoreError> {
+    fn begin_reading(&self, reading: SnapshotRead) -> Result<(), StoreError> {
         self.writer.lock().as_mut().ok_or(StoreError::Closed)?.read(reading)
     }
 

@@ -16,12 +16,12 @@ pub struct DynStore(Box<dyn BoxedStore>);
 type Pending<'a, A> = Pin<Box<dyn Future<Output = Result<A, StoreError>> + Send + 'a>>;
 
 /// The closure of a [`Store::read`], and what it returns, without their types.
-type Reading = Box<dyn FnOnce(&dyn Contents) -> Result<Found, StoreError> + Send>;
-type Found = Box<dyn Any + Send>;
+type ErasedRead = Box<dyn FnOnce(&dyn Contents) -> Result<ErasedResult, StoreError> + Send>;
+type ErasedResult = Box<dyn Any + Send>;
 
 /// [`Store`] with boxed futures and closures, as a trait object needs them.
 trait BoxedStore: Send + Sync {
-    fn read(&self, reading: Reading) -> Pending<'_, Found>;
+    fn read(&self, reading: ErasedRead) -> Pending<'_, ErasedResult>;
     fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>>;
     fn commit(&self, batch: Batch, durability: Durability) -> Pending<'_, ()>;
     fn poisoned(&self) -> Option<Arc<str>>;
@@ -51,7 +51,7 @@ impl Store for DynStore {
         A: Send + 'static,
         F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
-        let reading: Reading = Box::new(move |contents| Ok(Box::new(reading(contents)?)));
+        let reading: ErasedRead = Box::new(move |contents| Ok(Box::new(reading(contents)?)));
         let found = self.0.read(reading).await?;
         Ok(*found.downcast().expect("a read returns what its closure has returned"))
     }
@@ -94,7 +94,7 @@ impl Store for DynStore {
 }
 
 impl<T: Store> BoxedStore for T {
-    fn read(&self, reading: Reading) -> Pending<'_, Found> {
+    fn read(&self, reading: ErasedRead) -> Pending<'_, ErasedResult> {
         Box::pin(Store::read(self, reading))
     }
 

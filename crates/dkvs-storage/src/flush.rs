@@ -15,7 +15,7 @@ use crate::condition::{Condition, RETRY_PAUSE};
 use crate::engine::Engine;
 use crate::engine::blob_gc::{BlobGc, STEP_BYTES};
 use crate::engine::budget::{GarbageBudget, Planner};
-use crate::follower::{Full, Step};
+use crate::follower::{FollowerStep, FullSegment};
 use crate::memtable::Memtable;
 use crate::wal::Segment;
 use crate::wal::mark::SyncMark;
@@ -39,7 +39,7 @@ pub(crate) struct Flusher<'a> {
 
 impl Flusher<'_> {
     /// Runs until the follower has ended. Segments that could not be flushed stay for the next start.
-    pub(crate) fn run(mut self, segments: &mpsc::Receiver<Full>) {
+    pub(crate) fn run(mut self, segments: &mpsc::Receiver<FullSegment>) {
         let mut wait = RETRY_PAUSE;
         let mut has_given_up = false;
         loop {
@@ -55,7 +55,7 @@ impl Flusher<'_> {
     }
 
     /// Returns `false` if the store has failed, or closes while the flush has to wait.
-    fn flush(&mut self, Full { segment, memtable, early_reads, flushed }: Full) -> bool {
+    fn flush(&mut self, FullSegment { segment, memtable, early_reads, flushed }: FullSegment) -> bool {
         let condition = self.condition;
         let len = segment.len();
         condition.backpressure.flush_begins(len);
@@ -77,7 +77,7 @@ impl Flusher<'_> {
             }
         }
         drop((segment, memtable));
-        let _ = flushed.send(vec![Step::Flushed]);
+        let _ = flushed.send(vec![FollowerStep::Flushed]);
         condition.wal_bytes.fetch_sub(len, Ordering::Relaxed);
         self.planner.has_flushed();
         condition.wake();

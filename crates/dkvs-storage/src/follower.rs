@@ -18,10 +18,10 @@ use crate::wal::{EMPTY_LEN, Segment};
 use crate::{Batch, StoreError};
 
 /// The closure of a [`Store::read`](crate::Store::read).
-pub(crate) type Reading = Box<dyn FnOnce(&DiskContents) + Send>;
+pub(crate) type SnapshotRead = Box<dyn FnOnce(&DiskContents) + Send>;
 
 /// The work of the follower, in this order.
-pub(crate) enum Step {
+pub(crate) enum FollowerStep {
     /// Follows the active segment to this length.
     Follow(u64),
     /// The next commit of the segment, which ends at byte `end`. The memtable shares its values with the caller.
@@ -33,22 +33,22 @@ pub(crate) enum Step {
     /// The segment is full, and commits go to the next one.
     Next {
         segment: Arc<Segment>,
-        flushed: mpsc::Sender<Vec<Step>>,
+        flushed: mpsc::Sender<Vec<FollowerStep>>,
     },
     /// The engine has the writes of the oldest full segment.
     Flushed,
-    Read(Reading),
+    Read(SnapshotRead),
 }
 
 /// A segment that takes no more commits.
-pub(crate) struct Full {
+pub(crate) struct FullSegment {
     pub(crate) segment: Arc<Segment>,
     pub(crate) memtable: Arc<Memtable>,
     /// Disconnects when the reads that began while the segment was active have ended. Their snapshots lack its later
     /// commits, so these must not show in the engine before.
     pub(crate) early_reads: mpsc::Receiver<Infallible>,
     /// Tells the follower of the flush.
-    pub(crate) flushed: mpsc::Sender<Vec<Step>>,
+    pub(crate) flushed: mpsc::Sender<Vec<FollowerStep>>,
 }
 
 pub(crate) struct Follower {
@@ -58,10 +58,10 @@ pub(crate) struct Follower {
     pub(crate) contents: DiskContents,
     segment: Arc<Segment>,
     at: u64,
-    /// Each read holds a clone of it. See [`Full::early_reads`].
+    /// Each read holds a clone of it. See [`FullSegment::early_reads`].
     early_read: mpsc::Sender<Infallible>,
     early_reads: mpsc::Receiver<Infallible>,
-    flushes: mpsc::Sender<Full>,
+    flushes: mpsc::Sender<FullSegment>,
     condition: Arc<Condition>,
 }
 
@@ -70,7 +70,7 @@ impl Follower {
     pub(crate) fn new(
         segment: Arc<Segment>,
         contents: DiskContents,
-        flushes: mpsc::Sender<Full>,
+        flushes: mpsc::Sender<FullSegment>,
         condition: Arc<Condition>,
     ) -> Self {
         let (early_read, early_reads) = mpsc::channel();
@@ -79,26 +79,26 @@ impl Follower {
     }
 
     /// Takes steps until the store closes.
-    pub(crate) fn run(mut self, steps: mpsc::Receiver<Vec<Step>>) {
+    pub(crate) fn run(mut self, steps: mpsc::Receiver<Vec<FollowerStep>>) {
         for step in steps.into_iter().flatten() {
             self.take(step);
         }
     }
 
-    pub(crate) fn take(&mut self, step: Step) {
+    pub(crate) fn take(&mut self, step: FollowerStep) {
         match step {
-            Step::Apply { batch, end, .. } => {
+            FollowerStep::Apply { batch, end, .. } => {
                 self.contents.active.apply(batch);
                 self.at = end;
             }
-            Step::Follow(len) if len == self.at => {}
-            Step::Follow(len) => match self.segment.read(replace(&mut self.at, len), len) {
+            FollowerStep::Follow(len) if len == self.at => {}
+            FollowerStep::Follow(len) => match self.segment.read(replace(&mut self.at, len), len) {
                 Ok(batches) => batches.into_iter().for_each(|batch| self.contents.active.apply(batch)),
                 Err(error) => self.fail(error),
             },
-            Step::Next { segment, flushed } => self.end_segment(segment, flushed),
-            Step::Flushed => drop(self.contents.full.pop_front()),
-            Step::Read(reading) => {
+            FollowerStep::Next { segment, flushed } => self.end_segment(segment, flushed),
+            FollowerStep::Flushed => drop(self.contents.full.pop_front()),
+            FollowerStep::Read(reading) => {
                 let snapshot = self.contents.clone();
                 let under_way = self.early_read.clone();
                 self.pool.run(move || {
@@ -109,7 +109,7 @@ impl Follower {
         }
     }
 
-    fn end_segment(&mut self, next: Arc<Segment>, flushed: mpsc::Sender<Vec<Step>>) {
+    fn end_segment(&mut self, next: Arc<Segment>, flushed: mpsc::Sender<Vec<FollowerStep>>) {
         let segment = replace(&mut self.segment, next);
         self.at = EMPTY_LEN;
         // After a failure the segment stays for the next start.
@@ -122,7 +122,7 @@ impl Follower {
         let early_reads = replace(&mut self.early_reads, early_reads);
         self.contents.full.push_back(Arc::clone(&memtable));
         self.condition.backpressure.segment_is_full();
-        let _ = self.flushes.send(Full { segment, memtable, early_reads, flushed });
+        let _ = self.flushes.send(FullSegment { segment, memtable, early_reads, flushed });
     }
 
     /// The WAL cannot be followed. Readers would miss writes, so all reads fail from now on, and all commits.

@@ -18,7 +18,7 @@ use crate::engine::manifest::Manifest;
 use crate::file_system::{Access, File};
 use crate::files::Dir;
 use crate::flush::Flusher;
-use crate::follower::{Follower, Full, Step};
+use crate::follower::{Follower, FollowerStep, FullSegment};
 use crate::memtable::LayeredMemtable;
 use crate::threads::{give_way, spawn};
 use crate::throttle::Throttle;
@@ -36,8 +36,8 @@ pub(crate) struct Workers {
     pub(crate) syncer: Syncer,
     pub(crate) sync_requests: mpsc::Receiver<Sync>,
     pub(crate) follower: Follower,
-    pub(crate) steps: mpsc::Receiver<Vec<Step>>,
-    pub(crate) full_segments: mpsc::Receiver<Full>,
+    pub(crate) steps: mpsc::Receiver<Vec<FollowerStep>>,
+    pub(crate) full_segments: mpsc::Receiver<FullSegment>,
     run_throttle: Box<dyn FnOnce() + Send>,
 }
 
@@ -95,7 +95,7 @@ impl Workers {
             condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
             condition.backpressure.segment_is_full();
             let (_, early_reads) = mpsc::channel();
-            let _ = flushes.send(Full { segment, memtable, early_reads, flushed: readings.clone() });
+            let _ = flushes.send(FullSegment { segment, memtable, early_reads, flushed: readings.clone() });
         }
         measure(engine, condition);
 

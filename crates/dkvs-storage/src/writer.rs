@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::condition::Condition;
 use crate::files::Dir;
-use crate::follower::{Reading, Step};
+use crate::follower::{FollowerStep, SnapshotRead};
 use crate::throttle::{CommitNotice, Throttle};
 use crate::unflushed::UnflushedKeys;
 use crate::wal::sync::Sync;
@@ -69,12 +69,12 @@ pub(crate) struct Writer {
     asked: u64,
     done: u64,
     /// Steps for the follower that wait for the end of a commit.
-    waiting: VecDeque<(u64, Step)>,
+    waiting: VecDeque<(u64, FollowerStep)>,
     /// Steps that the follower may take now.
-    ready: Vec<Step>,
+    ready: Vec<FollowerStep>,
     /// How far the follower has been told to follow the segment.
     followed: u64,
-    to_follower: mpsc::Sender<Vec<Step>>,
+    to_follower: mpsc::Sender<Vec<FollowerStep>>,
     pub(crate) syncs: mpsc::Sender<Sync>,
     throttle: Throttle,
 }
@@ -91,7 +91,7 @@ impl Writer {
         segment_len_max: u64,
         unflushed: UnflushedKeys,
         condition: Arc<Condition>,
-        to_follower: mpsc::Sender<Vec<Step>>,
+        to_follower: mpsc::Sender<Vec<FollowerStep>>,
         syncs: mpsc::Sender<Sync>,
         throttle: Throttle,
     ) -> Self {
@@ -139,10 +139,10 @@ impl Writer {
         if (len > HANDED_LEN_MIN * batch.len() || self.begun <= self.handed_until)
             && let Some(permit) = self.handed_bytes.try_take(len)
         {
-            self.waiting.push_back((self.begun, Step::Follow(start)));
-            self.waiting.push_back((self.begun, Step::Apply { batch, end, _permit: permit }));
+            self.waiting.push_back((self.begun, FollowerStep::Follow(start)));
+            self.waiting.push_back((self.begun, FollowerStep::Apply { batch, end, _permit: permit }));
         }
-        self.waiting.push_back((self.begun, Step::Follow(end)));
+        self.waiting.push_back((self.begun, FollowerStep::Follow(end)));
         if durability == Durability::Interval && !self.condition.is_unsynced.swap(true, Ordering::SeqCst) {
             let _ = self.syncs.send(Sync::Soon);
         }
@@ -214,7 +214,7 @@ impl Writer {
         self.condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
         self.unflushed.end_segment(first);
         let _ = self.syncs.send(Sync::Next(Arc::clone(&segment)));
-        let next = Step::Next { segment: Arc::clone(&segment), flushed: self.to_follower.clone() };
+        let next = FollowerStep::Next { segment: Arc::clone(&segment), flushed: self.to_follower.clone() };
         self.waiting.push_back((self.begun, next));
         self.segment = segment;
         self.first_commit = None;
@@ -227,14 +227,14 @@ impl Writer {
         let done = self.waiting.partition_point(|(commit, _)| *commit <= self.done);
         for (_, step) in self.waiting.drain(..done) {
             match (&step, self.ready.last_mut()) {
-                (Step::Follow(len), Some(Step::Follow(last))) => *last = *len,
+                (FollowerStep::Follow(len), Some(FollowerStep::Follow(last))) => *last = *len,
                 _ => self.ready.push(step),
             }
         }
-        let is_one_segment = || !self.ready.iter().any(|step| matches!(step, Step::Next { .. }));
+        let is_one_segment = || !self.ready.iter().any(|step| matches!(step, FollowerStep::Next { .. }));
         let can_wait = match self.ready.last() {
             None => true,
-            Some(Step::Follow(len)) => is_one_segment() && len - self.followed < PORTION_BYTES,
+            Some(FollowerStep::Follow(len)) => is_one_segment() && len - self.followed < PORTION_BYTES,
             Some(_) => false,
         };
         if !can_wait {
@@ -243,15 +243,15 @@ impl Writer {
     }
 
     /// Begins a read of all commits that are done.
-    pub(crate) fn read(&mut self, reading: Reading) -> Result<(), StoreError> {
+    pub(crate) fn read(&mut self, reading: SnapshotRead) -> Result<(), StoreError> {
         self.handed_until = self.begun + HANDED_AFTER_READ;
-        self.take_steps(Some(Step::Read(reading)))
+        self.take_steps(Some(FollowerStep::Read(reading)))
     }
 
     /// Makes the follower take all steps that it may take.
-    fn take_steps(&mut self, last: Option<Step>) -> Result<(), StoreError> {
+    fn take_steps(&mut self, last: Option<FollowerStep>) -> Result<(), StoreError> {
         match self.ready.last() {
-            Some(Step::Follow(len)) => self.followed = *len,
+            Some(FollowerStep::Follow(len)) => self.followed = *len,
             // The next segment has not been read at all.
             Some(_) => self.followed = 0,
             None => {}

@@ -13,7 +13,7 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
 use self::report::Report;
 pub use self::report::{Finding, Summary};
-use self::scan::{Read, read_all};
+use self::scan::{ScanItem, read_all};
 use crate::disk::hint::{Kept, decode_kept};
 use crate::disk::register::VoteNote;
 use crate::disk::scan::or_corrupt;
@@ -37,10 +37,10 @@ pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<S
     }
     for keyspace in Keyspace::ALL {
         read_all(contents, keyspace, |read| match read {
-            Read::Gap { first, last, reason } => {
+            ScanItem::Gap { first, last, reason } => {
                 report.found(Finding::unreadable(keyspace, first, last, reason));
             }
-            Read::Entry(storage_key, value) => match keyspace {
+            ScanItem::Entry(storage_key, value) => match keyspace {
                 Keyspace::Records | Keyspace::Registers => {
                     RecordKind::of(keyspace).schema().check(contents, &storage_key, value, &mut report);
                 }

@@ -8,7 +8,7 @@ use crate::disk::scan::{self, Corrupt, or_corrupt};
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 4 << 20 };
 
-pub(super) enum Read {
+pub(super) enum ScanItem {
     Entry(Bytes, Bytes),
     /// An unreadable range, given by the two-byte prefixes of its first and last storage keys.
     Gap {
@@ -22,7 +22,7 @@ pub(super) enum Read {
 pub(super) fn read_all(
     contents: &dyn Contents,
     keyspace: Keyspace,
-    mut met: impl FnMut(Read),
+    mut met: impl FnMut(ScanItem),
 ) -> Result<(), StoreError> {
     let mut after: Option<Bytes> = None;
     let mut gap: Option<(u16, String)> = None;
@@ -31,7 +31,11 @@ pub(super) fn read_all(
         if (page.last().is_some() || page.corruption.is_none())
             && let Some((first, reason)) = gap.take()
         {
-            met(Read::Gap { first, last: after.as_ref().map_or(0, partition_of).saturating_sub(1), reason });
+            met(ScanItem::Gap {
+                first,
+                last: after.as_ref().map_or(0, partition_of).saturating_sub(1),
+                reason,
+            });
         }
         // Entries that are checked one by one get findings that name the key. For the others, a scan has to tell.
         if !has_own_check(keyspace)
@@ -40,13 +44,13 @@ pub(super) fn read_all(
         {
             let [first, last] =
                 [after.as_ref(), page.last()].map(|storage_key| storage_key.map_or(0, partition_of));
-            met(Read::Gap { first, last, reason });
+            met(ScanItem::Gap { first, last, reason });
         }
         let is_end = page.last().is_none();
         let unreadable = page.gap(contents, keyspace, after.as_deref().unwrap_or_default())?;
         after = page.last().cloned().or(after);
         for (storage_key, value) in page.entries {
-            met(Read::Entry(storage_key, value));
+            met(ScanItem::Entry(storage_key, value));
         }
         match page.corruption.zip(unreadable) {
             None if is_end => return Ok(()),
@@ -55,7 +59,7 @@ pub(super) fn read_all(
                 let (first, reason) = gap.take().unwrap_or((after.as_ref().map_or(0, partition_of), reason));
                 after = scan::beyond(Some(&unreadable.end().to_be_bytes()));
                 if after.is_none() {
-                    met(Read::Gap { first, last: u16::MAX, reason });
+                    met(ScanItem::Gap { first, last: u16::MAX, reason });
                     return Ok(());
                 }
                 gap = Some((first, reason));

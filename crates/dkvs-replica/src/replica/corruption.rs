@@ -50,12 +50,12 @@ pub(crate) struct CorruptRecord {
     len: Option<usize>,
     /// Whether the record was known to hold nothing but tombstones.
     was_deleted: bool,
-    listed: Listed,
+    listed: RepairStatus,
 }
 
 /// What the repair list says about a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Listed {
+enum RepairStatus {
     No,
     /// The same corruption was found before.
     InPlace,
@@ -76,10 +76,10 @@ impl CorruptRecord {
     ) -> Result<Self, StoreError> {
         let was_deleted = matches!(or_corrupt(contents.get(Keyspace::Tombstones, storage_key))?, Ok(Some(_)));
         let listed = match or_corrupt(contents.get(Keyspace::Meta, &list_key(storage_key)))? {
-            Ok(None) => Listed::No,
-            Ok(Some(value)) if value.is_empty() => Listed::InPlace,
-            Ok(Some(_)) => Listed::Replaced,
-            Err(_) => Listed::Unreadable,
+            Ok(None) => RepairStatus::No,
+            Ok(Some(value)) if value.is_empty() => RepairStatus::InPlace,
+            Ok(Some(_)) => RepairStatus::Replaced,
+            Err(_) => RepairStatus::Unreadable,
         };
         Ok(Self { reason, len, was_deleted, listed })
     }
@@ -207,7 +207,7 @@ impl<T: Store> Replica<T> {
         if let Some(len) = len.filter(|_| state.corruption.lens.len() < LENS_MAX) {
             state.corruption.lens.insert(storage_key.clone(), len);
         }
-        if listed == Listed::InPlace {
+        if listed == RepairStatus::InPlace {
             return;
         }
         tracing::error!(
@@ -224,8 +224,8 @@ impl<T: Store> Replica<T> {
             .committed([LeafChange { storage_key: storage_key.clone(), change: None }]);
         let list = &mut state.corruption;
         list.count_finding(CacheKey::record(RecordKind::QuorumKey, key));
-        list.again += u64::from(listed != Listed::No);
-        list.waiting += u64::from(listed != Listed::Replaced);
+        list.again += u64::from(listed != RepairStatus::No);
+        list.waiting += u64::from(listed != RepairStatus::Replaced);
         list.staged.put(Keyspace::Meta, list_key(&storage_key), Bytes::new());
         list.next.fresh.insert(storage_key);
         self.wake_commit_task();

@@ -52,7 +52,7 @@ pub(crate) struct LeafChange {
 pub(crate) struct MerkleTree {
     kind: RecordKind,
     leaves: Leaves,
-    reading: Option<Reading>,
+    rebuild: Option<LeafRebuild>,
     /// Changes committed during the page read in flight; `None` if there is no such read.
     meanwhile: Option<Vec<LeafChange>>,
     /// Whether the unreadable records have been logged.
@@ -65,14 +65,14 @@ pub(crate) struct MerkleTree {
 
 /// The partition being rebuilt.
 #[derive(Debug)]
-struct Reading {
+struct LeafRebuild {
     partition: Partition,
     /// The last entry that is in the sum.
     after: Bytes,
     sum: EntryHash,
 }
 
-impl Reading {
+impl LeafRebuild {
     fn begin(partition: Partition) -> Self {
         Self { partition, after: start_of(partition), sum: EntryHash::ZERO }
     }
@@ -90,7 +90,7 @@ impl MerkleTree {
         Self {
             kind,
             leaves,
-            reading: None,
+            rebuild: None,
             meanwhile: None,
             is_logged: false,
             salt,
@@ -123,18 +123,18 @@ impl MerkleTree {
 
     fn apply(&mut self, LeafChange { storage_key, change }: &LeafChange) {
         let partition = partition_at(storage_key);
-        let in_reading = self.reading.as_mut().filter(|reading| reading.partition == partition);
+        let in_rebuild = self.rebuild.as_mut().filter(|rebuild| rebuild.partition == partition);
         match change {
             Some(change) => {
                 self.leaves.add(partition, *change);
-                if let Some(reading) = in_reading.filter(|reading| *storage_key <= reading.after) {
-                    reading.sum ^= *change;
+                if let Some(rebuild) = in_rebuild.filter(|rebuild| *storage_key <= rebuild.after) {
+                    rebuild.sum ^= *change;
                 }
             }
             None => {
                 self.leaves.set(partition, None);
-                if let Some(reading) = in_reading {
-                    *reading = Reading::begin(partition);
+                if let Some(rebuild) = in_rebuild {
+                    *rebuild = LeafRebuild::begin(partition);
                 }
                 for other in std::mem::take(&mut self.unreadable) {
                     self.invalidate(other);
@@ -145,12 +145,12 @@ impl MerkleTree {
 
     /// Begins the next page of the rebuild. Returns its scan position; `None` if all leaves are known.
     pub(crate) fn begin_page(&mut self) -> Option<Bytes> {
-        if self.reading.is_none() {
-            self.reading = self.leaves.next_unknown(Partition::new(0)).map(Reading::begin);
+        if self.rebuild.is_none() {
+            self.rebuild = self.leaves.next_unknown(Partition::new(0)).map(LeafRebuild::begin);
         }
-        let reading = self.reading.as_ref()?;
+        let rebuild = self.rebuild.as_ref()?;
         self.meanwhile = Some(Vec::new());
-        Some(reading.after.clone())
+        Some(rebuild.after.clone())
     }
 
     /// Applies a page; `None` if the read failed. Returns the storage keys of corrupt entries, whose hashes match no
@@ -165,9 +165,9 @@ impl MerkleTree {
 
     fn add_page(&mut self, page: &EntryPage) -> Vec<Bytes> {
         let mut corrupt = Vec::new();
-        let mut now = self.reading.take();
+        let mut now = self.rebuild.take();
         for (storage_key, bytes) in &page.entries {
-            let Some(reading) = reach(&mut self.leaves, now.take(), Some(partition_at(storage_key))) else {
+            let Some(rebuild) = reach(&mut self.leaves, now.take(), Some(partition_at(storage_key))) else {
                 break;
             };
             let hash = match self.kind.schema().digest(storage_key, bytes) {
@@ -177,11 +177,11 @@ impl MerkleTree {
                     self.salted_hash(partition_at(storage_key), storage_key)
                 }
             };
-            now = Some(Reading { after: storage_key.clone(), sum: reading.sum ^ hash, ..reading });
+            now = Some(LeafRebuild { after: storage_key.clone(), sum: rebuild.sum ^ hash, ..rebuild });
         }
-        self.reading = match (&page.corruption, now) {
-            (Some(corruption), Some(reading)) => {
-                let partition = reading.partition.number();
+        self.rebuild = match (&page.corruption, now) {
+            (Some(corruption), Some(rebuild)) => {
+                let partition = rebuild.partition.number();
                 if !std::mem::replace(&mut self.is_logged, true) {
                     let reason = &corruption.0;
                     tracing::error!(
@@ -190,7 +190,7 @@ impl MerkleTree {
                         "some records cannot be read; anti-entropy will restore them from other servers"
                     );
                 }
-                self.give_up(reading.partition);
+                self.give_up(rebuild.partition);
                 None
             }
             (_, now) => {
@@ -230,7 +230,7 @@ impl MerkleTree {
 
     /// Marks a partition with unreadable entries for a rebuild, unless it is empty.
     pub(crate) fn invalidate(&mut self, partition: Partition) {
-        let is_read = self.reading.as_ref().is_some_and(|reading| reading.partition == partition);
+        let is_read = self.rebuild.as_ref().is_some_and(|rebuild| rebuild.partition == partition);
         if !is_read && self.leaves.get(partition).is_some_and(|sum| sum != EntryHash::ZERO) {
             self.leaves.set(partition, None);
         }
@@ -248,13 +248,13 @@ impl MerkleTree {
 
 /// Advances to partition `next` (`None`: the end), and completes the leaves before it. Returns `None` on reaching a
 /// known leaf.
-fn reach(leaves: &mut Leaves, reading: Option<Reading>, next: Option<Partition>) -> Option<Reading> {
-    let reading = reading?;
-    if next == Some(reading.partition) {
-        return Some(reading);
+fn reach(leaves: &mut Leaves, rebuild: Option<LeafRebuild>, next: Option<Partition>) -> Option<LeafRebuild> {
+    let rebuild = rebuild?;
+    if next == Some(rebuild.partition) {
+        return Some(rebuild);
     }
-    leaves.set(reading.partition, Some(reading.sum));
-    if leaves.set_empty_between(reading.partition, next) { next.map(Reading::begin) } else { None }
+    leaves.set(rebuild.partition, Some(rebuild.sum));
+    if leaves.set_empty_between(rebuild.partition, next) { next.map(LeafRebuild::begin) } else { None }
 }
 
 /// Encodes the leaves before `end`, or all.

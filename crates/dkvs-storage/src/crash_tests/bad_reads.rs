@@ -98,11 +98,11 @@ fn a_compaction_drops_no_block_that_it_could_not_read() {
         let mut bench = Bench::new();
         (0..4).for_each(|table| bench.write(table * 10..table * 10 + 10, SHORT));
         bench.spoil("/tables/", offsets, error);
-        bench.workers.shared.compactor().round(u64::MAX);
+        bench.workers.shared.compactor().merge_due_trees(u64::MAX);
         bench.has_all(0..40, SHORT);
 
         let mut compactor = bench.workers.shared.compactor();
-        assert!(compactor.round(u64::MAX));
+        assert!(compactor.merge_due_trees(u64::MAX));
         compactor.save();
         assert_eq!(bench.files_in("tables"), 1);
     }

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::machine::Machine;
 use super::model::{any_key, read_all};
 use crate::engine::blob_gc::BlobGc;
-use crate::follower::{Full, Step};
+use crate::follower::{FollowerStep, FullSegment};
 use crate::workers::Workers;
 use crate::{Batch, Contents, DiskConfig, Durability, StoreError, disk_store};
 
@@ -32,7 +32,7 @@ pub(super) struct Process<'a> {
     /// Commits that wait for their answer, oldest first.
     unanswered: VecDeque<(Commit, oneshot::Receiver<Result<(), StoreError>>)>,
     /// Oldest first.
-    unflushed: VecDeque<Full>,
+    unflushed: VecDeque<FullSegment>,
 }
 
 struct Commit {
@@ -144,7 +144,7 @@ impl<'a> Process<'a> {
     fn follow(&mut self) {
         for step in self.workers.steps.try_iter().flatten() {
             // A read would start a thread.
-            if !matches!(step, Step::Read(_)) {
+            if !matches!(step, FollowerStep::Read(_)) {
                 self.workers.follower.take(step);
             }
         }
@@ -156,11 +156,11 @@ impl<'a> Process<'a> {
     }
 
     fn flush(&mut self) {
-        let Some(Full { segment, memtable, .. }) = self.unflushed.front() else { return };
+        let Some(FullSegment { segment, memtable, .. }) = self.unflushed.front() else { return };
         let mut flusher = self.workers.shared.flusher(BlobGc::default());
         if flusher.is_synced(segment) && flusher.try_flush(segment, memtable).is_some() {
             self.unflushed.pop_front();
-            self.workers.follower.take(Step::Flushed);
+            self.workers.follower.take(FollowerStep::Flushed);
             self.count("flush");
         }
     }
@@ -172,7 +172,7 @@ impl<'a> Process<'a> {
     }
 
     fn compact(&mut self) {
-        if self.workers.shared.compactor().round(u64::MAX) {
+        if self.workers.shared.compactor().merge_due_trees(u64::MAX) {
             self.count("compaction");
         }
     }

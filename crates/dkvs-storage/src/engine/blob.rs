@@ -35,7 +35,7 @@ pub(crate) fn share(key: &[u8], pointer: Pointer) -> u64 {
 }
 
 /// An entry of a file's directory.
-pub(crate) struct Listed {
+pub(crate) struct ListedBlob {
     pub(crate) tree: usize,
     pub(crate) offset: u64,
     pub(crate) key: Bytes,
@@ -111,7 +111,7 @@ impl BlobReader {
     }
 
     /// The directory of the file, which has `len` bytes.
-    pub(crate) fn list(&self, len: u64) -> Result<Vec<Listed>, StoreError> {
+    pub(crate) fn list(&self, len: u64) -> Result<Vec<ListedBlob>, StoreError> {
         let corrupt = || StoreError::corrupt("reading", &self.path, "its directory is not what was written");
         let mut start = [0; 8];
         let end = len.checked_sub(8).ok_or_else(corrupt)?;
@@ -128,13 +128,13 @@ impl BlobReader {
     }
 }
 
-fn decode_directory(mut bytes: &[u8]) -> Option<Vec<Listed>> {
+fn decode_directory(mut bytes: &[u8]) -> Option<Vec<ListedBlob>> {
     let mut listed = Vec::new();
     while let Ok(tree) = bytes.try_get_u8() {
         let offset = bytes.try_get_u64_le().ok()?;
         let key_len = bytes.try_get_u16_le().ok()?;
         let key = Bytes::copy_from_slice(bytes.split_off(..usize::from(key_len))?);
-        listed.push(Listed { tree: tree.into(), offset, key });
+        listed.push(ListedBlob { tree: tree.into(), offset, key });
     }
     Some(listed)
 }

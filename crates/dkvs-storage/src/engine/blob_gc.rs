@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::Engine;
-use super::blob::Listed;
+use super::blob::ListedBlob;
 use super::budget::{COPIES_MAX, GarbageBudget};
-use super::edit::Edit;
+use super::edit::EngineEdit;
 use super::manifest::BlobFile;
 use super::value::Value;
 use crate::StoreError;
@@ -56,7 +56,7 @@ impl BlobGc {
         if chosen.is_empty() {
             return Ok(false);
         }
-        let mut edit = Edit::new(engine);
+        let mut edit = EngineEdit::new(engine);
         for (id, file) in chosen {
             match relocate(engine, &mut edit, id, file) {
                 Ok(()) => edit.collected.push(id),
@@ -100,10 +100,10 @@ fn choose(files: &BTreeMap<u64, BlobFile>, gc: &BlobGc, budget: GarbageBudget) -
 }
 
 /// Adds copies of a file's live values to an edit.
-fn relocate(engine: &Engine, edit: &mut Edit<'_>, id: u64, file: BlobFile) -> Result<(), StoreError> {
+fn relocate(engine: &Engine, edit: &mut EngineEdit<'_>, id: u64, file: BlobFile) -> Result<(), StoreError> {
     let reader = engine.blobs.open_file(id)?;
     let mut rest = Vec::new();
-    for Listed { tree, offset, key } in reader.list(file.len)? {
+    for ListedBlob { tree, offset, key } in reader.list(file.len)? {
         let Some(old) = engine.trees.get(tree).map_or(Ok(None), |tree| tree.get(&key, Wait::ForDisk))? else {
             continue;
         };

@@ -25,7 +25,7 @@ use super::{Engine, tiers};
 use crate::StoreError;
 use crate::condition::{Condition, RETRY_PAUSE};
 use crate::table::Table;
-use crate::table::block::Kind;
+use crate::table::block::EntryKind;
 use crate::table::cursor::MergeCursor;
 use crate::table::file::Wait;
 use crate::table::filter::KeyHash;
@@ -101,7 +101,7 @@ impl<'a> Compactor<'a> {
         let mut pause = Duration::ZERO;
         while self.condition.pause(pause) {
             pause = Duration::ZERO;
-            if !self.round(u64::MAX) {
+            if !self.merge_due_trees(u64::MAX) {
                 self.engine.debt.pay(u64::MAX);
                 pause = RETRY_PAUSE;
             }
@@ -115,7 +115,7 @@ impl<'a> Compactor<'a> {
     }
 
     /// Makes a merge of at most `bytes_max` in each tree that needs one. Returns whether it has finished any.
-    pub(crate) fn round(&mut self, bytes_max: u64) -> bool {
+    pub(crate) fn merge_due_trees(&mut self, bytes_max: u64) -> bool {
         let mut has_merged = false;
         let mut budget = self.budget();
         for tree in 0..TREES {
@@ -183,10 +183,10 @@ impl<'a> Compactor<'a> {
         let len: u64 = inputs.iter().map(|table| table.len).sum();
         let mut cursor = MergeCursor::new(inputs, &[])?;
         while let Some((entry, _)) = cursor.next()? {
-            if entry.kind != Kind::Removal || has_older {
+            if entry.kind != EntryKind::Removal || has_older {
                 output.add(entry)?;
             }
-            if entry.kind == Kind::Lost {
+            if entry.kind == EntryKind::Lost {
                 let key = entry.key.to_vec();
                 if let Some(table) = cursor.unreadable_table()
                     && !has_key(newer, &key)?
@@ -205,7 +205,7 @@ impl<'a> Compactor<'a> {
             if self.budget().free_bytes == 0 && output.len() > 0 {
                 return Err(StoreError::io("merge tables in", &self.engine.dir.path, Errno::NOSPC.into()));
             }
-            self.round(len / SHORTER);
+            self.merge_due_trees(len / SHORTER);
         }
         self.engine.debt.pay(cursor.bytes_read);
         Ok(true)

@@ -15,7 +15,7 @@ use super::tree::{TREES, tree_of};
 use super::value::{BLOB_LEN_MIN, Value};
 use crate::memtable::Memtable;
 use crate::table::Table;
-use crate::table::block::{BlockEntry, Kind};
+use crate::table::block::{BlockEntry, EntryKind};
 use crate::table::file::Wait;
 use crate::table::filter::KeyHash;
 use crate::{HEAD_LEN, Keyspace, StoreError};
@@ -23,7 +23,7 @@ use crate::{HEAD_LEN, Keyspace, StoreError};
 /// A flush looks up about this many of the short values that it replaces.
 const SAMPLES: usize = 1_024;
 
-pub(crate) struct Edit<'a> {
+pub(crate) struct EngineEdit<'a> {
     engine: &'a Engine,
     pub(super) blobs: BlobWriter<'a>,
     trees: [TreeEdit; TREES],
@@ -48,7 +48,7 @@ impl Engine {
             // An earlier attempt got as far as this.
             return self.save();
         }
-        let mut edit = Edit::new(self);
+        let mut edit = EngineEdit::new(self);
         let has_blobs = self.catalog().blobs.values().any(|file| file.live > 0);
         let stride = (memtable.len() / SAMPLES).max(1) as u64;
         let mut numbers = xxh3_64(&next_commit.to_le_bytes()) % stride..;
@@ -74,7 +74,7 @@ impl Engine {
     }
 }
 
-impl<'a> Edit<'a> {
+impl<'a> EngineEdit<'a> {
     pub(super) fn new(engine: &'a Engine) -> Self {
         Self {
             engine,
@@ -157,7 +157,7 @@ impl TreeEdit {
         self.writes.sort_by(|(a, _), (b, _)| a.cmp(b));
         let mut table = engine.tables.create(tree)?;
         for (key, value) in std::mem::take(&mut self.writes) {
-            let (kind, value) = value.as_ref().map_or((Kind::Removal, [][..].into()), Value::encode);
+            let (kind, value) = value.as_ref().map_or((EntryKind::Removal, [][..].into()), Value::encode);
             table.add(BlockEntry { key: &key, kind, value: &value })?;
         }
         table.finish()

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::value::Value;
 use crate::table::Table;
-use crate::table::block::{BlockEntry, Kind};
+use crate::table::block::{BlockEntry, EntryKind};
 use crate::table::cursor::{MergeCursor, Seek};
 use crate::table::file::Wait;
 use crate::table::filter::KeyHash;
@@ -92,7 +92,7 @@ impl Tree {
         let seek = if *is_reverse { Seek::BackFrom(end) } else { Seek::At { start, end } };
         self.entries(seek, move |entry| {
             let is_in_range = range.contains(entry.key);
-            if is_in_range && entry.kind == Kind::Removal {
+            if is_in_range && entry.kind == EntryKind::Removal {
                 self.skipped.fetch_add(BlockEntry::weight(entry.key.len(), 0), Ordering::Relaxed);
             }
             is_in_range
@@ -156,7 +156,7 @@ impl TreeVersion {
         let hash = KeyHash::of(key);
         for table in &self.tables {
             match table.get(key, hash, wait, |entry| (entry.kind, Bytes::copy_from_slice(entry.value)))? {
-                Some((Kind::Lost, _)) => return Err(Value::lost_in(table.path())),
+                Some((EntryKind::Lost, _)) => return Err(Value::lost_in(table.path())),
                 Some((kind, bytes)) => return Ok(Value::decode(kind, bytes)),
                 None => {}
             }

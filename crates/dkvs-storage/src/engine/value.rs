@@ -9,7 +9,7 @@ use std::path::Path;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::table::block::{BlockEntry, Kind};
+use crate::table::block::{BlockEntry, EntryKind};
 use crate::{HEAD_LEN, Head, StoreError, VALUE_LEN_MAX};
 
 /// Values of this length and more go to blob files. Of a shorter one, head and pointer would be a third.
@@ -81,9 +81,9 @@ impl Value {
         BlockEntry::weight(key.len(), pointer_len + self.head().len())
     }
 
-    pub(crate) fn encode(&self) -> (Kind, Cow<'_, [u8]>) {
+    pub(crate) fn encode(&self) -> (EntryKind, Cow<'_, [u8]>) {
         match self {
-            Self::Inline(value) => (Kind::Inline, value[..].into()),
+            Self::Inline(value) => (EntryKind::Inline, value[..].into()),
             Self::Separated { head, rest } => {
                 let mut bytes = Vec::with_capacity(POINTER_LEN + head.len());
                 bytes.put_u64_le(rest.file);
@@ -91,17 +91,17 @@ impl Value {
                 bytes.put_u32_le(rest.len);
                 bytes.put_u64_le(rest.checksum);
                 bytes.put_slice(head);
-                (Kind::Separated, bytes.into())
+                (EntryKind::Separated, bytes.into())
             }
-            Self::Lost => (Kind::Lost, Cow::default()),
+            Self::Lost => (EntryKind::Lost, Cow::default()),
         }
     }
 
     /// `None` for a removal.
-    pub(crate) fn decode(kind: Kind, mut bytes: Bytes) -> Option<Self> {
+    pub(crate) fn decode(kind: EntryKind, mut bytes: Bytes) -> Option<Self> {
         match kind {
-            Kind::Inline => Some(Self::Inline(bytes)),
-            Kind::Separated if bytes.len() >= POINTER_LEN => {
+            EntryKind::Inline => Some(Self::Inline(bytes)),
+            EntryKind::Separated if bytes.len() >= POINTER_LEN => {
                 let rest = Pointer {
                     file: bytes.get_u64_le(),
                     offset: bytes.get_u64_le(),
@@ -112,8 +112,8 @@ impl Value {
                 let is_possible = bytes.len().saturating_add(rest.len as usize) <= VALUE_LEN_MAX;
                 Some(if is_possible { Self::Separated { head: bytes, rest } } else { Self::Lost })
             }
-            Kind::Separated | Kind::Lost => Some(Self::Lost),
-            Kind::Removal => None,
+            EntryKind::Separated | EntryKind::Lost => Some(Self::Lost),
+            EntryKind::Removal => None,
         }
     }
 }
@@ -127,7 +127,7 @@ mod tests {
         let decode = |len: usize| {
             let rest = Pointer { file: 1, offset: 0, len: u32::try_from(len).unwrap(), checksum: 0 };
             let value = Value::Separated { head: vec![0; HEAD_LEN].into(), rest };
-            Value::decode(Kind::Separated, value.encode().1.to_vec().into())
+            Value::decode(EntryKind::Separated, value.encode().1.to_vec().into())
         };
         assert_eq!(decode(VALUE_LEN_MAX - HEAD_LEN).unwrap().len(), VALUE_LEN_MAX);
         assert!(matches!(decode(VALUE_LEN_MAX - HEAD_LEN + 1), Some(Value::Lost)));

@@ -66,7 +66,7 @@ fn exercise(store: &Sample) -> Vec<((Keyspace, Bytes), Bytes)> {
     let memtable = follower.contents.active.clone().into_memtable();
     let _ = shared.engine.flush(&memtable, shared.engine.next_commit.load(Ordering::Relaxed) + 1);
     shared.flusher(BlobGc::with_slack(0)).collect();
-    shared.compactor().round(u64::MAX);
+    shared.compactor().merge_due_trees(u64::MAX);
     shared.compactor().save();
     before.into_iter().chain(read(&follower.contents)).collect()
 }

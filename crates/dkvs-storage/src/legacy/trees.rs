@@ -23,7 +23,7 @@ use crate::engine::tables::Tables;
 use crate::engine::tree::{TREES_BEFORE_PAGES, TREES_BEFORE_REGISTERS, keyspace_of, trees_of};
 use crate::files::{self, Dir};
 use crate::table::Table;
-use crate::table::block::{BlockEntry, Kind};
+use crate::table::block::{BlockEntry, EntryKind};
 use crate::table::writer::TableWriter;
 use crate::{StoreError, wal};
 
@@ -120,8 +120,8 @@ fn convert(dir: &Path, mut table: TableWriter) -> Result<Option<Arc<Table>>, Sto
     for entry in tree.iter(SeqNo::MAX, None) {
         let (key, bytes) = entry.into_inner().map_err(|error| read_error(dir, error))?;
         let (kind, value) = match &bytes[..] {
-            [0, value @ ..] => (Kind::Inline, value),
-            [1, value @ ..] => (Kind::Separated, value),
+            [0, value @ ..] => (EntryKind::Inline, value),
+            [1, value @ ..] => (EntryKind::Separated, value),
             _ => return Err(StoreError::corrupt("reading", dir, "a value has an unknown form")),
         };
         table.add(BlockEntry { key: &key, kind, value })?;

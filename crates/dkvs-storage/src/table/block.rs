@@ -10,7 +10,7 @@ use super::varint;
 const ENTRY_OVERHEAD: usize = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum EntryKind {
     /// It has the whole value.
     Inline = 0,
     /// It has a pointer into a blob file.
@@ -24,11 +24,11 @@ pub(crate) enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BlockEntry<'a> {
     pub(crate) key: &'a [u8],
-    pub(crate) kind: Kind,
+    pub(crate) kind: EntryKind,
     pub(crate) value: &'a [u8],
 }
 
-impl Kind {
+impl EntryKind {
     /// Appends `slice` behind its length and this kind.
     pub(super) fn put_with(self, bytes: &mut Vec<u8>, slice: &[u8]) {
         varint::put(bytes, slice.len() * 4 + self as usize);
@@ -56,7 +56,7 @@ impl<'a> BlockEntry<'a> {
     /// Takes the first entry of `bytes`.
     pub(super) fn decode(bytes: &mut &'a [u8]) -> Option<Self> {
         let key = varint::take_slice(bytes)?;
-        let (kind, value) = Kind::take_with(bytes)?;
+        let (kind, value) = EntryKind::take_with(bytes)?;
         Some(Self { key, kind, value })
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::block::{BlockEntry, Kind};
+use super::block::{BlockEntry, EntryKind};
 use super::file::Wait;
 use super::{Table, sort_prefix};
 use crate::StoreError;
@@ -56,7 +56,7 @@ struct TableCursor {
     /// The present one among them.
     prefix: u64,
     key: Range<usize>,
-    kind: Kind,
+    kind: EntryKind,
     value: Range<usize>,
 }
 
@@ -136,7 +136,7 @@ impl TableCursor {
             earlier: is_backward.then(Vec::new),
             prefix: 0,
             key: 0..0,
-            kind: Kind::Removal,
+            kind: EntryKind::Removal,
             value: 0..0,
         };
         while cursor.advance()? {

@@ -10,7 +10,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::block::Kind;
+use super::block::EntryKind;
 use super::filter::{self, KeyHash};
 
 const HEADER_LEN: usize = 8;
@@ -82,13 +82,13 @@ impl Index {
 
 impl IndexBuilder {
     /// Adds a key that has `shared` bytes in common with the one before.
-    pub(super) fn add(&mut self, key: &[u8], shared: usize, kind: Kind) {
+    pub(super) fn add(&mut self, key: &[u8], shared: usize, kind: EntryKind) {
         if !std::mem::replace(&mut self.is_in_block, true) {
             self.add_row();
             self.separators.extend_from_slice(separator(key, shared));
         }
         self.hashes.push(KeyHash::of(key));
-        if kind == Kind::Separated {
+        if kind == EntryKind::Separated {
             self.hashes.push(KeyHash::of_separated(key));
         }
     }

@@ -14,7 +14,7 @@ const ENTRY_OVERHEAD: u64 = 64;
 
 pub(super) struct IndexCache {
     bytes_max: u64,
-    clock: Mutex<Clock>,
+    clock: Mutex<EvictionClock>,
 }
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(super) struct IndexSlot {
 
 /// Slots change only under its lock.
 #[derive(Default)]
-struct Clock {
+struct EvictionClock {
     /// A table's slots, and the number of one. Those of removed tables are empty.
     queue: VecDeque<(Arc<[IndexSlot]>, usize)>,
     removed: usize,
@@ -69,7 +69,7 @@ impl IndexCache {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Clock> {
+    fn lock(&self) -> MutexGuard<'_, EvictionClock> {
         self.clock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -85,7 +85,7 @@ impl IndexSlot {
     }
 }
 
-impl Clock {
+impl EvictionClock {
     /// Returns whether the slot was full.
     fn replace(&mut self, slot: &IndexSlot, new: Option<Index>) -> bool {
         let weight = |index: &Index| index.byte_len() as u64 + ENTRY_OVERHEAD;
@@ -99,12 +99,12 @@ impl Clock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::block::Kind;
+    use crate::table::block::EntryKind;
     use crate::table::index::IndexBuilder;
 
     fn index() -> Index {
         let mut builder = IndexBuilder::default();
-        builder.add(b"key", 0, Kind::Inline);
+        builder.add(b"key", 0, EntryKind::Inline);
         Index::new(builder.finish().into()).unwrap()
     }
 

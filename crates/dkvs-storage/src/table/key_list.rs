@@ -5,7 +5,7 @@
 //!   key              varint bytes shared with the key before | varint 4 × length of the rest + kind | the rest
 //! ```
 
-use super::block::{BlockEntry, Kind};
+use super::block::{BlockEntry, EntryKind};
 use super::index::IndexBuilder;
 use super::varint;
 
@@ -17,7 +17,7 @@ pub(super) struct KeyListBuilder {
 
 impl KeyListBuilder {
     /// Adds a key that has `shared` bytes in common with the one before it in this list.
-    pub(super) fn add(&mut self, key: &[u8], shared: usize, kind: Kind) {
+    pub(super) fn add(&mut self, key: &[u8], shared: usize, kind: EntryKind) {
         varint::put(&mut self.block, shared);
         kind.put_with(&mut self.block, &key[shared..]);
     }
@@ -52,7 +52,7 @@ pub(super) fn lost_block(mut list: &[u8], number: usize) -> Option<Vec<u8>> {
     }
     let mut block = Vec::new();
     take_block(&mut list, &mut key, |key, _, kind| {
-        let kind = if kind == Kind::Removal { kind } else { Kind::Lost };
+        let kind = if kind == EntryKind::Removal { kind } else { EntryKind::Lost };
         BlockEntry { key, kind, value: &[] }.encode(&mut block);
     })?;
     Some(block)
@@ -62,13 +62,13 @@ pub(super) fn lost_block(mut list: &[u8], number: usize) -> Option<Vec<u8>> {
 fn take_block(
     list: &mut &[u8],
     key: &mut Vec<u8>,
-    mut visit: impl FnMut(&[u8], usize, Kind),
+    mut visit: impl FnMut(&[u8], usize, EntryKind),
 ) -> Option<usize> {
     let len = varint::take(list)?;
     let mut keys = varint::take_slice(list)?;
     while !keys.is_empty() {
         let shared = varint::take(&mut keys)?;
-        let (kind, rest) = Kind::take_with(&mut keys)?;
+        let (kind, rest) = EntryKind::take_with(&mut keys)?;
         key.truncate(shared);
         key.extend_from_slice(rest);
         visit(key, shared, kind);

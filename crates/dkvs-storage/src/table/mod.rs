@@ -12,9 +12,9 @@
 //! Each part has a checksum ([`mod@file`]). Only indexes are cached, so a get takes one read. Blocks are left to the
 //! page cache.
 //!
-//! A corrupt block reads as [lost](block::Kind::Lost) entries with the keys from its key list. So it hides no other
-//! key, and uncovers no older value. A merge drops it once all these keys are written again. A corrupt index is rebuilt
-//! from the key list. No 4 KiB sector has both a key list and a part that it stands in for.
+//! A corrupt block reads as [lost](block::EntryKind::Lost) entries with the keys from its key list. So it hides no
+//! other key, and uncovers no older value. A merge drops it once all these keys are written again. A corrupt index is
+//! rebuilt from the key list. No 4 KiB sector has both a key list and a part that it stands in for.
 
 pub(crate) mod block;
 

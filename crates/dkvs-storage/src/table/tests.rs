@@ -4,14 +4,14 @@ use std::fs;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::block::Kind;
+use super::block::EntryKind;
 use super::cursor::MergeCursor;
 use super::file::Caches;
 use super::writer::{SECTOR_LEN, TableWriter};
 use super::*;
 use crate::file_system::OsFileSystem;
 
-type Held = (Kind, Vec<u8>);
+type Held = (EntryKind, Vec<u8>);
 type Model = BTreeMap<Vec<u8>, Held>;
 
 fn file(dir: &Path, id: u64) -> TableFile {
@@ -42,9 +42,9 @@ fn get(table: &Table, key: &[u8]) -> Option<Held> {
 /// Two full sections, and a very short one.
 fn numbered() -> Model {
     let entry = |number: u32| match number % 5 {
-        0 => (Kind::Removal, Vec::new()),
-        1 => (Kind::Separated, vec![1; 9]),
-        _ => (Kind::Inline, number.to_be_bytes().to_vec()),
+        0 => (EntryKind::Removal, Vec::new()),
+        1 => (EntryKind::Separated, vec![1; 9]),
+        _ => (EntryKind::Inline, number.to_be_bytes().to_vec()),
     };
     (0..8_200).map(|number| (format!("key {number}").into_bytes(), entry(number))).collect()
 }
@@ -58,7 +58,7 @@ fn any_model() -> impl Strategy<Value = Model> {
     let value = (any::<u8>(), prop_oneof![0..3_usize, 100..200_usize, 0..90_000_usize]);
     prop::collection::btree_map(
         any_key(),
-        value.prop_map(|(byte, len)| (Kind::Inline, vec![byte; len])),
+        value.prop_map(|(byte, len)| (EntryKind::Inline, vec![byte; len])),
         1..200,
     )
 }
@@ -114,7 +114,11 @@ fn a_lost_sector_costs_the_values_in_it_and_no_key() {
         assert!(found.iter().map(|(key, _)| key).eq(model.keys()), "sector {sector}");
         let changed: Vec<_> = found.iter().filter(|(key, entry)| model[key] != *entry).collect();
         assert!(changed.len() < 350, "sector {sector}: {}", changed.len());
-        assert!(changed.iter().all(|(key, (kind, _))| *kind == Kind::Lost && model[key].0 != Kind::Removal));
+        assert!(
+            changed
+                .iter()
+                .all(|(key, (kind, _))| *kind == EntryKind::Lost && model[key].0 != EntryKind::Removal)
+        );
         assert!(found.iter().step_by(7).all(|(key, entry)| get(&table, key).as_ref() == Some(entry)));
         rebuilt_indexes += usize::from(table.has_corruption() && changed.is_empty());
     }
@@ -132,7 +136,8 @@ fn the_filter_turns_away_most_absent_keys_and_knows_which_values_are_separated()
     let (separated, others): (Vec<_>, Vec<_>) =
         model.iter().partition(|(key, _)| table.may_have(key, KeyHash::of_separated(key)).unwrap());
     assert!(
-        others.iter().all(|(_, (kind, _))| *kind != Kind::Separated) && separated.len() < model.len() / 4
+        others.iter().all(|(_, (kind, _))| *kind != EntryKind::Separated)
+            && separated.len() < model.len() / 4
     );
 }
 
@@ -147,7 +152,7 @@ fn a_table_under_the_name_of_another_is_corrupt() {
 #[test]
 fn a_footer_that_claims_more_than_its_file_has_is_corrupt() {
     let dir = tempfile::tempdir().unwrap();
-    let table = write(dir.path(), 1, &Model::from([(b"key".to_vec(), (Kind::Inline, Vec::new()))]));
+    let table = write(dir.path(), 1, &Model::from([(b"key".to_vec(), (EntryKind::Inline, Vec::new()))]));
     let written = fs::read(table.path()).unwrap();
     let open_with = |edit: fn(&mut Footer)| {
         let mut footer = Footer::read(&table.file, table.len).unwrap();
@@ -173,9 +178,9 @@ fn a_footer_that_claims_more_than_its_file_has_is_corrupt() {
 #[test]
 fn a_wrong_index_asks_for_no_more_bytes_than_the_file_has() {
     let dir = tempfile::tempdir().unwrap();
-    let table = write(dir.path(), 1, &Model::from([(b"key".to_vec(), (Kind::Inline, Vec::new()))]));
+    let table = write(dir.path(), 1, &Model::from([(b"key".to_vec(), (EntryKind::Inline, Vec::new()))]));
     let mut index = index::IndexBuilder::default();
-    index.add(b"key", 0, Kind::Inline);
+    index.add(b"key", 0, EntryKind::Inline);
     index.end_block(1 << 31);
     let index = Index::new(index.finish().into()).unwrap();
     assert!(table.extent(0, &index, 0..1).len as u64 <= table.len);

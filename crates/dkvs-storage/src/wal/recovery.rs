@@ -38,7 +38,7 @@ pub(crate) struct Wal {
 }
 
 /// The whole commits at the start of a segment.
-struct Prefix {
+struct SegmentPrefix {
     path: PathBuf,
     bytes: Bytes,
     memtable: Memtable,
@@ -50,12 +50,12 @@ struct Prefix {
 
 /// Recovers the commits from number `first` on. The engine has the earlier ones.
 pub(crate) fn recover(dir: &Dir, first: u64, mark: &SyncMark) -> Result<Wal, StoreError> {
-    let mut kept = Vec::<Prefix>::new();
+    let mut kept = Vec::<SegmentPrefix>::new();
     let mut dropped = Vec::new();
     let mut next = first;
     for (number, path) in segments(dir)? {
         if number == next {
-            let prefix = Prefix::read(&*dir.fs, path, number)?;
+            let prefix = SegmentPrefix::read(&*dir.fs, path, number)?;
             next = prefix.next;
             kept.push(prefix);
         } else {
@@ -88,15 +88,15 @@ fn begin(dir: &Dir, first: u64) -> io::Result<Recovered> {
 }
 
 /// The error for synced commits from `next` on that cannot be read.
-fn lost(dir: &Dir, last: Option<&Prefix>, next: u64, synced: u64) -> StoreError {
+fn lost(dir: &Dir, last: Option<&SegmentPrefix>, next: u64, synced: u64) -> StoreError {
     let lost = format!("commits {next} to {} were synced and cannot be read", synced - 1);
     match last {
-        Some(Prefix { path, bytes, torn_len: 0, .. }) => {
+        Some(SegmentPrefix { path, bytes, torn_len: 0, .. }) => {
             let detail =
                 format!("it ends at byte {} and there is no {next}.log behind it; {lost}", bytes.len());
             StoreError::corrupt("opening", path, detail)
         }
-        Some(Prefix { path, bytes, .. }) => {
+        Some(SegmentPrefix { path, bytes, .. }) => {
             let detail = format!("there is no whole commit at byte {}; {lost}", bytes.len());
             StoreError::corrupt("opening", path, detail)
         }
@@ -114,7 +114,7 @@ fn len_without_zeros(mut bytes: &[u8]) -> usize {
     bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1)
 }
 
-impl Prefix {
+impl SegmentPrefix {
     fn read(fs: &dyn FileSystem, path: PathBuf, first: u64) -> Result<Self, StoreError> {
         let bytes = Bytes::from(fs.read(&path).map_err(unreadable(&path))?);
         let has_header = bytes.starts_with(HEADER);

@@ -7,7 +7,7 @@ use dkvs_core::causal::hlc::WallMs;
 
 use super::{Seen, Victim};
 
-pub(super) struct Choice {
+pub(super) struct VictimChoice {
     wanted_len: u64,
     len: u64,
     chosen: BTreeMap<Rank, Victim>,
@@ -21,7 +21,7 @@ struct Rank {
     is_register: bool,
 }
 
-impl Choice {
+impl VictimChoice {
     pub(super) fn new(wanted_len: u64) -> Self {
         Self { wanted_len, len: 0, chosen: BTreeMap::new() }
     }

@@ -19,7 +19,7 @@ use dkvs_core::merging::MergedValue;
 use dkvs_storage::{Keyspace, ScanLimit, Store};
 use futures::{StreamExt, stream};
 
-use self::choice::Choice;
+use self::choice::VictimChoice;
 use super::{Replica, ReplicaError};
 use crate::disk::{PARTITION_LEN, key_at, scan};
 use crate::kind::RecordKind;
@@ -71,7 +71,7 @@ impl<T: Store> Replica<T> {
         len: u64,
         has_majority: &dyn Fn(&[u8]) -> bool,
     ) -> Result<Vec<Victim>, ReplicaError> {
-        let mut choice = Choice::new(len);
+        let mut choice = VictimChoice::new(len);
         if caches.contains(&Cache::QuorumKeys) {
             let read = async |_, key| self.key_as_victim(key).await;
             choose(&mut choice, async |after| self.rows_of_keys(after).await, read).await?;
@@ -119,7 +119,7 @@ impl<T: Store> Replica<T> {
 
 /// Offers the values of an index to `choice`, until no later row can displace a chosen one.
 async fn choose(
-    choice: &mut Choice,
+    choice: &mut VictimChoice,
     rows_after: impl AsyncFn(Bytes) -> Result<RowPage, ReplicaError>,
     read: impl AsyncFn(Bytes, Bytes) -> Option<Victim>,
 ) -> Result<(), ReplicaError> {

@@ -31,7 +31,7 @@ pub struct Merged {
 }
 
 /// A record as its sender has stored it.
-struct Encoded<'a> {
+struct EncodedRecord<'a> {
     bytes: &'a [u8],
     digest: EntryHash,
 }
@@ -77,7 +77,7 @@ impl<T: Store> Replica<T> {
         for DigestedEntry { key, record: bytes, digest } in entries {
             let theirs = read_record(bytes)?;
             self.clock.observe(from, &theirs);
-            let encoded = digest.map(|digest| Encoded { bytes, digest });
+            let encoded = digest.map(|digest| EncodedRecord { bytes, digest });
             let options = WriteOptions { copies: copies_of(key), ..options };
             match self.merge_admitted(key, &theirs, encoded, options) {
                 // A later record may be a deletion, which makes space.
@@ -92,7 +92,7 @@ impl<T: Store> Replica<T> {
         &self,
         key: &Bytes,
         theirs: &Record,
-        encoded: Option<Encoded<'_>>,
+        encoded: Option<EncodedRecord<'_>>,
         options: WriteOptions,
     ) -> Result<Merged, ReplicaError> {
         let state = &mut *self.state.borrow_mut();
@@ -106,7 +106,7 @@ impl<T: Store> Replica<T> {
             self.drop_expired(&mut entry);
             let is_theirs = is_news && !entry.is_incomplete && entry.record == *theirs;
             let stored = match encoded.filter(|_| is_theirs) {
-                Some(Encoded { bytes, digest }) => Stored::with_record(&entry, digest, bytes),
+                Some(EncodedRecord { bytes, digest }) => Stored::with_record(&entry, digest, bytes),
                 None => Stored::new(key, &entry, self.salt),
             };
             self.stage_encoded(state, key, &stored);

@@ -40,7 +40,7 @@ impl<T: Store> Replica<T> {
         let read = self.pieces.next(self.read(move |contents| read_run(contents, after, until, len))).await?;
         // The keys were not in use during the read. That is safe only because a round of tombstone GC takes longer, and
         // any that has begun meanwhile now loses them.
-        let Some(Scanned { entries, end }) = read.filter(|_| began.elapsed() < self.config.message_life)
+        let Some(ScannedRun { entries, end }) = read.filter(|_| began.elapsed() < self.config.message_life)
         else {
             return Ok(None);
         };
@@ -49,7 +49,7 @@ impl<T: Store> Replica<T> {
     }
 }
 
-struct Scanned {
+struct ScannedRun {
     entries: Vec<DigestedEntry>,
     end: Option<Bytes>,
 }
@@ -59,9 +59,9 @@ fn read_run(
     after: Bytes,
     until: Partition,
     len_max: usize,
-) -> Result<Option<Scanned>, StoreError> {
+) -> Result<Option<ScannedRun>, StoreError> {
     let is_wanted = |storage_key: &Bytes| partition_at(storage_key) <= until;
-    let mut scanned = Scanned { entries: Vec::new(), end: Some(after) };
+    let mut scanned = ScannedRun { entries: Vec::new(), end: Some(after) };
     let mut len = 0;
     while len < len_max
         && let Some(after) = &scanned.end

@@ -28,7 +28,7 @@ const AT_ONCE_MIN: usize = 8;
 const GROWTH: usize = 4;
 
 /// One request's walk through the partitions of a database.
-struct Walk {
+struct DatabaseWalk {
     db: u8,
     /// Those in which the database may have registers.
     partitions: PartitionSet,
@@ -58,7 +58,15 @@ impl<T: Store> Replica<T> {
         let times = ListingTimes { now: self.clock.now(), expired_before };
         let listing = Listing::new(RecordKind::Register, records_max, times);
         let (partitions, written) = self.state.borrow_mut().registers.census.occupancy.begin_listing(db);
-        let walk = Walk { db, partitions, last, listing, last_read: None, is_done: false, empty: Vec::new() };
+        let walk = DatabaseWalk {
+            db,
+            partitions,
+            last,
+            listing,
+            last_read: None,
+            is_done: false,
+            empty: Vec::new(),
+        };
         if walk.position_from(&after).is_none() {
             return Ok(Listed { keys: Vec::new(), reached: None });
         }
@@ -74,7 +82,7 @@ impl<T: Store> Replica<T> {
     }
 }
 
-impl Walk {
+impl DatabaseWalk {
     fn run(mut self, contents: &dyn Contents, after: &Bytes) -> Result<Self, StoreError> {
         let mut at_once = AT_ONCE_MIN;
         for _ in 0..SCANS_MAX {

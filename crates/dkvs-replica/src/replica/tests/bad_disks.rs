@@ -23,7 +23,7 @@ struct Expected {
     is_damaged: bool,
 }
 
-struct Run {
+struct BadDiskRun {
     seed: u64,
     disk: Disk,
     random: StdRng,
@@ -36,7 +36,7 @@ struct Run {
     expected: BTreeMap<Bytes, Expected>,
 }
 
-impl Run {
+impl BadDiskRun {
     async fn start(seed: u64) -> Self {
         let disk = Disk::new(seed);
         let mut random = StdRng::seed_from_u64(!seed);
@@ -175,7 +175,7 @@ fn acknowledged_writes_are_read_back_or_reported_as_damaged() {
     play(async {
         let mut corrupt = 0;
         for seed in 0..SEEDS {
-            let mut run = Run::start(seed).await;
+            let mut run = BadDiskRun::start(seed).await;
             for _ in 0..STEPS {
                 run.step().await;
             }

@@ -50,7 +50,7 @@ pub enum Swept {
 
 #[derive(Debug, Default)]
 pub(super) struct Marks {
-    kept: BTreeMap<PageId, Kept>,
+    kept: BTreeMap<PageId, KeptAs>,
     /// Kept inner pages whose children are not marked yet.
     open: Vec<PageId>,
     /// Pinned pages that are not marked yet.
@@ -59,7 +59,7 @@ pub(super) struct Marks {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kept {
+enum KeptAs {
     /// The state or a stored page names it, so it must be on the disk.
     Reachable,
     /// It is pinned, and may be absent.
@@ -72,7 +72,7 @@ impl Marks {
     /// The children of new pages are new too, or lie in a tree that is marked before the next deletion.
     pub(super) fn keep_new(&mut self, pages: &[Page]) {
         for page in pages {
-            self.kept.entry(page.id()).or_insert(Kept::New);
+            self.kept.entry(page.id()).or_insert(KeptAs::New);
         }
     }
 
@@ -81,12 +81,12 @@ impl Marks {
     }
 
     /// Returns whether the page was not marked before.
-    fn mark(&mut self, id: PageId, kept: Kept) -> bool {
+    fn mark(&mut self, id: PageId, kept: KeptAs) -> bool {
         match self.kept.get(&id) {
             None => self.kept.insert(id, kept),
             // A repeated proposal has stored an old page again, and nothing else may keep its children.
-            Some(Kept::New) => self.kept.insert(id, Kept::Pinned),
-            Some(Kept::Reachable | Kept::Pinned) => return false,
+            Some(KeptAs::New) => self.kept.insert(id, KeptAs::Pinned),
+            Some(KeptAs::Reachable | KeptAs::Pinned) => return false,
         };
         self.open.extend((id.level() > 0).then_some(id));
         true
@@ -96,7 +96,7 @@ impl Marks {
     fn next_step(&mut self) -> Vec<PageId> {
         if self.open.is_empty() {
             for id in std::mem::take(&mut self.pinned) {
-                self.leaves_garbage |= self.mark(id, Kept::Pinned);
+                self.leaves_garbage |= self.mark(id, KeptAs::Pinned);
             }
         }
         self.open.split_off(self.open.len().saturating_sub(MARK_STEP))
@@ -126,7 +126,7 @@ impl<T: Store> Replica<T> {
         }
         let mut marks = Marks { pinned: state.registers.pages.pinned(name), ..Marks::default() };
         if let Some(root) = held_root(state, name) {
-            marks.mark(root, Kept::Reachable);
+            marks.mark(root, KeptAs::Reachable);
         }
         let marks = Rc::new(RefCell::new(marks));
         state.registers.pages.sweeps.insert(name.clone(), Rc::downgrade(&marks));
@@ -152,7 +152,7 @@ impl<T: Store> Replica<T> {
                 last.map_or(Bound::Unbounded, Bound::Included),
             );
             let kept = &sweep.marks.borrow().kept;
-            let needed = kept.range(scanned).filter(|(_, kept)| **kept == Kept::Reachable);
+            let needed = kept.range(scanned).filter(|(_, kept)| **kept == KeptAs::Reachable);
             lost.extend(needed.map(|(id, _)| *id).filter(|id| stored.get(id) != Some(&true)));
             self.delete_pages(keys, &Vec::from_iter(stored.into_keys().filter(|id| !kept.contains_key(id))))?;
             if last.is_none() {
@@ -188,10 +188,10 @@ impl<T: Store> Replica<T> {
                 match page {
                     Ok(Some(page)) => {
                         for child in page.children() {
-                            marks.mark(child.id, Kept::Reachable);
+                            marks.mark(child.id, KeptAs::Reachable);
                         }
                     }
-                    Ok(None) if marks.kept[&id] == Kept::Pinned => {}
+                    Ok(None) if marks.kept[&id] == KeptAs::Pinned => {}
                     Ok(None) | Err(_) => unreadable.push(id),
                 }
             }
