@@ -75,5 +75,8 @@ fn merged(reading: &MergedValue<'_>) -> Found {
 
 /// The context that covers these events; `None` for a key that was never written.
 pub fn seen(contexts: &ContextKeys, key: &[u8], vv: &VersionVector) -> Option<Token> {
-    (!vv.is_empty()).then(|| Token(contexts.encode(key, vv)))
+    if vv.is_empty() {
+        return None;
+    }
+    Some(Token(contexts.encode(key, vv)))
 }

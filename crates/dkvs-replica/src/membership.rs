@@ -256,7 +256,10 @@ impl<T: Store> Views<T> {
 
     /// That proposal, if it has this ring. Only the ring of a decided view is ever used, so its id proves the decision.
     pub fn accepted_as(&self, ring: RingId) -> Option<View> {
-        (self.state.borrow().accepted_ring == Some(ring)).then(|| self.accepted()).flatten()
+        if self.state.borrow().accepted_ring != Some(ring) {
+            return None;
+        }
+        self.accepted()
     }
 
     /// The Paxos acceptor for the successor of `ring`: a promise without `view`, an accept with it.

@@ -146,7 +146,11 @@ impl Stored {
 
     /// The earliest expiry among the values whose bytes are not dropped yet, and the heads that are not marked.
     pub(crate) fn next_expiry(&self) -> Option<WallMs> {
-        let record = self.has_expiry().then(|| self.entry().record)?;
+        if !self.has_expiry() {
+            // This spares the decoding of the record.
+            return None;
+        }
+        let record = self.entry().record;
         let values = record.siblings().iter().filter(|sibling| sibling.write.body.value().is_some());
         let heads = record.heads().filter(|head| !head.is_marked).filter_map(|head| head.expires);
         values.filter_map(|sibling| sibling.write.expires).chain(heads).min()

@@ -71,7 +71,10 @@ pub(crate) fn partition_in(storage_key: &[u8]) -> Partition {
 pub(crate) fn split_storage_key(storage_key: &Bytes) -> Option<(Target, Bytes)> {
     let (target, _) = storage_key.split_first_chunk::<TARGET_LEN>()?;
     let key_start = TARGET_LEN + PARTITION_LEN;
-    (storage_key.len() > key_start).then(|| (Target(*target), storage_key.slice(key_start..)))
+    if storage_key.len() <= key_start {
+        return None;
+    }
+    Some((Target(*target), storage_key.slice(key_start..)))
 }
 
 impl Hint {

@@ -31,7 +31,10 @@ pub(crate) fn entry(bytes: &Bytes) -> Option<Entry> {
 
 /// The current storage key of a hint; `None` for a marker.
 pub(crate) fn hint_storage_key(storage_key: &Bytes) -> Option<Bytes> {
-    storage_key.starts_with(&[HINT]).then(|| storage_key.slice(1..))
+    if !storage_key.starts_with(&[HINT]) {
+        return None;
+    }
+    Some(storage_key.slice(1..))
 }
 
 /// `None` if it is corrupt.
@@ -51,5 +54,8 @@ pub(crate) fn hint(bytes: &Bytes) -> Option<Hint> {
 fn record_behind(bytes: &Bytes, fixed_len: usize, flags: u8) -> Option<Record> {
     let start = fixed_len + if flags & HAS_OWN == 0 { 0 } else { OWN_LEN } + CRC_LEN;
     let (head, crc) = bytes.get(..start)?.split_last_chunk()?;
-    (*crc == crc32fast::hash(head).to_be_bytes()).then(|| record::decode(&bytes.slice(start..)).ok())?
+    if *crc != crc32fast::hash(head).to_be_bytes() {
+        return None;
+    }
+    record::decode(&bytes.slice(start..)).ok()
 }

@@ -61,7 +61,10 @@ impl StorageKeys {
 
 /// The key within a storage key; `None` if that is too short.
 pub fn key_at(storage_key: &Bytes) -> Option<Bytes> {
-    (storage_key.len() > PARTITION_LEN).then(|| storage_key.slice(PARTITION_LEN..))
+    if storage_key.len() <= PARTITION_LEN {
+        return None;
+    }
+    Some(storage_key.slice(PARTITION_LEN..))
 }
 
 /// The partition of a storage key.

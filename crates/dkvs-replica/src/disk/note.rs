@@ -29,7 +29,10 @@ pub(crate) fn read_note<N: DeserializeOwned, A>(
     let decode = |bytes: &Bytes| {
         let (bytes, crc) = bytes.split_last_chunk()?;
         let (&[LAYOUT_VERSION], note) = bytes.split_first_chunk()? else { return None };
-        (crc32fast::hash(bytes).to_be_bytes() == *crc).then(|| codec::decode(note).ok())?
+        if crc32fast::hash(bytes).to_be_bytes() != *crc {
+            return None;
+        }
+        codec::decode(note).ok()
     };
     let Some(bytes) = contents.get(Keyspace::Meta, name)? else { return Ok(None) };
     let corrupt = || StoreError::Corrupt {

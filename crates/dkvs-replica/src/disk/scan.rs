@@ -93,9 +93,13 @@ pub(crate) fn shortened(
         if len > 0 && len >= limit.bytes_max {
             return Ok(EntryPage { entries, corruption: None });
         }
-        let bytes = match head.is_whole().then(|| head.bytes.clone()).or_else(|| shorten(&head.bytes)) {
-            Some(bytes) => bytes,
-            None => or_corrupt(contents.get(keyspace, &storage_key))?.ok().flatten().unwrap_or(head.bytes),
+        let bytes = if head.is_whole() {
+            head.bytes
+        } else if let Some(short) = shorten(&head.bytes) {
+            short
+        } else {
+            // If the rest is unreadable, the head stands for the entry, whose checksum then fails.
+            or_corrupt(contents.get(keyspace, &storage_key))?.ok().flatten().unwrap_or(head.bytes)
         };
         len += storage_key.len() + bytes.len();
         entries.push((storage_key, bytes));

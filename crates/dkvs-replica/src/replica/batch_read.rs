@@ -128,7 +128,11 @@ impl<T: Store> Replica<T> {
             self.read(move |contents| scan::page(contents, Keyspace::Hints, Some(&after), HINTS)).await?;
         let hints = page.entries.into_iter().map_while(|(storage_key, value)| {
             let (of, key) = split_storage_key(&storage_key)?;
-            (of == target).then(|| (key, Hint::decode(&value).ok()))
+            if of != target {
+                // The next target's hints begin here.
+                return None;
+            }
+            Some((key, Hint::decode(&value).ok()))
         });
         Ok(hints.collect())
     }
@@ -196,7 +200,11 @@ fn read_hashes(
         let wanted = page.entries.into_iter().filter(|(storage_key, _)| is_wanted(storage_key));
         read.hashes.extend(wanted.filter_map(|(storage_key, bytes)| {
             let digest = kind.schema().digest(&storage_key, &bytes)?;
-            (!digest.is_incomplete).then_some((storage_key, digest.hash))
+            if digest.is_incomplete {
+                // To a peer, an entry that awaits repair counts as missing.
+                return None;
+            }
+            Some((storage_key, digest.hash))
         }));
         read.end = end.filter(is_wanted);
     }

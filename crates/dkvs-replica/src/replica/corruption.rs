@@ -204,7 +204,9 @@ impl<T: Store> Replica<T> {
             .cache
             .insert(key, Stored::placeholder(key, !was_deleted, self.salt).bytes().clone());
         let storage_key = storage_key_of(key);
-        if let Some(len) = len.filter(|_| state.corruption.lens.len() < LENS_MAX) {
+        if let Some(len) = len
+            && state.corruption.lens.len() < LENS_MAX
+        {
             state.corruption.lens.insert(storage_key.clone(), len);
         }
         if listed == RepairStatus::InPlace {
@@ -300,5 +302,8 @@ pub(crate) fn list_key(storage_key: &Bytes) -> Bytes {
 
 /// The record's storage key, if this key of [`Keyspace::Meta`] belongs to the repair list.
 pub(crate) fn listed_storage_key(entry: &Bytes) -> Option<Bytes> {
-    entry.starts_with(PREFIX).then(|| entry.slice(PREFIX.len()..))
+    if !entry.starts_with(PREFIX) {
+        return None;
+    }
+    Some(entry.slice(PREFIX.len()..))
 }

@@ -40,7 +40,9 @@ impl Credit {
 
     /// Returns false, and takes nothing, if there is too little.
     fn pay(&self, steps: usize) -> bool {
-        self.steps.get().checked_sub(steps).map(|left| self.steps.set(left)).is_some()
+        let Some(left) = self.steps.get().checked_sub(steps) else { return false };
+        self.steps.set(left);
+        true
     }
 }
 

@@ -106,7 +106,10 @@ impl Loaded {
     ) -> Vec<Result<Self, StoreError>> {
         let mut len = 0;
         let within_limit = |target| {
-            let found = (len < READ_LEN_MAX).then(|| Self::look_up(contents, target))?;
+            if len >= READ_LEN_MAX {
+                return None;
+            }
+            let found = Self::look_up(contents, target);
             len += found.as_ref().map_or(0, Self::len);
             Some(found)
         };

@@ -248,8 +248,11 @@ impl<T: Store> Replica<T> {
         self.load_hints(Some(target), key).await?;
         let storage_key = hint::storage_key_of(target, key);
         let value = self.state.borrow_mut().hints.cache.committed(&storage_key);
+        if value.is_empty() {
+            return Ok(None);
+        }
         let len = (storage_key.len() + value.len()) as u64;
-        Ok((!value.is_empty()).then(|| (Hint::decode(&value).ok(), len)))
+        Ok(Some((Hint::decode(&value).ok(), len)))
     }
 
     /// Runs `reading` on one of the store's read threads.

@@ -60,7 +60,11 @@ impl<T: Store> Replica<T> {
         let Some(bytes) = self.store.get_now(kind.keyspace(), &storage_key)? else {
             return Some(Bytes::new());
         };
-        kind.schema().verify(&bytes).is_ok().then_some(bytes)
+        if kind.schema().verify(&bytes).is_err() {
+            // The read that waits will find the corruption too, and list it for repair.
+            return None;
+        }
+        Some(bytes)
     }
 
     fn add_to_cache(&self, kind: RecordKind, key: &Bytes, bytes: Bytes) {

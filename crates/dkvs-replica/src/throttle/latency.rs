@@ -120,7 +120,11 @@ impl ClientLatency {
         }
         let factor = if is_late { 2.0 } else { 0.5_f64.powf(evidence) };
         self.slowdown = (self.slowdown * factor).clamp(SLOWDOWN_MIN, SLOWDOWN_MAX);
-        self.crawls_since = (self.slowdown >= CRAWL).then(|| self.crawls_since.unwrap_or(now));
+        if self.slowdown >= CRAWL {
+            self.crawls_since.get_or_insert(now);
+        } else {
+            self.crawls_since = None;
+        }
     }
 }
 

@@ -168,7 +168,11 @@ impl Cache {
     /// The committed version, if the key is [cached](Self::has).
     pub(crate) fn committed_if_here(&mut self, key: &[u8]) -> Option<Bytes> {
         let committed = self.used(key).map(|cell| cell.committed.clone());
-        committed.or_else(|| self.is_complete.then(Bytes::new))
+        if committed.is_none() && self.is_complete {
+            // The store does not have the key either.
+            return Some(Bytes::new());
+        }
+        committed
     }
 
     /// [`Cache::committed_if_here`] for many keys.
@@ -177,14 +181,16 @@ impl Cache {
         // Reads the entries' heads into the CPU's cache. These loads overlap, which those between atomic clones cannot.
         let heads = rows.iter().flatten().map(|&row| self.cache[row].1.committed.first().copied());
         std::hint::black_box(heads.flatten().fold(0, u8::wrapping_add));
-        let mut committed = |row| {
-            let (_, cell) = &mut self.cache[row];
-            cell.is_used = true;
-            cell.committed.clone()
+        let committed = |row: Option<Row>| match row {
+            Some(row) => {
+                let (_, cell) = &mut self.cache[row];
+                cell.is_used = true;
+                Some(cell.committed.clone())
+            }
+            None if self.is_complete => Some(Bytes::new()),
+            None => None,
         };
-        rows.into_iter()
-            .map(|row| row.map(&mut committed).or_else(|| self.is_complete.then(Bytes::new)))
-            .collect()
+        rows.into_iter().map(committed).collect()
     }
 
     /// The commit of the key's newest version; 0 if it was loaded from the store.

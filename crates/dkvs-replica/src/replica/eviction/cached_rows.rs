@@ -152,7 +152,10 @@ fn row_of(storage_key: &[u8], state: &Bytes) -> Option<Bytes> {
 
 /// `None` for a row of the index that is not about an expiry.
 fn expiring(row: &Bytes) -> Option<Bytes> {
-    row.starts_with(&[EXPIRING]).then(|| row.slice(1..))
+    if !row.starts_with(&[EXPIRING]) {
+        return None;
+    }
+    Some(row.slice(1..))
 }
 
 fn is_in(caches: &[Cache], row: &[u8]) -> bool {

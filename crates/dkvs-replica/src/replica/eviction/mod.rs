@@ -94,8 +94,11 @@ impl<T: Store> Replica<T> {
 
     /// `None` if some value of the key does not expire, or it cannot be read.
     async fn key_as_victim(self: &Rc<Self>, name: Bytes) -> Option<Victim> {
-        let stored =
-            self.fetch(&name).await.ok().filter(|stored| !stored.is_incomplete() && !stored.is_deleted())?;
+        let stored = self.fetch(&name).await.ok()?;
+        // An incomplete record may lack a value that never expires, and a deleted one has no live bytes to free.
+        if stored.is_incomplete() || stored.is_deleted() {
+            return None;
+        }
         let entry = stored.entry();
         let expires = last_expiry(&entry.record)?;
         let len = (PARTITION_LEN + name.len() + stored.len()) as u64;

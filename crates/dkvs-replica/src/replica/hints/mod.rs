@@ -142,7 +142,8 @@ impl Hints {
         let this = storage_key_of(target, key);
         for storage_key in self.storage_keys(key) {
             let value = self.cache.newest(&storage_key);
-            let Some(hint) = Hint::decode(&value).ok().filter(|_| !value.is_empty()) else { continue };
+            // The empty value of an absent hint fails to decode, as a corrupt one does.
+            let Ok(hint) = Hint::decode(&value) else { continue };
             all.merge(&hint.record);
             if storage_key == this {
                 own = hint.own;

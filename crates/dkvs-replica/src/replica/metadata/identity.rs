@@ -34,8 +34,11 @@ impl Identity {
     /// Resumes the `stored` identity after a clean shutdown, and otherwise draws a new one. The caller must persist it
     /// at once, or a later run could resume the old one.
     pub(crate) fn new(stored: Option<(u64, u32)>, start: Start, mut random: StdRng) -> Self {
-        let found = stored.filter(|_| start == Start::Clean);
-        let (incarnation, next_epoch) = found.unwrap_or_else(|| (random.next_u64(), 1));
+        let (incarnation, next_epoch) = match stored {
+            Some(stored) if start == Start::Clean => stored,
+            // Only a clean stop saves which epochs are spent. To use one again would give two values the same dot.
+            Some(_) | None => (random.next_u64(), 1),
+        };
         Self { dots: Dots::new(incarnation, next_epoch), random }
     }
 
@@ -58,7 +61,10 @@ impl Identity {
     /// The actor of the next dot on a key, unless that begins a new one.
     pub(crate) fn actor_after(&self, known: &VersionVector, own: Option<Dot>) -> Option<Actor> {
         let next = self.dots.clone().next(known, own)?;
-        (next.actor == own?.actor && next.counter > 1).then_some(next.actor)
+        if next.actor != own?.actor || next.counter <= 1 {
+            return None;
+        }
+        Some(next.actor)
     }
 
     pub(crate) fn stage(&self, batch: &mut Batch) {

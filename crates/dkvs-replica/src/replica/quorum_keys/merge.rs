@@ -104,14 +104,18 @@ impl<T: Store> Replica<T> {
             self.admit_entry(state, key, &entry, options.cause)?;
             self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
             self.drop_expired(&mut entry);
+            // The sender's bytes and digest fit only the very same record. An incomplete one needs a salted digest.
             let is_theirs = is_news && !entry.is_incomplete && entry.record == *theirs;
-            let stored = match encoded.filter(|_| is_theirs) {
-                Some(EncodedRecord { bytes, digest }) => Stored::with_record(&entry, digest, bytes),
-                None => Stored::new(key, &entry, self.salt),
+            let stored = match encoded {
+                Some(EncodedRecord { bytes, digest }) if is_theirs => {
+                    Stored::with_record(&entry, digest, bytes)
+                }
+                Some(_) | None => Stored::new(key, &entry, self.salt),
             };
             self.stage_encoded(state, key, &stored);
             self.credit.earn_for(&entry);
         }
+        // Even if nothing was new, the reply waits: the write that brought it may not be committed yet.
         Ok(Merged { missed, commit: self.require_commit(state, state.quorum_keys.commit_of(key), options) })
     }
 }

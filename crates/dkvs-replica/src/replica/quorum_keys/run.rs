@@ -38,12 +38,12 @@ impl<T: Store> Replica<T> {
     ) -> Result<Option<Run>, StoreError> {
         let began = Instant::now();
         let read = self.pieces.next(self.read(move |contents| read_run(contents, after, until, len))).await?;
+        let Some(ScannedRun { entries, end }) = read else { return Ok(None) };
         // The keys were not in use during the read. That is safe only because a round of tombstone GC takes longer, and
         // any that has begun meanwhile now loses them.
-        let Some(ScannedRun { entries, end }) = read.filter(|_| began.elapsed() < self.config.message_life)
-        else {
+        if began.elapsed() >= self.config.message_life {
             return Ok(None);
-        };
+        }
         let _in_use = entries.iter().map(|entry| self.in_use.begin_passing_on(&entry.key)).collect();
         Ok(Some(Run { entries, end, _in_use }))
     }

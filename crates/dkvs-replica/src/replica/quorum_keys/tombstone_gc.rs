@@ -115,9 +115,9 @@ impl<T: Store> Replica<T> {
                         for (asked, index) in keys.iter().zip(&mut indices) {
                             self.load_with_hints(&asked.key).await?;
                             check()?;
-                            passed.extend(
-                                self.forget_step(from, round, step, asked, long_ago).then_some(index),
-                            );
+                            if self.forget_step(from, round, step, asked, long_ago) {
+                                passed.push(index);
+                            }
                         }
                     }
                 }
@@ -141,6 +141,7 @@ impl<T: Store> Replica<T> {
         let state = &mut *self.state.borrow_mut();
         let stored = state.quorum_keys.newest(key);
         let is_same = stored.fingerprint() == *hash && stored.entry().record.is_deleted(long_ago);
+        // Another record, or a hint, may hold an older value, which would come back once the tombstone is gone.
         if !(stored.is_nothing() || is_same) || state.hints.has(key) {
             return false;
         }
@@ -169,7 +170,10 @@ impl<T: Store> Replica<T> {
             let short = |key| {
                 let target = CacheKey { cache: CacheId::Records(RecordKind::QuorumKey), key };
                 let Ok(Loaded::Entry(bytes)) = Loaded::look_up(contents, &target) else { return None };
-                (bytes.len() <= PREFETCHED_LEN_MAX).then_some((target, bytes))
+                if bytes.len() > PREFETCHED_LEN_MAX {
+                    return None;
+                }
+                Some((target, bytes))
             };
             Ok(missing.into_iter().filter_map(short).collect::<Vec<_>>())
         });

@@ -106,7 +106,11 @@ impl<T: Store> Replica<T> {
     /// The digest of a cached key's newest record, which a put has just [made](Made). `None` if that is incomplete.
     pub fn newest_digest(&self, key: &[u8]) -> Option<EntryHash> {
         let stored = self.state.borrow_mut().quorum_keys.newest(key);
-        (!stored.is_incomplete()).then(|| stored.fingerprint())
+        if stored.is_incomplete() {
+            // Its digest has this server's salt, so no peer may store it.
+            return None;
+        }
+        Some(stored.fingerprint())
     }
 
     pub(in crate::replica) fn make_event(
@@ -122,6 +126,7 @@ impl<T: Store> Replica<T> {
         });
         let identity = &mut state.identity;
         let next_dot = |known: &VersionVector, own| identity.next_dot(known, own);
+        // A value that is rewritten keeps its time, but must not be dated ahead of this server's clock.
         let now = self.clock.tick();
         let hlc = written.map_or(now, |written| written.min(now));
         let made = entry.put(Wanted { op, body, context, expires }, self.config.siblings.max, hlc, next_dot);

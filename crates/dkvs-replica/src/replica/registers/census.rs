@@ -77,7 +77,8 @@ impl Census {
     /// `batch` deletes the note, which goes stale with the first write.
     pub(super) fn open(saved: Option<SavedCensus>, has_registers: bool, batch: &mut Batch) -> Self {
         batch.delete(Keyspace::Meta, Bytes::from_static(NOTE));
-        let position = (has_registers && saved.is_none()).then(|| start_of(Partition::new(0)));
+        let needs_scan = has_registers && saved.is_none();
+        let position = if needs_scan { Some(start_of(Partition::new(0))) } else { None };
         let (counts, occupancy) = match saved {
             Some(saved) => (saved.counts, Occupancy::from_bitmaps(&saved.occupancy)),
             None => (Default::default(), Occupancy::new(has_registers)),
@@ -113,8 +114,12 @@ impl Census {
     /// Notes that a page is being read. Its snapshot must be taken before the next commit ends.
     pub(in crate::replica) fn begin_page(&mut self, kind: RecordKind, after: &Bytes) {
         let is_next = kind == RecordKind::Register && self.position.as_ref() == Some(after);
-        self.in_flight =
-            is_next.then(|| PageInFlight { changes: Vec::new(), written: self.occupancy.watch() });
+        self.in_flight = if is_next {
+            Some(PageInFlight { changes: Vec::new(), written: self.occupancy.watch() })
+        } else {
+            // The Merkle rebuild reads this page for itself.
+            None
+        };
     }
 
     /// Moves the scan beyond these unreadable partitions, if it has run into them.

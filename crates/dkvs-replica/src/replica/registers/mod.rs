@@ -125,8 +125,10 @@ impl Registers {
         let mut note = match saved.note {
             Ok(Some(note)) => note,
             Ok(None) if !saved.has_states => VoteNote { recoveries: Some(0), ..VoteNote::default() },
+            // The note has the promises, and a disk that has forgotten them must not vote.
             Ok(None) | Err(_) => lost(),
         };
+        // This may be the copy of a running server's disk, which lacks the votes that were cast after it.
         if start == Start::Unclean && !config.is_original && note.trust == Trust::Proven {
             note.trust = Trust::Unproven;
         }
@@ -156,7 +158,7 @@ impl Registers {
             recoveries: note.recoveries,
             counter: note.counter,
             counter_min: note.counter,
-            counter_found: (start != Start::New).then_some(note.counter),
+            counter_found: if start == Start::New { None } else { Some(note.counter) },
             witnesses: BTreeSet::new(),
             heard: note.heard.into_iter().collect(),
             cached_rows: None,
@@ -268,8 +270,15 @@ impl VoteEffects {
         };
         self.totals.replace(share(was, &before), share(is, &after));
         let gain = i64::from(is.is_some_and(is_counted)) - i64::from(was.is_some_and(is_counted));
-        self.counts.extend((gain != 0).then(|| (storage_key.clone(), gain)));
-        let change = (!is_rewritten).then(|| digest(&storage_key, was) ^ digest(&storage_key, is));
+        if gain != 0 {
+            self.counts.push((storage_key.clone(), gain));
+        }
+        let change = if is_rewritten {
+            // The leaf may not have counted `was`, so it is rebuilt.
+            None
+        } else {
+            Some(digest(&storage_key, was) ^ digest(&storage_key, is))
+        };
         self.leaves.push(LeafChange { storage_key: storage_key.clone(), change });
         let was_due = indexed(&storage_key, was);
         let is_due = indexed(&storage_key, is);

@@ -114,7 +114,9 @@ impl BadDiskRun {
             let stored = Stored::read(bytes).unwrap();
             totals.replace(Totals::default(), Totals::of(&storage_key, &stored));
             leaves.add(partition_at(&storage_key), stored.fingerprint());
-            tombstones.extend(stored.is_deleted().then_some(storage_key));
+            if stored.is_deleted() {
+                tombstones.push(storage_key);
+            }
         }
         let all = PartitionSet::of(|_| true);
         let (seed, sum) = (self.seed, leaves.sum(Node::ROOT, &all));

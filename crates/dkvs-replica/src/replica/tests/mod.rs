@@ -78,7 +78,11 @@ impl Drop for Life {
 pub(crate) fn flip_record(disk: &Disk, key: &[u8]) -> bool {
     let storage_key = (Keyspace::Records, crate::disk::storage_key_of(key));
     let mut platter = disk.lock();
-    platter.visible.contains_key(&storage_key).then(|| platter.flip(&storage_key)).is_some()
+    let has_record = platter.visible.contains_key(&storage_key);
+    if has_record {
+        platter.flip(&storage_key);
+    }
+    has_record
 }
 
 pub(crate) async fn open(disk: &Disk) -> Life {

@@ -24,7 +24,7 @@ use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use dkvs_proto::message::pages::Delta;
-use dkvs_proto::page::{Descriptor, Page, PageId, total_len};
+use dkvs_proto::page::{Page, PageId, total_len};
 use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Batch, Keyspace, Store, StoreError};
 
@@ -140,8 +140,9 @@ impl<T: Store> Replica<T> {
                 batch.put(Keyspace::RegistersDue, sized_row(name, size_class(is)), Bytes::new());
             }
         }
-        let is_needed = |is: Descriptor| was.is_none_or(|was| was.root != is.root);
-        if let Some(delta) = delta.filter(|_| is.is_some_and(is_needed)) {
+        // If the root stays the same, all of its pages are here already.
+        let has_new_root = is.is_some_and(|is| was.is_none_or(|was| was.root != is.root));
+        if has_new_root && let Some(delta) = delta {
             self.stage_pages(state, name, &delta.pages);
             state.registers.pages.cache.insert(&delta.pages);
         }

@@ -60,7 +60,11 @@ impl<T: Store> Replica<T> {
         let read = |id| verified(id, self.store.get_now(Keyspace::Pages, &keys.key(id))??);
         let source = LimitedSource::new(&cache, &read, len_max);
         let result = work(&source);
-        source.is_complete.get().then_some(result)
+        if !source.is_complete.get() {
+            // The work has missed a page, so its result does not count.
+            return None;
+        }
+        Some(result)
     }
 
     /// Runs `work` on a thread that may wait for the disk. It gets no more pages beyond `len_max` bytes.

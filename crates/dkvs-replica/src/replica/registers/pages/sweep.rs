@@ -88,7 +88,10 @@ impl Marks {
             Some(KeptAs::New) => self.kept.insert(id, KeptAs::Pinned),
             Some(KeptAs::Reachable | KeptAs::Pinned) => return false,
         };
-        self.open.extend((id.level() > 0).then_some(id));
+        // Leaves have no children to mark.
+        if id.level() > 0 {
+            self.open.push(id);
+        }
         true
     }
 
