@@ -156,5 +156,8 @@ pub(crate) fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
 /// The bytes before the checksum at their end; `None` if it is wrong.
 pub(crate) fn checked(bytes: &[u8]) -> Option<&[u8]> {
     let (bytes, checksum) = bytes.split_last_chunk()?;
-    (xxh3_64(bytes).to_le_bytes() == *checksum).then_some(bytes)
+    if xxh3_64(bytes).to_le_bytes() != *checksum {
+        return None;
+    }
+    Some(bytes)
 }

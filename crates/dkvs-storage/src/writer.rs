@@ -96,7 +96,7 @@ impl Writer {
         throttle: Throttle,
     ) -> Self {
         Self {
-            first_commit: (segment.len() > EMPTY_LEN).then(Instant::now),
+            first_commit: if segment.len() > EMPTY_LEN { Some(Instant::now()) } else { None },
             followed: segment.len(),
             segment,
             unflushed,

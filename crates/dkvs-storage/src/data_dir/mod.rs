@@ -158,9 +158,12 @@ impl DataDir {
 
     /// Opens the store if it has format 1. It has to be copied to a new one: see [`DataDir::begin_staging`].
     pub fn legacy_store(&self) -> Result<Option<LegacyStore>, DataDirError> {
+        if !self.is_legacy {
+            return Ok(None);
+        }
         // Even a copied marker shows that no crash has torn the files.
-        let open = || Ok(LegacyStore::open(&self.store_path(), exists(&self.path.join(CLEAN))?)?);
-        self.is_legacy.then(open).transpose()
+        let is_stopped = exists(&self.path.join(CLEAN))?;
+        Ok(Some(LegacyStore::open(&self.store_path(), is_stopped)?))
     }
 
     /// Stages a migrated copy of a store of format 2 or 3, and returns its path. To open the store itself would

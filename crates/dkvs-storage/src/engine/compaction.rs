@@ -183,11 +183,13 @@ impl<'a> Compactor<'a> {
         let len: u64 = inputs.iter().map(|table| table.len).sum();
         let mut cursor = MergeCursor::new(inputs, &[])?;
         while let Some((entry, _)) = cursor.next()? {
+            // A removal must stay while an older table may have a value for it to hide.
             if entry.kind != EntryKind::Removal || has_older {
                 output.add(entry)?;
             }
             if entry.kind == EntryKind::Lost {
                 let key = entry.key.to_vec();
+                // The block may be readable again later. To merge it now would lose a value that nothing has replaced.
                 if let Some(table) = cursor.unreadable_table()
                     && !has_key(newer, &key)?
                 {
@@ -238,6 +240,7 @@ fn choose(
     let tables = &version.tables[..version.tables.len() - taken];
     let disk_bytes = version.disk_bytes();
     let is_major_due = disk_bytes >= live + garbage_max || skipped >= SKIPS_PER_MERGE * (disk_bytes + SLACK);
+    // A major compaction takes all tables, and needs space for its output before it frees them.
     if is_major_due
         && taken == 0
         && !tables.is_empty()

@@ -57,6 +57,7 @@ impl Engine {
                 let tree = tree_of(keyspace, key);
                 let may_have = |hash| self.trees[tree].version().may_have(key, hash);
                 if value.is_none() && !may_have(KeyHash::of(key)) {
+                    // No table has a value for this removal to hide.
                     continue;
                 }
                 // Compactions count the garbage in trees anew, so a sample will do. Nothing corrects that of blob

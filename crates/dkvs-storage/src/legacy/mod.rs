@@ -83,8 +83,9 @@ impl LegacyStore {
             }
             LegacyLayout::open(&engine, memtable, &[Keyspace::Records, Keyspace::Meta, Keyspace::Hints])
         };
-        let first = names.iter().any(|name| is_first(&name)).then(open_first).transpose()?;
-        let second = has_second.then(open_second).transpose()?;
+        let has_first = names.iter().any(|name| is_first(&name));
+        let first = if has_first { Some(open_first()?) } else { None };
+        let second = if has_second { Some(open_second()?) } else { None };
         if first.is_none() && second.is_none() {
             return Err(StoreError::corrupt("opening", dir, "its files are gone"));
         }

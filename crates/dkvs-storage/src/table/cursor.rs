@@ -113,7 +113,7 @@ impl MergeCursor {
     /// The table of the entry that was returned last, if the entry's block could not be read.
     pub(crate) fn unreadable_table(&self) -> Option<&Table> {
         let cursor = &self.cursors[*self.current.first()?];
-        cursor.is_salvaged.then_some(&*cursor.table)
+        if cursor.is_salvaged { Some(&*cursor.table) } else { None }
     }
 }
 

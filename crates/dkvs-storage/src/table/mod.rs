@@ -125,8 +125,11 @@ impl Table {
     /// The section that may have a key, and its index.
     fn candidate(&self, key: &[u8], hash: KeyHash, wait: Wait) -> Result<Option<(usize, Index)>, StoreError> {
         let Some(section) = self.footer.section_of(key) else { return Ok(None) };
-        let look = |index: &Index| index.may_have(hash).then(|| (section, index.clone()));
-        self.indexes[section].get(look).map_or_else(|| Ok(look(&self.read_index(section, wait)?)), Ok)
+        let look = |index: &Index| if index.may_have(hash) { Some((section, index.clone())) } else { None };
+        match self.indexes[section].get(look) {
+            Some(found) => Ok(found),
+            None => Ok(look(&self.read_index(section, wait)?)),
+        }
     }
 
     fn index(&self, section: usize) -> Result<Index, StoreError> {

@@ -118,5 +118,8 @@ fn decode_body(mut body: Bytes) -> Option<Batch> {
             batch.delete(keyspace, key);
         }
     }
-    (body[..] == [END]).then_some(batch)
+    if body[..] != [END] {
+        return None;
+    }
+    Some(batch)
 }
