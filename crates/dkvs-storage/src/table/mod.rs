@@ -32,6 +32,8 @@ pub(crate) mod file;
 
 pub(crate) mod writer;
 
+mod part_writer;
+
 pub(crate) mod cursor;
 
 mod varint;

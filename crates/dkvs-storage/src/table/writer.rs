@@ -1,17 +1,24 @@
-//! Writes a table.
+//! Writes a [table](super) in one pass over its sorted entries.
+//!
+//! Entries fill a block, and blocks fill a section, which ends with its index. A section's key list stands in for its
+//! blocks and its index if these are corrupt, so it must not share a disk sector with them. It is therefore held back,
+//! and written after the next section:
+//!
+//! ```text
+//!   blocks 0 | index 0 | blocks 1 | index 1 | key list 0 | zeros | key list 1 | footer | the footer's offset
+//! ```
 
-use std::io::{self, Write};
 use std::mem::take;
 use std::sync::Arc;
 
 use super::block::BlockEntry;
-use super::file::{Extent, TableFile, checksum};
+use super::file::TableFile;
 use super::footer::{Footer, Section};
 use super::index::{IndexBuilder, separator};
 use super::key_list::KeyListBuilder;
+use super::part_writer::PartWriter;
 use super::{Table, common_prefix_len};
 use crate::StoreError;
-use crate::file_system::{Access, File};
 
 /// A block ends at this many bytes or entries. A get reads and searches all of it.
 const BLOCK_LEN: usize = 3_840;
@@ -24,157 +31,138 @@ const SECTION_ENTRIES: usize = 4_096;
 /// A disk loses this much at a time.
 pub(super) const SECTOR_LEN: u64 = 4 << 10;
 
-const WRITE_LEN: usize = 256 << 10;
-
-/// A long table is synced in steps, so that no sync of the WAL queues behind all of it.
-const SYNC_LEN: u64 = 1 << 20;
-
 /// If it is dropped, the file is removed.
 pub(crate) struct TableWriter {
-    output: Output,
+    /// Its open part is the open block.
+    output: PartWriter,
+    /// Lists all sections so far. The open one is the last.
     footer: Footer,
-    index: IndexBuilder,
-    key_list: KeyListBuilder,
-    /// That of the last section that has ended. It waits for the next one, which puts it far from its blocks.
-    earlier_key_list: Vec<u8>,
+    section: OpenSection,
+    /// The key list of the last section that has ended.
+    held_key_list: Vec<u8>,
     last_key: Vec<u8>,
+    /// The entries in the open block.
     block_entries: usize,
-    section_entries: usize,
 }
 
-/// Appends parts to the file.
-struct Output {
-    descriptor: Box<dyn File>,
-    file: TableFile,
-    buffer: Vec<u8>,
-    /// Where the unfinished part begins in the buffer.
-    part_start: usize,
-    written: u64,
-    synced: u64,
+/// The section that takes the next entry.
+#[derive(Default)]
+struct OpenSection {
+    /// Where its first block begins in the file.
+    offset: u64,
+    entries: usize,
+    index: IndexBuilder,
+    key_list: KeyListBuilder,
 }
 
 impl TableWriter {
     pub(crate) fn create(file: TableFile) -> Result<Self, StoreError> {
-        let created = file.fs().open(&file.path, Access::CreateNew);
-        let descriptor = created.map_err(|e| StoreError::io("create", &file.path, e))?;
         Ok(Self {
-            output: Output { descriptor, file, buffer: Vec::new(), part_start: 0, written: 0, synced: 0 },
+            output: PartWriter::create(file)?,
             footer: Footer::default(),
-            index: IndexBuilder::default(),
-            key_list: KeyListBuilder::default(),
-            earlier_key_list: Vec::new(),
+            section: OpenSection::default(),
+            held_key_list: Vec::new(),
             last_key: Vec::new(),
             block_entries: 0,
-            section_entries: 0,
         })
     }
 
     /// Adds an entry whose key sorts after all earlier ones.
     pub(crate) fn add(&mut self, entry: BlockEntry<'_>) -> Result<(), StoreError> {
-        let BlockEntry { key, kind, value } = entry;
-        let mut shared = common_prefix_len(&self.last_key, key);
-        if self.last_key.get(shared) >= key.get(shared) {
+        let mut shared_len = common_prefix_len(&self.last_key, entry.key);
+        // The first byte that differs decides the order. A key that ends there sorts first, as `None` does.
+        if self.last_key.get(shared_len) >= entry.key.get(shared_len) {
             return Err(StoreError::corrupt("writing", &self.output.file.path, "its keys are not in order"));
         }
-        key.clone_into(&mut self.last_key);
-        if self.section_entries == 0 {
-            self.footer.sections.push(Section::new(separator(key, shared), self.len()));
-            shared = 0;
+        if self.section.entries == 0 {
+            self.begin_section(separator(entry.key, shared_len));
+            // A section is read without the one before, so its first key cannot borrow a prefix from there.
+            shared_len = 0;
         }
-        self.index.add(key, shared, kind);
-        self.key_list.add(key, shared, kind);
-        entry.encode(&mut self.output.buffer);
-        self.footer.weight += BlockEntry::weight(key.len(), value.len());
-        self.block_entries += 1;
-        self.section_entries += 1;
-        if self.output.part().len() < BLOCK_LEN && self.block_entries < BLOCK_ENTRIES {
+        self.add_to_block(entry, shared_len);
+        if !self.is_block_full() {
             return Ok(());
         }
+
         self.end_block();
         // Even at a low priority, a thread keeps its core for milliseconds while a request's thread waits.
         std::thread::yield_now();
-        let section_start = self.footer.sections.last().map_or(0, |section| section.offset);
-        if self.section_entries >= SECTION_ENTRIES || self.len() - section_start >= SECTION_LEN {
+        if self.is_section_full() {
             self.end_section();
         }
-        if self.output.buffer.len() >= WRITE_LEN { self.output.write(SYNC_LEN) } else { Ok(()) }
+        self.output.write_if_full()
     }
 
     /// The bytes so far.
     pub(crate) fn len(&self) -> u64 {
-        self.output.written + self.output.buffer.len() as u64
+        self.output.len()
     }
 
-    /// Makes the table durable, but not its name. `None` if it has no entry.
+    /// Syncs the table's file, but not its directory. `None` if it has no entry.
     pub(crate) fn finish(mut self) -> Result<Option<Arc<Table>>, StoreError> {
         if self.block_entries > 0 {
             self.end_block();
         }
-        if self.section_entries > 0 {
+        if self.section.entries > 0 {
             self.end_section();
         }
-        let padding = self.len()..self.len().next_multiple_of(SECTOR_LEN);
-        let Self { mut output, mut footer, earlier_key_list, .. } = self;
-        let Some(last) = footer.sections.last_mut() else { return Ok(None) };
-        output.buffer.extend(padding.map(|_| 0));
-        last.key_list = output.add_part(&earlier_key_list);
+        let Self { mut output, mut footer, held_key_list, .. } = self;
+        let Some(last_section) = footer.sections.last_mut() else { return Ok(None) };
+
+        // No further section keeps the last key list apart from its blocks, so it begins in a new sector.
+        let next_sector = output.len().next_multiple_of(SECTOR_LEN);
+        output.pad(next_sector - output.len());
+        last_section.key_list = output.add_part(&held_key_list);
+
         let footer_offset = output.add_part(&footer.encode()).offset;
-        output.buffer.extend(footer_offset.to_le_bytes());
-        output.write(0)?;
-        Ok(Some(Table::new(output.file, output.written, footer.finish())))
+        output.finish(&footer_offset.to_le_bytes())?;
+        let len = output.len();
+        Ok(Some(Table::new(output.file, len, footer.finish())))
+    }
+
+    fn begin_section(&mut self, separator: &[u8]) {
+        self.section.offset = self.len();
+        self.footer.sections.push(Section::new(separator, self.section.offset));
+    }
+
+    /// The first `shared_len` bytes of the entry's key are those of the key before it in the section.
+    fn add_to_block(&mut self, entry: BlockEntry<'_>, shared_len: usize) {
+        let BlockEntry { key, kind, value } = entry;
+        self.output.extend_part(|block| entry.encode(block));
+        self.block_entries += 1;
+        self.section.index.add(key, shared_len, kind);
+        self.section.key_list.add(key, shared_len, kind);
+        self.section.entries += 1;
+        self.footer.weight += BlockEntry::weight(key.len(), value.len());
+        key.clone_into(&mut self.last_key);
+    }
+
+    fn is_block_full(&self) -> bool {
+        self.output.open_part().len() >= BLOCK_LEN || self.block_entries >= BLOCK_ENTRIES
     }
 
     fn end_block(&mut self) {
         let len = self.output.end_part().len;
-        self.index.end_block(len);
-        self.key_list.end_block(len);
+        self.section.index.end_block(len);
+        self.section.key_list.end_block(len);
         self.block_entries = 0;
     }
 
+    fn is_section_full(&self) -> bool {
+        self.section.entries >= SECTION_ENTRIES || self.len() - self.section.offset >= SECTION_LEN
+    }
+
+    /// Writes this section's index and the previous section's key list, and holds this section's key list back.
     fn end_section(&mut self) {
-        let (section, earlier) = self.footer.sections.split_last_mut().expect("a section has begun");
-        section.index = self.output.add_part(&take(&mut self.index).finish());
-        if let Some(before) = earlier.last_mut() {
-            // A short last section is no distance.
-            let padding = section.index.offset..section.offset + SECTOR_LEN;
-            self.output.buffer.extend(padding.map(|_| 0));
-            before.key_list = self.output.add_part(&self.earlier_key_list);
+        let OpenSection { offset, index, key_list, .. } = take(&mut self.section);
+        let blocks_len = self.len() - offset;
+        let (section, earlier_sections) = self.footer.sections.split_last_mut().expect("a section has begun");
+        section.index = self.output.add_part(&index.finish());
+        if let Some(previous) = earlier_sections.last_mut() {
+            // Pad a short section, so that one lost sector cannot destroy both the previous section and its key list.
+            self.output.pad(SECTOR_LEN.saturating_sub(blocks_len));
+            previous.key_list = self.output.add_part(&self.held_key_list);
         }
-        self.earlier_key_list = take(&mut self.key_list).finish();
-        self.section_entries = 0;
-    }
-}
-
-impl Output {
-    fn part(&self) -> &[u8] {
-        &self.buffer[self.part_start..]
-    }
-
-    fn add_part(&mut self, part: &[u8]) -> Extent {
-        self.part_start = self.buffer.len();
-        self.buffer.extend_from_slice(part);
-        self.end_part()
-    }
-
-    fn end_part(&mut self) -> Extent {
-        let offset = self.written + self.part_start as u64;
-        self.buffer.extend(checksum(self.file.id, offset, self.part()));
-        let len = self.part().len();
-        self.part_start = self.buffer.len();
-        Extent { offset, len }
-    }
-
-    /// Empties the buffer, between two parts. Syncs if more than `unsynced_max` bytes wait for that.
-    fn write(&mut self, unsynced_max: u64) -> Result<(), StoreError> {
-        let failed = |error: io::Error| StoreError::io("write", &self.file.path, error);
-        self.descriptor.write_all(&self.buffer).map_err(failed)?;
-        self.written += self.buffer.len() as u64;
-        self.buffer.clear();
-        self.part_start = 0;
-        if self.written - self.synced > unsynced_max {
-            self.descriptor.sync_data().map_err(failed)?;
-            self.synced = self.written;
-        }
-        Ok(())
+        self.held_key_list = key_list.finish();
     }
 }
