@@ -46,7 +46,7 @@ use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::throttle::PIECE_LEN;
-use dkvs_replica::{Replica, ReplicaError, WriteOptions};
+use dkvs_replica::{PerKind, Replica, ReplicaError, WriteOptions};
 use tokio::time::Instant;
 
 use self::role::permit;
@@ -58,7 +58,6 @@ use crate::requests::coordinator::Coordinator;
 use crate::requests::key::{check_item, check_key, check_range};
 use crate::requests::register::Registers;
 use crate::requests::watch::Watches;
-use crate::shared::kind::PerKind;
 use crate::shared::owners::{Owners, without_digests};
 use crate::shared::peers::far::fetches_records;
 

@@ -10,11 +10,10 @@ use dkvs_proto::message::pages::{LARGEST_MAX, ReadPages, WritePages};
 use dkvs_proto::message::register::{Outcome, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
-use dkvs_replica::ReplicaError;
+use dkvs_replica::{RecordKind, ReplicaError};
 
 use super::{Dispatcher, answer};
 use crate::requests::client_reply::ClientReply;
-use crate::shared::kind::RecordKind;
 
 impl Dispatcher {
     pub(super) fn register(self: &Rc<Self>, from: ServerIndex, ask: RegisterAsk, reply: Responder) {

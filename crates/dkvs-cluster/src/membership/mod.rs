@@ -48,9 +48,9 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{ClusterReport, MemberState};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::view::{Standing, ViewReport, VoteAnswer};
-use dkvs_replica::ReplicaError;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::Views;
+use dkvs_replica::{PerKind, RecordKind, ReplicaError};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -58,7 +58,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::metrics::MembershipMetrics;
-use crate::shared::kind::{PerKind, RecordKind};
+use crate::shared::kind::{is_known_on, is_trusted_in};
 use crate::shared::owners::Owners;
 
 /// How often to check for an upgrade or an empty disk.
@@ -208,10 +208,10 @@ impl Membership {
         let replica = &self.owners.replica;
         let [old, new] = peers.ring.layouts() else { return ChangeProgress { is_done: true, left: 0 } };
         let is_moved = |kind: &RecordKind| {
-            kind.is_known_on(&peers.ring) && !(*kind == RecordKind::Register && self.is_left_out())
+            is_known_on(*kind, &peers.ring) && !(*kind == RecordKind::Register && self.is_left_out())
         };
         let kinds: Vec<_> = RecordKind::ALL.into_iter().filter(is_moved).collect();
-        let lacks_vote = kinds.iter().any(|kind| !kind.is_trusted_in(replica));
+        let lacks_vote = kinds.iter().any(|kind| !is_trusted_in(*kind, replica));
         if !old.has(peers.me) {
             return ChangeProgress { is_done: !lacks_vote, left: 0 };
         }

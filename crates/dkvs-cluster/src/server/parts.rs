@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dkvs_core::tombstone_gc::message_life;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::{Seat, Views};
-use dkvs_replica::{Clock, Replica, cleanup, expiry, merkle_rebuild, scrub};
+use dkvs_replica::{Clock, PerKind, RecordKind, Replica, cleanup, expiry, merkle_rebuild, scrub};
 use dkvs_storage::Start;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -36,7 +36,7 @@ use crate::shared::cluster_clock;
 use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::datacenters::lag::Lags;
 use crate::shared::exclusion::Exclusion;
-use crate::shared::kind::{PerKind, RecordKind};
+use crate::shared::kind::is_known_on;
 use crate::shared::owners::Owners;
 use crate::shared::peers::Peers;
 
@@ -315,7 +315,7 @@ impl ServerParts {
 /// Starts a task for each kind of record and each peer.
 fn start_anti_entropy(dispatcher: &Dispatcher, tasks: &mut JoinSet<()>) {
     let owners = &dispatcher.owners;
-    for kind in RecordKind::ALL.into_iter().filter(|kind| kind.is_known_on(&owners.peers.ring)) {
+    for kind in RecordKind::ALL.into_iter().filter(|kind| is_known_on(*kind, &owners.peers.ring)) {
         let near = Rc::new(Mutex::new(()));
         let far = Rc::new(Mutex::new(()));
         for server in owners.peers.others() {

@@ -17,7 +17,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use super::runs::Pushed;
 use super::transfer::Differences;
 use super::{AntiEntropyRound, DISTANT_AT_ONCE, Halt, partition_of, unexpected};
-use crate::shared::kind::Repair;
+use crate::shared::kind::{Repair, repair_of};
 
 /// Merkle node hashes per message.
 const NODES_MAX: usize = 1_024;
@@ -94,7 +94,7 @@ impl AntiEntropyRound<'_> {
                 at_peer: theirs.into_iter().collect(),
                 held: &ours,
             };
-            match self.kind.repair() {
+            match repair_of(self.kind) {
                 Repair::Repropose => self.repropose_all(&differences).await?,
                 Repair::Merge => {
                     match self.push_runs(&differences, after.clone(), &last, until).await? {

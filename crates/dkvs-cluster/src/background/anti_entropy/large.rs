@@ -17,11 +17,10 @@ use dkvs_core::membership::features::ITEMS_PROTOCOL;
 use dkvs_core::merkle::{EntryHash, LEAF_LEVEL, Node};
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
-use dkvs_replica::{HashSum, partition_at};
+use dkvs_replica::{HashSum, RecordKind, partition_at};
 use tokio::time::Instant;
 
 use super::{AntiEntropyRound, Halt, unexpected};
-use crate::shared::kind::RecordKind;
 
 /// So a pair spends at most a hundredth of its time on a partition that differs only by writes in flight.
 const REST_PER_COMPARISON: u32 = 100;

@@ -51,6 +51,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
+use dkvs_replica::RecordKind;
 use dkvs_replica::anti_entropy::{AntiEntropy, Pair};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -60,7 +61,7 @@ use self::large::Rests;
 use self::transfer::RECORD_LEN;
 use crate::requests::register::Registers;
 use crate::shared::datacenters::turns::Turns;
-use crate::shared::kind::RecordKind;
+use crate::shared::kind::comparison;
 use crate::shared::owners::Owners;
 use crate::shared::peers::{CAPACITY_PAUSE, Transfer, another_question};
 
@@ -151,7 +152,7 @@ impl AntiEntropyRound<'_> {
         let work_max = if self.pair.is_far { self.owners.call_max } else { COMPARE_MAX };
         let transfer = Transfer { to: self.server, len: hashes * HASH_LEN, work_max };
         let asked = || async {
-            let ask = self.kind.comparison(compare.clone());
+            let ask = comparison(self.kind, compare.clone());
             let call = async |deadline| self.owners.peers.ask(self.server, ask, deadline).await;
             let answer = self.owners.peers.transfer(transfer, call).await?;
             let ReplicaAnswer::Repair(answer) = answer else { return Err(another_question()) };

@@ -7,12 +7,12 @@
 use dkvs_core::merkle::{LEAF_LEVEL, Node, PartitionSet};
 use dkvs_core::ring::position::{PARTITIONS, Partition};
 use dkvs_proto::message::repair::Compare;
+use dkvs_replica::RecordKind;
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
 use super::{AntiEntropyRound, CONFIRM_PAUSE, DISTANT_AT_ONCE, Halt, partition_of};
 use crate::shared::datacenters::turns::Turn;
-use crate::shared::kind::RecordKind;
 
 /// Nearby differing partitions are compared as one run of at most `RUN_MAX`. A run may bridge a gap of a few equal
 /// partitions, which are often empty.
@@ -91,7 +91,7 @@ impl AntiEntropyRound<'_> {
     /// The most equal partitions between two that differ in one run.
     fn gap_max(&self) -> u16 {
         let ring = &self.owners.peers.ring;
-        let totals = self.kind.totals(&self.owners.replica);
+        let totals = self.owners.replica.totals_of(self.kind);
         let owned = (PARTITIONS * ring.copies() / ring.servers().len()) as u64;
         let gap = u16::try_from(DISTANT_GAP_KEYS * owned / (totals.keys + totals.tombstones + 1))
             .unwrap_or(u16::MAX);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::repair::Compare;
+use dkvs_replica::RecordKind;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,7 +17,7 @@ use super::round::RoundEnd;
 use super::{AntiEntropyRound, Unwanted};
 use crate::requests::register::Registers;
 use crate::shared::datacenters::turns::Turns;
-use crate::shared::kind::RecordKind;
+use crate::shared::kind::is_trusted_in;
 use crate::shared::owners::Owners;
 
 /// Delay before the next round, after a failed one and after one that repaired something.
@@ -75,7 +76,7 @@ impl AntiEntropySchedule {
         loop {
             let mut pause = until_turn();
             extra_round.is_done.set(!needs_extra_round);
-            if !kind.is_trusted_in(&owners.replica) {
+            if !is_trusted_in(kind, &owners.replica) {
                 pause = RETRY;
             } else if (needs_extra_round || starts_periodic_rounds) && peers.is_up(server) {
                 // Boxed, because each peer has such a task, and most of them sleep.

@@ -11,10 +11,9 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::Entry;
 use dkvs_proto::record;
-use dkvs_replica::{Hint, ReplicaError, TOO_MANY_VERSIONS, Target, WriteOptions};
+use dkvs_replica::{Hint, RecordKind, ReplicaError, TOO_MANY_VERSIONS, Target, WriteOptions};
 use tokio::time::{Instant, sleep};
 
-use crate::shared::kind::RecordKind;
 use crate::shared::owners::Owners;
 use crate::shared::peers::{CAPACITY_PAUSE, Transfer};
 

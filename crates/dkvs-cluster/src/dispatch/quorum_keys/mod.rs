@@ -19,13 +19,12 @@ use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_proto::record;
-use dkvs_replica::{ReplicaError, Stored};
+use dkvs_replica::{RecordKind, ReplicaError, Stored};
 
 use super::{Dispatcher, answer};
 use crate::background::tombstone_gc::take_step;
 use crate::requests::client_reply::ClientReply;
 use crate::requests::key::check_key;
-use crate::shared::kind::RecordKind;
 
 impl Dispatcher {
     pub(super) fn get(&self, get: Get, scoped: Scoped, lease: Lease, reply: ClientReply) {

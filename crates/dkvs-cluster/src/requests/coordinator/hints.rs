@@ -6,13 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
-use dkvs_replica::{ReplicaError, WriteOptions, read_record};
+use dkvs_replica::{RecordKind, ReplicaError, WriteOptions, read_record};
 use dkvs_storage::StoreError;
 use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::Coordinator;
-use crate::shared::kind::RecordKind;
 
 const HINT_RETRY: Duration = Duration::from_secs(1);
 

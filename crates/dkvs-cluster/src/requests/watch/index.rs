@@ -5,11 +5,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_replica::CommitObserver;
+use dkvs_replica::{CommitObserver, PerKind, RecordKind};
 use dkvs_storage::Keyspace;
 use tokio::sync::Notify;
-
-use crate::shared::kind::{PerKind, RecordKind};
 
 #[derive(Default)]
 pub(super) struct Index {

@@ -11,9 +11,9 @@ use std::time::Duration;
 use dkvs_core::membership::failure_detector::{CallEnd, News, Reason, View};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::CallError;
+use dkvs_replica::RecordKind;
 
 use super::{Peers, neighbors};
-use crate::shared::kind::RecordKind;
 
 impl Peers {
     pub(crate) fn is_up(&self, server: ServerIndex) -> bool {

@@ -27,7 +27,7 @@ use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
-use dkvs_replica::Target;
+use dkvs_replica::{PerKind, RecordKind, Target};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -40,7 +40,6 @@ pub(crate) use self::transfer::Transfer;
 use self::window::Window;
 use crate::shared::deadline::CallDeadline;
 use crate::shared::exclusion::Exclusion;
-use crate::shared::kind::{PerKind, RecordKind};
 
 /// A call with a long message may take so many round trips: to announce it, to connect, to shake hands, and two for TCP
 /// to gain speed.

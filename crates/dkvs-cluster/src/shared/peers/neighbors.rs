@@ -7,10 +7,10 @@ use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
 use dkvs_core::membership::neighbors::{are_neighbors, turns};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_replica::RecordKind;
 use tokio::sync::SemaphorePermit;
 
 use super::Peers;
-use crate::shared::kind::RecordKind;
 
 /// Work that needs all servers asks so many at once, beside the neighbors. All may start at the same moment.
 pub(super) const VISITS_MAX: usize = 8;
