@@ -144,13 +144,15 @@ describe('arguments', () => {
 });
 
 describe('connections', () => {
-  story('a burst shares 64 connections, and one listener of its signal', async t => {
+  story('a burst shares 64 connections, and one listener of its signal, which it then removes', async t => {
     const { url, sockets } = await mock(t);
     const client = connect(t, url);
     const { signal } = new AbortController();
-    await Promise.all(times(500, () => client.get('k', { signal })));
+    const burst = Promise.all(times(500, () => client.get('k', { signal })));
+    assert.equal(getEventListeners(signal, 'abort').length, 1);
+    await burst;
     assert.ok(sockets.length <= 64, `${sockets.length} connections`);
-    assert.ok(getEventListeners(signal, 'abort').length <= 1);
+    assert.equal(getEventListeners(signal, 'abort').length, 0);
   });
 
   story('a write that gets no connection goes to the next server', async t => {

@@ -12,10 +12,8 @@ export const isAborted = (signals: AbortSignal[]): boolean => signals.some(signa
 
 /** Calls back when one of the signals aborts from now on. Returns the function that unsubscribes. */
 export function onAbort(signals: AbortSignal[], callback: () => void): () => void {
-  for (const signal of signals) callbacksOf(signal).add(callback);
-  return () => {
-    for (const signal of signals) callbacksOf(signal).delete(callback);
-  };
+  const subscriptions = signals.map(signal => subscribe(signal, callback));
+  return () => subscriptions.forEach(unsubscribe => unsubscribe());
 }
 
 /** Calls back once: after the time, or when a signal aborts. Returns the function that cancels this. */
@@ -45,11 +43,17 @@ export async function pollSockets(): Promise<void> {
   await immediate();
 }
 
-function callbacksOf(signal: AbortSignal): Set<() => void> {
-  const known = callbacksBySignal.get(signal);
-  if (known) return known;
-  const callbacks = new Set<() => void>();
-  callbacksBySignal.set(signal, callbacks);
-  signal.addEventListener('abort', () => callbacks.forEach(callback => callback()), { once: true });
-  return callbacks;
+function subscribe(signal: AbortSignal, callback: () => void): () => void {
+  const callbacks = callbacksBySignal.get(signal) ?? new Set();
+  if (callbacks.size === 0) signal.addEventListener('abort', notify);
+  callbacksBySignal.set(signal, callbacks.add(callback));
+  return () => {
+    callbacks.delete(callback);
+    // Node.js does not collect a signal of `AbortSignal.any` or `AbortSignal.timeout` while it has a listener.
+    if (callbacks.size === 0) signal.removeEventListener('abort', notify);
+  };
+}
+
+function notify(this: AbortSignal): void {
+  callbacksBySignal.get(this)?.forEach(callback => callback());
 }
