@@ -111,6 +111,8 @@ describe('arguments', () => {
         () => client.register(key, { db: '' }),
         () => client.lock(key, nothing, { waitMs: NaN }),
         () => items.deleteRange({ before: undefined }),
+        () => items.putMany([['', 'v']]),
+        () => items.putMany([[key.repeat(200), 'v']]),
         () => merging.add(2 ** 53),
         () => merging.addToField(key, 2n ** 63n),
         () => register.add(2 ** 53),
@@ -123,6 +125,16 @@ describe('arguments', () => {
         assert.equal(requests.length, 0, `${call}`);
       }
     }
+  });
+
+  story('an object that only resembles a signal is refused', async t => {
+    const { url } = await mock(t);
+    await assert.rejects(connect(t, url).get('k', { signal: { aborted: false } }), /must be an AbortSignal/);
+  });
+
+  story('a scope may have capitals, as at the server', async t => {
+    const { url } = await mock(t);
+    await connect(t, url, { scope: 'LOCAL' }).get('k');
   });
 
   story("an unset option leaves the client's default, and a number may be text", async t => {

@@ -37,6 +37,10 @@ const numeric = (expected: string, isRight: (value: number) => boolean): Rule =>
 
 const isNatural = (value: unknown): boolean => Number.isSafeInteger(value) && Number(value) >= 0;
 
+/** The signals of test environments have another class. An HTTP request has `aborted` too, but is no signal. */
+const isSignal = (value: unknown): boolean =>
+  ['aborted', 'addEventListener', 'removeEventListener'].every(name => name in Object(value));
+
 const FLAGS = new Map(Object.entries({ true: true, 1: true, false: false, 0: false }));
 const FLAG: Rule = { expected: 'true or false', parse: value => FLAGS.get(String(value)) };
 const TEXT = rule('a string', value => typeof value === 'string');
@@ -76,8 +80,8 @@ const RULES = {
   prefix: BOUND,
   r: NATURAL,
   reverse: FLAG,
-  scope: oneOf('local', 'each', 'global'),
-  signal: { ...rule('an AbortSignal', value => 'aborted' in Object(value)), error: TypeError },
+  scope: rule('one of local, each, global', value => typeof value === 'string' && /^(local|each|global)$/i.test(value)),
+  signal: { ...rule('an AbortSignal', isSignal), error: TypeError },
   sloppy: FLAG,
   timeoutMs: numeric('a number of milliseconds above 0', ms => ms > 0),
   ttlMs: numeric('a number of milliseconds from 0 to 2^53 - 1', ms => ms >= 0 && ms <= Number.MAX_SAFE_INTEGER),

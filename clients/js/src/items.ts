@@ -22,6 +22,8 @@ type Part = string[] | { sortKey: Buffer; value: Buffer };
 const PUT_ITEMS_MAX = 1_000;
 const PUT_LEN_MAX = 1_000_000;
 
+const SORT_KEY_LEN_MAX = 1_024;
+
 const BOUNDS = ['prefix', 'min', 'above', 'max', 'below'] as const;
 const RANGE_OPTIONS = [...BOUNDS, 'reverse', 'limit', 'cursor', 'n', 'r', 'scope'] as const;
 
@@ -205,6 +207,10 @@ function parts(items: [Buffer, Buffer][]): Part[] {
   let batch: string[] = [];
   let length = Infinity;
   for (const [sortKey, value] of items) {
+    // The server would refuse it only after the earlier parts are written.
+    if (sortKey.length === 0 || sortKey.length > SORT_KEY_LEN_MAX) {
+      throw new InvalidRequestError(`the sort key has ${sortKey.length} bytes; 1 to ${SORT_KEY_LEN_MAX} are allowed`);
+    }
     const text = JSON.stringify({ sort: toJson(sortKey), value: toJson(value) });
     if (text.length > PUT_LEN_MAX) {
       // Base64 adds a third, so a batch cannot hold every value that a put takes.
