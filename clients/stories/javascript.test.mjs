@@ -181,6 +181,20 @@ describe('connections', () => {
     assert.ok(next.requests.some(({ url }) => url.includes('queued')));
   });
 
+  story('a write that waits for a connection is not sent to a server that has proved silent', async t => {
+    const frozen = await mock(t, nothing);
+    const next = await mock(t);
+    const client = connect(t, [frozen.url, next.url, next.url], { timeoutMs: 6_000 });
+    void Promise.allSettled(times(64, () => client.get('held')));
+    await until(() => frozen.requests.length > 0);
+    // The write's own wait never ends, so the reads time out first.
+    const timer = t.mock.method(globalThis, 'setTimeout', nothing);
+    const put = client.put('queued', 'v');
+    timer.mock.restore();
+    await put;
+    assert.ok(frozen.requests.every(({ method }) => method === 'GET'));
+  });
+
   story('busy calls hold up no lock, and cancelled ones give their connections back', async t => {
     const { url, requests } = await mock(t, (request, response) => {
       if (!request.url.includes('held')) succeed(request, response);

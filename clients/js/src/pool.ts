@@ -15,7 +15,9 @@ const IDLE_MAX_MS = 5_000;
 export class Pool {
   readonly #agent: http.Agent;
   /** The requests that wait for a permit, oldest first. */
-  readonly #queue = new Set<() => void>();
+  readonly #queue = new Set<(isAdmitted: boolean) => void>();
+  /** It also sees later entries. A new iterator would step over all deleted ones, which makes a burst quadratic. */
+  #oldest = this.#queue.values();
   /** By the wall clock, which also runs while the machine is suspended. */
   readonly #idleSince = new WeakMap<Socket, number>();
   #permits: number;
@@ -40,26 +42,29 @@ export class Pool {
       return true;
     }
     return new Promise(resolve => {
-      const admit = (): void => {
+      const endWait = (isAdmitted: boolean): void => {
         cancel();
-        resolve(true);
+        this.#queue.delete(endWait);
+        resolve(isAdmitted);
       };
-      const cancel = onTimeoutOrAbort(patienceMs, signals, () => {
-        this.#queue.delete(admit);
-        resolve(false);
-      });
-      this.#queue.add(admit);
+      const cancel = onTimeoutOrAbort(patienceMs, signals, () => endWait(false));
+      this.#queue.add(endWait);
     });
   }
 
   release(): void {
-    const [admit] = this.#queue;
-    if (admit) {
-      this.#queue.delete(admit);
-      admit();
+    if (this.#queue.size > 0) {
+      this.#oldest.next().value?.(true);
     } else {
       this.#permits++;
+      // An iterator that rests keeps the memory of all entries that were deleted since.
+      this.#oldest = this.#queue.values();
     }
+  }
+
+  /** Ends all waits without a permit. */
+  dismissQueue(): void {
+    for (const endWait of this.#queue) endWait(false);
   }
 
   /** Begins a request. The caller has a permit. */

@@ -10,6 +10,8 @@ import { isAborted, onAbort, pollSockets, TIMER_MAX_MS } from './waiting.js';
 /** Each purpose has its own pool, so that watches cannot hold up calls, and neither can cost a lock its lease. */
 const CONNECTIONS_MAX = { calls: 64, polls: 2_048, leases: 16 };
 
+const TIMED_OUT = 'timed out';
+
 export type Purpose = keyof typeof CONNECTIONS_MAX;
 
 export interface Message {
@@ -64,7 +66,10 @@ export class Transport {
       // Only then does the pool know which connections the server has closed.
       await pollSockets();
       if (isAborted(signals)) return { reason: 'aborted', wasConnected: false };
-      return await exchange(pool.request({ method, headers, path: this.root + path }), message, this.name);
+      const answer = await exchange(pool.request({ method, headers, path: this.root + path }), message, this.name);
+      // A waiting write can still go to another server. Once it is sent to a silent one, its outcome is unknown.
+      if ('reason' in answer && answer.reason === TIMED_OUT) pool.dismissQueue();
+      return answer;
     } finally {
       pool.release();
     }
@@ -111,7 +116,7 @@ function limitTime(request: ClientRequest, { connectMs, silenceMs }: Message): (
       const { bytesRead } = socket;
       // After a pause of the program, timers run first, although the answer may have arrived long ago.
       if (wasConnected) await pollSockets();
-      if (socket.bytesRead === bytesRead) request.destroy(new Error('timed out'));
+      if (socket.bytesRead === bytesRead) request.destroy(new Error(TIMED_OUT));
     };
     socket.on('timeout', timedOut);
     request.on('close', () => socket.off('timeout', timedOut));
