@@ -84,6 +84,20 @@ class Connections(unittest.TestCase):
 
         asyncio.run(main())
 
+    def test_a_queued_write_does_not_follow_unanswered_calls_to_their_server(self):
+        other = self.enterContext(Echo())
+        other.release.set()
+        client = dkvs.AsyncClient([self.echo.url, other.url], timeout=PATIENCE)
+
+        async def main():
+            calls = asyncio.gather(*(client.get("held") for _ in range(64)), client.put("k", "v"))
+            await asyncio.to_thread(until, lambda: len(self.echo.requests) == 64)
+            self.echo.hang_up()
+            await calls
+
+        asyncio.run(main())
+        self.assertEqual(len(other.requests), 65)
+
     def test_each_event_loop_works_and_leaves_nothing_behind(self):
         keys = [b"%d" % number for number in range(40)]
         with self.assertNoLogs(level=logging.WARNING), ThreadPoolExecutor(4) as threads:
@@ -223,6 +237,7 @@ class Connections(unittest.TestCase):
             lambda: items.delete_range(below="b", all=True),
             lambda: items.delete_range(all=False),
             lambda: items.put_many(["hello", "world"]),
+            lambda: items.put_many({"a": "1", "": "2"}),
             lambda: dkvs.Client(None),
             lambda: dkvs.Client(self.echo.url, credential=5),
             lambda: register.add(operation=""),

@@ -6,7 +6,6 @@ ends with the loop or with the client.
 
 import asyncio
 import contextlib
-import math
 import os
 import threading
 import time
@@ -19,7 +18,7 @@ from yarl import URL
 
 from ._connector import AttemptFailed, Connector
 from ._failover import Servers
-from ._http import CONNECTIONS_MAX, PIECE_LEN, Attempt, Failure, Lane, Response, Steps, T
+from ._http import CONNECTIONS_MAX, PIECE_LEN, Attempt, Failure, Lane, LaneProgress, Response, Steps, T
 
 HEADER_LEN_MAX = 65_536
 """As in `http.client`. A context can exceed aiohttp's default."""
@@ -93,19 +92,18 @@ class Session:
 
     async def send(self, attempt: Attempt) -> Response | Failure:
         queue = self._queues[attempt.server, attempt.lane]
-        if not await queue.enter(attempt):
+        queued = time.monotonic()
+        if not await queue.enter(attempt, queued):
             return Failure.full(attempt.lane)
         self._attempts += 1
         try:
             if self._http.closed:
                 return Failure.closed()
-            response = await self._exchange(attempt)
-            queue.last_answer = time.monotonic()
-            return response
-        except AttemptFailed as failed:
-            return failed.failure
-        except (aiohttp.ClientError, OSError) as error:
-            return Failure.unanswered(error)
+            if queue.progress.has_fallen_silent(queued):
+                return Failure.behind_silence()
+            outcome = await self._outcome_of(attempt)
+            queue.progress.note(outcome)
+            return outcome
         finally:
             queue.leave()
             self._attempts -= 1
@@ -144,6 +142,14 @@ class Session:
         if self._is_loop_ending and self._attempts == 0 and self._process == os.getpid():
             self._connector.abort_all()
 
+    async def _outcome_of(self, attempt: Attempt) -> Response | Failure:
+        try:
+            return await self._exchange(attempt)
+        except AttemptFailed as failed:
+            return failed.failure
+        except (aiohttp.ClientError, OSError) as error:
+            return Failure.unanswered(error)
+
     async def _exchange(self, attempt: Attempt) -> Response:
         # aiohttp's timeout begins after the upload, so it misses a server that stops reading.
         due = time.monotonic() + attempt.silence_seconds
@@ -175,14 +181,13 @@ class LaneQueue:
 
     def __init__(self, lane: Lane) -> None:
         self._free = asyncio.Semaphore(CONNECTIONS_MAX[lane])
-        self.last_answer = -math.inf
+        self.progress = LaneProgress()
 
-    async def enter(self, attempt: Attempt) -> bool:
+    async def enter(self, attempt: Attempt, queued: float) -> bool:
         if not self._free.locked():
             return await self._free.acquire()
-        due = time.monotonic() + attempt.queue_seconds
         try:
-            async with _timeout(lambda: max(due - time.monotonic(), attempt.further_queue_seconds(self.last_answer))):
+            async with _timeout(lambda: self.progress.queue_seconds_left(attempt, queued)):
                 return await self._free.acquire()
         except TimeoutError:
             return False

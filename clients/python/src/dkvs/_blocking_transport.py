@@ -5,7 +5,6 @@ not even one from a signal handler, can leave an answer for the next caller. Eac
 """
 
 import contextlib
-import math
 import os
 import socket
 import ssl
@@ -17,7 +16,7 @@ from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 
 from ._failover import Servers
-from ._http import CONNECTIONS_MAX, IDLE_SECONDS_MAX, Attempt, Failure, Lane, Response, Server, Steps, T
+from ._http import CONNECTIONS_MAX, IDLE_SECONDS_MAX, Attempt, Failure, Lane, LaneProgress, Response, Server, Steps, T
 
 TICK_SECONDS_MAX = 0.1
 
@@ -62,35 +61,40 @@ class BlockingTransport:
     def _send(self, attempt: Attempt) -> Response | Failure:
         pool = self._pools()[attempt.server, attempt.lane]
         turn = Turn(threading.Event())
+        queued = time.monotonic()
         try:
             pool.join(turn)
-            seconds = attempt.queue_seconds
-            while not turn.has_come.wait(seconds):
-                seconds = attempt.further_queue_seconds(pool.last_answer)
-                if seconds <= 0:
+            while not turn.has_come.wait(max(0.0, pool.progress.queue_seconds_left(attempt, queued))):
+                if pool.progress.queue_seconds_left(attempt, queued) <= 0:
                     return Failure.full(attempt.lane)
-            began = time.monotonic()
-            try:
-                turn.connection = pool.take_idle() or self._connect(attempt)
-            except OSError as error:
-                if _is_callers_timeout(error, began + attempt.connect_seconds):
-                    raise
-                return Failure.unconnected(error)
-            # From here on, `close` finds the connection. A closed client still frees its locks.
-            if self._servers.is_closed and attempt.lane is not Lane.LEASES:
-                return Failure.closed()
-            try:
-                response = _exchange(turn.connection, attempt)
-            except (OSError, HTTPException) as error:
-                if _is_callers_timeout(error, began + attempt.silence_seconds):
-                    raise
-                return Failure.unanswered(error)
-            pool.last_answer = time.monotonic()
-            if not self._servers.is_closed:
-                pool.keep_connection(turn)
-            return response
+            if pool.progress.has_fallen_silent(queued):
+                return Failure.behind_silence()
+            outcome = self._use_turn(attempt, pool, turn)
+            pool.progress.note(outcome)
+            return outcome
         finally:
             pool.leave(turn)
+
+    def _use_turn(self, attempt: Attempt, pool: "Pool", turn: "Turn") -> Response | Failure:
+        began = time.monotonic()
+        try:
+            turn.connection = pool.take_idle() or self._connect(attempt)
+        except OSError as error:
+            if _is_callers_timeout(error, began + attempt.connect_seconds):
+                raise
+            return Failure.unconnected(error)
+        # From here on, `close` finds the connection. A closed client still frees its locks.
+        if self._servers.is_closed and attempt.lane is not Lane.LEASES:
+            return Failure.closed()
+        try:
+            response = _exchange(turn.connection, attempt)
+        except (OSError, HTTPException) as error:
+            if _is_callers_timeout(error, began + attempt.silence_seconds):
+                raise
+            return Failure.unanswered(error)
+        if not self._servers.is_closed:
+            pool.keep_connection(turn)
+        return response
 
     def _connect(self, attempt: Attempt) -> HTTPConnection:
         server = attempt.server
@@ -131,7 +135,7 @@ class Pool:
         self._waiting: deque[Turn] = deque()
         self._running: set[Turn] = set()
         self.idle: deque[IdleConnection] = deque()
-        self.last_answer = -math.inf
+        self.progress = LaneProgress()
         weakref.finalize(self, _close_all, self.idle)
 
     def join(self, turn: Turn) -> None:

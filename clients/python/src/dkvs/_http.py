@@ -5,6 +5,7 @@ A transport sends each attempt at most once, and tells whether it may have left.
 
 import base64
 import json
+import math
 import re
 import ssl
 import time
@@ -79,10 +80,6 @@ class Attempt:
     connect_seconds: float
     silence_seconds: float
 
-    def further_queue_seconds(self, last_answer: float) -> float:
-        """A lane that moves is worth the wait, and leaving it would only open connections to another server."""
-        return min(self.deadline, last_answer + self.queue_seconds) - time.monotonic()
-
     def pieces(self) -> Generator[bytes, None, None]:
         for start in range(0, len(self.body), PIECE_LEN):
             yield self.body[start : start + PIECE_LEN]
@@ -137,6 +134,10 @@ class Failure:
         return cls(Fate.NOT_SENT, f"this client's {CONNECTIONS_MAX[lane]} connections for {lane.value} are all in use")
 
     @classmethod
+    def behind_silence(cls) -> Self:
+        return cls(Fate.NOT_SENT, "the requests before this one got no answer")
+
+    @classmethod
     def unconnected(cls, error: BaseException) -> Self:
         if isinstance(error, ssl.SSLCertVerificationError):
             return cls(Fate.UNTRUSTED, f"its certificate is not trusted ({error.verify_message}): check ca_file")
@@ -150,6 +151,29 @@ class Failure:
             return cls(Fate.UNANSWERED, "no answer in time")
         # The text of a library's error may have the URL, and so the key.
         return cls(Fate.UNANSWERED, f"the connection ended without a whole answer ({type(error).__name__})")
+
+
+class LaneProgress:
+    """How the attempts of one lane have fared. That tells those in its queue whether to stay."""
+
+    def __init__(self) -> None:
+        self._last_answer = -math.inf
+        self._last_silence = -math.inf
+
+    def note(self, outcome: Response | Failure) -> None:
+        if isinstance(outcome, Response):
+            self._last_answer = time.monotonic()
+        elif outcome.fate is Fate.UNANSWERED:
+            self._last_silence = time.monotonic()
+
+    def queue_seconds_left(self, attempt: Attempt, queued: float) -> float:
+        """A lane that moves is worth the wait, and leaving it would only open connections to another server."""
+        extended = min(attempt.deadline, self._last_answer + attempt.queue_seconds)
+        return max(queued + attempt.queue_seconds, extended) - time.monotonic()
+
+    def has_fallen_silent(self, queued: float) -> bool:
+        """A write that follows unanswered attempts would end as unknown, while another server could still take it."""
+        return self._last_silence > max(queued, self._last_answer)
 
 
 T = TypeVar("T")

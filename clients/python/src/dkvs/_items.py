@@ -20,6 +20,8 @@ PUT_ITEMS_MAX = 1_000
 PUT_LEN_MAX = 1_000_000
 """What every server takes in one request."""
 
+SORT_KEY_LEN_MAX = 1_024
+
 ITEM_OVERHEAD_LEN = 64
 """The JSON around an item, and the padding of its base64."""
 
@@ -146,6 +148,9 @@ def _batches(items: NewItems) -> list[list[tuple[bytes, bytes]]]:
     length = 0
     for sort_key, value in items.items():
         item = (to_bytes(sort_key, "a sort key"), to_bytes(value, "a value"))
+        # A server would refuse it only after the earlier batches are written.
+        if not 0 < len(item[0]) <= SORT_KEY_LEN_MAX:
+            raise ArgumentError(f"a sort key has {len(item[0])} bytes; 1 to {SORT_KEY_LEN_MAX} are allowed")
         if not batches or len(batches[-1]) == PUT_ITEMS_MAX or length + _json_len(*item) > PUT_LEN_MAX:
             batches.append([])
             length = 0
