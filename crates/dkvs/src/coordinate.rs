@@ -180,7 +180,8 @@ where
         };
         let has_failover = Some(server) != *last && !is_edit;
         // The server may only be busy. An edit has no other to save time for, and nor has a last attempt.
-        let is_patient = is_edit || !has_failover && extension.is_some();
+        // Giving up early on a write that is in doubt could only leave it unknown.
+        let is_patient = is_edit || !has_failover && (extension.is_some() || attempts.maybe_done);
         let options = CallOptions {
             silence: if is_patient { None } else { Some(*silence) },
             passed_on,

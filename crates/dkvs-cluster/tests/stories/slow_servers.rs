@@ -11,7 +11,7 @@ use tokio::join;
 use tokio::time::{Instant, advance, sleep};
 
 use crate::register_stage::{value, wall_ms};
-use crate::stage::{A_MOMENT, Stage, key_of, layout, play_with};
+use crate::stage::{A_MOMENT, CLIENT, Stage, key_of, layout, play_with};
 use dkvs_testkit::network::{Link, Port};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -65,6 +65,22 @@ fn writes_of_any_length_wait_for_slow_disks() {
                 stalled(stage, client.register(1, "k").set(vec![0; len])).await.unwrap();
             }
         }
+    });
+}
+
+#[test]
+fn any_client_uses_its_whole_timeout_for_a_put_that_is_in_doubt() {
+    play(async |stage, _| {
+        let client = stage.client();
+        for owners in ["ABC", "BCA", "CAB"] {
+            client.put(key_of(owners), "old").await.unwrap();
+        }
+        stage.link(CLIENT, "ABC", Link::Cut);
+        let (put, ()) = join!(client.put("k", "v").timeout(OPERATION_MAX).into_future(), async {
+            sleep(STALL).await;
+            stage.link(CLIENT, "ABC", Link::Whole);
+        });
+        put.unwrap();
     });
 }
 
