@@ -4,6 +4,10 @@
 //! et al. 2012, *An Optimized Conflict-free Replicated Set*). So these types need no merge of their own. They are
 //! [parts](crate::causal::part) of a record, which a [`MergedValue`] combines and an [`Editor`] changes.
 //!
+//! There are three kinds of parts. A *head* has the type and the expiry. An *element* is a member, a field,
+//! or the start value of a counter. A *share* is all that one actor has added to an element. Here a counter
+//! starts at 10:
+//!
 //! ```text
 //!   datacenter A: add 2         datacenter B: add 5         merged
 //!   head                        head                        two copies of the head

@@ -15,7 +15,7 @@ use crate::read::quorum::hides_value;
 /// The answers of a quorum, side by side.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct MergedRanges {
-    /// In the direction of the range, without the items that all owners know as deleted.
+    /// In the direction of the range, without the items that the whole quorum knows as deleted.
     pub(super) items: Vec<(Bytes, ItemVerdict)>,
     /// The last sort key that all answers cover; `None` if they cover the whole range.
     pub(super) reached: Option<Bytes>,
@@ -23,7 +23,7 @@ pub(super) struct MergedRanges {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ItemVerdict {
-    /// All owners hold this record.
+    /// All owners of the quorum hold this record.
     Agreed(OwnCopy),
     /// A get has to decide, and to repair the owners.
     Differing,
@@ -31,7 +31,7 @@ pub(super) enum ItemVerdict {
 
 /// The first answer has the values.
 pub(super) fn merge(answers: Vec<OwnRange>, direction: Direction) -> MergedRanges {
-    // Beyond the shortest answer, a missing item does not mean that its owner lacks it.
+    // Beyond the earliest stop, a missing item does not mean that its owner lacks it.
     let ends = answers.iter().filter(|answer| answer.has_more).filter_map(|answer| answer.items.last());
     let reached = ends.map(|item| &item.sort_key).min_by(|a, b| direction.order(a, b)).cloned();
     let is_covered =

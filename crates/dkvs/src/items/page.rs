@@ -201,7 +201,8 @@ impl PageRead {
         })
     }
 
-    /// An owner that stops early must have come forward, or the range would never end.
+    /// Rejects an answer that stops early without an item in the unread range. The client would otherwise
+    /// repeat the same request forever.
     fn range_in(&self, answer: ClientAnswer) -> Result<OwnRange, OwnerReport> {
         let has_come_forward =
             |range: &OwnRange| range.items.last().is_some_and(|last| self.rest.contains(&last.sort_key));

@@ -1,10 +1,12 @@
 //! Eviction: keeps the caches of this server within their budget, by deleting the values that would expire first.
 //!
+//! A *cache* here is stored data that `evict_from` names, not the replica's cache in memory.
+//!
 //! There is no LRU, because reads would have to write. A server cannot just drop its own copy either, since
 //! anti-entropy would bring it back. So each eviction is an ordinary delete at all owners.
 //!
-//! The owners of a key usually choose it at about the same time, and its first owner deletes it. The others do so only
-//! if it stays: the first owner may be down, or within its own budget.
+//! The owners of a key usually choose it at about the same time, and the first one that is up deletes it. The
+//! others do so only if it stays: that owner may have failed unnoticed, or be within its own budget.
 //!
 //! # Invariants
 //! - Only values with an expiry go, and only those of the caches.
@@ -31,7 +33,7 @@ use crate::requests::register::Registers;
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A pass that finds too little has read the whole index of expiries.
+/// The pause while too little can be evicted. It is longer, because such a pass reads all expiries.
 const STUCK_PAUSE: Duration = Duration::from_secs(2);
 
 /// How long a value is left to its first owner.

@@ -64,7 +64,8 @@ impl Coordinator {
         let in_use = replica.in_use().begin(key);
         let lease = Lease::unlimited();
         let times = Times::new(TIMEOUT_MS, self.timeout_max, &lease);
-        // A removal of the expiry writes only a head. If this server has missed that, it must not delete the elements.
+        // A key that merges is read from a quorum first. `PERSIST` rewrites only its head, so the context of
+        // a server that has missed that edit would still cover the elements, and delete them.
         if !record.parts().is_empty() {
             let quorums = &self.quorums_of(Numbers::default(), scoped).ok()?;
             let read = self

@@ -3,8 +3,9 @@
 //! The coordinator has usually made the key's last edit itself. So it only asks the other owners for their digests, in
 //! one message for many keys. If too few equal its own, the round goes on alone, with a full [get](super::super::get).
 //!
-//! A round on a long record goes alone from the start. It writes and sends the whole record, however short its commands
-//! are, and only the coordinator knows that length. So such rounds take turns here, and short ones never wait.
+//! A round on a long record goes alone from the start. It writes and sends the whole record, however short
+//! its commands are, and only the coordinator knows that length. So such a round first waits here for its
+//! bytes in the budget `edit_bytes`. Short rounds bypass that budget.
 
 use std::rc::Rc;
 
@@ -29,7 +30,7 @@ use crate::requests::coordinator::{Coordinator, ENTRY_LEN};
 /// The bytes of a digest in an answer.
 const DIGEST_LEN: usize = 17;
 
-/// Rounds that write up to so many bytes need no turn.
+/// Rounds that write up to so many bytes bypass the budget `edit_bytes`.
 const SHORT_LEN: usize = 32 << 10;
 
 /// A round that waits for digests.

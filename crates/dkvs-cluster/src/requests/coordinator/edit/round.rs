@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::requests::client_reply::ClientReply;
 use crate::requests::coordinator::timer::Times;
 
-/// The admission of requests bounds them.
+/// The edits that wait, by key. The queues have no limit of their own: the admission of requests bounds them.
 #[derive(Default)]
 pub(in crate::requests::coordinator) struct EditQueues {
     /// A key is busy while it is ready, or has a round under way.
@@ -27,7 +27,8 @@ pub(in crate::requests::coordinator) struct EditQueues {
     ready: RefCell<Vec<QueueName>>,
 }
 
-/// A key with the numbers that its clients have sent. So no local edit waits behind one that needs a far datacenter.
+/// A key with the N, R, W and scope of its edits. Edits that differ in those have separate queues, so no
+/// local edit waits behind one that needs a far datacenter.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct QueueName {
     pub(super) key: Bytes,
@@ -52,7 +53,7 @@ pub(super) struct Round {
     pub(super) edits: Vec<WaitingEdit>,
     /// Its read begins after this.
     pub(super) began: Instant,
-    /// The turn of a long record. It ends when the edits are answered.
+    /// What a round on a long record holds of the budget `edit_bytes`, until its edits are answered.
     pub(super) turn: Option<Permit>,
 }
 
@@ -112,7 +113,7 @@ impl Round {
         self.edits.iter().flat_map(|edit| &edit.commands).map(Command::carried_len).sum()
     }
 
-    /// The edit whose timeout the round has.
+    /// The edit with the latest deadline. The whole round uses its timeout and lease.
     pub(super) fn most_patient(&self) -> &WaitingEdit {
         self.edits.iter().max_by_key(|edit| edit.times.deadline.regular).expect("a round has an edit")
     }

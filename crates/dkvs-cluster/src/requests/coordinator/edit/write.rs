@@ -90,7 +90,8 @@ impl Coordinator {
         ActivePut::new(&self.owners, written, PutPlan { quorums, slots, hint_for: None }, asked, lease, times)
     }
 
-    /// Whether a round's read meets the quorum of each extension. Only tidying reads several datacenters.
+    /// Whether a round's read overlaps the quorum of each edit that has extended an expiry. With several
+    /// datacenters, only the read in `tidy.rs` counts for that.
     fn finds_all_extensions(&self, quorums: &Quorums) -> bool {
         let is_majority = |count: &Count| 2 * count.quorum.r() > count.quorum.n();
         self.owners.peers.ring.datacenters().len() <= 1 && quorums.counts().iter().all(is_majority)

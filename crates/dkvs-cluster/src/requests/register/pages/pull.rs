@@ -1,6 +1,7 @@
 //! The pull: copies the pages of a tree that this server lacks, from any owners that have them.
 //!
-//! A stored page is a whole subtree, so a pull costs what differs. It also repairs: a corrupt page counts as lacking.
+//! A page is stored only after its children. So a pull skips the whole subtree of each page that it finds
+//! here. It also repairs: a corrupt page counts as lacking.
 
 use std::time::Duration;
 

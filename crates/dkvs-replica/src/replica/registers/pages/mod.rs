@@ -1,5 +1,8 @@
 //! The pages of this server's large collections.
 //!
+//! The *held* tree is the one that this server's newest state of the register names. The *index* is
+//! `Keyspace::RegistersDue`, where a row can mark a register for a sweep.
+//!
 //! # Invariants
 //! 1. **Children first.** A page is stored only after its children, and deleted before them. So a stored page is a
 //!    whole subtree, also after a crash.
