@@ -120,13 +120,15 @@ pub(crate) async fn value(
         if arrived > len_max {
             return Err(too_long());
         }
-        if arrived > value.capacity() {
-            let capacity = arrived.next_power_of_two().min(len).max(arrived);
-            if !memory.try_grow(&mut reserved, capacity) {
-                return Err(no_capacity());
-            }
-            value.reserve_exact(capacity - value.len());
+        let needed = arrived.next_power_of_two().min(len).max(arrived);
+        if !memory.try_grow(&mut reserved, needed) {
+            return Err(no_capacity());
         }
+        // The allocator keeps outgrown buffers for a while, so doubling to the end would cost twice the body. A buffer's
+        // pages cost nothing until they are written.
+        let is_under_way = announced.is_some() && arrived >= len / 8;
+        let capacity = if is_under_way { len.max(needed) } else { needed };
+        value.reserve_exact(capacity - value.len());
         value.extend_from_slice(&piece);
     }
     Ok((value.into(), reserved))
