@@ -37,7 +37,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure};
 use dkvs_proto::message::edit::{COMMANDS_MAX, Edit};
 
-use self::round::{QueueName, Round, WaitingEdit};
+use self::round::{EditRound, QueueName, WaitingEdit};
 use super::Coordinator;
 use super::timer::Times;
 use crate::requests::client_reply::ClientReply;
@@ -95,7 +95,7 @@ impl Coordinator {
     }
 
     /// Ends a round that has written nothing.
-    fn fail_round(self: &Rc<Self>, Round { name, edits, .. }: Round, failure: Failure) {
+    fn fail_round(self: &Rc<Self>, EditRound { name, edits, .. }: EditRound, failure: Failure) {
         let answer = match failure {
             Failure::Quorum(missed) => ClientAnswer::Edited(Err(missed)),
             Failure::Refused(_) => ClientAnswer::Failed(failure),

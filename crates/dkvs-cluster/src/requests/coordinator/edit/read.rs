@@ -23,7 +23,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
 
-use super::round::{PlannedRound, QueueName, Round, WaitingEdit};
+use super::round::{EditRound, PlannedRound, QueueName, WaitingEdit};
 use crate::requests::coordinator::get::QuorumGet;
 use crate::requests::coordinator::{Coordinator, ENTRY_LEN};
 
@@ -42,7 +42,7 @@ struct Comparison {
 
 impl Coordinator {
     /// Reads for each round, and then has it written.
-    pub(super) async fn run_rounds(self: Rc<Self>, rounds: Vec<Round>) {
+    pub(super) async fn run_rounds(self: Rc<Self>, rounds: Vec<EditRound>) {
         let times = || rounds.iter().map(|round| round.most_patient().times);
         let Some(impatient) = times().map(|times| times.impatient).min() else { return };
         let deadline = times().map(|times| times.deadline.regular).fold(impatient, Instant::max);
@@ -73,7 +73,7 @@ impl Coordinator {
     }
 
     /// `None` if the round is refused, or goes alone.
-    fn begin_comparison(self: &Rc<Self>, round: Round) -> Option<Comparison> {
+    fn begin_comparison(self: &Rc<Self>, round: EditRound) -> Option<Comparison> {
         let peers = &self.owners.peers;
         let QueueName { ref key, n, r, w, scoped } = round.name;
         let plan = self.quorums(n, r, w, scoped).and_then(|quorums| {
@@ -106,7 +106,7 @@ impl Coordinator {
     }
 
     /// About how many bytes a round will write. Its key must be cached.
-    fn written_len(&self, round: &Round) -> usize {
+    fn written_len(&self, round: &EditRound) -> usize {
         self.owners.replica.newest_len(&round.name.key) + round.carried_len()
     }
 
@@ -171,7 +171,7 @@ impl Coordinator {
         Ok(read.record)
     }
 
-    async fn load_for(&self, round: &Round) -> Result<(), Failure> {
+    async fn load_for(&self, round: &EditRound) -> Result<(), Failure> {
         let WaitingEdit { times, ref lease, .. } = *round.most_patient();
         match times.deadline.run(lease, self.owners.replica.load(&round.name.key)).await {
             Some(loaded) => loaded.map_err(|error| Failure::Refused(error.refusal())),

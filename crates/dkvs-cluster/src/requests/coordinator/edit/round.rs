@@ -48,7 +48,7 @@ pub(super) struct WaitingEdit {
 }
 
 /// Edits that share a read and a write. There is at least one.
-pub(super) struct Round {
+pub(super) struct EditRound {
     pub(super) name: QueueName,
     pub(super) edits: Vec<WaitingEdit>,
     /// Its read begins after this.
@@ -59,7 +59,7 @@ pub(super) struct Round {
 
 /// A round, and the owners of its key.
 pub(super) struct PlannedRound {
-    pub(super) round: Round,
+    pub(super) round: EditRound,
     pub(super) quorums: Quorums,
     pub(super) slots: Slots,
     /// Keeps tombstone GC away from what the round reads.
@@ -77,7 +77,7 @@ impl EditQueues {
     }
 
     /// Begins a round in each queue that is ready.
-    pub(super) fn take_ready(&self) -> Vec<Round> {
+    pub(super) fn take_ready(&self) -> Vec<EditRound> {
         let mut waiting = self.waiting.borrow_mut();
         let round = |name| {
             let mut commands = 0;
@@ -86,7 +86,7 @@ impl EditQueues {
                 commands <= COMMANDS_MAX
             };
             let edits = waiting.take(&name, fits);
-            Round { name, edits, began: Instant::now(), turn: None }
+            EditRound { name, edits, began: Instant::now(), turn: None }
         };
         self.ready.take().into_iter().map(round).collect()
     }
@@ -107,7 +107,7 @@ impl EditQueues {
     }
 }
 
-impl Round {
+impl EditRound {
     /// The bytes that its commands bring.
     pub(super) fn carried_len(&self) -> usize {
         self.edits.iter().flat_map(|edit| &edit.commands).map(Command::carried_len).sum()

@@ -18,7 +18,7 @@ use dkvs_proto::message::replica::Cause;
 use dkvs_replica::{Edited, ReplicaError, UnderWay, WriteOptions};
 
 use super::chores::Chores;
-use super::round::{PlannedRound, QueueName, Round, WaitingEdit};
+use super::round::{EditRound, PlannedRound, QueueName, WaitingEdit};
 use crate::requests::coordinator::active_put::{ActivePut, AskedWriteQuorum, LocalWrite, PutPlan, Requester};
 use crate::requests::coordinator::timer::Times;
 use crate::requests::coordinator::{Coordinator, number};
@@ -108,8 +108,8 @@ impl Coordinator {
     }
 
     /// Answers the edits of a round once its record has a quorum, or has missed it.
-    fn requester(self: Rc<Self>, round: Round, replies: Vec<Replies>) -> Requester {
-        let Round { name, edits, turn, .. } = round;
+    fn requester(self: Rc<Self>, round: EditRound, replies: Vec<Replies>) -> Requester {
+        let EditRound { name, edits, turn, .. } = round;
         Requester::Callback(Box::new(move |outcome| {
             for (edit, replies) in edits.into_iter().zip(replies) {
                 edit.reply.send(match (replies, &outcome) {
