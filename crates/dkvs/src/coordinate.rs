@@ -179,9 +179,14 @@ where
             Err(error) => return Attempt::Outdated(snapshot.clone(), error),
         };
         let has_failover = Some(server) != *last && !is_edit;
+        // Giving up on a write that is in doubt could only leave it unknown. A server in this process cannot be dead.
+        let is_worth_waiting = || {
+            extension.is_some()
+                || attempts.maybe_done
+                || self.client.local_servers(snapshot).contains(&server)
+        };
         // The server may only be busy. An edit has no other to save time for, and nor has a last attempt.
-        // Giving up early on a write that is in doubt could only leave it unknown.
-        let is_patient = is_edit || !has_failover && (extension.is_some() || attempts.maybe_done);
+        let is_patient = is_edit || !has_failover && is_worth_waiting();
         let options = CallOptions {
             silence: if is_patient { None } else { Some(*silence) },
             passed_on,
