@@ -12,7 +12,7 @@ use dkvs_tests::{Cluster, Plan};
 /// Runs a program beside the front end, which lives in this process.
 async fn run(program: &str, arguments: Vec<String>) -> std::io::Result<Output> {
     let mut command = Command::new(program);
-    command.args(arguments).current_dir("clients");
+    command.args(arguments).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../clients"));
     if std::env::var_os("NODE_PATH").is_none() {
         // Debian's npm and that of nodejs.org install programs for everybody in these directories.
         command.env("NODE_PATH", "/usr/local/lib/node_modules:/usr/lib/node_modules");
