@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use dkvs_tests::http::fleet_with_front_ends;
+use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::tools::has_tool;
 
 #[test]
@@ -12,12 +12,16 @@ fn generated_requests_get_the_answers_of_the_description() {
     }
     let directory = tempfile::tempdir().unwrap();
     let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    // A generated timeout may be too short for any answer, so all requests get the same. Schemathesis takes that header
+    // for a string, and would expect its refusal if the description called it a number.
+    let mut description = http(front_ends[0], "GET /openapi.json", &[], b"").json();
+    description["components"]["parameters"]["timeout"]["schema"] = serde_json::json!({ "type": "string" });
+    std::fs::write(directory.path().join("openapi.json"), description.to_string()).unwrap();
     // A schema cannot say that w must not exceed n, so the last check would fail.
     let tested = Command::new("schemathesis")
-        .args(["run", &format!("http://{}/openapi.json", front_ends[0])])
+        .args(["run", "openapi.json", "--url", &format!("http://{}", front_ends[0])])
         .args(["--max-examples", "20", "--generation-deterministic", "--continue-on-failure"])
         .args(["--exclude-checks", "positive_data_acceptance"])
-        // A generated timeout may be too short for any answer.
         .args(["--header", "DKVS-Timeout: 30"])
         // The description has no schemas for the answers of `/v1`.
         .arg("--exclude-deprecated")
