@@ -26,6 +26,7 @@ mod monitoring;
 mod networks;
 mod openapi;
 mod production;
+mod quorum_tables;
 mod real_disks;
 mod reaping;
 mod redis;

@@ -9,7 +9,7 @@ mod last_write;
 mod paxos;
 mod placement;
 mod proposer_stories;
-mod quorum_tables;
+mod quorum_numbers;
 mod read_stories;
 mod record_laws;
 mod record_model;
