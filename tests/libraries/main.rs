@@ -4,6 +4,7 @@
 //! the tests that wait for sockets and disks run beside those that compute.
 
 mod client;
+mod commands;
 mod core;
 mod net;
 mod proto;

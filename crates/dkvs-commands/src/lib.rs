@@ -39,9 +39,6 @@ mod reply;
 mod support;
 mod words;
 
-#[cfg(test)]
-mod tests;
-
 pub use bits::BitCommand;
 pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys};
 pub use command::Command;

@@ -29,9 +29,6 @@ mod shown;
 mod table;
 mod whole;
 
-#[cfg(test)]
-pub(crate) mod tests;
-
 pub use blocking::BlockingPop;
 pub use combine::Combination;
 pub use command::CollectionCommand;

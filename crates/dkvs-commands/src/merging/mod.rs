@@ -270,6 +270,3 @@ fn without_value(command: &Command) -> Option<(Command, Bytes)> {
     let bytes = std::mem::take(bytes);
     Some((command, bytes))
 }
-
-#[cfg(test)]
-mod tests;

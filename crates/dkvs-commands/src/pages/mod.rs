@@ -30,9 +30,6 @@ pub(crate) mod tree;
 
 pub(crate) mod splice;
 
-#[cfg(test)]
-mod tests;
-
 pub use self::journal::{Changes, Journal, Miss, prefetch};
 pub(crate) use self::pager::{CHANGE_LEN_MAX, UNPAGED_LEN_MAX};
 pub use self::pager::{PageLimits, PageMap, PageSource};

@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 
-use crate::tests::{NOT_INTEGER, WRONG_TYPE, shown};
-use crate::{Class, Collection, Command, ParseError, Reply, SeveralKeys, Slot};
+use super::strings::{NOT_INTEGER, WRONG_TYPE, shown};
+use dkvs_commands::{Class, Collection, Command, ParseError, Reply, SeveralKeys, Slot};
 
 const TOO_LONG: &str = "ERR collection exceeds maximum allowed size (1 MiB)";
 
@@ -137,11 +137,14 @@ fn a_sorted_set_is_ordered_by_score_and_member() {
 fn values_replies_and_work_have_limits() {
     let full = "a".repeat(VALUE_LEN_MAX - 8);
     story(&[
-        (&format!("SADD {full}{full}"), &crate::CommandError::ArgumentsTooLong.to_string()),
+        (&format!("SADD {full}{full}"), &dkvs_commands::CommandError::ArgumentsTooLong.to_string()),
         (&format!("SADD {full}"), ":1 !"),
         ("SADD ''", TOO_LONG),
         ("SSCAN 0 MATCH *ab*", "Page[]"),
-        (&format!("SSCAN 0 MATCH *{}b", &full[..500_000]), &crate::CommandError::TooMuchWork.to_string()),
+        (
+            &format!("SSCAN 0 MATCH *{}b", &full[..500_000]),
+            &dkvs_commands::CommandError::TooMuchWork.to_string(),
+        ),
         ("SRANDMEMBER -9223372036854775807", "ERR reply exceeds maximum allowed size (2 MiB)"),
     ]);
     assert!(size_of::<Command>() <= 80 && size_of::<Reply>() <= 64);

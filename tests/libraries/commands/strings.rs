@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 
-use crate::{Class, Command, CommandError, Item, ParseError, Reply, Shape, Slot, double_text};
+use dkvs_commands::{Class, Command, CommandError, Item, ParseError, Reply, Shape, Slot, double_text};
 
 const NOW: u64 = 1_000_000;
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -292,8 +292,10 @@ proptest! {
     #[test]
     fn any_text_is_a_float_or_refused(text in "[+-]?(0x)?[0-9a-f]{0,30}\\.?[0-9]{0,30}([ep][+-]?[0-9]{0,6})?") {
         // A sum must be a number that can be added to again.
-        if let Ok(sum) = crate::float::add(b"0", text.as_bytes()) {
-            prop_assert!(crate::float::add(sum.as_bytes(), b"0").is_ok(), "{} gave {}", text, sum);
+        let mut slot = Slot::new(None, 0);
+        let mut add = |by: Bytes| Command::parse(b"INCRBYFLOAT", &[by]).map(|command| command.run(&mut slot));
+        if let Ok(Reply::Bulk(sum)) = add(text.clone().into()) {
+            prop_assert!(matches!(add("0".into()), Ok(Reply::Bulk(_))), "{} gave {:?}", text, sum);
         }
     }
 }

@@ -1,13 +1,16 @@
 //! Laws of keys that merge, under random commands.
 
-use dkvs_core::causal::hlc::Hlc;
+use bytes::Bytes;
+use dkvs_commands::{Command, CommandError, MergingRun, Reply, Slot};
+use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::{Actor, Dot, VersionVector};
+use dkvs_core::merging::Editor;
+use dkvs_core::register::{Kind, Value};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
-
-use super::*;
 
 /// Commands are 10 ms apart, so none runs in the last millisecond of these TTLs.
 const LINES: &str = "GET; SET 10; SET text; SET 7 PX 25; DEL; TYPE; INCR; DECRBY 5; INCRBY 9223372036854775800; \
@@ -48,13 +51,20 @@ fn line() -> impl Strategy<Value = &'static str> {
 
 /// Like a register, except that merges may have taken a sum beyond 64 bits.
 fn run_on_sum(command: &Command, slot: &mut Slot) -> Reply {
-    let digits = slot.string().ok().flatten().and_then(|digits| std::str::from_utf8(digits).ok());
+    let string = slot.value.as_ref().filter(|value| value.kind == Kind::STRING);
+    let digits = string.and_then(|string| std::str::from_utf8(&string.bytes).ok());
     let (Command::Add { by, .. }, Some(Ok(sum))) = (command, digits.map(str::parse::<i128>)) else {
         return command.run(slot);
     };
     let Ok(sum) = i64::try_from(sum + i128::from(*by)) else { return Reply::Error(CommandError::Overflow) };
-    slot.rewrite(sum.to_string().into());
+    slot.value.as_mut().unwrap().bytes = sum.to_string().into();
     Reply::Integer(sum)
+}
+
+fn shown(record: &Record, now: WallMs) -> Option<Value> {
+    let mut reader = Coordinator { record: record.clone(), ..Coordinator::default() };
+    let Reply::Whole(value) = reader.run_command(&Command::Fetch, now) else { panic!("{record:?}") };
+    value
 }
 
 fn merged(one: &Record, other: &Record) -> Record {

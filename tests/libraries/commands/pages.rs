@@ -8,9 +8,10 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 
-use super::*;
-use crate::collections::tests::parse;
-use crate::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
+use super::bulks;
+use super::collections::parse;
+use dkvs_commands::pages::{Journal, PageLimits, PageMap, Runner, flatten, paginate};
+use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 
 /// A register with all pages that it has ever had.
 #[derive(Clone, Default)]
@@ -185,7 +186,7 @@ fn a_shrinking_set_gives_up_its_pages_and_ends_flat() {
         let replies = owner.transact(&[parse("SPOP 10").unwrap().seeded(seed)]);
         let [Reply::Items(_, members)] = &replies[..] else { panic!("{replies:?}") };
         assert!(
-            members.words().all(|member| popped.insert(member.to_vec())),
+            bulks(members).all(|member| popped.insert(member.to_vec())),
             "the replay pops the same members"
         );
         if seed == 470 {
@@ -206,7 +207,7 @@ fn a_scan_in_parts_returns_each_lasting_member_once() {
         let Reply::Items(shape, items) = owner.ask(&format!("SSCAN {cursor} MATCH element*")) else {
             panic!()
         };
-        found.extend(items.words().map(<[u8]>::to_vec));
+        found.extend(bulks(&items).map(<[u8]>::to_vec));
         owner.ask(&format!("SADD new{part}"));
         let (Shape::Part, Some(Item::Integer(next))) = (shape, items.iter().next()) else { break };
         cursor = next;
