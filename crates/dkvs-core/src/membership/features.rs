@@ -46,6 +46,9 @@ pub const MERGING_PROTOCOL: u16 = 10;
 /// The protocol in which an increment goes to the newest element of its name, so that older shares can be folded.
 pub const FOLDING_PROTOCOL: u16 = 11;
 
+/// The protocol in which a transaction on a large collection commits its pages.
+pub const GRAFTS_PROTOCOL: u16 = 12;
+
 const PROTOCOL: u16 = 0xff;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;
