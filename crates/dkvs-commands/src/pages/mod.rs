@@ -30,6 +30,10 @@ pub(crate) mod tree;
 
 pub(crate) mod splice;
 
+mod cache;
+
+#[doc(hidden)]
+pub use self::cache::PageCache;
 pub use self::journal::{Changes, Journal, Miss, prefetch};
 pub(crate) use self::pager::{CHANGE_LEN_MAX, UNPAGED_LEN_MAX};
 pub use self::pager::{PageLimits, PageMap, PageSource};

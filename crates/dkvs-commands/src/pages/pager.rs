@@ -26,6 +26,12 @@ const PAGE_LEN_MIN: usize = 256;
 pub trait PageSource {
     /// `None` if the page is not at hand.
     fn page(&self, id: PageId) -> Option<Page>;
+
+    /// Counts other work than reading stored pages, as so many bytes of them. `false` voids the run: an event loop has
+    /// spent enough on it, and its caller repeats it on another thread.
+    fn try_spend(&self, _len: usize) -> bool {
+        true
+    }
 }
 
 /// Pages in memory.
@@ -127,8 +133,16 @@ impl<'a> Pager<'a> {
         self.fault.set(self.fault.get().or(Some(error)));
     }
 
+    /// See [`PageSource::try_spend`].
+    pub(crate) fn spend(&self, len: usize) {
+        if !self.source.try_spend(len) {
+            self.fail(CommandError::TooMuchWork);
+        }
+    }
+
     pub(super) fn read(&self, id: PageId) -> Option<Page> {
         if let Some(page) = self.made.borrow().get(&id) {
+            self.spend(page.bytes().len());
             return Some(page.clone());
         }
         if self.read_len_left.get() == 0 {
@@ -148,6 +162,7 @@ impl<'a> Pager<'a> {
         let mut ids = self.ids.get();
         let page = Page::new(ids.next(level), entries);
         self.ids.set(ids);
+        self.spend(weight(&page));
         let child = page.as_child();
         self.made_len.update(|len| len + weight(&page));
         self.made.borrow_mut().insert(child.id, page);

@@ -443,7 +443,7 @@ impl<T: Store> Replica<T> {
 
     /// Divides the cache's capacity between quorum keys and registers. Pages take up to half of it first.
     fn balance(&self, ReplicaState { quorum_keys, registers, .. }: &mut ReplicaState) {
-        let capacity = self.config.table_bytes_max.saturating_sub(registers.pages.cache.len());
+        let capacity = self.config.table_bytes_max.saturating_sub(registers.pages.cache.used_len());
         quorum_keys.common.cache.share(&mut registers.common.cache, capacity);
     }
 

@@ -137,7 +137,7 @@ impl<T: Store> Replica<T> {
         state.registers.finish_commit();
         self.balance(state);
         let entry_bytes: usize = RecordKind::ALL.into_iter().map(|kind| state.of(kind).cache.len()).sum();
-        self.table_bytes.set(entry_bytes + state.registers.pages.cache.len());
+        self.table_bytes.set(entry_bytes + state.registers.pages.cache.used_len());
     }
 
     /// Commits all writes, saves the Merkle leaves and the identity, and closes the store. No writes may follow.

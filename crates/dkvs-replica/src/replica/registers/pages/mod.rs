@@ -26,13 +26,13 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
+use dkvs_commands::pages::PageCache;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::page::{Page, PageId, total_len};
 use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Batch, Keyspace, Store, StoreError};
 
 use self::pins::Pin;
-use self::source::PageCache;
 use self::sweep::Marks;
 use crate::disk::collection::{PageKeys, size_class, sized_row, unswept_row};
 use crate::replica::{Replica, ReplicaState};

@@ -1,32 +1,17 @@
 //! Gives commands their pages: on the event loop while that is cheap, and otherwise on a thread of the store.
-//!
-//! An id names the same bytes for ever, so the cache needs no invalidation. It says nothing about what is stored.
 
 use std::cell::{Cell, LazyCell, RefCell};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use dkvs_commands::pages::PageSource;
+use dkvs_commands::pages::{PageCache, PageSource};
 use dkvs_proto::page::{Page, PageId};
 use dkvs_storage::{Keyspace, Store};
-use quick_cache::Weighter;
-use quick_cache::unsync::{Cache, DefaultLifecycle};
-use rustc_hash::FxBuildHasher;
 
 use crate::disk::collection::{PageKeys, verified};
 use crate::replica::{Replica, ReplicaError};
 
-/// The memory of a cached page beside its bytes.
-const ENTRY_LEN: u64 = 128;
-
 /// What a read of the page cache costs the event loop, counted in bytes of cached pages.
 const UNCACHED_COST: usize = 2 << 10;
-
-#[derive(Clone)]
-pub(in crate::replica) struct PageCache(Arc<Mutex<Cache<PageId, Page, ByLen, FxBuildHasher>>>);
-
-#[derive(Clone)]
-struct ByLen;
 
 /// The result of work on a thread of the store.
 #[derive(Debug)]
@@ -111,8 +96,8 @@ impl<'a> LimitedSource<'a> {
     }
 
     fn find(&self, id: PageId) -> Option<Page> {
-        if let Some(page) = self.cache.lock().get(&id) {
-            return Some(page.clone());
+        if let Some(page) = self.cache.page(id) {
+            return Some(page);
         }
         self.spend(UNCACHED_COST);
         // A copy, because the store's bytes may share their memory with a whole block.
@@ -135,46 +120,14 @@ impl PageSource for LimitedSource<'_> {
         }
         page
     }
-}
 
-impl PageCache {
-    pub(super) fn new(len_max: usize) -> Self {
-        let cache = Cache::with(
-            len_max / 1_024 + 1,
-            len_max as u64,
-            ByLen,
-            FxBuildHasher,
-            DefaultLifecycle::default(),
-        );
-        Self(Arc::new(Mutex::new(cache)))
-    }
-
-    /// Its bytes.
-    pub(in crate::replica) fn len(&self) -> usize {
-        usize::try_from(self.lock().weight()).unwrap_or(usize::MAX)
-    }
-
-    pub(super) fn insert(&self, pages: &[Page]) {
-        let mut cache = self.lock();
-        for page in pages {
-            cache.insert(page.id(), page.clone());
+    fn try_spend(&self, len: usize) -> bool {
+        if len > self.len_left.get() {
+            self.len_left.set(0);
+            self.is_complete.set(false);
+            return false;
         }
-    }
-
-    pub(super) fn remove(&self, ids: &[PageId]) {
-        let mut cache = self.lock();
-        for id in ids {
-            cache.remove(id);
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Cache<PageId, Page, ByLen, FxBuildHasher>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Weighter<PageId, Page> for ByLen {
-    fn weight(&self, _: &PageId, page: &Page) -> u64 {
-        ENTRY_LEN + page.bytes().len() as u64
+        self.spend(len);
+        true
     }
 }

@@ -1,0 +1,75 @@
+//! A cache of pages, for owners and for front ends.
+//!
+//! An id names the same bytes for ever, so the cache needs no invalidation. It says nothing about what is stored.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use dkvs_proto::page::{Page, PageId};
+use quick_cache::Weighter;
+use quick_cache::unsync::{Cache, DefaultLifecycle};
+use rustc_hash::FxBuildHasher;
+
+use super::pager::PageSource;
+
+/// The memory of a cached page beside its bytes.
+const ENTRY_LEN: u64 = 128;
+
+/// Pages of any registers. Its clones share them.
+#[derive(Clone, Debug)]
+pub struct PageCache(Arc<Mutex<Cache<PageId, Page, ByLen, FxBuildHasher>>>);
+
+#[derive(Clone)]
+struct ByLen;
+
+impl PageCache {
+    /// A cache of at most so many bytes.
+    #[must_use]
+    pub fn new(len_max: usize) -> Self {
+        let cache = Cache::with(
+            len_max / 1_024 + 1,
+            len_max as u64,
+            ByLen,
+            FxBuildHasher,
+            DefaultLifecycle::default(),
+        );
+        Self(Arc::new(Mutex::new(cache)))
+    }
+
+    /// Its bytes.
+    #[must_use]
+    pub fn used_len(&self) -> usize {
+        usize::try_from(self.lock().weight()).unwrap_or(usize::MAX)
+    }
+
+    /// Adds pages, and evicts others if necessary.
+    pub fn insert(&self, pages: &[Page]) {
+        let mut cache = self.lock();
+        for page in pages {
+            cache.insert(page.id(), page.clone());
+        }
+    }
+
+    /// Drops pages that nobody will need again.
+    pub fn remove(&self, ids: &[PageId]) {
+        let mut cache = self.lock();
+        for id in ids {
+            cache.remove(id);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Cache<PageId, Page, ByLen, FxBuildHasher>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PageSource for PageCache {
+    fn page(&self, id: PageId) -> Option<Page> {
+        self.lock().get(&id).cloned()
+    }
+}
+
+impl Weighter<PageId, Page> for ByLen {
+    fn weight(&self, _: &PageId, page: &Page) -> u64 {
+        ENTRY_LEN + page.bytes().len() as u64
+    }
+}
