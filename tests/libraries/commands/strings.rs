@@ -43,7 +43,7 @@ pub(crate) fn shown(reply: Reply) -> String {
                 Item::Nil => Reply::Nil,
                 Item::Integer(number) => Reply::Integer(number),
                 Item::Double(number) => Reply::Double(number.into()),
-                Item::Bulk(text) => Reply::copy_or_nil(Some(text)),
+                Item::Bulk(text) => Reply::Bulk(Bytes::copy_from_slice(text)),
             };
             let shape = if shape == Shape::Array { String::new() } else { format!("{shape:?}") };
             format!("{shape}[{}]", Vec::from_iter(items.iter().map(item).map(shown)).join(" "))
