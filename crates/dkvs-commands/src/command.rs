@@ -14,7 +14,7 @@ use crate::items::Items;
 use crate::keys::KeyCommand;
 use crate::lock::LockCommand;
 use crate::pages::pager::Pager;
-use crate::pages::{CHANGE_LEN_MAX, UNPAGED_LEN_MAX};
+use crate::pages::{CHANGE_LEN_MAX, Graft, UNPAGED_LEN_MAX};
 use crate::reply::{Class, Reply};
 use crate::slot::{Slot, optional_value};
 use crate::strings::StringCommand;
@@ -70,6 +70,8 @@ pub enum Command {
         /// The time that they have seen.
         now: WallMs,
     },
+    /// Stores the new pages of a transaction on a large collection. Replies `OK`. Needs protocol 12.
+    Graft(Box<Graft>),
 }
 
 impl Command {
@@ -127,7 +129,8 @@ impl Command {
     pub fn class(&self) -> Class {
         match self {
             Self::Fetch | Self::FetchShort(_) | Self::FetchTimed | Self::FetchStored => Class::Read,
-            Self::Store { .. } | Self::Add { .. } | Self::Create(_) | Self::Replay { .. } => Class::Short,
+            Self::Store { .. } | Self::Add { .. } | Self::Create(_) => Class::Short,
+            Self::Replay { .. } | Self::Graft(_) => Class::Short,
             Self::Key(command) => command.class(),
             Self::String(command) => command.class(),
             Self::Collection(command) => command.class(),
@@ -148,6 +151,7 @@ impl Command {
             | Self::FetchShort(_)
             | Self::Create(_)
             | Self::Replay { .. }
+            | Self::Graft(_)
             | Self::Collection(_)
             | Self::Bits(_) => false,
         }
@@ -164,6 +168,7 @@ impl Command {
             Self::Collection(command) => command.carried_len(),
             Self::Bits(command) => command.carried_len(),
             Self::Replay { changes, .. } => changes.bytes().len(),
+            Self::Graft(graft) => graft.carried_len(),
             Self::Fetch
             | Self::FetchStored
             | Self::FetchShort(_)
@@ -200,6 +205,8 @@ impl Command {
     pub(crate) fn run_with(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Reply {
         let value = slot.value.as_ref();
         let reply = match self {
+            // The limit of its proposal applies to it, and not that of a value.
+            Self::Graft(graft) => graft.run(slot, pager),
             _ if self.is_too_long() && !(pager.is_some() && self.fits_pages()) => Err(CommandError::TooLong),
             Self::Fetch => whole(value, pager).map(Reply::Whole),
             Self::FetchTimed => whole(value, pager).map(|value| Reply::Timed(value, slot.now)),

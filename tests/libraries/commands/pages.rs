@@ -1,6 +1,7 @@
 //! Paged collections answer as flat ones do, and their changes cost what they touch.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Descriptor, Page, PageIds, reachable, total_len};
@@ -10,29 +11,29 @@ use proptest::test_runner::RngSeed;
 
 use super::bulks;
 use super::collections::parse;
-use dkvs_commands::pages::{Journal, PageLimits, PageMap, Runner, flatten, paginate};
+use dkvs_commands::pages::{FetchedPages, Journal, PageLimits, PageMap, RunPages, Runner, flatten, paginate};
 use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 
 /// A register with all pages that it has ever had.
 #[derive(Clone, Default)]
-struct Owner {
-    value: Option<Value>,
-    pages: PageMap,
-    limits: PageLimits,
-    proposals: u64,
+pub(super) struct Owner {
+    pub(super) value: Option<Value>,
+    pub(super) pages: PageMap,
+    pub(super) limits: PageLimits,
+    pub(super) proposals: u64,
     /// The bytes of the last proposal's pages.
     written: usize,
 }
 
 impl Owner {
-    fn with(collection: &Collection) -> Self {
+    pub(super) fn with(collection: &Collection) -> Self {
         let mut value =
             Value { kind: collection.kind(), bytes: collection.encode_large().unwrap(), expires: None };
         let (_, pages) = paginate(&mut value, PageIds::new(1, u64::MAX)).unwrap();
         Self { value: Some(value), pages, ..Self::default() }
     }
 
-    fn run(&mut self, command: &Command) -> Reply {
+    pub(super) fn run(&mut self, command: &Command) -> Reply {
         self.proposals += 1;
         let runner =
             Runner::new(&self.pages, self.limits, PageIds::new(self.proposals, 0), self.value.as_ref());
@@ -55,7 +56,7 @@ impl Owner {
         reply
     }
 
-    fn ask(&mut self, line: &str) -> Reply {
+    pub(super) fn ask(&mut self, line: &str) -> Reply {
         self.run(&parse(line).unwrap())
     }
 
@@ -84,7 +85,37 @@ impl Owner {
     }
 }
 
-fn names(count: u32) -> impl Iterator<Item = bytes::Bytes> {
+/// The end of a transaction whose client began without pages.
+pub(super) struct Prepared<T> {
+    pub(super) result: T,
+    pub(super) commit: Command,
+    pub(super) fetched: FetchedPages,
+}
+
+pub(super) fn prepare<T>(owner: &Owner, code: impl Fn(&mut Journal<'_>, &mut Slot) -> T) -> Prepared<T> {
+    let mut fetched = FetchedPages::default();
+    loop {
+        let pages =
+            RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits);
+        let mut journal = Journal::on(Some(&pages));
+        let mut slot = Slot::new(owner.value.clone(), 0);
+        let result = code(&mut journal, &mut slot);
+        let miss = match journal.finish() {
+            Ok(changes) => {
+                let commit = Command::decode(&changes.into_commit(&slot).encode()).unwrap();
+                return Prepared { result, commit, fetched };
+            }
+            Err(miss) => miss,
+        };
+        fetched.void_runs += 1;
+        for id in miss.ids {
+            fetched.len += owner.pages[&id].bytes().len();
+            Arc::make_mut(&mut fetched.pages).insert(id, owner.pages[&id].clone());
+        }
+    }
+}
+
+pub(super) fn names(count: u32) -> impl Iterator<Item = bytes::Bytes> {
     (0..count).map(|number| format!("element:{number:012}").into())
 }
 
@@ -127,6 +158,7 @@ proptest! {
         let limits = PageLimits { flat_len_max: 60, entries_max, ..PageLimits::default() };
         let mut server = Owner { limits, ..Owner::default() };
         let mut client = server.clone();
+        let mut grafter = server.clone();
         let mut flat = Slot::new(None, 0);
         for commands in commands.chunks(3) {
             let replies: Vec<_> = commands.iter().map(|command| command.run(&mut flat)).collect();
@@ -134,6 +166,13 @@ proptest! {
             prop_assert_eq!(&client.transact(commands), &replies);
             prop_assert_eq!(&server.flat(), &flat.value);
             prop_assert_eq!(&client.flat(), &flat.value);
+
+            let prepared = prepare(&grafter, |journal, slot| {
+                Vec::from_iter(commands.iter().map(|command| journal.run(command, slot)))
+            });
+            prop_assert!(!matches!(grafter.run(&prepared.commit), Reply::Error(_)));
+            prop_assert_eq!(&prepared.result, &replies);
+            prop_assert_eq!(&grafter.flat(), &flat.value);
         }
     }
 

@@ -1,120 +1,130 @@
-//! Runs the commands of a transaction in a client, and notes its changes for the proposer to replay.
+//! Runs the commands of a transaction in a client, and makes its commit.
+//!
+//! The commit is a [graft](super::graft). Below protocol 12 it is a [replay](super::replay) of the commands.
+//!
+//! A command that lacks a page makes the run *void*. It answers as if its key were absent, and the run goes on, so that
+//! one request can fetch the pages of many commands. A void run ends in a [`Miss`], and none of its replies may be used.
 
-use bytes::Bytes;
+use std::cell::RefCell;
+
 use dkvs_core::register::Value;
-use dkvs_proto::page::{Descriptor, PageId, PageIds};
-use dkvs_proto::{codec, wire};
-use serde::{Deserialize, Serialize};
+use dkvs_proto::page::{Descriptor, PageIds};
 
-use super::pager::{PageLimits, PageMap, PageSource, Pager, READ_LEN_MAX, UNPAGED_LEN_MAX};
+use super::graft::Graft;
+use super::miss::{Miss, PREFETCH_COMMANDS_MAX, Prefetch, read_ahead};
+use super::pager::{CHANGE_LEN_MAX, PageLimits, PageMap, Pager};
+use super::replay::ReplayLog;
+use super::run_pages::RunPages;
+use super::runner::paginate_if_long;
 use crate::command::Command;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
-use crate::items::{BULK_OVERHEAD, ITEMS_LEN_MAX, Item, Items};
-use crate::reply::{Class, Reply};
-use crate::slot::{Slot, optional_value};
+use crate::reply::Reply;
+use crate::slot::Slot;
 
-/// Limits for the commands that a server runs to prefetch their pages.
-const PREFETCH_COMMANDS_MAX: usize = 128;
-const PREFETCH_LEN_MAX: usize = 32 << 10;
+/// A run drops the new pages that later commands have replaced, once they may have this many bytes.
+const SCRATCH_LEN_MAX: usize = 1 << 20;
 
 /// One run of a transaction.
+#[derive(Default)]
 pub struct Journal<'a> {
     /// `None` in a cluster without pages.
     pager: Option<Pager<'a>>,
-    changes: Vec<Bytes>,
-    changes_len: usize,
-    /// The first commands that have missed a page.
-    voided: Prefetch,
+    pages: Option<&'a RunPages>,
+    /// The value after the last command, and at the last savepoint. `None` also before the first command.
+    value: Option<Value>,
+    saved: RefCell<Option<Value>>,
+    /// The bytes of new pages that were left when they were last pruned.
+    pruned_len: usize,
+    /// Only without grafts.
+    replay: ReplayLog,
+    /// From the first command on.
+    prefetch: Option<Prefetch>,
     is_last_void: bool,
+    /// In a void run, the commands since the last one that has missed a further page.
+    since_miss: usize,
 }
 
-/// The changes of a run, encoded.
+/// What a run has done to a large collection.
 #[derive(Clone, Debug, Default)]
-pub struct Changes(Vec<Bytes>);
-
-/// What a void run needs.
-#[derive(Clone, Debug)]
-pub struct Miss {
-    /// The pages that it has not found. The next run may find that it needs more.
-    pub ids: Vec<PageId>,
-    /// With this, [`prefetch`] reads most of those too.
-    pub prefetch: Bytes,
-}
-
-#[derive(Default, Serialize, Deserialize)]
-struct Prefetch {
-    #[serde(with = "optional_value")]
-    basis: Option<Value>,
-    #[serde(with = "wire::keys")]
-    commands: Vec<Bytes>,
+pub struct Changes {
+    graft: Option<Box<Graft>>,
+    replay: ReplayLog,
 }
 
 impl<'a> Journal<'a> {
-    /// `pages` are those fetched so far. Without them, collections stay within 1 MiB.
+    /// `pages` are those fetched so far. Without them, collections stay within 1 MiB. It commits commands.
     #[must_use]
     pub fn new(pages: Option<&'a PageMap>) -> Self {
-        Self {
-            pager: pages.map(|pages| Pager::new(pages, PageLimits::default(), PageIds::default())),
-            changes: Vec::new(),
-            changes_len: 0,
-            voided: Prefetch::default(),
-            is_last_void: false,
-        }
+        let pager = pages.map(|pages| Pager::new(pages, PageLimits::default(), PageIds::default()));
+        Self { pager, ..Self::default() }
+    }
+
+    /// Like [`new`](Self::new), but with a cache and grafts. It can roll back only to its latest savepoint.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn on(pages: Option<&'a RunPages>) -> Self {
+        let pager = pages.map(|pages| Pager::new(pages, pages.limits, pages.ids.unwrap_or_default()));
+        Self { pager, pages, ..Self::default() }
     }
 
     /// Like [`Command::run`], for any collection.
     pub fn run(&mut self, command: &Command, slot: &mut Slot) -> Reply {
         self.is_last_void = false;
-        let Some(pager) = &self.pager else { return command.run_with(slot, None) };
-        let is_paged = Descriptor::root_of(slot.value.as_ref()).is_some();
-        if !is_paged {
-            return command.run_with(slot, Some(pager));
+        self.prefetch.get_or_insert_with(|| Prefetch::new(slot.value.clone()));
+        if let Err(error) = self.drop_replaced_pages() {
+            return Reply::Error(error);
         }
-        if self.voided.basis.is_none() {
-            self.voided.basis = slot.value.clone();
+        let missed_before = self.missed();
+        let reply = self.apply(command, slot);
+        self.value = slot.value.clone();
+        if self.missed() == 0 {
+            return reply;
         }
-        let encoded = command.encode();
-        let changes_len = self.changes_len + BULK_OVERHEAD + encoded.len();
-        let is_spent = changes_len > UNPAGED_LEN_MAX || pager.made_len.get() > READ_LEN_MAX;
-        if is_spent && command.class() != Class::Read {
-            return Reply::Error(CommandError::ChangeTooLarge);
+
+        self.since_miss = if self.missed() > missed_before { 0 } else { self.since_miss + 1 };
+        self.is_last_void = self.pager.as_ref().is_some_and(Pager::is_void);
+        if !self.is_last_void {
+            return reply;
         }
-        let was_changed = std::mem::take(&mut slot.is_changed);
-        let reply = pager.guard(slot, LONG_REPLY_LEN_MAX, |slot| command.run_with(slot, Some(pager)));
-        self.is_last_void = pager.is_void() && !pager.missing.borrow().is_empty();
-        if slot.is_changed {
-            self.changes.push(encoded);
-            self.changes_len = changes_len;
-        } else if self.is_last_void && self.voided.has_room_for(&encoded) {
-            self.voided.commands.push(encoded);
+        if let Some(prefetch) = &mut self.prefetch {
+            prefetch.offer(command);
         }
-        slot.is_changed |= was_changed;
-        reply
+        if missed_before == 0 {
+            self.read_ahead();
+        }
+        command.run(&mut Slot::new(None, slot.now))
     }
 
-    /// Whether the last command has missed a page. Its reply means nothing then, so a script must stop.
+    /// Whether the last command has missed a page. Its reply means nothing then.
     #[must_use]
     pub fn is_last_void(&self) -> bool {
         self.is_last_void
     }
 
+    /// Whether a void run finds no further missing pages. A script must then stop: false replies may keep it in a loop.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_futile(&self) -> bool {
+        self.since_miss >= PREFETCH_COMMANDS_MAX
+    }
+
     /// Whether further transactions should wait for the next commit.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.changes_len > UNPAGED_LEN_MAX / 4 || self.pager.as_ref().is_some_and(Pager::is_full)
+        self.replay.is_full() || self.pager.as_ref().is_some_and(Pager::is_full)
     }
 
     /// A point to [roll back](Self::roll_back) to.
     #[must_use]
     pub fn savepoint(&self) -> usize {
-        self.changes.len()
+        self.saved.replace(self.value.clone());
+        self.replay.count()
     }
 
     /// Forgets the changes since a savepoint. The caller goes back to its slot of that time.
     pub fn roll_back(&mut self, savepoint: usize) {
-        for change in self.changes.drain(savepoint..) {
-            self.changes_len -= BULK_OVERHEAD + change.len();
-        }
+        self.value = self.saved.borrow().clone();
+        self.replay.truncate(savepoint);
     }
 
     /// Ends the run.
@@ -122,12 +132,73 @@ impl<'a> Journal<'a> {
     /// # Errors
     /// If it is void.
     pub fn finish(self) -> Result<Changes, Miss> {
-        let ids: Vec<_> = self.pager.into_iter().flat_map(|pager| pager.missing.take()).collect();
-        if ids.is_empty() {
-            Ok(Changes(self.changes))
-        } else {
-            Err(Miss { ids, prefetch: codec::to_vec(&self.voided).into() })
+        let grafting_pages = self.grafting_pages();
+        let Some((pager, prefetch)) = self.pager.zip(self.prefetch) else { return Ok(Changes::default()) };
+        let missing = pager.missing.take();
+        if !missing.is_empty() {
+            return Err(prefetch.into_miss(missing.into_iter().collect()));
         }
+        let Some((pages, value)) = grafting_pages.zip(self.value) else {
+            return Ok(Changes { graft: None, replay: self.replay });
+        };
+        let basis = Descriptor::root_of(prefetch.basis.as_ref());
+        let graft = Graft::of(basis, value, pager.made.take(), &pages.read.borrow());
+        Ok(Changes { graft: graft.map(Box::new), replay: ReplayLog::default() })
+    }
+
+    /// Runs a command, and prepares the commit of its change. After an error the slot is as it was.
+    fn apply(&mut self, command: &Command, slot: &mut Slot) -> Reply {
+        let has_grafts = self.grafting_pages().is_some();
+        let Some(pager) = &self.pager else { return command.run_with(slot, None) };
+        let was_paged = Descriptor::root_of(slot.value.as_ref()).is_some();
+        let was_changed = std::mem::take(&mut slot.is_changed);
+        let reply = pager.guard(slot, LONG_REPLY_LEN_MAX, |slot| {
+            let reply = command.run_with(slot, Some(pager));
+            if slot.is_changed && !pager.is_void() {
+                let prepared = match &mut slot.value {
+                    // Each further command would copy all of a flat collection.
+                    Some(value) if has_grafts => paginate_if_long(value, pager),
+                    Some(_) if was_paged => self.replay.push(command, pager),
+                    Some(_) | None => Ok(()),
+                };
+                prepared.unwrap_or_else(|error| pager.fail(error));
+            }
+            reply
+        });
+        slot.is_changed |= was_changed;
+        reply
+    }
+
+    /// Fails if the other new pages are too many for a commit.
+    fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
+        // The doubling keeps this work in proportion to that of the commands.
+        let slack = SCRATCH_LEN_MAX + (2 * self.pruned_len).min(CHANGE_LEN_MAX);
+        if let Some(pager) = &self.pager
+            && self.grafting_pages().is_some()
+            && pager.made_len.get() > slack
+        {
+            pager.prune(self.saved.borrow().as_ref(), self.value.as_ref(), slack)?;
+            self.pruned_len = pager.made_len.get();
+        }
+        Ok(())
+    }
+
+    fn read_ahead(&self) {
+        if let Some((pager, pages)) = self.pager.as_ref().zip(self.pages)
+            && let Some(descriptor) = self.value.as_ref().and_then(Descriptor::of)
+        {
+            read_ahead(pager, descriptor.root, pages.read_ahead_len());
+        }
+    }
+
+    /// `None` unless the commit is a graft.
+    fn grafting_pages(&self) -> Option<&'a RunPages> {
+        self.pages.filter(|pages| pages.ids.is_some())
+    }
+
+    /// How many pages the run has missed.
+    fn missed(&self) -> usize {
+        self.pager.as_ref().map_or(0, |pager| pager.missing.borrow().len())
     }
 }
 
@@ -138,28 +209,9 @@ impl Changes {
         if Descriptor::root_of(slot.value.as_ref()).is_none() {
             return Command::Store { value: slot.value.clone(), ttl_ms: None };
         }
-        let changes = Items::pack_within(self.0.iter().map(|change| Item::Bulk(change)), UNPAGED_LEN_MAX);
-        Command::Replay { changes: changes.expect("the journal keeps the limit"), now: slot.now }
-    }
-}
-
-impl Prefetch {
-    fn has_room_for(&self, command: &Bytes) -> bool {
-        self.commands.len() < PREFETCH_COMMANDS_MAX
-            && self.commands.iter().chain([command]).map(Bytes::len).sum::<usize>() <= PREFETCH_LEN_MAX
-    }
-}
-
-/// Runs the commands of a [`Miss`] and drops their results. `source` sees which pages they read.
-pub fn prefetch(encoded: &[u8], source: &dyn PageSource) {
-    let Ok(Prefetch { basis, commands }) = codec::decode(encoded) else { return };
-    let pager = Pager::new(source, PageLimits::default(), PageIds::default());
-    let mut slot = Slot::new(basis, 0);
-    for command in commands.iter().take(PREFETCH_COMMANDS_MAX).filter_map(|command| Command::decode(command))
-    {
-        if Descriptor::root_of(slot.value.as_ref()).is_none() || pager.is_void() || pager.is_full() {
-            return;
+        match self.graft {
+            Some(graft) => Command::Graft(graft),
+            None => self.replay.into_commit(slot.now),
         }
-        pager.guard(&mut slot, ITEMS_LEN_MAX, |slot| command.run_with(slot, Some(&pager)));
     }
 }

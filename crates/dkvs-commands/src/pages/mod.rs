@@ -9,9 +9,9 @@
 //! A command reads pages from a [`PageSource`]. A page that is not at hand reads as empty and *voids* the run. The
 //! caller gets the missing pages, and runs the command again.
 //!
-//! - A server runs commands with a [`Runner`]. Only it turns a flat collection into pages, and back.
-//! - A transaction runs them with a [`Journal`]. Its pages are scratch: the proposer replays its commands. Positions do
-//!   not depend on how entries are divided into pages, so both get the same result.
+//! - A server runs commands with a [`Runner`].
+//! - A transaction runs them in a client, with a [`Journal`] over a cache of pages. It commits its new pages as a
+//!   *graft*, which the proposer checks and passes on to the owners.
 //!
 //! The register's value is only a *descriptor*, which names the root. An `HSET` in a large hash takes these steps:
 //! 1. [`Runner::change`] runs the command with a `Pager`, which reads stored pages and collects new ones.
@@ -24,6 +24,14 @@ mod runner;
 
 mod journal;
 
+mod graft;
+
+mod run_pages;
+
+mod miss;
+
+mod replay;
+
 pub(crate) mod pager;
 
 pub(crate) mod tree;
@@ -34,7 +42,12 @@ mod cache;
 
 #[doc(hidden)]
 pub use self::cache::PageCache;
-pub use self::journal::{Changes, Journal, Miss, prefetch};
+#[doc(hidden)]
+pub use self::graft::Graft;
+pub use self::journal::{Changes, Journal};
+pub use self::miss::{Miss, prefetch};
 pub(crate) use self::pager::{CHANGE_LEN_MAX, UNPAGED_LEN_MAX};
 pub use self::pager::{PageLimits, PageMap, PageSource};
+#[doc(hidden)]
+pub use self::run_pages::{FetchedPages, RunPages};
 pub use self::runner::{Runner, flatten, paginate};

@@ -74,6 +74,8 @@ pub(crate) struct Pager<'a> {
     pub(super) made: RefCell<PageMap>,
     pub(super) made_len: Cell<usize>,
     pub(super) missing: RefCell<BTreeSet<PageId>>,
+    /// A position in the first leaf that was missing.
+    pub(super) first_missed_leaf: Cell<Option<usize>>,
     /// Why the present command does not count.
     fault: Cell<Option<CommandError>>,
     /// The bytes of pages that it may still read.
@@ -90,6 +92,7 @@ impl<'a> Pager<'a> {
             made: RefCell::default(),
             made_len: Cell::new(0),
             missing: RefCell::default(),
+            first_missed_leaf: Cell::new(None),
             fault: Cell::new(None),
             read_len_left: Cell::new(usize::MAX),
             reply_len_max: Cell::new(LONG_REPLY_LEN_MAX),
@@ -164,9 +167,13 @@ impl<'a> Pager<'a> {
         self.ids.set(ids);
         self.spend(weight(&page));
         let child = page.as_child();
-        self.made_len.update(|len| len + weight(&page));
-        self.made.borrow_mut().insert(child.id, page);
+        self.add(page);
         child
+    }
+
+    pub(super) fn add(&self, page: Page) {
+        self.made_len.update(|len| len + weight(&page));
+        self.made.borrow_mut().insert(page.id(), page);
     }
 
     /// If the new pages have more than `slack` bytes, drops those that neither value reaches. Fails if the others are
@@ -195,7 +202,7 @@ impl<'a> Pager<'a> {
     }
 }
 
-fn weight(page: &Page) -> usize {
+pub(super) fn weight(page: &Page) -> usize {
     page.bytes().len().max(PAGE_LEN_MIN)
 }
 

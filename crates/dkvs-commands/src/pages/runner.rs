@@ -112,22 +112,28 @@ impl<'a> Runner<'a> {
     /// Gives pages to a collection that has grown, and flattens one that has shrunk. The two limits lie apart, so that
     /// a collection near one of them does not change its form with each command.
     fn reshape(&self, value: &mut Value) -> Result<(), CommandError> {
-        let len = Descriptor::flat_len_of(value);
-        let flat_len_max = self.pager.limits.flat_len_max;
-        match Paged::of(Some(value), Some(&self.pager)) {
-            Some(paged) if len < flat_len_max / 4 => value.bytes = paged.to_flat()?,
-            None if len > flat_len_max && value.kind != Kind::STRING => {
-                match Paged::from_flat(value, &self.pager) {
-                    Ok(descriptor) => value.bytes = descriptor,
-                    // A register stores bytes of any kind, also of one that no command knows.
-                    Err(_) if len <= VALUE_LEN_MAX => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            Some(_) | None => {}
+        if Descriptor::flat_len_of(value) < self.pager.limits.flat_len_max / 4
+            && let Some(paged) = Paged::of(Some(value), Some(&self.pager))
+        {
+            value.bytes = paged.to_flat()?;
         }
-        Ok(())
+        paginate_if_long(value, &self.pager)
     }
+}
+
+/// Gives pages to a flat collection that has grown beyond the limit.
+pub(super) fn paginate_if_long(value: &mut Value, pager: &Pager<'_>) -> Result<(), CommandError> {
+    let len = value.bytes.len();
+    if len <= pager.limits.flat_len_max || value.kind == Kind::STRING || Descriptor::of(value).is_some() {
+        return Ok(());
+    }
+    match Paged::from_flat(value, pager) {
+        Ok(descriptor) => value.bytes = descriptor,
+        // A register stores bytes of any kind, also of one that no command knows.
+        Err(_) if len <= VALUE_LEN_MAX => {}
+        Err(error) => return Err(error),
+    }
+    Ok(())
 }
 
 /// Turns a flat collection of any size into a descriptor. Returns its root and all its pages.

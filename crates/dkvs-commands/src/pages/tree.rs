@@ -99,7 +99,11 @@ impl<'a> Tree<'a> {
     }
 
     pub(super) fn child<'n>(&self, parent: &'n Node, branch: &Branch) -> Option<&'n Node> {
-        self.load(&parent.children[branch.index], branch.child.id)
+        let child = self.load(&parent.children[branch.index], branch.child.id);
+        if child.is_none() && branch.child.id.level() == 0 {
+            self.pager.first_missed_leaf.update(|first| first.or(Some(branch.positions.start)));
+        }
+        child
     }
 
     /// Follows the last branch that `is_passed` on each level, or else the first. Returns the leaf and its position.

@@ -157,7 +157,7 @@ fn collection_len(state: &State) -> Option<usize> {
 
 fn makes_collection(job: &Job) -> bool {
     let Job::Change(Change { command, .. }) = job else { return false };
-    matches!(command, Command::Collection(_))
+    matches!(command, Command::Collection(_) | Command::Graft(_))
         || command.stored_value().is_some_and(|value| value.kind != Kind::STRING)
 }
 

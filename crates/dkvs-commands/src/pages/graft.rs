@@ -1,0 +1,122 @@
+//! A graft: the commit of a transaction on a large collection. It carries the new pages, so no command runs twice.
+//!
+//! ```text
+//!   basis ──> root ──┬──> leaf a            new:      root', leaf a'
+//!                    └──> leaf b <──┐       replaced: root, leaf a
+//!   graft ──> root' ─┬──> leaf a'   │       kept:     leaf b, which is a child of a replaced page
+//!                    └──────────────┘
+//! ```
+//! Owners vote for a graft if they have its basis. So it may name only its own pages and those of that basis, and the
+//! proposer checks that. A client's cache proves nothing about any disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dkvs_core::register::Value;
+use dkvs_proto::page::{Child, Descriptor, Page, PageId, reachable, total_len};
+use dkvs_proto::wire;
+use serde::{Deserialize, Serialize};
+
+use super::cache::PageCache;
+use super::pager::{CHANGE_LEN_MAX, PageMap, Pager, weight};
+use crate::error::CommandError;
+use crate::reply::Reply;
+use crate::slot::{Slot, optional_value};
+
+/// A new tree, as its difference from the register's present one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Graft {
+    /// The new descriptor, with its kind and its expiry.
+    #[serde(with = "optional_value")]
+    value: Option<Value>,
+    #[serde(with = "wire::list")]
+    pages: Vec<Page>,
+    /// Inner pages of the basis that the new tree does not have, parents first.
+    #[serde(with = "wire::list")]
+    replaced: Vec<PageId>,
+    /// The proposer has no use for these.
+    #[serde(skip)]
+    replaced_leaves: Vec<PageId>,
+}
+
+impl Graft {
+    /// The graft of a run that has led from the root `basis` to `value`. `None` if that has no pages.
+    pub(super) fn of(basis: Option<PageId>, value: Value, mut made: PageMap, read: &PageMap) -> Option<Self> {
+        let root = Descriptor::of(&value)?.root.id;
+        let pages = reachable(root, &mut made);
+        let children = pages.iter().flat_map(Page::children).map(|child| child.id);
+        let named: BTreeSet<_> = children.chain([root]).collect();
+
+        // The run knows a kept page only from its parent, so it has read the whole path to it.
+        let mut replaced = Vec::new();
+        let mut open = Vec::from_iter(basis);
+        while let Some(id) = open.pop() {
+            if !named.contains(&id)
+                && let Some(page) = read.get(&id)
+            {
+                replaced.push(id);
+                open.extend(page.children().map(|child| child.id));
+            }
+        }
+        let (replaced, replaced_leaves) = replaced.into_iter().partition(|id| id.level() > 0);
+        Some(Self { value: Some(value), pages, replaced, replaced_leaves })
+    }
+
+    /// Whether no proposal can take its pages.
+    #[must_use]
+    pub fn is_too_large(&self) -> bool {
+        self.pages.iter().map(weight).sum::<usize>() > CHANGE_LEN_MAX
+    }
+
+    /// Brings a client's cache to the new tree, once that is decided.
+    pub fn update_cache(&self, cache: &PageCache) {
+        cache.remove(&self.replaced);
+        cache.remove(&self.replaced_leaves);
+        cache.insert(&self.pages);
+    }
+
+    pub(crate) fn carried_len(&self) -> usize {
+        total_len(&self.pages)
+    }
+
+    /// Runs at the proposer, whose pager passes the pages on to the owners.
+    pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
+        let (value, pager) = self.value.as_ref().zip(pager).ok_or(CommandError::Malformed)?;
+        let mut descriptor = Descriptor::of(value).ok_or(CommandError::Malformed)?;
+        let basis = slot.value.as_ref().and_then(Descriptor::of);
+        pager.spend(self.carried_len());
+        pager.check()?;
+        if !self.is_whole(descriptor.root, basis.map(|basis| basis.root), pager) {
+            return Err(CommandError::Malformed);
+        }
+        for page in &self.pages {
+            pager.add(page.clone());
+        }
+        if let Some(basis) = basis {
+            // Only the proposer counts garbage, so a client that has guessed its basis has older figures.
+            descriptor.garbage = basis.garbage;
+            descriptor.generation = basis.generation;
+        }
+        slot.replace(Some(Value { bytes: descriptor.encode(), ..*value }));
+        Ok(Reply::Ok)
+    }
+
+    /// Whether each link of the new tree leads to a page of its own, which is new or lies below `basis`.
+    fn is_whole(&self, root: Child, basis: Option<Child>, pager: &Pager<'_>) -> bool {
+        let by_id = |child: Child| (child.id, child);
+        let mut unlinked = BTreeMap::from_iter(basis.map(by_id));
+        for id in &self.replaced {
+            if unlinked.remove(id).is_none() {
+                return false;
+            }
+            let Some(page) = pager.read(*id) else { return false };
+            unlinked.extend(page.children().map(by_id));
+        }
+        for page in &self.pages {
+            if unlinked.insert(page.id(), page.as_child()).is_some() {
+                return false;
+            }
+        }
+        let mut links = self.pages.iter().flat_map(Page::children).chain([root]);
+        links.all(|link| unlinked.remove(&link.id) == Some(link))
+    }
+}

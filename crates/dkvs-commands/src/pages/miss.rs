@@ -1,0 +1,84 @@
+//! What a void run asks for. The aim is few runs, since each costs a request and all of its commands.
+
+use bytes::Bytes;
+use dkvs_core::register::Value;
+use dkvs_proto::page::{Child, Descriptor, PageId, PageIds};
+use dkvs_proto::{codec, wire};
+use serde::{Deserialize, Serialize};
+
+use super::pager::{PageLimits, PageSource, Pager};
+use super::tree::Tree;
+use crate::command::Command;
+use crate::items::ITEMS_LEN_MAX;
+use crate::slot::{Slot, optional_value};
+
+/// Limits for the commands that a server runs to prefetch their pages.
+pub(super) const PREFETCH_COMMANDS_MAX: usize = 128;
+const PREFETCH_LEN_MAX: usize = 32 << 10;
+
+/// What a void run needs.
+#[derive(Clone, Debug)]
+pub struct Miss {
+    /// The pages that it has not found. The next run may find that it needs more.
+    pub ids: Vec<PageId>,
+    /// With this, [`prefetch`] reads most of those too.
+    pub prefetch: Bytes,
+}
+
+/// The first commands that have missed a page.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Prefetch {
+    /// The value before the run.
+    #[serde(with = "optional_value")]
+    pub(super) basis: Option<Value>,
+    #[serde(with = "wire::keys")]
+    commands: Vec<Bytes>,
+}
+
+impl Prefetch {
+    pub(super) fn new(basis: Option<Value>) -> Self {
+        Self { basis, commands: Vec::new() }
+    }
+
+    /// Notes a command, if it fits.
+    pub(super) fn offer(&mut self, command: &Command) {
+        if self.commands.len() >= PREFETCH_COMMANDS_MAX {
+            return;
+        }
+        let encoded = command.encode();
+        if self.commands.iter().map(Bytes::len).sum::<usize>() + encoded.len() <= PREFETCH_LEN_MAX {
+            self.commands.push(encoded);
+        }
+    }
+
+    pub(super) fn into_miss(self, ids: Vec<PageId>) -> Miss {
+        Miss { ids, prefetch: codec::to_vec(&self).into() }
+    }
+}
+
+/// Reads up to `len_max` bytes around the first leaf that was missed, so that their pages count as missing too.
+pub(super) fn read_ahead(pager: &Pager<'_>, root: Child, len_max: usize) {
+    let Some(position) = pager.first_missed_leaf.get() else { return };
+    let tree = Tree::new(root, pager);
+    let around = |radius| position.saturating_sub(radius)..root.count.min(position + radius);
+    let mut radius = len_max.saturating_mul(root.count) / root.len.max(1) / 2;
+    // The entries here may be much longer than the average.
+    while radius > 0 && tree.is_longer(&around(radius), len_max) {
+        radius /= 2;
+    }
+    tree.entries(&around(radius));
+}
+
+/// Runs the commands of a [`Miss`] and drops their results. `source` sees which pages they read.
+pub fn prefetch(encoded: &[u8], source: &dyn PageSource) {
+    let Ok(Prefetch { basis, commands }) = codec::decode(encoded) else { return };
+    let pager = Pager::new(source, PageLimits::default(), PageIds::default());
+    let mut slot = Slot::new(basis, 0);
+    for command in commands.iter().take(PREFETCH_COMMANDS_MAX).filter_map(|command| Command::decode(command))
+    {
+        if Descriptor::root_of(slot.value.as_ref()).is_none() || pager.is_void() || pager.is_full() {
+            return;
+        }
+        pager.guard(&mut slot, ITEMS_LEN_MAX, |slot| command.run_with(slot, Some(&pager)));
+    }
+}

@@ -1,0 +1,104 @@
+//! The stored pages that a client has at hand for one run of a transaction.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+
+use dkvs_proto::page::{Page, PageId, PageIds, total_len};
+
+use super::cache::PageCache;
+use super::pager::{PageLimits, PageMap, PageSource};
+
+/// So many void runs are normal for commands that do not depend on each other.
+const VOID_RUNS_USUAL: u32 = 2;
+
+/// A run reads ahead by at least and at most this many bytes, if at all.
+const READ_AHEAD_MIN: usize = 16 << 10;
+const READ_AHEAD_MAX: usize = 4 << 20;
+
+/// Most bytes that are read ahead in vain: for each byte that is needed, and in all.
+const WASTE_RATIO_MAX: usize = 3;
+const WASTE_MAX: usize = 16 << 20;
+
+/// What one transaction has fetched. It keeps these pages to its end, so it gets on even if the cache is too small.
+#[derive(Clone, Debug, Default)]
+pub struct FetchedPages {
+    /// The pages.
+    pub pages: Arc<PageMap>,
+    /// Their bytes.
+    pub len: usize,
+    /// How many runs on the present basis have missed a page.
+    pub void_runs: u32,
+}
+
+/// The source of a [`Journal`](super::Journal). It serves one run.
+#[derive(Debug)]
+pub struct RunPages {
+    fetched: FetchedPages,
+    cache: Option<PageCache>,
+    /// For new pages. `None` in a cluster without grafts.
+    pub(super) ids: Option<PageIds>,
+    pub(super) limits: PageLimits,
+    /// The pages that the run has read. Its graft needs them again, whatever the cache evicts.
+    pub(super) read: RefCell<PageMap>,
+    /// `None` once the run has asked for more.
+    work_left: Cell<Option<usize>>,
+}
+
+impl RunPages {
+    /// With `ids`, which no other run may have, the run commits a graft. Without them it commits its commands.
+    #[must_use]
+    pub fn new(
+        fetched: FetchedPages,
+        cache: Option<PageCache>,
+        ids: Option<PageIds>,
+        limits: PageLimits,
+    ) -> Self {
+        Self { fetched, cache, ids, limits, read: RefCell::default(), work_left: Cell::new(Some(usize::MAX)) }
+    }
+
+    /// For a run on an event loop, which may do as much work as so many bytes of pages are.
+    #[must_use]
+    pub fn with_work_max(self, len: usize) -> Self {
+        Self { work_left: Cell::new(Some(len)), ..self }
+    }
+
+    /// Whether the run has needed more work than that. Its result then means nothing.
+    #[must_use]
+    pub fn is_overworked(&self) -> bool {
+        self.work_left.get().is_none()
+    }
+
+    /// How many bytes around a missing leaf are worth fetching with it.
+    ///
+    /// A script that pops until it gets nil would otherwise need a run for each leaf. The amount doubles with each run,
+    /// as long as the script uses what it gets.
+    pub(super) fn read_ahead_len(&self) -> usize {
+        let Some(doublings) = self.fetched.void_runs.checked_sub(VOID_RUNS_USUAL) else { return 0 };
+        let wanted = READ_AHEAD_MIN.saturating_mul(2_usize.saturating_pow(doublings));
+        let needed = total_len(self.read.borrow().values());
+        let allowed = needed + (WASTE_RATIO_MAX * needed).min(WASTE_MAX);
+        wanted.min(allowed.saturating_sub(self.fetched.len)).min(READ_AHEAD_MAX)
+    }
+
+    fn find(&self, id: PageId) -> Option<Page> {
+        let mut read = self.read.borrow_mut();
+        if let Some(page) = read.page(id) {
+            return Some(page);
+        }
+        let page = self.fetched.pages.page(id).or_else(|| self.cache.as_ref()?.page(id))?;
+        read.insert(id, page.clone());
+        Some(page)
+    }
+}
+
+impl PageSource for RunPages {
+    fn page(&self, id: PageId) -> Option<Page> {
+        let page = self.find(id)?;
+        if self.try_spend(page.bytes().len()) { Some(page) } else { None }
+    }
+
+    fn try_spend(&self, len: usize) -> bool {
+        self.work_left.update(|left| left?.checked_sub(len));
+        !self.is_overworked()
+    }
+}
