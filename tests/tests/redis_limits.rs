@@ -68,9 +68,9 @@ async fn any_limit_undoes_a_script_even_under_pcall() {
     let mut client = front_end.select(1).await;
     fill(&mut client, "large", QUEUES[1].1).await;
     let table = [
-        ("large", "for i = 1, 5 do redis.pcall('ZADD', k, 0, ('y'):rep(1e6) .. i) end"),
+        ("large", "for i = 1, 18 do redis.pcall('ZADD', k, 0, ('y'):rep(1e6) .. i) end"),
         ("large", "redis.pcall('ZUNION', 1, k)"),
-        ("small", "for i = 1, 5 do pcall(redis.call, 'RPUSH', k, ('y'):rep(1e6)) end"),
+        ("small", "for i = 1, 18 do pcall(redis.call, 'RPUSH', k, ('y'):rep(1e6)) end"),
         ("small", "redis.pcall('RPUSH', k, ('y'):rep(2e6))"),
         ("small", "redis.pcall('SET', k, ('y'):rep(2e6))"),
         ("small", "redis.pcall('SETBIT', k, 1e7, 1)"),
@@ -103,7 +103,7 @@ async fn any_limit_discards_a_transaction() {
     let mut client = front_end.select(1).await;
     let long = |len: usize| "y".repeat(len);
     let table = [
-        vec![format!("RPUSH k {}", long(1_000_000)); 5].join("; "),
+        vec![format!("RPUSH k {}", long(1_000_000)); 18].join("; "),
         format!("RPUSH k {}", long(2 << 20)),
         format!("SET k {}", long(2 << 20)),
         format!("SET other {}", long(2 << 20)),

@@ -24,6 +24,7 @@ use crate::keyspace::backpressure::Backpressure;
 use crate::keyspace::blocked::Blocked;
 use crate::keyspace::databases::Databases;
 use crate::keyspace::quorum::{Edits, Reads, Writes};
+use crate::machine;
 use crate::machine::workers::Workers;
 use crate::peers::Peers;
 use crate::peers::drain::Drain;
@@ -73,8 +74,13 @@ impl FrontEnd {
         let timeout = cluster.timeout();
         let backpressure = Arc::new(Backpressure::new(cluster.clone(), timeout, budget.clone()));
         let workers = Arc::<Workers>::default();
-        let registers =
-            Arc::new(Registers::new(cluster.clone(), backpressure.clone(), budget.clone(), workers.clone()));
+        let registers = Arc::new(Registers::new(
+            cluster.clone(),
+            backpressure.clone(),
+            budget.clone(),
+            workers.clone(),
+            machine::page_memory(),
+        ));
         let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
         let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());
         let reads = Reads::new(backpressure.clone(), budget.clone());

@@ -20,6 +20,7 @@ mod expiry;
 mod explain;
 mod failures;
 mod full_disks;
+mod grafts;
 mod health;
 mod hints;
 mod items;

@@ -1,4 +1,4 @@
-//! What a front end takes from its machine: the wall clock, randomness and threads.
+//! What a front end takes from its machine: the wall clock, randomness, threads, and memory for pages.
 //!
 //! A simulation replaces them with a [`Machine`]. It runs many front ends on one thread, each in its own Tokio runtime,
 //! so the current runtime tells whose machine is meant.
@@ -12,7 +12,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dkvs::WallMs;
+use dkvs::register::PageMemory;
+use dkvs_commands::pages::PageLimits;
 use tokio::runtime::{Handle, Id};
+
+/// The bytes of the page cache, which all threads of a front end share.
+const PAGE_CACHE_LEN: usize = 32 << 20;
 
 /// A simulated machine.
 pub trait Machine: Send + Sync {
@@ -24,6 +29,11 @@ pub trait Machine: Send + Sync {
 
     /// Draws the time that a worker takes for one piece of work, such as a script.
     fn work_time(&self) -> Duration;
+
+    /// Draws other sizes of pages and of their cache than the usual ones.
+    fn page_memory(&self) -> Option<PageMemory> {
+        None
+    }
 }
 
 thread_local! {
@@ -51,4 +61,9 @@ pub(crate) fn simulated() -> Option<Arc<dyn Machine>> {
 
 pub(crate) fn random() -> u64 {
     simulated().map_or_else(rand::random, |machine| machine.random())
+}
+
+pub(crate) fn page_memory() -> PageMemory {
+    let simulated = simulated().and_then(|machine| machine.page_memory());
+    simulated.unwrap_or_else(|| PageMemory::new(PAGE_CACHE_LEN, PageLimits::default()))
 }

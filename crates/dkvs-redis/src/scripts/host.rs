@@ -87,7 +87,7 @@ impl<'a, 'p> Host<'a, 'p> {
         self.calls += 1;
         let reply =
             self.copy.run_within_limits(&command.seeded(self.invocation.seed.wrapping_add(self.calls)));
-        if self.copy.is_last_void() {
+        if self.copy.is_futile() {
             return Err(self.refusal.insert(Failure::other("the script runs again with more pages")).clone());
         }
         reply

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dkvs::register::PageMemory;
 use dkvs_cluster::Server;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
@@ -53,6 +54,13 @@ impl Machine for SimMachine {
         let share: f64 = self.random.lock().expect("nobody panics with the lock").random();
         // Most work is quick.
         self.shared.plan.redis.work_time_max.mul_f64(share.powi(8))
+    }
+
+    fn page_memory(&self) -> Option<PageMemory> {
+        let limits = self.shared.plan.redis.page_limits?;
+        // The small cache holds about ten pages.
+        let cache_len_max = if self.random().is_multiple_of(3) { 2 << 10 } else { 1 << 20 };
+        Some(PageMemory::new(cache_len_max, limits))
     }
 }
 

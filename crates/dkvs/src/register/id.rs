@@ -9,6 +9,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::Stamp;
 use dkvs_net::Socket;
+use dkvs_proto::page::PageIds;
 
 use super::shared::Numbers;
 use crate::client::Client;
@@ -86,6 +87,13 @@ impl ClientCore {
         let mut numbers = lock(&self.registers().numbers);
         numbers.last += 1;
         self.id().wrapping_add(numbers.last)
+    }
+
+    /// Ids for the new pages of one run.
+    pub(super) fn page_ids(&self) -> PageIds {
+        // The counter of a very long run carries into this number, and must not reach that of the next run.
+        const SPACING: u64 = (1 << 16) + 1;
+        PageIds::new(self.wall_ms(), self.unique_id().wrapping_mul(SPACING))
     }
 
     /// Whether a change with this id may have been sent before.

@@ -33,6 +33,8 @@ mod transaction;
 
 mod pages;
 
+mod page_memory;
+
 mod read;
 
 mod propose;
@@ -71,6 +73,8 @@ pub use self::change::{Change, Changed};
 pub use self::id::OperationId;
 pub use self::lease::LockGuard;
 pub use self::lock::Lock;
+#[doc(hidden)]
+pub use self::page_memory::PageMemory;
 pub use self::pages::largest::{LargeCollection, LargestCollections};
 #[doc(hidden)]
 pub use self::pages::{Opened, reader::PageReader};
@@ -177,6 +181,12 @@ impl<S: Socket> Client<S> {
     #[doc(hidden)]
     pub fn set_wall_clock(&self, clock: Arc<dyn Fn() -> WallMs + Send + Sync>) {
         self.core.registers().wall_clock.get_or_init(|| clock);
+    }
+
+    /// Lets pages outlive their transactions. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_page_memory(&self, memory: PageMemory) {
+        self.core.registers().page_memory.get_or_init(|| memory);
     }
 }
 

@@ -14,6 +14,7 @@ use dkvs_proto::message::register::{Held, Order, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::page_memory::PageMemory;
 use crate::read::coalesce::Coalescer;
 use crate::snapshot::Snapshot;
 
@@ -26,6 +27,7 @@ pub(crate) struct Shared {
     pub(super) unreachable: Mutex<Option<(ServerName, Instant)>>,
     pub(super) numbers: Arc<Mutex<Numbers>>,
     pub(super) wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
+    pub(super) page_memory: OnceLock<PageMemory>,
 }
 
 /// The end of a direct read, with the owner that has run the command. After an error the proposer has to read.
@@ -86,6 +88,7 @@ impl Default for Shared {
             unreachable: Mutex::default(),
             numbers: Arc::default(),
             wall_clock: OnceLock::new(),
+            page_memory: OnceLock::new(),
         }
     }
 }

@@ -15,7 +15,7 @@
 //! | a guess: what this client wrote last | nothing | while no other client changes the register |
 //!
 //! The copy of a large collection is its descriptor. A run that lacks pages is repeated once they are fetched, and its
-//! commit carries the commands, which the proposer replays.
+//! commit carries its new pages. The fetched pages stay after a conflict, so the next run is quick.
 //!
 //! # Invariants
 //! - A basis has the value and the time of a moment after [`Transaction::read`] was called. A guess has only the
@@ -28,8 +28,8 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{Changes, Miss, PageLimits, PageMap};
-use dkvs_commands::{Command, Reply, Slot};
+use dkvs_commands::pages::{Changes, Miss, PageLimits, PageMap, RunPages};
+use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::membership::features::THIRD_PROTOCOL;
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_core::register::{Kind, Value};
@@ -74,6 +74,8 @@ pub(super) struct TransactionCore {
     /// From the first reservation or commit on.
     permit: Option<WindowPermit>,
     run: Option<TransactionRun>,
+    /// That of the run before, if that did not count.
+    reader: Option<Box<PageReader>>,
     /// The commit whose outcome is unknown, while it can still be learned.
     undecided: Option<Commit>,
 }
@@ -114,9 +116,7 @@ struct TransactionRun {
     /// The owner that has told the value and the time. `None` for a guess.
     timekeeper: Option<ProposerHint>,
     reservation: Option<Reservation>,
-    /// Whether a collection may grow beyond 1 MiB.
-    has_pages: bool,
-    /// Only for a descriptor.
+    /// `None` if collections must stay within 1 MiB.
     reader: Option<Box<PageReader>>,
 }
 
@@ -130,6 +130,7 @@ struct Reservation {
 /// The request that stores the result of a run.
 struct Commit {
     action: Action,
+    is_on_guess: bool,
     /// While it is held, the register keeps the commit in its list of changes.
     _waiting: Option<PendingChange>,
 }
@@ -181,13 +182,15 @@ impl RegisterCore {
             runs: 0,
             permit: None,
             run: None,
+            reader: None,
             undecided: None,
         }
     }
 }
 
 impl<S: Socket> Transaction<S> {
-    /// Lets a large collection come as its descriptor. Commands must then run in a journal, on [`pages`](Self::pages).
+    /// Lets a large collection come as its descriptor. Commands must then run in a journal, on
+    /// [`run_pages`](Self::run_pages).
     #[must_use]
     pub fn with_pages(self) -> Self {
         Self { core: self.core.with_pages(), ..self }
@@ -218,10 +221,17 @@ impl<S: Socket> Transaction<S> {
         self.core.end(slot, changes).await
     }
 
-    /// The pages for the journal of the present run.
+    /// The pages for one journal on the present basis.
+    #[must_use]
+    pub fn run_pages(&self) -> Option<RunPages> {
+        self.core.run_pages()
+    }
+
+    /// The pages that were fetched so far.
+    #[deprecated(note = "use `run_pages`, which has the cache and grafts")]
     #[must_use]
     pub fn pages(&self) -> Option<Arc<PageMap>> {
-        self.core.pages()
+        Some(self.core.run.as_ref()?.reader.as_ref()?.pages())
     }
 
     /// Fetches pages, so that the run can be repeated on its basis. Returns `false` if it needs a new one.
@@ -258,13 +268,17 @@ impl TransactionCore {
         Self { takes_pages: true, ..self }
     }
 
-    pub(super) fn pages(&self) -> Option<Arc<PageMap>> {
-        let run = self.run.as_ref().filter(|run| run.has_pages)?;
-        Some(run.reader.as_ref().map(|reader| reader.pages()).unwrap_or_default())
+    pub(super) fn run_pages(&self) -> Option<RunPages> {
+        Some(self.run.as_ref()?.reader.as_ref()?.run_pages())
     }
 
     pub(super) async fn fetch(&mut self, miss: Miss) -> Result<bool, Error> {
-        let reader = self.run.as_mut().and_then(|run| run.reader.as_mut()).ok_or_else(nonsense)?;
+        let run = self.run.as_mut().ok_or_else(nonsense)?;
+        if run.timekeeper.is_none() {
+            // The tree of a guess may be long gone.
+            return Ok(false);
+        }
+        let reader = run.reader.as_mut().ok_or_else(nonsense)?;
         match reader.fetch(miss).await {
             // The owners may have swept the basis away while this client was held up.
             Err(Error::Unavailable(_)) if self.runs == 0 => {
@@ -282,7 +296,7 @@ impl TransactionCore {
             let RegisterCore { client, timeout, .. } = &self.register;
             client.with_registers(client.allow_for_start(self.start + *timeout)).await?;
             let has_pages = self.takes_pages && client.has_pages();
-            let (slot, run) = match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
+            let (slot, mut run) = match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
                 (BasisSource::Guess(value), Some(version)) => {
                     (Slot::new(value, self.register.client.wall_ms()), TransactionRun::new(version, None))
                 }
@@ -292,10 +306,11 @@ impl TransactionCore {
                 }
             };
             let basis = Basis { slot, version: run.version, is_guess: run.timekeeper.is_none() };
-            let value = basis.slot.value.as_ref();
-            let reader =
-                Descriptor::root_of(value).map(|_| Box::new(PageReader::new(self.register.clone(), value)));
-            self.run = Some(TransactionRun { has_pages, reader, ..run });
+            if has_pages {
+                let new = || Box::new(PageReader::new(self.register.clone(), None));
+                run.reader.insert(self.reader.take().unwrap_or_else(new)).move_to(basis.slot.value.as_ref());
+            }
+            self.run = Some(run);
             Ok(basis)
         })
     }
@@ -312,7 +327,9 @@ impl TransactionCore {
             if !slot.is_changed {
                 return Ok(self.end_unchanged(run).await);
             }
-            let Some(version) = self.commit(&mut run, &changes.into_commit(&slot)).await? else {
+            let command = changes.into_commit(&slot);
+            let Some(version) = self.commit(&mut run, &command).await? else {
+                self.reader = run.reader;
                 let worked_ms = worked.as_millis().try_into().unwrap_or(u16::MAX);
                 let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
                 self.hold_ms = held_ms.max(worked_ms).saturating_mul(2);
@@ -320,9 +337,16 @@ impl TransactionCore {
                 self.forecast.source = BasisSource::Reservation;
                 return Ok(None);
             };
-            let source = if self.forecast.written == Some(run.version)
-                && slot.value.as_ref().is_none_or(stays_whole)
-            {
+            let can_guess = if let Command::Graft(graft) = &command {
+                if let Some(memory) = self.register.client.registers().page_memory.get() {
+                    graft.update_cache(&memory.cache);
+                }
+                // Otherwise the next run will probably lack pages too, and then needs a read anyway.
+                !run.reader.as_ref().is_some_and(|reader| reader.has_fetched())
+            } else {
+                slot.value.as_ref().is_none_or(stays_whole)
+            };
+            let source = if self.forecast.written == Some(run.version) && can_guess {
                 // Copy the value, because a slice would pin the buffer that it came in.
                 BasisSource::Guess(
                     slot.value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value }),
@@ -379,15 +403,23 @@ impl TransactionCore {
     async fn end_unchanged(&mut self, run: TransactionRun) -> Option<u64> {
         // Nothing has checked a guess.
         run.timekeeper?;
-        if let Some(Reservation { reserved, stamp, .. }) = &run.reservation {
-            self.register.release(reserved, stamp.op, self.start).await;
-        }
+        self.release(&run).await;
         self.forecast = Forecast::default();
         Some(run.version)
     }
 
+    async fn release(&self, run: &TransactionRun) {
+        if let Some(Reservation { reserved, stamp, .. }) = &run.reservation {
+            self.register.release(reserved, stamp.op, self.start).await;
+        }
+    }
+
     /// Returns the new version, or `None` after a conflict.
     async fn commit(&mut self, run: &mut TransactionRun, command: &Command) -> Result<Option<u64>, Error> {
+        if matches!(command, Command::Graft(graft) if graft.is_too_large()) {
+            self.release(run).await;
+            return Err(rejected(CommandError::ChangeTooLarge));
+        }
         let has_company = self.enter_window().await?;
         let client = &self.register.client;
         let (stamp, _waiting) = match &mut run.reservation {
@@ -404,7 +436,8 @@ impl TransactionCore {
             Action::Change { command, condition: Condition::Unchanged(run.version), stamp }
         };
         let is_batched = has_company && run.reservation.is_none();
-        self.send_commit(Commit { action, _waiting }, is_batched, run.timekeeper).await
+        let commit = Commit { action, is_on_guess: run.timekeeper.is_none(), _waiting };
+        self.send_commit(commit, is_batched, run.timekeeper).await
     }
 
     async fn send_commit(
@@ -413,6 +446,7 @@ impl TransactionCore {
         is_batched: bool,
         hint: Option<ProposerHint>,
     ) -> Result<Option<u64>, Error> {
+        let is_on_guess = commit.is_on_guess;
         let executed = self.submit(commit.action.clone(), is_batched, hint).await;
         if let Err(Error::Unknown(report)) = &executed
             && !report.owners.iter().any(|(_, owner)| *owner == OwnerReport::Failed(FORGOTTEN.into()))
@@ -424,6 +458,10 @@ impl TransactionCore {
             return Ok(None);
         }
         if let Reply::Error(error) = stored.reply()? {
+            if is_on_guess && error == CommandError::Malformed {
+                // The collection has shrunk, and the proposer has flattened the tree that this client wrote.
+                return Ok(None);
+            }
             return Err(rejected(error));
         }
         Ok(Some(stored.version))
@@ -455,7 +493,7 @@ impl TransactionCore {
     }
 }
 
-/// Whether the proposer stores this value as it is. Only the proposer knows the ids of new pages.
+/// Whether the proposer stores this value as it is. Without a graft, only the proposer knows the ids of new pages.
 fn stays_whole(value: &Value) -> bool {
     value.kind == Kind::STRING
         || (Descriptor::of(value).is_none() && value.bytes.len() <= PageLimits::default().flat_len_max)
@@ -463,7 +501,7 @@ fn stays_whole(value: &Value) -> bool {
 
 impl TransactionRun {
     fn new(version: u64, timekeeper: Option<ProposerHint>) -> Self {
-        Self { version, began: Instant::now(), timekeeper, reservation: None, has_pages: false, reader: None }
+        Self { version, began: Instant::now(), timekeeper, reservation: None, reader: None }
     }
 }
 

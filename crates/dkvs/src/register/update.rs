@@ -64,8 +64,8 @@ impl RegisterCore {
         loop {
             let mut slot = basis.slot.clone();
             let (result, journaled) = {
-                let pages = transaction.pages();
-                let mut journal = Journal::new(pages.as_deref());
+                let pages = transaction.run_pages();
+                let mut journal = Journal::on(pages.as_ref());
                 (journal.run(command, &mut slot), journal.finish())
             };
             match journaled {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{Changes, Miss, PageMap};
+use dkvs_commands::pages::{Changes, Miss, RunPages};
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_proto::message::front_end::Published;
 use tokio::time::Instant;
@@ -37,8 +37,6 @@ pub(super) struct Batch {
     pub(super) transactions: Vec<Arc<Transaction>>,
     /// How many of them are older than the copy. The others are latecomers.
     pub(super) older_len: usize,
-    /// The pages of the copy that were fetched so far. `None` in a cluster without pages.
-    pub(super) pages: Option<Arc<PageMap>>,
 }
 
 /// Jobs that run in one step.
@@ -96,8 +94,9 @@ pub(crate) enum Done {
 }
 
 impl Batch {
-    pub(super) fn run(self, slot: Slot) -> Result<Ran, Miss> {
-        let mut copy = WorkingCopy::new(slot, self.pages.as_deref());
+    /// `pages` is `None` in a cluster without pages.
+    pub(super) fn run(&self, slot: Slot, pages: Option<&RunPages>) -> Result<Ran, Miss> {
+        let mut copy = WorkingCopy::new(slot, pages);
         let start = Instant::now();
         let mut outcomes = Vec::new();
         let mut has_used_time = false;
@@ -208,8 +207,8 @@ mod tests {
     }
 
     fn run(transactions: Vec<Arc<Transaction>>, older_len: usize, value: Option<Value>) -> Ran {
-        Batch { key: Bytes::new(), version: 7, transactions, older_len, pages: None }
-            .run(Slot::new(value, 0))
+        Batch { key: Bytes::new(), version: 7, transactions, older_len }
+            .run(Slot::new(value, 0), None)
             .unwrap()
     }
 

@@ -22,7 +22,7 @@ impl Registers {
         reply_budget::admit(&self.budget).await?;
         let mut opened = name.register(&self.cluster, None).open().await?;
         loop {
-            let pages = opened.reader.pages();
+            let pages = opened.reader.run_pages();
             let slot = opened.slot.clone();
             let command = command.clone();
             let run = move || {

@@ -20,7 +20,7 @@ mod work_queue;
 use std::sync::{Arc, Mutex};
 
 use dkvs::Client;
-use dkvs::register::{Changed, VALUE_LEN_MAX};
+use dkvs::register::{Changed, PageMemory, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 use tokio::sync::Semaphore;
@@ -50,6 +50,7 @@ pub(crate) struct Registers {
     long_reads: Semaphore,
     arrivals: Arc<Arrivals>,
     forecasts: Arc<Mutex<Forecasts>>,
+    page_memory: PageMemory,
     /// The length of the values that recent transactions have found.
     transacted_len: LenEstimate,
 }
@@ -63,7 +64,9 @@ impl Registers {
         backpressure: Arc<Backpressure>,
         budget: Budget,
         workers: Arc<Workers>,
+        page_memory: PageMemory,
     ) -> Self {
+        cluster.set_page_memory(page_memory.clone());
         Self {
             cluster,
             backpressure,
@@ -72,11 +75,12 @@ impl Registers {
             long_reads: Semaphore::new(large::LONG_READS_MAX),
             arrivals: Arc::default(),
             forecasts: Arc::default(),
+            page_memory,
             transacted_len: LenEstimate::new(0),
         }
     }
 
-    /// The same queues of transactions, for another thread.
+    /// The same queues of transactions and the same pages, for another thread.
     pub(crate) fn with_thread(
         &self,
         cluster: Client,
@@ -88,7 +92,7 @@ impl Registers {
         Arc::new(Self {
             arrivals,
             forecasts,
-            ..Self::new(cluster, backpressure, self.budget.clone(), workers)
+            ..Self::new(cluster, backpressure, self.budget.clone(), workers, self.page_memory.clone())
         })
     }
 

@@ -18,10 +18,9 @@ use std::time::Duration;
 
 use dkvs::ErrorKind;
 use dkvs::register::Basis;
-use dkvs_commands::pages::{Changes, Miss, PageMap};
+use dkvs_commands::pages::{Changes, Miss, RunPages};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::key_queue::KeyQueue;
-use dkvs_proto::page::total_len;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -38,9 +37,6 @@ const INLINE_LEN_MAX: usize = 1 << 20;
 
 /// What a job counts as, beside the bytes that it touches.
 const JOB_LEN: usize = 4 << 10;
-
-/// How often a batch is taken to touch each fetched page.
-const PAGE_PASSES: usize = 4;
 
 /// Some failures return at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -150,7 +146,7 @@ impl Registers {
             self.take_arrivals(name, queue);
             let older_len = if basis.is_guess { 0 } else { before_read };
             let ran = loop {
-                match self.run_batch(name, queue, &basis, transaction.pages(), older_len).await {
+                match self.run_batch(name, queue, &basis, || transaction.run_pages(), older_len).await {
                     Ok(ran) => break Some(ran),
                     Err(miss) => match transaction.fetch(miss).await {
                         Ok(true) => {}
@@ -213,24 +209,29 @@ impl Registers {
         name: &RegisterName,
         queue: &VecDeque<QueuedTransaction>,
         basis: &Basis,
-        pages: Option<Arc<PageMap>>,
+        pages: impl Fn() -> Option<RunPages>,
         older_len: usize,
     ) -> Result<Ran, Miss> {
         let value_len = basis.slot.value.as_ref().map_or(0, |value| value.bytes.len());
         self.transacted_len.saw(value_len);
         let transactions =
             queue.iter().take(batch_len(queue)).map(|queued| queued.transaction.clone()).collect();
-        let pages_len = pages.as_ref().map_or(0, |pages| total_len(pages.values()));
-        let batch = Batch { key: name.key.clone(), version: basis.version, transactions, older_len, pages };
+        let batch = Batch { key: name.key.clone(), version: basis.version, transactions, older_len };
         let cost = |job: &Job| {
             if matches!(job, Job::Script(_)) { usize::MAX } else { JOB_LEN + value_len + job.carried_len() }
         };
         let jobs = batch.transactions.iter().flat_map(|transaction| &transaction.jobs);
-        if jobs.map(cost).fold(PAGE_PASSES * pages_len, usize::saturating_add) <= INLINE_LEN_MAX {
-            return batch.run(basis.slot.clone());
+        if let Some(work_left) = INLINE_LEN_MAX.checked_sub(jobs.map(cost).fold(0, usize::saturating_add)) {
+            // Only the run itself can tell how many pages it touches.
+            let pages = pages().map(|pages| pages.with_work_max(work_left));
+            let ran = batch.run(basis.slot.clone(), pages.as_ref());
+            if !pages.is_some_and(|pages| pages.is_overworked()) {
+                return ran;
+            }
         }
         let slot = basis.slot.clone();
-        let ran = self.work_queue.run(move || batch.run(slot)).await;
+        let pages = pages();
+        let ran = self.work_queue.run(move || batch.run(slot, pages.as_ref())).await;
         ran.unwrap_or_else(|failure| {
             Ok(Ran {
                 slot: basis.slot.clone(),

@@ -1,11 +1,11 @@
 //! The copy of a register's value on which transactions run.
 
-use dkvs_commands::pages::{Changes, Journal, Miss, PageMap};
+use dkvs_commands::pages::{Changes, Journal, Miss, RunPages};
 use dkvs_commands::{Command, Reply, Slot};
 
 use crate::failure::Failure;
 
-/// A value, with the commands that have changed it.
+/// A value, with the pages that its changes have made.
 pub(crate) struct WorkingCopy<'a> {
     pub(crate) slot: Slot,
     journal: Journal<'a>,
@@ -21,14 +21,14 @@ pub(super) struct Savepoint {
 }
 
 impl<'a> WorkingCopy<'a> {
-    pub(crate) fn new(slot: Slot, pages: Option<&'a PageMap>) -> Self {
-        Self { slot, journal: Journal::new(pages), uses_time: false, has_missed: false }
+    pub(crate) fn new(slot: Slot, pages: Option<&'a RunPages>) -> Self {
+        Self { slot, journal: Journal::on(pages), uses_time: false, has_missed: false }
     }
 
     pub(crate) fn run(&mut self, command: &Command) -> Reply {
         self.uses_time |= command.needs_time();
         let reply = self.journal.run(command, &mut self.slot);
-        self.has_missed |= self.is_last_void();
+        self.has_missed |= self.journal.is_last_void();
         reply
     }
 
@@ -43,9 +43,9 @@ impl<'a> WorkingCopy<'a> {
         Ok(reply)
     }
 
-    /// Whether the last command has lacked a page.
-    pub(crate) fn is_last_void(&self) -> bool {
-        self.journal.is_last_void()
+    /// Whether the run is void, and finds no further pages that it lacks.
+    pub(crate) fn is_futile(&self) -> bool {
+        self.journal.is_futile()
     }
 
     /// Whether further transactions should wait for the next commit.

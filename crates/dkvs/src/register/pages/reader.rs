@@ -1,11 +1,13 @@
 //! Fetches the pages of one version of a collection, from any of its owners.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::CommandError;
-use dkvs_commands::pages::{Miss, PageMap};
+use dkvs_commands::pages::{FetchedPages, Miss, PageLimits, PageMap, RunPages};
+use dkvs_core::membership::features::GRAFTS_PROTOCOL;
 use dkvs_core::register::{Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::CallOptions;
@@ -14,19 +16,23 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
 use dkvs_proto::message::pages::{IDS_MAX, ReadPages};
 use dkvs_proto::page::{Descriptor, Page, PageId, Walk, WalkStep, total_len};
 use futures::future::BoxFuture;
-use tokio::time::{Instant, sleep};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::client_core::{NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
 use crate::progress::OVERLOAD_PAUSE;
-use crate::register::{RegisterCore, rejected};
+use crate::register::{PageMemory, RegisterCore, rejected};
 use crate::snapshot::Snapshot;
 
 /// Owners keep a replaced tree for two seconds. A reader that is older than this has them keep it longer.
 const PIN_AFTER: Duration = Duration::from_millis(200);
 
-/// A script stops at each page that it lacks. So each further run gets this many pages more than the one before.
-const READ_AHEAD_STEP: usize = 16;
+/// A reader that waits for its turn renews its pin this often.
+const PIN_PAUSE: Duration = Duration::from_secs(1);
+
+/// A reader that keeps more bytes than this is *large*. It needs a turn, and leaves the cache to the others.
+const SMALL_LEN_MAX: usize = 8 << 20;
 
 /// Most bytes of pages that one transaction or read keeps.
 const FETCHED_LEN_MAX: usize = 256 << 20;
@@ -39,11 +45,8 @@ const TRIES: usize = 3;
 pub struct PageReader {
     register: RegisterCore,
     root: Option<PageId>,
-    pages: Arc<PageMap>,
-    fetched_len: usize,
-    /// Children of the fetched pages, those of the latest last.
-    nearby: Vec<PageId>,
-    misses: usize,
+    fetched: FetchedPages,
+    large_turn: Option<OwnedSemaphorePermit>,
     began: Instant,
     /// The owner that has answered last, and so has the pin.
     source: Option<ServerName>,
@@ -54,40 +57,59 @@ impl PageReader {
         Self {
             register,
             root: Descriptor::root_of(value),
-            pages: Arc::default(),
-            fetched_len: 0,
-            nearby: Vec::new(),
-            misses: 0,
+            fetched: FetchedPages::default(),
+            large_turn: None,
             began: Instant::now(),
             source: None,
         }
     }
 
-    /// The pages for the next run. Drop them before the next fetch, or that has to copy them.
+    /// Goes on with another version of the collection. Most of the fetched pages will belong to that too.
+    pub(in crate::register) fn move_to(&mut self, value: Option<&Value>) {
+        self.root = Descriptor::root_of(value);
+        self.began = Instant::now();
+        self.fetched.void_runs = 0;
+    }
+
+    /// The pages that it has fetched. Drop them before the next fetch, or that has to copy them.
     #[must_use]
     pub fn pages(&self) -> Arc<PageMap> {
-        self.pages.clone()
+        self.fetched.pages.clone()
+    }
+
+    /// Like [`pages`](Self::pages), with the client's cache and with ids for new pages. Each run needs its own.
+    #[must_use]
+    pub fn run_pages(&self) -> RunPages {
+        let client = &self.register.client;
+        let has_grafts = client.snapshot().ring.features().speaks(GRAFTS_PROTOCOL);
+        let ids = if has_grafts { Some(client.page_ids()) } else { None };
+        let cache = self.memory().map(|memory| memory.cache.clone());
+        let limits = self.memory().map_or_else(PageLimits::default, |memory| memory.limits);
+        RunPages::new(self.fetched.clone(), cache, ids, limits)
+    }
+
+    pub(in crate::register) fn has_fetched(&self) -> bool {
+        self.fetched.len > 0
     }
 
     /// Fetches what a run has missed.
     ///
     /// # Errors
     /// If no owner gives a page, or the pages are too many.
-    pub fn fetch(&mut self, Miss { mut ids, mut prefetch }: Miss) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn fetch(&mut self, Miss { ids, mut prefetch }: Miss) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let nearby = std::iter::from_fn(|| self.nearby.pop()).filter(|id| !self.pages.contains_key(id));
-            ids.extend(nearby.take(READ_AHEAD_STEP * self.misses.saturating_sub(1)));
-            self.misses += 1;
+            self.fetched.void_runs += 1;
             for ids in ids.chunks(IDS_MAX) {
                 loop {
                     let lacking: Vec<_> =
-                        ids.iter().copied().filter(|id| !self.pages.contains_key(id)).collect();
+                        ids.iter().copied().filter(|id| !self.fetched.pages.contains_key(id)).collect();
                     if lacking.is_empty() {
                         break;
                     }
                     let mut pages = self.ask(&lacking, std::mem::take(&mut prefetch)).await?;
-                    pages.retain(|page| !self.pages.contains_key(&page.id()));
+                    pages.retain(|page| !self.fetched.pages.contains_key(&page.id()));
                     self.keep(pages)?;
+                    self.await_turn_if_large().await?;
                 }
             }
             Ok(())
@@ -144,13 +166,36 @@ impl PageReader {
     }
 
     fn keep(&mut self, pages: Vec<Page>) -> Result<(), Error> {
-        self.fetched_len += total_len(&pages);
-        if self.fetched_len > FETCHED_LEN_MAX {
+        self.fetched.len += total_len(&pages);
+        if self.fetched.len > FETCHED_LEN_MAX {
             return Err(rejected(CommandError::ReadTooLarge));
         }
-        self.nearby.extend(pages.iter().flat_map(Page::children).map(|child| child.id));
-        Arc::make_mut(&mut self.pages).extend(pages.into_iter().map(|page| (page.id(), page)));
+        if self.fetched.len <= SMALL_LEN_MAX
+            && let Some(memory) = self.memory()
+        {
+            memory.cache.insert(&pages);
+        }
+        Arc::make_mut(&mut self.fetched.pages).extend(pages.into_iter().map(|page| (page.id(), page)));
         Ok(())
+    }
+
+    async fn await_turn_if_large(&mut self) -> Result<(), Error> {
+        if self.fetched.len <= SMALL_LEN_MAX || self.large_turn.is_some() {
+            return Ok(());
+        }
+        let Some((memory, root)) = self.memory().zip(self.root) else { return Ok(()) };
+        let mut waiting = pin!(memory.large_turn.clone().acquire_owned());
+        loop {
+            if let Ok(turn) = timeout(PIN_PAUSE, &mut waiting).await {
+                self.large_turn = turn.ok();
+                return Ok(());
+            }
+            self.ask(&[root], Bytes::new()).await?;
+        }
+    }
+
+    fn memory(&self) -> Option<&PageMemory> {
+        self.register.client.registers().page_memory.get()
     }
 
     /// The best one first.
