@@ -41,6 +41,8 @@ mod words;
 
 pub use bits::BitCommand;
 pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys};
+#[doc(hidden)]
+pub use collections::{Element, EntryOrder};
 pub use command::Command;
 pub use double::{Double, double_text};
 pub use error::{CommandError, ParseError, TimedCommand};

@@ -7,6 +7,7 @@ mod grafts;
 mod merging;
 mod pages;
 mod strings;
+mod tree_builder;
 
 use dkvs_commands::{Item, Items};
 

@@ -45,13 +45,13 @@ pub(super) struct Flat<'a> {
 
 /// An element of any kind of collection.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Element<'a> {
+pub struct Element<'a> {
     /// The field, member or element.
-    pub(super) name: &'a [u8],
+    pub name: &'a [u8],
     /// Empty outside hashes.
-    pub(super) value: &'a [u8],
+    pub value: &'a [u8],
     /// 0 outside sorted sets.
-    pub(super) score: f64,
+    pub score: f64,
 }
 
 impl<'a> Flat<'a> {

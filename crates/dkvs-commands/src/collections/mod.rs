@@ -26,13 +26,16 @@ pub(crate) mod members;
 mod paged;
 mod plain;
 mod shown;
+mod streamed;
 mod table;
 mod whole;
 
 pub use blocking::BlockingPop;
 pub use combine::Combination;
 pub use command::CollectionCommand;
-pub(crate) use paged::Paged;
+pub use flat::Element;
+pub(crate) use paged::{Paged, flat_len};
 pub use plain::Collection;
 pub use several_keys::SeveralKeys;
+pub use streamed::EntryOrder;
 pub(crate) use whole::whole;

@@ -261,18 +261,22 @@ impl<'a> Paged<'a> {
     }
 
     fn decode<'e>(&self, entry: &'e [u8], is_hashed: bool) -> Element<'e> {
-        let after = |len| entry.get(len..).unwrap_or_default();
-        match self.kind {
-            Kind::LIST => Element::named(entry),
-            Kind::SORTED_SET if !is_hashed => Element::scored(after(KEY_LEN), score_of(key_of(entry))),
-            Kind::HASH => Element::read(Kind::HASH, after(2 * KEY_LEN)).unwrap_or_default(),
-            kind => Element::read(kind, after(KEY_LEN)).unwrap_or_default(),
-        }
+        decode_entry(self.kind, entry, is_hashed)
+    }
+}
+
+pub(super) fn decode_entry(kind: Kind, entry: &[u8], is_hashed: bool) -> Element<'_> {
+    let after = |len| entry.get(len..).unwrap_or_default();
+    match kind {
+        Kind::LIST => Element::named(entry),
+        Kind::SORTED_SET if !is_hashed => Element::scored(after(KEY_LEN), score_of(key_of(entry))),
+        Kind::HASH => Element::read(Kind::HASH, after(2 * KEY_LEN)).unwrap_or_default(),
+        kind => Element::read(kind, after(KEY_LEN)).unwrap_or_default(),
     }
 }
 
 /// The entry of a list, or that in the first half of a sorted set.
-fn ordered_entry(kind: Kind, element: Element<'_>) -> Option<Vec<u8>> {
+pub(super) fn ordered_entry(kind: Kind, element: Element<'_>) -> Option<Vec<u8>> {
     match kind {
         Kind::LIST => Some(element.name.to_vec()),
         Kind::SORTED_SET => Some([&score_key(element.score).to_be_bytes(), element.name].concat()),
@@ -280,7 +284,7 @@ fn ordered_entry(kind: Kind, element: Element<'_>) -> Option<Vec<u8>> {
     }
 }
 
-fn hashed_entry(kind: Kind, element: Element<'_>, insertion: u64) -> Vec<u8> {
+pub(super) fn hashed_entry(kind: Kind, element: Element<'_>, insertion: u64) -> Vec<u8> {
     let mut entry = Vec::with_capacity(2 * KEY_LEN + element.stored_len(kind));
     entry.extend_from_slice(&hash(element.name).to_be_bytes());
     if kind == Kind::HASH {
@@ -290,7 +294,7 @@ fn hashed_entry(kind: Kind, element: Element<'_>, insertion: u64) -> Vec<u8> {
     entry
 }
 
-fn insertion(entry: &[u8]) -> u64 {
+pub(super) fn insertion(entry: &[u8]) -> u64 {
     key_of(entry.get(KEY_LEN..).unwrap_or_default())
 }
 
@@ -310,7 +314,7 @@ fn score_of(key: u64) -> f64 {
 }
 
 /// The two forms differ by a fixed number of bytes for each entry.
-fn flat_len(kind: Kind, Child { count, len, .. }: Child) -> usize {
+pub(crate) fn flat_len(kind: Kind, Child { count, len, .. }: Child) -> usize {
     let elements_len = match kind {
         Kind::LIST => len + 4 * count,
         Kind::SET => len.saturating_sub(4 * count),

@@ -38,8 +38,12 @@ pub(crate) mod tree;
 
 pub(crate) mod splice;
 
+mod builder;
+
 mod cache;
 
+#[doc(hidden)]
+pub use self::builder::TreeBuilder;
 #[doc(hidden)]
 pub use self::cache::PageCache;
 #[doc(hidden)]

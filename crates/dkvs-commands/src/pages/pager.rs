@@ -70,7 +70,7 @@ impl Default for PageLimits {
 pub(crate) struct Pager<'a> {
     source: &'a dyn PageSource,
     pub(super) limits: PageLimits,
-    ids: Cell<PageIds>,
+    pub(super) ids: Cell<PageIds>,
     pub(super) made: RefCell<PageMap>,
     pub(super) made_len: Cell<usize>,
     pub(super) missing: RefCell<BTreeSet<PageId>>,

@@ -170,7 +170,7 @@ fn root(mut level: u8, mut entries: Entries<'_>, pager: &Pager<'_>) -> Option<Ch
 }
 
 /// Moves entries into pages of about equal length, and adds those to `parent`.
-fn pack(level: u8, entries: &mut Entries<'_>, parent: &mut Entries<'_>, pager: &Pager<'_>) {
+pub(super) fn pack(level: u8, entries: &mut Entries<'_>, parent: &mut Entries<'_>, pager: &Pager<'_>) {
     let mut rest = &entries[..];
     let mut rest_len = fill(rest);
     while !rest.is_empty() {

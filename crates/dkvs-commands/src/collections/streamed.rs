@@ -1,0 +1,90 @@
+//! Single elements and their [entries](super::paged), for a client that moves a collection without holding all of it.
+
+use bytes::Bytes;
+use dkvs_core::register::Kind;
+use dkvs_proto::page::key_of;
+
+use super::flat::{Element, Flat, Number, has_index};
+use super::paged::{decode_entry, hashed_entry, insertion, ordered_entry};
+use super::plain::Collection;
+
+/// An order of a tree's entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EntryOrder {
+    /// That of the first half of a sorted set.
+    Score,
+    /// That of the hashed entries of this kind.
+    Name(Kind),
+    /// That in which a hash has gained its fields.
+    Insertion,
+}
+
+impl EntryOrder {
+    /// Entries are ordered by this number first.
+    #[must_use]
+    pub fn key(self, entry: &[u8]) -> u64 {
+        match self {
+            Self::Score | Self::Name(_) => key_of(entry),
+            Self::Insertion => insertion(entry),
+        }
+    }
+
+    /// The field or member, which orders entries with the same key.
+    #[must_use]
+    pub fn name(self, entry: &[u8]) -> &[u8] {
+        match self {
+            Self::Score => decode_entry(Kind::SORTED_SET, entry, false).name,
+            Self::Name(kind) => decode_entry(kind, entry, true).name,
+            Self::Insertion => decode_entry(Kind::HASH, entry, true).name,
+        }
+    }
+}
+
+impl<'a> Element<'a> {
+    /// The elements of a flat collection. `None` if the bytes are none.
+    #[must_use]
+    pub fn all_of(kind: Kind, bytes: &'a [u8]) -> Option<impl Iterator<Item = Self>> {
+        Flat::open(kind, bytes).and_then(Flat::checked).ok().map(Flat::all)
+    }
+
+    /// The element of a tree's entry. That of a sorted set must be from its first half.
+    #[must_use]
+    pub fn of_entry(kind: Kind, entry: &'a [u8]) -> Self {
+        decode_entry(kind, entry, matches!(kind, Kind::HASH | Kind::SET))
+    }
+
+    /// Its entry in a list, or in the first half of a sorted set.
+    #[must_use]
+    pub fn to_ordered_entry(self, kind: Kind) -> Option<Vec<u8>> {
+        ordered_entry(kind, self)
+    }
+
+    /// Its entry in a hash, in a set, or in the second half of a sorted set. It has `position` elements before it.
+    #[must_use]
+    pub fn to_hashed_entry(self, kind: Kind, position: u64) -> Option<Vec<u8>> {
+        (kind != Kind::LIST).then(|| hashed_entry(kind, self, position))
+    }
+
+    /// The bytes that it adds to a flat collection. Limits count these.
+    #[must_use]
+    pub fn flat_len(self, kind: Kind) -> usize {
+        self.stored_len(kind) + size_of::<Number>() * if has_index(kind) { 2 } else { 1 }
+    }
+}
+
+impl Collection {
+    /// Copies elements. `None` if the kind is no collection.
+    #[doc(hidden)]
+    pub fn of_elements<'a>(kind: Kind, elements: impl Iterator<Item = Element<'a>>) -> Option<Self> {
+        let copy = Bytes::copy_from_slice;
+        Some(match kind {
+            Kind::HASH => Self::Hash(elements.map(|field| (copy(field.name), copy(field.value))).collect()),
+            Kind::LIST => Self::List(elements.map(|element| copy(element.name)).collect()),
+            Kind::SET => Self::Set(elements.map(|member| copy(member.name)).collect()),
+            Kind::SORTED_SET => {
+                Self::SortedSet(elements.map(|member| (copy(member.name), member.score)).collect())
+            }
+            _ => return None,
+        })
+    }
+}
