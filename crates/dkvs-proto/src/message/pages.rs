@@ -40,7 +40,7 @@ pub struct WritePages {
     /// The register.
     #[serde(with = "wire::bytes")]
     pub name: Bytes,
-    /// The root of the whole tree.
+    /// The root of the whole tree, which names the pin. Until the root itself is sent, any unused id may stand in.
     pub root: PageId,
     /// Pages whose children came in earlier requests.
     #[serde(with = "wire::list")]

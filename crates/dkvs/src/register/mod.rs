@@ -77,7 +77,7 @@ pub use self::lock::Lock;
 pub use self::page_memory::PageMemory;
 pub use self::pages::largest::{LargeCollection, LargestCollections};
 #[doc(hidden)]
-pub use self::pages::{Opened, reader::PageReader};
+pub use self::pages::{Opened, download::Download, reader::PageReader, upload::Upload};
 use self::shared::ProposerHint;
 #[doc(hidden)]
 pub use self::transaction::{Basis, Forecast, Transaction};

@@ -3,10 +3,13 @@
 //! Pages never change. So once a descriptor is known to be decided, any owner may give its pages, at any later time.
 //!
 //! - [`reader`] fetches the pages that a command needs, or all of them.
+//! - [`download`] reads all entries in their order, and keeps none.
 //! - [`upload`] gives a tree to a register's owners, before one change stores its descriptor.
 //! - [`largest`] lists the largest collections.
 
 pub(super) mod reader;
+
+pub(super) mod download;
 
 pub(super) mod upload;
 
@@ -60,6 +63,15 @@ impl<S: Socket> Register<S> {
     #[doc(hidden)]
     pub async fn open(&self) -> Result<Opened, Error> {
         self.core.open().await
+    }
+
+    /// Begins to give a new tree to the owners.
+    ///
+    /// # Errors
+    /// Without a majority of the owners, or if the cluster has no pages yet.
+    #[doc(hidden)]
+    pub async fn begin_upload(&self) -> Result<upload::Upload, Error> {
+        Box::pin(upload::Upload::begin(&self.core)).await
     }
 
     /// Copies the pages of another register's value to this one's owners, if it has any. A command may then store that

@@ -3,10 +3,13 @@
 //! No state names the pages yet, so an upload changes nothing, and holds up no command. If its descriptor is never
 //! stored, the owners sweep it away. An owner that drops out pulls the tree later.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use dkvs_commands::pages::{PageMap, paginate};
-use dkvs_core::register::{Value, partition_of};
-use dkvs_core::ring::servers::ServerIndex;
+use dkvs_commands::CommandError;
+use dkvs_commands::pages::{PageMap, TreeBuilder, paginate};
+use dkvs_core::register::{Kind, Value, partition_of};
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_proto::message::client::ClientRequest;
 use dkvs_proto::message::pages::{PAGES_LEN_MAX, WritePages};
 use dkvs_proto::page::{Page, PageId, PageIds, Walk, WalkStep};
@@ -16,8 +19,27 @@ use tokio::time::{Instant, sleep};
 use super::reader::PageReader;
 use crate::error::{Error, OVERLOADED, OwnerReport, no_read_quorum};
 use crate::progress::OVERLOAD_PAUSE;
-use crate::register::{RegisterCore, RegisterError};
+use crate::register::{RegisterCore, RegisterError, rejected};
 use crate::snapshot::Snapshot;
+
+/// A tree that is built while it is uploaded. Each batch renews its pin. After a pause of ten seconds the owners may
+/// sweep it away, and then refuse its further pages.
+pub struct Upload {
+    receivers: Receivers,
+    builder: TreeBuilder,
+    /// Names the pin while the root is unknown. No page has this id.
+    pin: PageId,
+}
+
+/// The owners that have stored all pages so far.
+struct Receivers {
+    register: RegisterCore,
+    snapshot: Arc<Snapshot>,
+    owners: Vec<ServerIndex>,
+    /// Why the others have dropped out.
+    reports: Vec<(ServerName, OwnerReport)>,
+    start: Instant,
+}
 
 /// Where the pages of an upload come from.
 pub(super) enum UploadSource<'a> {
@@ -26,11 +48,81 @@ pub(super) enum UploadSource<'a> {
     Owners(&'a mut PageReader),
 }
 
+impl Upload {
+    pub(super) async fn begin(register: &RegisterCore) -> Result<Self, Error> {
+        let mut ids = register.new_page_ids().await?;
+        let pin = ids.next(0);
+        Ok(Self {
+            receivers: Receivers::of(register).await?,
+            builder: TreeBuilder::new(ids, PAGES_LEN_MAX),
+            pin,
+        })
+    }
+
+    /// Adds the next entry, in the order of the tree.
+    ///
+    /// # Errors
+    /// Without a majority of the owners. The upload cannot go on then.
+    pub async fn push(&mut self, entry: Vec<u8>) -> Result<(), Error> {
+        for pages in self.builder.push(entry) {
+            self.receivers.write(self.pin, pages).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the descriptor, which a change may store within ten seconds.
+    ///
+    /// # Errors
+    /// Without a majority of the owners, or without entries.
+    pub async fn finish(mut self, kind: Kind) -> Result<Bytes, Error> {
+        let (descriptor, batches) =
+            self.builder.finish(kind).ok_or_else(|| rejected(CommandError::Malformed))?;
+        let root = descriptor.root.id;
+        for pages in batches {
+            // That change needs a pin that is named after the root.
+            let pin = if pages.iter().any(|page| page.id() == root) { root } else { self.pin };
+            self.receivers.write(pin, pages).await?;
+        }
+        Ok(descriptor.encode())
+    }
+}
+
+impl Receivers {
+    async fn of(register: &RegisterCore) -> Result<Self, Error> {
+        // Requests for pages name no ring, so this read brings the client's ring up to date.
+        register.version().await?;
+        let snapshot = register.client.snapshot();
+        let owners = snapshot.ring.group(partition_of(&register.name)).owners.to_vec();
+        Ok(Self { register: register.clone(), snapshot, owners, reports: Vec::new(), start: Instant::now() })
+    }
+
+    /// Stores pages under the pin of `root`. Fails if no majority is left.
+    fn write(&mut self, root: PageId, pages: Vec<Page>) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let Self { register, snapshot, owners, reports, start } = self;
+            let request = WritePages { name: register.name.clone(), root, pages };
+            let written =
+                join_all(owners.iter().map(|owner| register.write_to(snapshot, *owner, &request))).await;
+            for (owner, written) in std::mem::take(owners).into_iter().zip(written) {
+                match written {
+                    Ok(()) => owners.push(owner),
+                    Err(report) => reports.push((snapshot.name(owner), report)),
+                }
+            }
+            let group = snapshot.ring.group(partition_of(&register.name));
+            if group.is_quorum(|owner| owners.contains(&owner)) {
+                return Ok(());
+            }
+            reports.extend(owners.iter().map(|owner| (snapshot.name(*owner), OwnerReport::Ok)));
+            Err(no_read_quorum(group.settled().needed(), std::mem::take(reports), *start))
+        })
+    }
+}
+
 impl RegisterCore {
     /// Uploads a flat collection, and replaces it by its descriptor.
     pub(in crate::register) async fn upload_value(&self, value: &mut Value) -> Result<(), RegisterError> {
-        self.client.with_pages(Instant::now() + self.timeout).await?;
-        let ids = PageIds::new(self.client.wall_ms(), self.client.unique_id());
+        let ids = self.new_page_ids().await?;
         let (root, pages) = paginate(value, ids).map_err(RegisterError::Rejected)?;
         Ok(self.upload(root, UploadSource::Memory(pages)).await?)
     }
@@ -41,31 +133,19 @@ impl RegisterCore {
         mut source: UploadSource<'a>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            // Requests for pages name no ring, so this read brings the client's ring up to date.
-            self.version().await?;
-            let start = Instant::now();
-            let snapshot = self.client.snapshot();
-            let group = snapshot.ring.group(partition_of(&self.name));
-            let mut owners = group.owners.to_vec();
-            let mut reports = Vec::new();
+            let mut receivers = Receivers::of(self).await?;
             let mut walk = Walk::new(root);
             while let Some(pages) = source.next(&mut walk).await? {
-                let request = WritePages { name: self.name.clone(), root, pages };
-                let written =
-                    join_all(owners.iter().map(|owner| self.write_to(&snapshot, *owner, &request))).await;
-                for (owner, written) in std::mem::take(&mut owners).into_iter().zip(written) {
-                    match written {
-                        Ok(()) => owners.push(owner),
-                        Err(report) => reports.push((snapshot.name(owner), report)),
-                    }
-                }
-                if !group.is_quorum(|owner| owners.contains(&owner)) {
-                    reports.extend(owners.iter().map(|owner| (snapshot.name(*owner), OwnerReport::Ok)));
-                    return Err(no_read_quorum(group.settled().needed(), reports, start));
-                }
+                receivers.write(root, pages).await?;
             }
             Ok(())
         })
+    }
+
+    /// Fails unless the cluster has pages.
+    async fn new_page_ids(&self) -> Result<PageIds, Error> {
+        self.client.with_pages(Instant::now() + self.timeout).await?;
+        Ok(PageIds::new(self.client.wall_ms(), self.client.unique_id()))
     }
 
     async fn write_to(
