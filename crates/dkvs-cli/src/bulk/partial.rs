@@ -14,10 +14,10 @@ use super::line::{self, Line};
 use super::origin::Origin;
 use super::section::Section;
 
-/// Bytes first read from the end of the file. The amount doubles while it holds only one partition.
+/// Bytes that are read at a time, from the end of the file. The amount doubles while it holds no whole line.
 const TAIL_LEN: u64 = 1 << 20;
 
-/// The items of one partition may not fit the memory. An export that has ended within so many begins anew.
+/// No export has such a long line. One that ends with it begins anew.
 const TAIL_LEN_MAX: u64 = 1 << 29;
 
 /// The longest interruption after which an export resumes.
@@ -74,40 +74,57 @@ pub(super) fn resume_point(file: &mut File, origin: &Origin) -> io::Result<Resul
         Ok(Line::Key { .. } | Line::End) | Err(_) => return Ok(Err("it is not from an export".into())),
     };
     let start = first.len() as u64;
-    let end = file.metadata()?.len();
-    let mut tail_len = TAIL_LEN;
-    loop {
-        let tail_start = end.saturating_sub(tail_len).max(start);
-        file.seek(SeekFrom::Start(tail_start))?;
-        let mut tail = Vec::new();
-        file.take(end - tail_start).read_to_end(&mut tail)?;
-        match last_partition(&tail) {
-            Err(reason) if tail_start == start => return Ok(Err(reason)),
-            Ok(Some((len, from))) => return Ok(Ok(ResumePoint { len: tail_start + len, from, started })),
-            // All whole lines are of one partition, or there is none.
-            Ok(None) if tail_start == start => return Ok(Ok(ResumePoint::BEGINNING)),
-            Ok(None) | Err(_) if tail_len >= TAIL_LEN_MAX => return Ok(Ok(ResumePoint::BEGINNING)),
-            // The tail may begin within a line.
-            Ok(None) | Err(_) => tail_len = tail_len.saturating_mul(2),
+    let mut lines = LinesBackward { start, tail_start: file.metadata()?.len(), tail: Vec::new(), file };
+    let mut last = None;
+    while let Some((line, end)) = lines.previous()? {
+        if !line.ends_with(b"\n") {
+            // The export was interrupted within this line.
+            continue;
+        }
+        let cursor = match Line::read(&line) {
+            Ok(Line::Key { key, holds }) => {
+                Cursor { section: holds.section(&key), partition: Partition::of_key(&key) }
+            }
+            Ok(Line::Start(_) | Line::End) => continue,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        let from = *last.get_or_insert(cursor);
+        if from != cursor {
+            return Ok(Ok(ResumePoint { len: end, from, started }));
         }
     }
+    // All whole lines are of one partition, or there is none.
+    Ok(Ok(ResumePoint::BEGINNING))
 }
 
-/// Finds the last partition in `tail`, and its offset. `None` if that partition may begin before `tail`.
-fn last_partition(tail: &[u8]) -> Result<Option<(u64, Cursor)>, String> {
-    let mut end = tail.iter().rposition(|&byte| byte == b'\n').map_or(0, |last| last + 1);
-    let mut last = None;
-    while end > 0 {
-        let start = tail[..end - 1].iter().rposition(|&byte| byte == b'\n').map_or(0, |before| before + 1);
-        if let Line::Key { key, holds } = Line::read(&tail[start..end])? {
-            let cursor = Cursor { section: holds.section(&key), partition: Partition::of_key(&key) };
-            if *last.get_or_insert(cursor) != cursor {
-                return Ok(last.map(|last| (end as u64, last)));
+/// Reads the lines of a file from its end back to `start`. A partition may be far larger than the memory.
+struct LinesBackward<'a> {
+    file: &'a mut File,
+    start: u64,
+    /// The last bytes before the lines that were returned, and their offset.
+    tail: Vec<u8>,
+    tail_start: u64,
+}
+
+impl LinesBackward<'_> {
+    /// A line, and the offset of its end.
+    fn previous(&mut self) -> io::Result<Option<(Vec<u8>, u64)>> {
+        let end = self.tail_start + self.tail.len() as u64;
+        while end > self.start && end - self.tail_start < TAIL_LEN_MAX {
+            let before_last_byte = &self.tail[..self.tail.len().saturating_sub(1)];
+            if let Some(newline) = before_last_byte.iter().rposition(|&byte| byte == b'\n') {
+                return Ok(Some((self.tail.split_off(newline + 1), end)));
             }
+            if self.tail_start == self.start {
+                return Ok(Some((std::mem::take(&mut self.tail), end)));
+            }
+            self.tail_start = end.saturating_sub(TAIL_LEN.max(2 * (end - self.tail_start))).max(self.start);
+            self.tail.resize(usize::try_from(end - self.tail_start).map_err(io::Error::other)?, 0);
+            self.file.seek(SeekFrom::Start(self.tail_start))?;
+            self.file.read_exact(&mut self.tail)?;
         }
-        end = start;
+        Ok(None)
     }
-    Ok(None)
 }
 
 #[cfg(test)]
