@@ -141,8 +141,11 @@ pub(crate) enum Failure {
     /// A membership change may have begun.
     #[error("{0}. The change may have begun: 'dkvs-client cluster status' will tell")]
     UnknownChange(QuorumReport),
-    /// `dump-ring` could not use its temporary file.
-    #[error("cannot use a temporary file: {0}")]
+    /// A temporary file cannot be made, written or read.
+    #[error(
+        "cannot use a temporary file: {0}. Such files go to {dir}: set TMPDIR to a writable directory with enough space",
+        dir = std::env::temp_dir().display()
+    )]
     Spool(io::Error),
     /// The operation succeeded, but writing its result to stdout failed.
     #[error("cannot write to stdout: {0}")]

@@ -113,7 +113,7 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
                 lock::run(op, common).await
             }
             Op::Inspect(op) => inspect::run(op, common, out).await,
-            Op::Bulk(op) => bulk::run(op, common, out).await,
+            Op::Bulk(op) => Box::pin(bulk::run(op, common, out)).await,
             Op::Cluster(op) => cluster::run(op, common, out).await,
             Op::Bench(op) => bench::run(op, common, out).await,
             Op::Manual(_) => unreachable!("it needs no cluster"),

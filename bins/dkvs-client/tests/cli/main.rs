@@ -33,6 +33,8 @@ mod registers;
 
 mod collections;
 
+mod large_collections;
+
 mod waiting;
 
 mod help;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
+use redis::{ConnectionAddr, IntoConnectionInfo};
 
 /// A Redis server, one of its databases, and how to log in.
 #[derive(Clone, PartialEq, Eq)]
@@ -59,12 +59,6 @@ impl RedisUrl {
             (Some(_), Some(_)) => "://USER:PASSWORD@",
         };
         Self { database, ..self.clone() }.to_string().replacen("://", login, 1)
-    }
-
-    /// The address without the login. The caller sends `AUTH` itself, because the library would hide why it failed.
-    pub(crate) fn server(&self) -> redis::RedisResult<ConnectionInfo> {
-        let info = self.to_string().into_connection_info()?;
-        Ok(info.set_redis_settings(redis::RedisConnectionInfo::default().set_skip_set_lib_name()))
     }
 }
 

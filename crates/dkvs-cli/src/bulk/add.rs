@@ -15,8 +15,9 @@ use dkvs::{Bytes, Context, Got, Position, Put, Socket, Version, WallMs};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::register::state::time_at;
 
+use super::large::{Payload, fetch};
 use super::line::{Content, RegisterLine, Value};
-use super::{persist, plain};
+use super::{KeyError, persist, plain};
 use crate::connect::Cluster;
 
 /// The outcome for a key.
@@ -133,12 +134,18 @@ pub(super) async fn restore_register(
     key: &Bytes,
     RegisterLine { db, kind, value, version, expires, .. }: RegisterLine,
     now_ms: u64,
-) -> Result<Restored, dkvs::Error> {
+) -> Result<Restored, KeyError> {
     if expires.is_some_and(|expires| expires <= now_ms) {
         return Ok(Restored::Expired);
     }
     let register = cluster.client.register(db, key.clone());
-    let write = async || match set(&register, kind, &value, expires).if_absent().above(version).await {
+    // The condition would fail only after the upload.
+    if matches!(value, Payload::Large(_)) && persist(cluster.timeout(), || fetch(&register)).await?.is_some()
+    {
+        return Ok(Restored::Taken);
+    }
+    let write = async || {
+        match set(&register, kind, &value, expires).await?.if_absent().above(version).await {
         Ok(_) => Ok(Restored::Register),
         Err(RegisterError::Conflict { .. }) => Ok(Restored::Taken),
         // The server would blame the client's clock.
@@ -146,24 +153,26 @@ pub(super) async fn restore_register(
             Err(dkvs::Error::Usage(format!(
                 "its version {version} is a time {} s from now: import it then, or remove \"version\" from its line",
                 (version - time_at(now_ms)) / time_at(1_000)
-            )))
+            )).into())
         }
-        Err(error) => Err(plain(error)),
+        Err(error) => Err(KeyError::Cluster(plain(error))),
+    }
     };
     persist(cluster.timeout(), write).await
 }
 
-pub(super) fn set<S: Socket>(
+/// The change that stores a value. It uploads a large collection, so each retry must call it again.
+pub(super) async fn set<S: Socket>(
     register: &Register<S>,
     kind: Kind,
-    value: &Bytes,
+    value: &Payload,
     expires: Option<WallMs>,
-) -> Change<S, ()> {
-    let set = register.set_encoded(kind, value.clone());
-    match expires {
+) -> Result<Change<S, ()>, KeyError> {
+    let set = register.set_encoded(kind, value.prepare(register).await?);
+    Ok(match expires {
         Some(expires) => set.expires_at(expires),
         None => set,
-    }
+    })
 }
 
 pub(super) fn has_live(got: &Got) -> bool {

@@ -11,10 +11,11 @@ use tokio::sync::mpsc;
 
 use super::blocks::{Block, read_blocks, trimmed};
 use super::checksum::Checked;
+use super::large::Keep;
 use super::line::{Holds, Line};
 use super::origin::Origin;
 use super::partial::Cursor;
-use super::parts::Joiner;
+use super::parts::{Joiner, LineError};
 use super::section::Section;
 use crate::failure::Failure;
 use crate::printable::one_line;
@@ -61,7 +62,7 @@ impl Name {
 
 impl Contents {
     /// `file` names the reader in errors.
-    pub(super) fn new(file: &str, reader: impl Read + Send + 'static) -> Self {
+    pub(super) fn new(file: &str, reader: impl Read + Send + 'static, keep: Keep) -> Self {
         let has_checksum = Arc::new(AtomicBool::new(false));
         Self {
             file: file.into(),
@@ -69,7 +70,7 @@ impl Contents {
             block: Block { lines: Vec::new(), first: 1, read: 0 },
             offset: 0,
             number: 0,
-            joiner: Joiner::default(),
+            joiner: Joiner::new(keep),
             origin: None,
             has_ended: false,
             mistake: None,
@@ -84,9 +85,7 @@ impl Contents {
                 match self.read_line() {
                     Ok(None) => {}
                     Ok(key) => return Ok(key),
-                    Err(reason) => {
-                        self.mistake = Some(format!("line {}: {}", self.number, one_line(&reason)));
-                    }
+                    Err(error) => self.reject(error)?,
                 }
             }
             // The next block is mostly ready. Requests and Ctrl-C need their turn all the same.
@@ -100,6 +99,17 @@ impl Contents {
                 None => return self.check_end().map(|()| None),
             }
         }
+    }
+
+    /// Takes an error of the last line. After a mistake, the next read fails.
+    pub(super) fn reject(&mut self, error: LineError) -> Result<(), Failure> {
+        match error {
+            LineError::Mistake(reason) => {
+                self.mistake = Some(format!("line {}: {}", self.number, one_line(&reason)));
+            }
+            LineError::Spool(error) => return Err(Failure::Spool(error)),
+        }
+        Ok(())
     }
 
     /// The first line, once a key or the end has been read.
@@ -125,7 +135,7 @@ impl Contents {
         Failure::BadBackup { file: self.file.clone(), reason }
     }
 
-    fn read_line(&mut self) -> Result<Option<(Name, Holds)>, String> {
+    fn read_line(&mut self) -> Result<Option<(Name, Holds)>, LineError> {
         let rest = &self.block.lines[self.offset..];
         let line = rest.split_inclusive(|&byte| byte == b'\n').next().unwrap_or(rest);
         self.offset += line.len();
@@ -144,14 +154,16 @@ impl Contents {
                 return Ok(Some((Name::new(holds.section(&key), key), holds)));
             }
             (Some(Line::Key { .. } | Line::End) | None, false, _) => {
-                return Err(
+                return Err(LineError::Mistake(
                     "the first line of a backup or an export is missing, so nothing tells that the file is \
                             whole. 'import' takes such files"
                         .into(),
-                );
+                ));
             }
             (Some(Line::Start(_)), true, _) | (Some(Line::Key { .. } | Line::End) | None, true, true) => {
-                return Err("the file has more than one export. Split it before this line".into());
+                return Err(LineError::Mistake(
+                    "the file has more than one export. Split it before this line".into(),
+                ));
             }
         }
         Ok(None)

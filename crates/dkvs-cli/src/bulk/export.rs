@@ -9,27 +9,27 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use dkvs::register::{CommandError, DATABASES, RegisterError, VALUE_LEN_MAX};
+use dkvs::register::{Collection, CommandError, DATABASES, RegisterError, VALUE_LEN_MAX};
 use dkvs::{Bytes, Entry, Partition, ServerIndex, ServerName};
 use futures::future::try_join_all;
 use futures::stream::{self, FuturesOrdered};
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
+use super::large::{Fetched, Outgoing, fetch};
 use super::line::Part;
 use super::origin::{FORMAT_PARTS, Origin};
 use super::partial::Cursor;
 use super::section::Section;
 use super::target::Target;
 use super::window::Window;
-use super::{PARTITIONS, has_items, has_keys, line, may_pass, now_ms, pages, parts, persist, plain};
+use super::{KeyError, PARTITIONS, has_items, has_keys, line, may_pass, now_ms, pages, persist, plain};
 use crate::args::Common;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::interrupt::ctrl_c;
 use crate::output::{Output, note};
 use crate::progress::{Progress, grouped};
-use crate::register::collection_of;
 
 /// A cluster, and what there is to export.
 pub(super) struct Export {
@@ -44,10 +44,12 @@ pub(super) struct Export {
     has_parts: bool,
 }
 
-/// The line or lines of a key that has been read.
+/// A line of a key that has been read.
 struct Read {
     line: Vec<u8>,
     has_siblings: bool,
+    /// Whether it is a part of a collection, and more follow.
+    has_more: bool,
 }
 
 /// What the first read of a key has found.
@@ -221,7 +223,10 @@ impl Export {
         }
         for (before, &section) in (0..).zip(&self.sections).filter(|(_, section)| **section >= from.section) {
             let start = from.max(Cursor { section, ..Cursor::FIRST });
-            let take = |Read { line, has_siblings }, done| {
+            let take = |Read { line, has_siblings, has_more }, done| {
+                if has_more {
+                    return write(&line);
+                }
                 exported.keys += 1;
                 exported.with_siblings += u64::from(has_siblings);
                 exported.items += u64::from(section == Section::Items);
@@ -294,16 +299,16 @@ async fn read_all(
         let next = if ended.is_empty() { under_way.next().await } else { ended.pop_front() };
         let Some((read, took)) = next else { return Ok(()) };
         window.saw_read(took);
-        let read = match read? {
-            Found::Whole(read) => read,
+        match read? {
+            Found::Whole(None) => {}
+            Found::Whole(Some(read)) => {
+                window.saw(read.line.len());
+                take(read, done)?;
+            }
             Found::Large(db, key) => {
                 ended.extend(under_way.by_ref().collect::<Vec<_>>().await);
-                read_large(cluster, db, key).await?
+                Box::pin(read_large(cluster, db, key, |read| take(read, done))).await?;
             }
-        };
-        if let Some(read) = read {
-            window.saw(read.line.len());
-            take(read, done)?;
         }
     }
 }
@@ -319,10 +324,7 @@ async fn scan(
         let partition = Partition::of_key(&key);
         let is_plain = siblings > 0;
         if is_plain && Section::of_quorum_key(&key) == from.section && partition >= from.partition {
-            take(
-                Read { line: line::of_value(&key, &value), has_siblings: false },
-                partition.number().into(),
-            )?;
+            take(Read::single(line::of_value(&key, &value)), partition.number().into())?;
         }
     }
     Ok(())
@@ -348,7 +350,9 @@ async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Found, Fa
         let got = persist(cluster.timeout(), || cluster.get_any(&key)).await;
         let got = got.map_err(|error| Failure::of_key(None, &key, error))?;
         let has_siblings = got.siblings().len() > 1;
-        return Ok(Found::Whole(line::of_key(&key, &got).map(|line| Read { line, has_siblings })));
+        return Ok(Found::Whole(
+            line::of_key(&key, &got).map(|line| Read { has_siblings, ..Read::single(line) }),
+        ));
     };
     let register = cluster.client.register(db, key.clone());
     let get = async || match register.get().await {
@@ -359,21 +363,48 @@ async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Found, Fa
         persist(cluster.timeout(), get).await.map_err(|error| Failure::of_key(Some(db), &key, error))?;
     let Some(got) = got else { return Ok(Found::Large(db, key)) };
     let line = got.map(|got| line::of_register(db, &key, &got)).transpose()?;
-    Ok(Found::Whole(line.map(|line| Read { line, has_siblings: false })))
+    Ok(Found::Whole(line.map(Read::single)))
 }
 
-async fn read_large(cluster: &Cluster, db: u8, key: Bytes) -> Result<Option<Read>, Failure> {
+/// Passes the lines of a register that was found to be large to `take`.
+async fn read_large(
+    cluster: &Cluster,
+    db: u8,
+    key: Bytes,
+    mut take: impl FnMut(Read) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let register = cluster.client.register(db, key.clone());
-    let got = persist(cluster.timeout(), async || register.get_large().await.map_err(plain)).await;
-    let Some(got) = got.map_err(|error| Failure::of_key(Some(db), &key, error))? else { return Ok(None) };
-    let parts = collection_of(&key, &got)?.map(parts::split).unwrap_or_default();
-    let count = parts.len();
-    // It may have become a string meanwhile.
-    let mut lines = if count == 0 { line::of_register(db, &key, &got)? } else { Vec::new() };
-    for (elements, number) in parts.into_iter().zip(1..) {
-        lines.extend(line::of_part(db, &key, &got, Some(&elements), Some(Part(number, count))));
+    let download = async || -> Result<_, KeyError> {
+        Ok(match fetch(&register).await? {
+            Some(Fetched::Large(large)) => Some(Fetched::Large(Outgoing::download(large).await?)),
+            Some(Fetched::Flat(got)) => Some(Fetched::Flat(got)),
+            None => None,
+        })
+    };
+    let large = match persist(cluster.timeout(), download).await {
+        Ok(Some(Fetched::Large(large))) => large,
+        Ok(Some(Fetched::Flat(got))) => return take(Read::single(line::of_register(db, &key, &got)?)),
+        Ok(None) => return Ok(()),
+        Err(error) => return Err(error.into_failure(|error| Failure::of_key(Some(db), &key, error))),
+    };
+    let count = large.count_parts().await.map_err(Failure::Spool)?;
+    let mut parts = large.parts().map_err(Failure::Spool)?;
+    let mut number = 0;
+    while let Some(elements) = parts.next().await.map_err(Failure::Spool)? {
+        number += 1;
+        let elements = Collection::of_elements(large.stored.kind, elements)
+            .ok_or_else(|| Failure::UnknownType(key.clone()))?;
+        let line = line::of_part(db, &key, &large.stored, Some(&elements), Some(Part(number, count)));
+        take(Read { has_more: number < count, ..Read::single(line) })?;
     }
-    Ok(Some(Read { line: lines, has_siblings: false }))
+    Ok(())
+}
+
+impl Read {
+    /// The only line of a key with one value.
+    fn single(line: Vec<u8>) -> Self {
+        Self { line, has_siblings: false, has_more: false }
+    }
 }
 
 impl Exported {

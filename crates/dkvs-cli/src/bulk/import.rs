@@ -11,11 +11,12 @@ use tokio::sync::mpsc;
 
 use super::add::{Restored, restore, restore_collection, restore_register};
 use super::blocks::{Block, open, read_blocks, trimmed};
+use super::large::Keep;
 use super::line::{Holds, Line};
-use super::parts::Joiner;
+use super::parts::{Joiner, LineError, check_names};
 use super::section::Section;
 use super::window::Window;
-use super::{REFUSED_SHOWN, has_db0, is_refusal, now_ms};
+use super::{KeyError, REFUSED_SHOWN, has_db0, is_refusal, now_ms};
 use crate::args::Common;
 use crate::args::bulk::Source;
 use crate::connect::Cluster;
@@ -85,7 +86,7 @@ async fn import(
     let mut starts = 0_u64;
     let mut ends = 0_u64;
     let mut last_number = 0;
-    let mut joiner = Joiner::default();
+    let mut joiner = Joiner::new(Keep::Elements);
     let bad_line = 'file: loop {
         // Keep polling requests while the next block is read, which may take longer than their timeouts.
         let block = tokio::select! {
@@ -108,7 +109,7 @@ async fn import(
             last_number = number;
             let (key, holds) = match trimmed(line) {
                 b"" => continue,
-                line => match joiner.read(line) {
+                line => match read_line(&mut joiner, line).await {
                     Ok(Some(Line::Start { .. })) => {
                         starts += 1;
                         continue;
@@ -125,7 +126,8 @@ async fn import(
                         }
                         continue;
                     }
-                    Err(reason) => break 'file Some((number, reason)),
+                    Err(LineError::Mistake(reason)) => break 'file Some((number, reason)),
+                    Err(LineError::Spool(error)) => return Err(Failure::Spool(error)),
                 },
             };
             imported.saw(holds.section(&key));
@@ -159,6 +161,14 @@ async fn import(
     Ok(imported)
 }
 
+async fn read_line(joiner: &mut Joiner, line: &[u8]) -> Result<Option<Line>, LineError> {
+    let line = joiner.read(line)?;
+    if let Some(Line::Key { key, holds }) = &line {
+        check_names(key, holds).await?;
+    }
+    Ok(line)
+}
+
 fn unreadable(error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::UnexpectedEof {
         "the gzip data is cut off".into()
@@ -173,10 +183,12 @@ async fn restore_key(
     cluster: &Cluster,
     key: dkvs::Bytes,
     holds: Holds,
-) -> (dkvs::Bytes, Result<Restored, dkvs::Error>) {
+) -> (dkvs::Bytes, Result<Restored, KeyError>) {
     let restored = match holds {
-        Holds::Siblings(values) => restore(cluster, &key, values, now_ms()).await,
-        Holds::Collection(value) => restore_collection(cluster, &key, value, now_ms()).await,
+        Holds::Siblings(values) => restore(cluster, &key, values, now_ms()).await.map_err(KeyError::from),
+        Holds::Collection(value) => {
+            restore_collection(cluster, &key, value, now_ms()).await.map_err(KeyError::from)
+        }
         Holds::Register(register) => restore_register(cluster, &key, register, now_ms()).await,
     };
     (key, restored)
@@ -213,7 +225,7 @@ impl Imported {
     fn add(
         &mut self,
         key: dkvs::Bytes,
-        restored: Result<Restored, dkvs::Error>,
+        restored: Result<Restored, KeyError>,
         progress: &Progress,
     ) -> Result<(), Failure> {
         self.keys += 1;
@@ -231,13 +243,14 @@ impl Imported {
             Ok(Restored::Known) => self.known += 1,
             Ok(Restored::Expired) => self.expired += 1,
             Ok(Restored::Deleted) => self.deleted += 1,
-            Err(error) if is_refusal(&error) => {
+            Err(KeyError::Cluster(error)) if is_refusal(&error) => {
                 self.refused += 1;
                 if self.refused <= REFUSED_SHOWN {
                     progress.note(&format!("{} was not imported: {error}", key_text(&key)));
                 }
             }
-            Err(error) => {
+            Err(KeyError::Spool(error)) => return Err(Failure::Spool(error)),
+            Err(KeyError::Cluster(error)) => {
                 return Err(Failure::Stopped { error: error.into(), keys: self.keys - self.refused - 1 });
             }
         }

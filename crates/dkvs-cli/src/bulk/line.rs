@@ -28,6 +28,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::large::Payload;
 use super::mistakes::{mistake, other_format};
 use super::origin::{FORMAT_KEYS, FORMAT_PARTS, Origin};
 use super::section::Section;
@@ -85,8 +86,7 @@ impl Holds {
 pub(super) struct RegisterLine {
     pub(super) db: u8,
     pub(super) kind: Kind,
-    /// Encoded, if it is a collection.
-    pub(super) value: Bytes,
+    pub(super) value: Payload,
     /// 0 in files of other programs.
     pub(super) version: u64,
     pub(super) expires: Option<WallMs>,
@@ -301,11 +301,7 @@ impl Line {
             return Ok(Self::Key { key, holds: Holds::Register(fields.register(db)?) });
         }
         if fields.is_merging_collection() {
-            let RegisterLine { kind, value: bytes, expires, .. } = fields.register(0)?;
-            return Ok(Self::Key {
-                key,
-                holds: Holds::Collection(dkvs::register::Value { kind, bytes, expires }),
-            });
+            return Ok(Self::Key { key, holds: Holds::Collection(fields.typed_value()?) });
         }
         if fields.has_fields_of_register() {
             // A misspelled type is the likelier mistake.
@@ -382,12 +378,22 @@ impl<'a> FieldsJson<'a> {
             || [&self.key_base64, &self.partition_base64, &self.sort_base64].iter().any(|text| text.is_some())
     }
 
-    fn register(mut self, db: u64) -> Result<RegisterLine, String> {
+    fn register(self, db: u64) -> Result<RegisterLine, String> {
         let known = u8::try_from(db).ok().filter(|db| *db < DATABASES);
         let db = known.ok_or_else(|| format!("\"db\" is {db}, and must be from 0 to {}", DATABASES - 1))?;
+        let version = self.version.unwrap_or(0);
+        let part = self.part;
+        let dkvs::register::Value { kind, bytes, expires } = self.typed_value()?;
+        if part.is_some_and(|Part(number, count)| !(1..=count).contains(&number)) {
+            return Err("\"part\" must be [NUMBER, COUNT], with a number from 1 to the count".into());
+        }
+        Ok(RegisterLine { db, kind, value: Payload::Flat(bytes), version, expires, part })
+    }
+
+    /// The value of a register, or of a collection that merges.
+    fn typed_value(self) -> Result<dkvs::register::Value, String> {
         let kind = self.known_kind()?;
         let name = kind.name();
-        let version = self.version.take().unwrap_or(0);
         if !self.siblings.is_empty() || self.deleted || self.written.is_some() {
             return Err("a register or a collection has no \"siblings\", \"deleted\" or \"written\"".into());
         }
@@ -401,10 +407,7 @@ impl<'a> FieldsJson<'a> {
                 (false, ..) => return Err(format!("a {name} must have \"elements\", and no \"value\"")),
             };
         self.expires.map_or(Ok(()), check_expiry)?;
-        if self.part.is_some_and(|Part(number, count)| !(1..=count).contains(&number)) {
-            return Err("\"part\" must be [NUMBER, COUNT], with a number from 1 to the count".into());
-        }
-        Ok(RegisterLine { db, kind, value, version, expires: self.expires, part: self.part })
+        Ok(dkvs::register::Value { kind, bytes: value, expires: self.expires })
     }
 
     fn known_kind(&self) -> Result<Kind, String> {

@@ -26,6 +26,8 @@ mod mistakes;
 
 mod elements;
 
+mod large;
+
 mod window;
 
 mod keys;
@@ -57,7 +59,7 @@ mod verify;
 
 mod restore;
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
@@ -93,6 +95,42 @@ const PROBE_RECORDS: usize = 256;
 
 /// How many refused keys are reported individually.
 const REFUSED_SHOWN: u64 = 10;
+
+/// Why the work on one key has failed.
+#[derive(Debug, thiserror::Error)]
+enum KeyError {
+    #[error(transparent)]
+    Cluster(#[from] dkvs::Error),
+    /// The temporary file of a large collection has failed.
+    #[error(transparent)]
+    Spool(#[from] io::Error),
+}
+
+/// An error that [`persist`] can judge.
+trait RequestError {
+    fn of_cluster(&self) -> Option<&dkvs::Error>;
+}
+
+impl KeyError {
+    fn into_failure(self, of_cluster: impl FnOnce(dkvs::Error) -> Failure) -> Failure {
+        match self {
+            Self::Cluster(error) => of_cluster(error),
+            Self::Spool(error) => Failure::Spool(error),
+        }
+    }
+}
+
+impl RequestError for KeyError {
+    fn of_cluster(&self) -> Option<&dkvs::Error> {
+        if let Self::Cluster(error) = self { Some(error) } else { None }
+    }
+}
+
+impl RequestError for dkvs::Error {
+    fn of_cluster(&self) -> Option<&dkvs::Error> {
+        Some(self)
+    }
+}
 
 pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     match op {
@@ -236,9 +274,9 @@ fn within(KeyPage { mut keys, next }: KeyPage, from: Partition, last: Partition)
 
 /// Retries a request while too few servers answer. The time counts from the first failure, because a full pipe may
 /// block this thread for any time while a request is in flight.
-async fn persist<T, F>(timeout: Duration, request: impl Fn() -> F) -> Result<T, dkvs::Error>
+async fn persist<T, E: RequestError, F>(timeout: Duration, request: impl Fn() -> F) -> Result<T, E>
 where
-    F: IntoFuture<Output = Result<T, dkvs::Error>>,
+    F: IntoFuture<Output = Result<T, E>>,
 {
     let mut first_failure = None;
     let mut has_time = |error: &dkvs::Error| {
@@ -247,7 +285,9 @@ where
     };
     loop {
         match request().await {
-            Err(error) if may_pass(&error) && has_time(&error) => tokio::time::sleep(PAUSE).await,
+            Err(error) if error.of_cluster().is_some_and(|error| may_pass(error) && has_time(error)) => {
+                tokio::time::sleep(PAUSE).await;
+            }
             ended => return ended,
         }
     }

@@ -6,76 +6,85 @@
 //! ```
 //! The lines follow each other, and count only as a whole.
 
-use dkvs::Bytes;
-use dkvs::register::{COLLECTION_LEN_MAX, Collection};
+use std::io;
 
+use dkvs::Bytes;
+use dkvs::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
+use dkvs_commands::Element;
+
+use super::large::{Collector, Keep, Payload};
 use super::line::{Holds, Line, Part, RegisterLine};
 use crate::printable::key_text;
 
-/// A part ends after this many bytes.
-const PART_LEN: usize = 512 << 10;
-
-/// What an element counts as, beside its bytes.
-const ELEMENT_LEN: usize = 16;
-
 /// Reads the lines of a file, and joins the parts of each collection.
-#[derive(Default)]
-pub(super) struct Joiner(Option<Unfinished>);
+pub(super) struct Joiner {
+    keep: Keep,
+    unfinished: Option<Unfinished>,
+}
 
 struct Unfinished {
     key: Bytes,
-    /// The last line that was read, without its elements.
-    last: RegisterLine,
-    elements: Collection,
-    len: usize,
+    /// The line that must follow, without its elements.
+    next: RegisterLine,
+    elements: Collector,
 }
 
-/// Divides a collection into the parts of its lines.
-pub(super) fn split(collection: Collection) -> Vec<Collection> {
-    match collection {
-        Collection::Hash(fields) => {
-            chunks(fields, |(name, value)| name.len() + value.len(), Collection::Hash)
-        }
-        Collection::List(elements) => chunks(elements, Bytes::len, Collection::List),
-        Collection::Set(members) => chunks(members, Bytes::len, Collection::Set),
-        Collection::SortedSet(members) => chunks(members, |(name, _)| name.len(), Collection::SortedSet),
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LineError {
+    /// What is wrong with the line.
+    #[error("{0}")]
+    Mistake(String),
+    #[error(transparent)]
+    Spool(#[from] io::Error),
+}
+
+impl From<String> for LineError {
+    fn from(mistake: String) -> Self {
+        Self::Mistake(mistake)
     }
 }
 
-fn chunks<E>(
-    elements: Vec<E>,
-    len_of: fn(&E) -> usize,
-    collection: fn(Vec<E>) -> Collection,
-) -> Vec<Collection> {
-    let mut parts = Vec::new();
-    let mut part = Vec::new();
-    let mut len = 0;
-    for element in elements {
-        if len >= PART_LEN {
-            parts.push(collection(std::mem::take(&mut part)));
-            len = 0;
-        }
-        len += ELEMENT_LEN + len_of(&element);
-        part.push(element);
+/// Fails if two parts of a large collection have the same name. That takes too long for [`Joiner::read`].
+pub(super) async fn check_names(key: &[u8], holds: &Holds) -> Result<(), LineError> {
+    if let Holds::Register(register) = holds
+        && register.value.has_repeats().await?
+    {
+        return Err(repeated_name(key));
     }
-    parts.push(collection(part));
-    parts
+    Ok(())
+}
+
+fn repeated_name(key: &[u8]) -> LineError {
+    format!("two parts of {} have the same field or member", key_text(key)).into()
 }
 
 impl Joiner {
+    pub(super) fn new(keep: Keep) -> Self {
+        Self { keep, unfinished: None }
+    }
+
     /// `None` for a part that is not the last.
-    pub(super) fn read(&mut self, line: &[u8]) -> Result<Option<Line>, String> {
+    pub(super) fn read(&mut self, line: &[u8]) -> Result<Option<Line>, LineError> {
         match Line::read(line)? {
             Line::Key { key, holds: Holds::Register(register @ RegisterLine { part: Some(part), .. }) } => {
                 self.add(key, register, part)
             }
-            line @ (Line::Start(_) | Line::Key { .. } | Line::End) => self.check_end().map(|()| Some(line)),
+            // Other programs may write a large collection in one line.
+            Line::Key { key, holds: Holds::Register(register) }
+                if register.kind != Kind::STRING && register.value.len() > VALUE_LEN_MAX =>
+            {
+                self.add(key, register, Part(1, 1))
+            }
+            line @ (Line::Start(_) | Line::Key { .. } | Line::End) => {
+                self.check_end()?;
+                Ok(Some(line))
+            }
         }
     }
 
     /// Fails within a collection.
     pub(super) fn check_end(&self) -> Result<(), String> {
-        match &self.0 {
+        match &self.unfinished {
             Some(Unfinished { key, .. }) => Err(format!(
                 "the next part of {} is missing: keep its lines together, and in their order",
                 key_text(key)
@@ -89,55 +98,44 @@ impl Joiner {
         key: Bytes,
         mut line: RegisterLine,
         Part(number, count): Part,
-    ) -> Result<Option<Line>, String> {
-        let value = std::mem::take(&mut line.value);
-        let elements = Collection::decode(line.kind, &value).ok_or("only a collection has a \"part\"")?;
-        let previous = RegisterLine { part: Some(Part(number - 1, count)), value: Bytes::new(), ..line };
-        let joined = match self.0.take_if(|unfinished| unfinished.key == key && unfinished.last == previous) {
-            Some(mut unfinished) => {
-                append(&mut unfinished.elements, elements);
-                // Each part begins with its count, which the whole has once.
-                Unfinished { last: line, len: unfinished.len + value.len() - size_of::<u32>(), ..unfinished }
-            }
+    ) -> Result<Option<Line>, LineError> {
+        let value = std::mem::replace(&mut line.value, Payload::Flat(Bytes::new()));
+        let part = match &value {
+            Payload::Flat(bytes) if line.kind != Kind::STRING => Element::all_of(line.kind, bytes),
+            Payload::Flat(_) | Payload::Large(_) => None,
+        };
+        let part = part.ok_or_else(|| "only a collection has a \"part\"".to_owned())?;
+        let continued =
+            self.unfinished.take_if(|unfinished| unfinished.key == key && unfinished.next == line);
+        self.check_end()?;
+        let mut elements = match continued {
+            Some(unfinished) => unfinished.elements,
+            None if number == 1 => Collector::new(line.kind, self.keep),
             None => {
-                self.check_end()?;
-                if number > 1 {
-                    return Err(format!(
-                        "it is part {number} of {}, and the one before is missing",
-                        key_text(&key)
-                    ));
-                }
-                Unfinished { key, last: line, elements, len: value.len() }
+                return Err(format!(
+                    "it is part {number} of {}, and the one before is missing",
+                    key_text(&key)
+                )
+                .into());
             }
         };
-        let too_long =
-            || format!("{} has more than a collection's {COLLECTION_LEN_MAX} bytes", key_text(&joined.key));
-        if joined.len > COLLECTION_LEN_MAX {
-            return Err(too_long());
+        for element in part {
+            elements.push(element)?;
+        }
+        if elements.flat_len() > COLLECTION_LEN_MAX {
+            return Err(format!(
+                "{} has more than a collection's {COLLECTION_LEN_MAX} bytes",
+                key_text(&key)
+            )
+            .into());
         }
         if number < count {
-            self.0 = Some(joined);
+            let next = RegisterLine { part: Some(Part(number + 1, count)), ..line };
+            self.unfinished = Some(Unfinished { key, next, elements });
             return Ok(None);
         }
-        let value = joined.elements.encode_large().map_err(|_| too_long())?;
-        if value.len() != joined.len {
-            return Err(format!("two parts of {} have the same field or member", key_text(&joined.key)));
-        }
-        Ok(Some(Line::Key {
-            key: joined.key,
-            holds: Holds::Register(RegisterLine { value, part: None, ..joined.last }),
-        }))
-    }
-}
-
-fn append(all: &mut Collection, part: Collection) {
-    match (all, part) {
-        (Collection::Hash(all), Collection::Hash(part)) => all.extend(part),
-        (Collection::List(all), Collection::List(part)) | (Collection::Set(all), Collection::Set(part)) => {
-            all.extend(part);
-        }
-        (Collection::SortedSet(all), Collection::SortedSet(part)) => all.extend(part),
-        _ => unreachable!("all parts have the same type"),
+        let value = elements.finish()?.ok_or_else(|| repeated_name(&key))?;
+        Ok(Some(Line::Key { key, holds: Holds::Register(RegisterLine { value, part: None, ..line }) }))
     }
 }
 
@@ -146,12 +144,12 @@ mod tests {
     use super::*;
 
     fn join(parts: &[(&str, &str, &str)]) -> Result<Vec<Line>, String> {
-        let mut joiner = Joiner::default();
+        let mut joiner = Joiner::new(Keep::Elements);
         let line = |(key, part, member): &(_, _, _)| {
             format!(r#"{{"db":1,"key":"{key}","type":"set","part":[{part}],"elements":["{member}"]}}"#)
         };
-        let lines: Vec<_> =
-            parts.iter().map(|part| joiner.read(line(part).as_bytes())).collect::<Result<_, _>>()?;
+        let read = |part| joiner.read(line(part).as_bytes()).map_err(|error| error.to_string());
+        let lines: Vec<_> = parts.iter().map(read).collect::<Result<_, _>>()?;
         joiner.check_end().map(|()| lines.into_iter().flatten().collect())
     }
 

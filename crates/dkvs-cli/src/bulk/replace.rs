@@ -4,8 +4,9 @@ use dkvs::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs::{Bytes, WallMs};
 
 use super::add::{put, set};
+use super::large::{Payload, find};
 use super::line::{Content, Value};
-use super::{persist, plain};
+use super::{KeyError, persist, plain};
 use crate::args::register;
 use crate::connect::Cluster;
 
@@ -16,8 +17,7 @@ const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 pub(super) struct ImportedKey {
     pub(super) key: Bytes,
     pub(super) kind: Kind,
-    /// Encoded, if it is a collection.
-    pub(super) value: Bytes,
+    pub(super) value: Payload,
     pub(super) expires: Option<WallMs>,
 }
 
@@ -83,19 +83,24 @@ impl Destination<'_> {
     }
 
     /// Writes a value with its expiry. Returns false if the cluster has it already, with about the same expiry.
-    pub(super) async fn write(self, entry: ImportedKey) -> Result<bool, Box<dkvs::Error>> {
+    pub(super) async fn write(self, entry: ImportedKey) -> Result<bool, KeyError> {
         let ImportedKey { key, kind, value, expires } = entry;
         let cluster = self.cluster;
         let timeout = self.cluster.timeout();
-        let is_equal = |ours: Option<&Bytes>, until| ours == Some(&value) && is_same_time(expires, until);
         if let Some(db) = self.db {
             let register = cluster.client.register(db, key);
-            let got = persist(timeout, async || register.get_large().await.map_err(plain)).await?;
-            if got.is_some_and(|got| got.kind == kind && is_equal(Some(&got.value), got.expires)) {
+            let found = persist(timeout, || find(&register, Some((kind, &value)))).await?;
+            if found.is_some_and(|found| found.is_equal && is_same_time(expires, found.stored.expires)) {
                 return Ok(false);
             }
-            persist(timeout, async || set(&register, kind, &value, expires).await.map_err(plain)).await?;
+            let write = async || {
+                let set = set(&register, kind, &value, expires).await?;
+                set.await.map_err(|error| KeyError::Cluster(plain(error)))
+            };
+            persist(timeout, write).await?;
         } else {
+            let Payload::Flat(value) = value else { unreachable!("quorum keys take only strings") };
+            let is_equal = |ours: Option<&Bytes>, until| ours == Some(&value) && is_same_time(expires, until);
             let got = persist(timeout, || cluster.get_any(&key)).await?;
             if matches!(got.versions(), [version] if is_equal(version.value.as_ref(), version.expires)) {
                 return Ok(false);

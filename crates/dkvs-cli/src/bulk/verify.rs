@@ -10,8 +10,10 @@ use serde_json::json;
 use super::blocks::open;
 use super::contents::Contents;
 use super::export::ago;
+use super::large::Keep;
 use super::line::{Content, Holds, Value};
 use super::origin::Origin;
+use super::parts::check_names;
 use super::section::Section;
 use super::{is_dash, now_ms};
 use crate::failure::Failure;
@@ -42,10 +44,10 @@ pub(super) struct Summary {
 
 pub(super) async fn run(path: &Path, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let summary = if is_dash(path) {
-        verify(Contents::new("stdin", io::stdin()), None).await?
+        verify(Contents::new("stdin", io::stdin(), Keep::Names), None).await?
     } else {
         let (file, size) = open(path)?;
-        verify(Contents::new(&path.display().to_string(), file), size).await?
+        verify(Contents::new(&path.display().to_string(), file, Keep::Names), size).await?
     };
     if out.format() == Format::Json {
         return out.json(&summary.json());
@@ -71,6 +73,9 @@ pub(super) async fn verify(mut contents: Contents, size: Option<u64>) -> Result<
     let mut last = None;
     let mut progress = Progress::new(size);
     while let Some((name, holds)) = contents.next().await? {
+        if let Err(error) = check_names(&name.key, &holds).await {
+            contents.reject(error)?;
+        }
         summary.add(&name.key, &holds);
         if last.as_ref().is_some_and(|last| *last >= name) {
             summary.out_of_order.get_or_insert(contents.line_number());

@@ -1,29 +1,28 @@
 //! An authenticated connection to one Redis server, and its errors in words.
 
 use std::cell::Cell;
-use std::path::Path;
+use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
 use dkvs::Bytes;
-use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, ClientTlsConfig, FromRedisValue, TlsCertificates, Value as Reply};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use redis::{FromRedisValue, Value as Reply};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
 
+use super::replies::Replies;
+use super::socket::{Certificates, RedisSocket};
 use crate::args::bulk::TlsFiles;
 use crate::args::redis_url::RedisUrl;
 use crate::failure::Failure;
-use crate::input::{self, ValueArg};
 use crate::printable::{escaped, one_line};
 
 /// The `COUNT` hint for `SCAN`.
 const SCAN_COUNT: &[u8] = b"1000";
 
-/// Longest wait for a connection.
+/// Longest wait for a connection. Replies have no timeout, because long values are slow.
 const CONNECT_MAX: Duration = Duration::from_secs(30);
-
-/// Longest file of certificates. A system's bundle has about 200 kB.
-const PEM_LEN_MAX: usize = 4 << 20;
 
 pub(super) const MOVING: &str =
     "slots of this Redis Cluster are moving, so keys could be missed: import when resharding is over";
@@ -32,28 +31,19 @@ pub(super) const MOVING: &str =
 #[derive(Clone)]
 pub(crate) struct Server {
     pub(super) url: RedisUrl,
-    certificates: TlsCertificates,
+    certificates: Rc<Certificates>,
 }
 
 pub(super) struct Redis {
     pub(super) url: RedisUrl,
-    connection: MultiplexedConnection,
+    socket: Mutex<RedisSocket>,
     has_answered: Cell<bool>,
 }
 
 impl Server {
     /// Reads the files. It does not connect yet.
     pub(crate) fn new(url: &RedisUrl, files: &TlsFiles) -> Result<Self, Failure> {
-        let certificate = |path| pem::<CertificateDer<'_>>(path, "certificate");
-        let root_cert = files.cacert.as_deref().map(certificate).transpose()?;
-        let client_tls = match (&files.cert, &files.cert_key) {
-            (Some(cert), Some(key)) => Some(ClientTlsConfig {
-                client_cert: certificate(cert)?,
-                client_key: pem::<PrivateKeyDer<'_>>(key, "unencrypted private key")?,
-            }),
-            _ => None,
-        };
-        Ok(Self { url: url.clone(), certificates: TlsCertificates { client_tls, root_cert } })
+        Ok(Self { url: url.clone(), certificates: Certificates::read(files)?.into() })
     }
 
     /// The same login at another server.
@@ -64,39 +54,20 @@ impl Server {
     /// Logs in, and selects the database of the URL.
     pub(super) async fn connect(&self) -> Result<Redis, Failure> {
         let url = &self.url;
-        // No response timeout, because long values are slow.
-        let config =
-            AsyncConnectionConfig::new().set_connection_timeout(Some(CONNECT_MAX)).set_response_timeout(None);
-        let connect = async {
-            let client = if url.is_tls {
-                redis::Client::build_with_tls(url.server()?, self.certificates.clone())
-            } else {
-                redis::Client::open(url.server()?)
-            };
-            client?.get_multiplexed_async_connection_with_config(&config).await
-        };
-        let connection = connect.await.map_err(|error| {
+        let opened = timeout(CONNECT_MAX, Box::pin(RedisSocket::open(url, &self.certificates))).await;
+        let socket = opened.map_err(io::Error::from).flatten().map_err(|error| {
             let is_untrusted = error.to_string().contains("UnknownIssuer");
             let hint =
                 if is_untrusted { "; name the certificate of its authority with --cacert" } else { "" };
             failed(url, &format!("cannot connect: {error}{hint}"))
         })?;
-        let mut redis = Redis { url: url.clone(), connection, has_answered: Cell::new(false) };
+        let mut redis = Redis { url: url.clone(), socket: socket.into(), has_answered: Cell::new(false) };
         if let Some(password) = &url.password {
             let login = url.user.iter().chain([password]).map(String::as_bytes);
             redis.ask::<()>(&Vec::from_iter([&b"AUTH"[..]].into_iter().chain(login))).await?;
         }
         redis.select(url.database).await?;
         Ok(redis)
-    }
-}
-
-/// Reads a file that must have a `T`. Otherwise the mistake would only show as a failed handshake.
-fn pem<T: PemObject>(path: &Path, what: &str) -> Result<Vec<u8>, Failure> {
-    let bytes = input::load(&ValueArg::File(path.into()), PEM_LEN_MAX)?;
-    match T::from_pem_slice(&bytes) {
-        Ok(_) => Ok(bytes.into()),
-        Err(_) => Err(Failure::Usage(format!("{} has no {what} in the PEM format", path.display()))),
     }
 }
 
@@ -108,26 +79,28 @@ impl Redis {
 
     /// Pipelines commands. Their errors are among the replies.
     pub(super) async fn ask_all(&self, commands: &[Vec<&[u8]>]) -> Result<Vec<Reply>, Failure> {
-        if commands.is_empty() {
-            return Ok(Vec::new());
-        }
+        self.exchange(commands, async |replies| replies.several(commands.len()).await).await
+    }
+
+    /// Pipelines commands, while `read` takes all their replies. After a failure the connection is of no use.
+    pub(super) async fn exchange<T>(
+        &self,
+        commands: &[Vec<&[u8]>],
+        read: impl AsyncFnOnce(&mut Replies<'_>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let mut pipeline = redis::pipe();
         for command in commands {
             pipeline.add_command(redis::Cmd::new()).arg(command);
         }
-        let replies = self.connection.clone().send_packed_commands(&pipeline, 0, commands.len()).await;
-        self.has_answered.set(self.has_answered.get() || replies.is_ok());
-        replies.map_err(|error| match (error.is_io_error(), self.has_answered.get()) {
-            (true, true) => self.failed(&format!("the connection has ended: {error}")),
-            (true, false) if self.url.is_tls => self.failed(
-                "it closed the connection; if it asks for a client certificate, give one that it trusts with \
-                 --cert and --key",
-            ),
-            (true, false) => {
-                self.failed("it closed the connection; is it a Redis server? For TLS, use rediss://")
-            }
-            (false, _) => self.nonsense(),
-        })
+        let RedisSocket { reader, writer } = &mut *self.socket.lock().await;
+        let write = async {
+            writer.write_all(&pipeline.get_packed_pipeline()).await.map_err(|error| self.ended(&error))?;
+            writer.flush().await.map_err(|error| self.ended(&error))
+        };
+        let mut replies = Replies::new(self, reader);
+        let ((), result) = tokio::try_join!(write, Box::pin(read(&mut replies)))?;
+        self.has_answered.set(true);
+        Ok(result)
     }
 
     /// Sends one command. Its error is a reply.
@@ -177,6 +150,20 @@ impl Redis {
             Some(reason) if reason.starts_with("MOVED ") || reason.starts_with("ASK ") => self.failed(MOVING),
             Some(reason) => self.failed(&format!("cannot read the key {}: {reason}", escaped(key))),
             None => self.nonsense(),
+        }
+    }
+
+    /// The failure for a connection that has ended.
+    pub(super) fn ended(&self, error: &io::Error) -> Failure {
+        if self.has_answered.get() {
+            self.failed(&format!("the connection has ended: {error}"))
+        } else if self.url.is_tls {
+            self.failed(
+                "it closed the connection; if it asks for a client certificate, give one that it trusts with \
+                 --cert and --key",
+            )
+        } else {
+            self.failed("it closed the connection; is it a Redis server? For TLS, use rediss://")
         }
     }
 

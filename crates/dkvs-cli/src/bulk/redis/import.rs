@@ -132,11 +132,9 @@ impl Imported {
     }
 
     async fn write(&mut self, entries: Vec<ImportedKey>, into: Destination<'_>) -> Result<(), Failure> {
+        let stopped = |error| Failure::Stopped { error: Box::new(error), keys: self.written + self.known };
         let written = stream::iter(entries).map(|entry| into.write(entry)).buffer_unordered(WRITES_MAX);
-        let written: Vec<bool> = written
-            .try_collect()
-            .await
-            .map_err(|error| Failure::Stopped { error, keys: self.written + self.known })?;
+        let written: Vec<bool> = written.try_collect().await.map_err(|error| error.into_failure(stopped))?;
         let new = written.iter().filter(|&&is_written| is_written).count() as u64;
         self.written += new;
         self.known += written.len() as u64 - new;

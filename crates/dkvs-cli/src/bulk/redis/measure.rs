@@ -6,11 +6,12 @@
 
 use dkvs::Bytes;
 use dkvs::register::{Kind, VALUE_LEN_MAX};
-use futures::stream::{self, StreamExt, TryStreamExt};
+use dkvs_commands::Element;
 use redis::Value as Reply;
 
 use super::connection::Redis;
 use super::left_out::LONG_ELEMENT;
+use super::replies::Replies;
 use crate::bulk::replace::Keyspace;
 use crate::failure::Failure;
 use crate::printable::one_line;
@@ -51,6 +52,16 @@ pub(super) struct Measured {
     pub(super) len: usize,
     is_too_long: bool,
     has_long_element: bool,
+}
+
+/// A collection that is read piece by piece. An element that a scan returns twice counts twice.
+struct Probe<'a> {
+    found: &'a mut Measured,
+    kind: Kind,
+    cursor: usize,
+    /// About how many elements the next piece has.
+    count: usize,
+    len: usize,
 }
 
 impl Measured {
@@ -94,9 +105,7 @@ pub(super) async fn measure(
         }
     }
     let unsure = settle_by_memory(redis, others, into).await?;
-    let probes =
-        stream::iter(unsure).map(|(found, kind)| probe(redis, found, kind, into.value_len_max(kind)));
-    probes.buffer_unordered(PROBES_MAX).try_collect::<()>().await?;
+    probe_all(redis, unsure, into).await?;
     Ok(measured)
 }
 
@@ -171,56 +180,78 @@ async fn settle_by_memory<'a>(
     Ok(unsure)
 }
 
-/// Reads a collection piece by piece, until it ends or is too long. An element that a scan returns twice counts twice.
-async fn probe(redis: &Redis, found: &mut Measured, kind: Kind, len_max: usize) -> Result<(), Failure> {
-    let (width, overhead) = match kind {
-        Kind::HASH => (2, 3 * ELEMENT_LEN_MIN),
-        Kind::SORTED_SET => (2, 2 * ELEMENT_LEN_MIN + size_of::<f64>()),
-        _ => (1, ELEMENT_LEN_MIN),
-    };
-    let mut cursor = 0;
-    let mut count = PIECE_FIRST;
-    let mut len = ELEMENT_LEN_MIN;
+/// Reads collections piece by piece, until each ends or is too long.
+async fn probe_all(redis: &Redis, keys: Vec<(&mut Measured, Kind)>, into: Keyspace) -> Result<(), Failure> {
+    let begin = |(found, kind)| Probe { found, kind, cursor: 0, count: PIECE_FIRST, len: ELEMENT_LEN_MIN };
+    let mut waiting = keys.into_iter().map(begin);
+    let mut probes = Vec::new();
     loop {
-        // If its type has changed, the read of its value will tell.
-        let Some((next, words)) = piece(redis, &found.key, kind, cursor, count).await? else { return Ok(()) };
-        for element in words.chunks_exact(width) {
-            // The second word of a sorted set is the score, which `overhead` includes.
-            let value_len = if kind == Kind::HASH { element[1].len() } else { 0 };
-            let element_len = element[0].len() + value_len;
-            found.has_long_element |= element_len > VALUE_LEN_MAX;
-            len += overhead + element_len;
-        }
-        found.is_too_long = len > len_max;
-        if next == 0 || found.is_too_long || found.has_long_element {
-            found.len = if next == 0 { len } else { found.len.max(len) };
+        probes.extend(waiting.by_ref().take(PROBES_MAX - probes.len()));
+        if probes.is_empty() {
             return Ok(());
         }
-        cursor = next;
-        count = PIECE_MAX.min(2 * count);
+        let commands: Vec<_> = probes.iter().map(Probe::command).collect();
+        let commands: Vec<Vec<_>> =
+            commands.iter().map(|words| words.iter().map(|word| &word[..]).collect()).collect();
+        let read_pieces = async |replies: &mut Replies<'_>| {
+            for mut probe in std::mem::take(&mut probes) {
+                if probe.read_piece(redis, replies, into).await? {
+                    probes.push(probe);
+                }
+            }
+            Ok(())
+        };
+        redis.exchange(&commands, read_pieces).await?;
     }
 }
 
-/// The next cursor, and about `count` elements. `None` if the key has another type by now.
-async fn piece(
-    redis: &Redis,
-    key: &[u8],
-    kind: Kind,
-    cursor: usize,
-    count: usize,
-) -> Result<Option<(usize, Vec<Bytes>)>, Failure> {
-    let from = cursor.to_string();
-    let scan: &[u8] = match kind {
-        Kind::HASH => b"HSCAN",
-        Kind::SET => b"SSCAN",
-        Kind::SORTED_SET => b"ZSCAN",
-        _ => {
-            let last = (cursor + count - 1).to_string();
-            let reply = redis.reply_to(&[b"LRANGE", key, from.as_bytes(), last.as_bytes()]).await?;
-            let words: Option<Vec<Bytes>> = redis.of_key(key, reply)?;
-            return Ok(words.map(|words| (if words.len() < count { 0 } else { cursor + count }, words)));
+impl Probe<'_> {
+    /// The command for the next piece.
+    fn command(&self) -> Vec<Bytes> {
+        let key = self.found.key.clone();
+        let number = |number: usize| Bytes::from(number.to_string());
+        let scan = match self.kind {
+            Kind::HASH => "HSCAN",
+            Kind::SET => "SSCAN",
+            Kind::SORTED_SET => "ZSCAN",
+            _ => {
+                return vec!["LRANGE".into(), key, number(self.cursor), number(self.cursor + self.count - 1)];
+            }
+        };
+        vec![scan.into(), key, number(self.cursor), "COUNT".into(), number(self.count)]
+    }
+
+    /// Returns whether another piece is needed.
+    async fn read_piece(
+        &mut self,
+        redis: &Redis,
+        replies: &mut Replies<'_>,
+        into: Keyspace,
+    ) -> Result<bool, Failure> {
+        let found = &mut *self.found;
+        let (next, words) = match (self.kind, replies.array_of(&found.key).await?) {
+            // Its type has changed, and the read of its value will tell.
+            (_, None) => return Ok(false),
+            (Kind::LIST, Some(words)) => (if words < self.count { 0 } else { self.cursor + words }, words),
+            (_, Some(2)) => {
+                let next = redis.of_key(&found.key, replies.whole().await?)?;
+                next.zip(replies.array_of(&found.key).await?).ok_or_else(|| redis.nonsense())?
+            }
+            (_, Some(_)) => return Err(redis.nonsense()),
+        };
+        let add = |element: Element<'_>| {
+            self.len += element.flat_len(self.kind);
+            Ok(())
+        };
+        found.has_long_element = replies.elements(self.kind, words, add).await?;
+        found.is_too_long = self.len > into.value_len_max(self.kind);
+        if next == 0 || found.is_too_long || found.has_long_element {
+            let is_all_counted = next == 0 && !found.has_long_element;
+            found.len = if is_all_counted { self.len } else { found.len.max(self.len) };
+            return Ok(false);
         }
-    };
-    let reply = redis.reply_to(&[scan, key, from.as_bytes(), b"COUNT", count.to_string().as_bytes()]).await?;
-    redis.of_key(key, reply)
+        self.cursor = next;
+        self.count = PIECE_MAX.min(2 * self.count);
+        Ok(true)
+    }
 }

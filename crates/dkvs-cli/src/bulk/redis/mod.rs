@@ -9,7 +9,11 @@
 //! `SCAN` does not block Redis. It may return a key twice, but misses none that exists throughout. Each step pipelines
 //! its commands for one page of keys, and no step reads a value before it knows that the value is short enough.
 
+mod socket;
+
 mod connection;
+
+mod replies;
 
 mod topology;
 

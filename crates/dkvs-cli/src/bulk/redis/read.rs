@@ -3,18 +3,29 @@
 //! The command for the value fails on another type, so type, value and expiry are those of one moment. A transaction
 //! has one key, because a Redis Cluster allows no more.
 
-use dkvs::register::{Collection, Kind};
-use dkvs::{Bytes, EXPIRES_MAX};
+use dkvs::register::Kind;
+use dkvs::{Bytes, EXPIRES_MAX, WallMs};
+use dkvs_commands::Element;
 use redis::Value as Reply;
 
 use super::connection::{Redis, error_in};
 use super::left_out::{CHANGED, LONG_ELEMENT, LeftOut};
+use super::replies::{Replies, ReplyStart};
+use crate::bulk::large::{Collector, Keep, Payload};
 use crate::bulk::now_ms;
 use crate::bulk::replace::{ImportedKey, Keyspace};
 use crate::failure::Failure;
 
 /// What `PTTL` replies for a key that does not exist.
 const GONE: i64 = -2;
+
+/// What the transaction of a key has found.
+enum Content {
+    Value(Payload, Option<WallMs>),
+    Gone,
+    /// The reason why it is left out. It may have changed since it was measured.
+    Misfit(String),
+}
 
 /// Reads keys that had these types when they were measured. Those that were deleted since are skipped.
 pub(super) async fn read(
@@ -26,52 +37,101 @@ pub(super) async fn read(
     let commands = keys.iter().flat_map(|(key, kind)| {
         [vec![&b"MULTI"[..]], whole_value(key, *kind), vec![b"PTTL", key], vec![b"EXEC"]]
     });
-    let mut replies = redis.ask_all(&commands.collect::<Vec<_>>()).await?.into_iter();
-    let now_ms = now_ms();
-    let mut entries = Vec::with_capacity(keys.len());
-    for (key, kind) in keys {
-        let (value, ttl_ms) = results(redis, key, replies.by_ref().take(4).collect(), into)?;
-        if ttl_ms == GONE || value == Reply::Nil {
-            continue;
-        }
-        let value = if *kind == Kind::STRING {
-            redis.of_key(key, value)?.map(Some)
-        } else if let Some(words) = redis.of_key(key, value)? {
-            Some(collection(*kind, words).ok_or_else(|| redis.nonsense())?.encode_large().ok())
-        } else {
-            None
-        };
-        // It may have grown since it was measured.
-        match value {
-            Some(Some(value)) if Bytes::len(&value) <= into.value_len_max(*kind) => {
-                let expires =
-                    u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms.saturating_add(ttl_ms).min(EXPIRES_MAX));
-                entries.push(ImportedKey { key: key.clone(), kind: *kind, value, expires });
+    let read_all = async |replies: &mut Replies<'_>| {
+        let mut entries = Vec::with_capacity(keys.len());
+        for (key, kind) in keys {
+            let content = if *kind == Kind::STRING {
+                string(redis, replies, key, into).await?
+            } else {
+                collection(redis, replies, key, *kind, into).await?
+            };
+            match content {
+                Content::Value(value, expires) => {
+                    entries.push(ImportedKey { key: key.clone(), kind: *kind, value, expires });
+                }
+                Content::Gone => {}
+                Content::Misfit(reason) => left_out.add(&reason, key),
             }
-            Some(Some(_)) => left_out.add(&into.too_long(*kind), key),
-            Some(None) => left_out.add(LONG_ELEMENT, key),
-            None => left_out.add(CHANGED, key),
         }
-    }
-    Ok(entries)
+        Ok(entries)
+    };
+    redis.exchange(&commands.collect::<Vec<_>>(), read_all).await
 }
 
-/// Makes a collection of the words that Redis lists it with. `None` if they are no such list.
-fn collection(kind: Kind, words: Vec<Bytes>) -> Option<Collection> {
-    let pairs = || if words.len().is_multiple_of(2) { Some(words.chunks_exact(2)) } else { None };
-    match kind {
-        Kind::HASH => {
-            Some(Collection::Hash(pairs()?.map(|pair| (pair[0].clone(), pair[1].clone())).collect()))
-        }
-        Kind::LIST => Some(Collection::List(words)),
-        Kind::SET => Some(Collection::Set(words)),
-        Kind::SORTED_SET => {
-            let member =
-                |pair: &[Bytes]| Some((pair[0].clone(), str::from_utf8(&pair[1]).ok()?.parse().ok()?));
-            pairs()?.map(member).collect::<Option<_>>().map(Collection::SortedSet)
-        }
-        _ => None,
+async fn string(
+    redis: &Redis,
+    replies: &mut Replies<'_>,
+    key: &[u8],
+    into: Keyspace,
+) -> Result<Content, Failure> {
+    let (value, ttl_ms) = results(redis, key, replies.several(4).await?, into)?;
+    if ttl_ms == GONE || value == Reply::Nil {
+        return Ok(Content::Gone);
     }
+    Ok(match redis.of_key::<Bytes>(key, value)? {
+        Some(value) if value.len() > into.value_len_max(Kind::STRING) => {
+            Content::Misfit(into.too_long(Kind::STRING))
+        }
+        Some(value) => Content::Value(Payload::Flat(value), expiry(now_ms(), ttl_ms)),
+        None => Content::Misfit(CHANGED.into()),
+    })
+}
+
+async fn collection(
+    redis: &Redis,
+    replies: &mut Replies<'_>,
+    key: &[u8],
+    kind: Kind,
+    into: Keyspace,
+) -> Result<Content, Failure> {
+    begin_results(redis, replies, key).await?;
+    // The time to live comes after the elements, which may take minutes.
+    let ran_at = now_ms();
+    let len_max = into.value_len_max(kind);
+    let mut elements = Collector::new(kind, Keep::Elements);
+    let take = |element: Element<'_>| {
+        if elements.flat_len() > len_max { Ok(()) } else { elements.push(element).map_err(Failure::Spool) }
+    };
+    let words = replies.array_of(key).await?;
+    let has_long_element = replies.elements(kind, words.unwrap_or(0), take).await?;
+    let ttl = replies.whole().await?;
+    let Reply::Int(ttl_ms) = ttl else { return Err(redis.unreadable(key, &[ttl])) };
+    Ok(match words {
+        _ if ttl_ms == GONE => Content::Gone,
+        Some(0) => Content::Gone,
+        None => Content::Misfit(CHANGED.into()),
+        Some(_) if has_long_element => Content::Misfit(LONG_ELEMENT.into()),
+        Some(_) if elements.flat_len() > len_max => Content::Misfit(into.too_long(kind)),
+        Some(_) => {
+            let value = elements.finish().map_err(Failure::Spool)?.ok_or_else(|| redis.nonsense())?;
+            Content::Value(value, expiry(ran_at, ttl_ms))
+        }
+    })
+}
+
+/// Reads the replies to a transaction, up to the first of its two results.
+async fn begin_results(redis: &Redis, replies: &mut Replies<'_>, key: &[u8]) -> Result<(), Failure> {
+    if let Some(reason) = error_in(&replies.whole().await?) {
+        return Err(needs_multi(redis, &reason));
+    }
+    let mut queued = replies.several(2).await?;
+    let start = replies.start().await?;
+    if start == ReplyStart::Array(2) {
+        return Ok(());
+    }
+    queued.push(replies.rest(start).await?);
+    Err(redis.unreadable(key, &queued))
+}
+
+fn expiry(ran_at: WallMs, ttl_ms: i64) -> Option<WallMs> {
+    u64::try_from(ttl_ms).ok().map(|ttl_ms| ran_at.saturating_add(ttl_ms).min(EXPIRES_MAX))
+}
+
+/// A lock must not get the expiry of another holder, so registers insist on the transaction.
+fn needs_multi(redis: &Redis, reason: &str) -> Failure {
+    redis.failed(&format!(
+        "allow this user MULTI and EXEC, to read a value together with its expiry: {reason}"
+    ))
 }
 
 fn whole_value(key: &[u8], kind: Kind) -> Vec<&[u8]> {
@@ -84,7 +144,7 @@ fn whole_value(key: &[u8], kind: Kind) -> Vec<&[u8]> {
     }
 }
 
-/// Finds the value and the time to live in the four replies to a transaction.
+/// Finds a string and its time to live in the four replies to a transaction.
 fn results(
     redis: &Redis,
     key: &[u8],
@@ -93,12 +153,7 @@ fn results(
 ) -> Result<(Reply, i64), Failure> {
     let results = match (replies.first().and_then(error_in), replies.as_mut_slice()) {
         (None, [.., Reply::Array(results)]) => results.as_mut_slice(),
-        // A lock must not get the expiry of another holder, so registers insist on the transaction.
-        (Some(reason), _) if into.is_registers() => {
-            return Err(redis.failed(&format!(
-                "allow this user MULTI and EXEC, to read a value together with its expiry: {reason}"
-            )));
-        }
+        (Some(reason), _) if into.is_registers() => return Err(needs_multi(redis, &reason)),
         // Without `MULTI` the two commands have run on their own.
         (Some(_), [_, results @ .., _]) => results,
         (_, replies) => replies,

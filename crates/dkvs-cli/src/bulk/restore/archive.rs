@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use crate::bulk::blocks::open;
 use crate::bulk::contents::Contents;
 use crate::bulk::is_dash;
+use crate::bulk::large::Keep;
 use crate::bulk::verify::{Summary, out_of_order, verify};
 use crate::failure::Failure;
 
@@ -50,7 +51,7 @@ impl Archive {
 
     /// Fails unless the file is whole, and in order.
     pub(super) async fn verify(&self) -> Result<Summary, Failure> {
-        let summary = verify(self.contents()?, Some(self.len)).await?;
+        let summary = verify(self.contents(Keep::Names)?, Some(self.len)).await?;
         match summary.out_of_order {
             Some(number) => Err(self.bad(out_of_order(number))),
             None => Ok(summary),
@@ -58,14 +59,14 @@ impl Archive {
     }
 
     /// Reads from the start. All readers share one offset, so the one before must have reached the end.
-    pub(super) fn contents(&self) -> Result<Contents, Failure> {
+    pub(super) fn contents(&self, keep: Keep) -> Result<Contents, Failure> {
         let unreadable = |error: io::Error| self.bad(error.to_string());
         if stamp(&self.file).map_err(unreadable)? != (self.len, self.modified) {
             return Err(self.bad("it has changed since it was verified".into()));
         }
         let mut file = self.file.try_clone().map_err(unreadable)?;
         file.rewind().map_err(unreadable)?;
-        Ok(Contents::new(&self.name, file))
+        Ok(Contents::new(&self.name, file, keep))
     }
 
     pub(super) fn bad(&self, reason: String) -> Failure {

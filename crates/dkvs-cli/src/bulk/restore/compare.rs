@@ -2,10 +2,10 @@
 //!
 //! A key that equals the backup is left alone, whatever this machine's clock says about its expiry.
 
-use dkvs::register::{self, Versioned};
-use dkvs::{Got, Version, WallMs};
+use dkvs::{Got, Version, WallMs, register};
 
 use crate::bulk::add::has_live;
+use crate::bulk::large::Found;
 use crate::bulk::line::{Content, RegisterLine, Value, expiry_in_file};
 
 /// What a restore does to a key.
@@ -43,10 +43,11 @@ fn is_wanted(saved: &[Value], now: WallMs) -> bool {
 }
 
 /// An equal value with a lower version is written again, because the backup's version may be in use as a fencing token.
-pub(super) fn of_register(saved: Option<&RegisterLine>, found: Option<&Versioned>, now: WallMs) -> Effect {
+pub(super) fn of_register(saved: Option<&RegisterLine>, found: Option<&Found>, now: WallMs) -> Effect {
     let is_equal = saved.zip(found).is_some_and(|(saved, found)| {
-        (saved.kind, &saved.value, saved.expires) == (found.kind, &found.value, expiry_in_file(found))
-            && found.version >= saved.version
+        found.is_equal
+            && saved.expires == expiry_in_file(&found.stored)
+            && found.stored.version >= saved.version
     });
     effect(saved.is_some_and(|saved| !has_expired(saved.expires, now)), found.is_some(), is_equal)
 }

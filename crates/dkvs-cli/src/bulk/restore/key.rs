@@ -6,6 +6,7 @@
 //! Each write has an id, so a retry after an unknown outcome counts once. The id is random: a server ignores
 //! a put whose id one of the key's siblings has, such as one from an earlier import.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 
 use dkvs::register::{self, Register, RegisterError};
@@ -16,9 +17,10 @@ use super::compare::{self, Effect};
 use super::merge::Pair;
 use crate::bulk::add::{create_collection, put, set, store_collection};
 use crate::bulk::contents::Name;
+use crate::bulk::large::find;
 use crate::bulk::line::{Content, Holds, RegisterLine, Value};
 use crate::bulk::verify::value_len;
-use crate::bulk::{now_ms, persist, plain};
+use crate::bulk::{KeyError, now_ms, persist, plain};
 use crate::connect::Cluster;
 
 /// What a pass over the keys may do.
@@ -33,7 +35,7 @@ pub(super) enum Pass {
 
 pub(super) struct Visited {
     pub(super) name: Name,
-    pub(super) outcome: Result<Effect, dkvs::Error>,
+    pub(super) outcome: Result<Effect, KeyError>,
     /// Bytes of the values, in the file and in the cluster.
     pub(super) len: usize,
 }
@@ -51,10 +53,10 @@ pub(super) async fn visit(cluster: &Cluster, pass: Pass, Pair { name, saved, is_
     let mut visit =
         Visit { cluster, pass, key: &name.key, is_listed, len: saved.as_ref().map_or(0, value_len) };
     let outcome = match (saved, name.db()) {
-        (Some(Holds::Siblings(values)), _) => visit.quorum_key(values).await,
-        (Some(Holds::Collection(saved)), _) => visit.collection(saved).await,
+        (Some(Holds::Siblings(values)), _) => visit.quorum_key(values).await.map_err(KeyError::from),
+        (Some(Holds::Collection(saved)), _) => visit.collection(saved).await.map_err(KeyError::from),
         (Some(Holds::Register(saved)), _) => visit.register(saved.db, Some(saved)).await,
-        (None, None) => visit.quorum_key(Vec::new()).await,
+        (None, None) => visit.quorum_key(Vec::new()).await.map_err(KeyError::from),
         (None, Some(db)) => visit.register(db, None).await,
     };
     Visited { len: visit.len, name, outcome }
@@ -117,16 +119,13 @@ impl Visit<'_> {
         }
     }
 
-    async fn register(&mut self, db: u8, saved: Option<RegisterLine>) -> Result<Effect, dkvs::Error> {
+    async fn register(&mut self, db: u8, saved: Option<RegisterLine>) -> Result<Effect, KeyError> {
         let cluster = self.cluster;
         let timeout = self.cluster.timeout();
         let register = cluster.client.register(db, self.key.clone());
-        let found = if self.is_listed {
-            persist(timeout, async || register.get_large().await.map_err(plain)).await?
-        } else {
-            None
-        };
-        self.len += found.as_ref().map_or(0, |found| found.value.len());
+        let wanted = saved.as_ref().map(|saved| (saved.kind, &saved.value));
+        let found = if self.is_listed { persist(timeout, || find(&register, wanted)).await? } else { None };
+        self.len += found.as_ref().map_or(0, |found| found.stored.value.len());
         let effect = compare::of_register(saved.as_ref(), found.as_ref(), now_ms());
         match (self.pass, effect, saved) {
             (Pass::Plan, ..) | (_, Effect::Same | Effect::Gone | Effect::Kept, _) => Ok(effect),
@@ -135,28 +134,33 @@ impl Visit<'_> {
             }
             (_, Effect::Delete, _) | (_, _, None) => {
                 let delete = register.delete().id(cluster.client.operation_id());
-                persist(timeout, async || delete.clone().await.map_err(plain)).await.map(|_| effect)
+                persist(timeout, async || delete.clone().await.map_err(plain)).await?;
+                Ok(effect)
             }
         }
     }
 
     /// Returns false if the pass only adds, and the register has a value.
-    async fn set(&self, register: &Register, saved: &RegisterLine) -> Result<bool, dkvs::Error> {
+    async fn set(&self, register: &Register, saved: &RegisterLine) -> Result<bool, KeyError> {
         let RegisterLine { kind, ref value, version, expires, .. } = *saved;
-        let set = set(register, kind, value, expires).above(version).id(self.cluster.client.operation_id());
-        let set = if self.pass == Pass::Fill { set.if_absent() } else { set };
-        let write = async || match set.clone().await {
-            Ok(_) => Ok(true),
-            Err(RegisterError::Conflict { .. }) => Ok(false),
-            Err(error) => Err(plain(error)),
+        // An id has its time, and an upload may take longer than servers remember ids.
+        let id = LazyCell::new(|| self.cluster.client.operation_id());
+        let write = async || {
+            let set = set(register, kind, value, expires).await?.above(version).id(*id);
+            let set = if self.pass == Pass::Fill { set.if_absent() } else { set };
+            match set.await {
+                Ok(_) => Ok(true),
+                Err(RegisterError::Conflict { .. }) => Ok(false),
+                Err(error) => Err(KeyError::Cluster(plain(error))),
+            }
         };
         match (persist(self.cluster.timeout(), write).await, version.checked_sub(time_at(now_ms()))) {
             // The server would blame the client's clock.
-            (Err(dkvs::Error::Refused { .. }), Some(ahead)) => Err(dkvs::Error::Usage(format!(
+            (Err(KeyError::Cluster(dkvs::Error::Refused { .. })), Some(ahead)) => Err(dkvs::Error::Usage(format!(
                 "its version {version} is a time {} s from now, and versions never go back: check the clocks, or \
                  restore it then",
                 ahead / time_at(1_000)
-            ))),
+            )).into()),
             (ended, _) => ended,
         }
     }

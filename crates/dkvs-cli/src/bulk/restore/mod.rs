@@ -30,6 +30,7 @@ use self::key::Pass;
 use self::merge::{Merge, Pair};
 use self::tally::Tally;
 use super::export::databases_in_use;
+use super::large::Keep;
 use super::section::Section;
 use super::verify::{MAY_LACK_KEYS, Summary, value_len};
 use super::window::Window;
@@ -223,7 +224,8 @@ impl<'a> Restore<'a> {
     /// Visits each key of the file or the cluster that the restore covers, many of them concurrently.
     async fn walk(&self, pass: Pass, tally: &mut Tally) -> Result<(), Failure> {
         let sections = if pass == Pass::Fill { Vec::new() } else { self.sections().await? };
-        let mut merge = Merge::new(self.archive.contents()?, &self.cluster, sections);
+        let keep = if pass == Pass::Plan { Keep::Fingerprint } else { Keep::Elements };
+        let mut merge = Merge::new(self.archive.contents(keep)?, &self.cluster, sections);
         let mut progress = Progress::new(Some(self.archive.len()));
         let mut window = Window::new();
         let mut under_way = FuturesUnordered::new();

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::compare::Effect;
 use crate::bulk::contents::Name;
 use crate::bulk::line::name_json;
-use crate::bulk::{REFUSED_SHOWN, is_refusal};
+use crate::bulk::{KeyError, REFUSED_SHOWN, is_refusal};
 use crate::failure::Failure;
 use crate::printable::{counted, escaped};
 use crate::progress::{Progress, grouped};
@@ -45,7 +45,7 @@ impl Tally {
     pub(super) fn add(
         &mut self,
         name: Name,
-        outcome: Result<Effect, dkvs::Error>,
+        outcome: Result<Effect, KeyError>,
         progress: &Progress,
     ) -> Result<(), Failure> {
         match outcome {
@@ -55,13 +55,15 @@ impl Tally {
             Ok(Effect::Same) => self.same += 1,
             Ok(Effect::Gone) => self.gone += 1,
             Ok(Effect::Kept) => self.kept += 1,
-            Err(error) if is_refusal(&error) => {
+            Err(KeyError::Cluster(error)) if is_refusal(&error) => {
                 self.refused += 1;
                 if self.refused <= REFUSED_SHOWN {
                     progress.note(&format!("{}: {error}", shown(&name)));
                 }
             }
-            Err(error) => return Err(Failure::of_key(name.db(), &name.key, error)),
+            Err(error) => {
+                return Err(error.into_failure(|error| Failure::of_key(name.db(), &name.key, error)));
+            }
         }
         Ok(())
     }

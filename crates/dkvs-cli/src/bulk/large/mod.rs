@@ -1,0 +1,21 @@
+//! Collections above 1 MiB, which pass through temporary files, so that their size does not decide the memory.
+//!
+//! ```text
+//!   a file, or Redis ──> incoming ──> sort, as the tree does ──> upload ──> one change stores the descriptor
+//!                            └──> fingerprint <──┐
+//!   the cluster ──> outgoing ──> sort a hash by insertion ──> the parts of an export
+//! ```
+//!
+//! Owners keep a tree for only ten seconds after the last request about it. So an upload begins when all elements are
+//! sorted, and a download ends before the first part is written. Neither waits for a pipe, and each can begin anew.
+
+mod incoming;
+
+mod outgoing;
+
+mod fingerprint;
+
+mod sort;
+
+pub(super) use self::incoming::{Collector, Keep, Payload};
+pub(super) use self::outgoing::{Fetched, Found, Outgoing, fetch, find};

@@ -1,0 +1,165 @@
+//! Reads the replies of Redis as they arrive.
+//!
+//! Only a single reply shows a collection at one moment, and it may have a gigabyte. The crate `redis` would hold it
+//! all in memory, several times over. So this reads arrays and strings itself, and leaves only single lines to that crate.
+
+use dkvs::register::{Kind, VALUE_LEN_MAX};
+use dkvs_commands::Element;
+use redis::Value as Reply;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, copy_buf, sink};
+
+use super::connection::Redis;
+use crate::failure::Failure;
+
+/// Longest status or error.
+const LINE_LEN_MAX: u64 = 1 << 20;
+
+/// Most arrays within each other.
+const DEPTH_MAX: usize = 16;
+
+pub(super) struct Replies<'a> {
+    redis: &'a Redis,
+    reader: &'a mut (dyn AsyncBufRead + Unpin),
+    line: Vec<u8>,
+}
+
+/// The first line of a reply.
+#[derive(PartialEq)]
+pub(super) enum ReplyStart {
+    /// So many replies follow.
+    Array(usize),
+    /// So many bytes follow.
+    Bulk(usize),
+    Whole(Reply),
+}
+
+impl<'a> Replies<'a> {
+    pub(super) fn new(redis: &'a Redis, reader: &'a mut (dyn AsyncBufRead + Unpin)) -> Self {
+        Self { redis, reader, line: Vec::new() }
+    }
+
+    pub(super) async fn whole(&mut self) -> Result<Reply, Failure> {
+        let start = self.start().await?;
+        self.rest(start).await
+    }
+
+    pub(super) async fn several(&mut self, count: usize) -> Result<Vec<Reply>, Failure> {
+        self.array(count, 0).await
+    }
+
+    /// Reads the rest of a reply.
+    pub(super) async fn rest(&mut self, start: ReplyStart) -> Result<Reply, Failure> {
+        self.rest_at(start, 0).await
+    }
+
+    pub(super) async fn start(&mut self) -> Result<ReplyStart, Failure> {
+        let redis = self.redis;
+        // Another kind of server may never end its line.
+        let mark = self.reader.read_u8().await.map_err(|error| redis.ended(&error))?;
+        if !b"*$+-:".contains(&mark) {
+            return Err(redis.nonsense());
+        }
+        self.line.clear();
+        self.line.push(mark);
+        let mut line = (&mut self.reader).take(LINE_LEN_MAX);
+        line.read_until(b'\n', &mut self.line).await.map_err(|error| redis.ended(&error))?;
+        if line.limit() > 0 && !self.line.ends_with(b"\n") {
+            return Err(redis.ended(&std::io::ErrorKind::UnexpectedEof.into()));
+        }
+        let len = str::from_utf8(self.line[1..].trim_ascii_end()).ok().and_then(|text| text.parse().ok());
+        match (mark, len) {
+            (b'*', Some(len)) => Ok(ReplyStart::Array(len)),
+            (b'$', Some(len)) => Ok(ReplyStart::Bulk(len)),
+            _ => redis::parse_redis_value(&self.line).map(ReplyStart::Whole).map_err(|_| redis.nonsense()),
+        }
+    }
+
+    /// Begins the array that a command on a key replies, and returns its length. `None` if the key has another type.
+    pub(super) async fn array_of(&mut self, key: &[u8]) -> Result<Option<usize>, Failure> {
+        match self.start().await? {
+            ReplyStart::Array(len) => Ok(Some(len)),
+            ReplyStart::Whole(error @ Reply::ServerError(_)) => self.redis.of_key(key, error),
+            ReplyStart::Whole(_) | ReplyStart::Bulk(_) => Err(self.redis.nonsense()),
+        }
+    }
+
+    /// Passes the elements in an array of so many `words` to `take`. Returns whether it has skipped one that is too long.
+    pub(super) async fn elements(
+        &mut self,
+        kind: Kind,
+        words: usize,
+        mut take: impl FnMut(Element<'_>) -> Result<(), Failure>,
+    ) -> Result<bool, Failure> {
+        let width = if matches!(kind, Kind::HASH | Kind::SORTED_SET) { 2 } else { 1 };
+        if !words.is_multiple_of(width) {
+            return Err(self.redis.nonsense());
+        }
+        let mut name = Vec::new();
+        let mut second = Vec::new();
+        let mut has_long_element = false;
+        for _ in 0..words / width {
+            let mut len = self.word(&mut name).await?;
+            let mut element = Element { name: &name, ..Element::default() };
+            if kind == Kind::HASH {
+                len += self.word(&mut second).await?;
+                element.value = &second;
+            } else if kind == Kind::SORTED_SET {
+                self.word(&mut second).await?;
+                let score = str::from_utf8(&second).ok().and_then(|text| text.parse::<f64>().ok());
+                element.score = score.filter(|score| !score.is_nan()).ok_or_else(|| self.redis.nonsense())?;
+            }
+            if len > VALUE_LEN_MAX {
+                has_long_element = true;
+            } else {
+                take(element)?;
+            }
+        }
+        Ok(has_long_element)
+    }
+
+    async fn rest_at(&mut self, start: ReplyStart, depth: usize) -> Result<Reply, Failure> {
+        match start {
+            ReplyStart::Array(_) if depth >= DEPTH_MAX => Err(self.redis.nonsense()),
+            ReplyStart::Array(len) => Box::pin(self.array(len, depth + 1)).await.map(Reply::Array),
+            ReplyStart::Bulk(len) => {
+                let mut bytes = Vec::with_capacity(len.min(VALUE_LEN_MAX));
+                let read = (&mut self.reader).take(len as u64).read_to_end(&mut bytes).await;
+                read.map_err(|error| self.redis.ended(&error))?;
+                self.end_bulk().await?;
+                Ok(Reply::BulkString(bytes))
+            }
+            ReplyStart::Whole(reply) => Ok(reply),
+        }
+    }
+
+    async fn array(&mut self, len: usize, depth: usize) -> Result<Vec<Reply>, Failure> {
+        let mut replies = Vec::new();
+        for _ in 0..len {
+            let start = self.start().await?;
+            replies.push(self.rest_at(start, depth).await?);
+        }
+        Ok(replies)
+    }
+
+    /// Reads a string, and returns its length. One that no element can have is skipped.
+    async fn word(&mut self, into: &mut Vec<u8>) -> Result<usize, Failure> {
+        let ReplyStart::Bulk(len) = self.start().await? else { return Err(self.redis.nonsense()) };
+        into.clear();
+        let read = if len > VALUE_LEN_MAX {
+            copy_buf(&mut (&mut self.reader).take(len as u64), &mut sink()).await.map(drop)
+        } else {
+            into.resize(len, 0);
+            self.reader.read_exact(into).await.map(drop)
+        };
+        read.map_err(|error| self.redis.ended(&error))?;
+        self.end_bulk().await?;
+        Ok(len)
+    }
+
+    /// This also notices a connection that has ended within the string.
+    async fn end_bulk(&mut self) -> Result<(), Failure> {
+        let mut end = [0; 2];
+        self.reader.read_exact(&mut end).await.map_err(|error| self.redis.ended(&error))?;
+        if end == *b"\r\n" { Ok(()) } else { Err(self.redis.nonsense()) }
+    }
+}
