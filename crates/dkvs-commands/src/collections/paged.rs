@@ -133,7 +133,7 @@ impl<'a> Paged<'a> {
 
     pub(super) fn rank(&self, member: Element<'_>) -> usize {
         match self.kind {
-            Kind::SORTED_SET => self.seek(0..self.len(), score_key(member.score), member.name),
+            Kind::SORTED_SET => self.seek(0..self.len(), score_key(member.score), member.name).0,
             _ => self.rank_by_name(member.name),
         }
     }
@@ -218,7 +218,7 @@ impl<'a> Paged<'a> {
                 (self.rank_by_name(element.name), *insertions)
             };
             let entry = hashed_entry(self.kind, element, number);
-            placed.push(PlacedEntry { key: hash(element.name), name: element.name, position, entry });
+            placed.push(PlacedEntry { key: key_of(&entry), name: element.name, position, entry });
         }
         // Several may fall between the same two old entries, and a splice adds those in the order given.
         placed.sort_unstable();
@@ -235,29 +235,24 @@ impl<'a> Paged<'a> {
     }
 
     fn lookup(&self, name: &[u8]) -> Option<(usize, Element<'_>)> {
-        let position = self.rank_by_name(name);
-        if position >= self.hashed().end {
-            return None;
-        }
-        let element = self.element(position);
-        if element.name == name { Some((position, element)) } else { None }
+        let (position, element) = self.seek(self.hashed(), hash(name), name);
+        Some((position, element.filter(|element| element.name == name)?))
     }
 
     fn rank_by_name(&self, name: &[u8]) -> usize {
-        self.seek(self.hashed(), hash(name), name)
+        self.seek(self.hashed(), hash(name), name).0
     }
 
-    /// The first of these positions whose entry is not before this key and name.
-    fn seek(&self, positions: Range<usize>, key: u64, name: &[u8]) -> usize {
-        let is_before = |position| {
-            let entry = self.tree.entry(position);
-            key_of(entry) == key && self.decode(entry, self.hashed().contains(&position)).name < name
-        };
-        let first = self.tree.seek(&positions, key);
-        if first == positions.end || !is_before(first) {
-            return first;
+    /// The first of these positions whose entry is not before this key and name, with its element if it has the key.
+    fn seek(&self, positions: Range<usize>, key: u64, name: &[u8]) -> (usize, Option<Element<'_>>) {
+        let (first, entry) = self.tree.find(&positions, key);
+        let element = entry.map(|entry| self.decode(entry, self.hashed().contains(&first)));
+        if element.is_none_or(|element| element.name >= name) {
+            return (first, element);
         }
-        partition_point(first + 1..self.tree.seek(&positions, key.saturating_add(1)), is_before)
+        let end = self.tree.seek(&positions, key.saturating_add(1));
+        let position = partition_point(first + 1..end, |position| self.element(position).name < name);
+        (position, if position < end { Some(self.element(position)) } else { None })
     }
 
     fn decode<'e>(&self, entry: &'e [u8], is_hashed: bool) -> Element<'e> {

@@ -13,7 +13,7 @@ use super::tree::{Node, Tree, covers, overlap};
 use crate::error::CommandError;
 
 /// Most bytes of entries in a page, unless it has only one. The store keeps values below 1 KiB out of blob files.
-const FILL_MAX: usize = 1_000;
+pub(crate) const FILL_MAX: usize = 1_000;
 
 /// A new tree's entries are packed in groups of this many, so that they need not all be in memory.
 const BUILD_STEP: usize = 4_096;
@@ -101,6 +101,10 @@ impl<'a> Rewrite<'a> {
             }
             if gains || removal.is_some() {
                 match tree.child(node, &branch).map(|child| self.node(child, positions.start)) {
+                    Some(Some(changed)) if loose.is_empty() => {
+                        loose = changed;
+                        continue;
+                    }
                     Some(Some(changed)) => {
                         loose.extend(changed);
                         continue;

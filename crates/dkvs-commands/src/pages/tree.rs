@@ -9,6 +9,7 @@ use std::ops::Range;
 use dkvs_proto::page::{Child, Page, PageId, key_of};
 
 use super::pager::Pager;
+use super::splice::FILL_MAX;
 use crate::error::CommandError;
 
 /// A tree during one command. It keeps the pages that it has read, so that entries can borrow from them.
@@ -32,6 +33,20 @@ pub(super) struct Branch {
     pub(super) positions: Range<usize>,
 }
 
+/// Where a search for a key has ended.
+struct Bound<'a> {
+    position: usize,
+    /// The entry there, if the search has read it.
+    entry: Option<&'a [u8]>,
+}
+
+impl Branch {
+    /// Whether it is a leaf with one entry, which is too long to share a page. Its parent then knows its only key.
+    pub(super) fn is_long_entry(&self) -> bool {
+        self.child.count == 1 && self.child.len > FILL_MAX && self.child.id.level() == 0
+    }
+}
+
 impl Node {
     pub(super) fn is_leaf(&self) -> bool {
         self.children.is_empty()
@@ -45,6 +60,11 @@ impl Node {
             Branch { index, child, positions }
         })
     }
+
+    /// The last branch that `is_passed`, or else the first. `None` in a leaf.
+    fn last_branch(&self, start: usize, is_passed: impl Fn(&Branch) -> bool) -> Option<Branch> {
+        self.branches(start).take_while(|branch| branch.index == 0 || is_passed(branch)).last()
+    }
 }
 
 impl<'a> Tree<'a> {
@@ -53,8 +73,7 @@ impl<'a> Tree<'a> {
     }
 
     pub(crate) fn entry(&self, position: usize) -> &[u8] {
-        let leaf = self.descend(|branch| branch.positions.start <= position);
-        let entry = leaf.and_then(|(leaf, start)| leaf.entry(position - start));
+        let entry = self.leaf(position).and_then(|(leaf, start)| leaf.entry(position - start));
         entry.unwrap_or_else(|| {
             self.pager.fail(CommandError::Malformed);
             &[]
@@ -78,15 +97,33 @@ impl<'a> Tree<'a> {
 
     /// The first of these positions whose key is at least `key`, or else their end. Their keys must be in order.
     pub(crate) fn seek(&self, positions: &Range<usize>, key: u64) -> usize {
-        let is_before =
-            |position, found| position < positions.start || (position < positions.end && found < key);
-        let Some((leaf, start)) = self.descend(|branch| is_before(branch.positions.start, branch.child.key))
-        else {
-            return positions.end;
-        };
-        let before =
-            leaf.entries().zip(start..).take_while(|(entry, position)| is_before(*position, key_of(entry)));
-        (start + before.count()).clamp(positions.start, positions.end)
+        self.bound(positions, key).map_or(positions.end, |bound| bound.position)
+    }
+
+    /// Like [`seek`](Self::seek). Also returns the entry there, if it has this very key.
+    pub(crate) fn find(&self, positions: &Range<usize>, key: u64) -> (usize, Option<&[u8]>) {
+        match self.bound(positions, key).filter(|bound| bound.position < positions.end) {
+            Some(Bound { position, entry: Some(entry) }) if key_of(entry) == key => (position, Some(entry)),
+            Some(Bound { position, entry: None }) if self.key(position) == Some(key) => {
+                (position, Some(self.entry(position)))
+            }
+            Some(Bound { position, .. }) => (position, None),
+            None => (positions.end, None),
+        }
+    }
+
+    /// The key of an entry. For the first one of a page, that page is not read.
+    pub(crate) fn key(&self, position: usize) -> Option<u64> {
+        let mut node = self.top()?;
+        let mut start = 0;
+        while let Some(branch) = node.last_branch(start, |branch| branch.positions.start <= position) {
+            start = branch.positions.start;
+            if start == position {
+                return Some(branch.child.key);
+            }
+            node = self.child(node, &branch)?;
+        }
+        node.page.entry(position - start).map(key_of)
     }
 
     /// Whether the entries at these positions have more than `len_max` bytes. It reads only the pages at their ends.
@@ -106,17 +143,37 @@ impl<'a> Tree<'a> {
         child
     }
 
-    /// Follows the last branch that `is_passed` on each level, or else the first. Returns the leaf and its position.
-    fn descend(&self, is_passed: impl Fn(&Branch) -> bool) -> Option<(&Page, usize)> {
+    /// The leaf that has this position, and the position of its first entry.
+    fn leaf(&self, position: usize) -> Option<(&Page, usize)> {
         let mut node = self.top()?;
         let mut start = 0;
-        while !node.is_leaf() {
-            let branch =
-                node.branches(start).take_while(|branch| branch.index == 0 || is_passed(branch)).last()?;
+        while let Some(branch) = node.last_branch(start, |branch| branch.positions.start <= position) {
             node = self.child(node, &branch)?;
             start = branch.positions.start;
         }
         Some((&node.page, start))
+    }
+
+    fn bound(&self, positions: &Range<usize>, key: u64) -> Option<Bound<'_>> {
+        let is_before =
+            |position, found| position < positions.start || (position < positions.end && found < key);
+        let is_passed = |branch: &Branch| is_before(branch.positions.start, branch.child.key);
+        let mut node = self.top()?;
+        let mut start = 0;
+        while let Some(branch) = node.last_branch(start, is_passed) {
+            start = branch.positions.start;
+            if branch.is_long_entry() {
+                let position = if is_passed(&branch) { start + 1 } else { start };
+                return Some(Bound { position: position.clamp(positions.start, positions.end), entry: None });
+            }
+            node = self.child(node, &branch)?;
+        }
+        let entries = node.page.entries().zip(start..);
+        let index = entries.take_while(|(entry, position)| is_before(*position, key_of(entry))).count();
+        Some(Bound {
+            position: (start + index).clamp(positions.start, positions.end),
+            entry: node.page.entry(index),
+        })
     }
 
     fn collect<'n>(&self, node: &'n Node, start: usize, wanted: &Range<usize>, into: &mut Vec<&'n [u8]>) {
