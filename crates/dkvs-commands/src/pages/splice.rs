@@ -1,7 +1,7 @@
 //! Changes a [tree](super::tree) by copying: writes the touched leaves and the paths to them, each once.
 //!
-//! A subtree that is removed as a whole is not even read. A page that overflows is split evenly, and one that becomes
-//! sparse joins its right neighbor.
+//! A subtree that is removed as a whole is not even read, nor is a long entry that only gets a neighbor. A page that
+//! overflows is split evenly, and one that becomes sparse joins its right neighbor.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -99,6 +99,16 @@ impl<'a> Rewrite<'a> {
             if !gains && removal.is_some_and(|removed| covers(removed, positions)) {
                 continue;
             }
+            if gains && removal.is_none() && branch.is_long_entry() {
+                // No other entry fits its page, so a copy of that would be the same.
+                self.add_until(positions.start, &mut loose);
+                pack(level_below, &mut loose, &mut entries, tree.pager);
+                entries.push(entry.into());
+                if is_last {
+                    self.add_until(usize::MAX, &mut loose);
+                }
+                continue;
+            }
             if gains || removal.is_some() {
                 match tree.child(node, &branch).map(|child| self.node(child, positions.start)) {
                     Some(Some(changed)) if loose.is_empty() => {
@@ -115,9 +125,8 @@ impl<'a> Rewrite<'a> {
                 }
             }
             if !loose.is_empty() {
-                let has_long_entry = level_below == 0 && branch.child.len > FILL_MAX;
                 if is_sparse(&loose, tree.pager)
-                    && !has_long_entry
+                    && !branch.is_long_entry()
                     && let Some(neighbor) = tree.child(node, &branch)
                 {
                     loose.extend(neighbor.page.entries().map(Cow::Borrowed));
