@@ -11,6 +11,7 @@ use crate::items::Item;
 use crate::reply::{Class, Reply};
 use crate::slot::Slot;
 use crate::words::{is, number};
+use crate::work::WorkBudget;
 
 /// A Redis command for the bits of a string.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +65,8 @@ impl BitCommand {
         if let Operation::Fields(accesses) = &self.0 { size_of_val(&accesses.0[..]) } else { 0 }
     }
 
-    pub(crate) fn run(&self, slot: &mut Slot) -> Result<Reply, CommandError> {
+    pub(crate) fn run(&self, slot: &mut Slot, budget: WorkBudget<'_>) -> Result<Reply, CommandError> {
+        budget.spend_bytes(self.work_on(slot.string()?.map_or(&[], |string| string)))?;
         match (&self.0, slot.string()?) {
             (Operation::One(access), _) => {
                 Ok(Access::run_all(&[*access], slot)?[0].map_or(Reply::Nil, Reply::Integer))
@@ -81,6 +83,16 @@ impl BitCommand {
                 Ok(Reply::Integer(ones.sum()))
             }
             (Operation::Find(bit, span), Some(string)) => Ok(find(string, *bit, (*span)?)),
+        }
+    }
+
+    /// The bytes that it goes through.
+    fn work_on(&self, string: &[u8]) -> usize {
+        match &self.0 {
+            Operation::Count(span) | Operation::Find(_, span) => {
+                span.map_or(0, |span| span.bits(string).len() / 8)
+            }
+            Operation::One(_) | Operation::Fields(_) => self.carried_len(),
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::reply::{Class, Reply};
 use crate::slot::{Slot, optional_value};
 use crate::strings::StringCommand;
 use crate::words::{integer, number};
+use crate::work::WorkBudget;
 
 /// No command has a longer name.
 const NAME_LEN_MAX: usize = 24;
@@ -226,7 +227,7 @@ impl Command {
             Self::Key(command) => command.run(slot),
             Self::String(command) => command.run(slot),
             Self::Collection(command) => command.run(slot, pager),
-            Self::Bits(command) => command.run(slot),
+            Self::Bits(command) => command.run(slot, WorkBudget(pager)),
             Self::Lock(command) => command.run(slot),
         };
         reply.unwrap_or_else(Reply::Error)
@@ -255,6 +256,7 @@ fn replay(
     let pager = pager.ok_or(CommandError::Malformed)?;
     let mut copy = Slot { now, ..slot.clone() };
     for change in changes.words() {
+        WorkBudget(Some(pager)).spend_elements(1)?;
         let is_edit = |change: &Command| matches!(change, Command::Collection(_) | Command::Key(_));
         let change = Command::decode(change).filter(is_edit).ok_or(CommandError::Malformed)?;
         if let Reply::Error(error) = change.run_with(&mut copy, Some(pager)) {

@@ -38,6 +38,7 @@ mod readable;
 mod reply;
 mod support;
 mod words;
+mod work;
 
 pub use bits::BitCommand;
 pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys};

@@ -11,6 +11,7 @@ use super::lists::ListCommand;
 use super::sets::SetCommand;
 use super::sort::Sort;
 use super::sorted_sets::SortedSetCommand;
+use super::table::Table;
 use super::whole::whole;
 use crate::command::Command;
 use crate::error::{CommandError, ParseError};
@@ -18,6 +19,7 @@ use crate::pages::pager::Pager;
 use crate::reply::{Class, Reply};
 use crate::slot::Slot;
 use crate::words::cursor;
+use crate::work::WorkBudget;
 
 /// A Redis command for a hash, a list, a set or a sorted set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +111,13 @@ impl CollectionCommand {
 
     pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
         let seed = self.seed;
+        let budget = WorkBudget(pager);
+        budget.spend_bytes(self.carried_len())?;
+        if let Some(value) = &slot.value
+            && self.passes_flat_value()
+        {
+            budget.spend_bytes(value.bytes.len())?;
+        }
         match &*self.operation {
             Operation::Hash(command) => {
                 Draft::with(slot, pager, &[Kind::HASH], |draft| command.run(draft, seed))
@@ -121,12 +130,13 @@ impl CollectionCommand {
                 Draft::with(slot, pager, &[Kind::SORTED_SET], |draft| command.run(draft, seed))
             }
             Operation::Sort(sort) => {
-                Draft::with(slot, pager, &[Kind::LIST, Kind::SET, Kind::SORTED_SET], |draft| {
-                    sort.run(draft.table)
-                })
+                Draft::with(slot, pager, &[Kind::LIST, Kind::SET, Kind::SORTED_SET], |draft| sort.run(draft))
             }
             Operation::Store(combination, copies) => {
                 let mut flat = Slot::new(whole(slot.value.as_ref(), pager)?, slot.now);
+                let source = Table::of(flat.value.as_ref(), &[Kind::SET, Kind::SORTED_SET]);
+                budget.spend_elements(source.map_or(0, Table::len).saturating_mul(*copies))?;
+                budget.spend_bytes(source.map_or(0, Table::flat_len).saturating_mul(*copies))?;
                 let reply = combination.store(&mut flat, *copies)?;
                 if flat.is_changed {
                     slot.replace(flat.value);
@@ -134,6 +144,13 @@ impl CollectionCommand {
                 Ok(reply)
             }
         }
+    }
+
+    /// Whether it may go through all of a flat value, as each change does.
+    fn passes_flat_value(&self) -> bool {
+        self.class() != Class::Read
+            || self.reads_many()
+            || matches!(*self.operation, Operation::List(ListCommand::Find(..)))
     }
 }
 

@@ -15,10 +15,12 @@ use crate::pages::UNPAGED_LEN_MAX;
 use crate::pages::pager::Pager;
 use crate::reply::Reply;
 use crate::slot::Slot;
+use crate::work::WorkBudget;
 
 pub(super) struct Draft<'a> {
     /// The collection before the command. It is empty if the key has no value.
     pub(super) table: Table<'a>,
+    pub(super) budget: WorkBudget<'a>,
     /// The new flat value or descriptor. `Some(None)` if the last element is gone.
     written: Option<Option<Bytes>>,
     keeps_expiry: bool,
@@ -40,13 +42,24 @@ impl Draft<'_> {
             None => Table::of(slot.value.as_ref(), kinds)?,
         };
         let kind = table.kind();
-        let mut draft = Draft { table, written: None, keeps_expiry: true, has_pages: pager.is_some() };
+        let mut draft = Draft {
+            table,
+            budget: WorkBudget(pager),
+            written: None,
+            keeps_expiry: true,
+            has_pages: pager.is_some(),
+        };
         let reply = command(&mut draft)?;
         if let Some(bytes) = draft.written {
             let expires = if draft.keeps_expiry { slot.expires() } else { None };
             slot.replace_if_different(bytes.map(|bytes| Value { kind, bytes, expires }));
         }
         Ok(reply)
+    }
+
+    /// Pays for a list of arguments.
+    pub(super) fn spend_on(&self, arguments: &Items) -> Result<(), CommandError> {
+        self.budget.spend_elements(arguments.iter().count())
     }
 
     /// A command applies at most one edit.
@@ -87,6 +100,7 @@ impl Draft<'_> {
 
     /// `HDEL`, `SREM` and `ZREM`.
     pub(super) fn remove_named(&mut self, names: &Items) -> Result<Reply, CommandError> {
+        self.spend_on(names)?;
         let mut positions: Vec<_> = names.words().filter_map(|name| self.table.position(name)).collect();
         positions.sort_unstable();
         positions.dedup();

@@ -106,7 +106,15 @@ impl HashCommand {
         match self {
             Self::Get(field) => Ok(Reply::copy_or_nil(value(field))),
             Self::GetMany(fields) => {
-                let values = fields.words().map(|field| value(field).map_or(Item::Nil, Item::Bulk));
+                draft.spend_on(fields)?;
+                // A field may be named many times, so the pages do not show how much is copied.
+                let is_paid =
+                    |value: &Option<&[u8]>| draft.budget.spend_copy(value.map_or(0, <[u8]>::len)).is_ok();
+                let values = fields
+                    .words()
+                    .map(value)
+                    .take_while(is_paid)
+                    .map(|value| value.map_or(Item::Nil, Item::Bulk));
                 Ok(Reply::Items(Shape::Array, Items::pack_within(values, len_max)?))
             }
             Self::Exists(field) => Ok(Reply::Integer(value(field).is_some().into())),
@@ -115,8 +123,8 @@ impl HashCommand {
             Self::All => Shown::WithValues.shaped(Shape::Map, hash.all()?, len_max),
             Self::Fields => Shown::Names.list(hash.all()?, len_max),
             Self::Values => Shown::Names.list(hash.all()?.map(|entry| Element::named(entry.value)), len_max),
-            Self::Random(sample) => sample.run(hash, Shown::WithValues, seed),
-            Self::Scan(scan) => scan.run(hash, Shown::WithValues, seed),
+            Self::Random(sample) => sample.run(draft, Shown::WithValues, seed),
+            Self::Scan(scan) => scan.run(draft, Shown::WithValues, seed),
             Self::Set { pairs, replies_ok } => {
                 set(draft, pairs).map(|added| if *replies_ok { Reply::Ok } else { Reply::length(added) })
             }
@@ -145,6 +153,7 @@ impl HashCommand {
 
 /// `HSET`, on a flat or a paged hash. Returns the number of new fields.
 fn set(draft: &mut Draft<'_>, pairs: &Items) -> Result<usize, CommandError> {
+    draft.spend_on(pairs)?;
     let hash = draft.table;
     let mut words = pairs.words();
     let fields = std::iter::from_fn(|| Some(Element::field(words.next()?, words.next()?)));

@@ -216,6 +216,7 @@ impl Search {
 }
 
 fn push(draft: &mut Draft<'_>, end: End, elements: &Items) -> Result<Reply, CommandError> {
+    draft.spend_on(elements)?;
     let position = end.position(draft.table);
     let mut added: Vec<_> = elements.words().map(|element| (position, Element::named(element))).collect();
     if end == End::First {

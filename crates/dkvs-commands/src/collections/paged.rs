@@ -26,6 +26,7 @@ use crate::error::CommandError;
 use crate::pages::pager::Pager;
 use crate::pages::splice::{Splice, build};
 use crate::pages::tree::Tree;
+use crate::work::WorkBudget;
 
 const KEY_LEN: usize = size_of::<u64>();
 const SIGN: u64 = 1 << 63;
@@ -59,6 +60,7 @@ impl<'a> Paged<'a> {
     pub(crate) fn from_flat(value: &Value, pager: &Pager<'_>) -> Result<Bytes, CommandError> {
         let kind = value.kind;
         let flat = Flat::open(kind, &value.bytes)?.checked()?;
+        WorkBudget(Some(pager)).spend_elements(flat.len())?;
         let mut by_name: Vec<_> = match kind {
             Kind::LIST => Vec::new(),
             Kind::HASH | Kind::SET | Kind::SORTED_SET => {

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::draft::Draft;
 use super::shown::{FEW, Shown};
-use super::table::{Table, size};
+use super::table::size;
 use crate::error::{CommandError, ParseError};
-use crate::items::BULK_OVERHEAD;
 use crate::reply::Reply;
 use crate::words::{is, negatable};
 
@@ -46,7 +46,8 @@ impl Sample {
         self.count.is_some_and(|count| count.unsigned_abs() > FEW)
     }
 
-    pub(super) fn run(self, table: Table<'_>, pairs: Shown, seed: u64) -> Result<Reply, CommandError> {
+    pub(super) fn run(self, draft: &Draft<'_>, pairs: Shown, seed: u64) -> Result<Reply, CommandError> {
+        let table = draft.table;
         let shown = if self.has_pairs { pairs } else { Shown::Names };
         let mut generator = Generator(seed);
         let entry = |position| table.entry(position);
@@ -56,11 +57,14 @@ impl Sample {
         let len_max = table.reply_len_max();
         match self.count {
             None => Ok(Reply::copy_or_nil(any.next().map(|entry| entry.name))),
-            // The limit of a reply ends a count that is too large.
-            Some(count @ ..0) => shown.list(any.take(size(count)), len_max),
+            Some(count @ ..0) if !table.is_empty() => {
+                shown.check_count(size(count), len_max)?;
+                draft.budget.spend_elements(size(count))?;
+                shown.list(any.take(size(count)), len_max)
+            }
             Some(count) if size(count) >= table.len() => shown.list(table.all()?, len_max),
             Some(count) => {
-                shown.list(generator.distinct(size(count), table)?.into_iter().map(entry), len_max)
+                shown.list(generator.distinct(size(count), draft)?.into_iter().map(entry), len_max)
             }
         }
     }
@@ -68,12 +72,11 @@ impl Sample {
 
 impl Generator {
     /// `count` different positions in random order, or all of them.
-    pub(super) fn distinct(&mut self, count: usize, table: Table<'_>) -> Result<Vec<usize>, CommandError> {
-        let len = table.len();
+    pub(super) fn distinct(&mut self, count: usize, draft: &Draft<'_>) -> Result<Vec<usize>, CommandError> {
+        let len = draft.table.len();
         let count = count.min(len);
-        if count > table.reply_len_max() / BULK_OVERHEAD {
-            return Err(CommandError::reply_beyond(table.reply_len_max()));
-        }
+        Shown::Names.check_count(count, draft.table.reply_len_max())?;
+        draft.budget.spend_elements(count)?;
         // A Fisher-Yates shuffle that stores only what it has moved, so that a small sample is cheap.
         let mut moved = BTreeMap::new();
         let draw = |next| {

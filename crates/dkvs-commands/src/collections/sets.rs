@@ -75,11 +75,14 @@ impl SetCommand {
         let has = |member| i64::from(set.position(member).is_some());
         match self {
             Self::Has(member) => Ok(Reply::Integer(has(member))),
-            Self::HasMany(members) => Reply::array(members.words().map(has).map(Item::Integer)),
+            Self::HasMany(members) => {
+                draft.spend_on(members)?;
+                Reply::array(members.words().map(has).map(Item::Integer))
+            }
             Self::Len => Ok(Reply::length(set.len())),
             Self::All => Shown::Names.shaped(Shape::Set, set.all()?, set.reply_len_max()),
-            Self::Random(sample) => sample.run(set, Shown::Names, seed),
-            Self::Scan(scan) => scan.run(set, Shown::Names, seed),
+            Self::Random(sample) => sample.run(draft, Shown::Names, seed),
+            Self::Scan(scan) => scan.run(draft, Shown::Names, seed),
             Self::Add(members) => add(draft, members),
             Self::Remove(members) => draft.remove_named(members),
             Self::Pop(Some(count)) if *count >= set.len() => {
@@ -87,7 +90,7 @@ impl SetCommand {
                 Shown::Names.shaped(Shape::Set, set.all()?, set.reply_len_max())
             }
             Self::Pop(count) => {
-                let positions = Generator(seed).distinct(count.unwrap_or(1), set)?;
+                let positions = Generator(seed).distinct(count.unwrap_or(1), draft)?;
                 draft.remove(positions.iter().copied().map(one))?;
                 let mut popped = positions.into_iter().map(|position| set.entry(position));
                 match count {
@@ -100,6 +103,7 @@ impl SetCommand {
 }
 
 fn add(draft: &mut Draft<'_>, members: &Items) -> Result<Reply, CommandError> {
+    draft.spend_on(members)?;
     let set = draft.table;
     let mut new: Vec<_> = members.words().filter(|member| set.position(member).is_none()).collect();
     new.sort_by_cached_key(|member| set_order(member));

@@ -2,7 +2,7 @@
 
 use super::flat::Element;
 use crate::error::CommandError;
-use crate::items::{Item, Items};
+use crate::items::{BULK_OVERHEAD, Item, Items};
 use crate::reply::{Reply, Shape};
 
 /// A read that asks for at most this many elements is expected to have a short reply.
@@ -19,6 +19,25 @@ pub(super) enum Shown {
 impl Shown {
     pub(super) fn scores_if(with_scores: bool) -> Self {
         if with_scores { Self::WithScores } else { Self::Names }
+    }
+
+    /// The bytes of an element's items.
+    pub(super) fn len_of(self, element: Element<'_>) -> usize {
+        let second_len = match self {
+            Self::Names => 0,
+            Self::WithValues => BULK_OVERHEAD + element.value.len(),
+            Self::WithScores => 1 + size_of::<f64>(),
+        };
+        BULK_OVERHEAD + element.name.len() + second_len
+    }
+
+    /// Fails if so many elements do not fit a reply, however short they are.
+    pub(super) fn check_count(self, count: usize, len_max: usize) -> Result<(), CommandError> {
+        if count > len_max / self.len_of(Element::default()) {
+            Err(CommandError::reply_beyond(len_max))
+        } else {
+            Ok(())
+        }
     }
 
     /// A list of names, or of pairs.

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use dkvs_core::register::Kind;
 use serde::{Deserialize, Serialize};
 
+use super::draft::Draft;
 use super::flat::Element;
 use super::shown::Shown;
-use super::table::Table;
 use crate::double;
 use crate::error::{CommandError, ParseError};
 use crate::reply::Reply;
@@ -51,7 +51,9 @@ impl Sort {
         Ok(sort)
     }
 
-    pub(super) fn run(self, table: Table<'_>) -> Result<Reply, CommandError> {
+    pub(super) fn run(self, draft: &Draft<'_>) -> Result<Reply, CommandError> {
+        let table = draft.table;
+        draft.budget.spend_elements(table.len())?;
         let scored = |Element { name, .. }| {
             let score = if self.is_textual || self.keeps_order { Some(0.0) } else { score(name) };
             score.map(|score| Element::scored(name, score)).ok_or(CommandError::NotSortable)

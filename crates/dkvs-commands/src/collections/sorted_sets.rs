@@ -141,14 +141,15 @@ impl SortedSetCommand {
         match self {
             Self::Score(member) => Ok(Reply::double_or_nil(score(member))),
             Self::Scores(members) => {
+                draft.spend_on(members)?;
                 Reply::array(members.words().map(|member| score(member).map_or(Item::Nil, Item::Double)))
             }
             Self::Rank { member, is_reversed, with_score } => rank(set, member, *is_reversed, *with_score),
             Self::Len => Ok(Reply::length(set.len())),
             Self::Count(selection) => Ok(Reply::length(selection.positions(set).len())),
             Self::Range(selection) => selection.list(set),
-            Self::Random(sample) => sample.run(set, Shown::WithScores, seed),
-            Self::Scan(scan) => scan.run(set, Shown::WithScores, seed),
+            Self::Random(sample) => sample.run(draft, Shown::WithScores, seed),
+            Self::Scan(scan) => scan.run(draft, Shown::WithScores, seed),
             Self::Add(pairs, flags) => add(draft, pairs, *flags),
             Self::Remove(members) => draft.remove_named(members),
             Self::RemoveRange(selection) => {
@@ -205,6 +206,7 @@ fn parse_add(mut arguments: &[Bytes], incr: bool) -> Result<SortedSetCommand, Pa
 }
 
 fn add(draft: &mut Draft<'_>, pairs: &Items, flags: Flags) -> Result<Reply, CommandError> {
+    draft.spend_on(pairs)?;
     // A member may be named twice, and then its second score meets its first.
     let set = draft.table;
     let mut scores = BTreeMap::new();

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use dkvs_core::register::{Kind, Value};
 
-use super::flat::{Element, Flat, partition_point};
+use super::flat::{Element, Flat, Number, partition_point};
 use super::paged::Paged;
 use crate::error::CommandError;
 use crate::items::ITEMS_LEN_MAX;
@@ -57,6 +57,16 @@ impl<'a> Table<'a> {
 
     pub(super) fn is_empty(self) -> bool {
         self.len() == 0
+    }
+
+    /// Its bytes as one value.
+    pub(super) fn flat_len(self) -> usize {
+        match self {
+            Self::Flat(flat) => {
+                size_of::<Number>() * (1 + flat.ends.len() + flat.index.len()) + flat.data.len()
+            }
+            Self::Paged(paged) => paged.descriptor.flat_len,
+        }
     }
 
     /// The limit for a reply with its elements. A flat collection always fits as a whole.

@@ -78,6 +78,8 @@ pub(crate) struct Pager<'a> {
     pub(super) first_missed_leaf: Cell<Option<usize>>,
     /// Why the present command does not count.
     fault: Cell<Option<CommandError>>,
+    /// Whether it has met a limit. Unlike one that only lacks pages, it then has no reason to go on.
+    is_stopped: Cell<bool>,
     /// The bytes of pages that it may still read.
     read_len_left: Cell<usize>,
     reply_len_max: Cell<usize>,
@@ -94,6 +96,7 @@ impl<'a> Pager<'a> {
             missing: RefCell::default(),
             first_missed_leaf: Cell::new(None),
             fault: Cell::new(None),
+            is_stopped: Cell::new(false),
             read_len_left: Cell::new(usize::MAX),
             reply_len_max: Cell::new(LONG_REPLY_LEN_MAX),
         }
@@ -107,10 +110,12 @@ impl<'a> Pager<'a> {
         command: impl FnOnce(&mut Slot) -> Reply,
     ) -> Reply {
         self.fault.set(None);
+        self.is_stopped.set(false);
         self.read_len_left.set(READ_LEN_MAX);
         self.reply_len_max.set(reply_len_max);
         let before = slot.clone();
         let reply = command(slot);
+        self.is_stopped.set(false);
         if collection_len(slot) > self.limits.collection_len_max.max(collection_len(&before)) {
             self.fail(CommandError::CollectionFull);
         }
@@ -136,10 +141,20 @@ impl<'a> Pager<'a> {
         self.fault.set(self.fault.get().or(Some(error)));
     }
 
+    /// Voids the present command, whose trees then read and make no more pages.
+    pub(super) fn stop(&self, error: CommandError) {
+        self.fail(error);
+        self.is_stopped.set(true);
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped.get()
+    }
+
     /// See [`PageSource::try_spend`].
     pub(crate) fn spend(&self, len: usize) {
         if !self.source.try_spend(len) {
-            self.fail(CommandError::TooMuchWork);
+            self.stop(CommandError::TooMuchWork);
         }
     }
 
@@ -149,7 +164,7 @@ impl<'a> Pager<'a> {
             return Some(page.clone());
         }
         if self.read_len_left.get() == 0 {
-            self.fail(CommandError::ReadTooLarge);
+            self.stop(CommandError::ReadTooLarge);
             return None;
         }
         let Some(page) = self.source.page(id) else {

@@ -46,7 +46,8 @@ impl Splice {
         let entries = tree.top().and_then(|top| rewrite.node(top, 0));
         tree.pager.check()?;
         let Some(entries) = entries else { return Ok(Some(tree.root)) };
-        Ok(root(tree.root.id.level(), entries, tree.pager))
+        let root = root(tree.root.id.level(), entries, tree.pager);
+        tree.pager.check().map(|()| root)
     }
 }
 
@@ -55,7 +56,9 @@ pub(crate) fn build(mut entries: impl Iterator<Item = Vec<u8>>, pager: &Pager<'_
     let mut leaves = Entries::new();
     loop {
         let mut step: Entries<'_> = entries.by_ref().take(BUILD_STEP).map(Cow::Owned).collect();
-        if step.is_empty() {
+        if pager.is_stopped() {
+            return None;
+        } else if step.is_empty() {
             return root(1, leaves, pager);
         }
         pack(0, &mut step, &mut leaves, pager);
@@ -186,7 +189,7 @@ fn root(mut level: u8, mut entries: Entries<'_>, pager: &Pager<'_>) -> Option<Ch
 pub(super) fn pack(level: u8, entries: &mut Entries<'_>, parent: &mut Entries<'_>, pager: &Pager<'_>) {
     let mut rest = &entries[..];
     let mut rest_len = fill(rest);
-    while !rest.is_empty() {
+    while !rest.is_empty() && !pager.is_stopped() {
         let target = rest_len / rest_len.div_ceil(FILL_MAX);
         let mut count = 0;
         let mut len = 0;

@@ -205,6 +205,9 @@ impl<'a> Tree<'a> {
         if let Some(node) = lazy.get() {
             return Some(node);
         }
+        if self.pager.is_stopped() {
+            return None;
+        }
         let page = self.pager.read(id)?;
         let children = (0..if id.level() == 0 { 0 } else { page.count() }).map(|_| LazyNode::new()).collect();
         Some(lazy.get_or_init(|| Box::new(Node { page, children })))

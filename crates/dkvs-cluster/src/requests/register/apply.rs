@@ -33,7 +33,7 @@ struct AppliedCommand {
 }
 
 impl Registers {
-    /// Runs the commands at once. `None` if their pages need the disk, or are many.
+    /// Runs the commands at once. `None` if they need the disk, or are much work.
     pub(super) fn apply_now(
         &self,
         name: &[u8],
@@ -44,7 +44,9 @@ impl Registers {
         let jobs = commands.iter().map(QueuedCommand::job_in_time);
         let has_collection =
             collection_len(&proposal.state).is_some() || jobs.clone().flatten().any(makes_collection);
-        if !has_collection || !self.has_pages() {
+        let reads_bits = jobs.clone().any(|job| matches!(job, Some(Job::Read(Command::Bits(_)))));
+        // Only a runner counts work. The other commands on strings do no more than copy them.
+        if !(has_collection || reads_bits) || !self.has_pages() {
             return Some(AppliedBatch::of(jobs, proposal, now, None));
         }
         let ids = PageIds::new(now.wall_ms, self.views.random());

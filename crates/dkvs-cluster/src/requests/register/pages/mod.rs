@@ -21,6 +21,6 @@ mod maintenance;
 
 pub(super) mod largest;
 
-/// Most bytes of pages for a read on the event loop; a proposal's batch gets a multiple. Work that needs more
+/// Most work for a read on the event loop, in bytes of pages; a proposal's batch gets a multiple. Work that needs more
 /// starts again on a thread of the store.
 pub(super) const INLINE_LEN_MAX: usize = 96 << 10;

@@ -15,14 +15,18 @@ use dkvs_replica::ReplicaError;
 use super::INLINE_LEN_MAX;
 use crate::requests::register::{Registers, check_name};
 
-/// Each retransmission repeats a direct read. One that needs more bytes of pages is left to the proposer.
+/// Each retransmission repeats a direct read. One that is more work than so many bytes of pages is left to the proposer.
 const DIRECT_LEN_MAX: usize = 16 << 20;
+
+/// A prefetch only saves round trips, so it ends after this much work beside collecting pages.
+const PREFETCH_WORK_MAX: usize = 4 << 20;
 
 /// Collects the pages of an answer as they are read.
 struct Collector<'a> {
     source: &'a dyn PageSource,
     pages: RefCell<PageMap>,
     len: Cell<usize>,
+    work: Cell<usize>,
 }
 
 impl Registers {
@@ -38,7 +42,9 @@ impl Registers {
         command: &Command,
         slot: &mut Slot,
     ) -> Option<Bytes> {
-        if Descriptor::root_of(slot.value.as_ref()).is_none() {
+        // Other reads of a flat value do no more than copy it.
+        let may_be_much_work = matches!(command, Command::Collection(_) | Command::Bits(_));
+        if !may_be_much_work && Descriptor::root_of(slot.value.as_ref()).is_none() {
             return Some(command.run(slot).encode());
         }
         self.owners.replica.with_pages_now(name, INLINE_LEN_MAX, |source| read(source, command, slot))
@@ -106,7 +112,7 @@ fn read(source: &dyn PageSource, command: &Command, slot: &mut Slot) -> Bytes {
 }
 
 fn collect(source: &dyn PageSource, request: &ReadPages) -> Vec<Page> {
-    let collector = Collector { source, pages: RefCell::default(), len: Cell::new(0) };
+    let collector = Collector { source, pages: RefCell::default(), len: Cell::new(0), work: Cell::new(0) };
     for id in request.ids.iter().take(IDS_MAX) {
         collector.page(*id);
     }
@@ -117,7 +123,7 @@ fn collect(source: &dyn PageSource, request: &ReadPages) -> Vec<Page> {
 impl PageSource for Collector<'_> {
     fn page(&self, id: PageId) -> Option<Page> {
         if let Some(page) = self.pages.borrow().get(&id) {
-            return Some(page.clone());
+            return if self.try_spend(page.bytes().len()) { Some(page.clone()) } else { None };
         }
         if self.len.get() >= PAGES_LEN_MAX {
             return None; // The answer is full.
@@ -126,5 +132,10 @@ impl PageSource for Collector<'_> {
         self.len.update(|len| len + page.bytes().len());
         self.pages.borrow_mut().insert(id, page.clone());
         Some(page)
+    }
+
+    fn try_spend(&self, len: usize) -> bool {
+        self.work.update(|work| work.saturating_add(len));
+        self.work.get() <= PREFETCH_WORK_MAX && self.source.try_spend(len)
     }
 }
