@@ -121,8 +121,8 @@ impl HashCommand {
             Self::ValueLen(field) => Ok(Reply::length(value(field).map_or(0, <[u8]>::len))),
             Self::Len => Ok(Reply::length(hash.len())),
             Self::All => Shown::WithValues.shaped(Shape::Map, hash.all()?, len_max),
-            Self::Fields => Shown::Names.list(hash.all()?, len_max),
-            Self::Values => Shown::Names.list(hash.all()?.map(|entry| Element::named(entry.value)), len_max),
+            Self::Fields => hash.column(|field| field.name),
+            Self::Values => hash.column(|field| field.value),
             Self::Random(sample) => sample.run(draft, Shown::WithValues, seed),
             Self::Scan(scan) => scan.run(draft, Shown::WithValues, seed),
             Self::Set { pairs, replies_ok } => {

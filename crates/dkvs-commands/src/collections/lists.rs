@@ -1,6 +1,9 @@
 //! Commands for lists.
 
+use std::ops::Range;
+
 use bytes::Bytes;
+use dkvs_proto::page::ENTRY_OVERHEAD;
 use serde::{Deserialize, Serialize};
 
 use super::draft::{Draft, one};
@@ -10,9 +13,17 @@ use super::ranges::is_few;
 use super::shown::Shown;
 use super::table::{Table, size};
 use crate::error::{CommandError, ParseError};
-use crate::items::{Item, Items, Word};
+use crate::items::{ITEMS_LEN_MAX, Item, Items, Word};
+use crate::pages::CHANGE_LEN_MAX;
+use crate::pages::pass::Route;
 use crate::reply::{Class, Reply};
 use crate::words::{at_least, is, negatable, number, pop_count};
+
+/// With more gaps than this, `LREM` would have to copy more elements between them than a change may have.
+const GAPS_MAX: usize = CHANGE_LEN_MAX / ENTRY_OVERHEAD;
+
+/// So many positions do not fit a reply to `LPOS`.
+const POSITIONS_TOO_MANY: usize = ITEMS_LEN_MAX / size_of::<i64>();
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ListCommand {
@@ -133,7 +144,9 @@ impl ListCommand {
             Self::Find(element, search) => search.run(list, element),
             Self::Push { end, elements, .. } => push(draft, *end, elements),
             Self::Insert { pivot, element, is_after } => {
-                let Some(at) = matches(list, pivot, false, 0)?.next() else { return Ok(Reply::Integer(-1)) };
+                let Some(at) = Search::FIRST.positions(list, pivot)?.pop() else {
+                    return Ok(Reply::Integer(-1));
+                };
                 let added = vec![(at + usize::from(*is_after), Element::named(element))];
                 draft.apply(TableEdit { removed: Vec::new(), added }).map(|()| Reply::length(list.len() + 1))
             }
@@ -141,15 +154,13 @@ impl ListCommand {
                 let position = position(list, *index)?.ok_or(CommandError::NoIndex)?;
                 draft.put(Some(position), Element::named(element)).map(|()| Reply::Ok)
             }
-            Self::Remove(count, element) => {
-                let found = matches(list, element, *count < 0, 0)?.take(limit(size(*count)));
-                let removed: Vec<_> = found.map(one).collect();
-                let reply = Reply::length(removed.len());
-                draft.remove(removed).map(|()| reply)
-            }
+            Self::Remove(count, element) => remove(draft, *count, element),
             Self::Trim(first, last) => draft.keep(list.span(*first, *last)).map(|()| Reply::Ok),
             Self::Pop(end, count) => {
                 let popped = list.end(count.unwrap_or(1), *end == End::Last);
+                if count.is_some() {
+                    list.check_reply(&popped)?;
+                }
                 draft.remove([popped.clone()])?;
                 match count {
                     Some(_) => {
@@ -183,10 +194,12 @@ impl End {
 }
 
 impl Search {
+    const FIRST: Self = Self { rank: 1, count: None, compared_max: 0 };
+
     fn parse(options: &[Bytes]) -> Result<Self, ParseError> {
         const RANK_ZERO: &str = "RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
                                  or use negative to start from the end of the list";
-        let mut search = Self { rank: 1, count: None, compared_max: 0 };
+        let mut search = Self::FIRST;
         for option in options.chunks(2) {
             match option {
                 [name, rank] if is(name, "RANK") => match negatable(rank)? {
@@ -206,13 +219,45 @@ impl Search {
     }
 
     fn run(self, list: Table<'_>, element: &[u8]) -> Result<Reply, CommandError> {
-        let skipped = size(self.rank).saturating_sub(1);
-        let mut found = matches(list, element, self.rank < 0, self.compared_max)?.skip(skipped);
+        let mut found = self.positions(list, element)?.into_iter();
         match self.count {
-            Some(count) => Reply::array(found.take(limit(count)).map(Item::count)),
+            Some(_) => Reply::array(found.map(Item::count)),
             None => Ok(found.next().map_or(Reply::Nil, Reply::length)),
         }
     }
+
+    fn positions(self, list: Table<'_>, element: &[u8]) -> Result<Vec<usize>, CommandError> {
+        let wanted = self.count.map_or(1, limit).min(POSITIONS_TOO_MANY);
+        let mut rank = 0;
+        let mut found = Vec::new();
+        each_match(list, element, self.rank < 0, self.compared_max, |position| {
+            rank += 1;
+            if rank >= size(self.rank) {
+                found.push(position);
+            }
+            found.len() < wanted
+        })?;
+        Ok(found)
+    }
+}
+
+/// `LREM`. Adjacent matches make one gap, so that the splice can cut whole subtrees.
+fn remove(draft: &mut Draft<'_>, count: i64, element: &[u8]) -> Result<Reply, CommandError> {
+    let mut gaps: Vec<Range<usize>> = Vec::new();
+    let mut removed = 0;
+    each_match(draft.table, element, count < 0, 0, |position| {
+        match gaps.last_mut() {
+            Some(gap) if gap.end == position => gap.end += 1,
+            Some(gap) if gap.start == position + 1 => gap.start -= 1,
+            Some(_) | None => gaps.push(one(position)),
+        }
+        removed += 1;
+        removed < limit(size(count)) && gaps.len() <= GAPS_MAX
+    })?;
+    if gaps.len() > GAPS_MAX {
+        return Err(CommandError::ChangeTooLarge);
+    }
+    draft.remove(gaps).map(|()| Reply::length(removed))
 }
 
 fn push(draft: &mut Draft<'_>, end: End, elements: &Items) -> Result<Reply, CommandError> {
@@ -232,25 +277,33 @@ fn position(list: Table<'_>, index: Option<i64>) -> Result<Option<usize>, Comman
     Ok(list.span(index, index).next())
 }
 
-/// The positions of `element` among the first or last `compared_max`.
-fn matches<'a>(
-    list: Table<'a>,
-    element: &'a [u8],
+/// Gives `visit` the positions of `element` among the first or last `compared_max`, until it returns `false`.
+fn each_match(
+    list: Table<'_>,
+    element: &[u8],
     is_reversed: bool,
     compared_max: usize,
-) -> Result<impl Iterator<Item = usize>, CommandError> {
+    mut visit: impl FnMut(usize) -> bool,
+) -> Result<(), CommandError> {
     let len = list.checked()?.len();
     let compared = len.min(limit(compared_max));
-    // Growing windows read few pages for an early match, and few times for a late one.
-    let windows = std::iter::successors(Some(0..compared.min(1)), move |last| {
-        if last.end < compared { Some(last.end..compared.min(2 * last.end)) } else { None }
-    });
-    let entries = windows.take_while(move |_| !list.is_void()).flat_map(move |window| {
-        let positions = if is_reversed { len - window.end..len - window.start } else { window.clone() };
-        window.zip(list.directed(positions, is_reversed))
-    });
-    let found = entries.filter(move |(_, entry)| entry.name == element);
-    Ok(found.map(move |(index, _)| if is_reversed { len - 1 - index } else { index }))
+    // A void pass names all pages of its window. Growing windows fetch few pages for an early match, and few times for
+    // a late one.
+    let mut window = 0..compared.min(1);
+    let mut wants_more = true;
+    while wants_more && !window.is_empty() {
+        let route = if is_reversed {
+            Route::Backward(len - window.end..len - window.start)
+        } else {
+            Route::Forward(window.clone())
+        };
+        list.pass(route, |position, entry| {
+            wants_more = entry.name != element || visit(position);
+            wants_more
+        })?;
+        window = window.end..compared.min(2 * window.end);
+    }
+    Ok(())
 }
 
 fn limit(count: usize) -> usize {

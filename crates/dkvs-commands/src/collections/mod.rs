@@ -19,6 +19,7 @@ mod ranges;
 mod scan;
 mod sort;
 
+mod copies;
 mod draft;
 mod edit;
 mod flat;

@@ -20,12 +20,16 @@ use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::{Child, Descriptor, key_of};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::copies::Copies;
 use super::edit::TableEdit;
-use super::flat::{Element, Flat, partition_point, set_order};
+use super::flat::{Element, Flat, Number, partition_point, set_order};
+use super::shown::Shown;
 use crate::error::CommandError;
-use crate::pages::pager::Pager;
+use crate::pages::pager::{CHANGE_LEN_MAX, Pager, READ_LEN_MAX};
+use crate::pages::pass::Route;
 use crate::pages::splice::{Splice, build};
 use crate::pages::tree::Tree;
+use crate::reply::Reply;
 use crate::work::WorkBudget;
 
 const KEY_LEN: usize = size_of::<u64>();
@@ -110,10 +114,59 @@ impl<'a> Paged<'a> {
         entries.into_iter().map(|entry| self.decode(entry, self.hashed().contains(&0)))
     }
 
-    /// Fails if these entries are too long for any reply. An entry is at most twice as long as its items.
+    /// See [`Table::pass`](super::table::Table::pass).
+    pub(super) fn pass(
+        &self,
+        route: &Route<'_>,
+        mut visit: impl FnMut(usize, Element<'_>) -> bool,
+    ) -> Result<(), CommandError> {
+        let hashed = self.hashed();
+        self.tree.pass(route, &mut |position, entry| {
+            visit(position, self.decode(entry, hashed.contains(&position)))
+        })
+    }
+
+    /// See [`Table::column`](super::table::Table::column).
+    pub(super) fn column(&self, part: fn(Element<'_>) -> &[u8]) -> Result<Reply, CommandError> {
+        let len_max = self.pager.reply_len_max();
+        Shown::Names.check_count(self.len(), len_max)?;
+        self.check_whole_pass()?;
+        let mut parts = Copies::new(Shown::Names);
+        let mut order = Vec::new();
+        self.tree.pass(&Route::Forward(0..self.len()), &mut |_, entry| {
+            order.push((insertion(entry), order.len()));
+            parts.push(Element::named(part(self.decode(entry, true))));
+            parts.reply_len() <= len_max
+        })?;
+        if parts.reply_len() > len_max {
+            return Err(CommandError::reply_beyond(len_max));
+        }
+        order.sort_unstable();
+        Shown::Names.list(order.into_iter().map(|(_, index)| parts.get(index)), len_max)
+    }
+
+    /// Fails if one command may not read all elements.
+    pub(super) fn check_whole_pass(&self) -> Result<(), CommandError> {
+        if self.tree.is_longer(&(0..self.len()), READ_LEN_MAX) {
+            Err(CommandError::ReadTooLarge)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Fails if these entries are too long for any reply that has their names and values.
     pub(super) fn check_reply(&self, positions: &Range<usize>) -> Result<(), CommandError> {
         let len_max = self.pager.reply_len_max();
-        if self.tree.is_longer(positions, 2 * len_max) {
+        let (shown, overhead) = match self.kind {
+            Kind::LIST => (Shown::Names, 0),
+            Kind::HASH => (Shown::WithValues, 2 * KEY_LEN + size_of::<Number>()),
+            _ => (Shown::Names, KEY_LEN),
+        };
+        let count = positions.len();
+        shown.check_count(count, len_max)?;
+        // An entry and its items differ only in what they add to the name and the value.
+        let entries_len_max = len_max - count * shown.len_of(Element::default()) + count * overhead;
+        if self.tree.is_longer(positions, entries_len_max) {
             Err(CommandError::reply_beyond(len_max))
         } else {
             Ok(())
@@ -197,7 +250,7 @@ impl<'a> Paged<'a> {
             let hashed = self.place_by_hash(added, &mut insertions);
             splice.added.extend(hashed.into_iter().map(|placed| (placed.position, placed.entry)));
         }
-        let Some(root) = splice.apply(&self.tree)? else { return Ok(None) };
+        let Some(root) = splice.apply(&self.tree, CHANGE_LEN_MAX)? else { return Ok(None) };
         let descriptor =
             Descriptor { root, flat_len: flat_len(self.kind, root), insertions, ..self.descriptor };
         Ok(Some(descriptor.encode()))

@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use dkvs_core::register::Kind;
 use serde::{Deserialize, Serialize};
 
+use super::copies::Copies;
 use super::draft::Draft;
+use super::flat::Element;
 use super::shown::{FEW, Shown};
-use super::table::size;
+use super::table::{Table, size};
 use crate::error::{CommandError, ParseError};
+use crate::pages::pass::Route;
 use crate::reply::Reply;
 use crate::words::{is, negatable};
 
@@ -21,6 +25,7 @@ pub(super) struct Sample {
 }
 
 /// SplitMix64 (Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators"), with its state.
+#[derive(Clone)]
 pub(super) struct Generator(pub(super) u64);
 
 impl Sample {
@@ -50,22 +55,21 @@ impl Sample {
         let table = draft.table;
         let shown = if self.has_pairs { pairs } else { Shown::Names };
         let mut generator = Generator(seed);
-        let entry = |position| table.entry(position);
-        let mut any = std::iter::from_fn(|| {
-            if table.is_empty() { None } else { Some(entry(generator.below(table.len()))) }
-        });
+        let len = table.len();
         let len_max = table.reply_len_max();
         match self.count {
-            None => Ok(Reply::copy_or_nil(any.next().map(|entry| entry.name))),
+            None if table.is_empty() => Ok(Reply::Nil),
+            None => Ok(Reply::copy_or_nil(Some(table.entry(generator.below(len)).name))),
             Some(count @ ..0) if !table.is_empty() => {
                 shown.check_count(size(count), len_max)?;
                 draft.budget.spend_elements(size(count))?;
-                shown.list(any.take(size(count)), len_max)
+                list_drawn(draft, shown, (0..size(count)).map(move |_| generator.below(len)))
             }
-            Some(count) if size(count) >= table.len() => shown.list(table.all()?, len_max),
-            Some(count) => {
-                shown.list(generator.distinct(size(count), draft)?.into_iter().map(entry), len_max)
+            Some(count) if size(count) < len => {
+                list_drawn(draft, shown, generator.distinct(size(count), draft)?.iter().copied())
             }
+            Some(_) if table.kind() == Kind::HASH && !self.has_pairs => table.column(|field| field.name),
+            Some(_) => shown.list(table.all()?, len_max),
         }
     }
 }
@@ -94,4 +98,46 @@ impl Generator {
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         usize::try_from((mixed ^ (mixed >> 31)) % end as u64).unwrap_or(0)
     }
+}
+
+/// Lists the elements at the `drawn` positions. One pass copies them, so that their pages need not stay in memory.
+fn list_drawn(
+    draft: &Draft<'_>,
+    shown: Shown,
+    drawn: impl ExactSizeIterator<Item = usize> + Clone,
+) -> Result<Reply, CommandError> {
+    let table = draft.table;
+    let len_max = table.reply_len_max();
+    // An element may be drawn many times, so the pages do not show how much is copied.
+    let is_paid = |element: &Element<'_>| draft.budget.spend_copy(shown.len_of(*element)).is_ok();
+    if let Table::Flat(flat) = table {
+        return shown.list(drawn.map(|position| flat.entry(position)).take_while(is_paid), len_max);
+    }
+    let positions = ascending(drawn.clone(), table.len());
+    let mut copies = Copies::new(shown);
+    table.pass(Route::Listed(&positions), |_, element| {
+        copies.push(element);
+        copies.reply_len() <= len_max
+    })?;
+    if copies.reply_len() > len_max {
+        return Err(CommandError::reply_beyond(len_max));
+    }
+    let copy = |position| copies.get(positions.partition_point(|other| *other < position));
+    shown.list(drawn.map(copy).take_while(is_paid), len_max)
+}
+
+/// Each of the `drawn` positions once, in order. They are below `len`.
+fn ascending(drawn: impl ExactSizeIterator<Item = usize>, len: usize) -> Vec<usize> {
+    if drawn.len() < len / size_of::<usize>() {
+        let mut positions: Vec<_> = drawn.collect();
+        positions.sort_unstable();
+        positions.dedup();
+        return positions;
+    }
+    // For so many, a flag for each position takes less memory and time.
+    let mut is_drawn = vec![false; len];
+    for position in drawn {
+        is_drawn[position] = true;
+    }
+    (0..len).filter(|position| is_drawn[*position]).collect()
 }

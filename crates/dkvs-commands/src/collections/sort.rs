@@ -1,14 +1,18 @@
 //! `SORT` and `SORT_RO`, without the options that reach other keys.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use dkvs_core::register::Kind;
 use serde::{Deserialize, Serialize};
 
 use super::draft::Draft;
-use super::flat::Element;
+use super::flat::{Element, set_order};
 use super::shown::Shown;
+use super::table::Table;
 use crate::double;
 use crate::error::{CommandError, ParseError};
+use crate::pages::pass::Route;
 use crate::reply::Reply;
 use crate::words::{is, number};
 
@@ -21,6 +25,12 @@ pub(super) struct Sort {
     keeps_order: bool,
     offset: usize,
     count: Option<usize>,
+}
+
+/// A copy of an element that may be in the reply.
+struct Candidate {
+    score: f64,
+    name: Box<[u8]>,
 }
 
 impl Sort {
@@ -52,22 +62,72 @@ impl Sort {
     }
 
     pub(super) fn run(self, draft: &Draft<'_>) -> Result<Reply, CommandError> {
-        let table = draft.table;
-        draft.budget.spend_elements(table.len())?;
-        let scored = |Element { name, .. }| {
+        let table = draft.table.checked()?;
+        let len = table.len();
+        let start = self.offset.min(len);
+        let end = start.saturating_add(self.count.unwrap_or(len)).min(len);
+        if self.keeps_order && table.kind() != Kind::SET {
+            let positions = if self.is_descending { len - end..len - start } else { start..end };
+            return Shown::Names.list(table.range(positions, self.is_descending)?, table.reply_len_max());
+        }
+        if end - start == len {
+            table.check_reply(&(0..len))?;
+        }
+        if let Table::Paged(paged) = table {
+            paged.check_whole_pass()?;
+        }
+        draft.budget.spend_elements(len)?;
+        let mut first = self.first(table, end)?;
+        first.sort_unstable_by(|a, b| self.compare(a, b));
+        Shown::Names.list(first.iter().skip(start).map(Candidate::element), table.reply_len_max())
+    }
+
+    /// The `count` elements that sort first, in any order. It holds at most twice as many, and twice a reply's bytes.
+    fn first(self, table: Table<'_>, count: usize) -> Result<Vec<Candidate>, CommandError> {
+        let len_max = table.reply_len_max();
+        let mut candidates = Vec::new();
+        let mut len = 0;
+        let mut consider = |name: &[u8]| {
             let score = if self.is_textual || self.keeps_order { Some(0.0) } else { score(name) };
-            score.map(|score| Element::scored(name, score)).ok_or(CommandError::NotSortable)
+            candidates.push(Candidate { score: score.ok_or(CommandError::NotSortable)?, name: name.into() });
+            len += Shown::Names.len_of(Element::named(name));
+            let is_too_long = len > 2 * len_max;
+            if is_too_long || candidates.len() > 2 * count {
+                self.keep_first(&mut candidates, count);
+                len = candidates.iter().map(|kept| Shown::Names.len_of(kept.element())).sum();
+            }
+            if is_too_long && len > len_max { Err(CommandError::reply_beyond(len_max)) } else { Ok(()) }
         };
-        let mut entries = table.checked()?.all()?.map(scored).collect::<Result<Vec<_>, _>>()?;
-        if !self.keeps_order {
-            entries.sort_unstable_by(Element::by_score);
+        let mut considered = Ok(());
+        table.pass(Route::Forward(0..table.len()), |_, element| {
+            considered = consider(element.name);
+            considered.is_ok()
+        })?;
+        considered?;
+        self.keep_first(&mut candidates, count);
+        Ok(candidates)
+    }
+
+    fn keep_first(self, candidates: &mut Vec<Candidate>, count: usize) {
+        if count < candidates.len() {
+            candidates.select_nth_unstable_by(count, |a, b| self.compare(a, b));
+            candidates.truncate(count);
         }
-        // A set has no order that could be reversed.
-        if self.is_descending && !(self.keeps_order && table.kind() == Kind::SET) {
-            entries.reverse();
+    }
+
+    fn compare(self, a: &Candidate, b: &Candidate) -> Ordering {
+        if self.keeps_order {
+            // A set has no order that could be reversed.
+            return set_order(&a.name).cmp(&set_order(&b.name));
         }
-        let shown = entries.into_iter().skip(self.offset).take(self.count.unwrap_or(usize::MAX));
-        Shown::Names.list(shown, table.reply_len_max())
+        let ascending = a.element().by_score(&b.element());
+        if self.is_descending { ascending.reverse() } else { ascending }
+    }
+}
+
+impl Candidate {
+    fn element(&self) -> Element<'_> {
+        Element::scored(&self.name, self.score)
     }
 }
 

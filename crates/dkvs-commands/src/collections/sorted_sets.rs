@@ -162,6 +162,9 @@ impl SortedSetCommand {
             }
             Self::Pop(end, count) => {
                 let popped = set.end(count.unwrap_or(1), *end == End::Last);
+                if count.is_some() {
+                    set.check_reply(&popped)?;
+                }
                 draft.remove([popped.clone()])?;
                 let shape = if count.is_some() { Shape::Pairs } else { Shape::Array };
                 Shown::WithScores.shaped(shape, set.range(popped, *end == End::Last)?, set.reply_len_max())

@@ -9,8 +9,11 @@ use dkvs_core::register::{Kind, Value};
 
 use super::flat::{Element, Flat, Number, partition_point};
 use super::paged::Paged;
+use super::shown::Shown;
 use crate::error::CommandError;
 use crate::items::ITEMS_LEN_MAX;
+use crate::pages::pass::Route;
+use crate::reply::Reply;
 
 /// A view of a stored collection.
 #[derive(Clone, Copy)]
@@ -77,11 +80,6 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Whether a page was missing, so that nothing that the command finds will count.
-    pub(super) fn is_void(self) -> bool {
-        matches!(self, Self::Paged(paged) if paged.pager.is_void())
-    }
-
     pub(super) fn entry(self, position: usize) -> Element<'a> {
         match self {
             Self::Flat(flat) => flat.entry(position),
@@ -98,15 +96,13 @@ impl<'a> Table<'a> {
         if is_reversed { Box::new(forward.rev()) } else { forward }
     }
 
-    /// Like [`directed`](Self::directed), for a reply. A range that is far too long for one is not even read.
+    /// Like [`directed`](Self::directed), for a reply. A range that is too long for one is not even read.
     pub(super) fn range(
         self,
         positions: Range<usize>,
         is_reversed: bool,
     ) -> Result<Elements<'a>, CommandError> {
-        if let Self::Paged(paged) = self {
-            paged.check_reply(&positions)?;
-        }
+        self.check_reply(&positions)?;
         Ok(self.directed(positions, is_reversed))
     }
 
@@ -115,6 +111,40 @@ impl<'a> Table<'a> {
         let Self::Paged(paged) = self else { return self.range(0..self.len(), false) };
         paged.check_reply(&(0..self.len()))?;
         Ok(Box::new(paged.in_flat_order()))
+    }
+
+    /// Fails if the pages show that these entries do not fit a reply.
+    pub(super) fn check_reply(self, positions: &Range<usize>) -> Result<(), CommandError> {
+        if let Self::Paged(paged) = self { paged.check_reply(positions) } else { Ok(()) }
+    }
+
+    /// Lists the names or the values of a hash. The other part may be too long for any reply.
+    pub(super) fn column(self, part: fn(Element<'_>) -> &[u8]) -> Result<Reply, CommandError> {
+        match self {
+            Self::Flat(flat) => {
+                Shown::Names.list(flat.all().map(part).map(Element::named), self.reply_len_max())
+            }
+            Self::Paged(paged) => paged.column(part),
+        }
+    }
+
+    /// Gives `visit` positions and their entries, until it returns `false`. It keeps no pages, and fails if any is
+    /// missing.
+    pub(super) fn pass(
+        self,
+        route: Route<'_>,
+        mut visit: impl FnMut(usize, Element<'_>) -> bool,
+    ) -> Result<(), CommandError> {
+        if let Self::Paged(paged) = self {
+            return paged.pass(&route, visit);
+        }
+        let visit_at = |position| visit(position, self.entry(position));
+        match route {
+            Route::Forward(mut positions) => positions.all(visit_at),
+            Route::Backward(positions) => positions.rev().all(visit_at),
+            Route::Listed(positions) => positions.iter().copied().all(visit_at),
+        };
+        Ok(())
     }
 
     /// The position of a field or member.

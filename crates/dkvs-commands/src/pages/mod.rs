@@ -36,6 +36,8 @@ pub(crate) mod pager;
 
 pub(crate) mod tree;
 
+pub(crate) mod pass;
+
 pub(crate) mod splice;
 
 mod builder;

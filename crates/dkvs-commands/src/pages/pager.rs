@@ -17,7 +17,7 @@ pub(crate) const CHANGE_LEN_MAX: usize = 16 << 20;
 pub(crate) const UNPAGED_LEN_MAX: usize = 4 << 20;
 
 /// Most bytes of pages that one command reads.
-pub(super) const READ_LEN_MAX: usize = 256 << 20;
+pub(crate) const READ_LEN_MAX: usize = 256 << 20;
 
 /// A new page counts as at least this long, so that the pages of a proposal fit a list in a message.
 const PAGE_LEN_MIN: usize = 256;

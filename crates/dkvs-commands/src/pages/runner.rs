@@ -69,7 +69,8 @@ impl<'a> Runner<'a> {
             // The whole value was replaced, so later changes build on its tree.
             self.base.set(Descriptor::of(stored));
         }
-        let may_fit_alone = others_len > 0 && pager.made_len.get() <= others_len + CHANGE_LEN_MAX;
+        let made_len = pager.made_len.get();
+        let may_fit_alone = made_len > CHANGE_LEN_MAX && made_len <= others_len + CHANGE_LEN_MAX;
         self.is_crowded_out.set(may_fit_alone && reply == Reply::Error(CommandError::ChangeTooLarge));
         reply
     }

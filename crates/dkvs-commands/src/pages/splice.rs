@@ -9,7 +9,7 @@ use std::ops::Range;
 use dkvs_proto::page::{Child, ENTRY_OVERHEAD};
 
 use super::pager::Pager;
-use super::tree::{Node, Tree, covers, overlap};
+use super::tree::{Branch, Node, Tree, covers, overlap};
 use crate::error::CommandError;
 
 /// Most bytes of entries in a page, unless it has only one. The store keeps values below 1 KiB out of blob files.
@@ -33,16 +33,20 @@ struct Rewrite<'a> {
     tree: &'a Tree<'a>,
     removed: &'a [Range<usize>],
     added: &'a [(usize, Vec<u8>)],
+    /// The splice is too large once the pager's new pages have more bytes.
+    made_len_max: usize,
 }
 
 impl Splice {
-    /// The new root, which is the old one if no entry differs. `None` if no entry is left.
-    pub(crate) fn apply(mut self, tree: &Tree<'_>) -> Result<Option<Child>, CommandError> {
+    /// The new root, which is the old one if no entry differs. `None` if no entry is left. It gives up once it has made
+    /// `len_max` bytes of pages.
+    pub(crate) fn apply(mut self, tree: &Tree<'_>, len_max: usize) -> Result<Option<Child>, CommandError> {
         tree.pager.check()?;
         self.removed.retain(|removed| !removed.is_empty());
         self.removed.sort_unstable_by_key(|removed| removed.start);
         self.added.sort_by_key(|(position, _)| *position);
-        let mut rewrite = Rewrite { tree, removed: &self.removed, added: &self.added };
+        let made_len_max = tree.pager.made_len.get() + len_max;
+        let mut rewrite = Rewrite { tree, removed: &self.removed, added: &self.added, made_len_max };
         let entries = tree.top().and_then(|top| rewrite.node(top, 0));
         tree.pager.check()?;
         let Some(entries) = entries else { return Ok(Some(tree.root)) };
@@ -67,14 +71,20 @@ pub(crate) fn build(mut entries: impl Iterator<Item = Vec<u8>>, pager: &Pager<'_
 
 impl<'a> Rewrite<'a> {
     /// The new entries of a node whose first position is `start`. `None` if they are the old ones.
-    fn node(&mut self, node: &'a Node, start: usize) -> Option<Entries<'a>> {
+    fn node<'n>(&mut self, node: &'n Node, start: usize) -> Option<Entries<'n>>
+    where
+        'a: 'n,
+    {
         let entries = if node.is_leaf() { self.leaf(node, start) } else { self.inner(node, start) };
         let is_same = entries.len() == node.page.count()
             && entries.iter().map(|entry| &**entry).eq(node.page.entries());
         if is_same { None } else { Some(entries) }
     }
 
-    fn leaf(&mut self, leaf: &'a Node, start: usize) -> Entries<'a> {
+    fn leaf<'n>(&mut self, leaf: &'n Node, start: usize) -> Entries<'n>
+    where
+        'a: 'n,
+    {
         let mut entries = Entries::with_capacity(leaf.page.count() + 1);
         for (entry, position) in leaf.page.entries().zip(start..) {
             self.add_until(position, &mut entries);
@@ -88,7 +98,10 @@ impl<'a> Rewrite<'a> {
         entries
     }
 
-    fn inner(&mut self, node: &'a Node, start: usize) -> Entries<'a> {
+    fn inner<'n>(&mut self, node: &'n Node, start: usize) -> Entries<'n>
+    where
+        'a: 'n,
+    {
         let tree = self.tree;
         let level_below = node.page.id().level() - 1;
         let mut entries = Entries::with_capacity(node.page.count() + 1);
@@ -112,20 +125,15 @@ impl<'a> Rewrite<'a> {
                 }
                 continue;
             }
-            if gains || removal.is_some() {
-                match tree.child(node, &branch).map(|child| self.node(child, positions.start)) {
-                    Some(Some(changed)) if loose.is_empty() => {
-                        loose = changed;
-                        continue;
-                    }
-                    Some(Some(changed)) => {
-                        loose.extend(changed);
-                        continue;
-                    }
-                    Some(None) => {}
-                    // The run is void, and goes on only to find the other missing pages.
-                    None => self.add_until(positions.end.saturating_sub(1), &mut Entries::new()),
+            if (gains || removal.is_some())
+                && let Some(changed) = self.branch(node, &branch)
+            {
+                if loose.is_empty() {
+                    loose = changed;
+                } else {
+                    loose.extend(changed);
                 }
+                continue;
             }
             if !loose.is_empty() {
                 if is_sparse(&loose, tree.pager)
@@ -144,7 +152,43 @@ impl<'a> Rewrite<'a> {
         entries
     }
 
-    fn add_until(&mut self, position: usize, entries: &mut Entries<'a>) {
+    /// The new entries of a child, as [`node`](Self::node) returns them.
+    fn branch<'n>(&mut self, parent: &'n Node, branch: &Branch) -> Option<Entries<'n>>
+    where
+        'a: 'n,
+    {
+        let tree = self.tree;
+        if tree.pager.made_len.get() > self.made_len_max {
+            tree.pager.stop(CommandError::ChangeTooLarge);
+        }
+        // Leaves go with their parent, so that their entries need no copies.
+        if branch.child.id.level() > 0
+            && let Some(detached) = tree.detach(parent, branch)
+        {
+            let entries = self.child(&detached, branch)?;
+            return Some(entries.into_iter().map(|entry| entry.into_owned().into()).collect());
+        }
+        self.child(parent, branch)
+    }
+
+    fn child<'n>(&mut self, parent: &'n Node, branch: &Branch) -> Option<Entries<'n>>
+    where
+        'a: 'n,
+    {
+        if !self.tree.pager.is_stopped()
+            && let Some(child) = self.tree.child(parent, branch)
+        {
+            return self.node(child, branch.positions.start);
+        }
+        // The run is void, and goes on only to find the other missing pages.
+        self.add_until(branch.positions.end.saturating_sub(1), &mut Entries::new());
+        None
+    }
+
+    fn add_until<'n>(&mut self, position: usize, entries: &mut Entries<'n>)
+    where
+        'a: 'n,
+    {
         while let [(before, entry), rest @ ..] = self.added
             && *before <= position
         {

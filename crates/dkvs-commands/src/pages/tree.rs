@@ -3,7 +3,7 @@
 //! A missing page voids the run, and reads as empty. Other subtrees are still visited, so that one run finds many of
 //! the pages that it lacks.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 
 use dkvs_proto::page::{Child, Page, PageId, key_of};
@@ -12,11 +12,16 @@ use super::pager::Pager;
 use super::splice::FILL_MAX;
 use crate::error::CommandError;
 
-/// A tree during one command. It keeps the pages that it has read, so that entries can borrow from them.
+/// A tree that has read this many bytes keeps only the pages that lookups need.
+const KEPT_LEN_MAX: usize = 1 << 20;
+
+/// A tree during one command. It keeps the pages of lookups, so that entries can borrow from them. A
+/// [pass](super::pass) and a splice drop those that they have left behind.
 pub(crate) struct Tree<'a> {
     pub(super) pager: &'a Pager<'a>,
     pub(super) root: Child,
     top: LazyNode,
+    read_len: Cell<usize>,
 }
 
 pub(super) struct Node {
@@ -48,6 +53,11 @@ impl Branch {
 }
 
 impl Node {
+    fn new(page: Page) -> Self {
+        let count = if page.id().level() == 0 { 0 } else { page.count() };
+        Self { page, children: (0..count).map(|_| LazyNode::new()).collect() }
+    }
+
     pub(super) fn is_leaf(&self) -> bool {
         self.children.is_empty()
     }
@@ -69,7 +79,7 @@ impl Node {
 
 impl<'a> Tree<'a> {
     pub(crate) fn new(root: Child, pager: &'a Pager<'a>) -> Self {
-        Self { pager, root, top: LazyNode::new() }
+        Self { pager, root, top: LazyNode::new(), read_len: Cell::new(0) }
     }
 
     pub(crate) fn entry(&self, position: usize) -> &[u8] {
@@ -129,6 +139,20 @@ impl<'a> Tree<'a> {
     /// Whether the entries at these positions have more than `len_max` bytes. It reads only the pages at their ends.
     pub(crate) fn is_longer(&self, positions: &Range<usize>, len_max: usize) -> bool {
         self.root.len > len_max && self.top().is_some_and(|top| self.len_within(top, 0, positions) > len_max)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.read_len.get() > KEPT_LEN_MAX
+    }
+
+    /// A copy of `parent` through which to read this branch, so that its pages go when the copy does. `None` if the
+    /// tree has the branch already, or may keep it.
+    pub(super) fn detach(&self, parent: &Node, branch: &Branch) -> Option<Node> {
+        if self.is_full() && parent.children[branch.index].get().is_none() {
+            Some(Node::new(parent.page.clone()))
+        } else {
+            None
+        }
     }
 
     pub(super) fn top(&self) -> Option<&Node> {
@@ -209,8 +233,8 @@ impl<'a> Tree<'a> {
             return None;
         }
         let page = self.pager.read(id)?;
-        let children = (0..if id.level() == 0 { 0 } else { page.count() }).map(|_| LazyNode::new()).collect();
-        Some(lazy.get_or_init(|| Box::new(Node { page, children })))
+        self.read_len.update(|len| len + page.bytes().len());
+        Some(lazy.get_or_init(|| Box::new(Node::new(page))))
     }
 }
 

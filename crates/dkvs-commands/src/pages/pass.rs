@@ -1,0 +1,81 @@
+//! Goes through many entries of a [tree](super::tree), without keeping the pages that it has left behind.
+//!
+//! Once the run is void, a pass visits no more entries. It still goes on, to name all missing pages that it can reach.
+
+use std::ops::{ControlFlow, Range};
+
+use super::tree::{Node, Tree, overlap};
+use crate::error::CommandError;
+
+/// The positions of a pass, and their order.
+pub(crate) enum Route<'a> {
+    Forward(Range<usize>),
+    Backward(Range<usize>),
+    /// They ascend.
+    Listed(&'a [usize]),
+}
+
+/// Takes a position and its entry, and returns whether the pass goes on.
+type Visitor<'a> = &'a mut dyn FnMut(usize, &[u8]) -> bool;
+
+impl Route<'_> {
+    fn touches(&self, positions: &Range<usize>) -> bool {
+        match self {
+            Self::Forward(wanted) | Self::Backward(wanted) => {
+                !wanted.is_empty() && overlap(wanted, positions)
+            }
+            Self::Listed(wanted) => {
+                let next = wanted.get(wanted.partition_point(|position| *position < positions.start));
+                next.is_some_and(|next| *next < positions.end)
+            }
+        }
+    }
+
+    /// The indices below `count`, in its direction.
+    fn indices(&self, count: usize) -> impl Iterator<Item = usize> {
+        (0..count).map(move |step| if matches!(self, Self::Backward(_)) { count - 1 - step } else { step })
+    }
+}
+
+impl Tree<'_> {
+    /// Fails if the run is void.
+    pub(crate) fn pass(&self, route: &Route<'_>, visit: Visitor<'_>) -> Result<(), CommandError> {
+        if let Some(top) = self.top() {
+            // The visitor knows whether it has ended the pass.
+            let _ = self.pass_node(top, 0, route, visit);
+        }
+        self.pager.check()
+    }
+
+    fn pass_node(&self, node: &Node, start: usize, route: &Route<'_>, visit: Visitor<'_>) -> ControlFlow<()> {
+        if node.is_leaf() {
+            return if self.pager.is_void() {
+                ControlFlow::Continue(())
+            } else {
+                pass_leaf(node, start, route, visit)
+            };
+        }
+        let branches: Vec<_> =
+            node.branches(start).filter(|branch| route.touches(&branch.positions)).collect();
+        for branch in route.indices(branches.len()).map(|index| &branches[index]) {
+            let detached = self.detach(node, branch);
+            if let Some(child) = self.child(detached.as_ref().unwrap_or(node), branch) {
+                self.pass_node(child, branch.positions.start, route, visit)?;
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+fn pass_leaf(leaf: &Node, start: usize, route: &Route<'_>, visit: Visitor<'_>) -> ControlFlow<()> {
+    for index in route.indices(leaf.page.count()) {
+        let position = start + index;
+        if route.touches(&(position..position + 1))
+            && let Some(entry) = leaf.page.entry(index)
+            && !visit(position, entry)
+        {
+            return ControlFlow::Break(());
+        }
+    }
+    ControlFlow::Continue(())
+}
