@@ -26,6 +26,7 @@ mod flat;
 pub(crate) mod members;
 mod paged;
 mod plain;
+mod removal;
 mod shown;
 mod streamed;
 mod table;

@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::copies::Copies;
 use super::edit::TableEdit;
 use super::flat::{Element, Flat, Number, partition_point, set_order};
+use super::removal::remove_ranks;
 use super::shown::Shown;
 use crate::error::CommandError;
 use crate::pages::pager::{CHANGE_LEN_MAX, Pager, READ_LEN_MAX};
@@ -32,7 +33,7 @@ use crate::pages::tree::Tree;
 use crate::reply::Reply;
 use crate::work::WorkBudget;
 
-const KEY_LEN: usize = size_of::<u64>();
+pub(super) const KEY_LEN: usize = size_of::<u64>();
 const SIGN: u64 = 1 << 63;
 
 /// A view of a paged collection.
@@ -40,7 +41,7 @@ pub(crate) struct Paged<'a> {
     pub(super) kind: Kind,
     pub(super) pager: &'a Pager<'a>,
     pub(super) descriptor: Descriptor,
-    tree: Tree<'a>,
+    pub(super) tree: Tree<'a>,
 }
 
 /// A new entry, and the position before which it goes. It sorts as the tree does: by key, then by name.
@@ -234,10 +235,15 @@ impl<'a> Paged<'a> {
         if added.is_empty() && removed.contains(&(0..self.len())) {
             return Ok(None);
         }
+        if self.kind == Kind::SORTED_SET && added.is_empty() {
+            return Ok(
+                remove_ranks(self, removed)?.map(|root| self.describe(root, self.descriptor.insertions))
+            );
+        }
         let mut splice = Splice { removed, added: Vec::new() };
         if self.kind == Kind::SORTED_SET {
             // Each member has a second entry, by which its name is found.
-            let members = splice.removed.iter().flat_map(|positions| self.elements(positions.clone()));
+            let members = splice.removed.iter().cloned().flatten().map(|rank| self.element(rank));
             let by_name: Vec<_> = members.map(|member| self.rank_by_name(member.name)).collect();
             splice.removed.extend(by_name.into_iter().map(|position| position..position + 1));
         }
@@ -250,10 +256,11 @@ impl<'a> Paged<'a> {
             let hashed = self.place_by_hash(added, &mut insertions);
             splice.added.extend(hashed.into_iter().map(|placed| (placed.position, placed.entry)));
         }
-        let Some(root) = splice.apply(&self.tree, CHANGE_LEN_MAX)? else { return Ok(None) };
-        let descriptor =
-            Descriptor { root, flat_len: flat_len(self.kind, root), insertions, ..self.descriptor };
-        Ok(Some(descriptor.encode()))
+        Ok(splice.apply(&self.tree, CHANGE_LEN_MAX)?.map(|root| self.describe(root, insertions)))
+    }
+
+    fn describe(&self, root: Child, insertions: u64) -> Bytes {
+        Descriptor { root, flat_len: flat_len(self.kind, root), insertions, ..self.descriptor }.encode()
     }
 
     /// Finds the places of added elements among the [`hashed`](Self::hashed) entries, and counts their `insertions`.
@@ -281,7 +288,7 @@ impl<'a> Paged<'a> {
     }
 
     /// The positions of the entries that are ordered by the hashes of their names.
-    fn hashed(&self) -> Range<usize> {
+    pub(super) fn hashed(&self) -> Range<usize> {
         match self.kind {
             Kind::LIST => 0..0,
             Kind::SORTED_SET => self.len()..2 * self.len(),
@@ -294,7 +301,7 @@ impl<'a> Paged<'a> {
         Some((position, element.filter(|element| element.name == name)?))
     }
 
-    fn rank_by_name(&self, name: &[u8]) -> usize {
+    pub(super) fn rank_by_name(&self, name: &[u8]) -> usize {
         self.seek(self.hashed(), hash(name), name).0
     }
 
@@ -349,7 +356,7 @@ pub(super) fn insertion(entry: &[u8]) -> u64 {
 }
 
 /// It has 52 bits, so that JavaScript and Lua keep a cursor exactly.
-fn hash(name: &[u8]) -> u64 {
+pub(super) fn hash(name: &[u8]) -> u64 {
     xxh3_64(name) >> 12
 }
 

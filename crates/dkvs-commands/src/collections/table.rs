@@ -143,6 +143,7 @@ impl<'a> Table<'a> {
             Route::Forward(mut positions) => positions.all(visit_at),
             Route::Backward(positions) => positions.rev().all(visit_at),
             Route::Listed(positions) => positions.iter().copied().all(visit_at),
+            Route::Ranges(ranges) => ranges.iter().cloned().flatten().all(visit_at),
         };
         Ok(())
     }

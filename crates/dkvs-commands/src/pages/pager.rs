@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, Value};
+use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::page::{Child, Descriptor, Page, PageId, PageIds, reachable};
 
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
@@ -12,6 +13,10 @@ use crate::slot::Slot;
 
 /// Most bytes of new pages in one proposal.
 pub(crate) const CHANGE_LEN_MAX: usize = 16 << 20;
+
+/// The same if a sorted set shrinks, since a range of scores is scattered over all pages of its names. Such a proposal
+/// still leaves room for others among the votes that may be under way to one owner.
+pub(crate) const SHRINKING_LEN_MAX: usize = 48 << 20;
 
 /// Most bytes that a transaction commits, as a flat collection or as commands.
 pub(crate) const UNPAGED_LEN_MAX: usize = 4 << 20;
@@ -208,7 +213,9 @@ impl<'a> Pager<'a> {
             roots.flat_map(|root| reachable(root, &mut made)).map(|page| (page.id(), page)).collect();
         self.made_len.set(kept.values().map(weight).sum());
         self.made.replace(kept);
-        if self.made_len.get() > CHANGE_LEN_MAX { Err(CommandError::ChangeTooLarge) } else { Ok(()) }
+        let is_too_large =
+            self.made_len.get() > change_len_max(before, after) || self.made.borrow().len() > LIST_LEN_MAX;
+        if is_too_large { Err(CommandError::ChangeTooLarge) } else { Ok(()) }
     }
 
     /// Whether further commands should wait for the next proposal, and so keep most of its limit for themselves.
@@ -219,6 +226,13 @@ impl<'a> Pager<'a> {
 
 pub(super) fn weight(page: &Page) -> usize {
     page.bytes().len().max(PAGE_LEN_MIN)
+}
+
+/// Most bytes of new pages on the way from one value to another.
+pub(super) fn change_len_max(before: Option<&Value>, after: Option<&Value>) -> usize {
+    let is_sorted_set = after.is_some_and(|after| after.kind == Kind::SORTED_SET);
+    let has_shrunk = after.map(Descriptor::flat_len_of) < before.map(Descriptor::flat_len_of);
+    if is_sorted_set && has_shrunk { SHRINKING_LEN_MAX } else { CHANGE_LEN_MAX }
 }
 
 fn collection_len(slot: &Slot) -> usize {

@@ -13,6 +13,8 @@ pub(crate) enum Route<'a> {
     Backward(Range<usize>),
     /// They ascend.
     Listed(&'a [usize]),
+    /// They ascend, and none is empty.
+    Ranges(&'a [Range<usize>]),
 }
 
 /// Takes a position and its entry, and returns whether the pass goes on.
@@ -27,6 +29,10 @@ impl Route<'_> {
             Self::Listed(wanted) => {
                 let next = wanted.get(wanted.partition_point(|position| *position < positions.start));
                 next.is_some_and(|next| *next < positions.end)
+            }
+            Self::Ranges(wanted) => {
+                let next = wanted.get(wanted.partition_point(|range| range.end <= positions.start));
+                next.is_some_and(|next| next.start < positions.end)
             }
         }
     }

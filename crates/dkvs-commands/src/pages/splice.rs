@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use dkvs_proto::page::{Child, ENTRY_OVERHEAD};
 
-use super::pager::Pager;
+use super::pager::{Pager, SHRINKING_LEN_MAX};
 use super::tree::{Branch, Node, Tree, covers, overlap};
 use crate::error::CommandError;
 
@@ -66,6 +66,22 @@ pub(crate) fn build(mut entries: impl Iterator<Item = Vec<u8>>, pager: &Pager<'_
             return root(1, leaves, pager);
         }
         pack(0, &mut step, &mut leaves, pager);
+    }
+}
+
+/// Adds entries at the end of a tree, and returns the new root.
+pub(crate) fn append(
+    mut root: Child,
+    mut entries: impl Iterator<Item = Vec<u8>>,
+    pager: &Pager<'_>,
+) -> Result<Child, CommandError> {
+    loop {
+        let added: Vec<_> = entries.by_ref().take(BUILD_STEP).map(|entry| (root.count, entry)).collect();
+        if added.is_empty() {
+            return Ok(root);
+        }
+        let step = Splice { removed: Vec::new(), added };
+        root = step.apply(&Tree::new(root, pager), SHRINKING_LEN_MAX)?.ok_or(CommandError::Malformed)?;
     }
 }
 

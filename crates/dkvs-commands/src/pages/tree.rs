@@ -138,7 +138,12 @@ impl<'a> Tree<'a> {
 
     /// Whether the entries at these positions have more than `len_max` bytes. It reads only the pages at their ends.
     pub(crate) fn is_longer(&self, positions: &Range<usize>, len_max: usize) -> bool {
-        self.root.len > len_max && self.top().is_some_and(|top| self.len_within(top, 0, positions) > len_max)
+        self.root.len > len_max && self.len_of(positions) > len_max
+    }
+
+    /// The bytes of the entries at these positions.
+    pub(crate) fn len_of(&self, positions: &Range<usize>) -> usize {
+        self.top().map_or(0, |top| self.len_within(top, 0, positions))
     }
 
     pub(crate) fn is_full(&self) -> bool {

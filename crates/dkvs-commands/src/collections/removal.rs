@@ -1,0 +1,145 @@
+//! Removes members from a [paged](super::paged) sorted set.
+//!
+//! ```text
+//!   by score   xxxxxxxxxxxx........       a range is whole subtrees, which are cut off
+//!   by name    x.xx.x.xx..xx.x.xx.x       the same members are scattered over all leaves
+//! ```
+//! There are two ways to change the half by name, and a removal takes the cheaper one. It *looks up* the members that
+//! go, which copies up to a leaf for each. Or it cuts off that whole half, and *rebuilds* it from the members that stay,
+//! without reading the others. So a removal is too large only if many members go and many stay.
+
+use std::ops::Range;
+
+use dkvs_core::register::Kind;
+use dkvs_proto::page::{Child, ENTRY_OVERHEAD};
+
+use super::copies::Copies;
+use super::draft::one;
+use super::flat::Element;
+use super::paged::{KEY_LEN, Paged, hash, hashed_entry};
+use super::shown::Shown;
+use crate::error::CommandError;
+use crate::pages::pager::{CHANGE_LEN_MAX, READ_LEN_MAX, SHRINKING_LEN_MAX};
+use crate::pages::pass::Route;
+use crate::pages::splice::{FILL_MAX, Splice, append};
+use crate::pages::tree::Tree;
+use crate::work::WorkBudget;
+
+/// Most bytes of entries that are rebuilt. With their pages and parents, they stay within [`SHRINKING_LEN_MAX`].
+const REBUILT_LEN_MAX: usize = 40 << 20;
+
+/// More lookups than these would pass the limits for reading or writing pages.
+const LOOKUPS_MAX: usize = READ_LEN_MAX / FILL_MAX;
+
+/// The bytes that a member takes in a leaf by name, beyond those of its entry by score.
+const BY_NAME_OVERHEAD: usize = KEY_LEN + ENTRY_OVERHEAD;
+
+/// Returns the new root. `None` if no member is left.
+pub(super) fn remove_ranks(
+    set: &Paged<'_>,
+    mut removed: Vec<Range<usize>>,
+) -> Result<Option<Child>, CommandError> {
+    // With a page missing, the ranks are wrong, and would name pages that are not needed.
+    set.pager.check()?;
+    removed.retain(|ranks| !ranks.is_empty());
+    removed.sort_unstable_by_key(|ranks| ranks.start);
+    let kept = complement(&removed, set.len());
+    let should_rebuild = should_rebuild(set, &kept);
+    set.pager.check()?;
+    if should_rebuild {
+        return rebuild(set, removed, &kept);
+    }
+    let by_name = find_by_name(set, &removed)?;
+    removed.extend(by_name);
+    Splice { removed, added: Vec::new() }.apply(&set.tree, SHRINKING_LEN_MAX)
+}
+
+/// The positions of the second entries, by which names are found, for the members with these ascending ranks.
+fn find_by_name(set: &Paged<'_>, ranks: &[Range<usize>]) -> Result<Vec<Range<usize>>, CommandError> {
+    if count(ranks) > LOOKUPS_MAX {
+        return Err(CommandError::ChangeTooLarge);
+    }
+    let mut members = Vec::new();
+    each_member(set, ranks, |rank, member| members.push((hash(member.name), rank)))?;
+    // In this order, no lookup returns to a page that an earlier one has left.
+    members.sort_unstable();
+
+    let by_name = set.hashed();
+    let mut fresh_tree = None;
+    let mut positions = Vec::with_capacity(members.len());
+    for (key, rank) in members {
+        if fresh_tree.as_ref().unwrap_or(&set.tree).is_full() {
+            fresh_tree = Some(Tree::new(set.descriptor.root, set.pager));
+        }
+        let tree = fresh_tree.as_ref().unwrap_or(&set.tree);
+        let first = tree.seek(&by_name, key);
+        let has_collision = first + 1 < by_name.end && tree.key(first + 1) == Some(key);
+        positions.push(one(if has_collision { set.rank_by_name(set.element(rank).name) } else { first }));
+    }
+    Ok(positions)
+}
+
+fn should_rebuild(set: &Paged<'_>, kept: &[Range<usize>]) -> bool {
+    let kept_count = count(kept);
+    // Half a leaf for each, because many lookups share leaves.
+    let lookups_len = set.len().saturating_sub(kept_count).saturating_mul(FILL_MAX / 2);
+    let overhead = kept_count * BY_NAME_OVERHEAD;
+    if overhead > lookups_len {
+        return false;
+    }
+    let rebuilt_len = overhead + kept.iter().map(|ranks| set.tree.len_of(ranks)).sum::<usize>();
+    // Such members have a leaf each, so lookups copy none of those that stay.
+    let are_long = rebuilt_len > kept_count * (FILL_MAX / 2);
+    rebuilt_len <= lookups_len.min(if are_long { CHANGE_LEN_MAX } else { REBUILT_LEN_MAX })
+}
+
+fn rebuild(
+    set: &Paged<'_>,
+    mut removed: Vec<Range<usize>>,
+    kept: &[Range<usize>],
+) -> Result<Option<Child>, CommandError> {
+    let mut members = Copies::new(Shown::WithScores);
+    let mut order = Vec::new();
+    each_member(set, kept, |_, member| {
+        order.push((hash(member.name), order.len()));
+        members.push(member);
+    })?;
+    removed.push(set.hashed());
+    let cut = Splice { removed, added: Vec::new() };
+    let Some(by_score) = cut.apply(&set.tree, SHRINKING_LEN_MAX)? else { return Ok(None) };
+
+    order.sort_unstable_by(|a, b| {
+        a.0.cmp(&b.0).then_with(|| members.get(a.1).name.cmp(members.get(b.1).name))
+    });
+    let by_name = order.into_iter().map(|(_, index)| hashed_entry(Kind::SORTED_SET, members.get(index), 0));
+    append(by_score, by_name, set.pager).map(Some)
+}
+
+fn each_member(
+    set: &Paged<'_>,
+    ranks: &[Range<usize>],
+    mut visit: impl FnMut(usize, Element<'_>),
+) -> Result<(), CommandError> {
+    WorkBudget(Some(set.pager)).spend_elements(count(ranks))?;
+    set.pass(&Route::Ranges(ranks), |rank, member| {
+        visit(rank, member);
+        true
+    })
+}
+
+/// The positions below `len` outside these ranges, which ascend.
+fn complement(ranges: &[Range<usize>], len: usize) -> Vec<Range<usize>> {
+    let mut others = Vec::new();
+    let mut next = 0;
+    for range in ranges.iter().chain([&(len..len)]) {
+        if next < range.start {
+            others.push(next..range.start);
+        }
+        next = next.max(range.end);
+    }
+    others
+}
+
+fn count(ranges: &[Range<usize>]) -> usize {
+    ranges.iter().map(ExactSizeIterator::len).sum()
+}
