@@ -5,7 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::membership::features::{ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGES_PROTOCOL, REGISTERS_PROTOCOL};
+use bytes::Bytes;
+use dkvs_commands::Command;
+use dkvs_core::membership::features::{
+    GRAFTS_PROTOCOL, ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGES_PROTOCOL, REGISTERS_PROTOCOL,
+};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client_core::ClientCore;
@@ -41,6 +45,17 @@ impl ClientCore {
 
     pub(crate) fn has_pages(&self) -> bool {
         self.snapshot().ring.features().speaks(PAGES_PROTOCOL)
+    }
+
+    /// Encodes a command that may be a read, in a form that all servers know.
+    pub(crate) fn encode_command(&self, command: &Command) -> Bytes {
+        if let Command::Collection(command) = command
+            && let Some(uncounted) = command.uncounted_scan()
+            && !self.snapshot().ring.features().speaks(GRAFTS_PROTOCOL)
+        {
+            return uncounted.encode();
+        }
+        command.encode()
     }
 
     async fn speaking(

@@ -39,6 +39,7 @@ mod registers;
 mod requests;
 mod restarts;
 mod rollbacks;
+mod scans;
 mod sloppy;
 mod slow_servers;
 mod tombstone_gc;

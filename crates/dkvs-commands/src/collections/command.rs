@@ -86,6 +86,26 @@ impl CollectionCommand {
         }
     }
 
+    /// If it is a scan, the same without `COUNT`, which servers below protocol 12 cannot decode.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uncounted_scan(&self) -> Option<Command> {
+        let operation = match &*self.operation {
+            Operation::Hash(HashCommand::Scan(scan)) => Operation::Hash(HashCommand::Scan(scan.uncounted())),
+            Operation::Set(SetCommand::Scan(scan)) => Operation::Set(SetCommand::Scan(scan.uncounted())),
+            Operation::SortedSet(SortedSetCommand::Scan(scan)) => {
+                Operation::SortedSet(SortedSetCommand::Scan(scan.uncounted()))
+            }
+            Operation::Hash(_)
+            | Operation::List(_)
+            | Operation::Set(_)
+            | Operation::SortedSet(_)
+            | Operation::Sort(_)
+            | Operation::Store(..) => return None,
+        };
+        Some(Command::Collection(Self { operation: Box::new(operation), seed: self.seed }))
+    }
+
     pub(crate) fn class(&self) -> Class {
         match &*self.operation {
             Operation::Hash(command) => command.class(),

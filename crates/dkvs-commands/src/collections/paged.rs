@@ -204,27 +204,24 @@ impl<'a> Paged<'a> {
         cursor: u64,
         count_max: usize,
         len_max: usize,
-    ) -> (impl Iterator<Item = Element<'_>>, u64) {
+    ) -> Result<(Vec<Element<'_>>, u64), CommandError> {
+        let tree = &self.tree;
         let hashed = self.hashed();
-        let start = self.tree.seek(&hashed, cursor);
-        let mut next = 0;
-        let mut end = start;
-        let mut len = 0;
-        let mut last_key = None;
-        while end < hashed.end && !self.pager.is_void() {
-            let entry = self.tree.entry(end);
-            len += entry.len();
-            // A cursor cannot point between equal keys.
-            if (end - start >= count_max || len > len_max)
-                && last_key.is_some_and(|last| last < key_of(entry))
-            {
-                next = key_of(entry);
-                break;
-            }
-            last_key = Some(key_of(entry));
-            end += 1;
+        let start = tree.seek(&hashed, cursor);
+        if start == hashed.end {
+            return Ok((Vec::new(), 0));
         }
-        (self.elements(start..end), next)
+        let mut end = start.saturating_add(count_max).min(hashed.end);
+        if tree.is_longer(&(start..end), len_max) {
+            end = tree.position_near(tree.len_of(&(0..start)) + len_max).unwrap_or(start);
+        }
+        let last_key = tree.key(end.max(start + 1) - 1).ok_or(CommandError::Malformed)?;
+        // A cursor cannot point between equal keys.
+        let end = tree.seek(&hashed, last_key.saturating_add(1));
+        let next = if end < hashed.end { tree.key(end).ok_or(CommandError::Malformed)? } else { 0 };
+        // With a page missing, the end is wrong, and would name pages that are not needed.
+        self.pager.check()?;
+        Ok((self.elements(start..end).collect(), next))
     }
 
     /// Writes the pages that an edit changes, and returns the new descriptor. `None` if no element is left.

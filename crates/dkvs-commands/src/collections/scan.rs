@@ -1,16 +1,18 @@
 //! `HSCAN`, `SSCAN` and `ZSCAN`.
 //!
-//! Up to 1 MiB, one reply has all elements, as with a small collection of Redis. A larger collection comes in parts, in
-//! the order of the hashes of its names. So an element that stays throughout a scan is returned, whatever else changes.
+//! A small collection comes in one reply, as in Redis. Without `COUNT`, so does any of up to 1 MiB. The others come in
+//! parts, in the order of the hashes of their names. So an element that stays throughout a scan is returned, whatever
+//! else changes.
 
 use bytes::Bytes;
 use dkvs_core::register::VALUE_LEN_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::draft::Draft;
-use super::flat::Element;
+use super::flat::{Element, Flat};
+use super::paged::hash;
 use super::shown::Shown;
-use super::table::Table;
+use super::table::{Table, size};
 use crate::error::{CommandError, ParseError};
 use crate::glob;
 use crate::items::{Item, Items, Word};
@@ -24,16 +26,25 @@ const MATCH_STEPS_MAX: usize = 8 << 20;
 /// A pattern first pays for this many steps.
 const MATCH_STEPS_MIN: usize = 8 << 10;
 
-/// The elements and the bytes of one part. `COUNT` is only a hint in Redis too.
+/// The elements and the bytes of one part, without `COUNT`. With it, a part has up to 1 MiB.
 const PART_COUNT: usize = 1_000;
 const PART_LEN: usize = 128 << 10;
 
-/// Redis reports wrong options only if there is a collection.
+/// Redis ignores `COUNT` up to 128 short elements, and so does DKVS.
+const SMALL_COUNT_MAX: usize = 128;
+const SMALL_LEN_MAX: usize = 32 << 10;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Scan(Result<Options, CommandError>);
+pub(super) enum Scan {
+    Uncounted(Options),
+    /// Redis reports wrong options only if there is a collection.
+    Wrong(CommandError),
+    /// With `COUNT`. Needs protocol 12.
+    Counted(Options, usize),
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Options {
+pub(super) struct Options {
     pattern: Option<Word>,
     /// `NOVALUES`.
     has_only_names: bool,
@@ -42,11 +53,16 @@ struct Options {
 impl Scan {
     pub(super) fn parse(from: &[u8], options: &[Bytes], is_hash: bool) -> Result<Self, ParseError> {
         cursor(from).ok_or(ParseError::Other("invalid cursor"))?;
-        Ok(Self(Options::parse(options, is_hash)))
+        Ok(Self::parse_options(options, is_hash).unwrap_or_else(Self::Wrong))
     }
 
     pub(super) fn carried_len(&self) -> usize {
-        self.0.as_ref().ok().and_then(|options| options.pattern.as_deref()).map_or(0, <[u8]>::len)
+        self.options().ok().and_then(|options| options.pattern.as_deref()).map_or(0, <[u8]>::len)
+    }
+
+    /// The same scan for a server that does not know `COUNT`.
+    pub(super) fn uncounted(&self) -> Self {
+        self.options().cloned().map_or_else(Self::Wrong, Self::Uncounted)
     }
 
     pub(super) fn run(&self, draft: &Draft<'_>, shown: Shown, cursor: u64) -> Result<Reply, CommandError> {
@@ -54,14 +70,8 @@ impl Scan {
         if table.is_empty() {
             return Ok(Reply::Items(Shape::Page, Items::default()));
         }
-        let Options { pattern, has_only_names } = self.0.as_ref().map_err(|error| *error)?;
-        let (entries, next): (Vec<_>, _) = match table {
-            Table::Paged(paged) if paged.descriptor.flat_len > VALUE_LEN_MAX => {
-                let (part, next) = paged.scan(cursor, PART_COUNT, PART_LEN);
-                (part.collect(), next)
-            }
-            Table::Paged(_) | Table::Flat(_) => (table.all()?.collect(), 0),
-        };
+        let Options { pattern, has_only_names } = self.options()?;
+        let (entries, next) = self.part(draft, cursor)?;
         let found = match pattern {
             Some(pattern) => matching(entries, pattern, draft.budget)?.into_iter(),
             None => entries.into_iter(),
@@ -71,18 +81,46 @@ impl Scan {
             shown.shaped(Shape::Page, found, table.reply_len_max())
         } else {
             let items = std::iter::once(Item::Integer(next.cast_signed())).chain(shown.items(found));
-            Items::pack(items).map(|items| Reply::Items(Shape::Part, items))
+            Items::pack_within(items, table.reply_len_max()).map(|items| Reply::Items(Shape::Part, items))
         }
     }
-}
 
-impl Options {
-    fn parse(mut words: &[Bytes], is_hash: bool) -> Result<Self, CommandError> {
-        let mut options = Self::default();
+    /// The elements from a cursor on, and the next cursor, which is 0 at the end.
+    fn part<'a>(&self, draft: &Draft<'a>, cursor: u64) -> Result<(Vec<Element<'a>>, u64), CommandError> {
+        let table = draft.table;
+        let is_small = table.len() <= SMALL_COUNT_MAX && table.flat_len() <= SMALL_LEN_MAX;
+        match (self, table) {
+            (Self::Counted(_, count), Table::Paged(paged)) if !is_small => {
+                paged.scan(cursor, *count, VALUE_LEN_MAX)
+            }
+            (Self::Counted(_, count), Table::Flat(flat)) if !is_small => {
+                draft.budget.spend_elements(flat.len())?;
+                Ok(flat_part(flat.checked()?, cursor, *count))
+            }
+            (_, Table::Paged(paged)) if table.flat_len() > VALUE_LEN_MAX => {
+                paged.scan(cursor, PART_COUNT, PART_LEN)
+            }
+            (_, Table::Paged(_) | Table::Flat(_)) => Ok((table.all()?.collect(), 0)),
+        }
+    }
+
+    fn options(&self) -> Result<&Options, CommandError> {
+        match self {
+            Self::Uncounted(options) | Self::Counted(options, _) => Ok(options),
+            Self::Wrong(error) => Err(*error),
+        }
+    }
+
+    fn parse_options(mut words: &[Bytes], is_hash: bool) -> Result<Self, CommandError> {
+        let mut options = Options::default();
+        let mut count = None;
         loop {
             words = match words {
-                [] => return Ok(options),
-                [name, count, rest @ ..] if is(name, "COUNT") && number(count)? > 0 => rest,
+                [] => break,
+                [name, text, rest @ ..] if is(name, "COUNT") && number(text)? > 0 => {
+                    count = Some(size(number(text)?));
+                    rest
+                }
                 [name, pattern, rest @ ..] if is(name, "MATCH") => {
                     options.pattern = Some(pattern.into());
                     rest
@@ -94,7 +132,22 @@ impl Options {
                 _ => return Err(CommandError::Syntax),
             };
         }
+        Ok(match count {
+            Some(count) => Self::Counted(options, count),
+            None => Self::Uncounted(options),
+        })
     }
+}
+
+/// The part that the same collection would give if it had pages.
+fn flat_part(flat: Flat<'_>, cursor: u64, count: usize) -> (Vec<Element<'_>>, u64) {
+    let mut rest: Vec<_> =
+        flat.all().map(|element| (hash(element.name), element)).filter(|(key, _)| *key >= cursor).collect();
+    rest.sort_unstable_by_key(|(key, element)| (*key, element.name));
+    // A cursor cannot point between equal keys.
+    let last_key = rest.get(count.saturating_sub(1)).map_or(u64::MAX, |(key, _)| *key);
+    let (part, later) = rest.split_at(rest.partition_point(|(key, _)| *key <= last_key));
+    (part.iter().map(|(_, element)| *element).collect(), later.first().map_or(0, |(key, _)| *key))
 }
 
 /// Only matching shows what a pattern costs. So it pays for some steps, and for twice as many whenever they run out.

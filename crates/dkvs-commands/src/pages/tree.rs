@@ -146,6 +146,25 @@ impl<'a> Tree<'a> {
         self.top().map_or(0, |top| self.len_within(top, 0, positions))
     }
 
+    /// The first position of the leaf that lies `offset` bytes into all entries. That leaf is not read.
+    pub(crate) fn position_near(&self, mut offset: usize) -> Option<usize> {
+        let mut node = self.top()?;
+        let mut start = 0;
+        loop {
+            let mut branches = node.branches(start);
+            let mut branch = branches.next()?;
+            while offset >= branch.child.len {
+                offset -= branch.child.len;
+                branch = branches.next()?;
+            }
+            start = branch.positions.start;
+            if branch.child.id.level() == 0 {
+                return Some(start);
+            }
+            node = self.child(node, &branch)?;
+        }
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.read_len.get() > KEPT_LEN_MAX
     }

@@ -35,7 +35,7 @@ impl MergingKey {
         stops_at_error: bool,
     ) -> BoxFuture<'a, Result<Edited, Error>> {
         let request = move |AttemptFields { ring, n, r, w, scoped, timeout_ms, .. }| {
-            let commands = commands.iter().map(Command::encode).collect();
+            let commands = commands.iter().map(|command| self.client.encode_command(command)).collect();
             ClientRequest::Edit(Edit {
                 ring,
                 key: self.key.clone(),

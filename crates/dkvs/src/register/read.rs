@@ -62,7 +62,7 @@ struct RegisterRead<'a> {
 impl RegisterCore {
     /// Runs a command that changes nothing.
     pub(super) fn read(&self, command: &Command) -> impl Future<Output = Result<Decided, Error>> {
-        self.read_encoded(command.encode())
+        self.read_encoded(self.client.encode_command(command))
     }
 
     pub(super) async fn read_encoded(&self, command: Bytes) -> Result<Decided, Error> {
