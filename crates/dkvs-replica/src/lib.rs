@@ -44,6 +44,8 @@ pub mod registers {
     pub use crate::replica::registers::pages::pins::Pin;
     pub use crate::replica::registers::pages::source::PagesRead;
     pub use crate::replica::registers::pages::sweep::{Sweep, Swept};
+    #[doc(hidden)]
+    pub use crate::replica::registers::pages::turns::PageTurn;
 
     /// The storage key of the register with this name.
     #[deprecated(note = "use `storage_key_of`")]

@@ -27,7 +27,7 @@ storage:
   # Default: the cluster's default class.
   className: ""
 
-# 1 GiB covers normal use. A limit must allow for peaks of 3 GiB.
+# 1 GiB covers normal use. A limit must allow for peaks of 4 GiB.
 resources:
   requests:
     cpu: 500m

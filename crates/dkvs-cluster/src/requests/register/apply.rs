@@ -8,10 +8,12 @@ use dkvs_core::register::state::{Answer, Applied, COMMANDS_MAX, NO_TIMEKEEPER, N
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Outcome, Purpose};
-use dkvs_proto::page::{Descriptor, PageIds};
+use dkvs_proto::page::{Descriptor, PageIds, total_len};
 use dkvs_replica::ReplicaError;
+use dkvs_replica::registers::PageTurn;
 
 use super::Registers;
+use super::backpressure::PROPOSAL_BYTES_MAX;
 use super::pages::INLINE_LEN_MAX;
 use super::queue::{Change, Job, QueuedCommand};
 
@@ -24,6 +26,8 @@ pub(super) struct AppliedBatch {
     /// The new pages, if the state is a large collection.
     pub(super) delta: Option<Delta>,
     entries: Vec<AppliedCommand>,
+    /// A batch with many new pages keeps its turn until it is decided, which bounds the memory of all such batches.
+    _turn: Option<PageTurn>,
 }
 
 struct AppliedCommand {
@@ -64,30 +68,41 @@ impl Registers {
         commands: &[QueuedCommand],
     ) -> Result<AppliedBatch, Refusal> {
         let in_time = || commands.iter().filter_map(QueuedCommand::job_in_time).count();
+        let replica = &self.owners.replica;
+        let root = Descriptor::root_of(state.value.as_ref());
         let mut repaired = Vec::new();
         loop {
-            let (proposal, now) = self.begin_proposal(state.clone());
-            let jobs: Vec<_> = commands.iter().map(|command| command.job_in_time().cloned()).collect();
-            let in_time_before = jobs.iter().flatten().count();
-            let ids = PageIds::new(now.wall_ms, self.views.random());
-            let limits = self.config.page_limits;
-            let run = move |source: &dyn PageSource| {
-                let runner = Runner::new(source, limits, ids, proposal.state.value.as_ref());
-                AppliedBatch::of(jobs.iter().map(Option::as_ref), proposal, now, Some(runner))
+            let mut in_time_before = 0;
+            let prepare = || {
+                let (proposal, now) = self.begin_proposal(state.clone());
+                let jobs: Vec<_> = commands.iter().map(|command| command.job_in_time().cloned()).collect();
+                in_time_before = jobs.iter().flatten().count();
+                let ids = PageIds::new(now.wall_ms, self.views.random());
+                let limits = self.config.page_limits;
+                move |source: &dyn PageSource| {
+                    let runner = Runner::new(source, limits, ids, proposal.state.value.as_ref());
+                    AppliedBatch::of(jobs.iter().map(Option::as_ref), proposal, now, Some(runner))
+                }
             };
-            let read =
-                self.owners.replica.with_pages(name, usize::MAX, run).await.map_err(ReplicaError::refusal)?;
+            let (read, turn) =
+                replica.with_pages_in_turn(name, usize::MAX, prepare).await.map_err(ReplicaError::refusal)?;
+            let made_len = read.result.delta.as_ref().map_or(0, |delta| total_len(&delta.pages));
+            let turn = Some(turn).filter(|_| read.is_complete && made_len > PROPOSAL_BYTES_MAX);
+            replica.load_register(name).await.map_err(ReplicaError::refusal)?;
             if !read.is_complete {
+                if root.is_some_and(|root| !replica.has_tree(name, root)) {
+                    // A rival has replaced the tree while this waited for its turn, so its pages are swept, not lost.
+                    return Err(Refusal::Overloaded);
+                }
                 if read.unreadable == repaired || !self.repair_pages(name, read.unreadable.clone()).await {
                     return Err(Refusal::Damaged);
                 }
                 repaired = read.unreadable;
                 continue;
             }
-            self.owners.replica.load_register(name).await.map_err(ReplicaError::refusal)?;
             // No change may begin after its lease.
             if in_time() == in_time_before {
-                return self.check().map(|()| read.result);
+                return self.check().map(|()| AppliedBatch { _turn: turn, ..read.result });
             }
         }
     }
@@ -132,6 +147,7 @@ impl AppliedBatch {
             purpose,
             delta,
             entries,
+            _turn: None,
         }
     }
 

@@ -12,6 +12,8 @@ mod hints;
 
 mod page_cache;
 
+mod page_turns;
+
 use std::ops::Deref;
 
 use dkvs_auth::Keys;

@@ -1,6 +1,7 @@
 //! Reads of large collections, and requests for their pages.
 
 use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::pages::{PageMap, PageSource, Runner, prefetch};
@@ -11,12 +12,16 @@ use dkvs_proto::message::pages::{IDS_MAX, PAGES_LEN_MAX, ReadPages, WritePages};
 use dkvs_proto::message::replica::Cause;
 use dkvs_proto::page::{Descriptor, Page, PageId};
 use dkvs_replica::ReplicaError;
+use tokio::time::Instant;
 
 use super::INLINE_LEN_MAX;
 use crate::requests::register::{Registers, check_name};
 
 /// Each retransmission repeats a direct read. One that is more work than so many bytes of pages is left to the proposer.
 const DIRECT_LEN_MAX: usize = 16 << 20;
+
+/// So is one that has waited this long for its turn, so that repetitions do not pile up.
+const DIRECT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A prefetch only saves round trips, so it ends after this much work beside collecting pages.
 const PREFETCH_WORK_MAX: usize = 4 << 20;
@@ -55,13 +60,19 @@ impl Registers {
         &self,
         name: &[u8],
         command: Command,
-        mut slot: Slot,
+        slot: Slot,
     ) -> Option<Bytes> {
-        let reading = self
-            .owners
-            .replica
-            .with_pages(name, DIRECT_LEN_MAX, move |source| read(source, &command, &mut slot));
-        reading.await.ok().filter(|read| read.is_complete).map(|read| read.result)
+        let began = Instant::now();
+        let prepare = || {
+            let is_stale = began.elapsed() > DIRECT_WAIT_MAX;
+            let command = command.clone();
+            let mut slot = slot.clone();
+            move |source: &dyn PageSource| {
+                if is_stale { None } else { Some(read(source, &command, &mut slot)) }
+            }
+        };
+        let (read, _) = self.owners.replica.with_pages_in_turn(name, DIRECT_LEN_MAX, prepare).await.ok()?;
+        if read.is_complete { read.result } else { None }
     }
 
     /// Answers a transaction or a pull.
@@ -78,8 +89,13 @@ impl Registers {
         {
             return Ok(pages);
         }
-        let reading = replica.with_pages(&name, usize::MAX, move |source| collect(source, &request));
-        Ok(reading.await.map_err(ReplicaError::refusal)?.result)
+        let prepare = || {
+            let request = request.clone();
+            move |source: &dyn PageSource| collect(source, &request)
+        };
+        let (read, _) =
+            replica.with_pages_in_turn(&name, usize::MAX, prepare).await.map_err(ReplicaError::refusal)?;
+        Ok(read.result)
     }
 
     /// Stores a part of an upload.

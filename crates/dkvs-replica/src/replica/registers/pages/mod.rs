@@ -11,9 +11,11 @@
 //!    meanwhile.
 //! 4. A register with more garbage than its descriptor counts has a row in the index, which only a sweep removes.
 //!
-//! [`source`] gives commands their pages, and [`sizes`] lists the largest collections.
+//! [`source`] gives commands their pages, in [`turns`], and [`sizes`] lists the largest collections.
 
 pub(crate) mod source;
+
+pub(crate) mod turns;
 
 pub(crate) mod pins;
 
@@ -34,6 +36,7 @@ use dkvs_storage::{Batch, Keyspace, Store, StoreError};
 
 use self::pins::Pin;
 use self::sweep::Marks;
+use self::turns::PageTurns;
 use crate::disk::collection::{PageKeys, size_class, sized_row, unswept_row};
 use crate::replica::{Replica, ReplicaState};
 
@@ -42,6 +45,7 @@ const STAGED_LEN_MAX: usize = 4 << 20;
 
 pub(in crate::replica) struct Pages {
     pub(in crate::replica) cache: PageCache,
+    turns: PageTurns,
     /// Pages and rows of the index, for the next commit.
     pub(super) staged: Batch,
     /// The last commit that has any of them.
@@ -60,6 +64,7 @@ impl Pages {
     pub(super) fn new(cache_len_max: usize) -> Self {
         Self {
             cache: PageCache::new(cache_len_max),
+            turns: PageTurns::new(),
             staged: Batch::new(),
             commit: 0,
             commit_len: 0,

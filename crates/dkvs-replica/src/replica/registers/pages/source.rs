@@ -7,6 +7,7 @@ use dkvs_commands::pages::{PageCache, PageSource};
 use dkvs_proto::page::{Page, PageId};
 use dkvs_storage::{Keyspace, Store};
 
+use super::turns::PageTurn;
 use crate::disk::collection::{PageKeys, verified};
 use crate::replica::{Replica, ReplicaError};
 
@@ -28,12 +29,15 @@ pub struct PagesRead<A> {
 struct LimitedSource<'a> {
     cache: &'a PageCache,
     read: &'a dyn Fn(PageId) -> Option<Page>,
-    len_left: Cell<usize>,
+    /// `None` on the event loop.
+    turn: Option<&'a RefCell<PageTurn>>,
+    len_max: usize,
+    spent: Cell<usize>,
     is_complete: Cell<bool>,
 }
 
 impl<T: Store> Replica<T> {
-    /// Runs `work` at once. `None` if it needs the disk, or more than `len_max` bytes of pages.
+    /// Runs `work` at once. `None` if it needs the disk, or is more work than `len_max` bytes of pages.
     pub fn with_pages_now<A>(
         &self,
         name: &[u8],
@@ -53,6 +57,9 @@ impl<T: Store> Replica<T> {
     }
 
     /// Runs `work` on a thread that may wait for the disk. It gets no more pages beyond `len_max` bytes.
+    #[deprecated(
+        note = "it waits as long as the longest work that `len_max` allows: use `with_pages_in_turn`"
+    )]
     pub async fn with_pages<A: Send + 'static>(
         &self,
         name: &[u8],
@@ -60,6 +67,49 @@ impl<T: Store> Replica<T> {
         work: impl FnOnce(&dyn PageSource) -> A + Send + 'static,
     ) -> Result<PagesRead<A>, ReplicaError> {
         self.pages_committed().await?;
+        let turn = self.page_turn(len_max).await;
+        Ok(self.run_in_turn(turn, name, len_max, work).await?.0)
+    }
+
+    /// Runs work on a thread that may wait for the disk. It gets no more pages beyond `len_max` bytes.
+    ///
+    /// `prepare` makes the work when its turn has come, and again if that has to wait for a longer turn. A caller whose
+    /// result takes much memory keeps the turn along with it.
+    #[doc(hidden)]
+    pub async fn with_pages_in_turn<A, W>(
+        &self,
+        name: &[u8],
+        len_max: usize,
+        mut prepare: impl FnMut() -> W,
+    ) -> Result<(PagesRead<A>, PageTurn), ReplicaError>
+    where
+        A: Send + 'static,
+        W: FnOnce(&dyn PageSource) -> A + Send + 'static,
+    {
+        self.pages_committed().await?;
+        let mut known_work = 0;
+        loop {
+            let turn = self.page_turn(known_work).await;
+            let (read, turn) = self.run_in_turn(turn, name, len_max, prepare()).await?;
+            match turn.refused() {
+                Some(work) => known_work = work,
+                None => return Ok((read, turn)),
+            }
+        }
+    }
+
+    async fn page_turn(&self, work: usize) -> PageTurn {
+        let turns = self.state.borrow().registers.pages.turns.clone();
+        turns.take(work).await
+    }
+
+    async fn run_in_turn<A: Send + 'static>(
+        &self,
+        turn: PageTurn,
+        name: &[u8],
+        len_max: usize,
+        work: impl FnOnce(&dyn PageSource) -> A + Send + 'static,
+    ) -> Result<(PagesRead<A>, PageTurn), ReplicaError> {
         let cache = self.state.borrow().registers.pages.cache.clone();
         let keys = PageKeys::of(name);
         let reading = self.read(move |contents| {
@@ -76,23 +126,24 @@ impl<T: Store> Replica<T> {
                 unreadable.borrow_mut().push(id);
                 None
             };
-            let source = LimitedSource::new(&cache, &read, len_max);
+            let turn = RefCell::new(turn);
+            let source = LimitedSource { turn: Some(&turn), ..LimitedSource::new(&cache, &read, len_max) };
             let result = work(&source);
             let read =
                 PagesRead { result, is_complete: source.is_complete.get(), unreadable: unreadable.take() };
-            failure.take().map_or(Ok((read, has_corruption.get())), Err)
+            failure.take().map_or(Ok((read, turn.into_inner(), has_corruption.get())), Err)
         });
-        let (read, has_corruption) = reading.await?;
+        let (read, turn, has_corruption) = reading.await?;
         if has_corruption {
             self.ask_for_sweep(name);
         }
-        Ok(read)
+        Ok((read, turn))
     }
 }
 
 impl<'a> LimitedSource<'a> {
     fn new(cache: &'a PageCache, read: &'a dyn Fn(PageId) -> Option<Page>, len_max: usize) -> Self {
-        Self { cache, read, len_left: Cell::new(len_max), is_complete: Cell::new(true) }
+        Self { cache, read, turn: None, len_max, spent: Cell::new(0), is_complete: Cell::new(true) }
     }
 
     fn find(&self, id: PageId) -> Option<Page> {
@@ -107,13 +158,17 @@ impl<'a> LimitedSource<'a> {
     }
 
     fn spend(&self, len: usize) {
-        self.len_left.update(|left| left.saturating_sub(len));
+        self.spent.update(|spent| spent.saturating_add(len));
+    }
+
+    fn allows(&self, work: usize) -> bool {
+        work <= self.len_max && self.turn.is_none_or(|turn| turn.borrow_mut().try_cover(work))
     }
 }
 
 impl PageSource for LimitedSource<'_> {
     fn page(&self, id: PageId) -> Option<Page> {
-        let page = if self.len_left.get() > 0 { self.find(id) } else { None };
+        let page = if self.allows(self.spent.get().saturating_add(1)) { self.find(id) } else { None };
         match &page {
             Some(page) => self.spend(page.bytes().len()),
             None => self.is_complete.set(false),
@@ -122,12 +177,11 @@ impl PageSource for LimitedSource<'_> {
     }
 
     fn try_spend(&self, len: usize) -> bool {
-        if len > self.len_left.get() {
-            self.len_left.set(0);
+        self.spend(len);
+        if !self.allows(self.spent.get()) {
             self.is_complete.set(false);
             return false;
         }
-        self.spend(len);
         true
     }
 }
