@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
 mod collections;
+mod costs;
 mod grafts;
 mod merging;
 mod pages;
