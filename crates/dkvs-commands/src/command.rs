@@ -13,8 +13,8 @@ use crate::error::{CommandError, ParseError};
 use crate::items::Items;
 use crate::keys::KeyCommand;
 use crate::lock::LockCommand;
-use crate::pages::pager::Pager;
-use crate::pages::{CHANGE_LEN_MAX, Graft, UNPAGED_LEN_MAX};
+use crate::pages::pager::{Pager, SHRINKING_LEN_MAX};
+use crate::pages::{Graft, UNPAGED_LEN_MAX};
 use crate::reply::{Class, Reply};
 use crate::slot::{Slot, optional_value};
 use crate::strings::StringCommand;
@@ -263,7 +263,7 @@ fn replay(
             return Err(error);
         }
         pager.check()?;
-        pager.prune(slot.value.as_ref(), copy.value.as_ref(), 2 * CHANGE_LEN_MAX)?;
+        pager.prune(slot.value.as_ref(), copy.value.as_ref(), SHRINKING_LEN_MAX)?;
     }
     *slot = Slot { now: slot.now, ..copy };
     Ok(Reply::Ok)

@@ -17,7 +17,7 @@ use dkvs_proto::wire;
 use serde::{Deserialize, Serialize};
 
 use super::cache::PageCache;
-use super::pager::{CHANGE_LEN_MAX, PageMap, Pager, weight};
+use super::pager::{PageMap, Pager, fits_proposal};
 use crate::error::CommandError;
 use crate::reply::Reply;
 use crate::slot::{Slot, optional_value};
@@ -36,11 +36,14 @@ pub struct Graft {
     /// The proposer has no use for these.
     #[serde(skip)]
     replaced_leaves: Vec<PageId>,
+    /// The proposer checks this itself.
+    #[serde(skip)]
+    is_too_large: bool,
 }
 
 impl Graft {
-    /// The graft of a run that has led from the root `basis` to `value`. `None` if that has no pages.
-    pub(super) fn of(basis: Option<PageId>, value: Value, mut made: PageMap, read: &PageMap) -> Option<Self> {
+    /// The graft of a run that has led from `basis` to `value`. `None` if that has no pages.
+    pub(super) fn of(basis: Option<&Value>, value: Value, mut made: PageMap, read: &PageMap) -> Option<Self> {
         let root = Descriptor::of(&value)?.root.id;
         let pages = reachable(root, &mut made);
         let children = pages.iter().flat_map(Page::children).map(|child| child.id);
@@ -48,7 +51,7 @@ impl Graft {
 
         // The run knows a kept page only from its parent, so it has read the whole path to it.
         let mut replaced = Vec::new();
-        let mut open = Vec::from_iter(basis);
+        let mut open = Vec::from_iter(Descriptor::root_of(basis));
         while let Some(id) = open.pop() {
             if !named.contains(&id)
                 && let Some(page) = read.get(&id)
@@ -58,13 +61,14 @@ impl Graft {
             }
         }
         let (replaced, replaced_leaves) = replaced.into_iter().partition(|id| id.level() > 0);
-        Some(Self { value: Some(value), pages, replaced, replaced_leaves })
+        let is_too_large = !fits_proposal(pages.iter(), basis, Some(&value));
+        Some(Self { value: Some(value), pages, replaced, replaced_leaves, is_too_large })
     }
 
     /// Whether no proposal can take its pages.
     #[must_use]
     pub fn is_too_large(&self) -> bool {
-        self.pages.iter().map(weight).sum::<usize>() > CHANGE_LEN_MAX
+        self.is_too_large
     }
 
     /// Brings a client's cache to the new tree, once that is decided.

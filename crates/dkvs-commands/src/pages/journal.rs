@@ -141,8 +141,7 @@ impl<'a> Journal<'a> {
         let Some((pages, value)) = grafting_pages.zip(self.value) else {
             return Ok(Changes { graft: None, replay: self.replay });
         };
-        let basis = Descriptor::root_of(prefetch.basis.as_ref());
-        let graft = Graft::of(basis, value, pager.made.take(), &pages.read.borrow());
+        let graft = Graft::of(prefetch.basis.as_ref(), value, pager.made.take(), &pages.read.borrow());
         Ok(Changes { graft: graft.map(Box::new), replay: ReplayLog::default() })
     }
 
@@ -172,12 +171,13 @@ impl<'a> Journal<'a> {
     /// Fails if the other new pages are too many for a commit.
     fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
         // The doubling keeps this work in proportion to that of the commands.
-        let slack = SCRATCH_LEN_MAX + (2 * self.pruned_len).min(CHANGE_LEN_MAX);
+        let slack = SCRATCH_LEN_MAX + (2 * self.pruned_len).min(CHANGE_LEN_MAX.max(self.pruned_len));
         if let Some(pager) = &self.pager
             && self.grafting_pages().is_some()
             && pager.made_len.get() > slack
         {
-            pager.prune(self.saved.borrow().as_ref(), self.value.as_ref(), slack)?;
+            let basis = self.prefetch.as_ref().and_then(|prefetch| prefetch.basis.as_ref());
+            pager.prune(self.saved.borrow().as_ref().or(basis), self.value.as_ref(), slack)?;
             self.pruned_len = pager.made_len.get();
         }
         Ok(())

@@ -213,9 +213,11 @@ impl<'a> Pager<'a> {
             roots.flat_map(|root| reachable(root, &mut made)).map(|page| (page.id(), page)).collect();
         self.made_len.set(kept.values().map(weight).sum());
         self.made.replace(kept);
-        let is_too_large =
-            self.made_len.get() > change_len_max(before, after) || self.made.borrow().len() > LIST_LEN_MAX;
-        if is_too_large { Err(CommandError::ChangeTooLarge) } else { Ok(()) }
+        if fits_proposal(self.made.borrow().values(), before, after) {
+            Ok(())
+        } else {
+            Err(CommandError::ChangeTooLarge)
+        }
     }
 
     /// Whether further commands should wait for the next proposal, and so keep most of its limit for themselves.
@@ -224,15 +226,20 @@ impl<'a> Pager<'a> {
     }
 }
 
-pub(super) fn weight(page: &Page) -> usize {
+fn weight(page: &Page) -> usize {
     page.bytes().len().max(PAGE_LEN_MIN)
 }
 
-/// Most bytes of new pages on the way from one value to another.
-pub(super) fn change_len_max(before: Option<&Value>, after: Option<&Value>) -> usize {
+/// Whether one proposal may have these new pages, which lead from one value to another.
+pub(super) fn fits_proposal<'p>(
+    pages: impl ExactSizeIterator<Item = &'p Page>,
+    before: Option<&Value>,
+    after: Option<&Value>,
+) -> bool {
     let is_sorted_set = after.is_some_and(|after| after.kind == Kind::SORTED_SET);
     let has_shrunk = after.map(Descriptor::flat_len_of) < before.map(Descriptor::flat_len_of);
-    if is_sorted_set && has_shrunk { SHRINKING_LEN_MAX } else { CHANGE_LEN_MAX }
+    let len_max = if is_sorted_set && has_shrunk { SHRINKING_LEN_MAX } else { CHANGE_LEN_MAX };
+    pages.len() <= LIST_LEN_MAX && pages.map(weight).sum::<usize>() <= len_max
 }
 
 fn collection_len(slot: &Slot) -> usize {
