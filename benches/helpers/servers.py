@@ -76,6 +76,12 @@ class Server:
         lines = Path(f"/proc/{self.process.pid}/{file}").read_text().splitlines()
         return next(int(line.split()[1]) for line in lines if line.startswith(f"{name}:"))
 
+    def take_peak_memory(self) -> int:
+        """The most resident bytes since the last call."""
+        peak = self.counter("status", "VmHWM") << 10
+        Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
+        return peak
+
     def written(self) -> int:
         return self.counter("io", "write_bytes")
 
