@@ -42,6 +42,7 @@ mod rollbacks;
 mod scans;
 mod sloppy;
 mod slow_servers;
+mod sweeps;
 mod tombstone_gc;
 mod transactions;
 mod waiting;

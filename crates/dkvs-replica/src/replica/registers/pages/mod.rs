@@ -21,6 +21,8 @@ pub(crate) mod pins;
 
 pub(crate) mod sweep;
 
+mod inventory;
+
 mod sizes;
 
 use std::cell::RefCell;
@@ -34,6 +36,7 @@ use dkvs_proto::page::{Page, PageId, total_len};
 use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Batch, Keyspace, Store, StoreError};
 
+use self::inventory::Inventories;
 use self::pins::Pin;
 use self::sweep::Marks;
 use self::turns::PageTurns;
@@ -56,6 +59,7 @@ pub(in crate::replica) struct Pages {
     pins: BTreeMap<(Bytes, PageId), Rc<Pin>>,
     /// The sweeps under way.
     sweeps: BTreeMap<Bytes, Weak<RefCell<Marks>>>,
+    inventories: Inventories,
     /// Whether the index has changed since it was last asked for.
     has_news: bool,
 }
@@ -70,6 +74,7 @@ impl Pages {
             commit_len: 0,
             pins: BTreeMap::new(),
             sweeps: BTreeMap::new(),
+            inventories: Inventories::default(),
             has_news: false,
         }
     }
@@ -100,7 +105,13 @@ impl<T: Store> Replica<T> {
     /// Has a register's pages swept, which also verifies them.
     pub(crate) fn ask_for_sweep(&self, name: &[u8]) {
         if self.admit_reclaim().is_ok() {
-            self.stage_unswept(&mut self.state.borrow_mut(), name);
+            let state = &mut *self.state.borrow_mut();
+            self.stage_unswept(state, name);
+            // Only a sweep without an inventory is sure to read the pages.
+            state.registers.pages.inventories.take(name);
+            if let Some(marks) = state.registers.pages.sweep_of(name) {
+                marks.borrow_mut().is_scan_due = true;
+            }
         }
     }
 
@@ -168,6 +179,7 @@ impl<T: Store> Replica<T> {
             batch.put(Keyspace::Pages, keys.key(page.id()), page.bytes().clone());
         }
         state.registers.pages.commit_len += total_len(pages);
+        state.registers.pages.inventories.add(name, pages);
         if let Some(marks) = state.registers.pages.sweep_of(name) {
             marks.borrow_mut().keep_new(pages);
         }

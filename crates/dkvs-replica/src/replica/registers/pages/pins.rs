@@ -124,11 +124,12 @@ impl<T: Store> Replica<T> {
             .cloned()
     }
 
-    /// Ends the pins that were not used for a while.
+    /// Ends the pins and inventories that were not used for a while.
     pub fn release_pins(&self) {
         let pages = &mut self.state.borrow_mut().registers.pages;
         pages.pins.retain(|_, pin| Rc::strong_count(pin) > 1 || pin.lingers());
         pages.sweeps.retain(|_, marks| marks.strong_count() > 0);
+        pages.inventories.drop_old();
     }
 
     /// Pins these pages, and returns those that are absent or corrupt.

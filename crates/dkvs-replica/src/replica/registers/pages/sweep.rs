@@ -7,9 +7,12 @@
 //! ```
 //! Every later tree consists of marked and of new pages, so the sweep never has to look at the state again. It may stop
 //! at any point. One that cannot mark deletes nothing.
+//!
+//! A busy register has one sweep after the other. Those between the first and the last take the ids from an
+//! [inventory](super::inventory) instead of a scan, unless the scrub or a failed read asks for verification.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
 
@@ -18,6 +21,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::page::{Page, PageId};
 use dkvs_proto::register::Head;
 use dkvs_storage::{Contents, KeyRange, Keyspace, ScanLimit, Store, StoreError};
+use tokio::task::yield_now;
 
 use super::held_root;
 use crate::disk::collection::{PageKeys, UNSWEPT, unswept_row, verified};
@@ -35,6 +39,8 @@ pub struct Sweep {
     name: Bytes,
     keys: PageKeys,
     marks: Rc<RefCell<Marks>>,
+    /// The pages at its beginning, if they are known.
+    inventory: Option<BTreeSet<PageId>>,
 }
 
 /// How a sweep has ended.
@@ -56,6 +62,8 @@ pub(super) struct Marks {
     /// Pinned pages that are not marked yet.
     pinned: Vec<PageId>,
     pub(super) leaves_garbage: bool,
+    /// Whether the next sweep has to verify the pages.
+    pub(super) is_scan_due: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,20 +141,43 @@ impl<T: Store> Replica<T> {
         }
         let marks = Rc::new(RefCell::new(marks));
         state.registers.pages.sweeps.insert(name.clone(), Rc::downgrade(&marks));
-        Ok(Sweep { name: name.clone(), keys: PageKeys::of(name), marks })
+        let inventory = state.registers.pages.inventories.take(name);
+        Ok(Sweep { name: name.clone(), keys: PageKeys::of(name), marks, inventory })
     }
 
     /// Marks and scans. Its deletions are committed after the state that it began with.
-    pub async fn finish_sweep(&self, sweep: Sweep) -> Result<Swept, ReplicaError> {
+    pub async fn finish_sweep(&self, mut sweep: Sweep) -> Result<Swept, ReplicaError> {
+        let is_followed = sweep.marks.borrow().leaves_garbage;
+        let lost = match sweep.inventory.take() {
+            Some(inventory) if is_followed => self.sweep_inventory(&sweep, inventory).await?,
+            Some(_) | None => self.sweep_store(&sweep).await?,
+        };
+        if !lost.is_empty() {
+            return Ok(Swept::Lost(lost));
+        }
+        let state = &mut *self.state.borrow_mut();
+        let marks = sweep.marks.borrow();
+        if !marks.leaves_garbage {
+            self.page_batch(state).delete(Keyspace::RegistersDue, unswept_row(&sweep.name));
+            return Ok(Swept::Clean);
+        }
+        if !marks.is_scan_due {
+            state.registers.pages.inventories.begin(&sweep.name, marks.kept.keys().copied());
+        }
+        Ok(Swept::Again)
+    }
+
+    /// Reads all pages, and deletes those that are not kept. Returns the needed ones that are absent or corrupt.
+    async fn sweep_store(&self, sweep: &Sweep) -> Result<Vec<PageId>, ReplicaError> {
         let keys = sweep.keys;
         let mut lost = Vec::new();
         let mut after = None;
         loop {
             self.pages_committed().await?;
             let stored = self.read(move |contents| scan(contents, keys, after)).await?;
-            let unreadable = self.mark(&sweep).await?;
+            let unreadable = self.mark(sweep).await?;
             if !unreadable.is_empty() {
-                return Ok(Swept::Lost(unreadable));
+                return Ok(unreadable);
             }
             // No wait may come between the end of the marking and the deletions.
             let last = stored.last_key_value().map(|(id, _)| *id);
@@ -163,15 +194,30 @@ impl<T: Store> Replica<T> {
             }
             after = last;
         }
-        if !lost.is_empty() {
-            return Ok(Swept::Lost(lost));
+        Ok(lost)
+    }
+
+    /// Deletes the pages of an inventory that are not kept. Returns those that it cannot mark.
+    async fn sweep_inventory(
+        &self,
+        sweep: &Sweep,
+        inventory: BTreeSet<PageId>,
+    ) -> Result<Vec<PageId>, ReplicaError> {
+        let mut ids = inventory.into_iter().peekable();
+        while ids.peek().is_some() {
+            // A step without garbage waits for nothing else.
+            yield_now().await;
+            self.pages_committed().await?;
+            let unreadable = self.mark(sweep).await?;
+            if !unreadable.is_empty() {
+                return Ok(unreadable);
+            }
+            // No wait may come between the end of the marking and the deletions.
+            let kept = &sweep.marks.borrow().kept;
+            let step = ids.by_ref().take(SCAN_STEP.entries_max);
+            self.delete_pages(sweep.keys, &Vec::from_iter(step.filter(|id| !kept.contains_key(id))))?;
         }
-        if sweep.marks.borrow().leaves_garbage {
-            return Ok(Swept::Again);
-        }
-        self.page_batch(&mut self.state.borrow_mut())
-            .delete(Keyspace::RegistersDue, unswept_row(&sweep.name));
-        Ok(Swept::Clean)
+        Ok(Vec::new())
     }
 
     /// Marks until nothing is open, or returns the pages that keep it from that.
