@@ -66,6 +66,11 @@ impl GarbageBudget {
     /// The garbage allowed beside `live` bytes, in one of `parts` that share the free space.
     pub(crate) fn garbage_max(self, live: u64, parts: usize) -> u64 {
         let share = if self.is_quiet { QUIET_SHARE } else { BUSY_SHARE };
-        (live / share).min(self.capacity / 2 / parts as u64)
+        (live / share).min(self.space_for_garbage(parts))
+    }
+
+    /// The garbage for which one of `parts` has space on the disk.
+    pub(super) fn space_for_garbage(self, parts: usize) -> u64 {
+        self.capacity / 2 / parts as u64
     }
 }

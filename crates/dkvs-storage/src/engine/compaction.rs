@@ -7,6 +7,9 @@
 //! | several tables of a similar length | these: see [`tiers`] |
 //! | a table with a corrupt block | that table alone, but [not before](super::postponed) the block's keys are replaced |
 //!
+//! Most pages of a busy collection are deleted within seconds, so an early merge would copy them in vain. A tree of pages
+//! therefore gathers more tables and garbage, for as long as each flush adds to it.
+//!
 //! A merge may take minutes, while flushes add tables. So it stops after each step for the much shorter merges that are
 //! due, and those do the same. Flushes wait if merges are too far in [`Debt`].
 
@@ -19,10 +22,9 @@ use rustix::io::Errno;
 
 use super::budget::{COPIES_MAX, GarbageBudget, Planner};
 use super::postponed::Postponed;
-use super::tree::{TREES, TreeVersion};
+use super::tree::{TREES, TreeVersion, keyspace_of};
 use super::value::Value;
 use super::{Engine, tiers};
-use crate::StoreError;
 use crate::condition::{Condition, RETRY_PAUSE};
 use crate::table::Table;
 use crate::table::block::EntryKind;
@@ -30,9 +32,14 @@ use crate::table::cursor::MergeCursor;
 use crate::table::file::Wait;
 use crate::table::filter::KeyHash;
 use crate::table::writer::TableWriter;
+use crate::{Keyspace, StoreError};
 
 /// This much garbage in a tree is never worth a major compaction.
 const SLACK: u64 = 1 << 20;
+
+/// A growing tree of pages is not merged before it has this many tables, or this much garbage.
+const GATHERED_TABLES_MAX: usize = 12;
+const GATHERED_GARBAGE_MAX: u64 = 64 << 20;
 
 /// A merge takes about as long as reads need to pass this many times its bytes in removals.
 const SKIPS_PER_MERGE: u64 = 2;
@@ -120,6 +127,9 @@ impl<'a> Compactor<'a> {
         let mut budget = self.budget();
         for tree in 0..TREES {
             let version = self.engine.trees[tree].version();
+            if self.gathers_pages(tree, &version, budget) {
+                continue;
+            }
             let taken = self.taken[tree];
             let left_out = self.postponed[tree].as_ref().map_or(0, |it| it.tables_left_out(&version));
             let skipped = self.engine.trees[tree].skipped();
@@ -136,6 +146,16 @@ impl<'a> Compactor<'a> {
             budget = self.budget();
         }
         has_merged
+    }
+
+    /// Whether a tree's merges wait until more of its pages are dead.
+    fn gathers_pages(&self, tree: usize, version: &TreeVersion, budget: GarbageBudget) -> bool {
+        let is_busy = !budget.is_quiet && self.engine.trees[tree].is_growing.load(Ordering::Relaxed);
+        let garbage_max = GATHERED_GARBAGE_MAX.min(budget.space_for_garbage(TREES));
+        keyspace_of(tree) == Keyspace::Pages
+            && is_busy
+            && version.tables.len() < GATHERED_TABLES_MAX
+            && version.disk_bytes() < version.live_bytes() + garbage_max
     }
 
     /// Returns `false` if the store closes or fails meanwhile.

@@ -130,6 +130,9 @@ impl<'a> EngineEdit<'a> {
 
         let mut catalog = engine.catalog();
         for ((tree, edit), table) in engine.trees.iter().zip(trees).zip(tables) {
+            if next_commit.is_some() {
+                tree.is_growing.store(table.is_some(), Ordering::Relaxed);
+            }
             let Some(table) = table else { continue };
             table.file.keep(true);
             engine.debt.add(table.len);

@@ -4,7 +4,7 @@
 //! major compaction rewrites a whole tree. With shards it needs only that share of the data as free space.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -53,6 +53,8 @@ pub(crate) struct Tree {
     /// Its lock is never held during a wait for the disk.
     version: RwLock<Arc<TreeVersion>>,
     skipped: AtomicU64,
+    /// Whether the last flush has given it a table.
+    pub(super) is_growing: AtomicBool,
 }
 
 /// A tree at one moment.
@@ -66,7 +68,11 @@ pub(crate) struct TreeVersion {
 
 impl Tree {
     pub(crate) fn new(version: TreeVersion) -> Self {
-        Self { version: RwLock::new(Arc::new(version)), skipped: AtomicU64::new(0) }
+        Self {
+            version: RwLock::new(Arc::new(version)),
+            skipped: AtomicU64::new(0),
+            is_growing: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn version(&self) -> Arc<TreeVersion> {
