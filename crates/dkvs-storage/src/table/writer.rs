@@ -10,6 +10,7 @@
 
 use std::mem::take;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::block::BlockEntry;
 use super::file::TableFile;
@@ -31,6 +32,10 @@ const SECTION_ENTRIES: usize = 4_096;
 /// A disk loses this much at a time.
 pub(super) const SECTOR_LEN: u64 = 4 << 10;
 
+/// The writer yields its core after this long. Even at a low priority, it would keep it for milliseconds while a
+/// request's thread waits. But each yield may cost it a whole time slice, so shorter turns starve it on a busy machine.
+const TURN: Duration = Duration::from_micros(250);
+
 /// If it is dropped, the file is removed.
 pub(crate) struct TableWriter {
     /// Its open part is the open block.
@@ -43,6 +48,7 @@ pub(crate) struct TableWriter {
     last_key: Vec<u8>,
     /// The entries in the open block.
     block_entries: usize,
+    turn_began: Instant,
 }
 
 /// The section that takes the next entry.
@@ -64,6 +70,7 @@ impl TableWriter {
             held_key_list: Vec::new(),
             last_key: Vec::new(),
             block_entries: 0,
+            turn_began: Instant::now(),
         })
     }
 
@@ -85,8 +92,10 @@ impl TableWriter {
         }
 
         self.end_block();
-        // Even at a low priority, a thread keeps its core for milliseconds while a request's thread waits.
-        std::thread::yield_now();
+        if self.turn_began.elapsed() >= TURN {
+            std::thread::yield_now();
+            self.turn_began = Instant::now();
+        }
         if self.is_section_full() {
             self.end_section();
         }
