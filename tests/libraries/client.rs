@@ -112,6 +112,7 @@ impl World {
             | ClientRequest::ReadRange(_)
             | ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)
+            | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections
             | ClientRequest::Edit(_)
             | ClientRequest::ListItems(_)

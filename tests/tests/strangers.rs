@@ -284,6 +284,7 @@ fn requests() -> Vec<(Role, Request)> {
     let Request::Client(ClientRequest::Put(plain)) = put(ring, 2) else { panic!("it is a put") };
     requests.push((Role::Write, Request::Client(ClientRequest::ScopedPut(plain, Scoped::default()))));
     requests.push((Role::Write, Request::Client(ClientRequest::WritePages(write_pages))));
+    requests.push((Role::Write, Request::Client(ClientRequest::OutcomesSoFar(op))));
     let edit = Edit {
         ring,
         key: key.into(),
@@ -329,6 +330,7 @@ fn place(request: &Request) -> usize {
             ClientRequest::WritePages(_) => 60,
             ClientRequest::LargestCollections => 61,
             ClientRequest::Edit(_) => 63,
+            ClientRequest::OutcomesSoFar(_) => 65,
             ClientRequest::Propose(propose) => match propose.orders[1].action {
                 Action::Read(_) => 30,
                 Action::Change { .. } => 31,
@@ -422,7 +424,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=64), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=65), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

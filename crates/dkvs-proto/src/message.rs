@@ -126,6 +126,7 @@ impl Request {
                 ClientRequest::Read(_)
                 | ClientRequest::ReadMany(_)
                 | ClientRequest::ReadRegisters(_)
+                | ClientRequest::OutcomesSoFar(_)
                 | ClientRequest::CheckContext { .. },
             ) => false,
             // Its session handles retransmissions.
@@ -205,6 +206,7 @@ impl Request {
                 | ClientRequest::ReadRange(_)
                 | ClientRequest::ReadPages(_)
                 | ClientRequest::WritePages(_)
+                | ClientRequest::OutcomesSoFar(_)
                 | ClientRequest::LargestCollections
                 | ClientRequest::ReadMany(_)
                 | ClientRequest::ReadRegisters(_)

@@ -134,6 +134,7 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
             | ClientRequest::CheckContext { .. }
             | ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)
+            | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections,
         )
         | Request::Admin(_) => return None,

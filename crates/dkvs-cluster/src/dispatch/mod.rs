@@ -171,6 +171,9 @@ impl Dispatcher {
 
             // Registers.
             ClientRequest::Propose(propose) => self.propose(propose, lease, reply),
+            ClientRequest::OutcomesSoFar(batch) => {
+                reply.send(ClientAnswer::Proposed(self.registers.outcomes_so_far(batch)));
+            }
             ClientRequest::ListRegisters { list, db } => self.list_registers(list, db, reply),
             ClientRequest::ReadRegisters(read) => self.read_registers(read, reply),
             ClientRequest::ReadPages(read) => self.read_pages(read, reply),
@@ -203,6 +206,7 @@ impl Dispatcher {
             ClientRequest::FrontEnd(_) | ClientRequest::CheckContext { .. } => Ok(()),
             ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)
+            | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections => self.registers.check(),
         }
     }

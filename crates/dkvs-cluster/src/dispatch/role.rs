@@ -30,6 +30,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             ClientRequest::Put(_)
             | ClientRequest::ScopedPut(..)
             | ClientRequest::Edit(_)
+            | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::WritePages(_),
         ) => Role::Write,
         Request::Client(ClientRequest::FrontEnd(ask)) if ask.is_publish() => Role::Write,

@@ -41,6 +41,7 @@ impl ClientReply {
             | ClientRequest::CheckContext { .. }
             | ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)
+            | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections
             | ClientRequest::FrontEnd(_) => None,
             ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) => {

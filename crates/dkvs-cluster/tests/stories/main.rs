@@ -40,6 +40,7 @@ mod requests;
 mod restarts;
 mod rollbacks;
 mod scans;
+mod shared_messages;
 mod sloppy;
 mod slow_servers;
 mod sweeps;

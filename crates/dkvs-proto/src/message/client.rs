@@ -73,6 +73,9 @@ pub enum ClientRequest {
     LargestCollections,
     /// Change a counter or a collection that merges. Executed at most once. Needs protocol 10.
     Edit(Edit),
+    /// The outcomes so far of the unanswered `Propose` with this change as its earliest first copy. Needs
+    /// protocol 12.
+    OutcomesSoFar(OpId),
 }
 
 impl ClientRequest {

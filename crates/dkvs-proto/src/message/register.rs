@@ -86,6 +86,17 @@ pub struct Order {
     pub action: Action,
 }
 
+/// Names a message with several orders, by the earliest of them that is a first copy.
+#[doc(hidden)]
+#[must_use]
+pub fn batch_id(orders: &[Order]) -> Option<OpId> {
+    if orders.len() < 2 {
+        return None;
+    }
+    let mut stamps = orders.iter().filter_map(|order| order.action.stamp());
+    stamps.find(|stamp| !stamp.is_repeated).map(|stamp| stamp.op)
+}
+
 /// What a proposer can do with a register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {

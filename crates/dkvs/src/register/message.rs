@@ -1,10 +1,15 @@
 //! Sends commands to one proposer. Changes that begin at the same time share messages.
+//!
+//! [`super::early`] keeps a slow change from holding up the others in its message.
 
+use std::pin::pin;
+
+use dkvs_core::membership::features::GRAFTS_PROTOCOL;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Answered, CallError, CallOptions, Capacity, Extension, Packed};
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
-use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
+use dkvs_proto::message::register::{Action, Order, Outcome, Propose, batch_id};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -58,14 +63,23 @@ impl ClientCore {
         let Some(deadline) = items.iter().map(|change| change.deadline).min() else { return };
         let extension =
             items.iter().filter_map(|change| change.extension).min_by_key(|extension| extension.limit);
-        let (commands, callers): (_, Vec<_>) =
-            items.into_iter().map(|change| (change.command, change.caller)).unzip();
-        let mut outcomes =
-            self.send_commands(&to, &[], commands, deadline, extension).await.map(Vec::into_iter);
+        let (commands, mut callers): (Vec<_>, Vec<_>) =
+            items.into_iter().map(|change| (change.command, Some(change.caller))).unzip();
+        let batch = batch_id(&commands);
+        let sending = pin!(self.send_commands(&to, &[], commands, deadline, extension));
+        let outcomes = match batch {
+            Some(batch) if to.snapshot.ring.features().speaks(GRAFTS_PROTOCOL) => {
+                self.with_early_outcomes(&to, batch, &mut callers, sending).await
+            }
+            Some(_) | None => sending.await,
+        };
+        let mut outcomes = outcomes.map(Vec::into_iter);
         for caller in callers {
             let answer = outcomes.as_mut().map(|outcomes| outcomes.next().unwrap_or(Outcome::Interrupted));
-            // The caller may have stopped waiting.
-            let _ = caller.send(answer.map_err(|error| error.clone()));
+            if let Some(caller) = caller {
+                // The caller may have stopped waiting.
+                let _ = caller.send(answer.map_err(|error| error.clone()));
+            }
         }
     }
 

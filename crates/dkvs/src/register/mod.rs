@@ -41,6 +41,8 @@ mod propose;
 
 mod message;
 
+mod early;
+
 mod id;
 
 mod admin;

@@ -14,6 +14,7 @@ use dkvs_proto::message::register::{Held, Order, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::early::UsualTime;
 use super::page_memory::PageMemory;
 use crate::read::coalesce::Coalescer;
 use crate::snapshot::Snapshot;
@@ -23,6 +24,7 @@ pub(crate) struct Shared {
     pub(super) reads: Coalescer<(Bytes, Duration), WaitingRead>,
     pub(super) reply_len: LenEstimate,
     pub(super) messages: Mutex<Packer<Destination, WaitingChange>>,
+    pub(super) message_time: UsualTime,
     /// The owner that others reach and this client does not, and until when it is passed over.
     pub(super) unreachable: Mutex<Option<(ServerName, Instant)>>,
     pub(super) numbers: Arc<Mutex<Numbers>>,
@@ -85,6 +87,7 @@ impl Default for Shared {
             reads: Coalescer::default(),
             reply_len: LenEstimate::new(128),
             messages: Mutex::default(),
+            message_time: UsualTime::default(),
             unreachable: Mutex::default(),
             numbers: Arc::default(),
             wall_clock: OnceLock::new(),

@@ -30,6 +30,7 @@ pub(super) fn messages() -> Vec<Golden> {
         asks("client_request/read_pages", ClientRequest::ReadPages(read.clone())),
         asks("client_request/write_pages", ClientRequest::WritePages(write)),
         asks("client_request/largest_collections", ClientRequest::LargestCollections),
+        asks("client_request/outcomes_so_far", ClientRequest::OutcomesSoFar(OpId { client: 1, sequence: 2 })),
         answers("client_answer/pages", ClientAnswer::Pages(vec![leaf()])),
         answers("client_answer/pages_written", ClientAnswer::PagesWritten),
         answers("client_answer/largest_collections", ClientAnswer::LargestCollections(vec![size])),

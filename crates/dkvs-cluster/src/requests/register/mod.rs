@@ -44,12 +44,13 @@ pub(crate) mod metrics;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::record::OpId;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::register::DATABASES;
@@ -69,7 +70,7 @@ use self::metrics::RegisterMetrics;
 use self::pages::catch_up::CatchUps;
 pub(crate) use self::pages::largest::Largest;
 pub(crate) use self::queue::decode;
-use self::queue::{Queue, QueuedCommand};
+use self::queue::{Queue, QueuedCommand, Request};
 use self::rollback::DiskCheck;
 use self::votes::VoteOutbox;
 use crate::config::ServerConfig;
@@ -92,6 +93,8 @@ pub(crate) struct Registers {
     rounds: RefCell<Rounds>,
     /// The registers that have a task.
     queues: RefCell<BTreeMap<Bytes, Queue>>,
+    /// The requests with several changes that have no answer yet.
+    batches: RefCell<BTreeMap<OpId, Weak<Request>>>,
     /// The reproposals that are on their way to distant owners, with the commands that have joined them.
     crossing: RefCell<BTreeMap<Bytes, Vec<QueuedCommand>>>,
     /// Indexed by `ServerIndex`.
@@ -124,6 +127,7 @@ impl Registers {
             stopping,
             rounds: RefCell::default(),
             queues: RefCell::default(),
+            batches: RefCell::default(),
             crossing: RefCell::default(),
             start: Instant::now(),
         }

@@ -6,11 +6,13 @@
 //! A transaction *reserves* its register: the commands behind it wait until it ends, or for its time limit. Its last
 //! step skips the queue. Reservations only keep transactions from starving. Safety rests on the condition of that last
 //! step.
+//!
+//! A request has one answer, which waits for its slowest command. Meanwhile its client may ask for the outcomes so far.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::collections::btree_map::Entry;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +22,7 @@ use dkvs_core::register::state::{COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
+use dkvs_proto::message::register::{Action, Order, Outcome, Propose, batch_id};
 use dkvs_proto::page::Descriptor;
 use dkvs_replica::registers::Pin;
 use tokio::sync::oneshot;
@@ -182,6 +184,17 @@ impl Registers {
         let due = Cell::new(deadline.regular);
         let outcomes = RefCell::new(vec![Outcome::Interrupted; commands.len()]);
         let (_end, ended) = oneshot::channel();
+        let batch = batch_id(&commands);
+        // Weak, because the queues keep this closure.
+        let registers = Rc::downgrade(self);
+        let answer = move |outcomes| {
+            if let Some(batch) = batch
+                && let Some(registers) = registers.upgrade()
+            {
+                registers.batches.borrow_mut().remove(&batch);
+            }
+            answer(outcomes);
+        };
         let request = Rc::new(Request {
             deadline,
             due,
@@ -192,6 +205,9 @@ impl Registers {
             answer: Cell::new(Some(Box::new(answer))),
             _end,
         });
+        if let Some(batch) = batch {
+            self.batches.borrow_mut().insert(batch, Rc::downgrade(&request));
+        }
         let is_batch = commands.len() > 1;
         let mut waits = false;
         for (index, Order { name, action }) in commands.into_iter().enumerate() {
@@ -217,6 +233,12 @@ impl Registers {
                 }
             });
         }
+    }
+
+    /// A command that has not ended shows as `Interrupted`. Empty if the request has not arrived, or has its answer.
+    pub(crate) fn outcomes_so_far(&self, batch: OpId) -> Vec<Outcome> {
+        let request = self.batches.borrow().get(&batch).and_then(Weak::upgrade);
+        request.map(|request| request.outcomes.borrow().clone()).unwrap_or_default()
     }
 
     fn admit(&self, name: &Bytes, action: Action, request: &Request) -> Result<Job, Outcome> {

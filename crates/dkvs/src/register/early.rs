@@ -1,0 +1,117 @@
+//! Lets quick changes end before a slow one that shares their message.
+//!
+//! A message has one answer, which waits for all its changes. One of them may search a long list, stand behind a
+//! reservation, or wait for a slow owner. So if the answer is overdue, the client polls for the outcomes so far.
+//!
+//! A poll only reads. The message stays under way with its lease, so no change is sent again or loses its place, and a
+//! poll that fails does no harm. A message that is answered in the usual time causes no poll.
+
+use std::pin::pin;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use dkvs_core::causal::record::OpId;
+use dkvs_net::CallOptions;
+use dkvs_proto::message::Answer;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::register::Outcome;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use super::shared::{Destination, ProposerAnswer};
+use crate::client_core::ClientCore;
+use crate::lock;
+
+/// Bounds of the pause before a poll. It begins at twice the usual time of a message, and doubles.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// The usual time follows about this many messages.
+const SAMPLES: u32 = 8;
+
+/// Who waits for a change. `None` once it has its outcome.
+pub(super) type Caller = Option<oneshot::Sender<ProposerAnswer>>;
+
+/// The moving average of the time that a message without a slow change takes.
+#[derive(Default)]
+pub(super) struct UsualTime(Mutex<Duration>);
+
+impl UsualTime {
+    fn first_pause(&self) -> Duration {
+        (*lock(&self.0) * 2).clamp(PAUSE_MIN, PAUSE_MAX)
+    }
+
+    fn saw(&self, time: Duration) {
+        // All changes of the message may have been slow.
+        let time = time.min(self.first_pause() * 2);
+        let mut usual = lock(&self.0);
+        *usual = (*usual * (SAMPLES - 1) + time) / SAMPLES;
+    }
+}
+
+impl ClientCore {
+    /// Awaits the `answer` to a message, and meanwhile tells those of its callers whose changes are decided.
+    pub(super) async fn with_early_outcomes<A>(
+        &self,
+        to: &Destination,
+        batch: OpId,
+        callers: &mut [Caller],
+        answer: impl Future<Output = A>,
+    ) -> A {
+        let usual = &self.registers().message_time;
+        let start = Instant::now();
+        let mut first_outcome_after = None;
+        let polling = async {
+            let mut pause = usual.first_pause().max(to.snapshot.distances.of(to.owner));
+            // The last change waits for no other.
+            while callers.iter().flatten().count() > 1 {
+                sleep(pause).await;
+                // Boxed, so that this rare path does not enlarge every message's future.
+                if let Some(outcomes) = Box::pin(self.outcomes_so_far(to, batch)).await
+                    && tell_decided(callers, outcomes)
+                {
+                    first_outcome_after.get_or_insert(start.elapsed());
+                }
+                pause = (pause * 2).min(PAUSE_MAX);
+            }
+        };
+        let mut answer = pin!(answer);
+        let answer = tokio::select! {
+            biased;
+            answer = &mut answer => answer,
+            () = polling => answer.await,
+        };
+        let took = start.elapsed();
+        let had_slow_change = first_outcome_after.is_some_and(|first| took > first * 2);
+        if !had_slow_change {
+            usual.saw(took);
+        }
+        answer
+    }
+
+    async fn outcomes_so_far(&self, to: &Destination, batch: OpId) -> Option<Vec<Outcome>> {
+        let options = CallOptions::until(Instant::now() + to.timeout);
+        let call = self.call(&to.snapshot, to.owner, ClientRequest::OutcomesSoFar(batch), options, true);
+        let answer = call.ok()?.await.ok()?.answer;
+        if let Answer::Client(ClientAnswer::Proposed(outcomes)) = answer { Some(outcomes) } else { None }
+    }
+}
+
+/// Returns whether a caller was told.
+fn tell_decided(callers: &mut [Caller], outcomes: Vec<Outcome>) -> bool {
+    if outcomes.len() != callers.len() {
+        return false;
+    }
+    let mut has_told = false;
+    for (caller, outcome) in callers.iter_mut().zip(outcomes) {
+        // Only the message's own call can prove that nothing was done: it knows whether the server has restarted.
+        if matches!(outcome, Outcome::Done { .. })
+            && let Some(caller) = caller.take()
+        {
+            // The caller may have stopped waiting.
+            let _ = caller.send(Ok(outcome));
+            has_told = true;
+        }
+    }
+    has_told
+}
