@@ -146,6 +146,7 @@ fn replies() -> impl Strategy<Value = Reply> {
 fn in_resp2(reply: &Reply) -> resp2::types::OwnedFrame {
     use resp2::types::OwnedFrame;
     match reply {
+        Reply::Packed(_) => unreachable!("only commands make packed replies"),
         Reply::Status(text) => OwnedFrame::SimpleString(text.as_bytes().to_vec()),
         Reply::Error(text) => OwnedFrame::Error(text.to_string()),
         Reply::Integer(number) => OwnedFrame::Integer(*number),
@@ -168,6 +169,7 @@ fn in_resp3(reply: &Reply) -> resp3::types::OwnedFrame {
     use resp3::types::{OwnedFrame, VerbatimStringFormat};
     let attributes = None;
     match reply {
+        Reply::Packed(_) => unreachable!("only commands make packed replies"),
         Reply::Status(text) => OwnedFrame::SimpleString { data: text.as_bytes().to_vec(), attributes },
         Reply::Error(text) => OwnedFrame::SimpleError { data: text.to_string(), attributes },
         Reply::Integer(number) => OwnedFrame::Number { data: *number, attributes },

@@ -25,6 +25,7 @@ mod redis_atomic;
 mod redis_coalescing;
 mod redis_collections;
 mod redis_limits;
+mod redis_long_replies;
 mod redis_pubsub;
 mod redis_replies;
 mod redis_rs;

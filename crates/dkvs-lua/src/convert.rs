@@ -1,8 +1,11 @@
 //! Replies as Lua values, and Lua values as replies.
 
+use std::borrow::Borrow;
+use std::iter;
+
 use bytes::Bytes;
 use dkvs_commands::double_text;
-use dkvs_resp::{Reply, Version};
+use dkvs_resp::{Grouping, Reply, Version};
 use mlua::{IntoLua, Lua, LuaString, Table, Value};
 
 use crate::meter::VALUE_STEPS;
@@ -52,21 +55,38 @@ pub(crate) fn to_value(call: &Call<'_>, reply: &Reply, version: Version) -> Outc
                 |(a, b): &(Reply, Reply)| list(lua, [a, b].iter().map(|item| to_value(call, item, version)));
             list(lua, pairs.iter().map(pair))
         }
-        (Reply::Set(members), Version::Three) => {
-            let set = lua.create_table()?;
-            for member in members {
-                set.raw_set(to_value(call, member, version)?, true)?;
-            }
-            tagged("set", Value::Table(set))
-        }
+        (Reply::Set(members), Version::Three) => tagged("set", set(call, members.iter())?),
         (Reply::Map(pairs), Version::Three) => {
-            let map = lua.create_table()?;
-            for (key, value) in pairs {
-                map.raw_set(to_value(call, key, version)?, to_value(call, value, version)?)?;
+            tagged("map", map(call, pairs.iter().map(|(key, value)| (key, value)))?)
+        }
+        (Reply::Packed(packed), _) => {
+            let mut items = packed.elements(version);
+            match (packed.grouping, version) {
+                (Grouping::Set, Version::Three) => tagged("set", set(call, items)?),
+                (Grouping::Map, Version::Three) => {
+                    tagged("map", map(call, iter::from_fn(|| items.next().zip(items.next())))?)
+                }
+                _ => list(lua, items.map(|item| to_value(call, &item, version))),
             }
-            tagged("map", Value::Table(map))
         }
     }
+}
+
+fn set(call: &Call<'_>, members: impl Iterator<Item: Borrow<Reply>>) -> Outcome<Value> {
+    let set = call.lua.create_table()?;
+    for member in members {
+        set.raw_set(to_value(call, member.borrow(), Version::Three)?, true)?;
+    }
+    Ok(Value::Table(set))
+}
+
+fn map<R: Borrow<Reply>>(call: &Call<'_>, pairs: impl Iterator<Item = (R, R)>) -> Outcome<Value> {
+    let map = call.lua.create_table()?;
+    for (key, value) in pairs {
+        let key = to_value(call, key.borrow(), Version::Three)?;
+        map.raw_set(key, to_value(call, value.borrow(), Version::Three)?)?;
+    }
+    Ok(Value::Table(map))
 }
 
 /// The reply to a client of this protocol version. No metamethod runs.

@@ -5,7 +5,10 @@
 
 mod decoder;
 mod inline;
+mod packed;
 mod reply;
 
 pub use decoder::{BULK_LEN_MAX, Decoder, ProtocolError, REQUEST_LEN_MAX};
+#[doc(hidden)]
+pub use packed::{Grouping, Packed};
 pub use reply::{Reply, Version};

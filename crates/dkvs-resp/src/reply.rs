@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use bytes::{BufMut, Bytes, BytesMut};
 use dkvs_commands::double_text;
 
+use crate::packed::Packed;
+
 /// A connection's protocol version. It starts at 2, and `HELLO 3` switches it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Version {
@@ -48,6 +50,9 @@ pub enum Reply {
     Boolean(bool),
     /// A message that answers no request. An array in version 2.
     Push(Vec<Reply>),
+    /// A list, a set or pairs with many elements.
+    #[doc(hidden)]
+    Packed(Box<Packed>),
 }
 
 impl Reply {
@@ -72,6 +77,7 @@ impl Reply {
             Self::Status(text) | Self::Error(text) => text.len(),
             Self::Integer(_) | Self::Double(_) | Self::Boolean(_) | Self::Null | Self::NullArray => 0,
             Self::Bulk(value) => value.len(),
+            Self::Packed(packed) => packed.buffer_len(),
             Self::Verbatim(text) | Self::BigNumber(text) => text.len(),
             Self::Array(replies) | Self::Set(replies) | Self::Push(replies) => {
                 replies.iter().map(Self::payload_len).sum()
@@ -84,6 +90,58 @@ impl Reply {
 
     /// Appends the reply's bytes.
     pub fn encode(&self, version: Version, out: &mut BytesMut) {
+        self.encode_head(version, out);
+        if let Self::Array(replies) | Self::Set(replies) | Self::Push(replies) = self {
+            for reply in replies {
+                reply.encode(version, out);
+            }
+        } else if let Self::Map(pairs) | Self::Pairs(pairs) = self {
+            let is_nested = self.nests_pairs(version);
+            for (first, second) in pairs {
+                if is_nested {
+                    Self::begin_array(2, out);
+                }
+                first.encode(version, out);
+                second.encode(version, out);
+            }
+        } else if let Self::Packed(packed) = self {
+            for reply in packed.elements(version) {
+                reply.encode(version, out);
+            }
+        }
+    }
+
+    /// Appends the reply without its elements, and takes those out. So the caller can encode them a few at a time.
+    #[doc(hidden)]
+    pub fn begin(
+        &mut self,
+        version: Version,
+        out: &mut BytesMut,
+    ) -> Box<dyn Iterator<Item = Self> + Send + '_> {
+        self.encode_head(version, out);
+        let is_nested = self.nests_pairs(version);
+        if let Self::Array(replies) | Self::Set(replies) | Self::Push(replies) = self {
+            Box::new(replies.drain(..))
+        } else if let Self::Map(pairs) | Self::Pairs(pairs) = self {
+            let pairs = pairs.drain(..).map(<[Self; 2]>::from);
+            if is_nested {
+                Box::new(pairs.map(|pair| Self::Array(pair.into())))
+            } else {
+                Box::new(pairs.flatten())
+            }
+        } else if let Self::Packed(packed) = self {
+            Box::new(packed.elements(version))
+        } else {
+            Box::new(std::iter::empty())
+        }
+    }
+
+    fn nests_pairs(&self, version: Version) -> bool {
+        matches!((self, version), (Self::Pairs(_), Version::Three))
+    }
+
+    /// Appends the header of a reply that has elements, and all of any other.
+    fn encode_head(&self, version: Version, out: &mut BytesMut) {
         match (self, version) {
             (Self::Status(text), _) => line(out, b'+', text),
             (Self::Error(text), _) => line(out, b'-', text),
@@ -100,33 +158,22 @@ impl Reply {
             (Self::NullArray, Version::Two) => out.put_slice(b"*-1\r\n"),
             (Self::Null | Self::NullArray, Version::Three) => out.put_slice(b"_\r\n"),
             (Self::Array(replies), _) | (Self::Set(replies) | Self::Push(replies), Version::Two) => {
-                all(out, b'*', replies, version);
+                length(out, b'*', replies.len());
             }
-            (Self::Set(replies), Version::Three) => all(out, b'~', replies, version),
-            (Self::Push(replies), Version::Three) => all(out, b'>', replies, version),
+            (Self::Set(replies), Version::Three) => length(out, b'~', replies.len()),
+            (Self::Push(replies), Version::Three) => length(out, b'>', replies.len()),
             (Self::Double(number), Version::Two) => bulk(out, double_text(*number).as_bytes()),
             (Self::Double(number), Version::Three) => line(out, b',', &double_text(*number)),
             (Self::BigNumber(digits), Version::Two) => bulk(out, digits.as_bytes()),
             (Self::BigNumber(digits), Version::Three) => line(out, b'(', digits),
             (Self::Boolean(is_true), Version::Two) => head(out, b':', (*is_true).into()),
             (Self::Boolean(is_true), Version::Three) => line(out, b'#', if *is_true { "t" } else { "f" }),
-            (Self::Pairs(pairs), Version::Three) => {
-                length(out, b'*', pairs.len());
-                for (first, second) in pairs {
-                    length(out, b'*', 2);
-                    first.encode(version, out);
-                    second.encode(version, out);
-                }
-            }
-            (Self::Map(pairs), _) | (Self::Pairs(pairs), Version::Two) => {
-                match version {
-                    Version::Two => length(out, b'*', pairs.len() * 2),
-                    Version::Three => length(out, b'%', pairs.len()),
-                }
-                for (key, value) in pairs {
-                    key.encode(version, out);
-                    value.encode(version, out);
-                }
+            (Self::Pairs(pairs), Version::Three) => length(out, b'*', pairs.len()),
+            (Self::Map(pairs), Version::Three) => length(out, b'%', pairs.len()),
+            (Self::Map(pairs) | Self::Pairs(pairs), Version::Two) => length(out, b'*', pairs.len() * 2),
+            (Self::Packed(packed), _) => {
+                let (kind, len) = packed.header(version);
+                length(out, kind, len);
             }
         }
     }
@@ -159,13 +206,6 @@ fn bulk(out: &mut BytesMut, value: &[u8]) {
     length(out, b'$', value.len());
     out.put_slice(value);
     out.put_slice(b"\r\n");
-}
-
-fn all(out: &mut BytesMut, kind: u8, replies: &[Reply], version: Version) {
-    length(out, kind, replies.len());
-    for reply in replies {
-        reply.encode(version, out);
-    }
 }
 
 fn length(out: &mut BytesMut, kind: u8, len: usize) {

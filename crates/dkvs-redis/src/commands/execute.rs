@@ -22,6 +22,9 @@ use crate::reply_budget::ReplyValues;
 use crate::requests::RegisterName;
 use crate::session::Caller;
 
+/// A worker makes the reply from items with more bytes.
+const INLINE_ITEMS_LEN_MAX: usize = 512 << 10;
+
 /// Starts a command, whether or not the result is polled.
 pub(crate) fn begin(
     caller: &Caller,
@@ -111,13 +114,18 @@ pub(crate) fn finish_script(
     }
 }
 
-/// Makes a plan's reply. `LCS`, `SINTER` and the like combine whole values, which may take long, so a worker does that.
-async fn finished(
+/// Makes a plan's reply, on a worker if that may take long: `LCS`, `SINTER` and the like combine whole values, and a
+/// long reply may have millions of items.
+pub(crate) async fn finished(
     front_end: &FrontEnd,
     finish: Finish,
     replies: impl AsRef<[StepReply]> + Send + 'static,
 ) -> Answer {
-    if replies.as_ref().iter().any(|reply| matches!(reply, StepReply::Whole(Some(_)))) {
+    let takes_long = |reply: &StepReply| {
+        matches!(reply, StepReply::Whole(Some(_)))
+            || matches!(reply, StepReply::Items(_, items) if items.bytes().len() > INLINE_ITEMS_LEN_MAX)
+    };
+    if replies.as_ref().iter().any(takes_long) {
         Box::pin(front_end.workers.run(move || finish(replies.as_ref()))).await?
     } else {
         finish(replies.as_ref())

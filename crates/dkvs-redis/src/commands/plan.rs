@@ -8,10 +8,13 @@ use std::iter;
 
 use bytes::Bytes;
 use dkvs_commands::{Class, Command, Item, Items, Reply as StepReply, Shape, double_text};
-use dkvs_resp::Reply;
+use dkvs_resp::{Grouping, Packed, Reply};
 use smallvec::{SmallVec, smallvec};
 
 use crate::failure::Failure;
+
+/// A reply with more items stays packed until it is sent.
+const UNPACKED_ITEMS_MAX: usize = 1_024;
 
 pub(crate) struct Plan {
     /// No two have the same key.
@@ -109,6 +112,22 @@ pub(crate) fn answer(reply: &StepReply) -> Result<Reply, Failure> {
 }
 
 fn shaped(shape: Shape, items: &Items) -> Reply {
+    let grouping = match shape {
+        Shape::Array => Grouping::Array,
+        Shape::Set => Grouping::Set,
+        Shape::Map => Grouping::Map,
+        Shape::Pairs => Grouping::Pairs,
+        // The reply to a scan is short enough.
+        Shape::Page | Shape::Part => return unpacked(shape, items),
+    };
+    if items.iter().nth(UNPACKED_ITEMS_MAX).is_some() {
+        Reply::Packed(Box::new(Packed::new(grouping, items.clone())))
+    } else {
+        unpacked(shape, items)
+    }
+}
+
+fn unpacked(shape: Shape, items: &Items) -> Reply {
     let mut replies = items.iter().map(|item| match item {
         Item::Nil => Reply::Null,
         Item::Integer(cursor) if shape == Shape::Part => Reply::text(cursor.to_string()),

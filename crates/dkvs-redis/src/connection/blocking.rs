@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::pipeline::outcome;
 use super::{Connection, End};
+use crate::commands::execute::finished;
 use crate::commands::handlers::values::with_key;
 use crate::commands::plan::answer;
 use crate::commands::spec::Spec;
@@ -61,7 +62,9 @@ impl Connection {
     ) -> Result<(), End> {
         let answer = match &taken {
             Ok(Some(Popped { name, reply, .. })) => {
-                answer(reply).map(|elements| with_key(name.key.clone(), elements, pop.count.is_some()))
+                let finish = Box::new(|replies: &[StepReply]| answer(&replies[0]));
+                let elements = finished(self.session.front_end(), finish, [reply.clone()]).await;
+                elements.map(|elements| with_key(name.key.clone(), elements, pop.count.is_some()))
             }
             Ok(None) => Ok(Reply::NullArray),
             Err(failure) => Err(failure.clone()),

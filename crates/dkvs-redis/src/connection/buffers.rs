@@ -56,6 +56,15 @@ impl Output {
         }
     }
 
+    /// Appends a reply without its elements, and returns those.
+    pub(crate) fn begin<'a>(
+        &mut self,
+        reply: &'a mut Reply,
+        version: Version,
+    ) -> Box<dyn Iterator<Item = Reply> + Send + 'a> {
+        reply.begin(version, &mut self.tail)
+    }
+
     /// Appends an array header. The elements follow.
     pub(crate) fn begin_array(&mut self, len: usize) {
         Reply::begin_array(len, &mut self.tail);

@@ -6,6 +6,7 @@ use dkvs_resp::Reply;
 use tokio::time::Instant;
 
 use super::io::WRITE_LEN;
+use super::pacing::pace_commands;
 use super::under_way::{Held, Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::lookup::checked;
@@ -92,6 +93,7 @@ impl Connection {
         if let Some(queue) = &mut self.queue {
             queue.push(spec, arguments).map_err(End::Protocol)?;
             self.session.client.about().queued = Some(queue.commands.len());
+            pace_commands(queue.commands.len()).await;
         }
         self.answer(Ok(Reply::Status("QUEUED".into()))).await
     }
@@ -269,7 +271,7 @@ impl Connection {
         self.flush_pipeline().await?;
         let wants_reply = self.advance_reply_mode();
         if wants_reply {
-            self.output.push(&answer.unwrap_or_else(Reply::from), self.session.version);
+            self.append(answer.unwrap_or_else(Reply::from), self.session.version).await?;
         }
         if self.output.len() >= WRITE_LEN {
             self.write().await?;

@@ -28,6 +28,10 @@ mod combining;
 
 mod footprint;
 
+mod long_replies;
+
+mod pacing;
+
 mod buffers;
 
 pub(crate) mod transport;

@@ -85,7 +85,7 @@ impl Connection {
         let reply = answer.unwrap_or_else(Reply::from);
         self.value_len = reply.payload_len().max(self.value_len - self.value_len / 8);
         if let Some(version) = version {
-            self.output.push(&reply, version);
+            self.append(reply, version).await?;
         }
         Ok(())
     }

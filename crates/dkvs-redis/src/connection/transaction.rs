@@ -18,6 +18,7 @@ use dkvs_resp::Reply;
 use tokio::time::Instant;
 
 use super::combining::Combining;
+use super::pacing::pace_commands;
 use super::pipeline::outcome;
 use super::{Connection, End};
 use crate::commands::execute::reply_of;
@@ -48,6 +49,13 @@ enum ExecStep {
     Keyless,
     /// It cannot be part of a transaction.
     Alone,
+}
+
+/// Where a command of a transaction gets its reply.
+enum ReplySource {
+    Job(Option<Finish>),
+    Wrong(Failure),
+    RunAfterwards,
 }
 
 impl ExecStep {
@@ -84,6 +92,25 @@ fn commands_on<'a>(
         let ExecStep::Edit(own, command, _) = part else { return None };
         if own == key { Some(command) } else { None }
     })
+}
+
+/// Separates the jobs from what makes each command's reply.
+async fn take_jobs(parts: Vec<(ExecStep, Queued)>) -> (Vec<Job>, Vec<(ReplySource, Queued)>) {
+    let mut jobs = Vec::with_capacity(parts.len());
+    let mut sources = Vec::with_capacity(parts.len());
+    for (part, queued) in parts {
+        let source = match part {
+            ExecStep::Job(_, job, finish) => {
+                jobs.push(job);
+                ReplySource::Job(finish)
+            }
+            ExecStep::Wrong(failure) => ReplySource::Wrong(failure),
+            ExecStep::Keyless | ExecStep::Alone | ExecStep::Edit(..) => ReplySource::RunAfterwards,
+        };
+        sources.push((source, queued));
+        pace_commands(sources.len()).await;
+    }
+    (jobs, sources)
 }
 
 impl Connection {
@@ -146,6 +173,7 @@ impl Connection {
                 return self.answer_to(queued.spec.name, Err(failure.aborting())).await;
             }
             parts.push_back((part, queued));
+            pace_commands(parts.len()).await;
         }
         match only_register(name, &parts) {
             // A single command is atomic by itself.
@@ -227,7 +255,8 @@ impl Connection {
     /// Runs the commands in order.
     async fn batch(&mut self, mut parts: VecDeque<(ExecStep, Queued)>) -> Result<(), End> {
         self.begin_replies(parts.len());
-        loop {
+        for step in 0.. {
+            pace_commands(step).await;
             if let Some(key) = shared_edit(&parts) {
                 self.edit(key, &mut parts).await?;
                 continue;
@@ -292,16 +321,7 @@ impl Connection {
                 front_end.config.metrics.answered(operation, outcome(answer), begun.elapsed());
             }
         };
-        let mut jobs = Vec::new();
-        let mut split = |part| match part {
-            ExecStep::Job(_, job, finish) => {
-                jobs.push(job);
-                Some(Ok(finish))
-            }
-            ExecStep::Wrong(failure) => Some(Err(failure)),
-            ExecStep::Keyless | ExecStep::Alone | ExecStep::Edit(..) => None,
-        };
-        let parts: Vec<_> = parts.into_iter().map(|(part, queued)| (split(part), queued)).collect();
+        let (jobs, parts) = take_jobs(parts).await;
         self.session.caller.note_register_change();
         let (results, _charge) = match front_end.registers.transact(name, jobs, watched).await {
             Ok((Some(results), charge)) => (results, charge),
@@ -309,10 +329,13 @@ impl Connection {
             Err(failure) => {
                 front_end.note_failure("exec", &failure);
                 let answer = Err(if is_whole && failure.is_limit() { failure.aborting() } else { failure });
-                for (_, queued) in &parts {
-                    count(queued, &answer);
+                let replies_len = if is_whole { 1 } else { parts.len() };
+                for (index, (_, queued)) in parts.into_iter().enumerate() {
+                    count(&queued, &answer);
+                    pace_commands(index).await;
                 }
-                for _ in 0..if is_whole { 1 } else { parts.len() } {
+                for index in 0..replies_len {
+                    pace_commands(index).await;
                     self.answer(answer.clone()).await?;
                 }
                 return Ok(());
@@ -322,16 +345,16 @@ impl Connection {
             self.begin_replies(parts.len());
         }
         let mut results = results.into_iter();
-        for (finish, queued) in parts {
-            let answer = match finish {
-                Some(Ok(finish)) => {
-                    // Earlier messages leave first, and a long transaction must not hold the thread.
+        for (index, (source, queued)) in parts.into_iter().enumerate() {
+            pace_commands(index).await;
+            let answer = match source {
+                ReplySource::Job(finish) => {
+                    // Earlier messages leave first.
                     self.flush_pipeline().await?;
-                    tokio::task::consume_budget().await;
                     reply_of(&front_end, results.next().expect("each job has a result"), finish).await
                 }
-                Some(Err(failure)) => Err(failure),
-                None => {
+                ReplySource::Wrong(failure) => Err(failure),
+                ReplySource::RunAfterwards => {
                     self.execute_queued(queued).await?;
                     continue;
                 }

@@ -8,7 +8,7 @@ use dkvs_commands::{
     BlockingPop, Command, CommandError, KeyCommand, ParseError, Reply as StepReply, SeveralKeys,
     StringCommand, integer, is,
 };
-use dkvs_resp::Reply;
+use dkvs_resp::{Grouping, Reply};
 
 use crate::commands::plan::{Distinct, Plan, Step, answer};
 use crate::failure::Failure;
@@ -65,6 +65,13 @@ pub(crate) fn blocking_pop(arguments: &[Bytes]) -> Result<Plan, Failure> {
 
 /// Adds its key to the reply of a pop with a count.
 pub(crate) fn with_key(key: Bytes, popped: Reply, is_nested: bool) -> Reply {
+    // Only a pop whose reply is nested takes so many elements.
+    if let Reply::Packed(mut packed) = popped {
+        if packed.grouping == Grouping::Pairs {
+            packed.grouping = Grouping::NestedPairs;
+        }
+        return Reply::Array(vec![Reply::Bulk(key), Reply::Packed(packed)]);
+    }
     let group = |replies| if is_nested { vec![Reply::Array(replies)] } else { replies };
     let popped = if let Reply::Pairs(pairs) = popped {
         // These pairs are nested in RESP2 too.
