@@ -6,14 +6,17 @@ use bytes::Bytes;
 use dkvs::register::{Collection, Command, Reply};
 use dkvs::{Client, Register};
 use dkvs_core::causal::record::OpId;
-use dkvs_proto::message::register::Action;
+use dkvs_core::register::name_of;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::register::{Action, ReadRegisters};
+use dkvs_proto::message::{Answer, Request};
 use dkvs_storage::Keyspace;
 use dkvs_testkit::network::Port;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::register_stage::{play, value};
-use crate::stage::{A_MOMENT, Stage, key_of, layout};
+use crate::stage::{A_MOMENT, Stage, index, key_of, layout};
 
 /// How long the slow command is held up.
 const HELD_MS: u16 = 200;
@@ -72,5 +75,27 @@ fn a_change_does_not_wait_for_the_reservation_of_another_key() {
         let ran = run_together(&[(&a, "INCR"), (&reserved, "INCR"), (&b, "INCRBY 2")]).await;
         assert_eq!(ran, [(1, false), (11, true), (2, false)]);
         assert_eq!([value(&reserved).await, value(&b).await], ["11", "2"]);
+    });
+}
+
+#[test]
+fn a_long_search_is_left_out_of_a_shared_read_and_asked_for_alone() {
+    play(layout(1, "A"), async |stage, client| {
+        let list = cold_list(stage, &client).await;
+        let short = client.register(1, "short");
+        short.set_collection(&Collection::List(vec!["last".into()])).await.unwrap();
+        let ring = stage.ring('A').await;
+        let read = ReadRegisters {
+            ring: ring.id(),
+            owner: index(&ring, 'A'),
+            command: Command::parse(b"LPOS", &["last".into()]).unwrap().encode(),
+            names: vec![name_of(1, b"list"), name_of(1, b"short")],
+        };
+        let answer = stage.call('A', Request::Client(ClientRequest::ReadRegisters(read))).await;
+        let Some(Answer::Client(ClientAnswer::Held(held))) = answer else { panic!("{answer:?}") };
+        assert!(matches!(held[..], [None, Some(_)]), "{held:?}");
+
+        let ran = run_together(&[(&short, "LLEN"), (&list, "LPOS last"), (&short, "LPOS last")]).await;
+        assert_eq!(ran, [(1, false), (999, false), (0, false)]);
     });
 }

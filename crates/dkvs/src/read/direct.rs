@@ -84,7 +84,8 @@ pub(crate) enum Told<'a, R: Rules + ?Sized> {
     Copy(R::Copy),
     /// The owner cannot tell now.
     Nothing,
-    /// Earlier keys have filled the answer.
+    /// The owner may tell if it is asked for this key alone: earlier keys have filled the answer, or this one would
+    /// have held them up.
     CutOff,
     Failed(&'a R::Failure),
 }
@@ -174,9 +175,10 @@ impl DirectRead<'_> {
             if let Ok(copies) = &copies {
                 self.learn_lengths::<R>(question, indices.len(), copies, datagram);
             }
+            let asked = indices.len();
             for (position, index) in indices.into_iter().enumerate() {
                 let Some(progress) = &mut reads[index] else { continue };
-                match rules.count(progress, question, told(&mut copies, position)) {
+                match rules.count(progress, question, told(&mut copies, position, asked)) {
                     Step::Wait => {}
                     Step::Ask(next) => self.pack(&mut packer, index, next, datagram),
                     Step::AskAlone(next) => packer.add(next, index, 1, Capacity { bytes: 0, ..datagram }),
@@ -227,12 +229,18 @@ impl DirectRead<'_> {
     }
 }
 
-fn told<R: Rules>(copies: &mut Result<Copies<R::Copy>, R::Failure>, position: usize) -> Told<'_, R> {
+fn told<R: Rules>(
+    copies: &mut Result<Copies<R::Copy>, R::Failure>,
+    position: usize,
+    asked: usize,
+) -> Told<'_, R> {
     match copies {
         Ok(copies) if copies.is_empty() => Told::Nothing,
-        Ok(copies) => copies
-            .get_mut(position)
-            .map_or(Told::CutOff, |copy| copy.take().map_or(Told::Nothing, Told::Copy)),
+        Ok(copies) => match copies.get_mut(position).map(Option::take) {
+            Some(Some(copy)) => Told::Copy(copy),
+            Some(None) if asked == 1 => Told::Nothing,
+            Some(None) | None => Told::CutOff,
+        },
         Err(failure) => Told::Failed(failure),
     }
 }

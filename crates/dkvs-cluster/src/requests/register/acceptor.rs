@@ -28,6 +28,9 @@ const LOADS_AT_ONCE: usize = 32;
 /// An answer takes no more states beyond this many bytes. Their proposer asks again.
 const STATES_LEN_MAX: usize = 4 << 20;
 
+/// Most bytes of pages for a read on a thread of the store, while others in its message wait for it.
+const SHARED_READ_LEN_MAX: usize = 48 << 10;
+
 type Answered<A> = Result<A, Refusal>;
 
 /// A direct read that needs a thread of the store.
@@ -163,6 +166,8 @@ impl Registers {
             }
             len.set(0);
         }
+        // The client asks again for a read that needs more, in a message of its own.
+        let pages_len_max = if names.len() > 1 { SHARED_READ_LEN_MAX } else { usize::MAX };
         self.spawn(async move {
             let show = async |name: &Bytes| {
                 registers.load_checked(name).await.ok()?;
@@ -170,7 +175,7 @@ impl Registers {
                     Ok(held) => return Some(held),
                     Err(slow) => *slow,
                 };
-                Some(Held { reply: registers.read_slowly(name, command, slot).await?, ..held })
+                Some(Held { reply: registers.read_slowly(name, command, slot, pages_len_max).await?, ..held })
             };
             let held = stream::iter(&names).map(show).buffered(LOADS_AT_ONCE);
             let held = held.take_while(|held| std::future::ready(fits(held.as_ref(), &len, len_max)));

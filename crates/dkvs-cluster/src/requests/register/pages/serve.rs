@@ -55,12 +55,13 @@ impl Registers {
         self.owners.replica.with_pages_now(name, INLINE_LEN_MAX, |source| read(source, command, slot))
     }
 
-    /// The same on a thread of the store. `None` if only the proposer can tell.
+    /// The same on a thread of the store. `None` if it lacks a page, or needs too many.
     pub(in crate::requests::register) async fn read_slowly(
         &self,
         name: &[u8],
         command: Command,
         slot: Slot,
+        len_max: usize,
     ) -> Option<Bytes> {
         let began = Instant::now();
         let prepare = || {
@@ -71,7 +72,8 @@ impl Registers {
                 if is_stale { None } else { Some(read(source, &command, &mut slot)) }
             }
         };
-        let (read, _) = self.owners.replica.with_pages_in_turn(name, DIRECT_LEN_MAX, prepare).await.ok()?;
+        let (read, _) =
+            self.owners.replica.with_pages_in_turn(name, len_max.min(DIRECT_LEN_MAX), prepare).await.ok()?;
         if read.is_complete { read.result } else { None }
     }
 
