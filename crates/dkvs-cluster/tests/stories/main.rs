@@ -36,6 +36,7 @@ mod register_clocks;
 mod register_disks;
 mod register_stage;
 mod registers;
+mod renames;
 mod requests;
 mod restarts;
 mod rollbacks;

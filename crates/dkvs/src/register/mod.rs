@@ -31,6 +31,8 @@ mod update;
 
 mod transaction;
 
+mod rename;
+
 mod pages;
 
 mod page_memory;
@@ -80,6 +82,8 @@ pub use self::page_memory::PageMemory;
 pub use self::pages::largest::{LargeCollection, LargestCollections};
 #[doc(hidden)]
 pub use self::pages::{Opened, download::Download, reader::PageReader, upload::Upload};
+#[doc(hidden)]
+pub use self::rename::Renamed;
 use self::shared::ProposerHint;
 #[doc(hidden)]
 pub use self::transaction::{Basis, Forecast, Transaction};

@@ -36,7 +36,7 @@ pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Runni
             return Err(front_end.refuse("COPY"));
         }
         let (fetched, _charge) = front_end.registers.fetch_for(&from, &to).await?;
-        let value @ Some(_) = fetched.value else { return Ok(Reply::Integer(0)) };
+        let value @ Some(_) = fetched else { return Ok(Reply::Integer(0)) };
         let write = if replaces { Command::Store { value, ttl_ms: None } } else { Command::Create(value) };
         let created = answer(&front_end.registers.run(to, write).await?.0)?;
         Ok(if replaces { Reply::Integer(1) } else { created })

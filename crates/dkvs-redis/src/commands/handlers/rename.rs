@@ -1,21 +1,25 @@
-//! `RENAME` and `RENAMENX` of registers: read, write the new key, delete the old one.
+//! `RENAME` and `RENAMENX` of registers. The client library moves the value.
 //!
-//! The keys may have different owners, so this is not one step. A failure in between leaves both keys, never none. The
-//! old key is deleted only if it is unchanged, so a write in between is not lost.
+//! The keys may have different owners, so this is not one step. A failure in between leaves both keys, never none, and
+//! its error begins with `UNKNOWN`.
 
 use bytes::Bytes;
-use dkvs::register::RegisterError;
-use dkvs_commands::Command;
+use dkvs::register::Renamed;
 use dkvs_resp::Reply;
 
-use crate::commands::plan::answer;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
+use crate::reply_budget;
 use crate::requests::RegisterName;
 use crate::session::Caller;
 
 const NO_KEY: Failure = Failure::fixed("ERR no such key");
+const OUTPACED: Failure =
+    Failure::fixed("TRYAGAIN nothing was renamed: the key changes faster than it can be copied");
+const ONLY_COPIED: Failure = Failure::fixed(
+    "UNKNOWN the new key has got a copy, but the old key has changed since, and this command has not deleted it",
+);
 
 /// `RENAME key newkey`
 pub(crate) fn rename(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
@@ -37,33 +41,25 @@ fn move_value(
     replaces: bool,
 ) -> impl Future<Output = Result<bool, Failure>> + use<> {
     let [from, to] = [1, 2].map(|index| RegisterName { db, key: arguments[index].clone() });
-    let registers = caller.front_end.registers.clone();
-    let cluster = caller.front_end.cluster.clone();
+    let front_end = caller.front_end.clone();
     caller.note_register_change();
     async move {
-        let (fetched, _charge) = registers.fetch_for(&from, &to).await?;
-        let value @ Some(_) = fetched.value else { return Err(NO_KEY) };
+        reply_budget::admit(&front_end.budget).await?;
+        let value = from.register(&front_end.cluster, None).open().await?.slot.value.ok_or(NO_KEY)?;
         if from == to {
             return Ok(false);
         }
-        let write = if replaces { Command::Store { value, ttl_ms: None } } else { Command::Create(value) };
-        let (written, _) = registers.run_directly(&to, &write).await?;
-        // `Store` counts the old values, and `Create` the new ones.
-        let was_free = (answer(&written.result)? == Reply::Integer(0)) == replaces;
-        if !replaces && !was_free {
-            return Ok(false);
-        }
-        let failed = |error: RegisterError| Failure::other(error).after_others();
-        match from.register(&cluster, None).delete().if_version(fetched.version).await {
-            // Another client has taken the value, so only one of the two may succeed.
-            Err(RegisterError::Conflict { version: None }) if was_free => {
-                match to.register(&cluster, None).delete().if_version(written.version).await {
-                    Ok(_) | Err(RegisterError::Conflict { .. }) => Err(NO_KEY),
-                    Err(error) => Err(failed(error)),
-                }
-            }
-            Ok(_) | Err(RegisterError::Conflict { .. }) => Ok(true),
-            Err(error) => Err(failed(error)),
+        let _charge = reply_budget::charge(&front_end.budget, value.bytes.len());
+        let turn = front_end.backpressure.write_turn(value.bytes.len()).await;
+        let timeout = turn.as_ref().map(|turn| turn.timeout);
+        let [source, target] = [from, to].map(|name| name.register(&front_end.cluster, timeout));
+        match source.rename(&value, &target, replaces).await? {
+            Renamed::Moved => Ok(true),
+            Renamed::TargetTaken => Ok(false),
+            Renamed::NoValue => Err(NO_KEY),
+            Renamed::Outpaced => Err(OUTPACED),
+            Renamed::OnlyCopied => Err(ONLY_COPIED),
+            Renamed::Interrupted(error) => Err(Failure::from(error).after_others()),
         }
     }
 }

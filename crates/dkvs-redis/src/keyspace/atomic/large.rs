@@ -43,19 +43,12 @@ impl Registers {
         &self,
         from: &RegisterName,
         to: &RegisterName,
-    ) -> Result<Charged<CopySource>, Failure> {
+    ) -> Result<Charged<Option<Value>>, Failure> {
         reply_budget::admit(&self.budget).await?;
         let mut opened = from.register(&self.cluster, None).open().await?;
-        if from != to {
-            to.register(&self.cluster, None).copy_pages(&mut opened).await?;
-        }
+        to.register(&self.cluster, None).copy_pages(&mut opened).await?;
         let value = opened.slot.value;
         let charge = reply_budget::charge(&self.budget, value.as_ref().map_or(0, |value| value.bytes.len()));
-        Ok((CopySource { value, version: opened.version }, charge))
+        Ok((value, charge))
     }
-}
-
-pub(crate) struct CopySource {
-    pub(crate) value: Option<Value>,
-    pub(crate) version: u64,
 }

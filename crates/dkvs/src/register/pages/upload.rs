@@ -3,6 +3,7 @@
 //! No state names the pages yet, so an upload changes nothing, and holds up no command. If its descriptor is never
 //! stored, the owners sweep it away. An owner that drops out pulls the tree later.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -42,10 +43,12 @@ struct Receivers {
 }
 
 /// Where the pages of an upload come from.
-pub(super) enum UploadSource<'a> {
+pub(in crate::register) enum UploadSource<'a> {
     Memory(PageMap),
     /// Those of another register.
     Owners(&'a mut PageReader),
+    /// The same, without the subtrees of the pages in the set. It adds the others to the set.
+    Rest(&'a mut PageReader, &'a mut BTreeSet<PageId>),
 }
 
 impl Upload {
@@ -127,7 +130,7 @@ impl RegisterCore {
         Ok(self.upload(root, UploadSource::Memory(pages)).await?)
     }
 
-    pub(super) fn upload<'a>(
+    pub(in crate::register) fn upload<'a>(
         &'a self,
         root: PageId,
         mut source: UploadSource<'a>,
@@ -170,13 +173,22 @@ impl UploadSource<'_> {
     /// The next pages to store.
     async fn next(&mut self, walk: &mut Walk) -> Result<Option<Vec<Page>>, Error> {
         loop {
-            let ids = match walk.step() {
+            let mut ids = match walk.step() {
                 Some(WalkStep::Fetch(ids)) => ids,
                 Some(WalkStep::Store(pages)) => return Ok(Some(pages)),
                 None => return Ok(None),
             };
             let pages = match self {
                 Self::Owners(reader) => reader.ask(&ids, Bytes::new()).await?,
+                Self::Rest(reader, copied) => {
+                    ids.retain(|id| !copied.contains(id));
+                    if ids.is_empty() {
+                        continue;
+                    }
+                    let pages = reader.ask(&ids, Bytes::new()).await?;
+                    copied.extend(pages.iter().map(Page::id));
+                    pages
+                }
                 Self::Memory(all) => take_some(all, &ids),
             };
             walk.fetched(ids, pages);
