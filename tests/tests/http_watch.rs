@@ -169,6 +169,9 @@ async fn a_revocation_ends_waiters_of_all_kinds() {
 #[tokio::test]
 async fn clients_that_stop_reading_or_sending_cost_only_themselves() {
     const LEN: usize = 1_000_000;
+    // Two such events fill a socket, and the budget of events takes only five. The value is plain text, because an
+    // unoptimized server is slow to escape bytes, and the awake client's event comes last.
+    const EVENT_LEN: usize = 6_000_000;
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start(directory.path()).await;
     server.write("short").await;
@@ -178,22 +181,20 @@ async fn clients_that_stop_reading_or_sending_cost_only_themselves() {
         write!(stream, "{head}\r\nhost: localhost\r\n{authorization}\r\n\r\n").unwrap();
         stream
     };
-    let _sleepers =
-        [(); 40].map(|()| begin("GET /v1/keys/long HTTP/1.1\r\naccept: text/event-stream".into()));
-    server.until_gauge("dkvs_waiters", 40.0).await;
+    let _sleepers = [(); 7].map(|()| begin("GET /v1/keys/long HTTP/1.1\r\naccept: text/event-stream".into()));
+    server.until_gauge("dkvs_waiters", 7.0).await;
     let mut stalled = [(); 70].map(|()| begin(format!("PUT {KEY} HTTP/1.1\r\ncontent-length: {LEN}")));
     let most = vec![0; LEN - 1];
     for stream in &mut stalled {
         stream.write_all(&most).unwrap();
     }
 
-    // Each event of this value has six bytes for one, so two of them fill a socket.
     let mut awake = server.events("/v1/keys/long", "");
     awake.next();
     for _ in 0..2 {
-        server.client.put("long", vec![1; LEN]).await.unwrap();
+        server.client.put("long", vec![b'x'; EVENT_LEN]).await.unwrap();
         assert_eq!(get(server.http, KEY, ("dkvs-timeout", "60")).text(), "short");
-        assert!(awake.next().is_some_and(|(_, data)| data.len() > LEN));
+        assert!(awake.next().is_some_and(|(_, data)| data.len() > EVENT_LEN));
     }
     let mut answer = String::new();
     BufReader::new(&mut stalled[0]).read_line(&mut answer).unwrap();
