@@ -243,11 +243,12 @@ impl Probe<'_> {
             self.len += element.flat_len(self.kind);
             Ok(())
         };
-        found.has_long_element = replies.elements(self.kind, words, add).await?;
+        let skipped_len = replies.elements(self.kind, words, add).await?;
+        self.len += skipped_len;
+        found.has_long_element = skipped_len > 0;
         found.is_too_long = self.len > into.value_len_max(self.kind);
         if next == 0 || found.is_too_long || found.has_long_element {
-            let is_all_counted = next == 0 && !found.has_long_element;
-            found.len = if is_all_counted { self.len } else { found.len.max(self.len) };
+            found.len = if next == 0 { self.len } else { found.len.max(self.len) };
             return Ok(false);
         }
         self.cursor = next;

@@ -93,7 +93,7 @@ async fn collection(
         if elements.flat_len() > len_max { Ok(()) } else { elements.push(element).map_err(Failure::Spool) }
     };
     let words = replies.array_of(key).await?;
-    let has_long_element = replies.elements(kind, words.unwrap_or(0), take).await?;
+    let has_long_element = replies.elements(kind, words.unwrap_or(0), take).await? > 0;
     let ttl = replies.whole().await?;
     let Reply::Int(ttl_ms) = ttl else { return Err(redis.unreadable(key, &[ttl])) };
     Ok(match words {

@@ -83,20 +83,21 @@ impl<'a> Replies<'a> {
         }
     }
 
-    /// Passes the elements in an array of so many `words` to `take`. Returns whether it has skipped one that is too long.
+    /// Passes the elements in an array of so many `words` to `take`. It skips those that are too long, and returns
+    /// their flat length.
     pub(super) async fn elements(
         &mut self,
         kind: Kind,
         words: usize,
         mut take: impl FnMut(Element<'_>) -> Result<(), Failure>,
-    ) -> Result<bool, Failure> {
+    ) -> Result<usize, Failure> {
         let width = if matches!(kind, Kind::HASH | Kind::SORTED_SET) { 2 } else { 1 };
         if !words.is_multiple_of(width) {
             return Err(self.redis.nonsense());
         }
         let mut name = Vec::new();
         let mut second = Vec::new();
-        let mut has_long_element = false;
+        let mut skipped_len = 0;
         for _ in 0..words / width {
             let mut len = self.word(&mut name).await?;
             let mut element = Element { name: &name, ..Element::default() };
@@ -109,12 +110,12 @@ impl<'a> Replies<'a> {
                 element.score = score.filter(|score| !score.is_nan()).ok_or_else(|| self.redis.nonsense())?;
             }
             if len > VALUE_LEN_MAX {
-                has_long_element = true;
+                skipped_len += Element::default().flat_len(kind) + len;
             } else {
                 take(element)?;
             }
         }
-        Ok(has_long_element)
+        Ok(skipped_len)
     }
 
     async fn rest_at(&mut self, start: ReplyStart, depth: usize) -> Result<Reply, Failure> {
