@@ -68,6 +68,18 @@ fn lookups_fetch_little_more_than_they_touch_even_if_each_depends_on_the_last() 
 }
 
 #[test]
+fn many_scattered_lookups_that_stop_at_nil_do_not_need_a_run_each() {
+    let value = Bytes::from(vec![0; 900]);
+    let owner = Owner::with(&Collection::Hash(names(8_000).map(|name| (name, value.clone())).collect()));
+    let prepared = prepare(&owner, |journal, slot| {
+        let lookups = (0..1_000).map(|number| format!("HGET element:{number:012}"));
+        lookups.take_while(|line| run(journal, slot, line) != Reply::Nil).count()
+    });
+    assert_eq!(prepared.result, 1_000);
+    assert!(prepared.fetched.void_runs < 200, "{}", prepared.fetched.void_runs);
+}
+
+#[test]
 fn a_loop_that_pops_until_nil_needs_far_fewer_runs_than_the_list_has_leaves() {
     let owner = Owner::with(&Collection::List(vec![Bytes::from(vec![0; 900]); 1_000]));
     for pop in ["LPOP", "RPOP"] {

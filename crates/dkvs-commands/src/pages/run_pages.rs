@@ -17,7 +17,11 @@ const READ_AHEAD_MAX: usize = 4 << 20;
 
 /// Most bytes that are read ahead in vain: for each byte that is needed, and in all.
 const WASTE_RATIO_MAX: usize = 3;
-const WASTE_MAX: usize = 16 << 20;
+const WASTE_MAX: usize = 128 << 20;
+
+/// Each void run beyond so many allows more waste: this many bytes for each page that it has to read again.
+const VOID_RUNS_MANY: u32 = 64;
+const REPEATED_PAGE_LEN: usize = 4 << 10;
 
 /// What one transaction has fetched. It keeps these pages to its end, so it gets on even if the cache is too small.
 #[derive(Clone, Debug, Default)]
@@ -71,12 +75,17 @@ impl RunPages {
     /// How many bytes around a missing leaf are worth fetching with it.
     ///
     /// A script that pops until it gets nil would otherwise need a run for each leaf. The amount doubles with each run,
-    /// as long as the script uses what it gets.
+    /// as long as the script uses what it gets, or its runs cost more than the pages would.
     pub(super) fn read_ahead_len(&self) -> usize {
         let Some(doublings) = self.fetched.void_runs.checked_sub(VOID_RUNS_USUAL) else { return 0 };
         let wanted = READ_AHEAD_MIN.saturating_mul(2_usize.saturating_pow(doublings));
-        let needed = total_len(self.read.borrow().values());
-        let allowed = needed + (WASTE_RATIO_MAX * needed).min(WASTE_MAX);
+        let read = self.read.borrow();
+        let needed = total_len(read.values());
+        // Scattered lookups that fail on nil find one leaf in each run, so their time would be quadratic.
+        let repeated_pages =
+            read.len().saturating_mul(self.fetched.void_runs.saturating_sub(VOID_RUNS_MANY) as usize);
+        let waste = (WASTE_RATIO_MAX * needed).max(repeated_pages.saturating_mul(REPEATED_PAGE_LEN));
+        let allowed = needed + waste.min(WASTE_MAX);
         wanted.min(allowed.saturating_sub(self.fetched.len)).min(READ_AHEAD_MAX)
     }
 
