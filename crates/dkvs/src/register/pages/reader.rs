@@ -10,6 +10,7 @@ use dkvs_commands::pages::{FetchedPages, Miss, PageLimits, PageMap, RunPages};
 use dkvs_core::membership::features::GRAFTS_PROTOCOL;
 use dkvs_core::register::{Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_metrics::Permit;
 use dkvs_net::CallOptions;
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
@@ -31,7 +32,7 @@ const PIN_AFTER: Duration = Duration::from_millis(200);
 /// A reader that waits for its turn renews its pin this often.
 const PIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// A reader that keeps more bytes than this is *large*. It needs a turn, and leaves the cache to the others.
+/// A reader that keeps more bytes than this is *large*. It needs a share of memory, and bypasses the cache.
 const SMALL_LEN_MAX: usize = 8 << 20;
 
 /// Most bytes of pages that one transaction or read keeps.
@@ -47,6 +48,7 @@ pub struct PageReader {
     root: Option<PageId>,
     fetched: FetchedPages,
     large_turn: Option<OwnedSemaphorePermit>,
+    beside_turn: Vec<Permit>,
     began: Instant,
     /// The owner that has answered last, and so has the pin.
     source: Option<ServerName>,
@@ -59,6 +61,7 @@ impl PageReader {
             root: Descriptor::root_of(value),
             fetched: FetchedPages::default(),
             large_turn: None,
+            beside_turn: Vec::new(),
             began: Instant::now(),
             source: None,
         }
@@ -108,8 +111,9 @@ impl PageReader {
                     }
                     let mut pages = self.ask(&lacking, std::mem::take(&mut prefetch)).await?;
                     pages.retain(|page| !self.fetched.pages.contains_key(&page.id()));
+                    let added_len = total_len(&pages);
                     self.keep(pages)?;
-                    self.await_turn_if_large().await?;
+                    self.await_turn_if_large(added_len).await?;
                 }
             }
             Ok(())
@@ -179,15 +183,23 @@ impl PageReader {
         Ok(())
     }
 
-    async fn await_turn_if_large(&mut self) -> Result<(), Error> {
+    async fn await_turn_if_large(&mut self, added_len: usize) -> Result<(), Error> {
         if self.fetched.len <= SMALL_LEN_MAX || self.large_turn.is_some() {
             return Ok(());
         }
-        let Some((memory, root)) = self.memory().zip(self.root) else { return Ok(()) };
-        let mut waiting = pin!(memory.large_turn.clone().acquire_owned());
+        let Some((memory, root)) = self.memory().cloned().zip(self.root) else { return Ok(()) };
+        if memory.large_turn.available_permits() == 0
+            && let Some(share) = memory.beside_turn.try_take(added_len)
+        {
+            // The holder of the turn may be slow.
+            self.beside_turn.push(share);
+            return Ok(());
+        }
+        let mut waiting = pin!(memory.large_turn.acquire_owned());
         loop {
             if let Ok(turn) = timeout(PIN_PAUSE, &mut waiting).await {
                 self.large_turn = turn.ok();
+                self.beside_turn.clear();
                 return Ok(());
             }
             self.ask(&[root], Bytes::new()).await?;
