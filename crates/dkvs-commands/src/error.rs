@@ -82,7 +82,8 @@ pub enum CommandError {
     ArgumentsTooLong,
     /// One command or transaction would write too much.
     #[error(
-        "ERR change exceeds maximum allowed size (16 MiB of pages, 4 MiB of new elements): make it in several steps"
+        "ERR change exceeds maximum allowed size (16 MiB of pages; 4 MiB of commands below protocol 12): make it in \
+         several steps"
     )]
     ChangeTooLarge,
     /// One command or transaction would read too many pages.
