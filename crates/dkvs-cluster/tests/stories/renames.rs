@@ -79,3 +79,22 @@ fn a_rename_whose_reservation_ends_early_copies_again_or_says_what_is_left() {
         }
     });
 }
+
+#[test]
+fn a_reservation_outlasts_the_failover_of_the_new_key() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let mut redis = Redis::start(&client).await;
+        redis.ask("SELECT 1").await;
+        let keys = [key_of("ABC"), key_of("CAB")];
+        let rename = format!("RENAME {} {}", keys[0].escape_ascii(), keys[1].escape_ascii());
+        let [old, new] = keys.map(|key| client.register(1, key));
+        old.set("7").await.unwrap();
+        stage.kill('C');
+        let adding = async {
+            sleep(Duration::from_millis(50)).await;
+            old.add(1).await.unwrap();
+        };
+        assert_eq!(tokio::join!(redis.ask(&rename), adding).0, "+OK");
+        assert_eq!([value(&old).await, value(&new).await], ["1", "7"]);
+    });
+}

@@ -27,7 +27,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::pages::reader::PageReader;
-use super::pages::upload::UploadSource;
+use super::pages::upload::{Receivers, UploadSource};
 use super::{Decided, Register, RegisterCore, nonsense, unexpected};
 use crate::error::{Error, QuorumKind};
 
@@ -65,6 +65,8 @@ struct Rename<'a> {
     /// The pages that the target's owners have got, and the root of the latest tree among them.
     copied: BTreeSet<PageId>,
     copied_root: Option<PageId>,
+    /// The same for all passes, so that only the first one waits for an owner that is down.
+    receivers: Option<Receivers>,
     written: Option<WrittenTarget>,
 }
 
@@ -108,6 +110,7 @@ impl RegisterCore {
                 replaces,
                 copied: BTreeSet::new(),
                 copied_root: None,
+                receivers: None,
                 written: None,
             };
             match rename.run(seen).await {
@@ -120,7 +123,9 @@ impl RegisterCore {
 
 impl Rename<'_> {
     async fn run(&mut self, seen: &Value) -> Result<Renamed, Error> {
-        let mut hold = HOLD_MIN + self.catch_up(seen).await? * PASSES_IN_HOLD;
+        // The write of the target may have to pass over a server that has just failed.
+        let failover = self.target.client.silence(self.target.timeout);
+        let mut hold = HOLD_MIN + failover + self.catch_up(seen).await? * PASSES_IN_HOLD;
         // Two renames in opposite directions wait for each other's reservation. One of them must outlast the other.
         if self.source.name < self.target.name {
             hold *= 2;
@@ -161,7 +166,11 @@ impl Rename<'_> {
         // An owner takes a tree only after an upload of its root, which may have been a child in an earlier tree.
         self.copied.remove(&root);
         let mut reader = PageReader::new(self.source.clone(), Some(value));
-        self.target.upload(root, UploadSource::Rest(&mut reader, &mut self.copied)).await?;
+        let receivers = match &mut self.receivers {
+            Some(receivers) => receivers,
+            None => self.receivers.insert(Receivers::of(self.target).await?),
+        };
+        receivers.write_tree(root, UploadSource::Rest(&mut reader, &mut self.copied)).await?;
         self.copied_root = Some(root);
         Ok(start.elapsed())
     }

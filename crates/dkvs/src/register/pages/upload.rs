@@ -33,7 +33,7 @@ pub struct Upload {
 }
 
 /// The owners that have stored all pages so far.
-struct Receivers {
+pub(in crate::register) struct Receivers {
     register: RegisterCore,
     snapshot: Arc<Snapshot>,
     owners: Vec<ServerIndex>,
@@ -91,12 +91,24 @@ impl Upload {
 }
 
 impl Receivers {
-    async fn of(register: &RegisterCore) -> Result<Self, Error> {
+    pub(in crate::register) async fn of(register: &RegisterCore) -> Result<Self, Error> {
         // Requests for pages name no ring, so this read brings the client's ring up to date.
         register.version().await?;
         let snapshot = register.client.snapshot();
         let owners = snapshot.ring.group(partition_of(&register.name)).owners.to_vec();
         Ok(Self { register: register.clone(), snapshot, owners, reports: Vec::new(), start: Instant::now() })
+    }
+
+    pub(in crate::register) async fn write_tree(
+        &mut self,
+        root: PageId,
+        mut source: UploadSource<'_>,
+    ) -> Result<(), Error> {
+        let mut walk = Walk::new(root);
+        while let Some(pages) = source.next(&mut walk).await? {
+            self.write(root, pages).await?;
+        }
+        Ok(())
     }
 
     /// Stores pages under the pin of `root`. Fails if no majority is left.
@@ -130,25 +142,18 @@ impl RegisterCore {
         Ok(self.upload(root, UploadSource::Memory(pages)).await?)
     }
 
-    pub(in crate::register) fn upload<'a>(
+    pub(super) fn upload<'a>(
         &'a self,
         root: PageId,
-        mut source: UploadSource<'a>,
+        source: UploadSource<'a>,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            let mut receivers = Receivers::of(self).await?;
-            let mut walk = Walk::new(root);
-            while let Some(pages) = source.next(&mut walk).await? {
-                receivers.write(root, pages).await?;
-            }
-            Ok(())
-        })
+        Box::pin(async move { Receivers::of(self).await?.write_tree(root, source).await })
     }
 
     /// Fails unless the cluster has pages.
     async fn new_page_ids(&self) -> Result<PageIds, Error> {
         self.client.with_pages(Instant::now() + self.timeout).await?;
-        Ok(PageIds::new(self.client.wall_ms(), self.client.unique_id()))
+        Ok(self.client.page_ids())
     }
 
     async fn write_to(
