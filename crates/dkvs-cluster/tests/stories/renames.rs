@@ -98,3 +98,19 @@ fn a_reservation_outlasts_the_failover_of_the_new_key() {
         assert_eq!([value(&old).await, value(&new).await], ["1", "7"]);
     });
 }
+
+#[test]
+fn no_page_is_copied_to_a_key_that_is_taken() {
+    play(layout(1, "A"), async |stage, client| {
+        let list = Collection::List((0..1_000).map(element).collect());
+        client.register(1, "old").set_collection(&list).await.unwrap();
+        client.register(1, "new").set("").await.unwrap();
+        let mut redis = Redis::start(&client).await;
+        redis.ask("SELECT 1").await;
+        for command in ["RENAMENX old new", "COPY old new"] {
+            let before = stage.network.sent().bytes;
+            assert_eq!(redis.ask(command).await, ":0");
+            assert!(stage.network.sent().bytes - before < 10_000, "{command}");
+        }
+    });
+}

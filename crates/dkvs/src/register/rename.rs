@@ -123,6 +123,13 @@ impl RegisterCore {
 
 impl Rename<'_> {
     async fn run(&mut self, seen: &Value) -> Result<Renamed, Error> {
+        // This only saves a copy in vain: the write checks again that the target is free.
+        if !self.replaces
+            && Descriptor::of(seen).is_some()
+            && self.target.read(&Command::FetchShort(0)).await?.reply()? != Reply::Whole(None)
+        {
+            return Ok(Renamed::TargetTaken);
+        }
         // The write of the target may have to pass over a server that has just failed.
         let failover = self.target.client.silence(self.target.timeout);
         let mut hold = HOLD_MIN + failover + self.catch_up(seen).await? * PASSES_IN_HOLD;

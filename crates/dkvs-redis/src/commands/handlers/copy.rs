@@ -1,7 +1,7 @@
 //! `COPY` of a register: a read, and then a write of the value with its expiry.
 
 use bytes::Bytes;
-use dkvs_commands::{Command, is};
+use dkvs_commands::{Command, Reply as StepReply, is};
 use dkvs_resp::Reply;
 
 use crate::commands::plan::answer;
@@ -34,6 +34,12 @@ pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Runni
     start(async move {
         if to.db == 0 && front_end.databases.await_db0().await? == Keyspace::Quorum {
             return Err(front_end.refuse("COPY"));
+        }
+        // This only saves a copy in vain: the write checks again that the destination is free.
+        if !replaces
+            && front_end.registers.run(to.clone(), Command::FetchShort(0)).await?.0 != StepReply::Whole(None)
+        {
+            return Ok(Reply::Integer(0));
         }
         let (fetched, _charge) = front_end.registers.fetch_for(&from, &to).await?;
         let value @ Some(_) = fetched else { return Ok(Reply::Integer(0)) };
