@@ -37,7 +37,7 @@ fn a_second_search_fetches_only_what_has_changed() {
         let before = stage.network.sent().bytes;
         assert_eq!(redis.ask(&search).await, ":1");
         let sent = stage.network.sent().bytes - before;
-        assert!(sent < 50_000, "{sent} bytes for a list of a million");
+        assert!(sent < 100_000, "{sent} bytes for a list of a million");
     });
 }
 

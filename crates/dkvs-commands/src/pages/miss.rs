@@ -16,6 +16,11 @@ use crate::slot::{Slot, optional_value};
 pub(super) const PREFETCH_COMMANDS_MAX: usize = 128;
 const PREFETCH_LEN_MAX: usize = 32 << 10;
 
+/// Each of them may read so many bytes, and more for each byte of its arguments. That covers the paths of its lookups.
+/// Of a long range the client may have cached nearly all, and its next runs name the rest.
+const PATHS_LEN: usize = 16 << 10;
+const PATHS_LEN_PER_BYTE: usize = 256;
+
 /// What a void run needs.
 #[derive(Clone, Debug)]
 pub struct Miss {
@@ -79,6 +84,9 @@ pub fn prefetch(encoded: &[u8], source: &dyn PageSource) {
         if Descriptor::root_of(slot.value.as_ref()).is_none() || pager.is_void() || pager.is_full() {
             return;
         }
-        pager.guard(&mut slot, ITEMS_LEN_MAX, |slot| command.run_with(slot, Some(&pager)));
+        pager.guard(&mut slot, ITEMS_LEN_MAX, |slot| {
+            pager.read_len_left.set(PATHS_LEN + PATHS_LEN_PER_BYTE * command.carried_len());
+            command.run_with(slot, Some(&pager))
+        });
     }
 }

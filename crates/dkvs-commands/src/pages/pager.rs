@@ -86,7 +86,7 @@ pub(crate) struct Pager<'a> {
     /// Whether it has met a limit. Unlike one that only lacks pages, it then has no reason to go on.
     is_stopped: Cell<bool>,
     /// The bytes of pages that it may still read.
-    read_len_left: Cell<usize>,
+    pub(super) read_len_left: Cell<usize>,
     reply_len_max: Cell<usize>,
 }
 
