@@ -105,6 +105,7 @@ impl World {
             | ClientRequest::ScopedPut(..)
             | ClientRequest::ScopedGet(..)
             | ClientRequest::ReadRegisters(_)
+            | ClientRequest::Barrier(_)
             | ClientRequest::Propose(_)
             | ClientRequest::FrontEnd(_)
             | ClientRequest::Watch(_)

@@ -4,6 +4,7 @@
 //! and servers refuse requests for another ring.
 
 pub mod admin;
+pub mod barrier;
 pub mod client;
 pub mod edit;
 mod explain;
@@ -126,6 +127,7 @@ impl Request {
                 ClientRequest::Read(_)
                 | ClientRequest::ReadMany(_)
                 | ClientRequest::ReadRegisters(_)
+                | ClientRequest::Barrier(_)
                 | ClientRequest::OutcomesSoFar(_)
                 | ClientRequest::CheckContext { .. },
             ) => false,
@@ -210,6 +212,7 @@ impl Request {
                 | ClientRequest::LargestCollections
                 | ClientRequest::ReadMany(_)
                 | ClientRequest::ReadRegisters(_)
+                | ClientRequest::Barrier(_)
                 | ClientRequest::Watch(_)
                 | ClientRequest::CheckContext { .. }
                 | ClientRequest::ListRegisters { .. },

@@ -117,6 +117,7 @@ impl Reader {
             | ClientAnswer::Range(_)
             | ClientAnswer::Pages(_)
             | ClientAnswer::PagesWritten
+            | ClientAnswer::Changes(_)
             | ClientAnswer::LargestCollections(_)
             | ClientAnswer::Edited(_)
             | ClientAnswer::Failed(_) => None,
@@ -146,6 +147,7 @@ impl Reader {
             | ClientAnswer::Range(_)
             | ClientAnswer::Pages(_)
             | ClientAnswer::PagesWritten
+            | ClientAnswer::Changes(_)
             | ClientAnswer::LargestCollections(_)
             | ClientAnswer::Edited(_)
             | ClientAnswer::Failed(_) => None,

@@ -121,6 +121,7 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
         Request::Client(ClientRequest::Read(read)) => read.ring,
         Request::Client(ClientRequest::ReadMany(read)) => read.ring,
         Request::Client(ClientRequest::ReadRegisters(read)) => read.ring,
+        Request::Client(ClientRequest::Barrier(barrier)) => barrier.ring,
         Request::Client(ClientRequest::Propose(propose)) => propose.ring,
         Request::Client(
             ClientRequest::List(list)

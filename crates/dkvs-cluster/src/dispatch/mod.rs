@@ -36,6 +36,7 @@ use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Arrived, Lease, Responder};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, NEEDS_DATACENTERS};
+use dkvs_proto::message::barrier::Barrier;
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, List, Listed, Put, Read, ReadMany,
 };
@@ -145,6 +146,7 @@ impl Dispatcher {
             | ClientRequest::ReadMany(ReadMany { owner, .. })
             | ClientRequest::ListRegisters { list: List { owner, .. }, .. }
             | ClientRequest::ReadRegisters(ReadRegisters { owner, .. })
+            | ClientRequest::Barrier(Barrier { owner, .. })
             | ClientRequest::Watch(Watch { owner, .. })
             | ClientRequest::Propose(Propose { owner, .. })
                 if owner != self.owners.peers.me =>
@@ -180,7 +182,8 @@ impl Dispatcher {
             ClientRequest::WritePages(write) => self.write_pages(write, reply),
             ClientRequest::LargestCollections => self.largest_collections(reply),
 
-            // Watches cover both kinds, and the front end neither.
+            // Barriers and watches cover both kinds, and the front end neither.
+            ClientRequest::Barrier(_) => reply.refuse(Refusal::Overloaded),
             ClientRequest::FrontEnd(ask) => self.front_end(ask, &lease, reply),
             ClientRequest::Watch(watch) => self.watches.handle(&watch, reply.into_responder()),
         }
@@ -200,6 +203,7 @@ impl Dispatcher {
                 self.check_ring(list.ring).and_then(|()| self.owners.replica.check_voting())
             }
             ClientRequest::ReadRegisters(ReadRegisters { ring, .. })
+            | ClientRequest::Barrier(Barrier { ring, .. })
             | ClientRequest::Watch(Watch { ring, .. })
             | ClientRequest::Propose(Propose { ring, .. }) => self.check_ring(*ring),
             ClientRequest::ReadMany(read) => self.check_ring(read.ring),

@@ -35,6 +35,8 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
         ) => Role::Write,
         Request::Client(ClientRequest::FrontEnd(ask)) if ask.is_publish() => Role::Write,
         Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,
+        // Only front ends send barriers, and this is their role.
+        Request::Client(ClientRequest::Barrier(_)) => Role::Admin,
         Request::Client(ClientRequest::Propose(propose)) => {
             let needed = |order: &Order| match order.action {
                 Action::Read(_) => Role::Read,

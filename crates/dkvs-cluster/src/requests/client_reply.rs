@@ -36,6 +36,7 @@ impl ClientReply {
             ClientRequest::Put(Put { forwarded: true, .. })
             | ClientRequest::ScopedPut(Put { forwarded: true, .. }, _)
             | ClientRequest::ReadRegisters(_)
+            | ClientRequest::Barrier(_)
             | ClientRequest::Propose(_)
             | ClientRequest::Watch(_)
             | ClientRequest::CheckContext { .. }
@@ -118,6 +119,7 @@ fn outcome(operation: Operation, answer: &ClientAnswer) -> Outcome {
         | ClientAnswer::Range(_)
         | ClientAnswer::Pages(_)
         | ClientAnswer::PagesWritten
+        | ClientAnswer::Changes(_)
         | ClientAnswer::LargestCollections(_)
         | ClientAnswer::Edited(Ok(_))
         | ClientAnswer::Held(_)

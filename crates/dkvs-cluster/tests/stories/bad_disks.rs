@@ -43,6 +43,7 @@ fn refuses_as_damaged(answer: &ClientAnswer, server: ServerIndex) -> bool {
         | ClientAnswer::Range(_)
         | ClientAnswer::Pages(_)
         | ClientAnswer::PagesWritten
+        | ClientAnswer::Changes(_)
         | ClientAnswer::LargestCollections(_)
         | ClientAnswer::Edited(_)
         | ClientAnswer::Copy(_) => false,

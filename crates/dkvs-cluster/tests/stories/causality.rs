@@ -183,6 +183,7 @@ async fn a_blind_put_whose_second_write_hangs_at_its_coordinator_counts_the_othe
             | ClientAnswer::Range(_)
             | ClientAnswer::Pages(_)
             | ClientAnswer::PagesWritten
+            | ClientAnswer::Changes(_)
             | ClientAnswer::LargestCollections(_)
             | ClientAnswer::Edited(_)
             | ClientAnswer::Copy(_)) => panic!("{answer:?}"),

@@ -77,6 +77,7 @@ async fn shown_of(cluster: &SimCluster, server: ServerIndex, key: &str, r: u16) 
         | ClientAnswer::Range(_)
         | ClientAnswer::Pages(_)
         | ClientAnswer::PagesWritten
+        | ClientAnswer::Changes(_)
         | ClientAnswer::LargestCollections(_)
         | ClientAnswer::Edited(_)
         | ClientAnswer::List(_)

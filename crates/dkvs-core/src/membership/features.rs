@@ -49,6 +49,9 @@ pub const FOLDING_PROTOCOL: u16 = 11;
 /// The protocol in which a transaction on a large collection commits its pages.
 pub const GRAFTS_PROTOCOL: u16 = 12;
 
+/// The protocol in which front ends confirm their cached reads with barriers.
+pub const BARRIERS_PROTOCOL: u16 = 13;
+
 const PROTOCOL: u16 = 0xff;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;

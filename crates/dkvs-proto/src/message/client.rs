@@ -10,6 +10,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
+use super::barrier::{Barrier, ChangesSince};
 use super::edit::{Edit, EditDone};
 use super::front_end::{FrontEndAnswer, FrontEndAsk};
 use super::pages::{CollectionSize, ReadPages, WritePages};
@@ -76,6 +77,8 @@ pub enum ClientRequest {
     /// The outcomes so far of the unanswered `Propose` with this change as its earliest first copy. Needs
     /// protocol 12.
     OutcomesSoFar(OpId),
+    /// Ask one owner which keys have changed. Needs protocol 13.
+    Barrier(Barrier),
 }
 
 impl ClientRequest {
@@ -241,6 +244,8 @@ pub enum ClientAnswer {
     LargestCollections(#[serde(with = "wire::list")] Vec<CollectionSize>),
     /// The end of an edit. The error is a missed read quorum, so nothing was written.
     Edited(Result<EditDone, QuorumMissed>),
+    /// The keys that one owner has changed.
+    Changes(ChangesSince),
 }
 
 /// Some keys of one owner.

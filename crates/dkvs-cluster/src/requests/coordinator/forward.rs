@@ -83,6 +83,7 @@ impl Coordinator {
                         | ClientAnswer::Range(_)
                         | ClientAnswer::Pages(_)
                         | ClientAnswer::PagesWritten
+                        | ClientAnswer::Changes(_)
                         | ClientAnswer::LargestCollections(_)
                         | ClientAnswer::Edited(_)
                         | ClientAnswer::Copies(_)
