@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dkvs_commands::pages::{Journal, PageLimits, PageMap, PageSource, Runner, flatten, paginate};
 use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 use dkvs_core::register::Value;
-use dkvs_proto::page::{Page, PageId, PageIds, total_len};
+use dkvs_proto::page::{Descriptor, Page, PageId, PageIds, total_len};
 
 use super::bulks;
 use super::collections::parse;
@@ -337,4 +337,19 @@ fn ordinary_commands_stay_well_within_the_budget() {
     for line in ["ZRANGE 0 599 WITHSCORES", "ZSCAN 0 MATCH *7* COUNT 100", "ZRANDMEMBER 10"] {
         assert!(!set.run_within(&[line], READ_BUDGET / 2).has_error(), "{line}");
     }
+}
+
+#[test]
+fn a_sample_of_too_many_leaves_is_refused_before_it_reads_one() {
+    // A tree of 500 MB, whose leaves are all the same page.
+    let mut hash = Stored::paged(&Collection::Hash(vec![("field".into(), vec![b'v'; 1_000_000].into())]));
+    let one_leaf = Descriptor::of(&hash.value).unwrap();
+    let root = Page::new(PageIds::new(1, 1).next(1), &vec![one_leaf.root.encode(); 500]);
+    hash.value.bytes = Descriptor { root: root.as_child(), ..one_leaf }.encode();
+    hash.pages.insert(root.id(), root);
+
+    assert!(!hash.run("HRANDFIELD 10").has_error());
+    let refused = hash.run("HRANDFIELD 400");
+    assert_eq!(refused.replies, [Reply::Error(CommandError::ReadTooLarge)]);
+    assert!(refused.read < 100_000, "it has read {} bytes", refused.read);
 }

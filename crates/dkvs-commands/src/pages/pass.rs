@@ -4,7 +4,8 @@
 
 use std::ops::{ControlFlow, Range};
 
-use super::tree::{Node, Tree, overlap};
+use super::pager::READ_LEN_MAX;
+use super::tree::{Branch, Node, Tree, overlap};
 use crate::error::CommandError;
 
 /// The positions of a pass, and their order.
@@ -47,10 +48,31 @@ impl Tree<'_> {
     /// Fails if the run is void.
     pub(crate) fn pass(&self, route: &Route<'_>, visit: Visitor<'_>) -> Result<(), CommandError> {
         if let Some(top) = self.top() {
+            // Such a pass never ends early with success. A front end would fill its memory before it met the limit.
+            if matches!(route, Route::Listed(_)) && self.root.len > READ_LEN_MAX {
+                if self.leaves_len(top, 0, route) > READ_LEN_MAX {
+                    return Err(CommandError::ReadTooLarge);
+                }
+                // Until all inner pages are at hand, no leaf is worth fetching.
+                self.pager.check()?;
+            }
             // The visitor knows whether it has ended the pass.
             let _ = self.pass_node(top, 0, route, visit);
         }
         self.pager.check()
+    }
+
+    /// The bytes in the leaves that a route touches. It reads only inner pages.
+    fn leaves_len(&self, node: &Node, start: usize, route: &Route<'_>) -> usize {
+        let len = |branch: Branch| {
+            if branch.child.id.level() == 0 {
+                return branch.child.len;
+            }
+            let detached = self.detach(node, &branch);
+            let child = self.child(detached.as_ref().unwrap_or(node), &branch);
+            child.map_or(0, |child| self.leaves_len(child, branch.positions.start, route))
+        };
+        node.branches(start).filter(|branch| route.touches(&branch.positions)).map(len).sum()
     }
 
     fn pass_node(&self, node: &Node, start: usize, route: &Route<'_>, visit: Visitor<'_>) -> ControlFlow<()> {
