@@ -28,6 +28,9 @@ const WORKING_MAX: usize = 16;
 /// The pause after a sweep that has failed.
 const RETRY: Duration = Duration::from_secs(5);
 
+/// The longest pause of sweeps while a register receives its first tree.
+const ARRIVAL_PAUSE_MAX: Duration = Duration::from_secs(120);
+
 /// The sweeps under way. Dropping it stops them.
 struct Sweeps {
     /// Each returns its register.
@@ -94,8 +97,10 @@ impl Registers {
     async fn sweep_pages(self: Rc<Self>, name: Bytes, turns: Rc<Semaphore>) -> Bytes {
         let replica = &self.owners.replica;
         let mut began = Instant::now();
+        let mut has_tree = true;
         let sweep = async {
             let sweep = replica.begin_sweep(&name).await?;
+            has_tree = sweep.has_tree();
             sleep(GRACE).await;
             let _turn = turns.acquire().await;
             began = Instant::now();
@@ -103,6 +108,14 @@ impl Registers {
         };
         let pause = match sweep.await {
             Ok(Swept::Clean) => Duration::ZERO,
+            // Further sweeps would mark the growing tree again and again, and find no garbage.
+            Ok(Swept::Again) if !has_tree => {
+                let pause = began.elapsed();
+                while replica.is_receiving(&name, GRACE) && began.elapsed() < ARRIVAL_PAUSE_MAX {
+                    sleep(TICK).await;
+                }
+                pause
+            }
             // A long pull or read makes one sweep after the other due.
             Ok(Swept::Again) => began.elapsed(),
             Ok(Swept::Lost(lost)) => {

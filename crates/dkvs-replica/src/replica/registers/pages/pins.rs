@@ -33,6 +33,8 @@ pub struct Pin {
     name: Bytes,
     root: PageId,
     used: Cell<Instant>,
+    /// When pages were last stored under it.
+    stored: Cell<Option<Instant>>,
     /// Whether its last user was a repair of the root.
     is_for_repair: Cell<bool>,
     /// The pinned subtrees, and whether each is known to be stored.
@@ -65,9 +67,12 @@ impl Pin {
 impl Pages {
     /// The tops of all pinned subtrees of a register.
     pub(super) fn pinned(&self, name: &Bytes) -> Vec<PageId> {
+        self.pins_of(name).flat_map(|pin| Vec::from_iter(pin.tops.borrow().keys().copied())).collect()
+    }
+
+    fn pins_of(&self, name: &Bytes) -> impl Iterator<Item = &Rc<Pin>> {
         let from = (name.clone(), PageId::from_bytes([0; _]));
-        let pins = self.pins.range(from..).take_while(|((other, _), _)| other == name);
-        pins.flat_map(|(_, pin)| Vec::from_iter(pin.tops.borrow().keys().copied())).collect()
+        self.pins.range(from..).take_while(move |((other, _), _)| other == name).map(|(_, pin)| pin)
     }
 
     fn add_tops(&self, pin: &Pin, ids: &[PageId]) {
@@ -94,6 +99,7 @@ impl<T: Store> Replica<T> {
                 name: name.clone(),
                 root,
                 used: Cell::new(Instant::now()),
+                stored: Cell::new(None),
                 is_for_repair: Cell::new(false),
                 tops: RefCell::default(),
             })
@@ -122,6 +128,13 @@ impl<T: Store> Replica<T> {
             .get(&(name.clone(), root))
             .filter(|pin| pin.has(root))
             .cloned()
+    }
+
+    /// Whether an upload or a pull has stored pages of this register within this time.
+    #[doc(hidden)]
+    pub fn is_receiving(&self, name: &Bytes, within: Duration) -> bool {
+        let is_recent = |pin: &Rc<Pin>| pin.stored.get().is_some_and(|stored| stored.elapsed() < within);
+        self.state.borrow().registers.pages.pins_of(name).any(is_recent)
     }
 
     /// Ends the pins and inventories that were not used for a while.
@@ -162,6 +175,7 @@ impl<T: Store> Replica<T> {
         }
         tops.extend(pages.iter().map(|page| (page.id(), true)));
         pin.used.set(Instant::now());
+        pin.stored.set(Some(pin.used.get()));
         let state = &mut *self.state.borrow_mut();
         self.stage_pages(state, &pin.name, pages);
         // No state may ever name these pages.

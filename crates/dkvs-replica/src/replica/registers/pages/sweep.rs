@@ -41,6 +41,16 @@ pub struct Sweep {
     marks: Rc<RefCell<Marks>>,
     /// The pages at its beginning, if they are known.
     inventory: Option<BTreeSet<PageId>>,
+    has_tree: bool,
+}
+
+impl Sweep {
+    /// Whether the register held a tree at its beginning. Without one, no command adds garbage.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_tree(&self) -> bool {
+        self.has_tree
+    }
 }
 
 /// How a sweep has ended.
@@ -136,13 +146,14 @@ impl<T: Store> Replica<T> {
             return Err(ReplicaError::Refused(Refusal::Overloaded));
         }
         let mut marks = Marks { pinned: state.registers.pages.pinned(name), ..Marks::default() };
-        if let Some(root) = held_root(state, name) {
+        let root = held_root(state, name);
+        if let Some(root) = root {
             marks.mark(root, KeptAs::Reachable);
         }
         let marks = Rc::new(RefCell::new(marks));
         state.registers.pages.sweeps.insert(name.clone(), Rc::downgrade(&marks));
         let inventory = state.registers.pages.inventories.take(name);
-        Ok(Sweep { name: name.clone(), keys: PageKeys::of(name), marks, inventory })
+        Ok(Sweep { name: name.clone(), keys: PageKeys::of(name), marks, inventory, has_tree: root.is_some() })
     }
 
     /// Marks and scans. Its deletions are committed after the state that it began with.
