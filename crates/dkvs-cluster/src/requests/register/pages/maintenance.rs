@@ -1,6 +1,7 @@
 //! Runs the sweeps that are due, and keeps track of the largest collection.
 //!
-//! Sweeps are not slowed down for clients. Their work is in proportion to the clients' changes, and must keep up.
+//! A sweep gives way to clients only until the next one is due. Its work is in proportion to their changes, and must
+//! keep up.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -22,6 +22,7 @@ use dkvs_proto::page::{Page, PageId};
 use dkvs_proto::register::Head;
 use dkvs_storage::{Contents, KeyRange, Keyspace, ScanLimit, Store, StoreError};
 use tokio::task::yield_now;
+use tokio::time::Instant;
 
 use super::held_root;
 use crate::disk::collection::{PageKeys, UNSWEPT, unswept_row, verified};
@@ -184,8 +185,13 @@ impl<T: Store> Replica<T> {
         let mut lost = Vec::new();
         let mut after = None;
         loop {
+            let began = Instant::now();
             self.pages_committed().await?;
             let stored = self.read(move |contents| scan(contents, keys, after)).await?;
+            // The rest of a long sweep may wait, unless it has to keep up with changes.
+            if after.is_some() && !stored.is_empty() && !sweep.marks.borrow().leaves_garbage {
+                self.pieces.give_way(began).await;
+            }
             let unreadable = self.mark(sweep).await?;
             if !unreadable.is_empty() {
                 return Ok(unreadable);
