@@ -54,7 +54,7 @@ use self::role::permit;
 use crate::membership::Membership;
 use crate::observation::metrics::Metrics;
 use crate::observation::status::Status;
-use crate::requests::client_reply::ClientReply;
+use crate::requests::client_reply::{ClientReply, is_foreground};
 use crate::requests::coordinator::Coordinator;
 use crate::requests::key::{check_item, check_key, check_range};
 use crate::requests::register::Registers;
@@ -130,8 +130,7 @@ impl Dispatcher {
         {
             *ring = self.owners.peers.ring.id();
         }
-        // Probes of front ends and idle watches come all the time, and must not slow down background work.
-        if !matches!(request, ClientRequest::FrontEnd(_) | ClientRequest::Watch(_)) {
+        if is_foreground(&request) {
             self.owners.replica.pieces.client_asked();
         }
         let reply = ClientReply::new(reply, &request, &self.metrics.requests, &self.owners.replica);

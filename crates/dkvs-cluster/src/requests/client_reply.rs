@@ -59,8 +59,7 @@ impl ClientReply {
             | ClientRequest::ReadRange(_)
             | ClientRequest::ListRegisters { .. } => Some(Operation::List),
         };
-        let is_long = operation == Some(Operation::List)
-            || matches!(request, ClientRequest::Watch(_) | ClientRequest::FrontEnd(_));
+        let is_long = operation == Some(Operation::List) || !is_foreground(request);
         let replica = if is_long { Weak::new() } else { Rc::downgrade(replica) };
         Self { reply, requests: requests.clone(), operation, arrived: Instant::now(), replica }
     }
@@ -107,6 +106,15 @@ fn found(values: &[Found]) -> Outcome {
 
 fn outcome_of(operation: Operation, copy: &OwnCopy) -> Outcome {
     if operation == Operation::Read { found(&copy.values) } else { Outcome::Ok }
+}
+
+/// Whether background work gives way to a request. Probes of front ends and idle watches come all the time, and a copy
+/// of a large collection must not give way to itself.
+pub(crate) fn is_foreground(request: &ClientRequest) -> bool {
+    if let ClientRequest::ReadPages(read) = request {
+        return !read.prefetch.is_empty();
+    }
+    !matches!(request, ClientRequest::FrontEnd(_) | ClientRequest::Watch(_) | ClientRequest::WritePages(_))
 }
 
 fn outcome(operation: Operation, answer: &ClientAnswer) -> Outcome {

@@ -100,7 +100,7 @@ impl Registers {
         Ok(read.result)
     }
 
-    /// Stores a part of an upload.
+    /// Stores a part of an upload. Like background work, an upload slows down while other clients are late.
     pub(crate) async fn write_pages(
         &self,
         WritePages { name, root, pages }: WritePages,
@@ -121,7 +121,10 @@ impl Registers {
             replica.admit_client()?;
             Ok(replica.done(replica.store_pages(&pin, &pages, Cause::Put)?).await?)
         };
-        store.await.map_err(ReplicaError::refusal)
+        let began = Instant::now();
+        store.await.map_err(ReplicaError::refusal)?;
+        replica.pieces.give_way(began).await;
+        Ok(())
     }
 }
 
