@@ -32,6 +32,9 @@ const HANDED_AFTER_READ: u64 = 64;
 /// Bytes of batches that may wait for the follower. It reads further ones back, so a slow disk takes no memory.
 const HANDED_BYTES_MAX: usize = 16 << 20;
 
+/// A segment also ends after so many removals. In memory, each takes several times the bytes that it has in the WAL.
+const REMOVALS_MAX: usize = 1 << 16;
+
 /// A large commit must not keep its memory for good.
 const FRAME_CAPACITY_KEPT: usize = 1 << 20;
 
@@ -52,6 +55,8 @@ pub(crate) struct Writer {
     first_commit: Option<Instant>,
     dir: Dir,
     segment_len_max: u64,
+    /// The removals that it has written to the segment.
+    removals: usize,
     /// The frame being written. It is kept for its memory.
     frame: Vec<u8>,
     /// The end of the zeros in the segment.
@@ -102,6 +107,7 @@ impl Writer {
             unflushed,
             dir,
             segment_len_max,
+            removals: 0,
             frame: Vec::new(),
             preallocated: 0,
             handed_bytes: Budget::new(HANDED_BYTES_MAX),
@@ -122,7 +128,7 @@ impl Writer {
 
     /// Writes a batch to the WAL.
     pub(crate) fn begin(&mut self, batch: Batch, durability: Durability) -> Result<Begun, StoreError> {
-        if self.segment.len() >= self.segment_len_max {
+        if self.segment.len() >= self.segment_len_max || self.removals >= REMOVALS_MAX {
             self.roll();
         }
         let start = self.segment.len();
@@ -172,8 +178,9 @@ impl Writer {
             frame::encode(batch, &mut self.frame).and_then(|mut pieces| self.segment.append(&mut pieces));
         appended.map_err(|e| StoreError::io("write to", &self.segment.path, e))?;
         self.condition.wal_bytes.fetch_add(self.segment.len() - start, Ordering::Relaxed);
-        for (_, key, _) in batch.writes() {
+        for (_, key, value) in batch.writes() {
             self.unflushed.add(key);
+            self.removals += usize::from(value.is_none());
         }
         self.first_commit.get_or_insert_with(Instant::now);
         self.frame.clear();
@@ -218,6 +225,7 @@ impl Writer {
         self.waiting.push_back((self.begun, next));
         self.segment = segment;
         self.first_commit = None;
+        self.removals = 0;
         self.preallocated = 0;
     }
 

@@ -343,3 +343,18 @@ async fn values_written_after_a_restart_replace_older_ones_in_the_engine() {
         assert_eq!(get(&open(dir.path()), Records, b"k").unwrap(), format!("{round}/2"));
     }
 }
+
+#[tokio::test]
+async fn many_removals_end_a_segment_long_before_their_bytes_would() {
+    let dir = temporary();
+    let store = open(dir.path());
+    let log_files = || fs::read_dir(dir.path().join("log")).unwrap().map(|file| file.unwrap().path());
+    let before = Vec::from_iter(log_files());
+    let mut removals = Batch::new();
+    for number in 0..70_000 {
+        removals.delete(Records, number.to_string());
+    }
+    store.commit(removals, Durability::Memory).await.unwrap();
+    store.commit(pair("k", "v"), Durability::Memory).await.unwrap();
+    assert!(log_files().any(|file| !before.contains(&file)));
+}
