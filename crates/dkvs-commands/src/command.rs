@@ -236,6 +236,12 @@ impl Command {
     /// The command's bytes, which are never empty.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        if let Self::Graft(_) = self {
+            // Growing by steps would take twice the memory of its pages.
+            let mut bytes = Vec::with_capacity(codec::encoded_len(self));
+            codec::encode(self, &mut bytes);
+            return bytes.into();
+        }
         codec::to_vec(self).into()
     }
 

@@ -24,9 +24,19 @@ pub(crate) const HEAD_LEN: usize = HEAD_SUM + 8;
 /// Values of this length and more go to the kernel from where they are. Shorter ones are cheaper to copy.
 const SHARED_LEN_MIN: usize = 2 << 10;
 
+/// The kind of a write, and the lengths of its key and value.
+const WRITE_HEAD_LEN: usize = 1 + 2 + 4;
+
 /// Encodes a batch, and returns the frame's pieces. `buffer` gets all bytes but the long values.
 pub(crate) fn encode<'a>(batch: &'a Batch, buffer: &'a mut Vec<u8>) -> io::Result<Vec<IoSlice<'a>>> {
     buffer.clear();
+    // Growing by steps would take twice the memory of a large commit.
+    let shared_len: usize = batch
+        .writes()
+        .filter_map(|(_, _, value)| Some(value?.len()))
+        .filter(|len| *len >= SHARED_LEN_MIN)
+        .sum();
+    buffer.reserve(HEAD_LEN + batch.len() * WRITE_HEAD_LEN + batch.byte_len() - shared_len + 1);
     buffer.resize(HEAD_LEN, BEGIN);
     // Each long value, and its position in the buffer.
     let mut shared = Vec::new();
