@@ -73,6 +73,8 @@ pub enum Command {
     },
     /// Stores the new pages of a transaction on a large collection. Replies `OK`. Needs protocol 12.
     Graft(Box<Graft>),
+    /// Like [`FetchShort`](Self::FetchShort), but a large collection comes as its descriptor. Needs protocol 13.
+    FetchState(u32),
 }
 
 impl Command {
@@ -129,7 +131,11 @@ impl Command {
     #[must_use]
     pub fn class(&self) -> Class {
         match self {
-            Self::Fetch | Self::FetchShort(_) | Self::FetchTimed | Self::FetchStored => Class::Read,
+            Self::Fetch
+            | Self::FetchShort(_)
+            | Self::FetchTimed
+            | Self::FetchStored
+            | Self::FetchState(_) => Class::Read,
             Self::Store { .. } | Self::Add { .. } | Self::Create(_) => Class::Short,
             Self::Replay { .. } | Self::Graft(_) => Class::Short,
             Self::Key(command) => command.class(),
@@ -150,6 +156,7 @@ impl Command {
             Self::String(command) => command.needs_time(),
             Self::Fetch
             | Self::FetchShort(_)
+            | Self::FetchState(_)
             | Self::Create(_)
             | Self::Replay { .. }
             | Self::Graft(_)
@@ -173,6 +180,7 @@ impl Command {
             Self::Fetch
             | Self::FetchStored
             | Self::FetchShort(_)
+            | Self::FetchState(_)
             | Self::FetchTimed
             | Self::Add { .. }
             | Self::Key(_)
@@ -215,6 +223,10 @@ impl Command {
             Self::FetchShort(len_max) => match value.map(Descriptor::flat_len_of) {
                 Some(len) if len > *len_max as usize => Ok(Reply::length(len)),
                 Some(_) | None => whole(value, pager).map(Reply::Whole),
+            },
+            Self::FetchState(len_max) => match value.map(|value| value.bytes.len()) {
+                Some(len) if len > *len_max as usize => Ok(Reply::length(len)),
+                Some(_) | None => Ok(Reply::Whole(value.cloned())),
             },
             Self::Replay { changes, now } => replay(slot, changes, *now, pager),
             Self::Create(_) if slot.value.is_some() => Ok(Reply::Integer(0)),

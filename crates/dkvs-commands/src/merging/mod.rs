@@ -53,7 +53,9 @@ impl Command {
             Self::String(StringCommand::GetEx(_)) => true,
             Self::String(_) | Self::Bits(_) => self.class() == Class::Read,
             Self::Collection(command) => command.merges(),
-            Self::Create(_) | Self::FetchTimed | Self::FetchStored | Self::Lock(_) => false,
+            Self::Create(_) | Self::FetchTimed | Self::FetchStored | Self::FetchState(_) | Self::Lock(_) => {
+                false
+            }
             Self::Replay { .. } | Self::Graft(_) => false,
         }
     }

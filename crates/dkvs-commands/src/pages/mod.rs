@@ -44,10 +44,14 @@ mod builder;
 
 mod cache;
 
+mod cached_run;
+
 #[doc(hidden)]
 pub use self::builder::TreeBuilder;
 #[doc(hidden)]
 pub use self::cache::PageCache;
+#[doc(hidden)]
+pub use self::cached_run::{CachedRun, run_cached};
 #[doc(hidden)]
 pub use self::graft::Graft;
 pub use self::journal::{Changes, Journal};

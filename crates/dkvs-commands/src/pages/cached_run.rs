@@ -1,0 +1,67 @@
+//! Runs a read on a front end's event loop, with the pages that are cached there.
+
+use std::cell::Cell;
+
+use dkvs_core::register::Value;
+use dkvs_proto::page::{Descriptor, Page, PageId, PageIds};
+
+use super::cache::PageCache;
+use super::miss::{Miss, Prefetch};
+use super::pager::{PageLimits, PageSource, Pager};
+use crate::command::Command;
+use crate::reply::Reply;
+use crate::slot::Slot;
+
+/// In bytes of pages. It covers a few lookups, and a pipeline may have hundreds of such commands.
+const WORK_MAX: usize = 32 << 10;
+
+/// What a missing page counts as.
+const USUAL_PAGE_LEN: usize = 1 << 10;
+
+/// How such a read has ended.
+#[derive(Debug)]
+pub enum CachedRun {
+    /// With the reply that an owner would give.
+    Done(Reply),
+    /// It needs these pages.
+    Lacks(Miss),
+    /// More pages would not help.
+    TooMuchWork,
+}
+
+struct LimitedCache<'a> {
+    pages: Option<&'a PageCache>,
+    work: Cell<usize>,
+}
+
+/// Runs a command that changes nothing and [needs no time](Command::needs_time), on a short value or a descriptor.
+#[must_use]
+pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageCache>) -> CachedRun {
+    let mut slot = Slot::new(value.cloned(), 0);
+    // Other reads of a flat value do no more than copy it.
+    if !matches!(command, Command::Collection(_) | Command::Bits(_)) && Descriptor::root_of(value).is_none() {
+        return CachedRun::Done(command.run(&mut slot));
+    }
+    let source = LimitedCache { pages, work: Cell::new(0) };
+    let pager = Pager::new(&source, PageLimits::default(), PageIds::default());
+    let reply = pager.guard(&mut slot, WORK_MAX, |slot| command.run_with(slot, Some(&pager)));
+    let missing = pager.missing.take();
+    if !missing.is_empty() && pages.is_some() && source.try_spend(missing.len() * USUAL_PAGE_LEN) {
+        let mut prefetch = Prefetch::new(slot.value);
+        prefetch.offer(command);
+        return CachedRun::Lacks(prefetch.into_miss(missing.into_iter().collect()));
+    }
+    // An error may come from these narrow limits, so only an owner gives one.
+    if matches!(reply, Reply::Error(_)) { CachedRun::TooMuchWork } else { CachedRun::Done(reply) }
+}
+
+impl PageSource for LimitedCache<'_> {
+    fn page(&self, id: PageId) -> Option<Page> {
+        self.pages?.page(id).filter(|page| self.try_spend(page.bytes().len()))
+    }
+
+    fn try_spend(&self, len: usize) -> bool {
+        self.work.update(|work| work.saturating_add(len));
+        self.work.get() <= WORK_MAX
+    }
+}
