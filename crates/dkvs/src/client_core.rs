@@ -5,7 +5,7 @@
 //! here. The same goes for an `async fn`, which is compiled where it is awaited: the cores' larger futures are boxed.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use dkvs_core::causal::record::OpId;
@@ -26,8 +26,10 @@ use tokio::time::Instant;
 use crate::config::{ClientConfig, TIMEOUT_DEFAULT};
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::key_rules::check_key;
+use crate::lock;
 use crate::progress::ProgressLimits;
 use crate::read::batching::Batching;
+use crate::read::cache::{ReadCache, ReadCacheConfig};
 use crate::read::hedge_budget::HedgeBudget;
 use crate::read::options::WaitingGets;
 use crate::register::shared::Shared;
@@ -81,6 +83,9 @@ struct Inner {
     batching: Batching,
     hedges: HedgeBudget,
     waiting_gets: WaitingGets,
+    /// Only front ends have one.
+    read_cache: OnceLock<Arc<Mutex<ReadCache>>>,
+    read_cache_seed: u64,
     registers: Shared,
     watching: Watching,
     /// The servers of this process.
@@ -119,6 +124,8 @@ impl ClientCore {
             batching: Batching::new(),
             hedges: HedgeBudget::default(),
             waiting_gets: WaitingGets::default(),
+            read_cache: OnceLock::new(),
+            read_cache_seed: random.next_u64(),
             registers: Shared::default(),
             watching: Watching::default(),
             local: OnceLock::new(),
@@ -196,6 +203,7 @@ impl ClientCore {
         levels.extend(self.inner.read_window.levels(["reads", "waiting_reads"]));
         levels.extend(self.inner.write_window.levels(["writes", "waiting_writes"]));
         levels.push(self.inner.watching.watchers.level("watchers"));
+        levels.extend(self.read_cache().map(|cache| lock(cache).level()));
         levels
     }
 
@@ -221,7 +229,22 @@ impl ClientCore {
 
     pub(crate) fn replace_snapshot(&self, mut next: Snapshot) {
         next.home.follow(&next.ring, &self.local_servers(&next));
-        *self.inner.snapshot.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
+        let mut snapshot = self.inner.snapshot.write().unwrap_or_else(PoisonError::into_inner);
+        *snapshot = Arc::new(next);
+        if let Some(cache) = self.read_cache() {
+            lock(cache).follow(snapshot.clone());
+        }
+    }
+
+    pub(crate) fn enable_read_cache(&self, config: ReadCacheConfig) {
+        // Held, so that the cache misses no replacement.
+        let snapshot = self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner);
+        let cache = || ReadCache::new(config, self.inner.read_cache_seed, snapshot.clone());
+        self.inner.read_cache.get_or_init(|| Arc::new(Mutex::new(cache())));
+    }
+
+    pub(crate) fn read_cache(&self) -> Option<&Arc<Mutex<ReadCache>>> {
+        self.inner.read_cache.get()
     }
 
     pub(crate) fn asked(&self) -> &tokio::sync::Mutex<Option<RingFetch>> {

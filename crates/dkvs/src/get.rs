@@ -108,9 +108,8 @@ impl<S: Socket> Client<S> {
                     found(indices[index], got);
                 }
             };
-            self.core
-                .read(&snapshot, &keys, ReadOptions { chosen, start, deadline, is_short_only: false }, done)
-                .await;
+            let options = ReadOptions { chosen, start, deadline, is_short_only: false };
+            self.core.read_with_cache(&snapshot, &keys, options, done).await;
         }
     }
 }
@@ -286,6 +285,13 @@ impl GetCore {
         let start = permit.start;
         let deadline = permit.start + self.timeout;
         let options = ReadOptions { chosen, start, deadline, is_short_only };
+        if self.client.read_cache().is_some()
+            && !is_short_only
+            && !self.client.is_sloppy(self.sloppy, &self.client.snapshot())
+            && let Some(got) = self.client.get_cached(&self.key, &options).await
+        {
+            return Ok(got);
+        }
         let mut is_batched = !permit.is_only() && !is_short_only && self.key.len() <= BATCH_KEY_LEN_MAX;
         loop {
             let snapshot = self.client.snapshot();

@@ -109,6 +109,29 @@ impl Got {
         Some(Value { kind: self.kind(), bytes: last.value.clone()?, expires: last.expires })
     }
 
+    /// About how many bytes it keeps on the heap.
+    pub(crate) fn heap_len(&self) -> usize {
+        let len = |version: &Version| size_of::<Version>() + version.value.as_ref().map_or(0, Bytes::len);
+        self.context.0.len() + self.versions.iter().map(len).sum::<usize>()
+    }
+
+    /// A clone that shares no buffer with a message.
+    pub(crate) fn deep_copy(&self) -> Self {
+        let copy = |version: &Version| Version {
+            value: version.value.as_deref().map(Bytes::copy_from_slice),
+            ..*version
+        };
+        let versions: SmallVec<_> = self.versions.iter().map(copy).collect();
+        Self {
+            siblings: shown(&versions),
+            versions,
+            merged: self.merged,
+            context: Context(Bytes::copy_from_slice(&self.context.0)),
+            answered: self.answered.clone(),
+            stand_ins: self.stand_ins.clone(),
+        }
+    }
+
     /// The number of values that have not expired.
     pub(crate) fn live(&self) -> usize {
         self.siblings.iter().flatten().count()

@@ -179,6 +179,8 @@ pub use watch::{Cursor, CursorParseError, Watch};
 #[doc(hidden)]
 pub use read::coalesce::{Batch, Coalescer};
 #[doc(hidden)]
+pub use read::{cache::ReadCacheConfig, cache::entry::Hit, cache_metrics::ReadCacheMetrics};
+#[doc(hidden)]
 pub use {key_walk::KeyWalk, keys::Listing, merging::Edited};
 
 pub use bytes::Bytes;

@@ -23,6 +23,8 @@ pub(crate) struct OwnerOrder {
     pub(super) puts_locally: bool,
     /// Counts the client's reads, so that the owners take turns.
     pub(super) turn: usize,
+    /// Whether the turn is the [same for all reads](ClientCore::steady_turn) instead.
+    pub(super) is_steady: bool,
     pub(super) overdue: Vec<SocketAddr>,
 }
 
@@ -35,6 +37,7 @@ impl ClientCore {
         OwnerOrder {
             local: self.local_servers(snapshot),
             turn: self.reads().fetch_add(1, Ordering::Relaxed),
+            is_steady: false,
             puts_locally: self.puts_locally().load(Ordering::Relaxed),
             overdue: self.overdue(snapshot, QuorumKind::Read),
         }
@@ -93,7 +96,7 @@ impl OwnerOrder {
         }
         let servers = snapshot.ring.servers().len();
         let (_, rest) = owners.split_at_mut(kept);
-        if is_batch {
+        if is_batch || self.is_steady {
             // All keys prefer the same servers, so a batch takes as few messages as it can.
             let first = self.turn % servers;
             rest.sort_unstable_by_key(|owner| (owner.as_usize() < first, *owner));

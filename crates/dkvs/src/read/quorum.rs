@@ -23,6 +23,8 @@ use dkvs_proto::message::{Answer, Refusal};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::cache::ReadCache;
+use super::cache::entry::{CacheKey, Cached, Fill};
 use super::direct::{Copies, DirectRead, Question, Rules, Step, Told};
 use super::options::{ReadOptions, ReadOutcome};
 use super::order::{OwnerOrder, Owners, Readers};
@@ -32,6 +34,7 @@ use crate::got::Got;
 use crate::snapshot::Snapshot;
 
 struct QuorumRules<'a> {
+    client: &'a ClientCore,
     snapshot: &'a Snapshot,
     options: ReadOptions,
     quorums: Result<Quorums, Error>,
@@ -63,6 +66,7 @@ struct KeyRead {
     has_dropped: bool,
     failed: Vec<(ServerIndex, OwnerReport)>,
     has_overloaded: bool,
+    fill: Option<Box<Fill>>,
 }
 
 enum OwnerFailure {
@@ -74,14 +78,28 @@ enum OwnerFailure {
 
 impl ClientCore {
     /// Reads quorum keys, as [`DirectRead::run`] does.
-    pub(crate) async fn read(
+    pub(crate) fn read(
         &self,
         snapshot: &Snapshot,
         keys: &[Bytes],
         options: ReadOptions,
         done: impl FnMut(usize, ReadOutcome),
+    ) -> impl Future<Output = ()> {
+        self.read_keys(snapshot, keys, keys.len() > 1, options, done)
+    }
+
+    pub(super) async fn read_keys(
+        &self,
+        snapshot: &Snapshot,
+        keys: &[Bytes],
+        is_batch: bool,
+        options: ReadOptions,
+        done: impl FnMut(usize, ReadOutcome),
     ) {
-        let order = self.owner_order(snapshot);
+        let mut order = self.owner_order(snapshot);
+        if let Some(turn) = self.steady_turn(&order.local) {
+            order = OwnerOrder { turn, is_steady: true, ..order };
+        }
         let read = DirectRead {
             snapshot,
             keys,
@@ -93,6 +111,7 @@ impl ClientCore {
         };
         let quorums = snapshot.read_quorums(options.chosen);
         let rules = QuorumRules {
+            client: self,
             snapshot,
             options,
             common_readers: quorums
@@ -101,7 +120,7 @@ impl ClientCore {
                 .and_then(|quorums| order.common_readers(snapshot, keys, quorums)),
             quorums,
             order: &order,
-            is_batch: keys.len() > 1,
+            is_batch,
             names: Names::default(),
         };
         read.run(self, rules, done).await;
@@ -125,13 +144,15 @@ impl Rules for QuorumRules<'_> {
         let own_readers = || self.order.readers(self.snapshot, key, quorums, self.is_batch);
         let readers = self.common_readers.clone().or_else(own_readers);
         let (mut spare, r) = readers.ok_or(ReadOutcome::Coordinate)?;
+        // With R = 1, reads must return at once to the owner that coordinates this client's puts.
+        let fill = if r > 1 || self.order.local.contains(&spare[0]) { self.begin_fill(key) } else { None };
         // With several counts, a coordinator may find other owners.
         let has_failover = quorums.counts().len() > 1 || spare.len() > r;
         for (rank, owner) in spare.drain(..r).enumerate() {
             ask(Question { owner, with_values: rank == 0, has_failover });
         }
         spare.reverse();
-        Ok(KeyRead { r, spare, ..KeyRead::default() })
+        Ok(KeyRead { r, spare, fill, ..KeyRead::default() })
     }
 
     fn hedge(
@@ -194,7 +215,13 @@ impl Rules for QuorumRules<'_> {
 
     fn count(&mut self, read: &mut KeyRead, question: Question, told: Told<'_, Self>) -> Step<ReadOutcome> {
         match told {
-            Told::Copy(copy) => read.add(self.snapshot, &mut self.names, question, copy),
+            Told::Copy(copy) => {
+                let step = read.add(self.snapshot, &mut self.names, question, copy);
+                if let Step::Done(ReadOutcome::Agreed(got)) = &step {
+                    self.end_fill(read, got);
+                }
+                step
+            }
             Told::Nothing | Told::CutOff => Step::Done(ReadOutcome::Alone),
             Told::Failed(OwnerFailure::Unable { report, is_overloaded }) => {
                 read.failed.push((question.owner, report.clone()));
@@ -202,6 +229,26 @@ impl Rules for QuorumRules<'_> {
                 read.fail_over(self.snapshot, question, self.options)
             }
             Told::Failed(OwnerFailure::Refused(error)) => Step::Done(ReadOutcome::Failed(error.clone())),
+        }
+    }
+}
+
+impl QuorumRules<'_> {
+    fn begin_fill(&self, key: &[u8]) -> Option<Box<Fill>> {
+        let key = CacheKey::QuorumKey(key, &self.options.chosen);
+        let begin = |cache: &mut ReadCache| {
+            if cache.count_miss(key) { cache.begin_fill(self.snapshot, key).map(Box::new) } else { None }
+        };
+        self.client.with_cache(begin)?
+    }
+
+    fn end_fill(&self, read: &mut KeyRead, got: &Got) {
+        // After a hedge or a failover, hits would need barriers to further owners.
+        if let Some(fill) = read.fill.take()
+            && !read.has_hedged
+            && read.failed.is_empty()
+        {
+            self.client.with_cache(|cache| cache.end_fill(*fill, &read.answered, Cached::of_quorum_key(got)));
         }
     }
 }

@@ -39,6 +39,8 @@ mod page_memory;
 
 mod read;
 
+mod cached;
+
 mod propose;
 
 mod message;
@@ -250,12 +252,11 @@ impl<S: Socket> Register<S> {
 impl RegisterCore {
     fn get(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
         Box::pin(async move {
-            let decided = self.read(&Command::Fetch).await?;
-            let reply = decided.reply()?;
+            let Changed { version, result: reply } = self.read_with_cache(&Command::Fetch).await?;
             if let Reply::Error(error) = reply {
                 return Err(RegisterError::Rejected(error));
             }
-            Ok(Versioned::of(decided.version, reply)?)
+            Ok(Versioned::of(version, reply)?)
         })
     }
 
@@ -266,7 +267,7 @@ impl RegisterCore {
     pub(crate) fn run<'a>(&'a self, command: &'a Command) -> BoxFuture<'a, Result<Changed<Reply>, Error>> {
         Box::pin(async move {
             let decided = match command.class() {
-                Class::Read => self.read(command).await?,
+                Class::Read => return self.read_with_cache(command).await,
                 Class::Short => self.change(command, Condition::Always, None, 0).await?,
                 Class::Long => {
                     // Boxed, so that this rare path does not enlarge every operation's future.

@@ -8,6 +8,9 @@ use tokio::sync::Semaphore;
 
 const BESIDE_TURN_LEN_MAX: usize = 64 << 20;
 
+/// Few, since they are wasted where collections do not fit the cache.
+const BACKGROUND_FETCHES_MAX: usize = 4;
+
 /// Its clones share it, so the clients of all threads have one.
 #[derive(Clone, Debug)]
 pub struct PageMemory {
@@ -17,6 +20,8 @@ pub struct PageMemory {
     pub(super) large_turn: Arc<Semaphore>,
     /// What the other large readers share meanwhile.
     pub(super) beside_turn: Budget,
+    /// Fetches of the pages that reads from the cache have lacked.
+    pub(super) background_fetches: Budget,
 }
 
 impl PageMemory {
@@ -28,6 +33,7 @@ impl PageMemory {
             limits,
             large_turn: Arc::new(Semaphore::new(1)),
             beside_turn: Budget::new(BESIDE_TURN_LEN_MAX),
+            background_fetches: Budget::new(BACKGROUND_FETCHES_MAX),
         }
     }
 }

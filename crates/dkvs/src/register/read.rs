@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::Command;
+use dkvs_commands::{Command, Reply};
 use dkvs_core::register::partition_of;
 use dkvs_core::register::proposer::Tally;
 use dkvs_core::ring::groups::Group;
@@ -31,6 +31,7 @@ use super::shared::{Direct, ProposerHint, WaitingRead};
 use super::{Decided, RegisterCore};
 use crate::client_core::ClientCore;
 use crate::error::{Error, QuorumKind};
+use crate::read::cache::entry::{CACHED_LEN_MAX, CacheKey, Cached, Fill};
 use crate::read::coalesce::Batch;
 use crate::read::direct::{Copies, DirectRead, Question, Rules, Step, Told};
 use crate::snapshot::Snapshot;
@@ -38,7 +39,13 @@ use crate::snapshot::Snapshot;
 static FETCH_TIMED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchTimed.encode());
 static FETCH_STORED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchStored.encode());
 
+/// A read with this command fills the cache.
+pub(super) static FETCH_STATE: LazyLock<Bytes> =
+    LazyLock::new(|| Command::FetchState(CACHED_LEN_MAX).encode());
+
 struct RegisterRules<'a> {
+    client: &'a ClientCore,
+    fills_cache: bool,
     snapshot: &'a Snapshot,
     command: &'a Bytes,
     /// All servers, the best one first. All registers prefer the same, so that a batch takes few messages.
@@ -57,6 +64,9 @@ struct RegisterRead<'a> {
     tally: Tally,
     /// The answer of the owner that has run the command.
     held: Option<(Held, ProposerHint)>,
+    fill: Option<Box<Fill>>,
+    /// The owners that were asked first. They are a quorum.
+    asked: SmallVec<[ServerIndex; 8]>,
 }
 
 impl RegisterCore {
@@ -66,9 +76,14 @@ impl RegisterCore {
     }
 
     pub(super) async fn read_encoded(&self, command: Bytes) -> Result<Decided, Error> {
+        self.read_since(Instant::now(), command).await
+    }
+
+    /// The timeout counts from `began`.
+    pub(super) async fn read_since(&self, began: Instant, command: Bytes) -> Result<Decided, Error> {
         let client = &self.client;
         self.check()?;
-        let mut permit = client.window(QuorumKind::Read).enter(Instant::now(), self.timeout).await?;
+        let mut permit = client.window(QuorumKind::Read).enter(began, self.timeout).await?;
         let start = permit.start;
         let deadline = permit.start + self.timeout;
         let snapshot = client.with_registers(client.allow_for_start(deadline)).await;
@@ -120,7 +135,8 @@ impl ClientCore {
     ) {
         let local = self.local_servers(snapshot);
         let mut servers = Vec::from_iter(snapshot.ring.servers().indices());
-        let turn = self.reads().fetch_add(1, Ordering::Relaxed) % servers.len();
+        let next_turn = || self.reads().fetch_add(1, Ordering::Relaxed);
+        let turn = self.steady_turn(&local).unwrap_or_else(next_turn) % servers.len();
         servers.rotate_left(turn);
         servers.sort_by_key(|server| !local.contains(server));
         snapshot.nearest_first(&mut servers);
@@ -138,7 +154,9 @@ impl ClientCore {
         let may_share = names.len() > 1 && !snapshot.ring.is_changing() && !tells_time(command);
         let common_group = if may_share { Some(snapshot.ring.group(Partition::new(0))) } else { None };
         let common_group = common_group.filter(|group| group.owners.len() == servers.len());
-        read.run(self, RegisterRules { snapshot, command, servers, common_group }, done).await;
+        let fills_cache = *command == *FETCH_STATE;
+        let rules = RegisterRules { client: self, fills_cache, snapshot, command, servers, common_group };
+        read.run(self, rules, done).await;
     }
 }
 
@@ -170,7 +188,16 @@ impl<'a> Rules for RegisterRules<'a> {
             }
         }
         let spare = owners.next().copied();
-        Ok(RegisterRead { group, unanswered: asked.len(), spare, tally: Tally::default(), held: None })
+        let fill = if self.fills_cache { self.begin_fill(name) } else { None };
+        Ok(RegisterRead {
+            group,
+            unanswered: asked.len(),
+            spare,
+            tally: Tally::default(),
+            held: None,
+            fill,
+            asked,
+        })
     }
 
     fn hedge(
@@ -181,6 +208,8 @@ impl<'a> Rules for RegisterRules<'a> {
     ) -> Option<Question> {
         let needs_proposer = late.with_values && tells_time(self.command);
         let owner = reading.spare.take_if(|_| !needs_proposer && is_allowed())?;
+        // The entry would name an owner that has not answered.
+        reading.fill = None;
         Some(Question { owner, ..late })
     }
 
@@ -239,7 +268,27 @@ impl<'a> Rules for RegisterRules<'a> {
         }
         let is_decided =
             |(held, _): &(Held, ProposerHint)| reading.tally.has_decided(reading.group, held.ballot);
-        Step::Done(reading.held.take().filter(is_decided).ok_or(None))
+        let decided = reading.held.take().filter(is_decided);
+        if let (Some((held, _)), Some(fill)) = (&decided, reading.fill.take()) {
+            self.end_fill(*fill, &reading.asked, held);
+        }
+        Step::Done(decided.ok_or(None))
+    }
+}
+
+impl RegisterRules<'_> {
+    fn begin_fill(&self, name: &[u8]) -> Option<Box<Fill>> {
+        self.client
+            .with_cache(|cache| cache.begin_fill(self.snapshot, CacheKey::Register(name)))?
+            .map(Box::new)
+    }
+
+    fn end_fill(&self, fill: Fill, owners: &[ServerIndex], held: &Held) {
+        let cached = match Reply::decode(&held.reply) {
+            Some(Reply::Whole(value)) => Some(Cached::of_register(held.version, value)),
+            Some(_) | None => None,
+        };
+        self.client.with_cache(|cache| cache.end_fill(fill, owners, cached));
     }
 }
 

@@ -1,0 +1,106 @@
+//! The cache's places, by the hashes of their keys and within a budget of bytes.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use dkvs_metrics::{Gauge, Level};
+use dkvs_proto::message::barrier::KeyHash;
+use quick_cache::Weighter;
+use quick_cache::unsync::{Cache, DefaultLifecycle};
+use rustc_hash::FxBuildHasher;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::entry::CacheEntry;
+use super::payoff::Debt;
+
+/// The memory of a place in the table, with the allocator's share of its entry.
+const PLACE_LEN: usize = 192;
+
+/// The same with a usual entry.
+const USUAL_LEN: usize = 768;
+
+pub(super) struct Table {
+    places: Cache<u64, Place, ByLen, FxBuildHasher>,
+    seed: u64,
+    gauge: Gauge,
+}
+
+pub(super) enum Content {
+    Empty,
+    /// A fill has begun at this logical time, and no barrier has named the key since.
+    Placeholder {
+        began: u64,
+    },
+    Entry(Arc<CacheEntry>),
+}
+
+/// It outlives its content, to remember the key's debt.
+struct Place {
+    content: Content,
+    debt: Cell<Debt>,
+}
+
+#[derive(Clone)]
+struct ByLen;
+
+impl Table {
+    pub(super) fn new(len_max: usize, seed: u64) -> Self {
+        let lifecycle = DefaultLifecycle::default();
+        let places = Cache::with(len_max / USUAL_LEN + 1, len_max as u64, ByLen, FxBuildHasher, lifecycle);
+        Self { places, seed, gauge: Gauge::new(len_max) }
+    }
+
+    pub(super) fn get(&self, hash: KeyHash) -> &Content {
+        self.places.get(&self.index(hash)).map_or(&Content::Empty, |place| &place.content)
+    }
+
+    pub(super) fn holds(&self, entry: &Arc<CacheEntry>) -> bool {
+        matches!(self.get(entry.hash), Content::Entry(held) if Arc::ptr_eq(held, entry))
+    }
+
+    /// May evict any place, also this one.
+    pub(super) fn set(&mut self, hash: KeyHash, content: Content) {
+        let index = self.index(hash);
+        let debt = self.places.peek(&index).map(|place| place.debt.clone()).unwrap_or_default();
+        self.places.insert(index, Place { content, debt });
+    }
+
+    pub(super) fn invalidate(&mut self, hash: KeyHash) {
+        if let Some(mut place) = self.places.peek_mut(&self.index(hash)) {
+            place.content = Content::Empty;
+        }
+    }
+
+    /// Adds to the key's debt, and drops its content if that is too high.
+    pub(super) fn penalize(&mut self, hash: KeyHash, reads: u16) {
+        let Some(mut place) = self.places.peek_mut(&self.index(hash)) else { return };
+        place.debt.update(|debt| debt.plus(reads));
+        if !place.debt.get().allows_caching() {
+            place.content = Content::Empty;
+        }
+    }
+
+    /// Counts a read against the key's debt. Returns whether it may be cached.
+    pub(super) fn repay(&self, hash: KeyHash) -> bool {
+        let Some(place) = self.places.peek(&self.index(hash)) else { return true };
+        place.debt.update(Debt::after_read);
+        place.debt.get().allows_caching()
+    }
+
+    pub(super) fn level(&self) -> Level {
+        self.gauge.set(usize::try_from(self.places.weight()).unwrap_or(usize::MAX));
+        self.gauge.level("read_cache_bytes")
+    }
+
+    /// Anyone can compute a key's hash, so it gets a secret seed before it chooses a bucket.
+    fn index(&self, KeyHash(hash): KeyHash) -> u64 {
+        xxh3_64_with_seed(&hash.to_le_bytes(), self.seed)
+    }
+}
+
+impl Weighter<u64, Place> for ByLen {
+    fn weight(&self, _: &u64, place: &Place) -> u64 {
+        let entry_len = if let Content::Entry(entry) = &place.content { entry.memory_len() } else { 0 };
+        (PLACE_LEN + entry_len) as u64
+    }
+}

@@ -1,0 +1,40 @@
+//! The metrics of a front end's read caches. Each of its threads has one.
+
+use std::sync::{Arc, Mutex, Weak};
+
+use dkvs_metrics::{Metric, Value, to_f64};
+
+use super::cache::ReadCache;
+use crate::client::Client;
+use crate::lock;
+
+/// Sums up the caches of some clients. It keeps none of them alive.
+#[derive(Debug, Default)]
+pub struct ReadCacheMetrics(Mutex<Vec<Weak<Mutex<ReadCache>>>>);
+
+impl ReadCacheMetrics {
+    /// Counts this client's cache too.
+    pub fn add(&self, client: &Client) {
+        lock(&self.0).extend(client.core.read_cache().map(Arc::downgrade));
+    }
+
+    /// How many reads the caches have answered.
+    pub fn hits(&self) -> u64 {
+        self.sum(ReadCache::hits)
+    }
+
+    /// The series of this front end.
+    pub fn metrics(&self, front_end: &'static str) -> [Metric; 2] {
+        let hits = Value::Counter(to_f64(self.hits()));
+        let bytes = Value::Gauge(to_f64(self.sum(|cache| cache.level().now)));
+        [
+            Metric::new("read_cache_hits", "Reads that a front end has answered from its cache.", hits),
+            Metric::new("read_cache_bytes", "Memory of a front end's read cache.", bytes),
+        ]
+        .map(|metric| metric.label("door", front_end))
+    }
+
+    fn sum(&self, count: fn(&ReadCache) -> u64) -> u64 {
+        lock(&self.0).iter().filter_map(Weak::upgrade).map(|cache| count(&lock(&cache))).sum()
+    }
+}

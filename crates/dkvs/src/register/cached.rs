@@ -1,0 +1,104 @@
+//! Reads of registers that the [cache](crate::read::cache) may answer.
+//!
+//! An entry holds the register's state, and the front end runs each command on that. So all commands share one entry.
+//! The command runs before its barriers are answered: if it lacks a page, it goes to the owners at once, and the page
+//! is fetched for later reads.
+
+use dkvs_commands::pages::{CachedRun, Miss, run_cached};
+use dkvs_commands::{Command, Reply};
+use dkvs_net::Socket;
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use super::pages::reader::PageReader;
+use super::read::FETCH_STATE;
+use super::{Changed, RegisterCore};
+use crate::client::Client;
+use crate::client_core::ClientCore;
+use crate::error::Error;
+use crate::read::cache::entry::{CacheKey, Hit, RegisterState};
+
+impl<S: Socket> Client<S> {
+    /// For a front end: looks a register up in the cache.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn find_register(&self, db: u8, key: &[u8]) -> Option<Hit> {
+        self.core.find_register(db, key)
+    }
+
+    /// For a front end: the reply to a command that reads, and needs no time. `None` if the owners have to run it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn run_on_hit(&self, hit: &Hit, command: &Command) -> Option<Reply> {
+        match self.core.run_on(hit.register_state()?, command) {
+            CachedRun::Done(reply) => Some(reply),
+            CachedRun::Lacks(_) | CachedRun::TooMuchWork => None,
+        }
+    }
+}
+
+impl ClientCore {
+    fn find_register(&self, db: u8, key: &[u8]) -> Option<Hit> {
+        let mut name = SmallVec::<[u8; 64]>::from_slice(&[db]);
+        name.extend_from_slice(key);
+        self.with_cache(|cache| cache.find(CacheKey::Register(&name)))?
+    }
+
+    fn run_on(&self, state: &RegisterState, command: &Command) -> CachedRun {
+        let pages = self.registers().page_memory.get().map(|memory| &memory.cache);
+        run_cached(command, state.value.as_ref(), pages)
+    }
+}
+
+impl RegisterCore {
+    /// Runs a command that changes nothing: on the cache, on a state that fills it, or else at the owners.
+    pub(super) async fn read_with_cache(&self, command: &Command) -> Result<Changed<Reply>, Error> {
+        let began = Instant::now();
+        if !command.needs_time() {
+            let key = CacheKey::Register(&self.name);
+            if let Some(hit) = self.client.with_cache(|cache| cache.find(key)).flatten()
+                && let Some(ran) = hit.register_state().and_then(|state| self.run_here(state, command))
+                && self.client.passes(&hit, began + self.timeout).await
+            {
+                return Ok(ran);
+            }
+            if self.client.with_cache(|cache| cache.count_miss(key)) == Some(true) {
+                let decided = self.read_since(began, FETCH_STATE.clone()).await?;
+                if let Reply::Whole(value) = decided.reply()?
+                    && let Some(ran) =
+                        self.run_here(&RegisterState { version: decided.version, value }, command)
+                {
+                    return Ok(ran);
+                }
+                self.penalize();
+            }
+        }
+        let decided = self.read_since(began, self.client.encode_command(command)).await?;
+        Ok(Changed { version: decided.version, result: decided.reply()? })
+    }
+
+    fn run_here(&self, state: &RegisterState, command: &Command) -> Option<Changed<Reply>> {
+        match self.client.run_on(state, command) {
+            CachedRun::Done(result) => return Some(Changed { version: state.version, result }),
+            CachedRun::Lacks(miss) => self.fetch_for_later(state, miss),
+            CachedRun::TooMuchWork => self.penalize(),
+        }
+        None
+    }
+
+    fn fetch_for_later(&self, state: &RegisterState, miss: Miss) {
+        let Some(memory) = self.client.registers().page_memory.get() else { return };
+        let Some(permit) = memory.background_fetches.try_take(1) else { return };
+        let mut reader = PageReader::new(self.clone(), state.value.as_ref());
+        self.client.spawn(async move {
+            let _permit = permit;
+            if let Err(error) = reader.fetch(miss).await {
+                tracing::debug!(%error, "pages for the read cache cannot be fetched");
+            }
+        });
+    }
+
+    fn penalize(&self) {
+        self.client.with_cache(|cache| cache.penalize(CacheKey::Register(&self.name)));
+    }
+}
