@@ -90,7 +90,7 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 pub use connections::CONNECTIONS_MAX;
-use dkvs::{Client, Operation, RingId, ServerName};
+use dkvs::{Client, Operation, ReadCacheConfig, ReadCacheMetrics, RingId, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::{Budget, Requests, Source};
 use dkvs_net::threads::Threads;
@@ -146,6 +146,7 @@ struct FrontEnd {
     /// Cancelled when a stop waits no longer for requests.
     cutoff: CancellationToken,
     requests: Arc<Requests>,
+    read_caches: Arc<ReadCacheMetrics>,
     page_policy: String,
     /// Caches the response to `/v2/ring`, which takes milliseconds to build.
     ring: Arc<Mutex<Option<(RingId, String)>>>,
@@ -199,7 +200,13 @@ fn start(
 ) -> BoxFuture<'static, ()> {
     let Config { client, servers, front_ends, hosts, value_len_max, credentials, tls, connections_max } =
         config;
+    let read_caches = Arc::<ReadCacheMetrics>::default();
+    for client in threads.iter().map(|(_, client)| client).chain([&client]) {
+        client.enable_read_cache(ReadCacheConfig::default());
+        read_caches.add(client);
+    }
     let front_end = Arc::new(FrontEnd {
+        read_caches,
         servers,
         front_ends,
         hosts,

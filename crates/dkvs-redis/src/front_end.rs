@@ -1,14 +1,14 @@
 //! The state that all connections share.
 //!
-//! Each thread has a client of its own, and batches its own reads. All else is common. So the writes of a key wait in
-//! one queue, whichever threads they come from.
+//! Each thread has a client of its own, and batches and caches its own reads. All else is common. So the writes of a
+//! key wait in one queue, whichever threads they come from.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dkvs::Client;
 use dkvs::register::DATABASES;
+use dkvs::{Client, ReadCacheConfig};
 use dkvs_commands::glob;
 use dkvs_lua::ScriptCache;
 use dkvs_metrics::Budget;
@@ -69,8 +69,7 @@ pub(crate) struct FrontEnd {
 impl FrontEnd {
     pub(crate) fn new(cluster: Client, config: Config) -> Self {
         let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
-        let cluster = cluster.with_collections();
-        cluster.wait_for_progress(OPERATION_MAX);
+        let cluster = prepared(&cluster, &config);
         let timeout = cluster.timeout();
         let backpressure = Arc::new(Backpressure::new(cluster.clone(), timeout, budget.clone()));
         let workers = Arc::<Workers>::default();
@@ -113,8 +112,7 @@ impl FrontEnd {
 
     /// The same front end, for the thread whose client is `cluster`.
     pub(crate) fn with_client(&self, cluster: Client) -> Self {
-        let cluster = cluster.with_collections();
-        cluster.wait_for_progress(OPERATION_MAX);
+        let cluster = prepared(&cluster, &self.config);
         let backpressure = self.backpressure.with_cluster(cluster.clone());
         let reads = Reads::new(backpressure.clone(), self.budget.clone());
         Self {
@@ -204,4 +202,12 @@ impl FrontEnd {
     pub(crate) fn commands_per_s(&self) -> u64 {
         self.commands_per_s.load(Ordering::Relaxed)
     }
+}
+
+/// A thread's client, as the front end needs it.
+fn prepared(cluster: &Client, config: &Config) -> Client {
+    cluster.wait_for_progress(OPERATION_MAX);
+    cluster.enable_read_cache(ReadCacheConfig::default());
+    config.metrics.read_caches.add(cluster);
+    cluster.with_collections()
 }

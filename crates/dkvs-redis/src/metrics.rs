@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use dkvs::Operation;
+use dkvs::{Operation, ReadCacheMetrics};
 use dkvs_metrics::{Budget, Metric, Outcome, Permit, Requests, Source, Value, to_f64};
 use dkvs_proto::message::refused::RefusalReason;
 
@@ -23,6 +23,7 @@ pub struct Metrics {
     pub(crate) blocked: Budget,
     /// Set when the front end starts.
     pub(crate) reply_bytes: OnceLock<Budget>,
+    pub(crate) read_caches: ReadCacheMetrics,
     evicted: AtomicU64,
     is_draining: AtomicBool,
     /// How often each command was refused. The names are those of Redis, so their number is bounded.
@@ -38,6 +39,7 @@ impl Default for Metrics {
             connections: Budget::new(usize::MAX),
             blocked: Budget::new(usize::MAX),
             reply_bytes: OnceLock::new(),
+            read_caches: ReadCacheMetrics::default(),
             evicted: AtomicU64::new(0),
             is_draining: AtomicBool::new(false),
             refused: Mutex::default(),
@@ -99,6 +101,7 @@ impl Source for Metrics {
         let connections = Metric::new("connections", "Open connections of clients.", connections);
         let mut metrics = self.requests.metrics();
         metrics.push(connections.label("door", FRONT_END));
+        metrics.extend(self.read_caches.metrics(FRONT_END));
         let blocked = Value::Gauge(to_f64(self.blocked.level("blocked").now));
         metrics.push(
             Metric::new("waiters", "Clients that wait for a key to change.", blocked)

@@ -29,6 +29,7 @@ mod listings;
 mod long_jobs;
 mod merging;
 mod neighbors;
+mod read_cache;
 mod read_repair;
 mod reaping;
 mod redis_stage;

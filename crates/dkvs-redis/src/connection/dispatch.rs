@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::io::WRITE_LEN;
 use super::pacing::pace_commands;
-use super::under_way::{Held, Stage, UnderWay};
+use super::under_way::{CachedRead, Held, Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::lookup::checked;
 use crate::commands::merging;
@@ -212,6 +212,13 @@ impl Connection {
         };
         let mut footprint = Footprint::new(spec, access, &arguments);
         let held = Held { handler, keyspace, arguments };
+        while !self.has_free_slot() {
+            self.retire().await?;
+        }
+        if let Some((hit, done)) = self.try_cache(spec, &footprint, &held) {
+            self.push(spec, footprint, Stage::Cached(Box::new(CachedRead { hit, done, held })), begun);
+            return Ok(());
+        }
         if held.may_join(spec) {
             // A transaction pays if more changes of the key follow. A held command decides that later, when it is
             // known. One that cannot be held guesses from the input that is not parsed yet.

@@ -15,6 +15,7 @@ use crate::commands::spec::{Access, Spec};
 const KEYS_MAX: usize = 16;
 
 /// The keys that a command touches, and how.
+#[derive(Clone)]
 pub(crate) struct Footprint {
     access: Access,
     /// Hashes of the keys. A collision only makes a command wait for another of its connection, so they need no key.
@@ -48,6 +49,10 @@ impl Footprint {
     /// Only for a command on registers.
     pub(crate) fn has_joined(&self) -> bool {
         self.access == Access::Replace
+    }
+
+    pub(crate) fn has_one_key(&self) -> bool {
+        self.keys.len() == 1
     }
 
     pub(crate) fn has_keys_of(&self, other: &Self) -> bool {

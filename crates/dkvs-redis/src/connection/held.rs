@@ -19,6 +19,7 @@ impl Connection {
 
     /// Starts the held commands that are free once the present wave has ended.
     pub(super) async fn next_wave(&mut self) {
+        self.confirm_hits().await;
         self.end_wave().await;
         let commands = self.under_way.make_contiguous();
         let caller = &self.session.caller;

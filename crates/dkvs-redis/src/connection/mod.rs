@@ -14,6 +14,8 @@ mod pipeline;
 
 mod held;
 
+mod cached;
+
 mod under_way;
 
 mod subscribe;

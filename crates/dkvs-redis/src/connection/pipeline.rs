@@ -30,7 +30,10 @@ impl Connection {
     }
 
     /// Waits for the oldest command.
-    async fn retire(&mut self) -> Result<(), End> {
+    pub(super) async fn retire(&mut self) -> Result<(), End> {
+        if self.under_way.front().is_some_and(|first| first.hit().is_some()) {
+            self.confirm_hits().await;
+        }
         if self.under_way.front().is_some_and(|first| matches!(first.stage, Stage::Held(_))) {
             Box::pin(self.next_wave()).await;
         }
@@ -46,9 +49,8 @@ impl Connection {
     /// Retires commands until the pipeline has a free slot and nothing in it conflicts with `footprint`. A command that
     /// `can_wait` needs only the slot. Returns whether it must be held.
     pub(super) async fn make_way(&mut self, footprint: &mut Footprint, can_wait: bool) -> Result<bool, End> {
-        let most = (VALUES_LEN / self.value_len.max(1)).clamp(1, COMMANDS_MAX);
         loop {
-            if self.under_way.len() < most {
+            if self.has_free_slot() {
                 footprint.begin_in(self.session.front_end().reads.generation());
                 let Some(other) = self.under_way.iter().find(|other| other.excludes(footprint)) else {
                     return Ok(false);
@@ -59,6 +61,10 @@ impl Connection {
             }
             self.retire().await?;
         }
+    }
+
+    pub(super) fn has_free_slot(&self) -> bool {
+        self.under_way.len() < (VALUES_LEN / self.value_len.max(1)).clamp(1, COMMANDS_MAX)
     }
 
     /// Waits for all commands in flight, and flushes their replies.
@@ -74,7 +80,7 @@ impl Connection {
             Stage::Running(running) if spec.name == "wait" => self.unless_gone(running).await?,
             Stage::Running(running) => running.await,
             Stage::Done(done) => done.0,
-            Stage::Held(_) => unreachable!("nothing holds up the oldest command"),
+            Stage::Held(_) | Stage::Cached(_) => unreachable!("nothing holds up the oldest command"),
         };
         if let Some(operation) = spec.operation() {
             self.session.front_end().config.metrics.answered(operation, outcome(&answer), begun.elapsed());

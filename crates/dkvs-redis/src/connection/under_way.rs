@@ -3,6 +3,7 @@
 use std::future::ready;
 
 use bytes::Bytes;
+use dkvs::Hit;
 use dkvs_metrics::Permit;
 use dkvs_resp::Version;
 use tokio::time::Instant;
@@ -28,15 +29,28 @@ pub(super) struct UnderWay {
 pub(super) enum Stage {
     Held(Box<Held>),
     Running(Running),
+    Cached(Box<CachedRead>),
     /// It has ended before an earlier command.
     Done(Box<(Answer, Option<Permit>)>),
 }
 
+/// A read that has hit the cache, and waits for its barriers.
+pub(super) struct CachedRead {
+    pub(super) hit: Hit,
+    /// Its next stage if they confirm the hit, and that if they do not.
+    pub(super) done: (Answer, Option<Permit>),
+    pub(super) held: Held,
+}
+
 impl UnderWay {
+    pub(super) fn hit(&self) -> Option<&Hit> {
+        if let Stage::Cached(read) = &self.stage { Some(&read.hit) } else { None }
+    }
+
     /// Whether a later command has to wait for this one.
     pub(super) fn excludes(&self, later: &Footprint) -> bool {
         match self.stage {
-            Stage::Held(_) => later.is_barrier() || self.footprint.shares_key(later),
+            Stage::Held(_) | Stage::Cached(_) => later.is_barrier() || self.footprint.shares_key(later),
             Stage::Running(_) => self.footprint.excludes(later),
             Stage::Done(_) => later.is_barrier(),
         }

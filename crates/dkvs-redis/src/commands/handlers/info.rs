@@ -91,13 +91,15 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
             "Stats",
             format!(
                 "total_connections_received:{} total_commands_processed:{} instantaneous_ops_per_sec:{} \
-                 evicted_keys:{evicted} pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{}",
+                 evicted_keys:{evicted} pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{} \
+                 dkvs_read_cache_hits:{}",
                 front_end.clients.accepted(),
                 front_end.commands(),
                 front_end.commands_per_s(),
                 topics(TopicKind::Channel),
                 topics(TopicKind::Pattern),
-                topics(TopicKind::Shard)
+                topics(TopicKind::Shard),
+                front_end.config.metrics.read_caches.hits()
             ),
         ),
         ("Replication", "role:master connected_slaves:0 master_repl_offset:0".into()),

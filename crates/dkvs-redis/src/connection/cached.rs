@@ -1,0 +1,109 @@
+//! Reads that hit the front end's cache.
+//!
+//! Such a read has no task, future or channel. Its reply is made at once, and the connection waits only once for the
+//! barriers of its whole pipeline. A read that they do not confirm becomes a [held](super::held) command.
+//!
+//! This is only a short cut for commands on one key. All other reads reach the same cache through the client library.
+
+use std::future::poll_fn;
+
+use bytes::Bytes;
+use dkvs::Hit;
+use dkvs_commands::{Class, Command, Reply as StepReply, Slot};
+
+use super::Connection;
+use super::footprint::Footprint;
+use super::under_way::{Held, Stage, UnderWay};
+use crate::commands::plan::Plan;
+use crate::commands::spec::{Answer, Spec};
+use crate::keyspace::atomic::Charged;
+use crate::keyspace::databases::Keyspace;
+use crate::reply_budget::charge;
+use crate::requests::QuorumChoice;
+
+impl Connection {
+    /// Answers a command from the cache, subject to its barriers.
+    pub(super) fn try_cache(
+        &self,
+        spec: &Spec,
+        footprint: &Footprint,
+        held: &Held,
+    ) -> Option<(Hit, Charged<Answer>)> {
+        if !spec.is_read() || !footprint.has_one_key() || !self.may_hold() {
+            return None;
+        }
+        let (hit, answer) = self.look_up(spec, held)?;
+        // An earlier command on the key may write or read a newer value. Earlier hits are confirmed with this one.
+        let conflicts = |earlier: &UnderWay| match earlier.stage {
+            Stage::Held(_) | Stage::Running(_) => {
+                earlier.footprint.is_barrier() || earlier.footprint.shares_key(footprint)
+            }
+            Stage::Cached(_) | Stage::Done(_) => false,
+        };
+        if self.under_way.iter().any(conflicts) {
+            return None;
+        }
+        let len = answer.as_ref().map_or(0, dkvs_resp::Reply::payload_len);
+        let charge = charge(&self.session.front_end().budget, len);
+        Some((hit, (answer, charge)))
+    }
+
+    /// Waits for the barriers of all hits in the pipeline. Each is done or held afterwards.
+    pub(super) async fn confirm_hits(&mut self) {
+        let cluster = &self.session.caller.front_end.cluster;
+        let commands = &mut self.under_way;
+        poll_fn(|cx| cluster.poll_barriers(commands.iter_mut().filter_map(|command| command.hit()), cx))
+            .await;
+        let mut stale: Vec<Footprint> = Vec::new();
+        for _ in 0..commands.len() {
+            let Some(mut command) = commands.pop_front() else { break };
+            if let Stage::Cached(read) = command.stage {
+                // A later read of the key must not see an older value than one that is repeated.
+                let follows_stale = stale.iter().any(|earlier| earlier.shares_key(&command.footprint));
+                command.stage = if !follows_stale && cluster.confirm(&read.hit) {
+                    Stage::Done(Box::new(read.done))
+                } else {
+                    stale.push(command.footprint.clone());
+                    Stage::Held(Box::new(read.held))
+                };
+            }
+            commands.push_back(command);
+        }
+    }
+
+    fn look_up(&self, spec: &Spec, Held { keyspace, arguments, .. }: &Held) -> Option<(Hit, Answer)> {
+        let cluster = &self.session.front_end().cluster;
+        let key = arguments.get(spec.keys.first)?;
+        match keyspace.as_ref().ok()? {
+            Keyspace::Quorum if spec.needs_register() => None,
+            Keyspace::Quorum => {
+                let QuorumChoice { n, r, scope, .. } = self.session.caller.quorum_choice;
+                let (hit, value) = cluster.find_last_write(key, n, r, scope)?;
+                let answer = answer(spec, arguments, |command| Some(command.run(&mut Slot::new(value, 0))))?;
+                Some((hit, answer))
+            }
+            Keyspace::Atomic(db) => {
+                let hit = cluster.find_register(*db, key)?;
+                let answer = answer(spec, arguments, |command| cluster.run_on_hit(&hit, command))?;
+                Some((hit, answer))
+            }
+        }
+    }
+}
+
+/// Has `run` take the only step of a command's plan. `None` if the cache cannot serve the command.
+fn answer(
+    spec: &Spec,
+    arguments: &[Bytes],
+    run: impl FnOnce(&Command) -> Option<StepReply>,
+) -> Option<Answer> {
+    let Plan { steps, finish } = spec.planner()?(arguments).ok()?;
+    let [step] = &steps[..] else { return None };
+    if step.key != arguments[spec.keys.first]
+        || step.command.class() != Class::Read
+        || step.command.needs_time()
+    {
+        return None;
+    }
+    Some(finish(&[run(&step.command)?]))
+}
