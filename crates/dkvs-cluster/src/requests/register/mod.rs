@@ -62,6 +62,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::VoteCount;
 use dkvs_replica::membership::Views;
+use futures::FutureExt;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -195,6 +196,8 @@ impl Registers {
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + 'static) {
+        // Tokio and the wrappers move a future about ten times, and that of a proposer has kilobytes.
+        let work = work.boxed_local();
         self.tasks.spawn_local(self.stopping.clone().run_until_cancelled_owned(work));
     }
 }
