@@ -36,6 +36,7 @@ mod redis_stage;
 mod register_clocks;
 mod register_disks;
 mod register_stage;
+mod register_votes;
 mod registers;
 mod renames;
 mod requests;

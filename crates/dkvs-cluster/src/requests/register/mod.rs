@@ -6,6 +6,7 @@
 //! ```
 //! - [`queue`] admits commands, and lines them up by key. Those that wait together share a proposal.
 //! - [`proposer`] drives the two phases, [`apply`] runs the commands, and [`votes`] sends the phases in batches.
+//!   The answers to a phase collect in its [`ballot_box`].
 //! - [`backpressure`] paces long states, and [`overtime`] lets commands wait for slow owners.
 //! - [`acceptor`] answers proposers and direct reads.
 //! - [`repropose`] has a state accepted again. That is the only repair: [`crate::background::anti_entropy`] and
@@ -27,6 +28,8 @@ mod overtime;
 mod apply;
 
 mod votes;
+
+mod ballot_box;
 
 mod acceptor;
 
@@ -73,7 +76,7 @@ pub(crate) use self::pages::largest::Largest;
 pub(crate) use self::queue::decode;
 use self::queue::{Queue, QueuedCommand, Request};
 use self::rollback::DiskCheck;
-use self::votes::VoteOutbox;
+use self::votes::{UnsentQuestions, VoteOutbox};
 use crate::config::ServerConfig;
 use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::owners::Owners;
@@ -100,6 +103,7 @@ pub(crate) struct Registers {
     crossing: RefCell<BTreeMap<Bytes, Vec<QueuedCommand>>>,
     /// Indexed by `ServerIndex`.
     outboxes: Vec<VoteOutbox>,
+    unsent: UnsentQuestions,
     disk_check: DiskCheck,
     catch_ups: CatchUps,
     start: Instant,
@@ -130,6 +134,7 @@ impl Registers {
             queues: RefCell::default(),
             batches: RefCell::default(),
             crossing: RefCell::default(),
+            unsent: UnsentQuestions::default(),
             start: Instant::now(),
         }
     }

@@ -11,20 +11,19 @@ use dkvs_core::membership::features::THIRD_PROTOCOL;
 use dkvs_core::register::proposer::{Base, Promise, Proposer, ProposerStep};
 use dkvs_core::register::state::State;
 use dkvs_core::register::{Ballot, Round};
-use dkvs_core::ring::groups::Group;
+use dkvs_core::ring::groups::{Group, GroupId};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Outcome, Phase, Settled, Vote, Voted};
 use dkvs_proto::page::PageId;
 use dkvs_proto::register::Accepted;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::Registers;
 use super::apply::AppliedBatch;
 use super::backpressure::{SHORT_LEN, proposal_len};
+use super::ballot_box::BallotBox;
 use super::queue::{Job, QueuedCommand};
 use super::votes::accept_phase;
 
@@ -132,7 +131,7 @@ impl Registers {
         let mut proposer = Proposer::new(group, round, promise, is_cut_off);
 
         let mut timer = pin!(sleep_until(deadline));
-        let mut votes = FuturesUnordered::new();
+        let mut votes = None;
         let mut refusals = Vec::new();
         let mut run = AppliedBatch::default();
         let mut settled = None;
@@ -144,7 +143,7 @@ impl Registers {
                         timer.as_mut().reset(deadline.min(Instant::now() + CUT_OFF_MAX));
                     }
                     let vote = Vote { name: name.clone(), phase: Phase::Prepare { round, known } };
-                    votes = self.ask_owners(group, &vote, own_vote.take(), deadline);
+                    votes = Some(self.ask_owners(group, vote, own_vote.take(), deadline));
                 }
                 ProposerStep::Apply(base) => {
                     run = self.apply(name, base, commands).await?;
@@ -163,12 +162,12 @@ impl Registers {
                     let purpose =
                         if peers.ring.features().speaks(THIRD_PROTOCOL) { run.purpose } else { None };
                     let phase = accept_phase(purpose, proposal.bytes().clone(), run.delta.take());
-                    votes =
-                        self.ask_owners(group, &Vote { name: name.clone(), phase }, Some(own_vote), deadline);
+                    let vote = Vote { name: name.clone(), phase };
+                    votes = Some(self.ask_owners(group, vote, Some(own_vote), deadline));
                 }
                 ProposerStep::Wait => tokio::select! {
                     biased;
-                    Some((owner, voted)) = votes.next() => {
+                    (owner, voted) = votes.as_ref().expect("a proposer waits only in a phase").next() => {
                         if let Voted::Refused(refusal) = &voted {
                             self.check().map_err(Failure::Refused)?;
                             refusals.push((owner, refusal.clone()));
@@ -184,6 +183,7 @@ impl Registers {
                 ProposerStep::Answer => {
                     let (hold, reproposals) = self.answer(name, std::mem::take(commands), run);
                     if let Some(settled) = settled
+                        && let Some(votes) = votes
                         && !reproposals.is_empty()
                     {
                         self.answer_reproposals(name, proposer.tally(), votes, settled, reproposals);
@@ -306,14 +306,14 @@ impl Registers {
 
     fn own_failure(&self, group: &Group, voted: Voted) -> Failure {
         if let Voted::TooLate(later) = voted {
-            self.outbid(group, later);
+            self.outbid(group.id, later);
         }
         if let Voted::Refused(refusal) = voted { Failure::Refused(refusal) } else { Failure::Outbid }
     }
 
     /// An acceptor has promised this round.
-    pub(super) fn outbid(&self, group: &Group, later: Round) {
-        if self.rounds.borrow_mut().refused(group.id, later, self.start.elapsed(), self.views.random()) {
+    pub(super) fn outbid(&self, group: GroupId, later: Round) {
+        if self.rounds.borrow_mut().refused(group, later, self.start.elapsed(), self.views.random()) {
             self.metrics.count_refused_round();
         }
     }
@@ -322,29 +322,33 @@ impl Registers {
     fn ask_owners(
         self: &Rc<Self>,
         group: &Group,
-        vote: &Vote,
+        vote: Vote,
         mut own: Option<OwnVote>,
         deadline: Instant,
-    ) -> FuturesUnordered<impl Future<Output = (ServerIndex, Voted)> + use<>> {
-        let ask = |&owner: &ServerIndex| {
-            let own = own.take_if(|_| owner == self.owners.peers.me);
-            let registers = self.clone();
-            let vote = vote.clone();
-            async move {
-                let voted = match own {
-                    Some(own) => registers.once_synced(own).await,
-                    None if owner == registers.owners.peers.me => Voted::Refused(Refusal::Damaged),
-                    None => registers.ask(owner, vote, deadline).await,
-                };
-                (owner, voted)
+    ) -> Rc<BallotBox> {
+        let votes = BallotBox::new(group, vote, deadline);
+        for &owner in &group.owners {
+            if owner != self.owners.peers.me {
+                self.ask(owner, &votes);
+            } else if let Some(own) = own.take() {
+                self.cast_once_synced(own, &votes);
+            } else {
+                votes.cast(owner, Voted::Refused(Refusal::Damaged));
             }
-        };
-        group.owners.iter().map(ask).collect()
+        }
+        votes
     }
 
-    async fn once_synced(&self, OwnVote { voted, commit }: OwnVote) -> Voted {
-        let done = self.owners.replica.done(commit).await;
-        done.map_or_else(|error| Voted::Refused(Refusal::Storage(error.to_string())), |()| voted)
+    fn cast_once_synced(&self, OwnVote { voted, commit }: OwnVote, votes: &Rc<BallotBox>) {
+        let me = self.owners.peers.me;
+        let votes = Rc::downgrade(votes);
+        self.owners.replica.after(commit, move |done| {
+            let Some(votes) = votes.upgrade() else { return };
+            match done {
+                Ok(()) => votes.cast(me, voted),
+                Err(error) => votes.cast(me, Voted::Refused(Refusal::Storage(error.to_string()))),
+            }
+        });
     }
 
     // ----------------------------------------------------------------------------------------------- answers

@@ -15,10 +15,10 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose, Settled, Voted};
 use dkvs_proto::message::{Answer, Request};
 use futures::future::join_all;
-use futures::{Stream, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use super::ballot_box::BallotBox;
 use super::queue::QueuedCommand;
 use super::{CALL_MAX, Registers};
 use crate::shared::peers::Transfer;
@@ -117,7 +117,7 @@ impl Registers {
         self: &Rc<Self>,
         name: &Bytes,
         tally: &Tally,
-        mut votes: impl Stream<Item = (ServerIndex, Voted)> + Unpin + 'static,
+        votes: Rc<BallotBox>,
         mut settled: Settled,
         mut commands: Vec<QueuedCommand>,
     ) {
@@ -134,7 +134,7 @@ impl Registers {
         let name = name.clone();
         self.spawn(async move {
             while !awaited.is_empty()
-                && let Ok(Some((owner, voted))) = timeout_at(deadline, votes.next()).await
+                && let Ok((owner, voted)) = timeout_at(deadline, votes.next()).await
             {
                 awaited.retain(|other| *other != owner);
                 if voted == Voted::Accepted {

@@ -1,13 +1,14 @@
-//! Sends the proposer's questions to the other acceptors. Those of one tick share messages.
+//! Sends the proposer's questions to the other acceptors. Those of one tick share messages, and a task.
 //!
 //! A message stays under way after its quorum is reached. So a slow acceptor gets the state too, and its refusal ends
 //! the round, which would otherwise go on without it.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::ring::groups::GroupId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Capacity, Extension, Packed, Packer, others_first};
 use dkvs_proto::message::Refusal;
@@ -18,9 +19,9 @@ use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::page::total_len;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use super::ballot_box::BallotBox;
 use super::{CALL_MAX, Registers};
 use crate::shared::deadline::CallDeadline;
 
@@ -41,99 +42,119 @@ pub(super) const BYTES_MAX: usize = 64 << 20;
 const MESSAGES_MAX: usize = 256;
 const MESSAGES_WHILE_DOWN_MAX: usize = 2;
 
-/// The pause before a question is asked again.
+/// The pause between two batches of questions that are asked again.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// The questions for one other acceptor.
+/// The questions for all acceptors that have not left.
+#[derive(Default)]
+pub(super) struct UnsentQuestions {
+    /// The messages of this tick.
+    open: RefCell<Packer<Lane, (Vote, Question)>>,
+    /// Those that are asked again after [`RETRY`].
+    failed: RefCell<Vec<Question>>,
+}
+
+/// What is under way to one other acceptor.
 #[derive(Default)]
 pub(super) struct VoteOutbox {
-    /// The messages of this tick. Promises seldom wait for a sync, so the key keeps them apart from proposals.
-    open: RefCell<Packer<bool, Question>>,
     messages: Cell<usize>,
     bytes: Cell<usize>,
     /// Whether it has failed a client or this server since its last vote. No client is redirected to it then.
     pub(super) is_suspected: Cell<bool>,
 }
 
+/// What the questions of a message have in common.
+#[derive(PartialEq)]
+struct Lane {
+    to: ServerIndex,
+    /// Promises seldom wait for a sync, so they travel apart from proposals.
+    is_accept: bool,
+}
+
+/// Asks one acceptor for its vote in one phase.
 struct Question {
-    vote: Vote,
+    to: ServerIndex,
+    group: GroupId,
     /// Its attempt waits until then.
     deadline: Instant,
-    answer: oneshot::Sender<Voted>,
+    /// Gone once the phase has ended.
+    ballot_box: Weak<BallotBox>,
+    /// Whether the acceptor has answered `Behind`. It keeps the pages or pulls them, so they are not sent again.
+    is_behind: bool,
+}
+
+/// A message that is about to leave.
+struct VoteMessage {
+    to: ServerIndex,
+    votes: Vec<Vote>,
+    /// One for each vote.
+    questions: Vec<Question>,
+    len: usize,
 }
 
 impl Registers {
-    /// Asks an acceptor, and again after a failure that may pass. Only the caller's timeout ends that.
-    pub(super) async fn ask(self: &Rc<Self>, to: ServerIndex, mut vote: Vote, deadline: Instant) -> Voted {
-        loop {
-            if let Some(answer) = self.post(to, vote.clone(), deadline)
-                && let Ok(voted) = answer.await
-            {
-                if voted != Voted::Behind {
-                    return voted;
-                }
-                // The acceptor keeps the pages, or pulls them.
-                if let Phase::AcceptPages(purpose, state, _) = vote.phase {
-                    vote.phase = accept_phase(purpose, state, None);
-                }
-            }
-            if let Err(refusal) = self.check() {
-                return Voted::Refused(refusal);
-            }
-            sleep(RETRY).await;
-        }
+    /// Asks an acceptor, and again after a failure that may pass, until its vote is in the box or that is dropped.
+    pub(super) fn ask(self: &Rc<Self>, to: ServerIndex, ballot_box: &Rc<BallotBox>) {
+        let BallotBox { group, deadline, .. } = **ballot_box;
+        self.post(Question { to, group, deadline, ballot_box: Rc::downgrade(ballot_box), is_behind: false });
     }
 
-    /// Adds a question to this tick's messages. `None` if too much is under way.
-    fn post(
-        self: &Rc<Self>,
-        to: ServerIndex,
-        vote: Vote,
-        deadline: Instant,
-    ) -> Option<oneshot::Receiver<Voted>> {
+    /// Adds a question to this tick's messages. It has to wait if too much is under way.
+    fn post(self: &Rc<Self>, question: Question) {
+        let Some(vote) = question.to_vote() else { return };
+        let to = question.to;
         let outbox = &self.outboxes[to.as_usize()];
-        let (is_accept, len) = match &vote.phase {
-            Phase::Prepare { .. } => (false, vote.name.len() + PREPARE_LEN),
-            Phase::Accept(state) | Phase::AcceptFor(_, state) => {
-                (true, vote.name.len() + state.len() + ACCEPT_LEN)
-            }
-            Phase::AcceptPages(_, state, delta) => {
-                let pages_len = total_len(&delta.pages) + PAGE_LEN * delta.pages.len();
-                (true, vote.name.len() + state.len() + ACCEPT_LEN + DELTA_LEN + pages_len)
-            }
-        };
+        let len = encoded_len(&vote);
         let messages_max = if self.owners.peers.is_up(to) { MESSAGES_MAX } else { MESSAGES_WHILE_DOWN_MAX };
         if outbox.messages.get() >= messages_max || outbox.bytes.get() + len > BYTES_MAX {
-            return None;
+            return self.ask_again(question);
         }
         outbox.bytes.set(outbox.bytes.get() + len);
         self.metrics.vote_bytes.set(outbox.bytes.get());
-        let mut open = outbox.open.borrow_mut();
+        let mut open = self.unsent.open.borrow_mut();
         if open.is_empty() {
-            self.spawn(self.clone().flush(to));
+            self.spawn(self.clone().flush());
         }
         let datagram = self.owners.peers.endpoint.batch_capacity();
         let capacity = Capacity { items: VOTES_MAX, long_bytes: LONG_LEN_MAX, ..datagram };
-        let (answer, answered) = oneshot::channel();
-        open.add(is_accept, Question { vote, deadline, answer }, len, capacity);
-        Some(answered)
+        let is_accept = !matches!(vote.phase, Phase::Prepare { .. });
+        open.add(Lane { to, is_accept }, (vote, question), len, capacity);
     }
 
-    async fn flush(self: Rc<Self>, to: ServerIndex) {
+    fn ask_again(self: &Rc<Self>, question: Question) {
+        let Some(ballot_box) = question.ballot_box.upgrade() else { return };
+        if let Err(refusal) = self.check() {
+            return ballot_box.cast(question.to, Voted::Refused(refusal));
+        }
+        let mut failed = self.unsent.failed.borrow_mut();
+        if failed.is_empty() {
+            self.spawn(self.clone().post_failed());
+        }
+        failed.push(question);
+    }
+
+    async fn post_failed(self: Rc<Self>) {
+        sleep(RETRY).await;
+        for question in self.unsent.failed.take() {
+            self.post(question);
+        }
+    }
+
+    async fn flush(self: Rc<Self>) {
         others_first().await;
-        let outbox = &self.outboxes[to.as_usize()];
-        let messages = outbox.open.take().into_iter();
-        outbox.messages.set(outbox.messages.get() + messages.len());
-        messages.map(|message| self.send(to, message)).collect::<FuturesUnordered<_>>().count().await;
+        let mut calls = FuturesUnordered::new();
+        for Packed { key: Lane { to, .. }, items, bytes: len, .. } in self.unsent.open.take() {
+            self.outboxes[to.as_usize()].messages.update(|messages| messages + 1);
+            let (votes, questions) = items.into_iter().unzip();
+            // Boxed, because the set moves its futures several times.
+            calls.push(Box::pin(self.send(VoteMessage { to, votes, questions, len })));
+        }
+        while calls.next().await.is_some() {}
     }
 
-    /// A question that gets no answer here is asked again.
-    async fn send(&self, to: ServerIndex, Packed { items, bytes: len, .. }: Packed<bool, Question>) {
+    async fn send(self: &Rc<Self>, VoteMessage { to, votes, questions, len }: VoteMessage) {
         let outbox = &self.outboxes[to.as_usize()];
-        let awaited_until = items.iter().map(|question| question.deadline).max();
-        let (votes, waiting): (Vec<_>, Vec<_>) =
-            items.into_iter().map(|question| (question.vote, question.answer)).unzip();
-        let names: Vec<Bytes> = votes.iter().map(|vote| vote.name.clone()).collect();
+        let awaited_until = questions.iter().map(|question| question.deadline).max();
         let ask = Ask::Register(RegisterAsk::Votes { count: self.told_to(to, self.vote_count()), votes });
         let asked_at = Instant::now();
         // A slow acceptor must neither count as down, nor get the states again.
@@ -149,31 +170,71 @@ impl Registers {
         outbox.bytes.set(outbox.bytes.get() - len);
         self.metrics.vote_bytes.set(outbox.bytes.get());
         let answers = match answer {
-            Ok(ReplicaAnswer::Voted { count, votes }) if votes.len() == names.len() => {
+            Ok(ReplicaAnswer::Voted { count, votes }) if votes.len() == questions.len() => {
                 self.owners.replica.hear_counter(count);
                 votes
             }
             Err(OwnerAnswer::Refused(
                 refusal @ (Refusal::NoVote | Refusal::Storage(_) | Refusal::Invalid(_)),
             )) => {
-                vec![Voted::Refused(refusal); names.len()]
+                vec![Voted::Refused(refusal); questions.len()]
             }
-            Ok(_) | Err(_) => return,
+            Ok(_) | Err(_) => return questions.into_iter().for_each(|question| self.ask_again(question)),
         };
-        for ((voted, name), waiting) in answers.into_iter().zip(names).zip(waiting) {
-            match &voted {
-                Voted::Refused(Refusal::Overloaded | Refusal::WrongRing { .. }) => continue,
-                Voted::Refused(Refusal::Damaged) => {}
-                Voted::Refused(_) | Voted::Behind => outbox.is_suspected.set(true),
-                Voted::TooLate(later) => {
-                    outbox.is_suspected.set(false);
-                    self.rounds.borrow_mut().measured(asked_at.elapsed());
-                    self.outbid(self.group(&name), *later);
-                }
-                Voted::Promised { .. } | Voted::Accepted => outbox.is_suspected.set(false),
+        for (question, voted) in questions.into_iter().zip(answers) {
+            self.hear_vote(question, voted, asked_at);
+        }
+    }
+
+    fn hear_vote(self: &Rc<Self>, question: Question, voted: Voted, asked_at: Instant) {
+        let outbox = &self.outboxes[question.to.as_usize()];
+        match &voted {
+            Voted::Refused(Refusal::Overloaded | Refusal::WrongRing { .. }) => {
+                return self.ask_again(question);
             }
-            // The quorum may have been reached.
-            let _ = waiting.send(voted);
+            Voted::Refused(Refusal::Damaged) => {}
+            Voted::Refused(_) => outbox.is_suspected.set(true),
+            Voted::Behind => {
+                outbox.is_suspected.set(true);
+                return self.ask_again(Question { is_behind: true, ..question });
+            }
+            Voted::TooLate(later) => {
+                outbox.is_suspected.set(false);
+                self.rounds.borrow_mut().measured(asked_at.elapsed());
+                self.outbid(question.group, *later);
+            }
+            Voted::Promised { .. } | Voted::Accepted => outbox.is_suspected.set(false),
+        }
+        if let Some(ballot_box) = question.ballot_box.upgrade() {
+            ballot_box.cast(question.to, voted);
+        }
+    }
+}
+
+impl Question {
+    /// Its form in a message. `None` if the phase has ended.
+    fn to_vote(&self) -> Option<Vote> {
+        let ballot_box = self.ballot_box.upgrade()?;
+        let Vote { name, phase } = &ballot_box.asked;
+        let phase = if self.is_behind
+            && let Phase::AcceptPages(purpose, state, _) = phase
+        {
+            accept_phase(*purpose, state.clone(), None)
+        } else {
+            phase.clone()
+        };
+        Some(Vote { name: name.clone(), phase })
+    }
+}
+
+/// The bytes that a question or its answer adds to a message.
+fn encoded_len(Vote { name, phase }: &Vote) -> usize {
+    match phase {
+        Phase::Prepare { .. } => name.len() + PREPARE_LEN,
+        Phase::Accept(state) | Phase::AcceptFor(_, state) => name.len() + state.len() + ACCEPT_LEN,
+        Phase::AcceptPages(_, state, delta) => {
+            let pages_len = total_len(&delta.pages) + PAGE_LEN * delta.pages.len();
+            name.len() + state.len() + ACCEPT_LEN + DELTA_LEN + pages_len
         }
     }
 }
