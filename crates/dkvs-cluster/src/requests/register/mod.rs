@@ -96,7 +96,7 @@ pub(crate) struct Registers {
     stopping: CancellationToken,
     rounds: RefCell<Rounds>,
     /// The registers that have a task.
-    queues: RefCell<BTreeMap<Bytes, Queue>>,
+    queues: RefCell<BTreeMap<Bytes, Rc<RefCell<Queue>>>>,
     /// The requests with several changes that have no answer yet.
     batches: RefCell<BTreeMap<OpId, Weak<Request>>>,
     /// The reproposals that are on their way to distant owners, with the commands that have joined them.

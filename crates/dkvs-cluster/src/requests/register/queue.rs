@@ -289,11 +289,13 @@ impl Registers {
         let waits = matches!(queue, Entry::Occupied(_));
         let queue = match queue {
             Entry::Occupied(queue) => queue.into_mut(),
-            Entry::Vacant(queue) => {
-                self.spawn(self.clone().serve(queue.key().clone()));
-                queue.insert(Queue::default())
+            Entry::Vacant(entry) => {
+                let queue = Rc::<RefCell<Queue>>::default();
+                self.spawn(self.clone().serve(entry.key().clone(), queue.clone()));
+                entry.insert(queue)
             }
         };
+        let mut queue = queue.borrow_mut();
         let is_its = |holder: &Reservation| command.job.transaction() == Some(holder.op);
         if let Job::Reserve(op, ..) = command.job
             && let Some(outcome) = queue.outcome_if_repeated(op)
@@ -318,24 +320,22 @@ impl Registers {
     }
 
     /// Decides a register's commands until none is left.
-    async fn serve(self: Rc<Self>, name: Bytes) {
-        while let Some(mut commands) = self.take(&name) {
+    async fn serve(self: Rc<Self>, name: Bytes, queue: Rc<RefCell<Queue>>) {
+        while let Some(mut commands) = self.take(&queue) {
             self.join_reproposal(&name, &mut commands);
             if let Some((hold, ended)) = self.decide(&name, commands).await {
                 let _ = timeout(hold, ended).await;
             }
         }
+        self.queues.borrow_mut().remove(&name);
     }
 
     /// The commands of the next proposal. A reservation comes last.
-    fn take(&self, name: &[u8]) -> Option<Vec<QueuedCommand>> {
-        let mut queues = self.queues.borrow_mut();
-        let Some(Queue { waiting, holder, .. }) =
-            queues.get_mut(name).filter(|queue| !queue.waiting.is_empty())
-        else {
-            queues.remove(name);
+    fn take(&self, queue: &RefCell<Queue>) -> Option<Vec<QueuedCommand>> {
+        let Queue { waiting, holder, .. } = &mut *queue.borrow_mut();
+        if waiting.is_empty() {
             return None;
-        };
+        }
         *holder = None;
         let reserve =
             waiting.iter().take(COMMANDS_MAX).position(|command| matches!(command.job, Job::Reserve(..)));
@@ -348,8 +348,8 @@ impl Registers {
     /// Reserves a register. The result completes when the transaction ends.
     pub(super) fn reserve(&self, name: &[u8], op: OpId, outcome: Outcome) -> oneshot::Receiver<()> {
         let (_end, ended) = oneshot::channel();
-        if let Some(queue) = self.queues.borrow_mut().get_mut(name) {
-            queue.holder = Some(Reservation { op, outcome, _end });
+        if let Some(queue) = self.queues.borrow().get(name) {
+            queue.borrow_mut().holder = Some(Reservation { op, outcome, _end });
         }
         ended
     }
