@@ -115,6 +115,10 @@ impl<W: PartialEq> Clocks<W> {
     #[must_use]
     pub fn time(&self, wall_ms: WallMs, monotonic: Duration) -> Time {
         let own = signed(wall_ms);
+        // If every witness may show the own time, so may their median.
+        if self.bounds(monotonic).all(|bounds| (bounds.low..=bounds.high).contains(&own)) {
+            return Time { now: wall_ms, earliest: wall_ms, error_ms: 0 };
+        }
         let (low_first, low_last) = medians(own, self.bounds(monotonic).map(|bounds| bounds.low));
         let (high_first, high_last) = medians(own, self.bounds(monotonic).map(|bounds| bounds.high));
         let ahead_ms = own.saturating_sub(high_first).max(0);

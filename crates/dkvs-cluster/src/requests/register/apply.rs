@@ -46,9 +46,9 @@ impl Registers {
     ) -> Option<AppliedBatch> {
         let (proposal, now) = self.begin_proposal(state);
         let jobs = commands.iter().map(QueuedCommand::job_in_time);
-        let has_collection =
-            collection_len(&proposal.state).is_some() || jobs.clone().flatten().any(makes_collection);
-        let reads_bits = jobs.clone().any(|job| matches!(job, Some(Job::Read(Command::Bits(_)))));
+        let has_collection = collection_len(&proposal.state).is_some()
+            || commands.iter().any(|command| makes_collection(&command.job));
+        let reads_bits = commands.iter().any(|command| matches!(command.job, Job::Read(Command::Bits(_))));
         // Only a runner counts work. The other commands on strings do no more than copy them.
         if !(has_collection || reads_bits) || !self.has_pages() {
             return Some(AppliedBatch::of(jobs, proposal, now, None));

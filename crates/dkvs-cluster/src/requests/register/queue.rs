@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::{Class, Command};
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::{COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp};
 use dkvs_core::ring::servers::ServerIndex;
@@ -209,9 +210,10 @@ impl Registers {
             self.batches.borrow_mut().insert(batch, Rc::downgrade(&request));
         }
         let is_batch = commands.len() > 1;
+        let now = self.confirmed_time().map(|time| time.now);
         let mut waits = false;
         for (index, Order { name, action }) in commands.into_iter().enumerate() {
-            match self.admit(&name, action, &request) {
+            match self.admit(&name, action, &request, now) {
                 Ok(job) => {
                     waits |= self.enqueue(
                         name,
@@ -241,7 +243,14 @@ impl Registers {
         request.map(|request| request.outcomes.borrow().clone()).unwrap_or_default()
     }
 
-    fn admit(&self, name: &Bytes, action: Action, request: &Request) -> Result<Job, Outcome> {
+    /// `now` is the cluster's time, if that is known.
+    fn admit(
+        &self,
+        name: &Bytes,
+        action: Action,
+        request: &Request,
+        now: Option<WallMs>,
+    ) -> Result<Job, Outcome> {
         self.check().and_then(|()| self.owners.replica.check_voting()).map_err(Outcome::Refused)?;
         let group = self.own_group(name).map_err(Outcome::Refused)?;
         if let Some(other) = self.proposer(group).filter(|proposer| *proposer != self.owners.peers.me) {
@@ -250,7 +259,7 @@ impl Registers {
         if self.should_yield(group, &request.passed_over) {
             return Err(Outcome::Refused(Refusal::NoVote));
         }
-        let now = self.confirmed_time().ok_or(Outcome::Refused(Refusal::NoVote))?.now;
+        let now = now.ok_or(Outcome::Refused(Refusal::NoVote))?;
         let change = |command: Bytes, condition, stamp: Stamp, has_own_time| {
             let ahead_ms = stamp.sent_ms.saturating_sub(now);
             // Servers that agree on the time may still differ by the grace, and so may their front ends.
