@@ -1,10 +1,10 @@
 //! The ids that make a repeated change count once.
 
 use std::fmt;
+use std::hash::{DefaultHasher, Hasher};
 use std::str::FromStr;
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::Stamp;
@@ -57,7 +57,7 @@ impl FromStr for OperationId {
 pub(super) struct PendingChange {
     numbers: Arc<Mutex<Numbers>>,
     /// Its entry in [`Numbers::waiting`].
-    entry: (Bytes, u64),
+    entry: (u64, u64),
 }
 
 impl Drop for PendingChange {
@@ -102,7 +102,7 @@ impl ClientCore {
     }
 
     /// The stamp of a change of the register `name` that begins now.
-    pub(super) fn stamp(&self, name: &Bytes, id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
+    pub(super) fn stamp(&self, name: &[u8], id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
         let shared = &self.registers().numbers;
         let mut numbers = lock(shared);
         if let Some(OperationId { op, sent_ms }) = id {
@@ -111,12 +111,20 @@ impl ClientCore {
         }
         numbers.last += 1;
         let op = OpId { client: self.id(), sequence: numbers.last };
-        let entry = (name.clone(), op.sequence);
-        numbers.waiting.insert(entry.clone());
+        let register = hash_of(name);
+        let entry = (register, op.sequence);
+        numbers.waiting.insert(entry);
         // Only this register's changes count. Otherwise one that waits for long would fill the lists of all others.
-        let oldest = numbers.waiting.range((name.clone(), 0)..).next();
+        let oldest = numbers.waiting.range((register, 0)..).next();
         let acknowledged = oldest.map_or(0, |(_, sequence)| *sequence);
         let stamp = Stamp { op, acknowledged, sent_ms: self.wall_ms(), is_repeated: false };
         (stamp, Some(PendingChange { numbers: shared.clone(), entry }))
     }
+}
+
+/// Registers with the same hash acknowledge their changes later than they could, which is safe.
+fn hash_of(name: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(name);
+    hasher.finish()
 }

@@ -75,8 +75,8 @@ pub(super) enum ProposerHint {
 #[derive(Default)]
 pub(super) struct Numbers {
     pub(super) last: u64,
-    /// The changes that wait for their outcome: the name of the register, and the number.
-    pub(super) waiting: BTreeSet<(Bytes, u64)>,
+    /// The changes that wait for their outcome: a hash of the register's name, and the number.
+    pub(super) waiting: BTreeSet<(u64, u64)>,
     /// Operation ids that no change has used yet.
     pub(super) unused: BTreeSet<u64>,
 }
