@@ -12,7 +12,7 @@ use dkvs_net::Lease;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Purpose, RegisterReport, Voted, Voting};
 use dkvs_proto::message::{Durability, Refusal};
-use dkvs_proto::register::Accepted;
+use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::Store;
 
 use super::Registers;
@@ -145,10 +145,16 @@ impl<T: Store> Replica<T> {
         delta: Option<&Delta>,
     ) -> Result<u64, Voted> {
         self.check_voting().map_err(Voted::Refused)?;
-        let held = Accepted::trusted(self.state.borrow_mut().registers.common.cache.newest(name));
-        let need = need(purpose, name, held.as_ref(), proposed);
-        let held = held.map(|held| held.head()).filter(|held| !held.is_damaged);
+        let before = self.state.borrow_mut().registers.common.cache.newest(name);
+        let held = Head::trusted(&before).filter(|held| !held.is_damaged);
         let head = proposed.head();
+        let need = match head.kind {
+            None => need_of_tombstone(purpose, name, &before, proposed),
+            Some(_) if purpose.is_some() || held.is_some_and(|held| held.version == head.version) => {
+                Need::Repair
+            }
+            Some(_) => Need::Put,
+        };
         match self.admit(&Lease::unlimited(), need) {
             Err(ReplicaError::Refused(Refusal::DiskFull { .. }))
                 if purpose == Some(Purpose::Read) && self.has_space_for_read(proposed) => {}
@@ -163,7 +169,7 @@ impl<T: Store> Replica<T> {
             return Err(Voted::Behind);
         }
         if held != Some(head.ballot) {
-            self.stage_tree(state, name, proposed.bytes(), delta);
+            self.stage_tree(state, name, &before, proposed.bytes(), delta);
             self.stage_register(state, name, proposed.bytes().clone());
         }
         Ok(state.registers.note_commit.max(state.registers.common.cache.commit_of(name)))
@@ -219,20 +225,13 @@ impl<T: Store> Replica<T> {
     }
 }
 
-/// What it does to the disk if `proposed` replaces `held`.
-fn need(purpose: Option<Purpose>, name: &[u8], held: Option<&Accepted>, proposed: &Accepted) -> Need {
-    let head = proposed.head();
-    if head.kind.is_some() {
-        let is_held =
-            held.map(Accepted::head).is_some_and(|held| !held.is_damaged && held.version == head.version);
-        return if purpose.is_some() || is_held { Need::Repair } else { Need::Put };
-    }
+/// What it does to the disk if a tombstone replaces the state `before`.
+fn need_of_tombstone(purpose: Option<Purpose>, name: &[u8], before: &Bytes, tombstone: &Accepted) -> Need {
     // Expiry and tombstone GC propose their tombstones in the background.
-    if purpose == Some(Purpose::Background) || held.is_some_and(|held| held.descriptor().is_some()) {
+    if purpose == Some(Purpose::Background) || Accepted::descriptor_in(before).is_some() {
         return Need::Reclaim;
     }
-    let held_len = held.map_or(0, |held| held.bytes().len());
-    Need::to_delete(held_len.saturating_sub(proposed.bytes().len()), name.len())
+    Need::to_delete(before.len().saturating_sub(tombstone.bytes().len()), name.len())
 }
 
 fn too_late(TooLate(round): TooLate) -> Voted {

@@ -72,8 +72,9 @@ impl<T: Store> Replica<T> {
     pub fn erase_register(&self, name: &Bytes) -> Result<u64, ReplicaError> {
         self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
-        if !state.registers.common.cache.newest(name).is_empty() {
-            self.stage_tree(state, name, &Bytes::new(), None);
+        let before = state.registers.common.cache.newest(name);
+        if !before.is_empty() {
+            self.stage_tree(state, name, &before, &Bytes::new(), None);
             self.stage_register(state, name, Bytes::new());
         }
         Ok(state.registers.common.cache.commit_of(name))

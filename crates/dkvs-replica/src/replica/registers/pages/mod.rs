@@ -123,16 +123,16 @@ impl<T: Store> Replica<T> {
             .is_none_or(|descriptor| delta.is_some_and(has_base) || self.has_tree(name, descriptor.root.id))
     }
 
-    /// Stages the pages and rows for a register whose state is about to become `after`.
+    /// Stages the pages and rows for a register whose state is about to change from `before` to `after`.
     pub(super) fn stage_tree(
         &self,
         state: &mut ReplicaState,
         name: &[u8],
+        before: &Bytes,
         after: &Bytes,
         delta: Option<&Delta>,
     ) {
-        let before = state.registers.common.cache.newest(name);
-        let was = Accepted::descriptor_in(&before);
+        let was = Accepted::descriptor_in(before);
         let is = Accepted::descriptor_in(after);
         let needs_sweep = match (was, is) {
             (Some(was), Some(is)) => {
@@ -144,7 +144,7 @@ impl<T: Store> Replica<T> {
             }
             (Some(_), None) => true,
             // A corrupt state may have had pages.
-            (None, _) => Head::trusted(&before).is_some_and(|head| head.is_damaged),
+            (None, _) => Head::trusted(before).is_some_and(|head| head.is_damaged),
         };
         if needs_sweep {
             self.stage_unswept(state, name);
