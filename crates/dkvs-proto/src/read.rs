@@ -10,12 +10,14 @@ impl<'a> Reader<'a> {
         Some(head)
     }
 
+    #[inline]
     pub(crate) fn array<const LEN: usize>(&mut self) -> Option<[u8; LEN]> {
         let (head, rest) = self.0.split_first_chunk::<LEN>()?;
         self.0 = rest;
         Some(*head)
     }
 
+    #[inline]
     pub(crate) fn u8(&mut self) -> Option<u8> {
         self.array().map(u8::from_be_bytes)
     }
@@ -28,6 +30,7 @@ impl<'a> Reader<'a> {
         self.array().map(u32::from_be_bytes)
     }
 
+    #[inline]
     pub(crate) fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_be_bytes)
     }

@@ -66,8 +66,10 @@ impl Head {
 
     /// Reads bytes that came from an [`Accepted`]. `None` if they are empty.
     #[must_use]
+    #[inline]
     pub fn trusted(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader(bytes);
+        // With a fixed length no field needs a check, and a caller pays only for the fields that it uses.
+        let mut reader = Reader(bytes.first_chunk::<{ HEAD_LEN - CRC_LEN }>()?);
         let _layout = reader.u8()?;
         let flags = reader.u8()?;
         let kind = reader.u8()?;
@@ -151,6 +153,7 @@ impl Accepted {
 
     /// Decodes the head.
     #[must_use]
+    #[inline]
     pub fn head(&self) -> Head {
         Head::trusted(&self.0).expect("verified bytes")
     }
