@@ -7,8 +7,6 @@
 //! poll that fails does no harm. A message that is answered in the usual time causes no poll.
 
 use std::pin::pin;
-use std::sync::Mutex;
-use std::time::Duration;
 
 use dkvs_core::causal::record::OpId;
 use dkvs_net::CallOptions;
@@ -19,35 +17,11 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::shared::{Destination, ProposerAnswer};
+use super::usual_time::PAUSE_MAX;
 use crate::client_core::ClientCore;
-use crate::lock;
-
-/// Bounds of the pause before a poll. It begins at twice the usual time of a message, and doubles.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
-
-/// The usual time follows about this many messages.
-const SAMPLES: u32 = 8;
 
 /// Who waits for a change. `None` once it has its outcome.
 pub(super) type Caller = Option<oneshot::Sender<ProposerAnswer>>;
-
-/// The moving average of the time that a message without a slow change takes.
-#[derive(Default)]
-pub(super) struct UsualTime(Mutex<Duration>);
-
-impl UsualTime {
-    fn first_pause(&self) -> Duration {
-        (*lock(&self.0) * 2).clamp(PAUSE_MIN, PAUSE_MAX)
-    }
-
-    fn saw(&self, time: Duration) {
-        // All changes of the message may have been slow.
-        let time = time.min(self.first_pause() * 2);
-        let mut usual = lock(&self.0);
-        *usual = (*usual * (SAMPLES - 1) + time) / SAMPLES;
-    }
-}
 
 impl ClientCore {
     /// Awaits the `answer` to a message, and meanwhile tells those of its callers whose changes are decided.

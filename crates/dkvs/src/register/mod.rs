@@ -47,6 +47,8 @@ mod message;
 
 mod early;
 
+mod usual_time;
+
 mod id;
 
 mod admin;

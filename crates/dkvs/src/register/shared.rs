@@ -14,8 +14,8 @@ use dkvs_proto::message::register::{Held, Order, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::early::UsualTime;
 use super::page_memory::PageMemory;
+use super::usual_time::UsualTime;
 use crate::read::coalesce::Coalescer;
 use crate::snapshot::Snapshot;
 

@@ -1,0 +1,30 @@
+//! Tells when the answer to a message is overdue, so that the client [polls](super::early) for its outcomes.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use crate::lock;
+
+/// Bounds of the pause before a poll. It begins at twice the usual time of a message, and doubles.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+pub(super) const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// The usual time follows about this many messages.
+const SAMPLES: u32 = 8;
+
+/// The moving average of the time that a message without a slow change takes.
+#[derive(Default)]
+pub(super) struct UsualTime(Mutex<Duration>);
+
+impl UsualTime {
+    pub(super) fn first_pause(&self) -> Duration {
+        (*lock(&self.0) * 2).clamp(PAUSE_MIN, PAUSE_MAX)
+    }
+
+    pub(super) fn saw(&self, time: Duration) {
+        // All changes of the message may have been slow.
+        let time = time.min(self.first_pause() * 2);
+        let mut usual = lock(&self.0);
+        *usual = (*usual * (SAMPLES - 1) + time) / SAMPLES;
+    }
+}
