@@ -31,6 +31,8 @@ mod update;
 
 mod transaction;
 
+mod forecast;
+
 mod rename;
 
 mod pages;
@@ -78,6 +80,8 @@ pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};
 
 pub use self::admin::{RedisRefusal, RegisterStatus};
 pub use self::change::{Change, Changed};
+#[doc(hidden)]
+pub use self::forecast::Forecast;
 pub use self::id::OperationId;
 pub use self::lease::LockGuard;
 pub use self::lock::Lock;
@@ -90,7 +94,7 @@ pub use self::pages::{Opened, download::Download, reader::PageReader, upload::Up
 pub use self::rename::Renamed;
 use self::shared::ProposerHint;
 #[doc(hidden)]
-pub use self::transaction::{Basis, Forecast, Transaction};
+pub use self::transaction::{Basis, Transaction};
 use crate::client::Client;
 use crate::client_core::{ClientCore, NONSENSE};
 use crate::error::Error;

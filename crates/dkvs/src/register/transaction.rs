@@ -39,6 +39,7 @@ use dkvs_proto::page::Descriptor;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
+use super::forecast::{BasisSource, Forecast};
 use super::id::PendingChange;
 use super::pages::reader::PageReader;
 use super::propose::{Executed, FORGOTTEN};
@@ -92,23 +93,6 @@ pub struct Basis {
     pub is_guess: bool,
 }
 
-/// What one transaction tells the next one on its register. It affects only the speed.
-#[derive(Clone, Debug, Default)]
-pub struct Forecast {
-    /// The version that this client has written last.
-    written: Option<u64>,
-    source: BasisSource,
-}
-
-#[derive(Clone, Debug, Default)]
-enum BasisSource {
-    #[default]
-    Read,
-    Reservation,
-    /// The value that has the written version.
-    Guess(Option<Value>),
-}
-
 /// A run between `read` and `end`.
 struct TransactionRun {
     version: u64,
@@ -133,32 +117,6 @@ struct Commit {
     is_on_guess: bool,
     /// While it is held, the register keeps the commit in its list of changes.
     _waiting: Option<PendingChange>,
-}
-
-impl Forecast {
-    pub(super) const CONTENDED: Self = Self { written: None, source: BasisSource::Reservation };
-
-    /// Whether it has nothing to tell.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.written.is_none()
-    }
-
-    /// The bytes of the value that it keeps.
-    #[must_use]
-    pub fn value_len(&self) -> usize {
-        if let BasisSource::Guess(Some(value)) = &self.source { value.bytes.len() } else { 0 }
-    }
-
-    /// For a transaction that will need the time.
-    #[must_use]
-    pub fn without_guess(self) -> Self {
-        if matches!(self.source, BasisSource::Guess(_)) {
-            Self { source: BasisSource::Read, ..self }
-        } else {
-            self
-        }
-    }
 }
 
 impl<S: Socket> Register<S> {

@@ -1,0 +1,46 @@
+//! Where a register's next [transaction](super::transaction) gets its copy of the value.
+
+use dkvs_core::register::Value;
+
+/// What one transaction tells the next one on its register. It affects only the speed.
+#[derive(Clone, Debug, Default)]
+pub struct Forecast {
+    /// The version that this client has written last.
+    pub(super) written: Option<u64>,
+    pub(super) source: BasisSource,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) enum BasisSource {
+    #[default]
+    Read,
+    Reservation,
+    /// The value that has the written version.
+    Guess(Option<Value>),
+}
+
+impl Forecast {
+    pub(super) const CONTENDED: Self = Self { written: None, source: BasisSource::Reservation };
+
+    /// Whether it has nothing to tell.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.written.is_none()
+    }
+
+    /// The bytes of the value that it keeps.
+    #[must_use]
+    pub fn value_len(&self) -> usize {
+        if let BasisSource::Guess(Some(value)) = &self.source { value.bytes.len() } else { 0 }
+    }
+
+    /// For a transaction that will need the time.
+    #[must_use]
+    pub fn without_guess(self) -> Self {
+        if matches!(self.source, BasisSource::Guess(_)) {
+            Self { source: BasisSource::Read, ..self }
+        } else {
+            self
+        }
+    }
+}
