@@ -5,9 +5,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 
-use super::edit::TableEdit;
+use super::edit::{TableEdit, one};
 use super::flat::Element;
 use super::paged::Paged;
+use super::removal::remove_ranks;
 use super::table::Table;
 use crate::error::CommandError;
 use crate::items::Items;
@@ -110,6 +111,9 @@ impl Draft<'_> {
 
     fn write(&mut self, edit: TableEdit<'_>) -> Result<(), CommandError> {
         let written = match self.table {
+            Table::Paged(set) if set.kind == Kind::SORTED_SET && edit.added.is_empty() => {
+                remove_ranks(set, edit.removed)
+            }
             Table::Paged(paged) => paged.apply(edit),
             // Merges may leave a quorum key beyond the limit, and it must be able to shrink.
             Table::Flat(flat) if edit.added.is_empty() => edit.apply(flat, usize::MAX),
@@ -122,8 +126,4 @@ impl Draft<'_> {
         self.written = Some(written?);
         Ok(())
     }
-}
-
-pub(super) fn one(position: usize) -> Range<usize> {
-    position..position + 1
 }

@@ -148,3 +148,8 @@ fn write_index(old: Flat<'_>, parts: &[TablePiece<'_>], index: &mut [Number]) ->
     }
     Some(())
 }
+
+/// The range of a single position.
+pub(super) fn one(position: usize) -> Range<usize> {
+    position..position + 1
+}

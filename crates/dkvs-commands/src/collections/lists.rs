@@ -6,8 +6,8 @@ use bytes::Bytes;
 use dkvs_proto::page::ENTRY_OVERHEAD;
 use serde::{Deserialize, Serialize};
 
-use super::draft::{Draft, one};
-use super::edit::TableEdit;
+use super::draft::Draft;
+use super::edit::{TableEdit, one};
 use super::flat::Element;
 use super::ranges::is_few;
 use super::shown::Shown;

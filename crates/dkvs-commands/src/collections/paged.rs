@@ -23,7 +23,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::copies::Copies;
 use super::edit::TableEdit;
 use super::flat::{Element, Flat, Number, partition_point, set_order};
-use super::removal::remove_ranks;
 use super::shown::Shown;
 use crate::error::CommandError;
 use crate::pages::pager::{CHANGE_LEN_MAX, Pager, READ_LEN_MAX};
@@ -232,11 +231,6 @@ impl<'a> Paged<'a> {
         if added.is_empty() && removed.contains(&(0..self.len())) {
             return Ok(None);
         }
-        if self.kind == Kind::SORTED_SET && added.is_empty() {
-            return Ok(
-                remove_ranks(self, removed)?.map(|root| self.describe(root, self.descriptor.insertions))
-            );
-        }
         let mut splice = Splice { removed, added: Vec::new() };
         if self.kind == Kind::SORTED_SET {
             // Each member has a second entry, by which its name is found.
@@ -256,7 +250,7 @@ impl<'a> Paged<'a> {
         Ok(splice.apply(&self.tree, CHANGE_LEN_MAX)?.map(|root| self.describe(root, insertions)))
     }
 
-    fn describe(&self, root: Child, insertions: u64) -> Bytes {
+    pub(super) fn describe(&self, root: Child, insertions: u64) -> Bytes {
         Descriptor { root, flat_len: flat_len(self.kind, root), insertions, ..self.descriptor }.encode()
     }
 

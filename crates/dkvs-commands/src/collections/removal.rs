@@ -10,19 +10,20 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use dkvs_core::register::Kind;
 use dkvs_proto::page::{Child, ENTRY_OVERHEAD};
 
 use super::copies::Copies;
-use super::draft::one;
+use super::edit::one;
 use super::flat::Element;
 use super::paged::{KEY_LEN, Paged, hash, hashed_entry};
 use super::shown::Shown;
 use crate::error::CommandError;
 use crate::pages::pager::{CHANGE_LEN_MAX, READ_LEN_MAX, SHRINKING_LEN_MAX};
 use crate::pages::pass::Route;
-use crate::pages::splice::{FILL_MAX, Splice, append};
-use crate::pages::tree::Tree;
+use crate::pages::splice::{Splice, append};
+use crate::pages::tree::{FILL_MAX, Tree};
 use crate::work::WorkBudget;
 
 /// Most bytes of entries that are rebuilt. With their pages and parents, they stay within [`SHRINKING_LEN_MAX`].
@@ -34,11 +35,14 @@ const LOOKUPS_MAX: usize = READ_LEN_MAX / FILL_MAX;
 /// The bytes that a member takes in a leaf by name, beyond those of its entry by score.
 const BY_NAME_OVERHEAD: usize = KEY_LEN + ENTRY_OVERHEAD;
 
-/// Returns the new root. `None` if no member is left.
+/// Returns the new descriptor. `None` if no member is left.
 pub(super) fn remove_ranks(
     set: &Paged<'_>,
     mut removed: Vec<Range<usize>>,
-) -> Result<Option<Child>, CommandError> {
+) -> Result<Option<Bytes>, CommandError> {
+    if removed.contains(&(0..set.len())) {
+        return Ok(None);
+    }
     // With a page missing, the ranks are wrong, and would name pages that are not needed.
     set.pager.check()?;
     removed.retain(|ranks| !ranks.is_empty());
@@ -46,12 +50,14 @@ pub(super) fn remove_ranks(
     let kept = complement(&removed, set.len());
     let should_rebuild = should_rebuild(set, &kept);
     set.pager.check()?;
-    if should_rebuild {
-        return rebuild(set, removed, &kept);
-    }
-    let by_name = find_by_name(set, &removed)?;
-    removed.extend(by_name);
-    Splice { removed, added: Vec::new() }.apply(&set.tree, SHRINKING_LEN_MAX)
+    let root = if should_rebuild {
+        rebuild(set, removed, &kept)?
+    } else {
+        let by_name = find_by_name(set, &removed)?;
+        removed.extend(by_name);
+        Splice { removed, added: Vec::new() }.apply(&set.tree, SHRINKING_LEN_MAX)?
+    };
+    Ok(root.map(|root| set.describe(root, set.descriptor.insertions)))
 }
 
 /// The positions of the second entries, by which names are found, for the members with these ascending ranks.

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::draft::{Draft, one};
-use super::edit::TableEdit;
+use super::draft::Draft;
+use super::edit::{TableEdit, one};
 use super::flat::{Element, set_order};
 use super::random::{Generator, Sample};
 use super::scan::Scan;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::draft::{Draft, one};
-use super::edit::TableEdit;
+use super::draft::Draft;
+use super::edit::{TableEdit, one};
 use super::flat::Element;
 use super::lists::End;
 use super::random::Sample;

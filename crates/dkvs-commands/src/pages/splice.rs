@@ -9,11 +9,8 @@ use std::ops::Range;
 use dkvs_proto::page::{Child, ENTRY_OVERHEAD};
 
 use super::pager::{Pager, SHRINKING_LEN_MAX};
-use super::tree::{Branch, Node, Tree, covers, overlap};
+use super::tree::{Branch, FILL_MAX, Node, Tree, covers, overlap};
 use crate::error::CommandError;
-
-/// Most bytes of entries in a page, unless it has only one. The store keeps values below 1 KiB out of blob files.
-pub(crate) const FILL_MAX: usize = 1_000;
 
 /// A new tree's entries are packed in groups of this many, so that they need not all be in memory.
 const BUILD_STEP: usize = 4_096;

@@ -9,8 +9,10 @@ use std::ops::Range;
 use dkvs_proto::page::{Child, Page, PageId, key_of};
 
 use super::pager::Pager;
-use super::splice::FILL_MAX;
 use crate::error::CommandError;
+
+/// Most bytes of entries in a page, unless it has only one. The store keeps values below 1 KiB out of blob files.
+pub(crate) const FILL_MAX: usize = 1_000;
 
 /// A tree that has read this many bytes keeps only the pages that lookups need.
 const KEPT_LEN_MAX: usize = 1 << 20;
