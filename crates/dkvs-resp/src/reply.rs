@@ -1,21 +1,13 @@
 //! Encodes replies in RESP2 and RESP3.
 
 use std::borrow::Cow;
+use std::iter;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use dkvs_commands::double_text;
+use dkvs_commands::{Item, double_text};
 
 use crate::packed::Packed;
-
-/// A connection's protocol version. It starts at 2, and `HELLO 3` switches it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Version {
-    /// RESP2.
-    #[default]
-    Two,
-    /// RESP3.
-    Three,
-}
+use crate::version::Version;
 
 /// A reply. Types that version 2 lacks become the closest type that it has, as in Redis.
 #[derive(Clone, Debug, PartialEq)]
@@ -132,7 +124,7 @@ impl Reply {
         } else if let Self::Packed(packed) = self {
             Box::new(packed.elements(version))
         } else {
-            Box::new(std::iter::empty())
+            Box::new(iter::empty())
         }
     }
 
@@ -186,6 +178,23 @@ impl Reply {
     /// Appends an array header. The elements follow.
     pub fn begin_array(len: usize, out: &mut BytesMut) {
         length(out, b'*', len);
+    }
+}
+
+impl Packed {
+    /// The replies that follow its header. The keys and values of a map alternate.
+    pub fn elements(&self, version: Version) -> impl Iterator<Item = Reply> {
+        let mut replies = self.items.iter().map(|item| match item {
+            Item::Nil => Reply::Null,
+            Item::Integer(number) => Reply::Integer(number),
+            Item::Double(score) => Reply::Double(score),
+            Item::Bulk(text) => Reply::Bulk(self.items.bytes().slice_ref(text)),
+        });
+        let is_nested = self.is_nested(version);
+        iter::from_fn(move || {
+            let first = replies.next()?;
+            Some(if is_nested { Reply::Array(vec![first, replies.next()?]) } else { first })
+        })
     }
 }
 
