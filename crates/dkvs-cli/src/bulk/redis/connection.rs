@@ -1,6 +1,5 @@
-//! An authenticated connection to one Redis server, and its errors in words.
+//! An authenticated connection to one Redis server.
 
-use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,21 +10,18 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use super::peer::{Peer, error_in, failed};
 use super::replies::Replies;
 use super::socket::{Certificates, RedisSocket};
 use crate::args::bulk::TlsFiles;
 use crate::args::redis_url::RedisUrl;
 use crate::failure::Failure;
-use crate::printable::{escaped, one_line};
 
 /// The `COUNT` hint for `SCAN`.
 const SCAN_COUNT: &[u8] = b"1000";
 
 /// Longest wait for a connection. Replies have no timeout, because long values are slow.
 const CONNECT_MAX: Duration = Duration::from_secs(30);
-
-pub(super) const MOVING: &str =
-    "slots of this Redis Cluster are moving, so keys could be missed: import when resharding is over";
 
 /// A Redis server, and the certificates for it.
 #[derive(Clone)]
@@ -35,9 +31,8 @@ pub(crate) struct Server {
 }
 
 pub(super) struct Redis {
-    pub(super) url: RedisUrl,
+    pub(super) peer: Peer,
     socket: Mutex<RedisSocket>,
-    has_answered: Cell<bool>,
 }
 
 impl Server {
@@ -61,7 +56,7 @@ impl Server {
                 if is_untrusted { "; name the certificate of its authority with --cacert" } else { "" };
             failed(url, &format!("cannot connect: {error}{hint}"))
         })?;
-        let mut redis = Redis { url: url.clone(), socket: socket.into(), has_answered: Cell::new(false) };
+        let mut redis = Redis { peer: Peer::new(url.clone()), socket: socket.into() };
         if let Some(password) = &url.password {
             let login = url.user.iter().chain([password]).map(String::as_bytes);
             redis.ask::<()>(&Vec::from_iter([&b"AUTH"[..]].into_iter().chain(login))).await?;
@@ -73,7 +68,7 @@ impl Server {
 
 impl Redis {
     pub(super) async fn select(&mut self, database: i64) -> Result<(), Failure> {
-        self.url.database = database;
+        self.peer.url.database = database;
         self.ask(&[b"SELECT", database.to_string().as_bytes()]).await
     }
 
@@ -94,18 +89,21 @@ impl Redis {
         }
         let RedisSocket { reader, writer } = &mut *self.socket.lock().await;
         let write = async {
-            writer.write_all(&pipeline.get_packed_pipeline()).await.map_err(|error| self.ended(&error))?;
-            writer.flush().await.map_err(|error| self.ended(&error))
+            writer
+                .write_all(&pipeline.get_packed_pipeline())
+                .await
+                .map_err(|error| self.peer.ended(&error))?;
+            writer.flush().await.map_err(|error| self.peer.ended(&error))
         };
-        let mut replies = Replies::new(self, reader);
+        let mut replies = Replies::new(&self.peer, reader);
         let ((), result) = tokio::try_join!(write, Box::pin(read(&mut replies)))?;
-        self.has_answered.set(true);
+        self.peer.note_answer();
         Ok(result)
     }
 
     /// Sends one command. Its error is a reply.
     pub(super) async fn reply_to(&self, command: &[&[u8]]) -> Result<Reply, Failure> {
-        self.ask_all(&[command.to_vec()]).await?.pop().ok_or_else(|| self.nonsense())
+        self.ask_all(&[command.to_vec()]).await?.pop().ok_or_else(|| self.peer.nonsense())
     }
 
     /// Sends one command, which must succeed.
@@ -113,10 +111,10 @@ impl Redis {
         let reply = self.reply_to(command).await?;
         match error_in(&reply) {
             Some(reason) if reason.starts_with("NOAUTH") => {
-                Err(self.failed("it needs a password: redis://:PASSWORD@HOST:PORT"))
+                Err(self.peer.failed("it needs a password: redis://:PASSWORD@HOST:PORT"))
             }
-            Some(reason) => Err(self.failed(&reason)),
-            None => self.parse(reply),
+            Some(reason) => Err(self.peer.failed(&reason)),
+            None => self.peer.parse(reply),
         }
     }
 
@@ -130,58 +128,4 @@ impl Redis {
     pub(super) async fn scan(&self, cursor: u64) -> Result<(u64, Vec<Bytes>), Failure> {
         self.ask(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", SCAN_COUNT]).await
     }
-
-    /// The result of a command on a key. `None` if the key has another type than the command needs.
-    pub(super) fn of_key<A: FromRedisValue>(&self, key: &[u8], reply: Reply) -> Result<Option<A>, Failure> {
-        match error_in(&reply) {
-            None => self.parse(reply).map(Some),
-            Some(reason) if reason.starts_with("WRONGTYPE") => Ok(None),
-            Some(_) => Err(self.unreadable(key, &[reply])),
-        }
-    }
-
-    fn parse<A: FromRedisValue>(&self, reply: Reply) -> Result<A, Failure> {
-        A::from_redis_value(reply).map_err(|_| self.nonsense())
-    }
-
-    /// The failure for the first error among the replies about a key.
-    pub(super) fn unreadable(&self, key: &[u8], replies: &[Reply]) -> Failure {
-        match replies.iter().find_map(error_in) {
-            Some(reason) if reason.starts_with("MOVED ") || reason.starts_with("ASK ") => self.failed(MOVING),
-            Some(reason) => self.failed(&format!("cannot read the key {}: {reason}", escaped(key))),
-            None => self.nonsense(),
-        }
-    }
-
-    /// The failure for a connection that has ended.
-    pub(super) fn ended(&self, error: &io::Error) -> Failure {
-        if self.has_answered.get() {
-            self.failed(&format!("the connection has ended: {error}"))
-        } else if self.url.is_tls {
-            self.failed(
-                "it closed the connection; if it asks for a client certificate, give one that it trusts with \
-                 --cert and --key",
-            )
-        } else {
-            self.failed("it closed the connection; is it a Redis server? For TLS, use rediss://")
-        }
-    }
-
-    pub(super) fn nonsense(&self) -> Failure {
-        self.failed("it sent another reply than Redis would; is it a Redis server?")
-    }
-
-    pub(super) fn failed(&self, reason: &str) -> Failure {
-        failed(&self.url, reason)
-    }
-}
-
-/// The text of an error reply, as Redis sent it.
-pub(super) fn error_in(reply: &Reply) -> Option<String> {
-    let Reply::ServerError(error) = reply else { return None };
-    Some(format!("{} {}", error.code(), error.details().unwrap_or_default()))
-}
-
-pub(super) fn failed(url: &RedisUrl, reason: &str) -> Failure {
-    Failure::Redis { url: one_line(&url.to_string()), reason: one_line(reason) }
 }

@@ -77,7 +77,7 @@ async fn import(into: Destination<'_>, seed: &Server, imported: &mut Imported) -
     for server in 0..topology.servers() {
         let redis = topology.connect(server).await?;
         let info = redis.text_if_allowed(&[b"INFO", b"keyspace"]).await?.unwrap_or_default();
-        for other in databases_in(&info).filter(|database| *database != redis.url.database) {
+        for other in databases_in(&info).filter(|database| *database != redis.peer.url.database) {
             note(&format!("database {other} has keys, too: end the URL with /{other} to import them"));
         }
         copy(into, &redis, imported).await?;

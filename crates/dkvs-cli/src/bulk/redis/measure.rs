@@ -114,7 +114,7 @@ async fn types(redis: &Redis, keys: Vec<Bytes>) -> Result<Vec<Measured>, Failure
     let replies = redis.ask_all(&commands).await?;
     let mut measured = Vec::with_capacity(keys.len());
     for (key, reply) in keys.into_iter().zip(replies) {
-        let Reply::SimpleString(name) = reply else { return Err(redis.unreadable(&key, &[reply])) };
+        let Reply::SimpleString(name) = reply else { return Err(redis.peer.unreadable(&key, &[reply])) };
         if name != "none" {
             measured.push(Measured {
                 key,
@@ -143,7 +143,7 @@ async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Fai
     let commands: Vec<_> = keys.iter().filter_map(|found| Some(vec![command(found)?, &found.key])).collect();
     let mut replies = redis.ask_all(&commands).await?.into_iter();
     let count = |found: &&mut Measured| match command(found).and_then(|_| replies.next()) {
-        Some(reply) => Ok(redis.of_key(&found.key, reply)?.unwrap_or(0)),
+        Some(reply) => Ok(redis.peer.of_key(&found.key, reply)?.unwrap_or(0)),
         None => Ok(0),
     };
     keys.iter().map(count).collect()
@@ -234,10 +234,10 @@ impl Probe<'_> {
             (_, None) => return Ok(false),
             (Kind::LIST, Some(words)) => (if words < self.count { 0 } else { self.cursor + words }, words),
             (_, Some(2)) => {
-                let next = redis.of_key(&found.key, replies.whole().await?)?;
-                next.zip(replies.array_of(&found.key).await?).ok_or_else(|| redis.nonsense())?
+                let next = redis.peer.of_key(&found.key, replies.whole().await?)?;
+                next.zip(replies.array_of(&found.key).await?).ok_or_else(|| redis.peer.nonsense())?
             }
-            (_, Some(_)) => return Err(redis.nonsense()),
+            (_, Some(_)) => return Err(redis.peer.nonsense()),
         };
         let add = |element: Element<'_>| {
             self.len += element.flat_len(self.kind);

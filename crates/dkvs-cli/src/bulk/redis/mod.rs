@@ -15,6 +15,8 @@ mod connection;
 
 mod replies;
 
+mod peer;
+
 mod topology;
 
 mod measure;

@@ -8,8 +8,9 @@ use dkvs::{Bytes, EXPIRES_MAX, WallMs};
 use dkvs_commands::Element;
 use redis::Value as Reply;
 
-use super::connection::{Redis, error_in};
+use super::connection::Redis;
 use super::left_out::{CHANGED, LONG_ELEMENT, LeftOut};
+use super::peer::error_in;
 use super::replies::{Replies, ReplyStart};
 use crate::bulk::large::{Collector, Keep, Payload};
 use crate::bulk::now_ms;
@@ -68,7 +69,7 @@ async fn string(
     if ttl_ms == GONE || value == Reply::Nil {
         return Ok(Content::Gone);
     }
-    Ok(match redis.of_key::<Bytes>(key, value)? {
+    Ok(match redis.peer.of_key::<Bytes>(key, value)? {
         Some(value) if value.len() > into.value_len_max(Kind::STRING) => {
             Content::Misfit(into.too_long(Kind::STRING))
         }
@@ -95,7 +96,7 @@ async fn collection(
     let words = replies.array_of(key).await?;
     let has_long_element = replies.elements(kind, words.unwrap_or(0), take).await? > 0;
     let ttl = replies.whole().await?;
-    let Reply::Int(ttl_ms) = ttl else { return Err(redis.unreadable(key, &[ttl])) };
+    let Reply::Int(ttl_ms) = ttl else { return Err(redis.peer.unreadable(key, &[ttl])) };
     Ok(match words {
         _ if ttl_ms == GONE => Content::Gone,
         Some(0) => Content::Gone,
@@ -103,7 +104,7 @@ async fn collection(
         Some(_) if has_long_element => Content::Misfit(LONG_ELEMENT.into()),
         Some(_) if elements.flat_len() > len_max => Content::Misfit(into.too_long(kind)),
         Some(_) => {
-            let value = elements.finish().map_err(Failure::Spool)?.ok_or_else(|| redis.nonsense())?;
+            let value = elements.finish().map_err(Failure::Spool)?.ok_or_else(|| redis.peer.nonsense())?;
             Content::Value(value, expiry(ran_at, ttl_ms))
         }
     })
@@ -120,7 +121,7 @@ async fn begin_results(redis: &Redis, replies: &mut Replies<'_>, key: &[u8]) -> 
         return Ok(());
     }
     queued.push(replies.rest(start).await?);
-    Err(redis.unreadable(key, &queued))
+    Err(redis.peer.unreadable(key, &queued))
 }
 
 fn expiry(ran_at: WallMs, ttl_ms: i64) -> Option<WallMs> {
@@ -129,7 +130,7 @@ fn expiry(ran_at: WallMs, ttl_ms: i64) -> Option<WallMs> {
 
 /// A lock must not get the expiry of another holder, so registers insist on the transaction.
 fn needs_multi(redis: &Redis, reason: &str) -> Failure {
-    redis.failed(&format!(
+    redis.peer.failed(&format!(
         "allow this user MULTI and EXEC, to read a value together with its expiry: {reason}"
     ))
 }
@@ -160,6 +161,6 @@ fn results(
     };
     match results {
         [value, Reply::Int(ttl_ms)] => Ok((std::mem::replace(value, Reply::Nil), *ttl_ms)),
-        results => Err(redis.unreadable(key, results)),
+        results => Err(redis.peer.unreadable(key, results)),
     }
 }

@@ -8,7 +8,7 @@ use dkvs_commands::Element;
 use redis::Value as Reply;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, copy_buf, sink};
 
-use super::connection::Redis;
+use super::peer::Peer;
 use crate::failure::Failure;
 
 /// Longest status or error.
@@ -18,7 +18,7 @@ const LINE_LEN_MAX: u64 = 1 << 20;
 const DEPTH_MAX: usize = 16;
 
 pub(super) struct Replies<'a> {
-    redis: &'a Redis,
+    peer: &'a Peer,
     reader: &'a mut (dyn AsyncBufRead + Unpin),
     line: Vec<u8>,
 }
@@ -34,8 +34,8 @@ pub(super) enum ReplyStart {
 }
 
 impl<'a> Replies<'a> {
-    pub(super) fn new(redis: &'a Redis, reader: &'a mut (dyn AsyncBufRead + Unpin)) -> Self {
-        Self { redis, reader, line: Vec::new() }
+    pub(super) fn new(peer: &'a Peer, reader: &'a mut (dyn AsyncBufRead + Unpin)) -> Self {
+        Self { peer, reader, line: Vec::new() }
     }
 
     pub(super) async fn whole(&mut self) -> Result<Reply, Failure> {
@@ -53,24 +53,24 @@ impl<'a> Replies<'a> {
     }
 
     pub(super) async fn start(&mut self) -> Result<ReplyStart, Failure> {
-        let redis = self.redis;
+        let peer = self.peer;
         // Another kind of server may never end its line.
-        let mark = self.reader.read_u8().await.map_err(|error| redis.ended(&error))?;
+        let mark = self.reader.read_u8().await.map_err(|error| peer.ended(&error))?;
         if !b"*$+-:".contains(&mark) {
-            return Err(redis.nonsense());
+            return Err(peer.nonsense());
         }
         self.line.clear();
         self.line.push(mark);
         let mut line = (&mut self.reader).take(LINE_LEN_MAX);
-        line.read_until(b'\n', &mut self.line).await.map_err(|error| redis.ended(&error))?;
+        line.read_until(b'\n', &mut self.line).await.map_err(|error| peer.ended(&error))?;
         if line.limit() > 0 && !self.line.ends_with(b"\n") {
-            return Err(redis.ended(&std::io::ErrorKind::UnexpectedEof.into()));
+            return Err(peer.ended(&std::io::ErrorKind::UnexpectedEof.into()));
         }
         let len = str::from_utf8(self.line[1..].trim_ascii_end()).ok().and_then(|text| text.parse().ok());
         match (mark, len) {
             (b'*', Some(len)) => Ok(ReplyStart::Array(len)),
             (b'$', Some(len)) => Ok(ReplyStart::Bulk(len)),
-            _ => redis::parse_redis_value(&self.line).map(ReplyStart::Whole).map_err(|_| redis.nonsense()),
+            _ => redis::parse_redis_value(&self.line).map(ReplyStart::Whole).map_err(|_| peer.nonsense()),
         }
     }
 
@@ -78,8 +78,8 @@ impl<'a> Replies<'a> {
     pub(super) async fn array_of(&mut self, key: &[u8]) -> Result<Option<usize>, Failure> {
         match self.start().await? {
             ReplyStart::Array(len) => Ok(Some(len)),
-            ReplyStart::Whole(error @ Reply::ServerError(_)) => self.redis.of_key(key, error),
-            ReplyStart::Whole(_) | ReplyStart::Bulk(_) => Err(self.redis.nonsense()),
+            ReplyStart::Whole(error @ Reply::ServerError(_)) => self.peer.of_key(key, error),
+            ReplyStart::Whole(_) | ReplyStart::Bulk(_) => Err(self.peer.nonsense()),
         }
     }
 
@@ -93,7 +93,7 @@ impl<'a> Replies<'a> {
     ) -> Result<usize, Failure> {
         let width = if matches!(kind, Kind::HASH | Kind::SORTED_SET) { 2 } else { 1 };
         if !words.is_multiple_of(width) {
-            return Err(self.redis.nonsense());
+            return Err(self.peer.nonsense());
         }
         let mut name = Vec::new();
         let mut second = Vec::new();
@@ -107,7 +107,7 @@ impl<'a> Replies<'a> {
             } else if kind == Kind::SORTED_SET {
                 self.word(&mut second).await?;
                 let score = str::from_utf8(&second).ok().and_then(|text| text.parse::<f64>().ok());
-                element.score = score.filter(|score| !score.is_nan()).ok_or_else(|| self.redis.nonsense())?;
+                element.score = score.filter(|score| !score.is_nan()).ok_or_else(|| self.peer.nonsense())?;
             }
             if len > VALUE_LEN_MAX {
                 skipped_len += Element::default().flat_len(kind) + len;
@@ -120,12 +120,12 @@ impl<'a> Replies<'a> {
 
     async fn rest_at(&mut self, start: ReplyStart, depth: usize) -> Result<Reply, Failure> {
         match start {
-            ReplyStart::Array(_) if depth >= DEPTH_MAX => Err(self.redis.nonsense()),
+            ReplyStart::Array(_) if depth >= DEPTH_MAX => Err(self.peer.nonsense()),
             ReplyStart::Array(len) => Box::pin(self.array(len, depth + 1)).await.map(Reply::Array),
             ReplyStart::Bulk(len) => {
                 let mut bytes = Vec::with_capacity(len.min(VALUE_LEN_MAX));
                 let read = (&mut self.reader).take(len as u64).read_to_end(&mut bytes).await;
-                read.map_err(|error| self.redis.ended(&error))?;
+                read.map_err(|error| self.peer.ended(&error))?;
                 self.end_bulk().await?;
                 Ok(Reply::BulkString(bytes))
             }
@@ -144,7 +144,7 @@ impl<'a> Replies<'a> {
 
     /// Reads a string, and returns its length. One that no element can have is skipped.
     async fn word(&mut self, into: &mut Vec<u8>) -> Result<usize, Failure> {
-        let ReplyStart::Bulk(len) = self.start().await? else { return Err(self.redis.nonsense()) };
+        let ReplyStart::Bulk(len) = self.start().await? else { return Err(self.peer.nonsense()) };
         into.clear();
         let read = if len > VALUE_LEN_MAX {
             copy_buf(&mut (&mut self.reader).take(len as u64), &mut sink()).await.map(drop)
@@ -152,7 +152,7 @@ impl<'a> Replies<'a> {
             into.resize(len, 0);
             self.reader.read_exact(into).await.map(drop)
         };
-        read.map_err(|error| self.redis.ended(&error))?;
+        read.map_err(|error| self.peer.ended(&error))?;
         self.end_bulk().await?;
         Ok(len)
     }
@@ -160,7 +160,7 @@ impl<'a> Replies<'a> {
     /// This also notices a connection that has ended within the string.
     async fn end_bulk(&mut self) -> Result<(), Failure> {
         let mut end = [0; 2];
-        self.reader.read_exact(&mut end).await.map_err(|error| self.redis.ended(&error))?;
-        if end == *b"\r\n" { Ok(()) } else { Err(self.redis.nonsense()) }
+        self.reader.read_exact(&mut end).await.map_err(|error| self.peer.ended(&error))?;
+        if end == *b"\r\n" { Ok(()) } else { Err(self.peer.nonsense()) }
     }
 }

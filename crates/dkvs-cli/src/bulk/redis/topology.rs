@@ -7,7 +7,8 @@ use std::net::IpAddr;
 
 use redis::Value as Reply;
 
-use super::connection::{MOVING, Redis, Server, error_in, failed};
+use super::connection::{Redis, Server};
+use super::peer::{MOVING, error_in, failed};
 use crate::args::redis_url::RedisUrl;
 use crate::failure::Failure;
 
@@ -72,7 +73,7 @@ impl Topology {
             let theirs = masters(&redis).await?.unwrap_or_default();
             // Only the two ends of a migration know of it.
             if !theirs.iter().map(|master| &master.slots).eq(ours.iter().map(|master| &master.slots)) {
-                return Err(redis.failed(MOVING));
+                return Err(redis.peer.failed(MOVING));
             }
             if theirs.iter().any(|master| master.is_myself && master.id == *id) {
                 return Ok(redis);
@@ -119,7 +120,9 @@ pub(super) async fn databases(redis: &Redis) -> Result<Vec<i64>, Failure> {
 /// The masters of the server's cluster, in the order of their slots. `None` if it reports no cluster.
 async fn masters(redis: &Redis) -> Result<Option<Vec<Master>>, Failure> {
     let nodes = redis.text_if_allowed(&[b"CLUSTER", b"NODES"]).await?;
-    nodes.map(|nodes| masters_in(&nodes, &redis.url).map_err(|reason| redis.failed(&reason))).transpose()
+    nodes
+        .map(|nodes| masters_in(&nodes, &redis.peer.url).map_err(|reason| redis.peer.failed(&reason)))
+        .transpose()
 }
 
 /// Reads the reply to `CLUSTER NODES` from the node at `url`.
@@ -176,10 +179,10 @@ async fn check_standalone(redis: &Redis) -> Result<(), Failure> {
     let refusal = error_in(&redis.reply_to(&[b"SELECT", b"1"]).await?).unwrap_or_default();
     if info.contains("cluster_enabled:1") || refusal.contains("cluster mode") {
         let reason = "it is one node of a Redis Cluster: allow this user CLUSTER NODES, to find the others";
-        return Err(redis.failed(reason));
+        return Err(redis.peer.failed(reason));
     }
     if info.contains("master_link_status:down") {
-        return Err(redis.failed(
+        return Err(redis.peer.failed(
             "it is a replica that has lost its master, and may lack keys: import from the master, or promote it \
              with REPLICAOF NO ONE",
         ));

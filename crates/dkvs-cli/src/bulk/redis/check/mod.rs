@@ -117,9 +117,10 @@ impl Survey {
             let (next, keys) = redis.scan(cursor).await?;
             seen += keys.len() as u64;
             for found in measure(redis, keys, Keyspace::REGISTERS).await? {
-                self.databases.entry(redis.url.database).or_default().add(&found, quorum);
+                self.databases.entry(redis.peer.url.database).or_default().add(&found, quorum);
             }
-            progress.update(seen, || format!("{} keys of database {}", grouped(seen), redis.url.database));
+            progress
+                .update(seen, || format!("{} keys of database {}", grouped(seen), redis.peer.url.database));
             if next == 0 {
                 return Ok(());
             }
