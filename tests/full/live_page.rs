@@ -184,7 +184,10 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
         fleet.client(ClientConfig { timeout: dkvs_tests::PATIENCE, ..ClientConfig::default() }).await;
     client.put("color", "green").await.unwrap();
     // The proxy's error makes a browser give up, unless the script opens the stream again.
-    page.value("{ const Real = EventSource; EventSource = class extends Real { constructor(url) { super(url); window.reopened = true } }; 0 }");
+    page.value(
+        "{ const Real = EventSource; EventSource = class extends Real { \
+         constructor(url) { super(url); window.reopened = true } }; 0 }",
+    );
     page.wait_for("window.reopened");
     fleet.start(&[0]);
     page.wait_for("window.shown === 'green'");

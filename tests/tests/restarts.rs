@@ -144,7 +144,8 @@ async fn add_redis(load: &mut Load<'_>, name: &str, server: SocketAddr) {
             }
             let commands = commands.replace("{key}", &key).replace("{visit}", &visit.to_string());
             let reply = redis.last(&commands).await;
-            // A Redis client cannot ask for a longer timeout. If even its own server is silent, the machine has stalled.
+            // A Redis client cannot ask for a longer timeout. If even its own server is silent, the machine has
+            // stalled.
             let are_all_silent = reply.matches("did not answer").count() == 3;
             if are_all_silent && undecided_key.is_none() {
                 undecided_key = Some(key);
@@ -210,7 +211,8 @@ async fn a_stop_refuses_new_connections_and_finishes_a_request_that_has_begun() 
     let (fleet, http) = fleet_with_front_ends(directory.path(), "");
     until("404", || dkvs_tests::http::http(http[0], "GET /v2/keys/k", &[], b"").status.to_string());
     let HttpConnection(mut stream) = HttpConnection::open(http[0]).await.unwrap();
-    let head = "PUT /v2/keys/k?overwrite HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
+    let head = "PUT /v2/keys/k?overwrite HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\n\
+                content-length: 1\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
     let mut answer = String::new();
     stream.read_line(&mut answer).await.unwrap();

@@ -143,7 +143,8 @@ pub(crate) enum Failure {
     UnknownChange(QuorumReport),
     /// A temporary file cannot be made, written or read.
     #[error(
-        "cannot use a temporary file: {0}. Such files go to {dir}: set TMPDIR to a writable directory with enough space",
+        "cannot use a temporary file: {0}. Such files go to {dir}: set TMPDIR to a writable directory \
+         with enough space",
         dir = std::env::temp_dir().display()
     )]
     Spool(io::Error),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   args ──> connect ──> ops | item | merging | register | bulk | inspect | cluster | bench ──> output
-//!   input    a ring      the cluster                                                  OK, FAIL, tables; the exit status
+//!   input    a ring      the cluster                                                  OK, FAIL, tables; exit status
 //! ```
 //!
 //! A mistake in the command is found before anything is sent. It is a usage error: a message on stderr, status 2, and

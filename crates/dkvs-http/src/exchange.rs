@@ -2,8 +2,8 @@
 //!
 //! - Whether a request's body is unread. Hyper then closes the connection, but its response does not say so. The client
 //!   would send its next write there, and never learn the outcome.
-//! - Whether hyper answers by itself, as it does to a malformed head. That response has no body, and so no `kind`. It is
-//!   the only one that is written while no request is open, so it can be held back and replaced.
+//! - Whether hyper answers by itself, as it does to a malformed head. That response has no body, and so no `kind`. It
+//!   is the only one that is written while no request is open, so it can be held back and replaced.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -124,8 +124,8 @@ pub(crate) async fn value(
         if !memory.try_grow(&mut reserved, needed) {
             return Err(no_capacity());
         }
-        // The allocator keeps outgrown buffers for a while, so doubling to the end would cost twice the body. A buffer's
-        // pages cost nothing until they are written.
+        // The allocator keeps outgrown buffers for a while, so doubling to the end would cost twice the body. A
+        // buffer's pages cost nothing until they are written.
         let is_under_way = announced.is_some() && arrived >= len / 8;
         let capacity = if is_under_way { len.max(needed) } else { needed };
         value.reserve_exact(capacity - value.len());

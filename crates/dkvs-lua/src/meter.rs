@@ -92,7 +92,8 @@ impl Meter {
         Stopped
     }
 
-    /// Ends the run at a limit of a library that Redis does not have. Unlike those of the meter, it leaves the VM usable.
+    /// Ends the run at a limit of a library that Redis does not have. Unlike those of the meter, it leaves the VM
+    /// usable.
     pub(crate) fn refuse(&self, limit: std::fmt::Arguments<'_>) -> Stopped {
         self.stop(format!("ERR the script passed its limit of {limit}, and had no effect"))
     }

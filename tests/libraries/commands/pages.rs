@@ -121,12 +121,13 @@ pub(super) fn names(count: u32) -> impl Iterator<Item = bytes::Bytes> {
 
 /// For each kind, commands in which `_` is a number and `$` a name.
 const PATTERNS: [&str; 4] = [
-    "HSET $ _ $ _ $ _ $ $|HSET $ _|HSETNX $ _|HDEL $ $ $|HINCRBY $ _|HMGET $ $|HGETALL|HVALS|HRANDFIELD 99|HSCAN 5 MATCH *1*",
+    "HSET $ _ $ _ $ _ $ $|HSET $ _|HSETNX $ _|HDEL $ $ $|HINCRBY $ _|HMGET $ $|HGETALL|HVALS|HRANDFIELD 99|\
+     HSCAN 5 MATCH *1*",
     "LPUSH $ $ $ $|RPUSH $ $ $ $ $|LINSERT AFTER $ $|LSET _ $|LREM _ $|LTRIM _ -2|RPOP _|LPOP|RPOPLPUSH k k|LRANGE _ _|\
      LPOS $ RANK _ COUNT 0 MAXLEN 9|LINDEX _|SORT ALPHA|PEXPIRE 9",
     "SADD $ $ $ $ $|SADD $ $|SREM $ $ $|SMISMEMBER $ $|SINTERSTORE k k k|SMEMBERS|SORT BY nosort|SCARD|GET|LLEN",
-    "ZADD _ $ _ $ _ $ 0 $ -0 $|ZADD GT _ $ inf $|ZINCRBY _ $|ZREM $ $|ZPOPMAX|ZREVRANK $|ZREMRANGEBYSCORE _ (0|ZSCORE $|\
-     ZRANGE _ _ BYSCORE REV WITHSCORES|ZRANGESTORE k k 1 -1|ZCOUNT (_ inf|ZRANGEBYLEX [$ +|ZSCAN 0",
+    "ZADD _ $ _ $ _ $ 0 $ -0 $|ZADD GT _ $ inf $|ZINCRBY _ $|ZREM $ $|ZPOPMAX|ZREVRANK $|ZREMRANGEBYSCORE _ (0|\
+     ZSCORE $|ZRANGE _ _ BYSCORE REV WITHSCORES|ZRANGESTORE k k 1 -1|ZCOUNT (_ inf|ZRANGEBYLEX [$ +|ZSCAN 0",
 ];
 
 fn commands() -> impl Strategy<Value = Vec<Command>> {

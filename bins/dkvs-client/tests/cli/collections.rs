@@ -25,7 +25,8 @@ fn a_large_collection_is_listed_saved_in_parts_and_restored() {
     let cluster = Cluster::start_with(1, 1, Vec::new());
     let line = |part: usize| {
         let fields = (0..700).rev().map(|number| [format!("{part}-{number:03}"), "v".repeat(983)]);
-        serde_json::json!({"db": 1, "key": "big", "type": "hash", "part": [part, 2], "elements": Vec::from_iter(fields)})
+        let fields = Vec::from_iter(fields);
+        serde_json::json!({"db": 1, "key": "big", "type": "hash", "part": [part, 2], "elements": fields})
     };
     let cut = cluster.run_with_stdin("import -", line(1).to_string().as_bytes());
     assert!(cut.code == 4 && cut.stderr.contains("line 2: the next part of big is missing"), "{cut:?}");

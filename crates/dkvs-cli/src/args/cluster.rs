@@ -294,8 +294,9 @@ fn copies_word(text: &str) -> Result<CopiesWord, String> {
 }
 
 fn zone(text: &str) -> Result<Zone, String> {
-    Zone::new(text)
-        .ok_or_else(|| "it must have 1 to 32 letters, digits, dots, hyphens and underscores, also after a datacenter and a slash".into())
+    let rule = "it must have 1 to 32 letters, digits, dots, hyphens and underscores, also after a datacenter \
+                and a slash";
+    Zone::new(text).ok_or_else(|| rule.into())
 }
 
 impl ClusterOp {

@@ -237,7 +237,8 @@ pub(crate) enum InspectOp {
     /// says whether it takes part in the commands on registers.
     Status {
         /// First wait until all servers are healthy and have all their keys, for at most TIME [default: 10m]
-        #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "10m", value_parser = numbers::run_time)]
+        #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "10m")]
+        #[arg(value_parser = numbers::run_time)]
         wait: Option<Duration>,
     },
     /// Watch all servers, once a second, until q

@@ -501,9 +501,10 @@ mod tests {
 
     #[test]
     fn siblings_keep_their_times() {
-        let (_, values) = key(
-            r#"{"key":"k","siblings":[{"value":"v","written":[5,1],"expires":900000000000},{"deleted":true},{"expires":3}]}"#,
-        )
+        let (_, values) = key(concat!(
+            r#"{"key":"k","siblings":[{"value":"v","written":[5,1],"expires":900000000000},"#,
+            r#"{"deleted":true},{"expires":3}]}"#
+        ))
         .unwrap();
         let value = |content, written, expires| Value { content, written, expires };
         let expected = [

@@ -17,7 +17,8 @@ pub(super) fn add(
     copies: Option<usize>,
 ) -> Result<Layout, Error> {
     if layout.datacenters().is_empty() {
-        let advice = "the servers are in no datacenter yet: name theirs with 'dkvs-client cluster name-datacenter NAME'";
+        let advice = "the servers are in no datacenter yet: name theirs with \
+                      'dkvs-client cluster name-datacenter NAME'";
         return Err(Error::Usage(advice.into()));
     } else if copies.unwrap_or(layout.copies) > servers.len() {
         let copies = copies.unwrap_or(layout.copies);
@@ -125,8 +126,14 @@ mod tests {
             registers_in_words(&Layout::new(list).datacenters()).unwrap_or_default()
         };
         assert_eq!(words("eu=3"), "");
-        assert!(words("eu=3 us=2").ends_with("3 of 5 owners, which eu has alone; they survive the loss of us only, and may go back if eu is destroyed"));
-        assert!(words("eu=3 us=3").ends_with("4 of 6 owners, so each change crosses datacenters; they stop if any datacenter is cut off or lost"));
+        assert!(words("eu=3 us=2").ends_with(
+            "3 of 5 owners, which eu has alone; they survive the loss of us only, and may go back \
+             if eu is destroyed"
+        ));
+        assert!(words("eu=3 us=3").ends_with(
+            "4 of 6 owners, so each change crosses datacenters; \
+             they stop if any datacenter is cut off or lost"
+        ));
         assert!(words("eu=2 us=2 asia=1").ends_with("they survive the loss of any one datacenter"));
         assert!(
             words("eu=3 us=2 asia=1")

@@ -46,7 +46,8 @@ impl Exclusion {
             ),
             Self::OtherCluster => tracing::error!(
                 "this server serves nobody: {reason}. No data was changed. To make it a server of that cluster, move \
-                 its data directory aside, and start it on an empty one. To keep its own, stop that cluster, and restart it"
+                 its data directory aside, and start it on an empty one. To keep its own, stop that cluster, \
+                 and restart it"
             ),
             Self::Left => tracing::warn!("this server has left the cluster, and can be stopped"),
         }

@@ -5,8 +5,8 @@
 //!   by name    x.xx.x.xx..xx.x.xx.x       the same members are scattered over all leaves
 //! ```
 //! There are two ways to change the half by name, and a removal takes the cheaper one. It *looks up* the members that
-//! go, which copies up to a leaf for each. Or it cuts off that whole half, and *rebuilds* it from the members that stay,
-//! without reading the others. So a removal is too large only if many members go and many stay.
+//! go, which copies up to a leaf for each. Or it cuts off that whole half, and *rebuilds* it from the members that
+//! stay, without reading the others. So a removal is too large only if many members go and many stay.
 
 use std::ops::Range;
 

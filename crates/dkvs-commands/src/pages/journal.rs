@@ -3,7 +3,8 @@
 //! The commit is a [graft](super::graft). Below protocol 12 it is a [replay](super::replay) of the commands.
 //!
 //! A command that lacks a page makes the run *void*. It answers as if its key were absent, and the run goes on, so that
-//! one request can fetch the pages of many commands. A void run ends in a [`Miss`], and none of its replies may be used.
+//! one request can fetch the pages of many commands. A void run ends in a [`Miss`], and none of its replies may be
+//! used.
 
 use std::cell::RefCell;
 

@@ -64,7 +64,8 @@ pub(crate) struct PlanOptions {
 
     /// Run this many servers on each machine, to use its cores: about one for every four [default: as in the
     /// directory's servers.txt, or 1]
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=i64::from(SERVERS_PER_MACHINE_MAX)))]
+    #[arg(long, value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(SERVERS_PER_MACHINE_MAX)))]
     servers_per_machine: Option<u16>,
 }
 

@@ -1,7 +1,8 @@
 //! The value of a register whose collection is a tree of pages.
 //!
 //! ```text
-//!   u32 0 | u8 layout version, 1 | the root, as a child | u32 flat length | u64 insertions | u32 garbage | u32 generation
+//!   u32 0 | u8 layout version, 1 | the root, as a child | u32 flat length
+//!         | u64 insertions | u32 garbage | u32 generation
 //! ```
 //! A flat collection begins with the number of its elements, which is never 0.
 

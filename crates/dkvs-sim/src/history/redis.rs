@@ -115,7 +115,8 @@ impl Call {
     /// Whether the front end has answered `UNKNOWN`, although the register could still have told the outcome.
     #[must_use]
     pub fn is_given_up(&self) -> bool {
-        matches!(&self.outcome, Outcome::Unknown(reason) if reason.starts_with("UNKNOWN") && !reason.contains(FORGOTTEN))
+        let Outcome::Unknown(reason) = &self.outcome else { return false };
+        reason.starts_with("UNKNOWN") && !reason.contains(FORGOTTEN)
     }
 
     /// Whether this call has run before another one on its key: it returned first, or was ahead in their pipeline.

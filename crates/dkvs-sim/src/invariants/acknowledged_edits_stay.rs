@@ -3,8 +3,8 @@
 //! A member may go if a removal can have seen it. An increment may also go with an earlier reset that it has not seen.
 //! Eviction takes no key that has never had a TTL.
 //!
-//! Not checked: reads after a TTL of the key can have ended. One wrong clock ends none, but hides the key from the reads
-//! of that time. Nor can a TTL end that was replaced in time, even if concurrent edits have missed that.
+//! Not checked: reads after a TTL of the key can have ended. One wrong clock ends none, but hides the key from the
+//! reads of that time. Nor can a TTL end that was replaced in time, even if concurrent edits have missed that.
 
 use super::Findings;
 use crate::checkers::evidence::{Evidence, in_words, precedes};

@@ -5,10 +5,10 @@
 //! | more garbage than its [budget](super::budget) | all its tables: a *major* compaction |
 //! | removals that have cost reads of ranges as much as a merge would | the same |
 //! | several tables of a similar length | these: see [`tiers`] |
-//! | a table with a corrupt block | that table alone, but [not before](super::postponed) the block's keys are replaced |
+//! | a table with a corrupt block | it alone, but [not before](super::postponed) the block's keys are replaced |
 //!
-//! Most pages of a busy collection are deleted within seconds, so an early merge would copy them in vain. A tree of pages
-//! therefore gathers more tables and garbage, for as long as each flush adds to it.
+//! Most pages of a busy collection are deleted within seconds, so an early merge would copy them in vain. A tree of
+//! pages therefore gathers more tables and garbage, for as long as each flush adds to it.
 //!
 //! A merge may take minutes, while flushes add tables. So it stops after each step for the much shorter merges that are
 //! due, and those do the same. Flushes wait if merges are too far in [`Debt`].

@@ -78,7 +78,8 @@ proptest! {
             prop_assert!(get(&tables[0], key).as_ref() == models[0].get(key));
         }
         for after in probes.into_iter().chain([Vec::new()]) {
-            prop_assert!(scan(&tables, &after).into_iter().eq(merged.clone().into_iter().filter(|(key, _)| *key > after)));
+            let later = merged.clone().into_iter().filter(|(key, _)| *key > after);
+            prop_assert!(scan(&tables, &after).into_iter().eq(later));
         }
     }
 

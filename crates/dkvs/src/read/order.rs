@@ -45,7 +45,8 @@ impl ClientCore {
 }
 
 impl OwnerOrder {
-    /// The fewest owners of a key that form all quorums, without those that have failed. `None` if the others are too few.
+    /// The fewest owners of a key that form all quorums, without those that have failed. `None` if the others are too
+    /// few.
     pub(crate) fn readers_without(
         &self,
         snapshot: &Snapshot,

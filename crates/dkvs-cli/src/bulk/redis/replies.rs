@@ -1,7 +1,8 @@
 //! Reads the replies of Redis as they arrive.
 //!
 //! Only a single reply shows a collection at one moment, and it may have a gigabyte. The crate `redis` would hold it
-//! all in memory, several times over. So this reads arrays and strings itself, and leaves only single lines to that crate.
+//! all in memory, several times over. So this reads arrays and strings itself, and leaves only single lines to that
+//! crate.
 
 use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_commands::Element;

@@ -17,7 +17,8 @@ use tokio::time::Instant;
 use super::INLINE_LEN_MAX;
 use crate::requests::register::{Registers, check_name};
 
-/// Each retransmission repeats a direct read. One that is more work than so many bytes of pages is left to the proposer.
+/// Each retransmission repeats a direct read. One that is more work than so many bytes of pages is left to the
+/// proposer.
 const DIRECT_LEN_MAX: usize = 16 << 20;
 
 /// So is one that has waited this long for its turn, so that repetitions do not pile up.
