@@ -49,6 +49,7 @@ mod slow_servers;
 mod sweeps;
 mod tombstone_gc;
 mod transactions;
+mod uploads;
 mod waiting;
 
 mod stage;
