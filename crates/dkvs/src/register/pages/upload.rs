@@ -2,6 +2,8 @@
 //!
 //! No state names the pages yet, so an upload changes nothing, and holds up no command. If its descriptor is never
 //! stored, the owners sweep it away. An owner that drops out pulls the tree later.
+//!
+//! A silent owner may only be busy. It drops out at once if the others are a majority, and otherwise after the timeout.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -114,23 +116,43 @@ impl Receivers {
     /// Stores pages under the pin of `root`. Fails if no majority is left.
     fn write(&mut self, root: PageId, pages: Vec<Page>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let Self { register, snapshot, owners, reports, start } = self;
-            let request = WritePages { name: register.name.clone(), root, pages };
-            let written =
-                join_all(owners.iter().map(|owner| register.write_to(snapshot, *owner, &request))).await;
-            for (owner, written) in std::mem::take(owners).into_iter().zip(written) {
-                match written {
-                    Ok(()) => owners.push(owner),
-                    Err(report) => reports.push((snapshot.name(owner), report)),
-                }
+            let request = WritePages { name: self.register.name.clone(), root, pages };
+            let snapshot = self.snapshot.clone();
+            let group = snapshot.ring.group(partition_of(&request.name));
+            let asked = std::mem::take(&mut self.owners);
+            let mut silent = self.write_to_each(asked, &request).await;
+            let deadline = Instant::now() + self.register.timeout;
+            while !group.is_quorum(|owner| self.owners.contains(&owner))
+                && group.is_quorum(|owner| self.owners.contains(&owner) || silent.contains(&owner))
+                && Instant::now() < deadline
+            {
+                sleep(OVERLOAD_PAUSE).await;
+                silent = self.write_to_each(silent, &request).await;
             }
-            let group = snapshot.ring.group(partition_of(&register.name));
+
+            let Self { owners, reports, start, .. } = self;
+            reports.extend(silent.iter().map(|owner| (snapshot.name(*owner), OwnerReport::TimedOut)));
             if group.is_quorum(|owner| owners.contains(&owner)) {
                 return Ok(());
             }
             reports.extend(owners.iter().map(|owner| (snapshot.name(*owner), OwnerReport::Ok)));
             Err(no_read_quorum(group.settled().needed(), std::mem::take(reports), *start))
         })
+    }
+
+    /// Records which of the `asked` owners store the pages, and which fail. Returns those that were silent.
+    async fn write_to_each(&mut self, asked: Vec<ServerIndex>, request: &WritePages) -> Vec<ServerIndex> {
+        let Self { register, snapshot, owners, reports, .. } = self;
+        let written = join_all(asked.iter().map(|owner| register.write_to(snapshot, *owner, request))).await;
+        let mut silent = Vec::new();
+        for (owner, written) in asked.into_iter().zip(written) {
+            match written {
+                Ok(()) => owners.push(owner),
+                Err(OwnerReport::TimedOut) => silent.push(owner),
+                Err(report) => reports.push((snapshot.name(owner), report)),
+            }
+        }
+        silent
     }
 }
 
