@@ -25,6 +25,7 @@ mod health;
 mod hints;
 mod items;
 mod large_collections;
+mod large_readers;
 mod listings;
 mod long_jobs;
 mod merging;
