@@ -6,6 +6,8 @@ use bytes::Bytes;
 use dkvs_resp::Reply;
 use mlua::{Function, Lua};
 
+use crate::meter::Meter;
+
 /// Executes a script's commands.
 pub trait Host {
     /// `redis.call` and `redis.pcall`. `words` is never empty. The script can catch a `Reply::Error`. `Err` ends the
@@ -17,6 +19,13 @@ pub trait Host {
 
     /// Draws the state in which `math.random` begins.
     fn random(&self) -> u64;
+
+    /// Whether the host has made up a reply, and will discard the run with any error. Such a reply may keep the script
+    /// in a loop, so the run gets fewer steps.
+    #[doc(hidden)]
+    fn is_void(&self) -> bool {
+        false
+    }
 }
 
 /// Lets functions that live as long as the VM reach a host that is borrowed for one run. Only a scoped Lua function
@@ -39,6 +48,7 @@ impl HostLink {
     pub(crate) fn connect<T>(
         &self,
         lua: &Lua,
+        meter: &Meter,
         host: &mut dyn Host,
         run: impl FnOnce() -> mlua::Result<T>,
     ) -> mlua::Result<T> {
@@ -50,6 +60,9 @@ impl HostLink {
                         Ok(host.is_allowed(&words).map_or(Reply::Null, Reply::Boolean))
                     }
                 }));
+                if host.is_void() {
+                    meter.limit_void_run();
+                }
                 Ok(())
             })?;
             self.serve.replace(Some(serve));

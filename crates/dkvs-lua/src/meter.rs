@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 const STEPS_MAX: usize = 10_000_000;
+/// What a void run may always spend between two commands.
+const VOID_STEPS_MIN: usize = 100_000;
 pub(crate) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// Lua's heap, with garbage that is not collected yet.
 pub(crate) const MEMORY_BYTES_MAX: usize = 64 << 20;
@@ -34,6 +36,7 @@ pub(crate) struct Stopped;
 
 pub(crate) struct Meter {
     steps: Cell<usize>,
+    steps_max: Cell<usize>,
     next_check_steps: Cell<usize>,
     /// The CPU time cannot run out before this moment.
     next_cpu_check: Cell<Instant>,
@@ -48,6 +51,7 @@ impl Meter {
         Self {
             cpu_time_max,
             steps: Cell::new(0),
+            steps_max: Cell::new(STEPS_MAX),
             next_check_steps: Cell::new(0),
             next_cpu_check: Cell::new(Instant::now()),
             cpu_deadline: Cell::new(None),
@@ -59,9 +63,17 @@ impl Meter {
     /// Begins a run. A meter that has stopped stays so.
     pub(crate) fn restart(&self) {
         self.steps.set(0);
+        self.steps_max.set(STEPS_MAX);
         self.next_check_steps.set(0);
         self.next_cpu_check.set(Instant::now() + UNTIMED);
         self.cpu_deadline.set(None);
+    }
+
+    /// Limits the steps until the next command of a [void](crate::Host::is_void) run. It may double its steps so far,
+    /// so that a script with much work between its commands does not need a run for each of them.
+    pub(crate) fn limit_void_run(&self) {
+        let steps = self.steps.get();
+        self.steps_max.set(steps.saturating_add(steps).saturating_add(VOID_STEPS_MIN).min(STEPS_MAX));
     }
 
     #[inline]
@@ -126,8 +138,8 @@ impl Meter {
         if self.reason.borrow().is_some() {
             return Err(Stopped);
         }
-        if self.steps.get() > STEPS_MAX {
-            return Err(self.stop_at_limit(format_args!("{STEPS_MAX} steps")));
+        if self.steps.get() > self.steps_max.get() {
+            return Err(self.stop_at_limit(format_args!("{} steps", self.steps_max.get())));
         }
         let now = Instant::now();
         if now >= self.next_cpu_check.get() {

@@ -113,8 +113,10 @@ impl Vm {
 
     fn execute(&self, function: &Function, version: Version, host: &mut dyn Host) -> Outcome<Reply> {
         self.start_meter()?;
-        let (is_ok, value): (bool, Value) =
-            self.state.host.connect(&self.lua, host, || self.xpcall.call((function, &self.uncaught)))?;
+        let (is_ok, value): (bool, Value) = self
+            .state
+            .host
+            .connect(&self.lua, self.meter(), host, || self.xpcall.call((function, &self.uncaught)))?;
         let context = self.context();
         if is_ok || value.is_table() {
             return convert::to_reply(&context, &value, version, 0);

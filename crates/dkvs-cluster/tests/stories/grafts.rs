@@ -53,6 +53,16 @@ fn a_loop_that_the_false_replies_of_a_void_run_would_never_end_counts_once() {
 }
 
 #[test]
+fn a_script_whose_void_run_spins_has_all_its_steps_in_the_run_that_counts() {
+    play(layout(1, "A"), async |_, client| {
+        let mut redis = front_end_with_list(&client, 500).await;
+        let count = "local step = tonumber(redis.call('LINDEX', k, 2)) or 0 \
+                     local n = 0 while n < 100000 do n = n + step end return n";
+        assert_eq!(redis.ask(&script(count)).await, ":100000");
+    });
+}
+
+#[test]
 fn cached_pages_of_a_tree_that_was_swept_away_do_not_come_back() {
     play(layout(3, "ABC"), async |_, client| {
         let mut redis = front_end_with_list(&client, 500).await;

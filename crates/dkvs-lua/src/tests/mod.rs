@@ -13,6 +13,7 @@ use super::{Host, STACK_LEN, Sandbox, Script};
 #[derive(Default)]
 struct Commands {
     count: usize,
+    is_void: bool,
 }
 
 impl Host for Commands {
@@ -39,6 +40,10 @@ impl Host for Commands {
             b"abort" => return Err("ABORT by the host".into()),
             _ => Reply::Error("WRONGTYPE not that".into()),
         })
+    }
+
+    fn is_void(&self) -> bool {
+        self.is_void
     }
 
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {
@@ -134,6 +139,22 @@ fn a_script_stops_at_the_same_step_in_a_new_and_in_a_used_sandbox() {
         host.count
     });
     assert_eq!(counts[0], counts[1]);
+}
+
+#[test]
+fn a_void_run_ends_early_only_if_it_calls_no_more_commands() {
+    let mut sandbox = patient();
+    let mut run = |source: &'static str, is_void| {
+        let mut host = Commands { is_void, ..Commands::default() };
+        sandbox.run(&Script::new(source.into()), &[], &[], Version::Two, &mut host)
+    };
+    let spin = "redis.call('ping') for _ = 1, 200000 do end return 1";
+    assert!(run(spin, true).unwrap_err().contains("steps"));
+    let busy = "for _ = 1, 3 do for _ = 1, 70000 do end redis.call('ping') end return 1";
+    assert_eq!(run(busy, true), Ok(Reply::Integer(1)));
+
+    run("redis.call('ping')", true).unwrap();
+    assert_eq!(run(spin, false), Ok(Reply::Integer(1)), "the next run has all its steps");
 }
 
 #[test]

@@ -164,6 +164,10 @@ impl dkvs_lua::Host for Host<'_, '_> {
         self.invocation.seed
     }
 
+    fn is_void(&self) -> bool {
+        self.copy.has_missed
+    }
+
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {
         checked(words).map_or_else(|(spec, _)| spec, Some).map(|spec| self.may_run(spec))
     }

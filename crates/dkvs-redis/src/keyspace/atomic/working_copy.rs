@@ -12,7 +12,7 @@ pub(crate) struct WorkingCopy<'a> {
     /// Set when a result depends on the slot's time.
     pub(crate) uses_time: bool,
     /// Whether some command has lacked a page. The run then goes on only to find the other pages that it needs.
-    pub(super) has_missed: bool,
+    pub(crate) has_missed: bool,
 }
 
 pub(super) struct Savepoint {
