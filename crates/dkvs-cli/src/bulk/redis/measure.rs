@@ -172,7 +172,7 @@ async fn settle_by_memory<'a>(
         let len_max = into.value_len_max(kind);
         found.is_too_long =
             count > len_max / ELEMENT_LEN_MIN || found.len > LONG_MEMORY * len_max + count * BOOKKEEPING_MAX;
-        found.has_long_element = found.len > count.max(1) * LONG_MEMORY * VALUE_LEN_MAX;
+        found.has_long_element = found.len > count.max(1).saturating_mul(LONG_MEMORY * VALUE_LEN_MAX);
         if !found.is_too_long && !found.has_long_element && memory.is_none_or(|memory| memory > short) {
             unsure.push((found, kind));
         }

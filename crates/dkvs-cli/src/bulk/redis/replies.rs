@@ -15,6 +15,9 @@ use crate::failure::Failure;
 /// Longest status or error.
 const LINE_LEN_MAX: u64 = 1 << 20;
 
+/// Most memory for a reply that is read as a whole. By default, a key or a string of Redis has at most half of that.
+const WHOLE_LEN_MAX: usize = 1 << 30;
+
 /// Most arrays within each other.
 const DEPTH_MAX: usize = 16;
 
@@ -22,6 +25,8 @@ pub(super) struct Replies<'a> {
     peer: &'a Peer,
     reader: &'a mut (dyn AsyncBufRead + Unpin),
     line: Vec<u8>,
+    /// The memory that the present whole reply has announced so far.
+    whole_len: usize,
 }
 
 /// The first line of a reply.
@@ -36,7 +41,7 @@ pub(super) enum ReplyStart {
 
 impl<'a> Replies<'a> {
     pub(super) fn new(peer: &'a Peer, reader: &'a mut (dyn AsyncBufRead + Unpin)) -> Self {
-        Self { peer, reader, line: Vec::new() }
+        Self { peer, reader, line: Vec::new(), whole_len: 0 }
     }
 
     pub(super) async fn whole(&mut self) -> Result<Reply, Failure> {
@@ -45,11 +50,13 @@ impl<'a> Replies<'a> {
     }
 
     pub(super) async fn several(&mut self, count: usize) -> Result<Vec<Reply>, Failure> {
+        self.whole_len = 0;
         self.array(count, 0).await
     }
 
     /// Reads the rest of a reply.
     pub(super) async fn rest(&mut self, start: ReplyStart) -> Result<Reply, Failure> {
+        self.whole_len = 0;
         self.rest_at(start, 0).await
     }
 
@@ -120,6 +127,7 @@ impl<'a> Replies<'a> {
     }
 
     async fn rest_at(&mut self, start: ReplyStart, depth: usize) -> Result<Reply, Failure> {
+        self.charge(&start)?;
         match start {
             ReplyStart::Array(_) if depth >= DEPTH_MAX => Err(self.peer.nonsense()),
             ReplyStart::Array(len) => Box::pin(self.array(len, depth + 1)).await.map(Reply::Array),
@@ -132,6 +140,19 @@ impl<'a> Replies<'a> {
             }
             ReplyStart::Whole(reply) => Ok(reply),
         }
+    }
+
+    /// Counts a part of a whole reply against its limit, before that part is read.
+    fn charge(&mut self, start: &ReplyStart) -> Result<(), Failure> {
+        self.whole_len = self.whole_len.saturating_add(match start {
+            ReplyStart::Array(len) => len.saturating_mul(size_of::<Reply>()),
+            ReplyStart::Bulk(len) => *len,
+            ReplyStart::Whole(_) => self.line.len(),
+        });
+        if self.whole_len > WHOLE_LEN_MAX {
+            return Err(self.peer.failed(&format!("a reply needs more than {WHOLE_LEN_MAX} bytes")));
+        }
+        Ok(())
     }
 
     async fn array(&mut self, len: usize, depth: usize) -> Result<Vec<Reply>, Failure> {
@@ -163,5 +184,47 @@ impl<'a> Replies<'a> {
         let mut end = [0; 2];
         self.reader.read_exact(&mut end).await.map_err(|error| self.peer.ended(&error))?;
         if end == *b"\r\n" { Ok(()) } else { Err(self.peer.nonsense()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::redis_url::RedisUrl;
+
+    fn peer() -> Peer {
+        Peer::new(RedisUrl::read("redis://redis.invalid").unwrap())
+    }
+
+    #[tokio::test]
+    async fn a_malformed_or_endless_reply_is_an_error() {
+        let nested = "*1\r\n".repeat(DEPTH_MAX + 1);
+        for (reply, reason) in [
+            ("$2000000000\r\n", "needs more than"),
+            ("*2\r\n:1\r\n*2000000000\r\n", "needs more than"),
+            ("$99999999999999999999\r\n", "another reply"),
+            ("$1\r\nabc\r\n", "another reply"),
+            ("HTTP/1.1 400", "another reply"),
+            (nested.as_str(), "another reply"),
+        ] {
+            let failure = Replies::new(&peer(), &mut reply.as_bytes()).whole().await.unwrap_err();
+            assert!(failure.to_string().contains(reason), "{reply}: {failure}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_reply_that_is_cut_off_never_counts() {
+        let reply = b"*2\r\n$2\r\nab\r\n$3\r\n1.5\r\n";
+        let peer = peer();
+        let stream = async |mut bytes: &[u8]| {
+            let mut replies = Replies::new(&peer, &mut bytes);
+            let words = replies.array_of(b"k").await?.unwrap();
+            replies.elements(Kind::SORTED_SET, words, |_| Ok(())).await
+        };
+        for len in 0..=reply.len() {
+            let is_whole = len == reply.len();
+            assert_eq!(stream(&reply[..len]).await.is_ok(), is_whole, "{len}");
+            assert_eq!(Replies::new(&peer, &mut &reply[..len]).whole().await.is_ok(), is_whole, "{len}");
+        }
     }
 }
