@@ -3,7 +3,9 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -21,6 +23,10 @@ const PEM_LEN_MAX: usize = 4 << 20;
 
 const BUFFER_LEN: usize = 64 << 10;
 
+/// Replies have no timeout, so only this ends the wait for a machine that has vanished.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5));
+
 pub(super) struct RedisSocket {
     pub(super) reader: BufReader<Box<dyn AsyncRead + Unpin>>,
     pub(super) writer: Box<dyn AsyncWrite + Unpin>,
@@ -36,6 +42,7 @@ impl RedisSocket {
     pub(super) async fn open(url: &RedisUrl, certificates: &Certificates) -> io::Result<Self> {
         let tcp = TcpStream::connect((url.host.as_str(), url.port)).await?;
         tcp.set_nodelay(true)?;
+        SockRef::from(&tcp).set_tcp_keepalive(&KEEPALIVE)?;
         if !url.is_tls {
             return Ok(Self::of(tcp));
         }
