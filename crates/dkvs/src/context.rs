@@ -34,7 +34,7 @@ impl Context {
 
 impl fmt::Display for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        write_hex(&self.0, f)
     }
 }
 
@@ -64,9 +64,30 @@ impl FromStr for Context {
     }
 }
 
+/// Writes many digits at once. `{:02x}` would run the formatter for each byte, and a range has a context for each item.
+pub(crate) fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let mut pairs = [[0; 2]; 64];
+    for chunk in bytes.chunks(pairs.len()) {
+        for (pair, byte) in pairs.iter_mut().zip(chunk) {
+            *pair = [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]];
+        }
+        f.write_str(str::from_utf8(pairs[..chunk.len()].as_flattened()).expect("digits are ASCII"))?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_context_of_any_length_has_two_digits_for_each_byte() {
+        for last in 0..=u8::MAX {
+            let digits: Vec<_> = (0..=last).map(|byte| format!("{byte:02x}")).collect();
+            assert_eq!(Context((0..=last).collect()).to_string(), digits.concat());
+        }
+    }
 
     #[test]
     fn a_context_survives_being_text() {

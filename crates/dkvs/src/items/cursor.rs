@@ -13,7 +13,7 @@ use bytes::Bytes;
 use dkvs_core::item::Direction;
 use dkvs_core::ring::position::Position;
 
-use crate::context::Context;
+use crate::context::{Context, write_hex};
 
 const CHECKSUM_LEN: usize = 8;
 
@@ -43,7 +43,7 @@ impl RangeCursor {
 
 impl fmt::Display for RangeCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        write_hex(&self.0, f)
     }
 }
 
