@@ -44,6 +44,7 @@ mod health;
 mod http;
 mod http_items;
 mod http_merging;
+mod http_range_json;
 mod http_refusals;
 mod http_registers;
 mod http_v2;

@@ -13,9 +13,8 @@ use axum::extract::{Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use dkvs::items::{DeletedPage, Item, ItemPage, Range};
+use dkvs::items::{DeletedPage, Range};
 use dkvs::{Bytes, Error, Operation, Put, Written};
-use dkvs_commands::ReadableBytes;
 use dkvs_metrics::Outcome;
 use futures::{StreamExt, stream};
 use serde::Deserialize;
@@ -27,10 +26,10 @@ use crate::answer::{
 };
 use crate::api::{self, Api};
 use crate::json_body::{Checked, NoString, Text, parsed};
-use crate::keys::{DurabilityLevel, KeyWriteQuery, check_unconditional, checked_context, scope, siblings};
+use crate::keys::{DurabilityLevel, KeyWriteQuery, check_unconditional, checked_context, scope};
+use crate::range_json::page_json;
 use crate::request::{self, bytes_in_query, item_name, settings, unescaped};
 use crate::syntax::Flag;
-use crate::watch::Event;
 use crate::{FrontEnd, timeout};
 
 /// The delete of a range begins no further page after this time.
@@ -144,25 +143,10 @@ pub(crate) async fn range(
             return Err(usage("w, durability and overwrite are for DELETE: leave them out"));
         }
         let page = settings.range(&front_end, &head)?.page().await;
-        let ItemPage { items, next, .. } = page.map_err(|failure| error(&failure))?;
-        let mut page = json!({ "ok": true, "next": next.map(|next| next.to_string()) });
-        page["items"] = items.iter().map(item_json).collect();
-        with_body("application/json", page.to_string().into(), &front_end.memory)
+        let page = page.map_err(|failure| error(&failure))?;
+        with_body("application/json", page_json(&page), &front_end.memory)
     };
     front_end.count(Operation::List, answer).await
-}
-
-/// The latest sibling, and all of them if there are several.
-fn item_json(Item { sort_key, got, .. }: &Item) -> Value {
-    let mut all = siblings(Api::V2, got);
-    let mut item = all["values"][0].clone();
-    item["sort"] = json!(ReadableBytes(sort_key));
-    item["context"] = all["context"].take();
-    item["etag"] = got.id().into();
-    if got.siblings().len() > 1 {
-        item["values"] = all["values"].take();
-    }
-    item
 }
 
 // ---------------------------------------------------------------------------------------------------- delete

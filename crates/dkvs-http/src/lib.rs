@@ -60,6 +60,9 @@ mod json_body;
 mod keys;
 
 mod items;
+
+mod range_json;
+
 mod merging;
 
 mod registers;
