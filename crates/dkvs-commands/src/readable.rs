@@ -20,8 +20,14 @@ pub struct Readable<'a>(pub &'a Collection);
 /// The bytes as text, unless they have control characters other than white space. JSON needs six bytes for each.
 #[must_use]
 pub fn plain_text(bytes: &[u8]) -> Option<&str> {
-    let is_plain = |text: &&str| !text.chars().any(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t'));
-    std::str::from_utf8(bytes).ok().filter(is_plain)
+    let text = std::str::from_utf8(bytes).ok()?;
+    // Most text has no byte that begins a control character. Without an early exit, the compiler checks many at once.
+    let is_suspect =
+        bytes.iter().fold(false, |any, &byte| any | (byte < b' ') | (byte == 0x7f) | (byte == 0xc2));
+    if is_suspect && text.chars().any(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t')) {
+        return None;
+    }
+    Some(text)
 }
 
 impl Serialize for Readable<'_> {
