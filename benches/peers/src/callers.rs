@@ -15,7 +15,15 @@ use tokio::task::JoinSet;
 
 use crate::generator::block_on;
 use crate::load::{ATOMIC_DB, Sample};
-use crate::resp::Connection;
+use crate::resp::{Connection, command};
+
+/// The commands of one request.
+#[derive(Clone, Copy)]
+pub(crate) struct Pipeline {
+    pub(crate) len: usize,
+    /// They are `SET`s, which count only once the primary and a replica have synced them.
+    pub(crate) ends_with_waitaof: bool,
+}
 
 /// The replies of one phase.
 pub(crate) struct Tally {
@@ -51,15 +59,15 @@ pub(crate) fn run_in(
     time: Duration,
     request: impl Fn(usize, u32) -> Vec<u8> + 'static,
 ) -> Result<Tally> {
-    run_pipelines(db, servers, connections, 1, time, request)
+    run_pipelines(db, servers, connections, Pipeline::of(1), time, request)
 }
 
-/// [`run_in`] for requests that have `pipeline` commands.
+/// [`run_in`] for requests that have several commands.
 pub(crate) fn run_pipelines(
     db: u8,
     servers: &[SocketAddrV4],
     connections: usize,
-    pipeline: usize,
+    pipeline: Pipeline,
     time: Duration,
     request: impl Fn(usize, u32) -> Vec<u8> + 'static,
 ) -> Result<Tally> {
@@ -100,29 +108,24 @@ pub(crate) fn open(server: SocketAddrV4) -> Result<Connection> {
 async fn call(
     connection: usize,
     mut stream: BufReader<TcpStream>,
-    pipeline: usize,
+    pipeline: Pipeline,
     request: Rc<impl Fn(usize, u32) -> Vec<u8>>,
     tally: Rc<RefCell<Tally>>,
     end: Instant,
 ) -> Result<()> {
-    let (mut reply, mut now) = (String::new(), Instant::now());
-    let mut element = Vec::new();
+    let mut reply = String::new();
+    let mut now = Instant::now();
     for number in 0..u32::MAX {
         let begun = now;
-        stream.write_all(&request(connection, number)).await?;
-        for _ in 0..pipeline {
-            reply.clear();
-            stream.read_line(&mut reply).await?;
-            if reply.starts_with('$') {
-                ensure!(!reply.starts_with("$-"), "a key or a field is missing");
-                stream.read_line(&mut reply).await?;
-            } else if let Some(len) = reply.strip_prefix('*') {
-                let len: usize = len.trim_end().parse()?;
-                ensure!(len > 0, "a range is empty");
-                for _ in 0..2 * len {
-                    element.clear();
-                    stream.read_until(b'\n', &mut element).await?;
-                }
+        if pipeline.ends_with_waitaof {
+            set_on_two_disks(&mut stream, request(connection, number), pipeline.len).await?;
+            "+OK".clone_into(&mut reply);
+        } else {
+            stream.write_all(&request(connection, number)).await?;
+        }
+        for _ in 0..pipeline.len {
+            if !pipeline.ends_with_waitaof {
+                read_reply(&mut stream, &mut reply).await?;
             }
             now = Instant::now();
             tally.borrow_mut().record(connection, &reply, now - begun)?;
@@ -132,6 +135,45 @@ async fn call(
         }
     }
     Ok(())
+}
+
+/// Skips the elements of an array.
+async fn read_reply(stream: &mut BufReader<TcpStream>, reply: &mut String) -> Result<()> {
+    reply.clear();
+    stream.read_line(reply).await?;
+    if reply.starts_with('$') {
+        ensure!(!reply.starts_with("$-"), "a key or a field is missing");
+        stream.read_line(reply).await?;
+    } else if let Some(len) = reply.strip_prefix('*') {
+        let len: usize = len.trim_end().parse()?;
+        ensure!(len > 0, "a range is empty");
+        let mut element = Vec::new();
+        for _ in 0..2 * len {
+            element.clear();
+            stream.read_until(b'\n', &mut element).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Sends `count` `SET`s and a `WAITAOF` in one piece, and requires that all succeed.
+async fn set_on_two_disks(stream: &mut BufReader<TcpStream>, mut sets: Vec<u8>, count: usize) -> Result<()> {
+    sets.extend(command(&[b"WAITAOF", b"1", b"1", b"0"]));
+    stream.write_all(&sets).await?;
+    let mut line = String::new();
+    // WAITAOF counts the primary, and then the replicas.
+    for start in std::iter::repeat_n("+OK", count).chain(["*2", ":1", ":"]) {
+        line.clear();
+        stream.read_line(&mut line).await?;
+        ensure!(line.starts_with(start) && !line.starts_with(":0"), "the server replies {line:?}");
+    }
+    Ok(())
+}
+
+impl Pipeline {
+    pub(crate) fn of(len: usize) -> Self {
+        Self { len, ends_with_waitaof: false }
+    }
 }
 
 impl Tally {

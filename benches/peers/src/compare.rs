@@ -1,17 +1,22 @@
 //! The rows of the comparison, and which systems run for each.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
 use crate::dkvs::{Dkvs, Settings};
 use crate::echo::Echo;
 use crate::etcd::Etcd;
+use crate::garage::Garage;
 use crate::installed::Installed;
-use crate::load::{ATOMIC_DB, Client, Data, Durability, Load, Op, Value};
+use crate::load::{ATOMIC_DB, Client, Data, Durability, Load, Mix, Op, SharedKeys, Value};
+use crate::name::Name;
 use crate::ranges;
-use crate::redis::Redis;
-use crate::report::{Name, Report, Row};
+use crate::redis::{Flavor, Redis};
+use crate::report::{Report, Row};
 use crate::rounds::{Contender, Schedule, System};
+
+/// All systems with a Redis port.
+const REDIS_SERVERS: &[Name] = &[Name::Dkvs, Name::Redis, Name::Valkey, Name::Kvrocks];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Comparison {
@@ -30,6 +35,18 @@ pub(crate) enum Comparison {
     Collections,
     /// A rate limiter's script on 50 keys, and on one key by 200 connections, beside Redis; part of the default run
     Scripts,
+    /// GETs of 10,000 keys of each kind, and HGETs in large hashes, with and without pipelines
+    Reads,
+    /// SETs of those keys; the peers do not wait for their replicas
+    Writes,
+    /// The same beside Valkey, which waits for the disk of a replica
+    Waitaof,
+    /// Zipfian GETs of those keys, with a tenth of SETs
+    Mixed,
+    /// Uniform GETs of 1,000,000 keys of each kind, which seldom repeat; only DKVS and --baseline
+    ColdReads,
+    /// Ranges of items over HTTP, beside Garage and etcd
+    HttpRanges,
     /// Ranges of items in a small and a large partition, beside etcd and Redis, and puts of items beside plain puts
     Items,
     /// Pipelines of SETs, of GETs, and of two commands for each key, beside Redis
@@ -59,12 +76,23 @@ struct Trial {
     loads: Vec<Load>,
 }
 
-pub(crate) fn run(only: &[Comparison], schedule: Schedule, installed: Installed) -> Result<Report> {
+pub(crate) fn run(
+    only: &[Comparison],
+    titles: &[String],
+    schedule: Schedule,
+    installed: &Installed,
+) -> Result<Report> {
     let parts = if only.is_empty() { &Comparison::DEFAULT } else { only };
     let mut rows = Vec::new();
-    for trial in parts.iter().copied().flat_map(Comparison::trials) {
-        rows.extend(trial.run(schedule, installed)?);
+    for mut trial in parts.iter().copied().flat_map(Comparison::trials) {
+        if !titles.is_empty() {
+            trial.select(titles);
+        }
+        if !trial.loads.is_empty() {
+            rows.extend(trial.run(schedule, installed)?);
+        }
     }
+    ensure!(!rows.is_empty(), "no row of these parts has such a title: choose other parts with --only");
     Ok(Report(rows))
 }
 
@@ -80,7 +108,7 @@ impl Comparison {
     ];
 
     fn trials(self) -> Vec<Trial> {
-        use Name::{Dkvs, Echo, Etcd, Redis};
+        use Name::{Dkvs, Echo, Etcd, Garage, Redis, Valkey};
         let native = |op, in_flight: &[usize]| -> Vec<Load> {
             in_flight.iter().map(|&in_flight| Load { op, client: Client::Native { in_flight } }).collect()
         };
@@ -93,6 +121,24 @@ impl Comparison {
                     Trial::redis_benchmark(Data { keys: 300, value_len: 100_000 }, &[1]),
                 ];
             }
+            Self::Reads => {
+                return vec![
+                    Trial::shared(Mix::Gets),
+                    Trial { data: Data::FIELDS, ..Trial::shared(Mix::HashGets) },
+                ];
+            }
+            Self::Writes => return vec![Trial::shared(Mix::Sets)],
+            Self::Waitaof => {
+                return vec![Trial { systems: &[Dkvs, Valkey], ..Trial::shared(Mix::SetsOnTwoDisks) }];
+            }
+            Self::Mixed => return vec![Trial::shared(Mix::Zipfian)],
+            Self::ColdReads => {
+                return vec![Trial { systems: &[Dkvs], data: Data::MILLION, ..Trial::shared(Mix::Gets) }];
+            }
+            Self::HttpRanges => {
+                let load = Load { op: Op::Get, client: Client::HttpRange { len: Data::SHORT.keys } };
+                (&[Dkvs, Etcd, Garage], Durability::Fsync, vec![load])
+            }
             Self::Pipelines => return vec![Trial::redis_benchmark(Data::SHORT, &[16]), Trial::pairs()],
             // The puts come first: syncs are slow for some seconds after the large partitions are removed.
             Self::Items => return vec![Trial::item_puts(), Trial::ranges()],
@@ -100,7 +146,7 @@ impl Comparison {
             Self::LargeAtomic => return vec![Trial::large(ATOMIC_DB)],
             Self::Native => {
                 let loads = [Op::Get, Op::Put].map(|op| native(op, &[64, 1])).concat();
-                (&[Dkvs, Redis, Etcd], Durability::Fsync, loads)
+                (&[Dkvs, Redis, Valkey, Etcd], Durability::Fsync, loads)
             }
             Self::Registers => {
                 let load = |(op, in_flight)| Load { op, client: Client::Register { in_flight } };
@@ -118,7 +164,7 @@ impl Comparison {
             }
             Self::Counter => {
                 let load = Load { op: Op::Put, client: Client::Counter { connections: 200 } };
-                (&[Dkvs, Redis], Durability::Fsync, vec![load])
+                (REDIS_SERVERS, Durability::Fsync, vec![load])
             }
             Self::Collections => {
                 let gets = [Value::String, Value::Hash(1_000)].map(|value| (Op::Get, value));
@@ -132,22 +178,22 @@ impl Comparison {
                 ];
                 let loads = gets.into_iter().chain(puts.map(|value| (Op::Put, value)));
                 let loads = loads.map(|(op, value)| Load { op, client: Client::OwnKey(value) });
-                (&[Dkvs, Redis], Durability::Fsync, loads.collect())
+                (REDIS_SERVERS, Durability::Fsync, loads.collect())
             }
             Self::Scripts => {
                 // The first load decides how many front ends there are.
                 let clients = [Client::SharedLimit { connections: 200 }, Client::OwnKey(Value::RateLimit)];
                 (
-                    &[Dkvs, Redis],
+                    REDIS_SERVERS,
                     Durability::Fsync,
                     clients.map(|client| Load { op: Op::Put, client }).to_vec(),
                 )
             }
-            Self::Get => (&[Dkvs, Redis, Etcd, Echo], Durability::Fsync, native(Op::Get, &[64, 1])),
-            Self::Put => (&[Dkvs, Redis], Durability::Memory, native(Op::Put, &[64, 1])),
-            Self::Fsync => (&[Dkvs, Redis, Etcd], Durability::Fsync, native(Op::Put, &[64, 512, 1])),
-            Self::RedisGet => (&[Dkvs, Redis], Durability::Memory, resp(Op::Get)),
-            Self::RedisSet => (&[Dkvs, Redis], Durability::Memory, resp(Op::Put)),
+            Self::Get => (&[Dkvs, Redis, Valkey, Etcd, Echo], Durability::Fsync, native(Op::Get, &[64, 1])),
+            Self::Put => (&[Dkvs, Redis, Valkey], Durability::Memory, native(Op::Put, &[64, 1])),
+            Self::Fsync => (&[Dkvs, Redis, Valkey, Etcd], Durability::Fsync, native(Op::Put, &[64, 512, 1])),
+            Self::RedisGet => (&[Dkvs, Redis, Valkey], Durability::Memory, resp(Op::Get)),
+            Self::RedisSet => (&[Dkvs, Redis, Valkey], Durability::Memory, resp(Op::Put)),
         };
         vec![Trial { systems, durability, data: Data::SHORT, loads }]
     }
@@ -158,12 +204,22 @@ impl Trial {
         let both =
             |&pipeline| [Op::Put, Op::Get].map(|op| Load { op, client: Client::RedisBenchmark { pipeline } });
         let loads = pipelines.iter().flat_map(both).collect();
-        Self { systems: &[Name::Dkvs, Name::Redis], durability: Durability::Fsync, data, loads }
+        Self { systems: REDIS_SERVERS, durability: Durability::Fsync, data, loads }
+    }
+
+    fn shared(mix: Mix) -> Self {
+        let op = if matches!(mix, Mix::Sets | Mix::SetsOnTwoDisks) { Op::Put } else { Op::Get };
+        let dbs: &[u8] = if mix == Mix::HashGets { &[ATOMIC_DB] } else { &[0, ATOMIC_DB] };
+        let both = |&db| {
+            [1, 16].map(|pipeline| Load { op, client: Client::Shared(SharedKeys { mix, db, pipeline }) })
+        };
+        let loads = dbs.iter().flat_map(both).collect();
+        Self { systems: REDIS_SERVERS, durability: Durability::Fsync, data: Data::SHORT, loads }
     }
 
     fn pairs() -> Self {
         let loads = [0, ATOMIC_DB].map(|db| Load { op: Op::Put, client: Client::Pairs { db } }).to_vec();
-        Self { systems: &[Name::Dkvs, Name::Redis], durability: Durability::Fsync, data: Data::SHORT, loads }
+        Self { systems: REDIS_SERVERS, durability: Durability::Fsync, data: Data::SHORT, loads }
     }
 
     fn ranges() -> Self {
@@ -190,10 +246,22 @@ impl Trial {
         Self { systems: &[Name::Dkvs, Name::Redis], durability: Durability::Fsync, data: Data::LARGE, loads }
     }
 
-    fn run(&self, schedule: Schedule, installed: Installed) -> Result<Vec<Row>> {
+    /// Keeps the loads whose title contains one of the texts.
+    fn select(&mut self, texts: &[String]) {
+        self.loads.retain(|&load| {
+            let title =
+                Row { load, data: self.data, durability: self.durability, systems: Vec::new() }.title();
+            texts.iter().any(|text| title.contains(text))
+        });
+    }
+
+    fn run(&self, schedule: Schedule, installed: &Installed) -> Result<Vec<Row>> {
+        let has_client =
+            installed.redis_benchmark || !matches!(self.loads[0].client, Client::RedisBenchmark { .. });
         let names: Vec<Name> =
-            self.systems.iter().copied().filter(|&name| self.can_run(name, installed)).collect();
-        let mut contenders = names.iter().map(|&name| self.start(name)).collect::<Result<Vec<_>>>()?;
+            installed.systems.iter().copied().filter(|&name| has_client && self.takes(name)).collect();
+        let mut contenders =
+            names.iter().map(|&name| self.start(name, installed)).collect::<Result<Vec<_>>>()?;
         let results = schedule.run(&mut contenders, &self.loads)?;
         let row = |(&load, phases)| Row {
             load,
@@ -204,23 +272,24 @@ impl Trial {
         Ok(self.loads.iter().zip(results).map(row).collect())
     }
 
-    fn can_run(&self, name: Name, installed: Installed) -> bool {
-        let has_client =
-            installed.redis_benchmark || !matches!(self.loads[0].client, Client::RedisBenchmark { .. });
-        let has_server = match name {
-            Name::Dkvs | Name::Echo => true,
-            Name::Redis => installed.redis,
-            Name::Etcd => installed.etcd,
-        };
-        has_client && has_server
+    fn takes(&self, name: Name) -> bool {
+        self.systems.contains(if name == Name::Baseline { &Name::Dkvs } else { &name })
     }
 
-    fn start(&self, name: Name) -> Result<Contender> {
-        let (durability, data, client) = (self.durability, self.data, self.loads[0].client);
+    fn start(&self, name: Name, installed: &Installed) -> Result<Contender> {
+        let Self { durability, data, .. } = *self;
+        let client = self.loads[0].client;
+        let dkvs =
+            |programs| Dkvs::start(programs, Settings { durability, ..Settings::DEFAULT }, data, client);
+        let redis = |flavor| Redis::start(flavor, durability, data, client);
         let system: Box<dyn System> = match name {
-            Name::Dkvs => Box::new(Dkvs::start(Settings { durability, ..Settings::DEFAULT }, data, client)?),
-            Name::Redis => Box::new(Redis::start(durability, data, client)?),
+            Name::Dkvs => Box::new(dkvs(None)?),
+            Name::Baseline => Box::new(dkvs(installed.baseline.as_deref())?),
+            Name::Redis => Box::new(redis(Flavor::Redis)?),
+            Name::Valkey => Box::new(redis(Flavor::Valkey)?),
+            Name::Kvrocks => Box::new(redis(Flavor::Kvrocks)?),
             Name::Etcd => Box::new(Etcd::start(data, client)?),
+            Name::Garage => Box::new(Garage::start(client)?),
             Name::Echo => Box::new(Echo::start()?),
         };
         Contender::new(format!("{}, {} B", name.as_str(), data.value_len), system)

@@ -13,9 +13,9 @@ use crate::dkvs::{Dkvs, Settings};
 use crate::figures::{self, OPS_PER_S, Ratio, cell, median};
 use crate::installed::Installed;
 use crate::load::{Client, Data, Durability, Load, Op};
+use crate::name::Name;
 use crate::process::Process;
-use crate::redis::Redis;
-use crate::report::Name;
+use crate::redis::{Flavor, Redis};
 use crate::rounds::{Contender, Phases, Schedule};
 use dkvs_plot::digits::{exact, numbers};
 use dkvs_plot::plot::{Line, Plot};
@@ -80,7 +80,7 @@ pub(crate) fn run(
     directory: &Path,
     only: Option<Curve>,
     schedule: Schedule,
-    installed: Installed,
+    installed: &Installed,
 ) -> Result<()> {
     std::fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     for &curve in Curve::value_variants().iter().filter(|&&curve| only.is_none_or(|only| only == curve)) {
@@ -101,8 +101,9 @@ pub(crate) fn run(
     Ok(())
 }
 
-fn value_size(schedule: Schedule, installed: Installed) -> Result<Chart> {
-    let systems: &[Name] = if installed.redis { &[Name::Dkvs, Name::Redis] } else { &[Name::Dkvs] };
+fn value_size(schedule: Schedule, installed: &Installed) -> Result<Chart> {
+    let has_redis = installed.systems.contains(&Name::Redis);
+    let systems: &[Name] = if has_redis { &[Name::Dkvs, Name::Redis] } else { &[Name::Dkvs] };
     let mut series: Vec<_> =
         systems.iter().flat_map(|&system| Series::pair(system, REDIS_BENCHMARK)).collect();
     for group in VALUE_SIZES {
@@ -110,8 +111,8 @@ fn value_size(schedule: Schedule, installed: Installed) -> Result<Chart> {
         for &data in group {
             let size = format!("{} B", data.value_len);
             contenders.push(dkvs(&size, Settings::DEFAULT, data, REDIS_BENCHMARK)?);
-            if installed.redis {
-                let redis = Redis::start(Durability::Fsync, data, REDIS_BENCHMARK)?;
+            if has_redis {
+                let redis = Redis::start(Flavor::Redis, Durability::Fsync, data, REDIS_BENCHMARK)?;
                 contenders.push(Contender::new(format!("Redis, {size}"), Box::new(redis))?);
             }
         }
@@ -197,7 +198,7 @@ fn servers(schedule: Schedule) -> Result<Chart> {
 
 fn dkvs(label: &str, settings: Settings, data: Data, client: Client) -> Result<Contender> {
     writeln!(std::io::stderr(), "DKVS, {label}: writing {} keys", exact(data.keys.into()))?;
-    Contender::new(format!("DKVS, {label}"), Box::new(Dkvs::start(settings, data, client)?))
+    Contender::new(format!("DKVS, {label}"), Box::new(Dkvs::start(None, settings, data, client)?))
 }
 
 fn loads(client: Client) -> [Load; 2] {

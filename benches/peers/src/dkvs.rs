@@ -4,7 +4,7 @@
 
 use std::io::Write as _;
 use std::net::SocketAddrV4;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,13 +13,14 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::generator::{self, Keys};
-use crate::load::{Client, Data, Durability, ITEMS_IN_FLIGHT, Load, Op, REDIS_CLIENTS, Sample};
-use crate::process::{Process, cpu_times, data_directory, free_ports, output, retry, sibling};
+use crate::http_client::HttpClient;
+use crate::load::{Client, Data, Durability, ITEMS_IN_FLIGHT, Load, Mix, Op, REDIS_CLIENTS, Sample};
+use crate::process::{Process, cpu_times, data_directory, dkvs_program, free_ports, output, retry};
 use crate::redis_benchmark::RedisBenchmark;
 use crate::registers::Registers;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
-use crate::{SERVERS, collections, counter, large, pairs, ranges, rate_limit, waiting};
+use crate::{SERVERS, collections, counter, large, pairs, ranges, rate_limit, shared_keys, waiting};
 
 /// All other settings keep their defaults.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +34,8 @@ pub(crate) struct Dkvs {
     servers: Vec<Process>,
     client: PathBuf,
     front_ends: Vec<SocketAddrV4>,
+    /// The first server listens here if the client needs HTTP.
+    http: SocketAddrV4,
     data: Data,
     benchmark: RedisBenchmark,
     registers: Registers,
@@ -47,14 +50,20 @@ impl Settings {
 
 impl Dkvs {
     /// Starts the servers, and writes the keys that `client` will ask for.
-    pub(crate) fn start(settings: Settings, data: Data, client: Client) -> Result<Self> {
+    pub(crate) fn start(
+        programs: Option<&Path>,
+        settings: Settings,
+        data: Data,
+        client: Client,
+    ) -> Result<Self> {
         let directory = data_directory()?;
         let front_ends = if matches!(client, Client::Counter { .. } | Client::SharedLimit { .. }) {
             settings.servers
         } else {
             1
         };
-        let mut addresses = free_ports(settings.servers + front_ends)?;
+        let mut addresses = free_ports(settings.servers + front_ends + 1)?;
+        let http = addresses.remove(0);
         let front_ends = addresses.split_off(settings.servers);
         let registers = Registers::new(addresses[0], data);
         let list: Vec<_> =
@@ -65,7 +74,7 @@ impl Dkvs {
         }
         let mut servers = Vec::new();
         for address in addresses {
-            let mut command = Command::new(sibling("dkvs-server")?);
+            let mut command = Command::new(dkvs_program(programs, "dkvs-server")?);
             command.args([address.ip().to_string(), address.port().to_string()]).current_dir(&directory);
             if settings.durability == Durability::Memory {
                 command.args(["--durability", "memory"]);
@@ -76,13 +85,17 @@ impl Dkvs {
             if let Some(front_end) = front_ends.get(servers.len()) {
                 command.args(["--redis", &front_end.to_string()]);
             }
+            if servers.is_empty() && matches!(client, Client::HttpRange { .. }) {
+                command.args(["--http", &http.to_string()]);
+            }
             servers.push(Process::start(&mut command)?);
         }
         let benchmark = RedisBenchmark::new(front_ends[0], data);
         let dkvs = Self {
             servers,
-            client: sibling("dkvs-client")?,
+            client: dkvs_program(programs, "dkvs-client")?,
             front_ends,
+            http,
             data,
             benchmark,
             registers,
@@ -110,7 +123,12 @@ impl Dkvs {
                 large::fill(db, dkvs.front_ends[0], data)?;
             }
             Client::RedisBenchmark { .. } => dkvs.benchmark.fill()?,
-            Client::Range { .. } => ranges::fill(|| dkvs.registers.connect())?,
+            Client::Range { .. } => ranges::fill(client, || dkvs.registers.connect())?,
+            Client::HttpRange { .. } => retry(|| ranges::fill(client, || HttpClient::open(http)))?,
+            Client::Shared(load) => {
+                dkvs.registers.fill(Data { keys: 1, ..data })?;
+                shared_keys::fill(dkvs.front_ends[0], data, load)?;
+            }
             Client::Library { .. } => {
                 for are_items in [false, true] {
                     dkvs.put(are_items, Keys::Each(0..data.keys))?;
@@ -174,6 +192,14 @@ impl System for Dkvs {
                 self.registers.run(load.op, in_flight, Keys::Random { count: self.data.keys, time })
             }
             Client::Range { len } => ranges::run(self.registers.connect(), len, time),
+            Client::HttpRange { len } => ranges::run(HttpClient::open(self.http), len, time),
+            Client::Shared(mut load) => {
+                if load.mix == Mix::SetsOnTwoDisks {
+                    // Every SET waits for two disks.
+                    load.mix = Mix::Sets;
+                }
+                shared_keys::run(self.front_ends[0], self.data, load, time)
+            }
             Client::Library { are_items } => {
                 self.put(are_items, Keys::Random { count: self.data.keys, time })
             }

@@ -15,7 +15,7 @@ use quinn_udp::{RecvMeta, Transmit, UdpSockRef, UdpSocketState};
 
 use crate::SERVERS;
 use crate::load::{Client, Load, Op, Sample};
-use crate::process::{Process, free_ports, sibling};
+use crate::process::{Process, free_ports};
 use crate::rounds::System;
 
 /// Room for a value and a small header.
@@ -37,7 +37,7 @@ pub(crate) struct Echo {
 
 impl Echo {
     pub(crate) fn start() -> Result<Self> {
-        let (addresses, program) = (free_ports(SERVERS)?, sibling("dkvs-peers")?);
+        let (addresses, program) = (free_ports(SERVERS)?, std::env::current_exe()?);
         let start = |address: &SocketAddrV4| {
             Process::start(Command::new(&program).args(["echo", &address.port().to_string()]))
         };

@@ -37,13 +37,13 @@ pub(crate) fn run(
 }
 
 /// It has no line break, because replies are read by lines.
-fn value(data: Data) -> Vec<u8> {
+pub(crate) fn value(data: Data) -> Vec<u8> {
     Alphanumeric.sample_string(&mut rand::rng(), data.value_len).into()
 }
 
 /// The key for a fraction from 0 to 1. Each rank gets the area under x^-THETA within half a step of it.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "ranks are from 1 to `keys`")]
-fn zipfian(fraction: f64, keys: u32) -> u32 {
+pub(crate) fn zipfian(fraction: f64, keys: u32) -> u32 {
     let [first, last] = [0.5, f64::from(keys) + 0.5].map(|edge: f64| edge.powf(1.0 - THETA));
     let rank = (first + fraction * (last - first)).powf(1.0 / (1.0 - THETA)).round();
     (rank as u64 * SCATTER % u64::from(keys)) as u32

@@ -8,8 +8,11 @@ use hdrhistogram::Histogram;
 /// Items in one range.
 pub(crate) const RANGE_LEN: u32 = 50;
 
-/// Concurrent requests of [`Client::Range`] and [`Client::Library`].
+/// Concurrent requests of [`Client::Range`], [`Client::HttpRange`] and [`Client::Library`].
 pub(crate) const ITEMS_IN_FLIGHT: usize = 64;
+
+/// The hashes of [`Mix::HashGets`]. Each has a field for each of [`Data::keys`].
+pub(crate) const HASHES: u32 = 20;
 
 /// Commands in a pipeline of pairs.
 pub(crate) const PAIRS_PIPELINE: usize = 16;
@@ -47,6 +50,8 @@ pub(crate) enum Client {
     Register { in_flight: usize },
     /// Ranges in a partition with so many items.
     Range { len: u32 },
+    /// The same through one HTTP front end. For etcd it is the same as `Range`.
+    HttpRange { len: u32 },
     /// Puts through the library of DKVS.
     Library { are_items: bool },
     /// A writer and a watcher of one key. For etcd both kinds are the same.
@@ -65,8 +70,29 @@ pub(crate) enum Client {
     Large { db: u8, is_zipfian: bool },
     /// Like `Resp`, with pipelines that have two commands for each key.
     Pairs { db: u8 },
+    /// Like `Resp`, on either kind of keys, and without `WAIT`.
+    Shared(SharedKeys),
     /// redis-benchmark, connected in the same way.
     RedisBenchmark { pipeline: usize },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct SharedKeys {
+    pub(crate) mix: Mix,
+    pub(crate) db: u8,
+    pub(crate) pipeline: usize,
+}
+
+/// The commands of [`Client::Shared`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Mix {
+    Gets,
+    HashGets,
+    Sets,
+    /// `WAITAOF 1 1 0` ends each pipeline, so that Valkey promises what DKVS always does.
+    SetsOnTwoDisks,
+    /// Nine `GET`s for each `SET`. Both prefer the same keys.
+    Zipfian,
 }
 
 /// What the key of [`Client::OwnKey`] holds. Collections have the number of their elements.
@@ -101,6 +127,9 @@ pub(crate) struct Sample {
 
 impl Data {
     pub(crate) const SHORT: Self = Self { keys: 10_000, value_len: 100 };
+    /// The fields of a hash, as in `benches/large-collections`.
+    pub(crate) const FIELDS: Self = Self { keys: 10_000, value_len: 12 };
+    pub(crate) const MILLION: Self = Self { keys: 1_000_000, value_len: 100 };
     pub(crate) const LARGE: Self = Self { keys: 10_000_000, value_len: 100 };
 
     /// 16 bytes, in the format of `redis-benchmark -r`.
@@ -137,6 +166,14 @@ impl Load {
             (Client::Watch { is_register: false }, _) => "put",
             (Client::Watch { is_register: true }, _) => "register set",
             (Client::Range { .. }, _) => "range",
+            (Client::HttpRange { .. }, _) => "HTTP range",
+            (Client::Shared(load), _) => match load.mix {
+                Mix::Gets => "GET",
+                Mix::HashGets => "HGET",
+                Mix::Sets => "SET",
+                Mix::SetsOnTwoDisks => "SET with WAITAOF",
+                Mix::Zipfian => "Zipfian GET with 10% SET",
+            },
             (Client::Library { are_items: true }, _) => "put of an item",
             (Client::Library { are_items: false }, _) => "put of a plain key",
             (Client::Lock { .. }, _) => "lock handover",
@@ -172,7 +209,14 @@ impl fmt::Display for Load {
             Client::Native { in_flight } | Client::Register { in_flight } => {
                 write!(f, "{}, {in_flight} in flight", self.verb())
             }
-            Client::Range { len } => write!(f, "{} of {RANGE_LEN} among {len} items", self.verb()),
+            Client::Shared(SharedKeys { mix, db, pipeline }) => {
+                let kind = if db == ATOMIC_DB { "registers" } else { "quorum keys" };
+                let keys = if mix == Mix::HashGets { &format!("{HASHES} hashes") } else { kind };
+                write!(f, "{}, {keys}, pipeline {pipeline}", self.verb())
+            }
+            Client::Range { len } | Client::HttpRange { len } => {
+                write!(f, "{} of {RANGE_LEN} among {len} items", self.verb())
+            }
             Client::Library { .. } => write!(f, "{}, {ITEMS_IN_FLIGHT} in flight", self.verb()),
             Client::Watch { .. } => write!(f, "{} to its watcher", self.verb()),
             Client::Lock { contenders } => write!(f, "{}, {contenders} contenders", self.verb()),

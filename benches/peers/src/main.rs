@@ -1,4 +1,4 @@
-//! Compares DKVS with Redis and etcd on one machine.
+//! Compares DKVS with Redis, Valkey, Kvrocks, etcd and Garage on one machine.
 //!
 //! Each system runs as three server processes on loopback, with its files on a disk. In the default run all of them
 //! sync every write, but they do not promise the same:
@@ -7,12 +7,16 @@
 //! |---|---|---|
 //! | DKVS | two servers | two servers |
 //! | DKVS, registers | two servers, which agree on its order | two servers, linearizably |
-//! | Redis, by redis-benchmark, and on counters, collections and scripts | the primary | the primary |
-//! | Redis, with `WAIT 1` | the primary and one replica | the primary |
+//! | Redis, Valkey and Kvrocks, in most rows | the primary | the primary |
+//! | Redis and Valkey, with `WAIT 1` | the primary and one replica | the primary |
+//! | Valkey, with `WAITAOF 1 1` | the disks of the primary and of one replica | the primary |
+//! | Garage | two nodes | two nodes |
 //! | etcd | two members | the leader, which confirms its role with another member |
 //!
 //! Servers and client share the cores, which those of a real cluster do not. So the report also has each server's CPU
 //! time per operation. It leaves out a network, and more than one client process.
+
+mod name;
 
 mod load;
 
@@ -34,6 +38,8 @@ mod redis;
 
 mod etcd;
 
+mod garage;
+
 mod echo;
 
 mod generator;
@@ -48,6 +54,8 @@ mod collections;
 
 mod ranges;
 
+mod shared_keys;
+
 mod large;
 
 mod pairs;
@@ -57,6 +65,8 @@ mod rate_limit;
 mod redis_benchmark;
 
 mod resp;
+
+mod http_client;
 
 mod installed;
 
@@ -74,6 +84,7 @@ use clap::{Parser, Subcommand, value_parser};
 use crate::compare::Comparison;
 use crate::curves::Curve;
 use crate::installed::Installed;
+use crate::name::Name;
 use crate::rounds::Schedule;
 
 /// As in `dkvs-client`, so that the allocator does not differ between the rows.
@@ -90,19 +101,31 @@ const CURVES: Schedule = Schedule { rounds: 3, phase: Duration::from_millis(500)
 
 const NOTES: &str = "\
 Figures are medians of the rounds. A ratio is the median of the ratios within each round. CPU time is per operation \
-and server, and includes the background work that a phase leaves. The first server is the Redis front end of DKVS, \
-the primary of Redis, or the leader of etcd.
+and server, and includes the background work that a phase leaves. The first server is the front end of DKVS or \
+Garage, the primary of Redis, Valkey or Kvrocks, or the leader of etcd.
 
-dkvs-server and dkvs-client must be in the directory of this program. The servers keep their files in TMPDIR, which \
-must be on a disk.";
+dkvs-server and dkvs-client must be in the directory that PROGRAMS names, or else in that of this program. The \
+servers keep their files in TMPDIR, which must be on a disk.";
 
-/// Compare DKVS with Redis and etcd on this machine
+/// Compare DKVS with Redis, Valkey, Kvrocks, etcd and Garage on this machine
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true, after_help = NOTES)]
 struct Args {
     /// Measure only these parts, separated by commas
     #[arg(long, value_enum, value_name = "PART", value_delimiter = ',')]
     only: Vec<Comparison>,
+
+    /// Of these parts, measure only the rows whose title contains this text; may be repeated
+    #[arg(long, value_name = "TEXT", conflicts_with = "curves")]
+    row: Vec<String>,
+
+    /// Measure only these systems, separated by commas [default: all that are installed]
+    #[arg(long, value_enum, value_name = "SYSTEM", value_delimiter = ',', conflicts_with = "curves")]
+    systems: Vec<Name>,
+
+    /// Also measure the dkvs-server and dkvs-client of this directory, in the same rounds
+    #[arg(long, value_name = "DIR", conflicts_with = "curves")]
+    baseline: Option<PathBuf>,
 
     /// Number of measurements of each system [default: 5, or 3 with --curves]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
@@ -154,11 +177,11 @@ fn main() -> Result<()> {
 }
 
 fn measure(args: &Args) -> Result<()> {
-    let installed = Installed::find()?;
+    let installed = Installed::find(&args.systems, args.baseline.clone())?;
     if let Some(directory) = &args.curves {
-        return curves::run(directory, args.curve, args.schedule(CURVES), installed);
+        return curves::run(directory, args.curve, args.schedule(CURVES), &installed);
     }
-    let report = compare::run(&args.only, args.schedule(COMPARISON), installed)?;
+    let report = compare::run(&args.only, &args.row, args.schedule(COMPARISON), &installed)?;
     let text = if args.json { report.json() } else { report.table() };
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::callers;
+use crate::callers::{self, Pipeline};
 use crate::load::{ATOMIC_DB, Data, PAIRS_PIPELINE, REDIS_CLIENTS, Sample};
 use crate::resp::{command, get, set};
 
@@ -22,6 +22,6 @@ pub(crate) fn run(db: u8, server: SocketAddrV4, data: Data, time: Duration) -> R
         }
     };
     let request = move |_, _| Vec::from_iter((0..PAIRS_PIPELINE / 2).flat_map(|_| pair())).concat();
-    callers::run_pipelines(db, &[server], REDIS_CLIENTS, PAIRS_PIPELINE, time, request)
+    callers::run_pipelines(db, &[server], REDIS_CLIENTS, Pipeline::of(PAIRS_PIPELINE), time, request)
         .map(|tally| tally.sample())
 }

@@ -121,12 +121,14 @@ pub(crate) fn data_directory() -> Result<TempDir> {
     Ok(directory)
 }
 
-/// A program that was built beside this one.
-pub(crate) fn sibling(name: &str) -> Result<PathBuf> {
-    let directory = std::env::current_exe()?.parent().map(Path::to_owned).context("no directory")?;
-    let program = directory.join(name);
-    ensure!(program.exists(), "there is no {}", program.display());
-    Ok(program)
+/// A program of DKVS. The directory defaults to `PROGRAMS`, and then to that of this program.
+pub(crate) fn dkvs_program(directory: Option<&Path>, name: &str) -> Result<PathBuf> {
+    let program = match (directory, std::env::var_os("PROGRAMS")) {
+        (Some(directory), _) => directory.join(name),
+        (None, Some(directory)) if !directory.is_empty() => Path::new(&directory).join(name),
+        (None, _) => std::env::current_exe()?.with_file_name(name),
+    };
+    program.canonicalize().with_context(|| format!("there is no {}", program.display()))
 }
 
 fn read_in_background(mut pipe: impl Read + Send + 'static) -> mpsc::Receiver<std::io::Result<Vec<u8>>> {

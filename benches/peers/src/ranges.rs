@@ -9,10 +9,13 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use dkvs::Client;
+use memchr::memmem;
 use rand::distr::{Alphanumeric, SampleString};
+use serde_json::json;
 
 use crate::generator::{self, Keys, Store};
-use crate::load::{Data, ITEMS_IN_FLIGHT, Op, RANGE_LEN, Sample};
+use crate::http_client::HttpClient;
+use crate::load::{self, Data, ITEMS_IN_FLIGHT, Op, RANGE_LEN, Sample};
 use crate::resp::command;
 use crate::{callers, signals};
 
@@ -53,8 +56,13 @@ pub(crate) struct Puts {
     pub(crate) are_items: bool,
 }
 
-pub(crate) fn fill<S: Sorted, F: Future<Output = Result<S>>>(connect: impl Fn() -> F) -> Result<()> {
-    for len in LENS {
+/// Writes the partitions that the loads of this kind of client read.
+pub(crate) fn fill<S: Sorted, F: Future<Output = Result<S>>>(
+    client: load::Client,
+    connect: impl Fn() -> F,
+) -> Result<()> {
+    let lens = if let load::Client::HttpRange { len } = client { vec![len] } else { LENS.to_vec() };
+    for len in lens {
         let batches = len / BATCH_LEN;
         for first in (0..batches).step_by(BATCHES_AT_ONCE as usize) {
             signals::check()?;
@@ -134,6 +142,22 @@ impl Sorted for Client {
         let range = self.items(partition.to_owned()).range();
         let page = range.min(Data::key(numbers.start)).below(Data::key(numbers.end)).page().await?;
         Ok(page.items.iter().filter(|item| item.got.latest().is_some_and(|value| value == &*VALUE)).count())
+    }
+}
+
+/// The HTTP front end of DKVS.
+impl Sorted for HttpClient {
+    async fn put_many(&self, partition: &str, numbers: Range<u32>) -> Result<()> {
+        let items: Vec<_> =
+            numbers.map(|number| json!({ "sort": Data::key(number), "value": *VALUE })).collect();
+        let request = format!("POST /v2/items/{partition}?overwrite");
+        self.ask(&request, "", &json!({ "items": items }).to_string()).await.map(drop)
+    }
+
+    async fn count_right(&self, partition: &str, numbers: Range<u32>) -> Result<usize> {
+        let request =
+            format!("GET /v2/items/{partition}?min={}&limit={}", Data::key(numbers.start), numbers.len());
+        Ok(memmem::find_iter(&self.ask(&request, "", "").await?, &*VALUE).count())
     }
 }
 

@@ -1,8 +1,8 @@
-//! Redis: a primary and two replicas.
+//! Redis, Valkey or Kvrocks: a primary and two replicas.
 //!
 //! A native put is a `SET` and a `WAIT 1 0` in one piece: Redis replies when the primary and one replica have the
 //! value, as DKVS does with N = 3 and W = 2. redis-benchmark sends no `WAIT`, so its `SET` waits for the primary only,
-//! and so do counters, collections and scripts. A get always asks the primary alone.
+//! and so do all other writes, except those with `WAITAOF`. A get always asks the primary alone.
 
 use std::net::SocketAddrV4;
 use std::process::Command;
@@ -16,11 +16,18 @@ use crate::process::{Process, data_directory, free_ports, retry};
 use crate::redis_benchmark::RedisBenchmark;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
-use crate::{SERVERS, collections, counter, large, pairs, ranges, rate_limit};
+use crate::{SERVERS, collections, counter, large, pairs, ranges, rate_limit, shared_keys};
 
-pub(crate) const PROGRAM: &str = "redis-server";
+/// A server of the Redis protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Flavor {
+    Redis,
+    Valkey,
+    Kvrocks,
+}
 
 pub(crate) struct Redis {
+    flavor: Flavor,
     servers: Vec<Process>,
     /// The primary comes first.
     addresses: Vec<SocketAddrV4>,
@@ -29,35 +36,68 @@ pub(crate) struct Redis {
     _directories: Vec<TempDir>,
 }
 
+impl Flavor {
+    pub(crate) fn program(self) -> &'static str {
+        match self {
+            Self::Redis => "redis-server",
+            Self::Valkey => "valkey-server",
+            Self::Kvrocks => "kvrocks",
+        }
+    }
+
+    fn command(self, address: SocketAddrV4, primary: SocketAddrV4, durability: Durability) -> Command {
+        let mut command = Command::new(self.program());
+        command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string()]);
+        let syncs = if durability == Durability::Fsync { "yes" } else { "no" };
+        if self == Self::Kvrocks {
+            command.args(["--rocksdb.write_options.sync", syncs]);
+            if address != primary {
+                command.args(["--slaveof", &format!("127.0.0.1 {}", primary.port())]);
+            }
+            return command;
+        }
+        command.args(["--save", "", "--appendonly", syncs, "--appendfsync", "always"]);
+        command.args(["--repl-diskless-sync-delay", "0"]);
+        // By default the primary drops a replica that lags, and then has less to do.
+        command.args(["--client-output-buffer-limit", "replica", "0", "0", "0"]);
+        if address != primary {
+            command.args(["--replicaof", "127.0.0.1", &primary.port().to_string()]);
+        }
+        command
+    }
+
+    fn require_replicas(self, primary: SocketAddrV4) -> Result<()> {
+        let info = info(primary)?;
+        let online = match self {
+            Self::Redis | Self::Valkey => info.matches("state=online").count(),
+            Self::Kvrocks => field(&info, "connected_slaves")?.parse()?,
+        };
+        ensure!(online == SERVERS - 1, "{self:?} has {online} replicas online");
+        Ok(())
+    }
+}
+
 impl Redis {
     /// Starts the servers, and writes the keys that `client` will ask for.
-    pub(crate) fn start(durability: Durability, data: Data, client: Client) -> Result<Self> {
+    pub(crate) fn start(flavor: Flavor, durability: Durability, data: Data, client: Client) -> Result<Self> {
         let addresses = free_ports(SERVERS)?;
         let primary = addresses[0];
         let directories = addresses.iter().map(|_| data_directory()).collect::<Result<Vec<_>>>()?;
         let mut servers = Vec::new();
         for (&address, directory) in addresses.iter().zip(&directories) {
-            let mut command = Command::new(PROGRAM);
-            command.current_dir(directory).args(["--bind", "127.0.0.1", "--save", ""]);
-            command.args(["--port", &address.port().to_string(), "--repl-diskless-sync-delay", "0"]);
-            // By default the primary drops a replica that lags, and then has less to do.
-            command.args(["--client-output-buffer-limit", "replica", "0", "0", "0"]);
-            if address != primary {
-                command.args(["--replicaof", "127.0.0.1", &primary.port().to_string()]);
-            }
-            if durability == Durability::Fsync {
-                command.args(["--appendonly", "yes", "--appendfsync", "always"]);
-            }
-            servers.push(Process::start(&mut command)?);
+            let mut command = flavor.command(address, primary, durability);
+            servers.push(Process::start(command.arg("--dir").arg(directory.path()).current_dir(directory))?);
         }
-        retry(|| require_replicas(primary))?;
+        retry(|| flavor.require_replicas(primary))?;
         let benchmark = RedisBenchmark::new(primary, data);
         match client {
             Client::Native { .. } | Client::Resp { .. } => resp::fill(primary, data)?,
             Client::Large { db, .. } => large::fill(db, primary, data)?,
             Client::RedisBenchmark { .. } => benchmark.fill()?,
             Client::Range { .. } => ranges::fill_redis(primary)?,
-            Client::Register { .. }
+            Client::Shared(load) => shared_keys::fill(primary, data, load)?,
+            Client::HttpRange { .. }
+            | Client::Register { .. }
             | Client::Library { .. }
             | Client::Counter { .. }
             | Client::OwnKey(_)
@@ -66,7 +106,7 @@ impl Redis {
             | Client::Lock { .. }
             | Client::SharedLimit { .. } => {}
         }
-        Ok(Self { servers, addresses, data, benchmark, _directories: directories })
+        Ok(Self { flavor, servers, addresses, data, benchmark, _directories: directories })
     }
 }
 
@@ -90,6 +130,8 @@ impl System for Redis {
                 return large::run(db, self.addresses[0], self.data, op, is_zipfian, time);
             }
             Client::Range { len } => return ranges::run_redis(self.addresses[0], len, time),
+            Client::Shared(load) => return shared_keys::run(self.addresses[0], self.data, load, time),
+            Client::HttpRange { .. } => bail!("Redis has no HTTP port"),
             Client::Library { .. } => bail!("the library is only for DKVS"),
             Client::Register { .. } | Client::Watch { .. } | Client::Lock { .. } => {
                 bail!("Redis has no linearizable keys")
@@ -99,7 +141,7 @@ impl System for Redis {
     }
 
     fn prepare(&mut self, load: Load) -> Result<Vec<Duration>> {
-        require_replicas(self.addresses[0])?;
+        self.flavor.require_replicas(self.addresses[0])?;
         if let Client::OwnKey(value) = load.client {
             collections::fill(self.addresses[0], value)?;
         }
@@ -112,16 +154,10 @@ impl System for Redis {
         for &address in &self.addresses {
             let info = info(address)?;
             offsets.push(field(&info, "master_repl_offset")?.to_owned());
-            is_rewriting |= field(&info, "aof_rewrite_in_progress")? != "0";
+            is_rewriting |= self.flavor != Flavor::Kvrocks && field(&info, "aof_rewrite_in_progress")? != "0";
         }
         Ok(is_rewriting || offsets.iter().any(|offset| *offset != offsets[0]))
     }
-}
-
-fn require_replicas(primary: SocketAddrV4) -> Result<()> {
-    let online = info(primary)?.matches("state=online").count();
-    ensure!(online == SERVERS - 1, "Redis has {online} replicas online");
-    Ok(())
 }
 
 fn info(server: SocketAddrV4) -> Result<String> {

@@ -3,7 +3,8 @@
 use serde_json::{Map, Value, json};
 
 use crate::figures::{self, Figure, OPS_PER_S, Ratio, cell, errors, median};
-use crate::load::{self, Client, Data, Durability, Load, Op, REDIS_CLIENTS};
+use crate::load::{self, Client, Data, Durability, Load, Mix, Op, REDIS_CLIENTS};
+use crate::name::Name;
 use crate::rounds::{Measured, Phases};
 use crate::{SERVERS, ranges};
 use dkvs_plot::digits::numbers;
@@ -19,15 +20,6 @@ const PAIRS: [[Client; 2]; 3] = [
     [Client::Library { are_items: true }, Client::Library { are_items: false }],
 ];
 
-/// A system that is compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Name {
-    Dkvs,
-    Redis,
-    Etcd,
-    Echo,
-}
-
 pub(crate) struct Report(pub(crate) Vec<Row>);
 
 /// One load, on all systems that took it.
@@ -38,35 +30,22 @@ pub(crate) struct Row {
     pub(crate) systems: Vec<(Name, Phases)>,
 }
 
-impl Name {
-    const ALL: [Self; 4] = [Self::Dkvs, Self::Redis, Self::Etcd, Self::Echo];
-
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Dkvs => "DKVS",
-            Self::Redis => "Redis",
-            Self::Etcd => "etcd",
-            Self::Echo => "echo",
-        }
-    }
-}
-
 impl Report {
     /// For people, and for docs/reference/performance.md.
     pub(crate) fn table(&self) -> String {
-        let has_echo = self.0.iter().any(|row| !row.phases(Name::Echo).is_empty());
-        let names = || Name::ALL.into_iter().filter(move |&name| has_echo || name != Name::Echo);
-        let peers = [Name::Redis, Name::Etcd];
+        let names = || Name::all().filter(|&name| self.0.iter().any(|row| !row.phases(name).is_empty()));
+        let peers = || names().filter(|name| name.is_peer());
         let mut heading = vec![String::new()];
         heading.extend(names().map(|name| name.as_str().to_owned()));
-        heading.extend(peers.map(|peer| format!("DKVS / {} (range)", peer.as_str())));
+        heading.extend(peers().map(|peer| format!("DKVS / {} (range)", peer.as_str())));
         heading.extend(names().map(|name| format!("CPU µs/op, each {} server", name.as_str())));
         let cells = |row: &Row| {
             let (unit, figure) = row.figure();
             let mut cells = vec![format!("{}, {unit}", row.title())];
             cells.extend(names().map(|name| cell(row.phases(name), figure)));
             cells.extend(
-                peers.map(|peer| row.ratio(peer, figure).map(|ratio| ratio.to_string()).unwrap_or_default()),
+                peers()
+                    .map(|peer| row.ratio(peer, figure).map(|ratio| ratio.to_string()).unwrap_or_default()),
             );
             cells.extend(names().map(|name| numbers(&cpu_us(row.phases(name)))));
             cells
@@ -132,12 +111,17 @@ impl Row {
         }
     }
 
-    fn title(&self) -> String {
+    pub(crate) fn title(&self) -> String {
         let (verb, len) = (self.verb(), self.data.value_len);
         let size = if len < 1_000 { format!("{len} B") } else { format!("{} kB", len / 1_000) };
         match self.load.client {
             Client::Native { in_flight } => format!("native {verb}, {in_flight} in flight"),
+            Client::Shared(load) => {
+                let unit = if load.mix == Mix::HashGets { "fields" } else { "keys" };
+                format!("{}, {} {unit}", self.load, self.data.keys)
+            }
             Client::Register { .. }
+            | Client::HttpRange { .. }
             | Client::Range { .. }
             | Client::Library { .. }
             | Client::Watch { .. }
@@ -174,7 +158,9 @@ impl Row {
             Client::Counter { connections } | Client::SharedLimit { connections } => {
                 format!("{verb} {connections} × 1")
             }
+            Client::Shared(_) => self.title(),
             Client::OwnKey(_)
+            | Client::HttpRange { .. }
             | Client::Range { .. }
             | Client::Library { .. }
             | Client::Large { .. }
@@ -200,7 +186,7 @@ impl Row {
     fn json(&self, metric: &str, figure: Figure) -> Value {
         let mut object = json!({ "metric": metric });
         let mut details = Map::new();
-        for name in Name::ALL {
+        for name in Name::all() {
             let (key, phases) = (name.as_str().to_lowercase(), self.phases(name));
             let of = |figure: Figure| median(phases.iter().map(figure));
             object[&key] = json!(of(figure));
@@ -210,7 +196,12 @@ impl Row {
             });
             details.insert(key, if phases.is_empty() { Value::Null } else { detail });
         }
-        for (key, peer) in [("ratio", Name::Redis), ("etcd_ratio", Name::Etcd)] {
+        for peer in Name::all().filter(|name| name.is_peer()) {
+            let key = if peer == Name::Redis {
+                "ratio"
+            } else {
+                &format!("{}_ratio", peer.as_str().to_lowercase())
+            };
             let ratio = self.ratio(peer, figure);
             object[key] = json!(ratio.map(|ratio| ratio.median));
             object[format!("{key}_min")] = json!(ratio.map(|ratio| ratio.min));

@@ -74,8 +74,8 @@ impl Etcd {
         let mut etcd = Self { servers, addresses, data, value: data.value(), directory };
         retry(|| etcd.find_leader())
             .with_context(|| format!("etcd does not start: {}", etcd.last_message()))?;
-        if let Client::Range { .. } = client {
-            crate::ranges::fill(|| Prefixed::open(etcd.addresses[0]))?;
+        if let Client::Range { .. } | Client::HttpRange { .. } = client {
+            crate::ranges::fill(client, || Prefixed::open(etcd.addresses[0]))?;
         } else {
             etcd.drive(Op::Put, FILL_IN_FLIGHT, Keys::Each(0..data.keys))?;
         }
@@ -117,7 +117,7 @@ impl System for Etcd {
             return block_on(time, waiting::watch(self.addresses[0], time));
         } else if let Client::Lock { contenders } = load.client {
             return contend(async || Leased::open(self.addresses[0]).await, contenders, time);
-        } else if let Client::Range { len } = load.client {
+        } else if let Client::Range { len } | Client::HttpRange { len } = load.client {
             return crate::ranges::run(Prefixed::open(self.addresses[0]), len, time);
         }
         let (Client::Native { in_flight } | Client::Register { in_flight }) = load.client else {

@@ -1,0 +1,90 @@
+//! `GET`, `SET` and `HGET` on keys that all connections share. A missing key fails the phase.
+
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::callers::{self, Pipeline};
+use crate::large::{value, zipfian};
+use crate::load::{ATOMIC_DB, Data, HASHES, Mix, REDIS_CLIENTS, Sample, SharedKeys};
+use crate::resp::{self, command};
+use crate::signals;
+
+/// Fields in one `HSET` of the fill.
+const FILL_FIELDS: u32 = 500;
+
+/// The end of a word in a [`Template`] that takes a number. It is as long as the number in [`Data::key`].
+const BLANK: &str = "############";
+
+/// A command with blanks. Filling them costs little, which leaves the most CPU time to the servers.
+struct Template {
+    bytes: Vec<u8>,
+    blanks: Vec<usize>,
+}
+
+/// Writes the hashes, or the strings of both databases.
+pub(crate) fn fill(server: SocketAddrV4, data: Data, load: SharedKeys) -> Result<()> {
+    let value = value(data);
+    if load.mix != Mix::HashGets {
+        resp::fill_in(0, server, data, &value)?;
+        return resp::fill_in(ATOMIC_DB, server, data, &value);
+    }
+    let mut connection = callers::open(server)?;
+    for hash in (0..HASHES).map(Data::key) {
+        signals::check()?;
+        for first in (0..data.keys).step_by(FILL_FIELDS as usize) {
+            let fields: Vec<_> = (first..data.keys.min(first + FILL_FIELDS)).map(Data::key).collect();
+            let mut words = vec![b"HSET", hash.as_bytes()];
+            words.extend(fields.iter().flat_map(|field| [field.as_bytes(), &value]));
+            connection.integer(&words)?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn run(server: SocketAddrV4, data: Data, load: SharedKeys, time: Duration) -> Result<Sample> {
+    let key = format!("key:{BLANK}").into_bytes();
+    let get = Template::new(&[b"GET", &key]);
+    let hash_get = Template::new(&[b"HGET", &key, &key]);
+    // A write of the same value would change nothing, which costs less.
+    let set = Template::new(&[b"SET", &key, &[&value(data)[BLANK.len()..], BLANK.as_bytes()].concat()]);
+    let request = move |_, _| {
+        let any = || rand::random_range(0..data.keys);
+        let popular = || zipfian(rand::random(), data.keys);
+        let mut request = Vec::with_capacity(load.pipeline * set.bytes.len());
+        for _ in 0..load.pipeline {
+            match load.mix {
+                Mix::Gets => get.append(&[any()], &mut request),
+                Mix::HashGets => hash_get.append(&[rand::random_range(0..HASHES), any()], &mut request),
+                Mix::Sets | Mix::SetsOnTwoDisks => set.append(&[any(), rand::random()], &mut request),
+                Mix::Zipfian if rand::random_ratio(1, 10) => {
+                    set.append(&[popular(), rand::random()], &mut request);
+                }
+                Mix::Zipfian => get.append(&[popular()], &mut request),
+            }
+        }
+        request
+    };
+    let pipeline = Pipeline { len: load.pipeline, ends_with_waitaof: load.mix == Mix::SetsOnTwoDisks };
+    callers::run_pipelines(load.db, &[server], REDIS_CLIENTS, pipeline, time, request)
+        .map(|tally| tally.sample())
+}
+
+impl Template {
+    fn new(words: &[&[u8]]) -> Self {
+        let bytes = command(words);
+        Self { blanks: memchr::memmem::find_iter(&bytes, BLANK).collect(), bytes }
+    }
+
+    fn append(&self, numbers: &[u32], request: &mut Vec<u8>) {
+        let start = request.len();
+        request.extend_from_slice(&self.bytes);
+        for (blank, mut number) in self.blanks.iter().zip(numbers.iter().copied()) {
+            for digit in request[start + blank..][..BLANK.len()].iter_mut().rev() {
+                *digit = b'0' + (number % 10) as u8;
+                number /= 10;
+            }
+        }
+    }
+}
