@@ -135,9 +135,14 @@ impl PageRead {
                     (got, Instant::now() >= page.half_time)
                 }
             };
-            page.push(&sort_key, got);
+            let sort_key = if got.live() > 0 {
+                page.push(Item { sort_key, got });
+                &page.items[page.items.len() - 1].sort_key
+            } else {
+                &sort_key
+            };
             if items.len() > 0 && (is_late || page.is_full(self.items_max)) {
-                return Ok(Some(sort_key));
+                return Ok(Some(sort_key.clone()));
             }
         }
         Ok(reached)
@@ -220,12 +225,9 @@ impl PageRead {
 }
 
 impl PartialPage {
-    /// Adds an item, if it has a value.
-    fn push(&mut self, sort_key: &Bytes, got: Got) {
-        if got.live() > 0 {
-            self.len += sort_key.len() + got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();
-            self.items.push(Item { sort_key: sort_key.clone(), got });
-        }
+    fn push(&mut self, item: Item) {
+        self.len += item.sort_key.len() + item.got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();
+        self.items.push(item);
     }
 
     fn is_full(&self, items_max: usize) -> bool {

@@ -9,7 +9,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use dkvs_core::causal::entry::Entry;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::{Record, Sibling};
@@ -102,7 +102,7 @@ impl RangeReader {
             let next = page.get(entries_max - 1).map(|(storage_key, _)| storage_key.clone());
             self.answer.items.reserve(page.len());
             for (storage_key, head) in page {
-                if !self.add(contents, &storage_key, head)? {
+                if !self.add(contents, storage_key, head)? {
                     self.answer.has_more = true;
                     return Ok(());
                 }
@@ -117,26 +117,28 @@ impl RangeReader {
     }
 
     /// Returns false if the answer is full. Owners with equal records stop at the same one, with values or without.
-    fn add(&mut self, contents: &dyn Contents, storage_key: &Bytes, head: Head) -> Result<bool, StoreError> {
+    fn add(&mut self, contents: &dyn Contents, storage_key: Bytes, head: Head) -> Result<bool, StoreError> {
         if self.shown == self.items_max || self.answer.items.len() == RECORDS_MAX {
             return Ok(false);
         }
-        let sort_key = storage_key.slice(self.prefix.len()..);
+        let sort_key_len = storage_key.len() - self.prefix.len();
         let values_len = if entry::is_deleted(&head.bytes) { 0 } else { head.len };
-        self.answer_len += RECORD_LEN + sort_key.len() + values_len;
+        self.answer_len += RECORD_LEN + sort_key_len + values_len;
         if self.answer_len > ANSWER_LEN_MAX && !self.answer.items.is_empty() {
             return Ok(false);
         }
-        let copy = match self.load(contents, storage_key, head)? {
+        let copy = match self.load(contents, &storage_key, head)? {
             Some((_, entry)) if entry.is_incomplete => unreadable(),
             Some((stored, entry)) => {
                 self.copy(&storage_key[PARTITION_LEN..], stored.fingerprint(), &entry.record)
             }
             None => {
-                self.corrupt.push(Bytes::copy_from_slice(storage_key));
+                self.corrupt.push(Bytes::copy_from_slice(&storage_key));
                 unreadable()
             }
         };
+        let mut sort_key = storage_key;
+        sort_key.advance(self.prefix.len());
         self.answer.items.push(OwnItem { sort_key, copy });
         Ok(true)
     }
