@@ -81,6 +81,9 @@ pub struct ServerConfig {
     pub protocol: u16,
     /// The sizes of large collections and of their pages. Only tests change them.
     pub page_limits: PageLimits,
+    /// How many changes a read barrier can list. Only tests change it.
+    #[doc(hidden)]
+    pub change_log_len_max: usize,
     /// The mode of Redis database 0 that this server asks for; `None` follows the cluster.
     pub redis_db0: Option<Db0>,
     /// The caches, and their budget.
@@ -149,6 +152,7 @@ impl ServerConfig {
             background_bytes_max: 256 << 20,
             protocol: PROTOCOL,
             page_limits: PageLimits::default(),
+            change_log_len_max: 4_096,
             redis_db0: None,
             eviction: Eviction::default(),
             evicted_keys: Arc::default(),

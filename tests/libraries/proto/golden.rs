@@ -1,5 +1,6 @@
 //! All messages and formats must match `vectors.txt`, so that no library upgrade changes them unnoticed.
 
+mod barriers;
 mod datacenters;
 mod front_ends;
 mod items;
@@ -702,6 +703,7 @@ fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
         pages::layouts(),
         merging::messages(),
         merging::layouts(),
+        barriers::messages(),
     ]
     .into_iter()
     .flatten()
@@ -729,6 +731,7 @@ fn the_vectors_read_back() {
         .chain(items::messages())
         .chain(pages::messages())
         .chain(merging::messages())
+        .chain(barriers::messages())
     {
         match golden {
             Golden::Request(name, request) => {
@@ -773,8 +776,8 @@ fn every_message_has_a_vector() {
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
-        ("client_request", Kind::ClientRequest, "", 20),
-        ("client_answer", Kind::ClientAnswer, "", 16),
+        ("client_request", Kind::ClientRequest, "", 21),
+        ("client_answer", Kind::ClientAnswer, "", 17),
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 22),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 8),
         ("replica_answer", Kind::ReplicaAnswer, "", 17),

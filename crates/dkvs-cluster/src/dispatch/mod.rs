@@ -6,19 +6,22 @@
 //! ```text
 //!   read, merge, fetch ──cached?──┬─yes─> handled inline
 //!                                 └─no──> a task loads the key from disk
+//!   barrier ────────────────────────────> handled inline
 //!   put, get, edit ─────────────────────> the coordinator
 //!   propose, vote ──────────────────────> the registers
 //!   watch ──────────────────────────────> parked until a commit
 //!   publish ────────────────────────────> the Redis front end of this process
 //!   range, list, background work ───────> a task
 //! ```
-//! This file checks and routes. The handlers are in [`quorum_keys`], [`register`], [`membership`] and [`front_end`].
+//! This file checks and routes. The handlers are in [`quorum_keys`], [`register`], [`barrier`], [`membership`] and
+//! [`front_end`].
 //!
 //! Invariants:
 //! - A merge is acknowledged only after its commit, over UDP and TCP alike.
 //! - A [`Dispatcher`] serves one ring. A new view replaces it ([`current`]), and the old one refuses work for its ring.
 //!   A task that has waited for the disk therefore checks the ring again.
 
+mod barrier;
 pub(crate) mod current;
 mod front_end;
 mod membership;
@@ -182,7 +185,7 @@ impl Dispatcher {
             ClientRequest::LargestCollections => self.largest_collections(reply),
 
             // Barriers and watches cover both kinds, and the front end neither.
-            ClientRequest::Barrier(_) => reply.refuse(Refusal::Overloaded),
+            ClientRequest::Barrier(barrier) => self.barrier(barrier.since, reply),
             ClientRequest::FrontEnd(ask) => self.front_end(ask, &lease, reply),
             ClientRequest::Watch(watch) => self.watches.handle(&watch, reply.into_responder()),
         }

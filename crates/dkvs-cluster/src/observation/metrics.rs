@@ -28,6 +28,8 @@ pub struct Metrics {
     pub(crate) registers: Arc<RegisterMetrics>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) watches: WatchBudgets,
+    pub(crate) read_barriers: AtomicU64,
+    pub(crate) read_barrier_resets: AtomicU64,
     pub(crate) eviction: Arc<EvictionMetrics>,
     commits: Arc<CommitTimes>,
     /// `None` without a disk.
@@ -50,6 +52,8 @@ impl Metrics {
             registers: Arc::new(RegisterMetrics::new()),
             clock,
             watches: WatchBudgets::new(),
+            read_barriers: AtomicU64::new(0),
+            read_barrier_resets: AtomicU64::new(0),
             eviction: eviction.into(),
             commits: replica.commit_times.clone(),
             disk: replica.usage(),
@@ -90,6 +94,11 @@ impl Source for Metrics {
         ));
         let help = "Answers that asked their callers to slow down, because requests waited in line.";
         metrics.push(Metric::new("busy_answers", help, Value::count(&self.network.busy)));
+        let help =
+            "Read barriers that were answered. Each confirms any number of reads from a front end's cache.";
+        metrics.push(Metric::new("read_barriers", help, Value::count(&self.read_barriers)));
+        let help = "Read barriers whose answer was that everything may have changed.";
+        metrics.push(Metric::new("read_barrier_resets", help, Value::count(&self.read_barrier_resets)));
         metrics.push(Metric::new(
             "turn_duration_seconds",
             "Time of a turn of the server's thread. All requests wait during a turn.",

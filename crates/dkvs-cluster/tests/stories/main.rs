@@ -10,6 +10,7 @@
 
 mod anti_entropy;
 mod bad_disks;
+mod barriers;
 mod causality;
 mod changes;
 mod clusters;

@@ -203,6 +203,7 @@ impl<T: Store> Replica<T> {
             .common
             .cache
             .insert(key, Stored::placeholder(key, !was_deleted, self.salt).bytes().clone());
+        state.change_log.push(RecordKind::QuorumKey, key);
         let storage_key = storage_key_of(key);
         if let Some(len) = len
             && state.corruption.lens.len() < LENS_MAX

@@ -15,7 +15,7 @@
 //! - [`kinds`] leads code that serves both to the one or the other.
 //! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`] scans the store.
 //! - [`admission`] may refuse a write, and [`durability`] names the commit that its reply waits for.
-//! - [`hints`], [`merkle`], [`corruption`] and [`metadata`] hold the remaining state.
+//! - [`hints`], [`merkle`], [`corruption`], [`change_log`] and [`metadata`] hold the remaining state.
 
 pub(crate) mod quorum_keys;
 
@@ -40,6 +40,8 @@ pub(crate) mod hints;
 pub(crate) mod merkle;
 
 pub(crate) mod corruption;
+
+mod change_log;
 
 pub(crate) mod metadata;
 
@@ -82,6 +84,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
 
+use self::change_log::ChangeLog;
 use self::corruption::RepairList;
 pub use self::error::ReplicaError;
 use self::free_space::Space;
@@ -114,6 +117,8 @@ pub struct ReplicaConfig {
     pub table_bytes_max: usize,
     /// The budget for uncommitted writes.
     pub change_bytes_max: usize,
+    /// How many changes the log for read barriers holds.
+    pub change_log_len_max: usize,
     /// The data directory, for error messages.
     pub data_dir: String,
     /// The free space below which puts are refused.
@@ -142,6 +147,7 @@ struct ReplicaState {
     commits: Commits,
     identity: Identity,
     corruption: RepairList,
+    change_log: ChangeLog,
     loading: Loading,
     /// Metadata writes for the next commit.
     notes: Batch,
@@ -286,6 +292,7 @@ impl<T: Store> Replica<T> {
             commits: Commits::new(config.durability),
             identity,
             corruption: RepairList::new(damaged),
+            change_log: ChangeLog::new(salt, config.change_log_len_max, config.keys.contexts()),
             loading: Loading::new(),
             notes: Batch::new(),
             closing_notes: BTreeMap::new(),

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_proto::message::Refusal;
+use dkvs_proto::message::barrier::{ChangeCursor, KeyHash};
 use dkvs_storage::{Contents, Store, StoreError};
 use tokio::sync::oneshot;
 
@@ -220,6 +221,27 @@ impl<T: Store> Replica<T> {
     pub async fn fetch(self: &Rc<Self>, key: &Bytes) -> Result<Stored, ReplicaError> {
         self.load(key).await?;
         Ok(self.committed(key))
+    }
+
+    /// The end of the change log, and the keys whose direct reads have changed since a cursor. `None` stands for all.
+    ///
+    /// # Errors
+    /// When the store has failed.
+    #[doc(hidden)]
+    pub fn changes_since(
+        &self,
+        cursor: Option<ChangeCursor>,
+    ) -> Result<(ChangeCursor, Option<Vec<KeyHash>>), ReplicaError> {
+        let state = &mut *self.state.borrow_mut();
+        if let Some(error) = state.commits.failure() {
+            return Err(error.for_later_writes().into());
+        }
+        if let Some(reason) = self.store.poisoned() {
+            return Err(StoreError::Poisoned { reason }.into());
+        }
+        let log = &mut state.change_log;
+        log.follow_secrets(self.config.keys.contexts());
+        Ok((log.end(), cursor.and_then(|cursor| log.since(cursor))))
     }
 
     /// The merge of all hints for a key; empty when there is none.

@@ -11,6 +11,7 @@ use super::{CommitObserver, Release};
 use crate::disk::PARTITION_LEN;
 use crate::kind::RecordKind;
 use crate::replica::cache::CacheKey;
+use crate::replica::change_log::ChangeLog;
 use crate::replica::merkle::LeafChange;
 use crate::replica::{Replica, ReplicaState};
 
@@ -41,11 +42,15 @@ impl<T: Store> Replica<T> {
         self.observer.replace(Some(observer));
     }
 
-    fn tell_observer(&self, keyspace: Keyspace, changes: &[LeafChange]) {
-        if let Some(observer) = self.observer.borrow().as_ref().and_then(Weak::upgrade) {
-            changes
-                .iter()
-                .for_each(|change| observer.committed(keyspace, &change.storage_key[PARTITION_LEN..]));
+    /// Tells the change log and the observer which keys a commit has changed.
+    fn announce(&self, kind: RecordKind, changes: &[LeafChange], log: &mut ChangeLog) {
+        let observer = self.observer.borrow().as_ref().and_then(Weak::upgrade);
+        for change in changes {
+            let key = &change.storage_key[PARTITION_LEN..];
+            log.push(kind, key);
+            if let Some(observer) = &observer {
+                observer.committed(kind.keyspace(), key);
+            }
         }
     }
 
@@ -128,8 +133,8 @@ impl<T: Store> Replica<T> {
 
     /// Makes the changes of a successful commit visible.
     fn finish_commit(&self, state: &mut ReplicaState) {
-        self.tell_observer(Keyspace::Records, state.quorum_keys.changes_under_way());
-        self.tell_observer(Keyspace::Registers, state.registers.changes_under_way());
+        self.announce(RecordKind::QuorumKey, state.quorum_keys.changes_under_way(), &mut state.change_log);
+        self.announce(RecordKind::Register, state.registers.changes_under_way(), &mut state.change_log);
         for time in state.quorum_keys.finish_commit() {
             self.note_expiry(time);
         }

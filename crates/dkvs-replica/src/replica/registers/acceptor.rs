@@ -16,6 +16,7 @@ use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::Store;
 
 use super::Registers;
+use crate::kind::RecordKind;
 use crate::replica::durability::WriteOptions;
 use crate::replica::free_space::Need;
 use crate::replica::metadata::notes::NOTE_FREE_BYTES_MIN;
@@ -81,8 +82,15 @@ impl<T: Store> Replica<T> {
 
     /// The state of a register that is on disk, for a direct read. `None` if it is not cached.
     pub fn synced_register(&self, name: &[u8]) -> Option<Result<Option<Accepted>, Refusal>> {
-        let registers = &mut self.state.borrow_mut().registers;
-        registers.common.cache.committed_if_here(name).map(|bytes| registers.usable(bytes))
+        let state = &mut *self.state.borrow_mut();
+        let bytes = state.registers.common.cache.committed_if_here(name)?;
+        let has_entry = !bytes.is_empty();
+        let usable = state.registers.usable(bytes);
+        if has_entry && matches!(usable, Ok(None)) {
+            // The corrupt state may be readable at its next load, so no front end may keep this answer.
+            state.change_log.push(RecordKind::Register, name);
+        }
+        Some(usable)
     }
 
     /// Describes a cached register.

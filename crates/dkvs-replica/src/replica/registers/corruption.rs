@@ -66,6 +66,7 @@ impl<T: Store> Replica<T> {
         let round = Round { number: 0, random: u64::from_be_bytes([a, b, c, d, e, f, g, h]) };
         let mark = Accepted::damaged(Ballot { round, step: recoveries.into() });
         state.registers.common.cache.insert(name, mark.bytes().clone());
+        state.change_log.push(RecordKind::Register, name);
         if listed.is_some() {
             return;
         }

@@ -16,9 +16,10 @@ use crate::replica::{Replica, ReplicaError};
 const COUNTER_BITS: u32 = 48;
 
 impl<T: Store> Replica<T> {
-    /// Enters a view: groups the registers anew, and follows a recovery.
+    /// Enters a view: resets the change log, groups the registers anew, and follows a recovery.
     pub fn enter_view(&self, view: &View) {
         let state = &mut *self.state.borrow_mut();
+        state.change_log.reset();
         let registers = &mut state.registers;
         let recoveries = view.features().recoveries();
         if registers.epoch.replace(view.epoch) != Some(view.epoch) {
@@ -99,7 +100,9 @@ impl<T: Store> Replica<T> {
 
     fn set_trust(&self, trust: Trust, voting: Voting) {
         let state = &mut *self.state.borrow_mut();
-        state.registers.voting = voting;
+        if std::mem::replace(&mut state.registers.voting, voting) != voting {
+            state.change_log.reset();
+        }
         if std::mem::replace(&mut state.registers.trust, trust) != trust {
             self.stage_vote_note(state);
         }

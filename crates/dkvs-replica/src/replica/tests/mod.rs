@@ -2,6 +2,8 @@
 
 mod bad_disks;
 
+mod change_log;
+
 mod commits;
 
 mod corruption;
@@ -105,6 +107,7 @@ pub(crate) async fn open_with(disk: &Disk, change: impl FnOnce(&mut ReplicaConfi
         durability: Durability::Memory,
         table_bytes_max: 1 << 20,
         change_bytes_max: 1 << 20,
+        change_log_len_max: 4,
         data_dir: String::new(),
         disk_free_bytes_min: 0,
         hint_bytes_max: 1 << 20,

@@ -1,0 +1,33 @@
+//! Answers read barriers from the replica's change log. The caller has made the same checks as for a direct read.
+
+use std::sync::atomic::Ordering;
+
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_proto::message::barrier::{ChangeCursor, ChangesSince};
+use dkvs_proto::message::client::ClientAnswer;
+
+use super::Dispatcher;
+use crate::requests::client_reply::ClientReply;
+
+impl Dispatcher {
+    pub(super) fn barrier(&self, since: Option<ChangeCursor>, reply: ClientReply) {
+        let (cursor, changed) = match self.owners.replica.changes_since(since) {
+            Ok(changes) => changes,
+            Err(error) => return reply.refuse(error.refusal()),
+        };
+        self.metrics.read_barriers.fetch_add(1, Ordering::Relaxed);
+        if since.is_some() && changed.is_none() {
+            self.metrics.read_barrier_resets.fetch_add(1, Ordering::Relaxed);
+        }
+        let quorum_time = self.owners.clock.now();
+        let register_time = self.register_time();
+        reply.send(ClientAnswer::Changes(ChangesSince { cursor, changed, quorum_time, register_time }));
+    }
+
+    /// The time at which a direct read of a register would run now, if it would.
+    fn register_time(&self) -> Option<WallMs> {
+        self.registers.check().ok()?;
+        self.owners.replica.check_voting().ok()?;
+        Some(self.registers.confirmed_time()?.now)
+    }
+}
