@@ -31,7 +31,7 @@ pub(crate) fn fill(server: SocketAddrV4, data: Data, load: SharedKeys) -> Result
         return resp::fill_in(ATOMIC_DB, server, data, &value);
     }
     let mut connection = callers::open(server)?;
-    for hash in (0..HASHES).map(Data::key) {
+    for hash in (0..HASHES).map(|number| format!("hash:{number:012}")) {
         signals::check()?;
         for first in (0..data.keys).step_by(FILL_FIELDS as usize) {
             let fields: Vec<_> = (first..data.keys.min(first + FILL_FIELDS)).map(Data::key).collect();
@@ -46,7 +46,7 @@ pub(crate) fn fill(server: SocketAddrV4, data: Data, load: SharedKeys) -> Result
 pub(crate) fn run(server: SocketAddrV4, data: Data, load: SharedKeys, time: Duration) -> Result<Sample> {
     let key = format!("key:{BLANK}").into_bytes();
     let get = Template::new(&[b"GET", &key]);
-    let hash_get = Template::new(&[b"HGET", &key, &key]);
+    let hash_get = Template::new(&[b"HGET", format!("hash:{BLANK}").as_bytes(), &key]);
     // A write of the same value would change nothing, which costs less.
     let set = Template::new(&[b"SET", &key, &[&value(data)[BLANK.len()..], BLANK.as_bytes()].concat()]);
     let request = move |_, _| {
