@@ -1,4 +1,6 @@
-//! Garage: three nodes with three copies in LMDB, which sync every write. Like DKVS, it reads and writes two of them.
+//! Garage: three nodes with three copies in LMDB. Like DKVS, it reads and writes two of them.
+//!
+//! Only its reads are measured, so it keeps its default and does not sync. With syncs the fill would time out.
 
 mod k2v;
 
@@ -94,8 +96,6 @@ impl Node {
             metadata_dir = "{files}/metadata"
             data_dir = "{files}/data"
             db_engine = "lmdb"
-            metadata_fsync = true
-            data_fsync = true
             replication_factor = {SERVERS}
             rpc_bind_addr = "{rpc}"
             rpc_public_addr = "{rpc}"
