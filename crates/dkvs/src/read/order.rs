@@ -90,14 +90,15 @@ impl OwnerOrder {
         };
         let quorum = count.quorum;
         let mut owners = Owners::from_iter(count.owners(&snapshot.ring, Partition::of_key(key)));
+        let shares_owners = is_batch || self.is_steady;
         // With R = 1 nothing shows that a copy is stale, so the owner that coordinates this client's puts comes first.
-        let kept = usize::from(quorum.r() == 1 || !is_batch && self.local.is_empty());
+        let kept = usize::from(quorum.r() == 1 || !shares_owners && self.local.is_empty());
         if kept > 0 {
             snapshot.nearest_first(&mut owners);
         }
         let servers = snapshot.ring.servers().len();
         let (_, rest) = owners.split_at_mut(kept);
-        if is_batch || self.is_steady {
+        if shares_owners {
             // All keys prefer the same servers, so a batch takes as few messages as it can.
             let first = self.turn % servers;
             rest.sort_unstable_by_key(|owner| (owner.as_usize() < first, *owner));
