@@ -50,7 +50,6 @@ pub(super) fn replica_config(
         durability: config.durability,
         table_bytes_max: config.table_bytes_max,
         change_bytes_max: config.change_bytes_max,
-        change_log_len_max: config.change_log_len_max,
         data_dir: config.data_dir.clone(),
         disk_free_bytes_min: config.disk_free_bytes_min,
         hint_bytes_max: config.hint_bytes_max,

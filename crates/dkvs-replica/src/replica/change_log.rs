@@ -24,6 +24,8 @@ use dkvs_proto::message::barrier::{ChangeCursor, KeyHash};
 
 use crate::kind::RecordKind;
 
+const LEN_DEFAULT: usize = 4_096;
+
 pub(super) struct ChangeLog {
     end: ChangeCursor,
     /// The last changes before `end`, the oldest first.
@@ -35,10 +37,15 @@ pub(super) struct ChangeLog {
 
 impl ChangeLog {
     /// `salt` must be random, and new at each start.
-    pub(super) fn new(salt: EntryHash, len_max: usize, contexts: Arc<ContextKeys>) -> Self {
+    pub(super) fn new(salt: EntryHash, contexts: Arc<ContextKeys>) -> Self {
         let [a, b, c, d, e, f, g, h, ..] = *salt.as_bytes();
         let end = ChangeCursor { log: u64::from_be_bytes([a, b, c, d, e, f, g, h]), count: 0 };
-        Self { end, recent: VecDeque::new(), len_max: len_max.max(1), contexts }
+        Self { end, recent: VecDeque::new(), len_max: LEN_DEFAULT, contexts }
+    }
+
+    pub(super) fn limit(&mut self, len_max: usize) {
+        self.len_max = len_max.max(1);
+        self.reset();
     }
 
     pub(super) fn end(&self) -> ChangeCursor {

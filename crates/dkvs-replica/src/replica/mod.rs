@@ -117,8 +117,6 @@ pub struct ReplicaConfig {
     pub table_bytes_max: usize,
     /// The budget for uncommitted writes.
     pub change_bytes_max: usize,
-    /// How many changes the log for read barriers holds.
-    pub change_log_len_max: usize,
     /// The data directory, for error messages.
     pub data_dir: String,
     /// The free space below which puts are refused.
@@ -292,7 +290,7 @@ impl<T: Store> Replica<T> {
             commits: Commits::new(config.durability),
             identity,
             corruption: RepairList::new(damaged),
-            change_log: ChangeLog::new(salt, config.change_log_len_max, config.keys.contexts()),
+            change_log: ChangeLog::new(salt, config.keys.contexts()),
             loading: Loading::new(),
             notes: Batch::new(),
             closing_notes: BTreeMap::new(),

@@ -223,6 +223,12 @@ impl<T: Store> Replica<T> {
         Ok(self.committed(key))
     }
 
+    /// Sets how many changes the log for read barriers holds.
+    #[doc(hidden)]
+    pub fn limit_change_log(&self, len_max: usize) {
+        self.state.borrow_mut().change_log.limit(len_max);
+    }
+
     /// The end of the change log, and the keys whose direct reads have changed since a cursor. `None` stands for all.
     ///
     /// # Errors

@@ -107,7 +107,6 @@ pub(crate) async fn open_with(disk: &Disk, change: impl FnOnce(&mut ReplicaConfi
         durability: Durability::Memory,
         table_bytes_max: 1 << 20,
         change_bytes_max: 1 << 20,
-        change_log_len_max: 4,
         data_dir: String::new(),
         disk_free_bytes_min: 0,
         hint_bytes_max: 1 << 20,
