@@ -30,20 +30,23 @@ pub(super) enum ItemVerdict {
 }
 
 /// The first answer has the values.
-pub(super) fn merge(answers: Vec<OwnRange>, direction: Direction) -> MergedRanges {
+pub(super) fn merge(mut answers: Vec<OwnRange>, direction: Direction) -> MergedRanges {
     // Beyond the earliest stop, a missing item does not mean that its owner lacks it.
     let ends = answers.iter().filter(|answer| answer.has_more).filter_map(|answer| answer.items.last());
     let reached = ends.map(|item| &item.sort_key).min_by(|a, b| direction.order(a, b)).cloned();
-    let is_covered =
-        |key: &Bytes| reached.as_ref().is_none_or(|end| direction.order(key, end) != Ordering::Greater);
+    if let Some(end) = &reached {
+        let is_covered = |item: &OwnItem| direction.order(&item.sort_key, end) != Ordering::Greater;
+        for answer in &mut answers {
+            answer.items.truncate(answer.items.partition_point(is_covered));
+        }
+    }
 
     let mut items = Vec::with_capacity(answers.first().map_or(0, |answer| answer.items.len()));
     let mut owners: Vec<_> = answers.into_iter().map(|answer| answer.items.into_iter().peekable()).collect();
     loop {
         let heads =
             owners.iter_mut().enumerate().filter_map(|(at, owner)| Some((at, &owner.peek()?.sort_key)));
-        let next = heads.min_by(|(_, a), (_, b)| direction.order(a, b));
-        let Some((at, _)) = next.filter(|(_, sort_key)| is_covered(sort_key)) else { break };
+        let Some((at, _)) = heads.min_by(|(_, a), (_, b)| direction.order(a, b)) else { break };
         let Some(OwnItem { sort_key, copy }) = owners[at].next() else { break };
         // The owners before this one lack the item.
         let mut shared = if at == 0 { Some(copy) } else { None };
