@@ -201,7 +201,9 @@ impl ScanLimit {
         entries: impl Iterator<Item = Result<(Bytes, V), StoreError>>,
         len: impl Fn(&V) -> usize,
     ) -> Result<Vec<(Bytes, V)>, StoreError> {
-        let mut page = Vec::new();
+        /// A short range needs no second allocation, and a high limit wastes no memory.
+        const RESERVED_MAX: usize = 64;
+        let mut page = Vec::with_capacity(self.entries_max.min(RESERVED_MAX));
         let mut bytes = 0_usize;
         for entry in entries.take(self.entries_max) {
             let (key, value) = entry?;
