@@ -1,6 +1,7 @@
 //! What the cache keeps of a read, and the handles of reads that use or fill it.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -36,17 +37,22 @@ pub(crate) struct RegisterState {
     pub(crate) value: Option<Value>,
 }
 
+/// The fields keep their order, so that those of a confirmation lie together in memory.
+#[repr(C)]
 pub(super) struct CacheEntry {
-    pub(super) hash: KeyHash,
-    key: OwnedKey,
+    /// Set once the table no longer has it. Only the holder of the cache's lock uses it.
+    pub(super) is_removed: AtomicBool,
+    pub(super) is_register: bool,
     /// When its fill began, by the cache's logical clock.
     pub(super) began: u64,
-    /// In the order of their answers.
-    pub(super) owners: SmallVec<[ServerIndex; 8]>,
     /// The earliest expiry of its values.
     pub(super) expires: WallMs,
+    /// The nearest one first.
+    pub(super) owners: SmallVec<[ServerIndex; 8]>,
     pub(super) renew_at: Instant,
+    key: OwnedKey,
     pub(super) cached: Cached,
+    pub(super) hash: KeyHash,
 }
 
 /// An entry that a read has found. It is no result until its barriers have confirmed it.
@@ -152,6 +158,16 @@ impl Fill {
             Cached::Register(state) => state.value.as_ref().and_then(|value| value.expires),
         };
         let expires = expires.unwrap_or(WallMs::MAX);
-        CacheEntry { hash, key, began, owners: SmallVec::from_slice(owners), expires, renew_at, cached }
+        CacheEntry {
+            is_removed: AtomicBool::new(false),
+            is_register: matches!(cached, Cached::Register(_)),
+            hash,
+            key,
+            began,
+            owners: SmallVec::from_slice(owners),
+            expires,
+            renew_at,
+            cached,
+        }
     }
 }

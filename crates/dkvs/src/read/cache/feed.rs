@@ -10,7 +10,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::barrier::{ChangeCursor, ChangesSince, KeyHash};
 
-use super::entry::Cached;
+use super::entry::CacheEntry;
 use crate::snapshot::Snapshot;
 
 /// An answer with more changes may not fit a datagram.
@@ -71,11 +71,8 @@ impl Feed {
     }
 
     /// The time by which the owner judges the expiry of this kind of key. `None` if it would not answer for it.
-    pub(super) fn time_for(&self, cached: &Cached) -> Option<WallMs> {
-        match cached {
-            Cached::QuorumKey(_) => self.quorum_time,
-            Cached::Register(_) => self.register_time,
-        }
+    pub(super) fn time_for(&self, entry: &CacheEntry) -> Option<WallMs> {
+        if entry.is_register { self.register_time } else { self.quorum_time }
     }
 
     pub(super) fn poll_round(&mut self, round: u64, cx: &Context<'_>) -> Poll<()> {

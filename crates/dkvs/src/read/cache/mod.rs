@@ -26,6 +26,7 @@ mod payoff;
 mod table;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -118,7 +119,7 @@ impl ReadCache {
         if !self.is_followed(&hit.entry) {
             return Poll::Ready(());
         }
-        // The owner that was slowest before comes first, so that the read is usually woken only once.
+        // The farthest owner comes first, so that the read is usually woken only once.
         for owner in hit.entry.owners.iter().rev() {
             std::task::ready!(self.feeds[owner.as_usize()].poll_round(hit.round, cx));
         }
@@ -127,14 +128,13 @@ impl ReadCache {
 
     /// Whether the hit is the result of its read.
     pub(crate) fn confirm(&mut self, Hit { entry, round }: &Hit) -> bool {
-        if !self.table.holds(entry) || !self.is_followed(entry) || !self.is_unexpired(entry) {
+        if entry.is_removed.load(Ordering::Relaxed) || !self.is_followed(entry) || !self.is_unexpired(entry) {
             self.table.penalize(entry.hash, self.payoff.penalty());
             return false;
         }
         if !self.feeds_of(entry).all(|feed| feed.has_passed(*round)) {
             return false;
         }
-        self.table.repay(entry.hash);
         self.payoff.count_hit();
         self.hits += 1;
         true
@@ -154,7 +154,7 @@ impl ReadCache {
     }
 
     fn usable_entry(&self, key: CacheKey<'_>) -> Option<&Arc<CacheEntry>> {
-        let Content::Entry(entry) = self.table.get(key.hash()) else { return None };
+        let entry = self.table.get_for_hit(key.hash())?;
         let is_usable = entry.is_for(key)
             && self.heard_at < entry.renew_at
             && self.is_followed(entry)
@@ -169,7 +169,7 @@ impl ReadCache {
     }
 
     fn is_unexpired(&self, entry: &CacheEntry) -> bool {
-        self.feeds_of(entry).all(|feed| feed.time_for(&entry.cached).is_some_and(|now| now < entry.expires))
+        self.feeds_of(entry).all(|feed| feed.time_for(entry).is_some_and(|now| now < entry.expires))
     }
 
     /// Only for an entry that [is followed](Self::is_followed).
@@ -201,7 +201,7 @@ impl ReadCache {
         }
         let hash = key.hash();
         // Concurrent fills share a placeholder. Otherwise each would void the one before, and a hot key never get in.
-        if let Content::Placeholder { began } = *self.table.get(hash) {
+        if let Some(&Content::Placeholder { began }) = self.table.get(hash) {
             return Some(Fill::new(key, hash, began));
         }
         let began = self.tick();
@@ -211,17 +211,18 @@ impl ReadCache {
 
     /// Stores what `owners` have agreed on, unless the key has changed meanwhile. `None` if it cannot be cached.
     pub(crate) fn end_fill(&mut self, fill: Fill, owners: &[ServerIndex], cached: Option<Cached>) {
-        if !matches!(self.table.get(fill.hash), Content::Placeholder { began } if *began == fill.began) {
+        if !matches!(self.table.get(fill.hash), Some(Content::Placeholder { began }) if *began == fill.began)
+        {
             return;
         }
         let Some(cached) = cached else { return self.table.penalize(fill.hash, payoff::UNFIT_PENALTY) };
+        let entry = fill.into_entry(owners, cached, Instant::now() + AGE_MAX);
         for &owner in owners {
-            if self.feeds.get(owner.as_usize()).is_some_and(|feed| feed.time_for(&cached).is_none()) {
+            if self.feeds.get(owner.as_usize()).is_some_and(|feed| feed.time_for(&entry).is_none()) {
                 // The answer begins its feed, so that a later fill counts.
                 self.want(owner);
             }
         }
-        let entry = fill.into_entry(owners, cached, Instant::now() + AGE_MAX);
         self.table.set(entry.hash, Content::Entry(Arc::new(entry)));
     }
 }

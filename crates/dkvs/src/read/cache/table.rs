@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use dkvs_metrics::{Gauge, Level};
 use dkvs_proto::message::barrier::KeyHash;
@@ -50,12 +51,16 @@ impl Table {
         Self { places, seed, gauge: Gauge::new(len_max) }
     }
 
-    pub(super) fn get(&self, hash: KeyHash) -> &Content {
-        self.places.get(&self.index(hash)).map_or(&Content::Empty, |place| &place.content)
+    pub(super) fn get(&self, hash: KeyHash) -> Option<&Content> {
+        self.places.get(&self.index(hash)).map(|place| &place.content)
     }
 
-    pub(super) fn holds(&self, entry: &Arc<CacheEntry>) -> bool {
-        matches!(self.get(entry.hash), Content::Entry(held) if Arc::ptr_eq(held, entry))
+    /// Like [`get`](Self::get), for a read that may hit. That counts against the key's debt.
+    pub(super) fn get_for_hit(&self, hash: KeyHash) -> Option<&Arc<CacheEntry>> {
+        let place = self.places.get(&self.index(hash))?;
+        let Content::Entry(entry) = &place.content else { return None };
+        place.debt.update(Debt::after_read);
+        Some(entry)
     }
 
     /// May evict any place, also this one.
@@ -80,7 +85,7 @@ impl Table {
         }
     }
 
-    /// Counts a read against the key's debt. Returns whether it may be cached.
+    /// Counts a miss against the key's debt. Returns whether it may be cached.
     pub(super) fn repay(&self, hash: KeyHash) -> bool {
         let Some(place) = self.places.peek(&self.index(hash)) else { return true };
         place.debt.update(Debt::after_read);
@@ -95,6 +100,15 @@ impl Table {
     /// Anyone can compute a key's hash, so it gets a secret seed before it chooses a bucket.
     fn index(&self, KeyHash(hash): KeyHash) -> u64 {
         xxh3_64_with_seed(&hash.to_le_bytes(), self.seed)
+    }
+}
+
+/// However an entry leaves the table, no change can reach it afterwards. Its hits learn that without a second lookup.
+impl Drop for Content {
+    fn drop(&mut self) {
+        if let Self::Entry(entry) = self {
+            entry.is_removed.store(true, Ordering::Relaxed);
+        }
     }
 }
 
