@@ -54,20 +54,15 @@ impl Connection {
         let commands = &mut self.under_way;
         poll_fn(|cx| cluster.poll_barriers(commands.iter_mut().filter_map(|command| command.hit()), cx))
             .await;
-        let mut stale: Vec<Footprint> = Vec::new();
-        for _ in 0..commands.len() {
-            let Some(mut command) = commands.pop_front() else { break };
-            if let Stage::Cached(read) = command.stage {
-                // A later read of the key must not see an older value than one that is repeated.
-                let follows_stale = stale.iter().any(|earlier| earlier.shares_key(&command.footprint));
-                command.stage = if !follows_stale && cluster.confirm(&read.hit) {
-                    Stage::Done(Box::new(read.done))
-                } else {
-                    stale.push(command.footprint.clone());
-                    Stage::Held(Box::new(read.held))
-                };
+        let mut stale: Vec<&Footprint> = Vec::new();
+        for UnderWay { stage, footprint, .. } in commands {
+            let Stage::Cached(read) = stage else { continue };
+            let Some(hit) = read.hit.take() else { continue };
+            // A later read of the key must not see an older value than one that is repeated.
+            if stale.iter().any(|earlier| earlier.shares_key(footprint)) || !cluster.confirm(&hit) {
+                *stage = Stage::Held(Box::new(read.held.clone()));
+                stale.push(footprint);
             }
-            commands.push_back(command);
         }
     }
 

@@ -216,7 +216,12 @@ impl Connection {
             self.retire().await?;
         }
         if let Some((hit, done)) = self.try_cache(spec, &footprint, &held) {
-            self.push(spec, footprint, Stage::Cached(Box::new(CachedRead { hit, done, held })), begun);
+            self.push(
+                spec,
+                footprint,
+                Stage::Cached(Box::new(CachedRead { hit: Some(hit), done, held })),
+                begun,
+            );
             return Ok(());
         }
         if held.may_join(spec) {

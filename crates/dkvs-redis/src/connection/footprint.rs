@@ -15,7 +15,6 @@ use crate::commands::spec::{Access, Spec};
 const KEYS_MAX: usize = 16;
 
 /// The keys that a command touches, and how.
-#[derive(Clone)]
 pub(crate) struct Footprint {
     access: Access,
     /// Hashes of the keys. A collision only makes a command wait for another of its connection, so they need no key.

@@ -80,6 +80,7 @@ impl Connection {
             Stage::Running(running) if spec.name == "wait" => self.unless_gone(running).await?,
             Stage::Running(running) => running.await,
             Stage::Done(done) => done.0,
+            Stage::Cached(read) if read.hit.is_none() => read.done.0,
             Stage::Held(_) | Stage::Cached(_) => unreachable!("nothing holds up the oldest command"),
         };
         if let Some(operation) = spec.operation() {

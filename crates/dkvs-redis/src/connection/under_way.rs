@@ -34,22 +34,25 @@ pub(super) enum Stage {
     Done(Box<(Answer, Option<Permit>)>),
 }
 
-/// A read that has hit the cache, and waits for its barriers.
+/// A read that has hit the cache.
 pub(super) struct CachedRead {
-    pub(super) hit: Hit,
-    /// Its next stage if they confirm the hit, and that if they do not.
+    /// `None` once its barriers have confirmed it. The read is done then.
+    pub(super) hit: Option<Hit>,
     pub(super) done: (Answer, Option<Permit>),
+    /// Its next stage if they do not.
     pub(super) held: Held,
 }
 
 impl UnderWay {
+    /// The hit that waits for its barriers.
     pub(super) fn hit(&self) -> Option<&Hit> {
-        if let Stage::Cached(read) = &self.stage { Some(&read.hit) } else { None }
+        if let Stage::Cached(read) = &self.stage { read.hit.as_ref() } else { None }
     }
 
     /// Whether a later command has to wait for this one.
     pub(super) fn excludes(&self, later: &Footprint) -> bool {
         match self.stage {
+            Stage::Cached(_) if self.hit().is_none() => later.is_barrier(),
             Stage::Held(_) | Stage::Cached(_) => later.is_barrier() || self.footprint.shares_key(later),
             Stage::Running(_) => self.footprint.excludes(later),
             Stage::Done(_) => later.is_barrier(),
@@ -65,6 +68,7 @@ impl UnderWay {
 }
 
 /// A command on keys that has not started.
+#[derive(Clone)]
 pub(super) struct Held {
     pub(super) handler: Handler,
     pub(super) keyspace: Result<Keyspace, Failure>,
