@@ -11,6 +11,7 @@
 //!
 //! It also exhausts the sessions of a server that has few. It does not exhaust TCP connections.
 
+mod barriers;
 mod registers;
 
 use std::collections::BTreeMap;
@@ -67,6 +68,9 @@ const KEYS: u32 = 3;
 /// The number of concurrent sessions. Some servers allow fewer.
 const SESSIONS: u64 = 32;
 
+/// Part of its acts that are read barriers, in runs with readers.
+const BARRIERS: f64 = 0.15;
+
 struct Byzantine {
     shared: Arc<Shared>,
     endpoint: Endpoint<SimSocket>,
@@ -118,6 +122,9 @@ impl Byzantine {
         {
             let view = View::try_from(&report.view).expect("servers tell a view");
             self.ring = Ring::of(&view).expect("a view has a ring").id();
+        }
+        if self.shared.plan.readers() > 0 && self.random.random_bool(BARRIERS) {
+            return self.bogus_barriers(to).await;
         }
         match self.random.random_range(0..15) {
             0..=3 => {
@@ -383,6 +390,10 @@ impl Byzantine {
             2 | 3 => self.bogus_request(),
             _ => self.bogus_order(to),
         };
+        self.send_damaged(to, &request).await;
+    }
+
+    async fn send_damaged(&mut self, to: SocketAddr, request: &Request) {
         let (kind, mut body) = request.encode();
         body.truncate(60_000);
         match self.random.random_range(0..3) {

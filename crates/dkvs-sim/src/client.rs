@@ -65,6 +65,16 @@ impl Recorded {
         Self::with_clock(shared, host, number, clock).await
     }
 
+    /// Starts the client of a machine's workers.
+    async fn for_workers(shared: Arc<Shared>, host: Host, number: u64) -> Result<Arc<Self>, Error> {
+        let cache = shared.plan.read_cache;
+        let recorded = Self::start(shared, host, number).await?;
+        if cache.readers_per_host > 0 {
+            recorded.client.enable_read_cache(cache.config());
+        }
+        Ok(recorded)
+    }
+
     /// Starts a client beside that of the machine's workers.
     pub(crate) async fn for_watches(
         shared: Arc<Shared>,
@@ -147,6 +157,7 @@ impl Recorded {
 impl Drop for Recorded {
     fn drop(&mut self) {
         self.shared.recorder.lived(format!("the client on host {}", self.host), self.client.levels());
+        self.shared.recorder.with(|history| history.cache_hits += self.client.read_cache_hits());
     }
 }
 
@@ -161,7 +172,7 @@ pub(crate) struct Machine {
 impl Machine {
     /// Starts a machine with its first client.
     pub(crate) async fn start(shared: Arc<Shared>, host: Host) -> Result<Arc<Self>, Error> {
-        let client = Mutex::new((0, Recorded::start(shared.clone(), host, 0).await?));
+        let client = Mutex::new((0, Recorded::for_workers(shared.clone(), host, 0).await?));
         Ok(Arc::new(Self { shared, host, client }))
     }
 
@@ -173,7 +184,7 @@ impl Machine {
         }
         let number = self.shared.clients_wanted(self.host);
         if client.0 < number {
-            *client = (number, Recorded::start(self.shared.clone(), self.host, number).await?);
+            *client = (number, Recorded::for_workers(self.shared.clone(), self.host, number).await?);
         }
         Ok(client.1.clone())
     }

@@ -37,6 +37,8 @@ mod redis;
 
 mod watches;
 
+mod readers;
+
 mod server;
 
 mod byzantine;

@@ -28,7 +28,7 @@ struct Arguments {
     #[arg(long)]
     seeds: Option<u64>,
     /// Runs the seeds listed in a file. After a seed may stand --changes, --registers, --datacenters,
-    /// --watches, --items, --collections and --merging. Text after # is a comment.
+    /// --watches, --items, --collections, --merging and --cache. Text after # is a comment.
     #[arg(long)]
     regressions: Option<PathBuf>,
     /// Starts no new seeds after this many minutes.
@@ -67,6 +67,9 @@ struct Arguments {
     /// Makes all keys counters, sets and hashes that merge. Some runs evict them.
     #[arg(long, conflicts_with_all = ["registers", "watches", "items", "collections"])]
     merging: bool,
+    /// Gives all workers' clients a cache of reads, and adds readers that repeat their gets.
+    #[arg(long)]
+    cache: bool,
     /// Prints every event. RUST_LOG selects the logs of servers and clients.
     #[arg(long)]
     trace: bool,
@@ -84,6 +87,7 @@ impl Arguments {
             items: self.items,
             collections: self.collections,
             merging: self.merging,
+            cache: self.cache,
         }
     }
 
@@ -113,6 +117,9 @@ impl Arguments {
         }
         if wishes.merging {
             command += " --merging";
+        }
+        if wishes.cache {
+            command += " --cache";
         }
         if wishes.items {
             command += " --items";
@@ -172,11 +179,12 @@ fn read_seeds(path: &Path, wishes: Wishes) -> Result<Vec<(u64, Wishes)>> {
             "--items",
             "--collections",
             "--merging",
+            "--cache",
         ];
-        let [changes, registers, datacenters, watches, items, collections, merging] =
+        let [changes, registers, datacenters, watches, items, collections, merging, cache] =
             flags.map(|flag| line.contains(flag));
         let wishes =
-            Wishes { changes, registers, datacenters, watches, items, collections, merging, ..wishes };
+            Wishes { changes, registers, datacenters, watches, items, collections, merging, cache, ..wishes };
         let seed = flags.iter().fold(line.to_owned(), |line, flag| line.replace(flag, ""));
         Ok((seed.trim().parse().with_context(|| format!("{line:?} is not a seed"))?, wishes))
     };
@@ -210,6 +218,7 @@ fn sweep(arguments: &Arguments, seeds: &Seeds) -> Result<u64> {
     let (sender, reports) = mpsc::channel::<(Report, Wishes)>();
     let mut failed = 0;
     let mut done = 0_u32;
+    let mut hits = 0;
     let mut simulated = Duration::ZERO;
     thread::scope(|scope| {
         for _ in 0..arguments.jobs.max(1) {
@@ -228,6 +237,7 @@ fn sweep(arguments: &Arguments, seeds: &Seeds) -> Result<u64> {
         drop(sender);
         for (report, wishes) in reports {
             done += 1;
+            hits += report.history.cache_hits;
             simulated += report.simulated;
             failed += u64::from(!report.violations.is_empty());
             let again = arguments.again(report.seed, wishes);
@@ -247,7 +257,7 @@ fn sweep(arguments: &Arguments, seeds: &Seeds) -> Result<u64> {
     let rate = f64::from(done) / took.as_secs_f64() * 60.0;
     writeln!(
         stdout(),
-        "{done} seeds, {failed} failed, {:.0} s simulated in {:.1} s, {rate:.0} seeds a minute",
+        "{done} seeds, {failed} failed, {:.0} s simulated in {:.1} s, {rate:.0} seeds a minute, {hits} cache hits",
         simulated.as_secs_f64(),
         took.as_secs_f64(),
     )?;
@@ -264,7 +274,7 @@ fn show(report: &Report, again: &str, is_only: bool) -> std::io::Result<()> {
             out,
             "seed {}: trace {:016x}, {} events, {:.1} s simulated; {written} written, {read} read, {failed} failed, \
              {unknown} unknown, {unavailable} unavailable; {} damages; {} calls on registers, {} unanswered; \
-             {} of Redis clients, {} unanswered",
+             {} of Redis clients, {} unanswered; {} cache hits",
             report.seed,
             report.hash,
             report.events,
@@ -277,6 +287,7 @@ fn show(report: &Report, again: &str, is_only: bool) -> std::io::Result<()> {
                 .iter()
                 .filter(|call| matches!(call.outcome, Outcome::NothingDone(_) | Outcome::Unknown(_)))
                 .count(),
+            report.history.cache_hits,
         )?;
     }
     for violation in &report.violations {

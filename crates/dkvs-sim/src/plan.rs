@@ -7,6 +7,7 @@
 mod datacenters;
 mod keys;
 mod merging;
+mod read_cache;
 mod redis;
 mod registers;
 
@@ -25,6 +26,7 @@ pub use self::datacenters::{DatacenterPlan, ScopePlan};
 pub(crate) use self::keys::{KEY_PREFIX, SORT_KEYS};
 pub use self::keys::{KeyPlan, QuorumPlan, Rests};
 pub use self::merging::{MergingKeyPlan, MergingPlan, Theme};
+pub use self::read_cache::ReadCachePlan;
 pub(crate) use self::redis::DB as REDIS_DB;
 pub use self::redis::{Form, RedisPlan, Shape};
 pub(crate) use self::registers::lock_name;
@@ -105,6 +107,8 @@ pub struct Wishes {
     pub collections: bool,
     /// Whether clients use only counters, sets and hashes that merge.
     pub merging: bool,
+    /// Whether all clients cache their reads, and readers make hits frequent.
+    pub cache: bool,
 }
 
 /// Frequencies of the clients' operations, relative to each other.
@@ -187,6 +191,8 @@ pub struct Plan {
     pub registers: RegisterPlan,
     /// The Redis front ends and their clients.
     pub redis: RedisPlan,
+    /// The caches of reads.
+    pub read_cache: ReadCachePlan,
     /// Initial pairs of servers.
     pub given: Vec<GivenPlan>,
     /// The operations of clients.
@@ -331,6 +337,7 @@ impl Plan {
             merging: None,
             registers: RegisterPlan::default(),
             redis: RedisPlan::default(),
+            read_cache: ReadCachePlan::of(seed, wishes.cache),
             mix: mix(random),
             expiry: expiry(chaos, &mut seed::random(seed, "expiry", 0)),
             steps,
@@ -547,6 +554,11 @@ impl Plan {
     #[must_use]
     pub fn register_workers(&self) -> usize {
         usize::from(self.client_hosts * self.registers.workers_per_host)
+    }
+
+    /// Readers on all hosts.
+    pub(crate) fn readers(&self) -> usize {
+        usize::from(self.client_hosts * self.read_cache.readers_per_host)
     }
 
     /// Redis clients on all hosts.

@@ -169,6 +169,7 @@ impl Recorder {
                 registers: history.registers,
                 lives: history.lives,
                 watches: history.watches,
+                cache_hits: closed.cache_hits + history.cache_hits,
                 ..closed
             },
             None => history,

@@ -254,7 +254,8 @@ impl Simulation {
             return false;
         }
         self.shared.stopping.store(true, Ordering::Relaxed);
-        let workers = self.shared.plan.workers() + self.shared.plan.register_workers();
+        let plan = &self.shared.plan;
+        let workers = plan.workers() + plan.register_workers() + plan.readers();
         let all_finished = |shared: &Shared| shared.finished.load(Ordering::Relaxed) >= workers;
         let asked = self.shared.plan.patience(WIND_UP + EXCHANGE * u32::from(self.shared.plan.servers));
         let is_settled = |shared: &Shared| shared.is_settled.load(Ordering::Relaxed);

@@ -111,6 +111,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             // Tombstones stay for longer than that.
             config.timeout_max = shared.plan.timeout;
         }
+        config.change_log_len_max = shared.plan.read_cache.change_log_len_max;
         config.page_limits = shared.plan.redis.page_limits.unwrap_or_default();
         if let Some(merging) = &shared.plan.merging {
             config.eviction = merging.eviction.clone();

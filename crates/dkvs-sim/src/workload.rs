@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dkvs::Scope;
-use futures::future::{try_join_all, try_join4};
+use futures::future::{try_join_all, try_join5};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
@@ -16,7 +16,7 @@ use crate::plan::{ExpiryPlan, KeyPlan, Mix, Plan, QuorumPlan, ScopePlan};
 use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::trace::{micros, now};
-use crate::{byzantine, names, operator, redis, registers, watches};
+use crate::{byzantine, names, operator, readers, redis, registers, watches};
 
 /// Mean pause of a worker once the faults have ended.
 const CALM_THINK: Duration = Duration::from_millis(400);
@@ -42,8 +42,17 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> turmoil::Result {
         .map(|index| registers::workload::work(shared.clone(), machine.clone(), index));
     let on_redis = indices(shared.plan.redis.connections_per_host)
         .map(|index| redis::workload::work(shared.clone(), index));
+    let readers = indices(shared.plan.read_cache.readers_per_host)
+        .map(|index| readers::work(shared.clone(), machine.clone(), index));
     let watchers = Box::pin(watches::run(shared.clone(), host));
-    try_join4(try_join_all(workers), try_join_all(on_registers), try_join_all(on_redis), watchers).await?;
+    try_join5(
+        try_join_all(workers),
+        try_join_all(on_registers),
+        try_join_all(on_redis),
+        watchers,
+        try_join_all(readers),
+    )
+    .await?;
     Ok(())
 }
 

@@ -76,6 +76,7 @@ pub(crate) async fn run(
         let number = u64::from(shared.recorder.new_redis_number());
         let recorded = Recorded::with_clock(shared.clone(), host, number, server.cluster_clock()).await?;
         let client = recorded.client().clone();
+        client.enable_read_cache(shared.plan.read_cache.config());
         client.link_locally(vec![(shared.ring.servers()[me].name.clone(), server.local())]).await;
         let machine = Arc::new(SimMachine {
             clock: wall_clock(&shared.servers[host].clock),

@@ -53,6 +53,11 @@ pub(crate) async fn work(shared: Arc<Shared>, machine: Arc<Machine>, index: usiz
     Ok(())
 }
 
+/// Reads a register.
+pub(crate) async fn get(client: &Recorded, name: &Name) {
+    client::call(client, &Order::new(name, Request::Get, client.shared().plan.timeout)).await;
+}
+
 impl Worker {
     /// Waits for the next beat, and for up to a round trip more. Returns `false` if the worker must finish.
     async fn next_beat(&mut self) -> bool {

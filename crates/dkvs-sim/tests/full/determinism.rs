@@ -7,9 +7,9 @@ use dkvs_sim::run::run;
 
 const SEEDS: u64 = 6;
 
-/// Every other seed has registers alone, and so has Redis clients for sure.
+/// Every other seed has registers alone, and so has Redis clients for sure. The first two cache their reads.
 fn few(seed: u64) -> Wishes {
-    Wishes { steps: Some(60), registers: seed % 2 == 1, ..Wishes::default() }
+    Wishes { steps: Some(60), registers: seed % 2 == 1, cache: seed < 2, ..Wishes::default() }
 }
 
 /// Before a seed runs again, the process has run all other seeds. They must not change the second run.
@@ -18,6 +18,7 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
     let mut seeds: BTreeMap<u64, u64> = BTreeMap::new();
     let mut first = Vec::new();
     let mut timed_scripts = 0;
+    let mut cache_hits = 0;
     for seed in 0..SEEDS {
         let report = run(seed, few(seed), false);
         assert_eq!(report.violations, [], "seed {seed}");
@@ -25,10 +26,12 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
         assert!(!report.history.registers.censuses.is_empty(), "seed {seed} has not audited its registers");
         let other = seeds.insert(report.hash, seed);
         assert_eq!(other, None, "seed {seed} gives the run of another");
+        cache_hits += report.history.cache_hits;
         let redis = report.history.registers.redis;
         timed_scripts += redis.iter().filter_map(|call| call.answer()?.time_ms).count();
         first.push((report.hash, report.history.operations, redis));
     }
+    assert!(cache_hits > 0, "no read has come from a cache");
     assert!(timed_scripts > 0, "no script has read the clock and drawn a random number");
     for (seed, first) in (0..SEEDS).zip(first) {
         let again = run(seed, few(seed), false);
