@@ -46,6 +46,10 @@ mod registers;
 
 mod run;
 
+mod cached_load;
+
+mod cached_reads;
+
 use dkvs_tests::sandbox::Sandbox;
 use dkvs_tests::tools::skip;
 
