@@ -5,6 +5,7 @@
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 
+use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{CallError, CallOptions, Socket};
 use dkvs_proto::message::Answer;
@@ -62,9 +63,12 @@ impl ClientCore {
     }
 
     /// While reads fill the cache, they all prefer the servers from this one on, so that hits need few barriers. Each
-    /// front end begins behind its own server, which spreads their load.
-    pub(crate) fn steady_turn(&self, local: &[ServerIndex]) -> Option<usize> {
-        if !self.with_cache(|cache| cache.is_active())? {
+    /// front end begins behind its own server. Unless all servers own all keys, that would load them unevenly.
+    pub(crate) fn steady_turn(&self, snapshot: &Snapshot, local: &[ServerIndex]) -> Option<usize> {
+        let ring = &snapshot.ring;
+        if !self.with_cache(|cache| cache.is_active())?
+            || ring.group(Partition::new(0)).owners.len() < ring.servers().len()
+        {
             return None;
         }
         Some(local.first().map_or(0, |server| server.as_usize() + 1))

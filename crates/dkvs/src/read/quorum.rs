@@ -97,7 +97,7 @@ impl ClientCore {
         done: impl FnMut(usize, ReadOutcome),
     ) {
         let mut order = self.owner_order(snapshot);
-        if let Some(turn) = self.steady_turn(&order.local) {
+        if let Some(turn) = self.steady_turn(snapshot, &order.local) {
             order = OwnerOrder { turn, is_steady: true, ..order };
         }
         let read = DirectRead {

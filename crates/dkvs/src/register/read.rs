@@ -136,7 +136,7 @@ impl ClientCore {
         let local = self.local_servers(snapshot);
         let mut servers = Vec::from_iter(snapshot.ring.servers().indices());
         let next_turn = || self.reads().fetch_add(1, Ordering::Relaxed);
-        let turn = self.steady_turn(&local).unwrap_or_else(next_turn) % servers.len();
+        let turn = self.steady_turn(snapshot, &local).unwrap_or_else(next_turn) % servers.len();
         servers.rotate_left(turn);
         servers.sort_by_key(|server| !local.contains(server));
         snapshot.nearest_first(&mut servers);
