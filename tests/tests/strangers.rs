@@ -19,7 +19,7 @@ use dkvs_net::scripted::{Heard, Message, Scripted};
 use dkvs_proto::context::{self, ContextKeys};
 use dkvs_proto::frame::{FRAME_HEADER_LEN, Frame, FrameHeader, Kind, OLDEST_LEN};
 use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, Change};
-use dkvs_proto::message::barrier::Barrier;
+use dkvs_proto::message::barrier::{Barrier, CachedGets};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Read, ReadMany, Token};
 use dkvs_proto::message::edit::Edit;
 use dkvs_proto::message::front_end::FrontEndAsk;
@@ -286,7 +286,7 @@ fn requests() -> Vec<(Role, Request)> {
     requests.push((Role::Write, Request::Client(ClientRequest::ScopedPut(plain, Scoped::default()))));
     requests.push((Role::Write, Request::Client(ClientRequest::WritePages(write_pages))));
     requests.push((Role::Write, Request::Client(ClientRequest::OutcomesSoFar(op))));
-    let barrier = Barrier { ring, owner, since: None };
+    let barrier = Barrier { ring, owner, since: None, stands_for: CachedGets::default() };
     requests.push((Role::Admin, Request::Client(ClientRequest::Barrier(barrier))));
     let edit = Edit {
         ring,

@@ -218,6 +218,14 @@ impl Requests {
         tally.times_us.record_time(time);
     }
 
+    /// Counts requests that have succeeded, and have taken no time to speak of.
+    #[doc(hidden)]
+    pub fn answered_at_once(&self, operation: Operation, count: u64) {
+        let tally = &self.tallies[operation as usize];
+        tally.outcomes[Outcome::Ok as usize].fetch_add(count, Ordering::Relaxed);
+        tally.times_us.counts[0].fetch_add(count, Ordering::Relaxed);
+    }
+
     /// The same numbers for an admin answer. Omits operations that were never requested.
     #[must_use]
     pub fn report(&self) -> Vec<RequestsReport> {

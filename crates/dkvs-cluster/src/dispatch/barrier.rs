@@ -3,18 +3,21 @@
 use std::sync::atomic::Ordering;
 
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_proto::message::barrier::{ChangeCursor, ChangesSince};
+use dkvs_proto::message::admin::Operation;
+use dkvs_proto::message::barrier::{Barrier, ChangesSince};
 use dkvs_proto::message::client::ClientAnswer;
 
 use super::Dispatcher;
 use crate::requests::client_reply::ClientReply;
 
 impl Dispatcher {
-    pub(super) fn barrier(&self, since: Option<ChangeCursor>, reply: ClientReply) {
+    pub(super) fn barrier(&self, Barrier { since, stands_for, .. }: Barrier, reply: ClientReply) {
         let (cursor, changed) = match self.owners.replica.changes_since(since) {
             Ok(changes) => changes,
             Err(error) => return reply.refuse(error.refusal()),
         };
+        self.metrics.requests.answered_at_once(Operation::Read, stands_for.reads.into());
+        self.metrics.requests.answered_at_once(Operation::Check, stands_for.checks.into());
         self.metrics.read_barriers.fetch_add(1, Ordering::Relaxed);
         if since.is_some() && changed.is_none() {
             self.metrics.read_barrier_resets.fetch_add(1, Ordering::Relaxed);

@@ -185,7 +185,7 @@ impl Dispatcher {
             ClientRequest::LargestCollections => self.largest_collections(reply),
 
             // Barriers and watches cover both kinds, and the front end neither.
-            ClientRequest::Barrier(barrier) => self.barrier(barrier.since, reply),
+            ClientRequest::Barrier(barrier) => self.barrier(barrier, reply),
             ClientRequest::FrontEnd(ask) => self.front_end(ask, &lease, reply),
             ClientRequest::Watch(watch) => self.watches.handle(&watch, reply.into_responder()),
         }

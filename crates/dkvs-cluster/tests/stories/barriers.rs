@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dkvs_core::register::name_of;
-use dkvs_proto::message::barrier::{Barrier, ChangeCursor, ChangesSince, KeyHash};
+use dkvs_proto::message::barrier::{Barrier, CachedGets, ChangeCursor, ChangesSince, KeyHash};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_storage::Keyspace;
@@ -16,7 +16,7 @@ use crate::stage::{LONG, Stage, index, key_of, layout, merge};
 
 async fn barrier_for(stage: &Stage, owner: char) -> Barrier {
     let ring = stage.ring(owner).await;
-    Barrier { ring: ring.id(), owner: index(&ring, owner), since: None }
+    Barrier { ring: ring.id(), owner: index(&ring, owner), since: None, stands_for: CachedGets::default() }
 }
 
 async fn send(stage: &Stage, at: char, barrier: Barrier) -> Result<ChangesSince, Refusal> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::Collection;
-use dkvs::{Client, ReadCacheConfig};
+use dkvs::{Client, Operation, ReadCacheConfig};
 use dkvs_cluster::ServerConfig;
 use dkvs_core::membership::features::BARRIERS_PROTOCOL;
 use dkvs_testkit::network::{Link, Port};
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::redis_stage::Redis;
 use crate::register_stage::play;
-use crate::stage::{CLIENT, Stage, layout, play_with};
+use crate::stage::{CLIENT, Stage, layout, name, play_with};
 
 /// Asks until the cache has answered more often than a new connection needs to trust the length of its replies.
 async fn warm(redis: &mut Redis, client: &Client<Port>, command: &str, reply: &str) {
@@ -176,5 +176,23 @@ fn nothing_is_cached_beside_an_older_server() {
             assert_eq!(client.register(1, "k").get().await.unwrap(), None);
         }
         assert_eq!(client.read_cache_hits(), 0);
+    });
+}
+
+#[test]
+fn hits_count_as_requests_of_their_owners() {
+    play(layout(3, "ABC"), async |_, client| {
+        let mut redis = Redis::start(&client).await;
+        redis.ask("SET k a").await;
+        warm(&mut redis, &client, "GET k", "$1 a").await;
+        let mut reports = Vec::new();
+        for server in "ABC".chars() {
+            reports.extend(client.status(&name(server)).await.unwrap().requests);
+        }
+        for operation in [Operation::Read, Operation::Check] {
+            let counts =
+                reports.iter().filter(|report| report.operation == operation).map(|report| report.ok);
+            assert_eq!(counts.sum::<u64>(), 60, "{operation:?}");
+        }
     });
 }

@@ -21,6 +21,17 @@ pub struct Barrier {
     pub owner: ServerIndex,
     /// The cursor of an earlier answer, if the front end has one.
     pub since: Option<ChangeCursor>,
+    /// For the owner's metrics.
+    pub stands_for: CachedGets,
+}
+
+/// The requests that an owner would get without the cache, for the gets of quorum keys that wait for a barrier.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CachedGets {
+    /// Those with values.
+    pub reads: u32,
+    /// Those of digests.
+    pub checks: u32,
 }
 
 /// A position in an owner's change log.

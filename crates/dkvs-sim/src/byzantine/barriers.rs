@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_proto::message::barrier::{Barrier, ChangeCursor, ChangesSince};
+use dkvs_proto::message::barrier::{Barrier, CachedGets, ChangeCursor, ChangesSince};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::{Answer, Request};
 
@@ -35,6 +35,11 @@ impl Byzantine {
     fn barrier(&self, to: SocketAddr, since: Option<ChangeCursor>) -> Request {
         let position = self.shared.addresses.iter().position(|address| *address == to).unwrap_or(0);
         let owner = ServerIndex::new(u16::try_from(position).unwrap_or(0));
-        Request::Client(ClientRequest::Barrier(Barrier { ring: self.ring, owner, since }))
+        Request::Client(ClientRequest::Barrier(Barrier {
+            ring: self.ring,
+            owner,
+            since,
+            stands_for: CachedGets::default(),
+        }))
     }
 }

@@ -100,13 +100,13 @@ impl ClientCore {
     }
 
     async fn send_barrier(self, sent: SentBarrier) {
-        let SentBarrier { owner, since, .. } = sent;
+        let SentBarrier { owner, since, stands_for, .. } = sent;
         let snapshot: &Snapshot = &sent.snapshot;
         let began = Instant::now();
         let timeout = self.timeout();
         let options =
             CallOptions { silence: Some(self.silence(timeout)), ..CallOptions::until(began + timeout) };
-        let request = ClientRequest::Barrier(Barrier { ring: snapshot.ring.id(), owner, since });
+        let request = ClientRequest::Barrier(Barrier { ring: snapshot.ring.id(), owner, since, stands_for });
         let call = self.call(snapshot, owner, request, options, true);
         // The reads of a late barrier will need hedges.
         self.hedges().earn(1);

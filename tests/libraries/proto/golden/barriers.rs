@@ -2,7 +2,7 @@
 
 use dkvs_core::ring::{RingId, ServerIndex};
 use dkvs_proto::frame::Kind;
-use dkvs_proto::message::barrier::{Barrier, ChangeCursor, ChangesSince, KeyHash};
+use dkvs_proto::message::barrier::{Barrier, CachedGets, ChangeCursor, ChangesSince, KeyHash};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::{Answer, Request};
 
@@ -10,7 +10,12 @@ use super::Golden;
 
 pub(super) fn messages() -> Vec<Golden> {
     let since = Some(ChangeCursor { log: 7, count: 1 });
-    let barrier = Barrier { ring: RingId::from_bits(5), owner: ServerIndex::new(2), since };
+    let barrier = Barrier {
+        ring: RingId::from_bits(5),
+        owner: ServerIndex::new(2),
+        since,
+        stands_for: CachedGets { reads: 3, checks: 4 },
+    };
     let changes = |changed, register_time| {
         let cursor = ChangeCursor { log: 7, count: 3 };
         Answer::Client(ClientAnswer::Changes(ChangesSince {

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_proto::message::barrier::{ChangeCursor, ChangesSince, KeyHash};
+use dkvs_proto::message::barrier::{CachedGets, ChangeCursor, ChangesSince, KeyHash};
 
 use super::entry::CacheEntry;
 use crate::snapshot::Snapshot;
@@ -28,6 +28,8 @@ pub(super) struct Feed {
     quorum_time: Option<WallMs>,
     register_time: Option<WallMs>,
     was_long: bool,
+    /// Those that wait for the next barrier.
+    gets: CachedGets,
     /// The reads that wait, each with its round.
     waiting: Vec<(u64, Waker)>,
 }
@@ -37,6 +39,7 @@ pub(crate) struct SentBarrier {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) owner: ServerIndex,
     pub(crate) since: Option<ChangeCursor>,
+    pub(crate) stands_for: CachedGets,
     pub(crate) expects_long_answer: bool,
     round: u64,
     feed_began: u64,
@@ -52,6 +55,7 @@ impl Feed {
             quorum_time: None,
             register_time: None,
             was_long: false,
+            gets: CachedGets::default(),
             waiting: Vec::new(),
         }
     }
@@ -83,11 +87,20 @@ impl Feed {
         Poll::Pending
     }
 
-    pub(super) fn send(&self, snapshot: &Arc<Snapshot>, owner: ServerIndex, round: u64) -> SentBarrier {
+    pub(super) fn count_get(&mut self, with_values: bool) {
+        if with_values {
+            self.gets.reads += 1;
+        } else {
+            self.gets.checks += 1;
+        }
+    }
+
+    pub(super) fn send(&mut self, snapshot: &Arc<Snapshot>, owner: ServerIndex, round: u64) -> SentBarrier {
         SentBarrier {
             snapshot: snapshot.clone(),
             owner,
             since: self.cursor,
+            stands_for: std::mem::take(&mut self.gets),
             expects_long_answer: self.was_long,
             round,
             feed_began: self.began,

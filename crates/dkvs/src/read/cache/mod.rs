@@ -110,6 +110,11 @@ impl ReadCache {
         if self.feeds_of(&entry).any(Feed::is_late) {
             return None;
         }
+        if !entry.is_register {
+            for (rank, owner) in entry.owners.iter().enumerate() {
+                self.feeds[owner.as_usize()].count_get(rank == 0);
+            }
+        }
         entry.owners.iter().for_each(|owner| self.want(*owner));
         Some(Hit { entry, round: self.round })
     }
