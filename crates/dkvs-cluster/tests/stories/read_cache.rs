@@ -134,7 +134,12 @@ fn the_fields_of_a_large_hash_share_an_entry() {
         assert_eq!(client.read_cache_hits(), hits + 1);
         redis.ask("HSET h 7 new").await;
         warm(&mut redis, &client, "HGET h 7", "$3 new").await;
-        assert!(redis.ask("GET h").await.starts_with("-WRONGTYPE"));
+        for refused in ["GET h", "LLEN h"].repeat(5) {
+            assert!(redis.ask(refused).await.starts_with("-WRONGTYPE"));
+        }
+        let hits = client.read_cache_hits();
+        assert_eq!(redis.ask("HGET h 7").await, "$3 new");
+        assert_eq!(client.read_cache_hits(), hits + 1, "commands that need an owner leave the entry alone");
     });
 }
 

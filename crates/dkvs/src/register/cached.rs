@@ -70,7 +70,7 @@ impl RegisterCore {
                 {
                     return Ok(ran);
                 }
-                self.penalize();
+                self.client.with_cache(|cache| cache.penalize(key));
             }
         }
         let decided = self.read_since(began, self.client.encode_command(command)).await?;
@@ -81,7 +81,7 @@ impl RegisterCore {
         match self.client.run_on(state, command) {
             CachedRun::Done(result) => return Some(Changed { version: state.version, result }),
             CachedRun::Lacks(miss) => self.fetch_for_later(state, miss),
-            CachedRun::TooMuchWork => self.penalize(),
+            CachedRun::TooMuchWork => {}
         }
         None
     }
@@ -96,9 +96,5 @@ impl RegisterCore {
                 tracing::debug!(%error, "pages for the read cache cannot be fetched");
             }
         });
-    }
-
-    fn penalize(&self) {
-        self.client.with_cache(|cache| cache.penalize(CacheKey::Register(&self.name)));
     }
 }

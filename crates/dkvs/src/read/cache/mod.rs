@@ -192,11 +192,15 @@ impl ReadCache {
 impl ReadCache {
     /// Counts a read that the cache has not answered. Returns whether that read should fill it.
     pub(crate) fn count_miss(&mut self, key: CacheKey<'_>) -> bool {
-        if self.feeds.is_empty() {
+        if self.feeds.is_empty() || !key.is_short() {
+            return false;
+        }
+        if !self.payoff.is_paused() && !self.table.repay(key.hash()) {
+            // The cache spends nothing on this key, so a pause would save nothing.
             return false;
         }
         self.payoff.count_miss();
-        self.is_active() && key.is_short() && self.table.repay(key.hash()) && self.usable_entry(key).is_none()
+        self.is_active() && self.usable_entry(key).is_none()
     }
 
     /// Call it before the read leaves, with the snapshot that names its owners.
