@@ -78,7 +78,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::{Parser, Subcommand, value_parser};
 
 use crate::compare::Comparison;
@@ -139,6 +139,10 @@ struct Args {
     #[arg(long)]
     json: bool,
 
+    /// Also draw the ratios of throughput, into this SVG file
+    #[arg(long, value_name = "FILE", conflicts_with = "curves")]
+    chart: Option<PathBuf>,
+
     /// Measure curves instead, and write an SVG plot of each into this directory
     #[arg(long, value_name = "DIR", conflicts_with_all = ["only", "json"])]
     curves: Option<PathBuf>,
@@ -183,5 +187,9 @@ fn measure(args: &Args) -> Result<()> {
     }
     let report = compare::run(&args.only, &args.row, args.schedule(COMPARISON), &installed)?;
     let text = if args.json { report.json() } else { report.table() };
-    Ok(std::io::stdout().write_all(text.as_bytes())?)
+    std::io::stdout().write_all(text.as_bytes())?;
+    if let Some(path) = &args.chart {
+        std::fs::write(path, report.chart()).with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The results of the comparison, as a table and as JSON: medians over all rounds, and ratios within a round.
+//! The results of the comparison, as a table, a chart and JSON: medians over all rounds, and ratios within a round.
 
 use serde_json::{Map, Value, json};
 
@@ -8,6 +8,7 @@ use crate::name::Name;
 use crate::rounds::{Measured, Phases};
 use crate::{SERVERS, ranges};
 use dkvs_plot::digits::numbers;
+use dkvs_plot::ratio_chart::{RatioChart, RatioRow};
 
 const P50_US: Figure = |measured| measured.sample.p50_us;
 const P99_US: Figure = |measured| measured.sample.p99_us;
@@ -33,21 +34,19 @@ pub(crate) struct Row {
 impl Report {
     /// For people, and for docs/reference/performance.md.
     pub(crate) fn table(&self) -> String {
-        let names = || Name::all().filter(|&name| self.0.iter().any(|row| !row.phases(name).is_empty()));
-        let peers = || names().filter(|name| name.is_peer());
         let mut heading = vec![String::new()];
-        heading.extend(names().map(|name| name.as_str().to_owned()));
-        heading.extend(peers().map(|peer| format!("DKVS / {} (range)", peer.as_str())));
-        heading.extend(names().map(|name| format!("CPU µs/op, each {} server", name.as_str())));
+        heading.extend(self.names().map(|name| name.as_str().to_owned()));
+        heading.extend(self.peers().map(|peer| format!("DKVS / {} (range)", peer.as_str())));
+        heading.extend(self.names().map(|name| format!("CPU µs/op, each {} server", name.as_str())));
         let cells = |row: &Row| {
             let (unit, figure) = row.figure();
             let mut cells = vec![format!("{}, {unit}", row.title())];
-            cells.extend(names().map(|name| cell(row.phases(name), figure)));
+            cells.extend(self.names().map(|name| cell(row.phases(name), figure)));
             cells.extend(
-                peers()
+                self.peers()
                     .map(|peer| row.ratio(peer, figure).map(|ratio| ratio.to_string()).unwrap_or_default()),
             );
-            cells.extend(names().map(|name| numbers(&cpu_us(row.phases(name)))));
+            cells.extend(self.names().map(|name| numbers(&cpu_us(row.phases(name)))));
             cells
         };
         let mut text = figures::table(heading, self.0.iter().map(cells).collect());
@@ -60,6 +59,30 @@ impl Report {
             text = format!("{text}\n{}\n", notes.join("\n"));
         }
         text
+    }
+
+    /// An SVG document.
+    pub(crate) fn chart(&self) -> String {
+        let ratios_of = |row: &Row| RatioRow {
+            name: row.load.to_string(),
+            ratios: self.peers().map(|peer| Some(row.ratio(peer, OPS_PER_S)?.median)).collect(),
+        };
+        let chart = RatioChart {
+            title: "Throughput of DKVS, divided by that of each peer",
+            subtitle: "Right of the black line, DKVS is faster. Each system has three servers.",
+            peers: self.peers().map(Name::as_str).collect(),
+            rows: self.0.iter().map(ratios_of).collect(),
+        };
+        chart.to_string()
+    }
+
+    /// The systems that have run.
+    fn names(&self) -> impl Iterator<Item = Name> {
+        Name::all().filter(|&name| self.0.iter().any(|row| !row.phases(name).is_empty()))
+    }
+
+    fn peers(&self) -> impl Iterator<Item = Name> {
+        self.names().filter(|name| name.is_peer())
     }
 
     /// The throughput of one row over that of another, in DKVS. Each is the first with its client.

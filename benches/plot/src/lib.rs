@@ -5,3 +5,8 @@ pub mod digits;
 
 #[doc(hidden)]
 pub mod plot;
+
+#[doc(hidden)]
+pub mod ratio_chart;
+
+mod svg;
