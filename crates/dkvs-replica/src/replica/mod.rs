@@ -82,7 +82,7 @@ use dkvs_metrics::{Gauge, Level};
 use dkvs_storage::{Batch, Contents, Durability, DynStore, Keyspace, ScanLimit, Start, Store, StoreError};
 use rand::RngExt;
 use rand::rngs::StdRng;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use self::change_log::ChangeLog;
 use self::corruption::RepairList;
@@ -107,6 +107,9 @@ use crate::throttle::Pieces;
 
 /// The page size of a Merkle rebuild.
 const TREE_PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 256 << 10 };
+
+/// Most reads of all sweeps at a time. Each takes a thread, which has its own heap and competes with the event loop.
+const SWEEP_READS_MAX: usize = 2;
 
 /// The settings of a replica.
 #[derive(Clone, Debug)]
@@ -198,6 +201,7 @@ pub struct Replica<T = DynStore> {
     siblings: SiblingWarnings,
     /// Schedules large background tasks.
     pub pieces: Pieces,
+    sweep_reads: Semaphore,
     credit: Credit,
     table_bytes: Gauge,
     change_bytes: Gauge,
@@ -310,6 +314,7 @@ impl<T: Store> Replica<T> {
             in_use: InUse::new(watches),
             siblings: SiblingWarnings::default(),
             pieces: Pieces::default(),
+            sweep_reads: Semaphore::new(SWEEP_READS_MAX),
             space: Cell::new(None),
             was_full: Cell::new(false),
             salt,
