@@ -193,7 +193,27 @@ impl Decoder {
     }
 
     /// Takes a line that ends in CR LF.
+    #[inline]
     fn header(&mut self, input: &mut BytesMut, what: &'static str) -> Result<Option<Header>, ProtocolError> {
+        // Nearly all headers have one digit or two.
+        let (number, len) = match input[..] {
+            [b'*' | b'$', ones @ b'0'..=b'9', b'\r', b'\n', ..] => (ones - b'0', 4),
+            [b'*' | b'$', tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+                (10 * (tens - b'0') + (ones - b'0'), 5)
+            }
+            _ => return self.any_header(input, what),
+        };
+        self.searched = 0;
+        let header = Header { mark: input[0], number: Some(number.into()) };
+        input.advance(len);
+        Ok(Some(header))
+    }
+
+    fn any_header(
+        &mut self,
+        input: &mut BytesMut,
+        what: &'static str,
+    ) -> Result<Option<Header>, ProtocolError> {
         let Some(end) = self.search(input, b'\r', what)? else { return Ok(None) };
         let Some(next) = input.get(end + 1) else { return Ok(None) };
         if end == 0 {
