@@ -191,7 +191,11 @@ impl Connection {
         handler: Handler,
         arguments: Vec<Bytes>,
     ) -> Result<(), End> {
-        let begun = Instant::now();
+        // A hit of the cache takes too little time for another look at the clock.
+        let begun = match self.under_way.back() {
+            Some(previous) if previous.hit().is_some() && self.has_free_slot() => previous.begun,
+            Some(_) | None => Instant::now(),
+        };
         let mut keyspace = self.keyspace_of(spec, self.session.caller.db).await;
         if access == Access::Publish
             && let Err(failure) = Box::pin(self.session.front_end().peers.check_protocol()).await

@@ -4,15 +4,17 @@
 //! order ([`Footprint`]), and are [held](super::held) until then. Replies leave in request order, batched into as few
 //! socket writes as possible.
 
+use std::time::Duration;
+
 use dkvs_metrics::Outcome;
 use dkvs_resp::Reply;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::io::WRITE_LEN;
 use super::transport::{GONE_CHECK_INTERVAL, is_read_closed};
 use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
-use crate::commands::spec::{Answer, Running};
+use crate::commands::spec::{Answer, Running, Spec};
 use crate::connection::footprint::Footprint;
 
 /// Limit on a connection's commands in flight.
@@ -29,16 +31,19 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the oldest command.
+    /// Waits for the oldest command. Consecutive hits of the cache end together.
     pub(super) async fn retire(&mut self) -> Result<(), End> {
         if self.under_way.front().is_some_and(|first| first.hit().is_some()) {
             self.confirm_hits().await;
         }
-        if self.under_way.front().is_some_and(|first| matches!(first.stage, Stage::Held(_))) {
-            Box::pin(self.next_wave()).await;
-        }
-        if let Some(first) = self.under_way.pop_front() {
-            self.reply(first).await?;
+        match self.under_way.front().map(|first| &first.stage) {
+            Some(Stage::Cached(_)) => self.reply_to_hits(),
+            Some(Stage::Held(_)) => {
+                Box::pin(self.next_wave()).await;
+                self.reply().await?;
+            }
+            Some(Stage::Running(_) | Stage::Done(_)) => self.reply().await?,
+            None => {}
         }
         if self.output.len() >= WRITE_LEN {
             self.write().await?;
@@ -74,27 +79,51 @@ impl Connection {
     }
 
     /// Waits for the oldest command, and appends its reply.
-    async fn reply(&mut self, under_way: UnderWay) -> std::io::Result<()> {
-        let UnderWay { spec, stage, begun, version, .. } = under_way;
+    async fn reply(&mut self) -> std::io::Result<()> {
+        let Some(UnderWay { spec, stage, begun, version, .. }) = self.under_way.pop_front() else {
+            return Ok(());
+        };
         let answer = match stage {
             Stage::Running(running) if spec.name == "wait" => self.unless_gone(running).await?,
             Stage::Running(running) => running.await,
             Stage::Done(done) => done.0,
-            Stage::Cached(read) if read.hit.is_none() => read.done.0,
-            Stage::Held(_) | Stage::Cached(_) => unreachable!("nothing holds up the oldest command"),
+            Stage::Held(_) | Stage::Cached(_) => unreachable!("the oldest command has started"),
         };
+        let reply = self.conclude(spec, answer, begun.elapsed());
+        if let Some(version) = version {
+            self.append(reply, version).await?;
+        }
+        Ok(())
+    }
+
+    /// Appends the replies of the oldest commands, while they are confirmed hits. Each is short enough to encode at once.
+    fn reply_to_hits(&mut self) {
+        let now = Instant::now();
+        while self.under_way.front().is_some_and(UnderWay::is_confirmed_hit)
+            && let Some(UnderWay { spec, stage: Stage::Cached(read), begun, version, .. }) =
+                self.under_way.pop_front()
+        {
+            let reply = self.conclude(spec, read.done.0, now - begun);
+            if let Some(version) = version {
+                self.output.push(&reply, version);
+            }
+            if self.output.len() >= WRITE_LEN {
+                return;
+            }
+        }
+    }
+
+    /// Counts a command that has ended after `time`, and returns its reply.
+    fn conclude(&mut self, spec: &'static Spec, answer: Answer, time: Duration) -> Reply {
         if let Some(operation) = spec.operation() {
-            self.session.front_end().config.metrics.answered(operation, outcome(&answer), begun.elapsed());
+            self.session.front_end().config.metrics.answered(operation, outcome(&answer), time);
         }
         if let Err(failure) = &answer {
             self.session.front_end().note_failure(spec.name, failure);
         }
         let reply = answer.unwrap_or_else(Reply::from);
         self.value_len = reply.payload_len().max(self.value_len - self.value_len / 8);
-        if let Some(version) = version {
-            self.append(reply, version).await?;
-        }
-        Ok(())
+        reply
     }
 
     /// Awaits a command that may block forever, and gives up if the client disconnects.

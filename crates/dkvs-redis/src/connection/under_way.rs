@@ -49,10 +49,14 @@ impl UnderWay {
         if let Stage::Cached(read) = &self.stage { read.hit.as_ref() } else { None }
     }
 
+    pub(super) fn is_confirmed_hit(&self) -> bool {
+        matches!(&self.stage, Stage::Cached(read) if read.hit.is_none())
+    }
+
     /// Whether a later command has to wait for this one.
     pub(super) fn excludes(&self, later: &Footprint) -> bool {
         match self.stage {
-            Stage::Cached(_) if self.hit().is_none() => later.is_barrier(),
+            Stage::Cached(_) if self.is_confirmed_hit() => later.is_barrier(),
             Stage::Held(_) | Stage::Cached(_) => later.is_barrier() || self.footprint.shares_key(later),
             Stage::Running(_) => self.footprint.excludes(later),
             Stage::Done(_) => later.is_barrier(),
