@@ -25,6 +25,10 @@ pub(super) const VALUES_LEN: usize = 16 * 1024 * 1024;
 impl Connection {
     /// Waits for all commands in flight.
     pub(super) async fn flush_pipeline(&mut self) -> Result<(), End> {
+        // While hits wait behind a write, other clients may change their keys. So they come first.
+        if self.under_way.iter().any(|command| command.hit().is_some()) {
+            self.confirm_hits().await;
+        }
         while !self.under_way.is_empty() {
             self.retire().await?;
         }
