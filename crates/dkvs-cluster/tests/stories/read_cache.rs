@@ -144,6 +144,21 @@ fn the_fields_of_a_large_hash_share_an_entry() {
 }
 
 #[test]
+fn a_few_misses_cache_all_pages_of_a_modest_collection() {
+    play(layout(3, "ABC"), async |_, client| {
+        let field = |number: u32| (Bytes::from(number.to_string()), Bytes::from("old"));
+        let hash = Collection::Hash((0..4_000).map(field).collect());
+        client.register(1, "h").set_collection(&hash).await.unwrap();
+        let mut redis = Redis::start(&client).await;
+        redis.ask("SELECT 1").await;
+        for number in 0..200 {
+            assert_eq!(redis.ask(&format!("HGET h {number}")).await, "$3 old");
+        }
+        assert!(client.read_cache_hits() > 175, "{} hits", client.read_cache_hits());
+    });
+}
+
+#[test]
 fn an_entry_serves_no_read_with_a_larger_quorum() {
     play(layout(3, "ABC"), async |stage, client| {
         let mut redis = Redis::start(&client).await;

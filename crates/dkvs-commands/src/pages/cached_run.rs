@@ -6,7 +6,7 @@ use dkvs_core::register::Value;
 use dkvs_proto::page::{Descriptor, Page, PageId, PageIds};
 
 use super::cache::PageCache;
-use super::miss::{Miss, Prefetch};
+use super::miss::{Miss, Prefetch, read_ahead};
 use super::pager::{PageLimits, PageSource, Pager};
 use crate::command::Command;
 use crate::reply::Reply;
@@ -18,13 +18,19 @@ const WORK_MAX: usize = 32 << 10;
 /// What a missing page counts as.
 const USUAL_PAGE_LEN: usize = 1 << 10;
 
+/// So many bytes around a missing leaf are fetched with it.
+const NEIGHBORS_LEN: usize = 32 << 10;
+
+/// A longer collection gets no such neighbors, since the cache may drop them before they are read.
+const CACHED_WHOLE_LEN_MAX: usize = 4 << 20;
+
 /// How such a read has ended.
 #[derive(Debug)]
 pub enum CachedRun {
     /// With the reply that an owner would give.
     Done(Reply),
-    /// It needs these pages.
-    Lacks(Miss),
+    /// It needs the pages that [`pages_to_cache`] names.
+    Lacks,
     /// More pages would not help.
     TooMuchWork,
 }
@@ -47,12 +53,26 @@ pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageC
     let reply = pager.guard(&mut slot, WORK_MAX, |slot| command.run_with(slot, Some(&pager)));
     let missing = pager.missing.take();
     if !missing.is_empty() && pages.is_some() && source.try_spend(missing.len() * USUAL_PAGE_LEN) {
-        let mut prefetch = Prefetch::new(slot.value);
-        prefetch.offer(command);
-        return CachedRun::Lacks(prefetch.into_miss(missing.into_iter().collect()));
+        return CachedRun::Lacks;
     }
     // An error may come from these narrow limits, so only an owner gives one.
     if matches!(reply, Reply::Error(_)) { CachedRun::TooMuchWork } else { CachedRun::Done(reply) }
+}
+
+/// What to fetch for a command that has [lacked](CachedRun::Lacks) pages, and for later ones like it.
+#[must_use]
+pub fn pages_to_cache(command: &Command, value: &Value, pages: &PageCache) -> Miss {
+    let pager = Pager::new(pages, PageLimits::default(), PageIds::default());
+    let mut slot = Slot::new(Some(value.clone()), 0);
+    pager.guard(&mut slot, WORK_MAX, |slot| command.run_with(slot, Some(&pager)));
+    if let Some(Descriptor { root, .. }) = Descriptor::of(value)
+        && root.len <= CACHED_WHOLE_LEN_MAX
+    {
+        read_ahead(&pager, root, NEIGHBORS_LEN);
+    }
+    let mut prefetch = Prefetch::new(slot.value);
+    prefetch.offer(command);
+    prefetch.into_miss(pager.missing.take().into_iter().collect())
 }
 
 impl PageSource for LimitedCache<'_> {

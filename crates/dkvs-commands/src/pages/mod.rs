@@ -51,7 +51,7 @@ pub use self::builder::TreeBuilder;
 #[doc(hidden)]
 pub use self::cache::PageCache;
 #[doc(hidden)]
-pub use self::cached_run::{CachedRun, run_cached};
+pub use self::cached_run::{CachedRun, pages_to_cache, run_cached};
 #[doc(hidden)]
 pub use self::graft::Graft;
 pub use self::journal::{Changes, Journal};

@@ -4,7 +4,7 @@
 //! The command runs before its barriers are answered: if it lacks a page, it goes to the owners at once, and the page
 //! is fetched for later reads.
 
-use dkvs_commands::pages::{CachedRun, Miss, run_cached};
+use dkvs_commands::pages::{CachedRun, pages_to_cache, run_cached};
 use dkvs_commands::{Command, Reply};
 use dkvs_net::Socket;
 use smallvec::SmallVec;
@@ -32,7 +32,7 @@ impl<S: Socket> Client<S> {
     pub fn run_on_hit(&self, hit: &Hit, command: &Command) -> Option<Reply> {
         match self.core.run_on(hit.register_state()?, command) {
             CachedRun::Done(reply) => Some(reply),
-            CachedRun::Lacks(_) | CachedRun::TooMuchWork => None,
+            CachedRun::Lacks | CachedRun::TooMuchWork => None,
         }
     }
 }
@@ -80,16 +80,18 @@ impl RegisterCore {
     fn run_here(&self, state: &RegisterState, command: &Command) -> Option<Changed<Reply>> {
         match self.client.run_on(state, command) {
             CachedRun::Done(result) => return Some(Changed { version: state.version, result }),
-            CachedRun::Lacks(miss) => self.fetch_for_later(state, miss),
+            CachedRun::Lacks => self.fetch_for_later(state, command),
             CachedRun::TooMuchWork => {}
         }
         None
     }
 
-    fn fetch_for_later(&self, state: &RegisterState, miss: Miss) {
+    fn fetch_for_later(&self, state: &RegisterState, command: &Command) {
+        let Some(value) = &state.value else { return };
         let Some(memory) = self.client.registers().page_memory.get() else { return };
         let Some(permit) = memory.background_fetches.try_take(1) else { return };
-        let mut reader = PageReader::new(self.clone(), state.value.as_ref());
+        let miss = pages_to_cache(command, value, &memory.cache);
+        let mut reader = PageReader::new(self.clone(), Some(value));
         self.client.spawn(async move {
             let _permit = permit;
             if let Err(error) = reader.fetch(miss).await {
