@@ -24,17 +24,23 @@ pub(crate) const HEAD_LEN: usize = HEAD_SUM + 8;
 /// Values of this length and more go to the kernel from where they are. Shorter ones are cheaper to copy.
 const SHARED_LEN_MIN: usize = 2 << 10;
 
+/// A copy of a large batch would take much memory, so it shares shorter values too.
+const LARGE_BATCH_LEN: usize = 8 << 20;
+const LARGE_BATCH_SHARED_LEN_MIN: usize = 256;
+
 /// The kind of a write, and the lengths of its key and value.
 const WRITE_HEAD_LEN: usize = 1 + 2 + 4;
 
 /// Encodes a batch, and returns the frame's pieces. `buffer` gets all bytes but the long values.
 pub(crate) fn encode<'a>(batch: &'a Batch, buffer: &'a mut Vec<u8>) -> io::Result<Vec<IoSlice<'a>>> {
     buffer.clear();
+    let shared_len_min =
+        if batch.byte_len() < LARGE_BATCH_LEN { SHARED_LEN_MIN } else { LARGE_BATCH_SHARED_LEN_MIN };
     // Growing by steps would take twice the memory of a large commit.
     let shared_len: usize = batch
         .writes()
         .filter_map(|(_, _, value)| Some(value?.len()))
-        .filter(|len| *len >= SHARED_LEN_MIN)
+        .filter(|len| *len >= shared_len_min)
         .sum();
     buffer.reserve(HEAD_LEN + batch.len() * WRITE_HEAD_LEN + batch.byte_len() - shared_len + 1);
     buffer.resize(HEAD_LEN, BEGIN);
@@ -49,7 +55,7 @@ pub(crate) fn encode<'a>(batch: &'a Batch, buffer: &'a mut Vec<u8>) -> io::Resul
         buffer.extend_from_slice(&key_len.to_le_bytes());
         buffer.extend_from_slice(&value_len.to_le_bytes());
         buffer.extend_from_slice(key);
-        if value.len() < SHARED_LEN_MIN {
+        if value.len() < shared_len_min {
             buffer.extend_from_slice(value);
         } else {
             shared.push((buffer.len(), value));
