@@ -185,6 +185,10 @@ impl Serving {
                 body = Vec::new();
             }
             let start = body.len();
+            if start > 0 {
+                // The allocator would keep the buffers that doubling leaves behind. Untouched capacity takes no memory.
+                body.try_reserve_exact(left)?;
+            }
             body.resize(start + step, 0);
             stream_permit.wait(Awaited::Rest, stream.read_exact(&mut body[start..])).await?;
             left -= step;
