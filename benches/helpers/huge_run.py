@@ -16,6 +16,8 @@ from helpers.servers import MIB, Redis, Server, header, row
 # The caches are small and soon full, so subtracting their limits hides little other memory.
 RECORD_CACHE_MIB = 64
 INDEX_CACHE_MIB = 16
+# The front end's cache of pages has no setting, and only the first server's is used.
+PAGE_CACHE_MIB = 32
 CACHE_SETTINGS = f"table_bytes_max = {RECORD_CACHE_MIB * MIB}\ncache_bytes_max = {INDEX_CACHE_MIB * MIB}\n"
 
 LENGTH_COMMANDS = {"list": b"LLEN", "hash": b"HLEN", "zset": b"ZCARD"}
@@ -145,7 +147,8 @@ class Run:
         yield step
         step.seconds = time.monotonic() - began
         step.latencies = self.take_latencies()
-        peak_mib = max(server.take_peak_memory() for server in self.servers) // MIB
+        first_mib, *others_mib = (server.take_peak_memory() // MIB for server in self.servers)
+        peak_mib = max(first_mib - PAGE_CACHE_MIB, *others_mib)
         step.server_mib = max(0, peak_mib - RECORD_CACHE_MIB - INDEX_CACHE_MIB)
         self.steps.append(step)
         self.report(step)
