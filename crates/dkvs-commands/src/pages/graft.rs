@@ -17,7 +17,7 @@ use dkvs_proto::wire;
 use serde::{Deserialize, Serialize};
 
 use super::cache::PageCache;
-use super::pager::{PageMap, Pager, fits_proposal};
+use super::pager::{CHANGE_LEN_MAX, PageMap, Pager, fits_proposal};
 use crate::error::CommandError;
 use crate::reply::Reply;
 use crate::slot::{Slot, optional_value};
@@ -69,6 +69,16 @@ impl Graft {
     #[must_use]
     pub fn is_too_large(&self) -> bool {
         self.is_too_large
+    }
+
+    /// For a graft that is encoded already: frees its pages if they are too many for a cache. Returns whether it has.
+    #[doc(hidden)]
+    pub fn free_if_huge(&mut self) -> bool {
+        let is_huge = self.carried_len() > CHANGE_LEN_MAX;
+        if is_huge {
+            self.pages = Vec::new();
+        }
+        is_huge
     }
 
     /// Brings a client's cache to the new tree, once that is decided.

@@ -285,8 +285,8 @@ impl TransactionCore {
             if !slot.is_changed {
                 return Ok(self.end_unchanged(run).await);
             }
-            let command = changes.into_commit(&slot);
-            let Some(version) = self.commit(&mut run, &command).await? else {
+            let mut command = changes.into_commit(&slot);
+            let Some(version) = self.commit(&mut run, &mut command).await? else {
                 self.reader = run.reader;
                 let worked_ms = worked.as_millis().try_into().unwrap_or(u16::MAX);
                 let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
@@ -373,7 +373,11 @@ impl TransactionCore {
     }
 
     /// Returns the new version, or `None` after a conflict.
-    async fn commit(&mut self, run: &mut TransactionRun, command: &Command) -> Result<Option<u64>, Error> {
+    async fn commit(
+        &mut self,
+        run: &mut TransactionRun,
+        command: &mut Command,
+    ) -> Result<Option<u64>, Error> {
         if matches!(command, Command::Graft(graft) if graft.is_too_large()) {
             self.release(run).await;
             return Err(rejected(CommandError::ChangeTooLarge));
@@ -386,7 +390,7 @@ impl TransactionCore {
             }
             None => client.stamp(&self.register.name, None),
         };
-        let command = command.encode();
+        let command = self.encode_commit(run, command);
         let action = if self.has_third_protocol() {
             // Each attempt says whether it goes to the timekeeper.
             Action::Commit { command, version: run.version, stamp, has_your_time: false }
@@ -396,6 +400,20 @@ impl TransactionCore {
         let is_batched = has_company && run.reservation.is_none();
         let commit = Commit { action, is_on_guess: run.timekeeper.is_none(), _waiting };
         self.send_commit(commit, is_batched, run.timekeeper).await
+    }
+
+    /// A huge graft is copied several times on its way, so its run frees what it can. After a conflict it keeps the
+    /// fetched pages, since a further run has to fit a reservation.
+    fn encode_commit(&self, run: &mut TransactionRun, command: &mut Command) -> Bytes {
+        let encoded = command.encode();
+        if let Command::Graft(graft) = command
+            && graft.free_if_huge()
+            && !self.is_contended
+            && let Some(reader) = &mut run.reader
+        {
+            reader.forget();
+        }
+        encoded
     }
 
     async fn send_commit(

@@ -95,6 +95,11 @@ impl PageReader {
         self.fetched.len > 0
     }
 
+    /// Frees the fetched pages, but keeps its share of memory.
+    pub(in crate::register) fn forget(&mut self) {
+        self.fetched = FetchedPages::default();
+    }
+
     /// Fetches what a run has missed.
     ///
     /// # Errors
