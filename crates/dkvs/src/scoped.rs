@@ -97,7 +97,7 @@ impl Snapshot {
         candidates
     }
 
-    fn is_at_home(&self, server: ServerIndex) -> bool {
+    pub(crate) fn is_at_home(&self, server: ServerIndex) -> bool {
         self.ring.datacenter_of(server) == self.home.number()
     }
 }

@@ -224,6 +224,7 @@ impl ReadCache {
         {
             return;
         }
+        let cached = cached.filter(|_| self.payoff.allows_owners(&self.snapshot, owners));
         let Some(cached) = cached else { return self.table.penalize(fill.hash, payoff::UNFIT_PENALTY) };
         let entry = fill.into_entry(owners, cached, Instant::now() + AGE_MAX);
         for &owner in owners {
