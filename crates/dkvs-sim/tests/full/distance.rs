@@ -12,6 +12,9 @@ const ROUND_TRIP: Duration = Duration::from_millis(120);
 const SECOND: Duration = Duration::from_secs(1);
 const KEYS: usize = 100;
 
+/// A front end prefers to read from its own server and the next one. For this one, that is the last server.
+const READER: u16 = 1;
+
 /// Runs an operation on each key in turn, and returns their times.
 async fn times<A, E, F: IntoFuture<Output = Result<A, E>>>(
     act: impl Fn(String) -> F,
@@ -54,7 +57,7 @@ fn set_last(fleet: &Fleet, link: Link) {
 #[test]
 fn gets_and_puts_avoid_a_far_owner_until_it_is_near_again() -> Result<()> {
     run(3, async |fleet| {
-        let client = fleet.client(0);
+        let client = fleet.client(READER);
         set_last(fleet, Link::Slow(ROUND_TRIP / 2));
         let first = times(|key| client.put(key, "1")).await?;
         assert!((1..=3).contains(&slow(&first)), "{first:?}");
@@ -111,7 +114,7 @@ fn a_far_proposer_has_time_to_prepare_a_change() -> Result<()> {
 fn a_read_asks_one_more_owner_if_one_stalls() -> Result<()> {
     for is_register in [false, true] {
         run(3, async |fleet| {
-            let client = fleet.client(0);
+            let client = fleet.client(READER);
             times(|key| read(client, key, is_register)).await?;
             set_last(fleet, Link::Cut);
             let times = times(|key| read(client, key, is_register)).await?;
@@ -128,7 +131,7 @@ fn a_read_asks_one_more_owner_if_one_stalls() -> Result<()> {
 fn a_client_that_has_made_few_reads_has_no_budget_for_a_hedge() -> Result<()> {
     run(3, async |fleet| {
         set_last(fleet, Link::Cut);
-        let times = times(|key| fleet.client(0).get(key)).await?;
+        let times = times(|key| fleet.client(READER).get(key)).await?;
         assert_eq!(slow(&times[..19]), 1, "{times:?}");
         Ok(())
     })
