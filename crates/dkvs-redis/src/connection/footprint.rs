@@ -26,14 +26,9 @@ pub(crate) struct Footprint {
 
 impl Footprint {
     pub(crate) fn new(spec: &Spec, access: Access, arguments: &[Bytes]) -> Self {
-        if usize::try_from(spec.keys.last) != Ok(spec.keys.first) {
-            return Self::of(access, spec.keys.of(arguments));
-        }
-        let mut keys = SmallVec::new();
-        if let Some(key) = spec.keys.of(arguments).next() {
-            keys.push(FxBuildHasher.hash_one(key));
-        }
-        Self { access, keys, generation: Some(0) }
+        let is_multi_key = usize::try_from(spec.keys.last) != Ok(spec.keys.first);
+        let generation = if is_multi_key { None } else { Some(0) };
+        Self { generation, ..Self::of(access, spec.keys.of(arguments)) }
     }
 
     pub(crate) fn of<'a>(access: Access, keys: impl IntoIterator<Item = &'a Bytes>) -> Self {
