@@ -100,7 +100,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Appends the replies of the oldest commands, while they are confirmed hits. Each is short enough to encode at once.
+    /// Appends the replies of the confirmed hits at the front. Each is short enough to encode at once.
     fn reply_to_hits(&mut self) {
         let now = Instant::now();
         while self.under_way.front().is_some_and(UnderWay::is_confirmed_hit)
