@@ -51,6 +51,10 @@ impl ClientCore {
         let share = if kind == QuorumKind::Write { 1 } else { OVERDUE_SHARE };
         let silence = self.config().silence_max / share;
         let mut overdue = self.endpoint().overdue(silence);
+        if kind == QuorumKind::Read {
+            // A read whose barrier is late must not wait for the same owner again.
+            self.with_cache(|cache| overdue.extend(cache.late_owners()));
+        }
         if !snapshot.distances.has_far() {
             return overdue;
         }

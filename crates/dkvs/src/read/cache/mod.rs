@@ -25,6 +25,7 @@ pub(crate) mod feed;
 mod payoff;
 mod table;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
@@ -268,6 +269,12 @@ impl ReadCache {
         if let Some(feed) = sent.feed_among(&mut self.feeds) {
             feed.note_late(sent);
         }
+    }
+
+    /// Those with a late barrier that is still under way.
+    pub(crate) fn late_owners(&self) -> impl Iterator<Item = SocketAddr> {
+        let feeds = self.snapshot.ring.servers().indices().zip(&self.feeds);
+        feeds.filter(|(_, feed)| feed.is_late()).filter_map(|(owner, _)| self.snapshot.address_of(owner).ok())
     }
 
     /// Applies the answer to a barrier, which is `None` after a failure.
