@@ -5,6 +5,8 @@
 //!
 //! A hostile body may claim any length. So variable-length fields use `wire`, which allocates only for bytes received.
 
+use std::ops::Range;
+
 use bincode::enc::write::{SizeWriter, Writer};
 use bincode::error::EncodeError;
 use serde::{Deserialize, Serialize};
@@ -47,6 +49,12 @@ pub fn encode_within<T: Serialize>(message: &T, into: &mut Vec<u8>, len_max: usi
     fits
 }
 
+/// Appends those of the message's bytes that lie in `part`. It goes through all fields before them, but copies none.
+pub(crate) fn encode_part<T: Serialize>(message: &T, part: Range<usize>, into: &mut Vec<u8>) {
+    // The only error is that with which the writer stops behind the part.
+    let _ = bincode::serde::encode_into_writer(message, PartWriter { into, part }, config());
+}
+
 /// The number of bytes that [`encode`] appends.
 ///
 /// # Panics
@@ -72,6 +80,25 @@ impl Writer for Appending<'_> {
             _ if self.into.len() + bytes.len() > self.end_max => return Err(EncodeError::UnexpectedEnd),
             _ => self.into.extend_from_slice(bytes),
         }
+        Ok(())
+    }
+}
+
+struct PartWriter<'a> {
+    into: &'a mut Vec<u8>,
+    /// Counted from the next byte.
+    part: Range<usize>,
+}
+
+impl Writer for PartWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        if self.part.is_empty() {
+            return Err(EncodeError::UnexpectedEnd);
+        }
+        let start = self.part.start.min(bytes.len());
+        let end = self.part.end.min(bytes.len());
+        self.into.extend_from_slice(&bytes[start..end]);
+        self.part = self.part.start - start..self.part.end - end;
         Ok(())
     }
 }

@@ -79,6 +79,16 @@ impl Request {
         }
     }
 
+    /// Appends a part of its body.
+    #[doc(hidden)]
+    pub fn encode_part(&self, part: std::ops::Range<usize>, into: &mut Vec<u8>) {
+        match self {
+            Self::Client(request) => codec::encode_part(request, part, into),
+            Self::Replica(request) => codec::encode_part(request, part, into),
+            Self::Admin(request) => codec::encode_part(request, part, into),
+        }
+    }
+
     /// Bytes of its body.
     #[must_use]
     pub fn encoded_len(&self) -> usize {

@@ -41,6 +41,17 @@ proptest! {
     }
 
     #[test]
+    fn the_parts_of_a_request_add_up_to_its_body(request in request(), parts in 1..8_usize) {
+        let body = request.encode().1;
+        let part_len = body.len().div_ceil(parts);
+        for (index, expected) in body.chunks(part_len).enumerate() {
+            let mut part = Vec::new();
+            request.encode_part(index * part_len..(index + 1) * part_len, &mut part);
+            prop_assert_eq!(part, expected);
+        }
+    }
+
+    #[test]
     fn a_request_reads_back(request in request()) {
         let (kind, body) = request.encode();
         prop_assert!(kind.is_request());

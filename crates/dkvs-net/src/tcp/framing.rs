@@ -10,7 +10,7 @@
 use std::io;
 
 use bytes::Bytes;
-use dkvs_proto::frame::{EXPIRY_LEN, FRAME_HEADER_LEN, Frame, FrameHeader, OLDEST_LEN};
+use dkvs_proto::frame::{EXPIRY_LEN, FRAME_HEADER_LEN, Frame, FrameHeader, OLDEST_LEN, write_head_of};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// A long body is read and budgeted in steps of this size. Its claimed length reserves nothing before the first step.
@@ -20,26 +20,31 @@ pub(crate) fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Writes a frame without flushing. A request also carries `oldest`, the lowest id that its session still waits for.
-pub(crate) async fn write_frame<W: AsyncWrite + Unpin>(
-    to: &mut W,
-    frame: &Frame<'_>,
-    oldest: u64,
-) -> io::Result<()> {
+/// Writes an answer without flushing.
+pub(crate) async fn write_answer<W: AsyncWrite + Unpin>(to: &mut W, answer: &Frame<'_>) -> io::Result<()> {
     let mut head = Vec::new();
-    frame.write_head(&mut head);
-    if frame.kind.is_request() {
-        head.extend_from_slice(&oldest.to_be_bytes());
-    }
+    answer.write_head(&mut head);
     to.write_all(&head).await?;
-    to.write_all(frame.body).await
+    to.write_all(answer.body).await
 }
 
 /// A frame's header, and the fields that follow it in a request.
 pub(crate) struct FramePrefix {
     pub(crate) frame: FrameHeader,
     pub(crate) expires: u64,
+    /// The lowest id that the request's session still waits for.
     pub(crate) oldest: u64,
+}
+
+/// Writes all that comes before the body of a request.
+pub(crate) async fn write_request_head<W: AsyncWrite + Unpin>(
+    to: &mut W,
+    FramePrefix { frame, expires, oldest }: FramePrefix,
+) -> io::Result<()> {
+    let mut head = Vec::new();
+    write_head_of(frame.kind, frame.id, expires, frame.body_len, &mut head);
+    head.extend_from_slice(&oldest.to_be_bytes());
+    to.write_all(&head).await
 }
 
 pub(crate) async fn read_head<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<FramePrefix> {

@@ -13,19 +13,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_proto::frame::{Frame, Kind};
+use dkvs_proto::frame::{FrameHeader, Kind};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Answered, CallError, Copies, InFlight, Question, read_answer};
+use super::{Answered, Body, CallError, Copies, InFlight, Question, read_answer};
 use crate::dyn_socket::DynStream;
 use crate::event_loop::Shared;
 use crate::seal::channels::ChannelInfo;
 use crate::seal::stream::{self, SealedStream};
 use crate::socket::Socket;
 use crate::tcp::connections::SHIELD_MAX;
-use crate::tcp::framing::{FramePrefix, malformed, read_answer_body, read_head, write_frame};
+use crate::tcp::framing::{FramePrefix, malformed, read_answer_body, read_head, write_request_head};
 use crate::tcp::pool::Purpose;
 use crate::udp::datagrams::Datagrams;
 
@@ -42,10 +42,20 @@ const SLOT_WAIT_MAX: Duration = SHIELD_MAX.saturating_mul(2);
 const PROBES_PER_SILENCE: u32 = 8;
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
+/// A request is encoded in parts of this length. A proposer would otherwise hold a copy of all pages for each owner.
+const PART_LEN: usize = 2 << 20;
+
 pub(crate) enum OnStream {
     Answered(Answered),
     /// The request had expired by the server's clock, or the server was restarted.
     Expired,
+}
+
+/// What is the same in each transmission of a request.
+struct RequestFrame<'a> {
+    kind: Kind,
+    id: u64,
+    body: &'a Body,
 }
 
 /// The outcome of one request on one connection.
@@ -69,8 +79,7 @@ impl InFlight {
         let runtime = shared.runtime.clone();
         let asking = runtime.spawn(async move {
             let Question { kind, is_idempotent, failover_after, .. } = question;
-            let body = question.body.encoded();
-            let frame = Frame { kind, id, expires: 0, body: &body };
+            let frame = RequestFrame { kind, id, body: &question.body };
             let was_sent = AtomicBool::new(left.any());
             let asking = shared.ask_by_stream(to, frame, &question, &mut left, &was_sent);
             let silent = async {
@@ -132,7 +141,7 @@ impl Shared {
     async fn ask_by_stream(
         self: &Arc<Self>,
         to: SocketAddr,
-        frame: Frame<'_>,
+        frame: RequestFrame<'_>,
         Question { options, extension, .. }: &Question,
         copies: &mut Copies,
         was_sent: &AtomicBool,
@@ -242,7 +251,7 @@ impl Shared {
         to: SocketAddr,
         stream: &mut SealedStream<DynStream>,
         channel: ChannelInfo,
-        frame: &Frame<'_>,
+        frame: &RequestFrame<'_>,
         copies: &mut Copies,
         was_sent: &AtomicBool,
     ) -> io::Result<Exchanged> {
@@ -251,7 +260,9 @@ impl Shared {
                 (peers.expires(to, frame.id, channel.clock, Instant::now()), peers.oldest(to))
             });
             // After an error here the request is incomplete, and no server executes a partial request.
-            write_frame(stream, &Frame { expires, ..*frame }, oldest).await?;
+            let header = FrameHeader { kind: frame.kind, id: frame.id, body_len: frame.body.len() };
+            write_request_head(stream, FramePrefix { frame: header, expires, oldest }).await?;
+            write_body(stream, frame.body).await?;
             let before = std::mem::replace(&mut copies.unanswered_on_stream, true);
             was_sent.store(true, Ordering::Relaxed);
             stream.flush().await?;
@@ -278,6 +289,17 @@ impl Shared {
             }
         }
     }
+}
+
+async fn write_body(stream: &mut SealedStream<DynStream>, body: &Body) -> io::Result<()> {
+    let Body::Message { request, len } = body else { return stream.write_all(&body.encoded()).await };
+    let mut part = Vec::with_capacity(PART_LEN.min(*len));
+    for start in (0..*len).step_by(PART_LEN) {
+        part.clear();
+        request.encode_part(start..start + PART_LEN, &mut part);
+        stream.write_all(&part).await?;
+    }
+    Ok(())
 }
 
 /// The midpoint between now and `deadline`.

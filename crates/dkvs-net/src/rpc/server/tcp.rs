@@ -25,7 +25,7 @@ use crate::seal::channels::{Greeted, Sender};
 use crate::seal::stream::{SealedStream, read_hello};
 use crate::socket::Socket;
 use crate::tcp::connections::{Awaited, StreamPermit};
-use crate::tcp::framing::{FramePrefix, STEP_LEN, malformed, read_head, write_frame};
+use crate::tcp::framing::{FramePrefix, STEP_LEN, malformed, read_head, write_answer};
 use crate::udp::datagrams::Datagrams;
 
 /// Answers up to this length bypass the budget. Those to puts are far shorter, so an executed put is never reported as
@@ -147,7 +147,7 @@ impl Serving {
                 Frame::answer(Kind::Overloaded, id, &[])
             };
             let written = async {
-                write_frame(&mut stream, &answer, 0).await?;
+                write_answer(&mut stream, &answer).await?;
                 stream.flush().await
             };
             stream_permit.wait(Awaited::Rest, written).await?;
