@@ -16,6 +16,10 @@ use crate::error::CommandError;
 /// Any flat collection fits as a whole. Only repeated elements can make a reply longer.
 pub(crate) const ITEMS_LEN_MAX: usize = 2 * VALUE_LEN_MAX;
 
+/// A longer buffer grows to its limit at once. The allocator would keep what doubling leaves behind, while untouched
+/// capacity takes no memory.
+const DOUBLED_LEN_MAX: usize = 6 << 20;
+
 /// The bytes of a string's tag and length.
 pub(crate) const BULK_OVERHEAD: usize = 5;
 
@@ -70,6 +74,9 @@ impl Items {
             }
             if bytes.len() > len_max {
                 return Err(CommandError::reply_beyond(len_max));
+            }
+            if bytes.len() > DOUBLED_LEN_MAX {
+                bytes.reserve_exact(len_max - bytes.len());
             }
         }
         Ok(Self(bytes.into()))
