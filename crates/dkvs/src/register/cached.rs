@@ -7,6 +7,7 @@
 use dkvs_commands::pages::{CachedRun, pages_to_cache, run_cached};
 use dkvs_commands::{Command, Reply};
 use dkvs_net::Socket;
+use dkvs_proto::page::Descriptor;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
@@ -17,6 +18,9 @@ use crate::client::Client;
 use crate::client_core::ClientCore;
 use crate::error::Error;
 use crate::read::cache::entry::{CacheKey, Hit, RegisterState};
+
+/// Reads fetch no pages of a larger collection. The cache would drop most of them before their next use.
+const FETCHED_TREE_LEN_MAX: usize = 32 << 20;
 
 impl<S: Socket> Client<S> {
     /// For a front end: looks a register up in the cache.
@@ -88,6 +92,9 @@ impl RegisterCore {
 
     fn fetch_for_later(&self, state: &RegisterState, command: &Command) {
         let Some(value) = &state.value else { return };
+        if Descriptor::of(value).is_some_and(|descriptor| descriptor.root.len > FETCHED_TREE_LEN_MAX) {
+            return;
+        }
         let Some(memory) = self.client.registers().page_memory.get() else { return };
         let Some(permit) = memory.background_fetches.try_take(1) else { return };
         let miss = pages_to_cache(command, value, &memory.cache);
