@@ -23,10 +23,6 @@ const DEBT_MAX: u16 = 4_096;
 const TRIAL_READS: u32 = 16_384;
 const TRIAL_HITS_MIN: u32 = TRIAL_READS / 4;
 
-/// A trial fails after its first reads if hardly any of them were hits. Among 100,000 keys, about 20 are.
-const FIRST_READS: u32 = 2_048;
-const FIRST_HITS_MIN: u32 = 16;
-
 /// A pause doubles after each failed trial, up to so many reads.
 const PAUSE_MAX: u32 = 16 * TRIAL_READS;
 
@@ -95,8 +91,7 @@ impl Payoff {
 
     fn count_read(&mut self) {
         self.reads += 1;
-        let is_hopeless = self.reads == FIRST_READS && self.hits < FIRST_HITS_MIN;
-        if self.reads < TRIAL_READS && !is_hopeless {
+        if self.reads < TRIAL_READS {
             return;
         }
         let pays = self.hits >= TRIAL_HITS_MIN || self.is_eager;
@@ -125,10 +120,5 @@ mod tests {
         assert_eq!(active_reads(&mut payoff, 2), 1_000_000);
         assert!(active_reads(&mut payoff, 10) < 150_000);
         assert!(active_reads(&mut payoff, 2) > 700_000);
-    }
-
-    #[test]
-    fn few_reads_fill_a_cache_that_hardly_ever_hits() {
-        assert!(active_reads(&mut Payoff::new(false), 1_000) < 20_000);
     }
 }
