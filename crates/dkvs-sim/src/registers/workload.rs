@@ -58,6 +58,13 @@ pub(crate) async fn get(client: &Recorded, name: &Name) {
     client::call(client, &Order::new(name, Request::Get, client.shared().plan.timeout)).await;
 }
 
+/// Gives a register a value that it has never had.
+pub(crate) async fn set(client: &Recorded, name: &Name) {
+    let value = client::new_value(client.shared(), false);
+    let request = Request::Set { value, when: Condition::Always, expires_from: None };
+    client::call(client, &Order::new(name, request, client.shared().plan.timeout)).await;
+}
+
 impl Worker {
     /// Waits for the next beat, and for up to a round trip more. Returns `false` if the worker must finish.
     async fn next_beat(&mut self) -> bool {
