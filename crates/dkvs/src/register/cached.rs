@@ -93,6 +93,7 @@ impl RegisterCore {
     fn fetch_for_later(&self, state: &RegisterState, command: &Command) {
         let Some(value) = &state.value else { return };
         if Descriptor::of(value).is_some_and(|descriptor| descriptor.root.len > FETCHED_TREE_LEN_MAX) {
+            self.client.with_cache(|cache| cache.penalize(CacheKey::Register(&self.name)));
             return;
         }
         let Some(memory) = self.client.registers().page_memory.get() else { return };

@@ -200,8 +200,12 @@ impl ReadCache {
             // The cache spends nothing on this key, so a pause would save nothing.
             return false;
         }
+        if self.is_active() && self.usable_entry(key).is_some() {
+            // The entry is there, and only this command cannot use it. A pause would cost other keys their hits.
+            return false;
+        }
         self.payoff.count_miss();
-        self.is_active() && self.usable_entry(key).is_none()
+        self.is_active()
     }
 
     /// Call it before the read leaves, with the snapshot that names its owners.
