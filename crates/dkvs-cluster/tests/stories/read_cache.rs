@@ -216,3 +216,31 @@ fn hits_count_as_requests_of_their_owners() {
         }
     });
 }
+
+#[test]
+fn stale_hits_of_one_key_share_the_barriers_of_their_second_try() {
+    play_both(async |stage, client, redis| {
+        client.put("k", "bb").await.unwrap();
+        client.register(1, "k").set("bb").await.unwrap();
+        let before = stage.network.sent().messages;
+        assert_eq!(redis.ask_each(&vec!["STRLEN k".into(); 100]).await, [":2"; 100]);
+        let messages = stage.network.sent().messages - before;
+        assert!(messages < 100, "{messages} messages");
+    });
+}
+
+#[test]
+fn commands_that_cannot_use_their_entry_do_not_pause_the_cache() {
+    play(layout(3, "ABC"), async |_, client| {
+        let mut redis = Redis::start(&client).await;
+        redis.ask("SELECT 1").await;
+        for number in 0..100 {
+            redis.ask(&format!("SET k{number} a")).await;
+        }
+        let refused = Vec::from_iter((0..100).map(|number| format!("LLEN k{number}")));
+        for _ in 0..170 {
+            redis.ask_each(&refused).await;
+        }
+        warm(&mut redis, &client, "GET k0", "$1 a").await;
+    });
+}

@@ -13,7 +13,7 @@ use dkvs_commands::{Class, Command, Reply as StepReply, Slot};
 
 use super::Connection;
 use super::footprint::Footprint;
-use super::under_way::{Held, Stage, UnderWay};
+use super::under_way::{CachedRead, Held, Stage, UnderWay};
 use crate::commands::plan::Plan;
 use crate::commands::spec::{Answer, Spec};
 use crate::keyspace::atomic::Charged;
@@ -29,10 +29,7 @@ impl Connection {
         footprint: &Footprint,
         held: &Held,
     ) -> Option<(Hit, Charged<Answer>)> {
-        if !spec.is_read() || !footprint.has_one_key() || !self.may_hold() {
-            return None;
-        }
-        let (hit, answer) = self.look_up(spec, held)?;
+        let found = self.find_hit(spec, footprint, held)?;
         // An earlier command on the key may write or read a newer value. Earlier hits are confirmed with this one.
         let conflicts = |earlier: &UnderWay| match earlier.stage {
             Stage::Held(_) | Stage::Running(_) => {
@@ -40,12 +37,23 @@ impl Connection {
             }
             Stage::Cached(_) | Stage::Done(_) => false,
         };
-        if self.under_way.iter().any(conflicts) {
-            return None;
+        if self.under_way.iter().any(conflicts) { None } else { Some(found) }
+    }
+
+    /// Looks up the held reads at the front of the pipeline again. The read before them may have renewed their entry,
+    /// and they would otherwise take one wave each.
+    pub(super) fn retry_cache(&mut self) {
+        for index in 0..self.under_way.len() {
+            let UnderWay { spec, footprint, stage, .. } = &self.under_way[index];
+            let held = match stage {
+                Stage::Held(held) => held,
+                Stage::Cached(_) | Stage::Done(_) => continue,
+                Stage::Running(_) => return,
+            };
+            let Some((hit, done)) = self.find_hit(spec, footprint, held) else { return };
+            let read = CachedRead { hit: Some(hit), done, held: Held::clone(held) };
+            self.under_way[index].stage = Stage::Cached(Box::new(read));
         }
-        let len = answer.as_ref().map_or(0, dkvs_resp::Reply::payload_len);
-        let charge = charge(&self.session.front_end().budget, len);
-        Some((hit, (answer, charge)))
     }
 
     /// Waits for the barriers of all hits in the pipeline. Each is done or held afterwards.
@@ -64,6 +72,16 @@ impl Connection {
                 stale.push(footprint);
             }
         }
+    }
+
+    fn find_hit(&self, spec: &Spec, footprint: &Footprint, held: &Held) -> Option<(Hit, Charged<Answer>)> {
+        if !spec.is_read() || !footprint.has_one_key() || !self.may_hold() {
+            return None;
+        }
+        let (hit, answer) = self.look_up(spec, held)?;
+        let len = answer.as_ref().map_or(0, dkvs_resp::Reply::payload_len);
+        let charge = charge(&self.session.front_end().budget, len);
+        Some((hit, (answer, charge)))
     }
 
     fn look_up(&self, spec: &Spec, Held { keyspace, arguments, .. }: &Held) -> Option<(Hit, Answer)> {

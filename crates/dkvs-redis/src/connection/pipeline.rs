@@ -37,6 +37,9 @@ impl Connection {
 
     /// Waits for the oldest command. Consecutive hits of the cache end together.
     pub(super) async fn retire(&mut self) -> Result<(), End> {
+        if self.under_way.front().is_some_and(|first| matches!(first.stage, Stage::Held(_))) {
+            self.retry_cache();
+        }
         if self.under_way.front().is_some_and(|first| first.hit().is_some()) {
             self.confirm_hits().await;
         }
