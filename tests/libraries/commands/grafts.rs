@@ -68,6 +68,18 @@ fn lookups_fetch_little_more_than_they_touch_even_if_each_depends_on_the_last() 
 }
 
 #[test]
+fn lookups_that_stop_at_nil_soon_have_all_of_a_small_tree() {
+    let value = Bytes::from(vec![0; 60]);
+    let owner = Owner::with(&Collection::Hash(names(6_000).map(|name| (name, value.clone())).collect()));
+    let prepared = prepare(&owner, |journal, slot| {
+        let lookups = (0..300).map(|number| format!("HGET element:{number:012}"));
+        lookups.take_while(|line| run(journal, slot, line) != Reply::Nil).count()
+    });
+    assert_eq!(prepared.result, 300);
+    assert!(prepared.fetched.void_runs < 16, "{}", prepared.fetched.void_runs);
+}
+
+#[test]
 fn many_scattered_lookups_that_stop_at_nil_do_not_need_a_run_each() {
     let value = Bytes::from(vec![0; 900]);
     let owner = Owner::with(&Collection::Hash(names(8_000).map(|name| (name, value.clone())).collect()));

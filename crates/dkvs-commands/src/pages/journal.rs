@@ -188,7 +188,7 @@ impl<'a> Journal<'a> {
         if let Some((pager, pages)) = self.pager.as_ref().zip(self.pages)
             && let Some(descriptor) = self.value.as_ref().and_then(Descriptor::of)
         {
-            read_ahead(pager, descriptor.root, pages.read_ahead_len());
+            read_ahead(pager, descriptor.root, pages.read_ahead_len(descriptor.root.len));
         }
     }
 

@@ -19,6 +19,9 @@ const READ_AHEAD_MAX: usize = 4 << 20;
 const WASTE_RATIO_MAX: usize = 3;
 const WASTE_MAX: usize = 128 << 20;
 
+/// All of such a tree costs less than the runs of a slow script would, so its waste has no limit.
+const SMALL_TREE_LEN_MAX: usize = 1 << 20;
+
 /// Each void run beyond so many allows more waste: this many bytes for each page that it has to read again.
 const VOID_RUNS_MANY: u32 = 64;
 const REPEATED_PAGE_LEN: usize = 4 << 10;
@@ -76,9 +79,12 @@ impl RunPages {
     ///
     /// A script that pops until it gets nil would otherwise need a run for each leaf. The amount doubles with each run,
     /// as long as the script uses what it gets, or its runs cost more than the pages would.
-    pub(super) fn read_ahead_len(&self) -> usize {
+    pub(super) fn read_ahead_len(&self, tree_len: usize) -> usize {
         let Some(doublings) = self.fetched.void_runs.checked_sub(VOID_RUNS_USUAL) else { return 0 };
         let wanted = READ_AHEAD_MIN.saturating_mul(2_usize.saturating_pow(doublings));
+        if tree_len <= SMALL_TREE_LEN_MAX {
+            return wanted.min(READ_AHEAD_MAX);
+        }
         let read = self.read.borrow();
         let needed = total_len(read.values());
         // Scattered lookups that fail on nil find one leaf in each run, so their time would be quadratic.
