@@ -36,6 +36,8 @@ pub mod proposer;
 
 pub mod clocks;
 
+pub mod bundle;
+
 mod rounds;
 
 mod tally;
@@ -91,13 +93,16 @@ impl Kind {
     pub const SET: Self = Self(4);
     /// Distinct strings, ordered by their scores.
     pub const SORTED_SET: Self = Self(5);
+    /// All keys of a Redis database: see [`bundle`].
+    pub const BUNDLE: Self = Self(6);
 
-    const NAMES: [(Self, &'static str); 5] = [
+    const NAMES: [(Self, &'static str); 6] = [
         (Self::STRING, "string"),
         (Self::HASH, "hash"),
         (Self::LIST, "list"),
         (Self::SET, "set"),
         (Self::SORTED_SET, "zset"),
+        (Self::BUNDLE, "bundle"),
     ];
 
     /// Its name, as Redis has it.

@@ -163,6 +163,35 @@ pub struct Now {
     pub listed_ms_max: u64,
 }
 
+/// A server's time, as far as expiries depend on it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reading {
+    /// The time from which expiries count.
+    pub now: WallMs,
+    /// The time by which they end.
+    pub earliest: WallMs,
+    /// Names the server, if this is its own clock. Otherwise [`NO_TIMEKEEPER`].
+    pub timekeeper: u64,
+}
+
+impl Reading {
+    /// A time that no server vouches for.
+    #[must_use]
+    pub fn anonymous(now: WallMs) -> Self {
+        Self { now, earliest: now, timekeeper: NO_TIMEKEEPER }
+    }
+
+    /// Whether an expiry is over. One that another `timekeeper` has set gets the grace.
+    #[must_use]
+    #[inline]
+    pub fn has_passed(&self, expires: WallMs, timekeeper: u64) -> bool {
+        let is_timekeeper = timekeeper == self.timekeeper && timekeeper != NO_TIMEKEEPER;
+        let grace_ms = if is_timekeeper { 0 } else { EXPIRY_GRACE_MS };
+        self.earliest > expires.saturating_add(grace_ms)
+    }
+}
+
 /// The next state of a register, while commands are applied to it.
 #[derive(Clone, Debug)]
 pub struct Proposal {
@@ -183,11 +212,10 @@ impl Proposal {
     /// The same for a proposer that is only sure that it is `earliest` or later: see [`clocks`](super::clocks).
     #[must_use]
     pub fn expiring_by(state: State, now: Now, earliest: WallMs) -> Self {
-        let is_timekeeper = state.timekeeper == now.timekeeper && now.timekeeper != NO_TIMEKEEPER;
-        let grace_ms = if is_timekeeper { 0 } else { EXPIRY_GRACE_MS };
+        let clock = Reading { now: now.wall_ms, earliest, timekeeper: now.timekeeper };
         let expires = state.value.as_ref().and_then(|value| value.expires);
         let mut proposal = Self { state, is_changed: false, now };
-        if expires.is_some_and(|expires| earliest > expires.saturating_add(grace_ms)) {
+        if expires.is_some_and(|expires| clock.has_passed(expires, proposal.state.timekeeper)) {
             proposal.state.version = proposal.tick(0);
             proposal.state.value = None;
         }

@@ -14,6 +14,8 @@ use crate::read::Reader;
 
 const PREFIX: [u8; 5] = [0, 0, 0, 0, 1];
 
+pub(super) const DESCRIPTOR_LEN: usize = PREFIX.len() + CHILD_LEN + 4 + 8 + 4 + 4;
+
 /// What Paxos decides about a large collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Descriptor {
@@ -21,7 +23,8 @@ pub struct Descriptor {
     pub root: Child,
     /// The bytes that the collection would have as one value. Limits and totals count these.
     pub flat_len: usize,
-    /// How many fields a hash has ever gained. Each field keeps its number, which orders the replies.
+    /// How many fields a hash has ever gained. Each field keeps its number, which orders the replies. Of a
+    /// bundle, it is the number of its keys.
     pub insertions: u64,
     /// About how many bytes of pages were replaced in this generation.
     pub garbage: usize,
@@ -37,7 +40,12 @@ impl Descriptor {
         if value.kind == Kind::STRING {
             return None;
         }
-        let mut reader = Reader(value.bytes.strip_prefix(&PREFIX)?);
+        Self::decode(&value.bytes)
+    }
+
+    #[inline]
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader(bytes.strip_prefix(&PREFIX)?);
         let descriptor = Self {
             root: Child::decode(reader.bytes(CHILD_LEN)?)?,
             flat_len: reader.u32()? as usize,

@@ -8,7 +8,10 @@
 //!   child   u64 key | u128 id | u32 leaf entries below it | u32 their bytes          an entry of an inner page
 //! ```
 //! Integers are big-endian. The *key* of an entry is its first eight bytes, and a child has the key of its first entry.
-//! This module does not know what the entries of leaves mean.
+//!
+//! The leaves of a bundle's directory have level 64, above any collection. An entry there whose ninth byte has
+//! [`LINK_FLAG`] ends in a descriptor, and that tree is a child of the leaf. So pulls, pins and sweeps see one tree.
+//! Otherwise this module does not know what the entries of leaves mean.
 
 mod descriptor;
 mod walk;
@@ -19,6 +22,7 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use self::descriptor::DESCRIPTOR_LEN;
 pub use self::descriptor::Descriptor;
 pub use self::walk::{Walk, WalkStep, reachable};
 use crate::read::Reader;
@@ -32,7 +36,14 @@ const CHILD_LEN: usize = 8 + ID_LEN + 4 + 4;
 /// Bytes that a page adds to each entry.
 pub const ENTRY_OVERHEAD: usize = 4;
 
+/// The level of the leaves in a bundle's directory.
+pub const DIRECTORY_LEVEL: u8 = 64;
+
+/// Marks an entry of such a leaf that names a collection's tree.
+pub const LINK_FLAG: u8 = 0x80;
+
 const LEVEL_SHIFT: u32 = 120;
+const TIME_SHIFT: u32 = 54 + 24;
 
 /// Names a page. Its first byte is 255 less its level, so parents sort before their children.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -42,7 +53,7 @@ pub struct PageId(u128);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PageIds(u128);
 
-/// An encoded page, verified. It has at least one entry, and its children are one level below it.
+/// An encoded page, verified. It has at least one entry, and its children have a lower level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page(Bytes);
 
@@ -55,16 +66,29 @@ pub struct Child {
     pub id: PageId,
     /// The entries in its leaves.
     pub count: usize,
-    /// Their bytes.
+    /// Their bytes, with those of the trees that they name.
     pub len: usize,
 }
 
 impl PageId {
-    /// 0 for a leaf.
+    /// 0 for a collection's leaf.
     #[must_use]
     #[inline]
     pub fn level(self) -> u8 {
         !self.to_bytes()[0]
+    }
+
+    /// Whether it is a leaf of a collection or of a directory.
+    #[must_use]
+    #[inline]
+    pub fn is_leaf(self) -> bool {
+        is_leaf_level(self.level())
+    }
+
+    /// When the page was made, by its maker's clock.
+    #[must_use]
+    pub fn made_at(self) -> WallMs {
+        ((self.0 % (1 << LEVEL_SHIFT)) >> TIME_SHIFT) as WallMs
     }
 
     /// Bytes in the order of the ids.
@@ -103,7 +127,7 @@ impl PageIds {
 }
 
 impl Page {
-    /// Encodes entries. Above level 0 they must be [encoded children](Child::encode).
+    /// Encodes entries. In an inner page they must be [encoded children](Child::encode).
     ///
     /// # Panics
     /// Unless there are 1 to 65,535 entries.
@@ -141,7 +165,12 @@ impl Page {
         for _ in 0..count {
             let end = reader.u32()? as usize;
             let entry = body.get(start..end)?;
-            if level > 0 && Child::decode(entry)?.id.level() != level - 1 {
+            let leads_down = match level {
+                0 => true,
+                DIRECTORY_LEVEL => !has_link(entry) || link(entry)?.id.level() < level,
+                _ => Child::decode(entry)?.id.level() == level - 1,
+            };
+            if !leads_down {
                 return None;
             }
             start = end;
@@ -195,10 +224,17 @@ impl Page {
         Some(&self.0[start..end(index)?])
     }
 
-    /// Its children, in order. A leaf has none.
+    /// The pages that it names, in order. A collection's leaf names none.
     #[inline]
     pub fn children(&self) -> impl Iterator<Item = Child> {
-        let data = if self.id().level() == 0 { &[] } else { self.data() };
+        let linking = if self.id().level() == DIRECTORY_LEVEL { self.count() } else { 0 };
+        self.subtrees().chain(self.entries().take(linking).filter(|entry| has_link(entry)).filter_map(link))
+    }
+
+    /// Those of its children that belong to its own tree. A leaf has none.
+    #[inline]
+    pub fn subtrees(&self) -> impl Iterator<Item = Child> {
+        let data = if self.id().is_leaf() { &[] } else { self.data() };
         data.as_chunks::<CHILD_LEN>().0.iter().filter_map(|entry| Child::decode(entry))
     }
 
@@ -208,11 +244,11 @@ impl Page {
     pub fn as_child(&self) -> Child {
         let id = self.id();
         let key = self.entry(0).map_or(0, key_of);
-        if id.level() == 0 {
-            return Child { key, id, count: self.count(), len: self.data().len() };
+        let below_len: usize = self.children().map(|child| child.len).sum();
+        if id.is_leaf() {
+            return Child { key, id, count: self.count(), len: self.data().len() + below_len };
         }
-        let count = self.children().map(|child| child.count).sum();
-        Child { key, id, count, len: self.children().map(|child| child.len).sum() }
+        Child { key, id, count: self.subtrees().map(|child| child.count).sum(), len: below_len }
     }
 
     #[inline]
@@ -272,6 +308,22 @@ pub fn key_of(entry: &[u8]) -> u64 {
 /// The bytes of all these pages.
 pub fn total_len<'a>(pages: impl IntoIterator<Item = &'a Page>) -> usize {
     pages.into_iter().map(|page| page.0.len()).sum()
+}
+
+/// Whether the pages of this level are leaves.
+#[must_use]
+#[inline]
+pub fn is_leaf_level(level: u8) -> bool {
+    matches!(level, 0 | DIRECTORY_LEVEL)
+}
+
+#[inline]
+fn has_link(entry: &[u8]) -> bool {
+    entry.get(size_of::<u64>()).is_some_and(|flags| flags & LINK_FLAG != 0)
+}
+
+fn link(entry: &[u8]) -> Option<Child> {
+    Some(Descriptor::decode(entry.last_chunk::<DESCRIPTOR_LEN>()?)?.root)
 }
 
 #[inline]

@@ -1,0 +1,22 @@
+//! The names of bundles. A *bundle* is one register that holds all keys of a Redis database, so that one step can
+//! change several of them.
+
+use std::ops::Range;
+
+use super::DATABASES;
+
+/// The databases that are bundles.
+pub const BUNDLES: Range<u8> = DATABASES..2 * DATABASES;
+
+/// The key of the register that holds database `db`. Keys differ, so that bundles spread over the ring.
+#[must_use]
+pub fn bundle_key(db: u8) -> [u8; 2] {
+    [b'0' + db / 10, b'0' + db % 10]
+}
+
+/// Whether this is the [name](super::name_of) of a bundle's register.
+#[must_use]
+#[inline]
+pub fn is_bundle(name: &[u8]) -> bool {
+    name.split_first().is_some_and(|(db, key)| BUNDLES.contains(db) && key == bundle_key(*db))
+}
