@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::state::Reading;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_proto::codec;
 use dkvs_proto::page::Descriptor;
@@ -75,6 +76,8 @@ pub enum Command {
     Graft(Box<Graft>),
     /// Like [`FetchShort`](Self::FetchShort), but a large collection comes as its descriptor. Needs protocol 13.
     FetchState(u32),
+    /// Like [`FetchStored`](Self::FetchStored), with the server's [clock](Reply::Clocked). Needs protocol 14.
+    FetchClocked,
 }
 
 impl Command {
@@ -135,6 +138,7 @@ impl Command {
             | Self::FetchShort(_)
             | Self::FetchTimed
             | Self::FetchStored
+            | Self::FetchClocked
             | Self::FetchState(_) => Class::Read,
             Self::Store { .. } | Self::Add { .. } | Self::Create(_) => Class::Short,
             Self::Replay { .. } | Self::Graft(_) => Class::Short,
@@ -150,7 +154,7 @@ impl Command {
     #[must_use]
     pub fn needs_time(&self) -> bool {
         match self {
-            Self::FetchStored | Self::FetchTimed | Self::Lock(_) => true,
+            Self::FetchStored | Self::FetchClocked | Self::FetchTimed | Self::Lock(_) => true,
             Self::Store { ttl_ms, .. } | Self::Add { ttl_ms, .. } => ttl_ms.is_some(),
             Self::Key(command) => matches!(command, KeyCommand::Ttl(_) | KeyCommand::Expire(..)),
             Self::String(command) => command.needs_time(),
@@ -179,6 +183,7 @@ impl Command {
             Self::Graft(graft) => graft.carried_len(),
             Self::Fetch
             | Self::FetchStored
+            | Self::FetchClocked
             | Self::FetchShort(_)
             | Self::FetchState(_)
             | Self::FetchTimed
@@ -220,6 +225,7 @@ impl Command {
             Self::Fetch => whole(value, pager).map(Reply::Whole),
             Self::FetchTimed => whole(value, pager).map(|value| Reply::Timed(value, slot.now)),
             Self::FetchStored => Ok(Reply::Timed(value.cloned(), slot.now)),
+            Self::FetchClocked => Ok(Reply::Clocked(value.cloned(), Reading::anonymous(slot.now).into())),
             Self::FetchShort(len_max) => match value.map(Descriptor::flat_len_of) {
                 Some(len) if len > *len_max as usize => Ok(Reply::length(len)),
                 Some(_) | None => whole(value, pager).map(Reply::Whole),

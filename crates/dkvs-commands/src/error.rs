@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 /// The limit for a reply that a client makes of the pages of a large collection.
 pub(crate) const LONG_REPLY_LEN_MAX: usize = 64 << 20;
 
+/// The end of each refusal for several keys.
+pub const SEVERAL_KEYS_CURE: &str = "for several keys in one step, use database 16 (any of 16 to 31), or start all servers with --redis-db0 bundle";
+
 /// Why a command changed nothing. It holds no text, so that it fits a short reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
@@ -106,6 +109,15 @@ pub enum CommandError {
     /// The command was sent to a key that merges.
     #[error("ERR the command needs agreement, which a key that merges does not have: use a register")]
     NeedsAgreement,
+    /// A bundle has no space for the change.
+    #[error(
+        "OOM this database is full: it takes no new work beyond 960 MiB, and does not grow beyond 1 GiB. Delete keys \
+         or finished jobs, or move some to another of the databases 16 to 31"
+    )]
+    BundleFull,
+    /// The name of a key in a bundle is too long.
+    #[error("ERR key exceeds maximum allowed size (32 KiB)")]
+    KeyTooLong,
 }
 
 /// Why words are no command, whatever the key holds.
@@ -133,7 +145,7 @@ pub enum ParseError {
     #[error("ERR offset is out of range")]
     Offset,
     /// The named command would change a key by what another one holds.
-    #[error("ERR {0} takes one key here, in all its places: DKVS cannot change several keys in one step")]
+    #[error("ERR {0} takes one key here, in all its places: {SEVERAL_KEYS_CURE}")]
     SeveralKeys(String),
     /// The named command has a `numkeys` below 1.
     #[error("ERR at least 1 input key is needed for '{0}' command")]

@@ -1,6 +1,6 @@
 //! What a command does to a register: pure functions `(state, command, now) -> (state, reply)`.
 //!
-//! The crate knows no key, no network, no clock and no source of randomness. So a proposer, an acceptor that answers a
+//! The crate knows no network, no clock and no source of randomness. So a proposer, an acceptor that answers a
 //! read and a transaction in a client all run the same code. Replies, errors and the order of checks are those of
 //! Redis 7.2.
 //!
@@ -43,9 +43,11 @@ mod work;
 pub use bits::BitCommand;
 pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys};
 #[doc(hidden)]
-pub use collections::{Element, EntryOrder};
+pub use collections::{Element, EntryOrder, SortAcross};
 pub use command::Command;
 pub use double::{Double, double_text};
+#[doc(hidden)]
+pub use error::SEVERAL_KEYS_CURE;
 pub use error::{CommandError, ParseError, TimedCommand};
 pub use expiry::{Conditions, Lifetime, Time, Unit};
 pub use items::{Item, Items};

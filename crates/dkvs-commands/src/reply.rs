@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::state::Reading;
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::{codec, wire};
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,8 @@ pub enum Reply {
     Items(Shape, Items),
     /// The whole value, and the time at which it was read.
     Timed(#[serde(with = "optional_value")] Option<Value>, WallMs),
+    /// The stored value, and the clock of the server that has read it.
+    Clocked(#[serde(with = "optional_value")] Option<Value>, Box<Reading>),
 }
 
 /// How the [`Items`] of a reply are grouped.
@@ -94,7 +97,9 @@ impl Reply {
     pub fn carried_len(&self) -> usize {
         match self {
             Self::Bulk(bytes) => bytes.len(),
-            Self::Whole(value) | Self::Timed(value, _) => value.as_ref().map_or(0, |value| value.bytes.len()),
+            Self::Whole(value) | Self::Timed(value, _) | Self::Clocked(value, _) => {
+                value.as_ref().map_or(0, |value| value.bytes.len())
+            }
             Self::Items(_, items) => items.bytes().len(),
             Self::Ok | Self::Nil | Self::NilArray | Self::Integer(_) | Self::Double(_) => 0,
             Self::Error(_) | Self::Kind(_) => 0,

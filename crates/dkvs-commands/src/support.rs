@@ -10,7 +10,7 @@ pub enum Support {
     Everywhere,
     /// It needs a register, or a key that merges if the command [does](crate::Command::merges).
     Atomic,
-    /// It is atomic only on registers, and if all its keys are the same.
+    /// With several keys, it is one step only in a bundle.
     OneKey,
     /// It is refused, for this reason.
     Refused(&'static str),
@@ -23,7 +23,7 @@ const RECORD: &str = include_str!("support.txt");
 
 /// Commands that the front end does not know, for a reason.
 const LACKING: &str = "\
-no command reads one key and writes another in one step: move
+no step reaches two databases: move
 DKVS has no client-side caching: client|caching";
 
 impl Support {

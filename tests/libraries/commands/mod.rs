@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
+mod bundles;
 mod collections;
 mod costs;
 mod grafts;

@@ -8,12 +8,14 @@ use crate::command::Command;
 use crate::double::{self, double_text};
 use crate::error::ParseError;
 use crate::items::{Item, Items};
+use crate::pages::Bundle;
+use crate::reply::Reply;
 
 /// Limits for the elements that one command puts back. They keep it within those for arguments and for new pages.
 const UNDO_COUNT_MAX: usize = 1_000;
 const UNDO_LEN_MAX: usize = 512 << 10;
 
-/// `BLPOP`, `BRPOP`, `BZPOPMIN`, `BZPOPMAX`, `BLMPOP` or `BZMPOP`.
+/// `BLPOP`, `BRPOP`, `BZPOPMIN`, `BZPOPMAX`, `BLMPOP`, `BZMPOP`, `BLMOVE` or `BRPOPLPUSH`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BlockingPop {
@@ -26,6 +28,8 @@ pub struct BlockingPop {
     /// Whether it is for sorted sets, and not for lists.
     pub is_sorted: bool,
     end: End,
+    /// Where a move puts its element.
+    target: Option<(Bytes, End)>,
 }
 
 impl BlockingPop {
@@ -36,7 +40,16 @@ impl BlockingPop {
     pub fn parse(name: &[u8], arguments: &[Bytes]) -> Result<Self, ParseError> {
         let name = &String::from_utf8_lossy(name).to_ascii_lowercase()[..];
         let is_sorted = name.starts_with("bz");
+        let mut target = None;
         let (keys, end, count, timeout) = match (name, arguments) {
+            ("brpoplpush", [_, key, timeout]) => {
+                target = Some((Bytes::copy_from_slice(key), End::First));
+                (&arguments[..1], End::Last, None, timeout)
+            }
+            ("blmove", [_, key, from, to, timeout]) => {
+                target = Some((Bytes::copy_from_slice(key), End::parse(to, SIDES)?));
+                (&arguments[..1], End::parse(from, SIDES)?, None, timeout)
+            }
             ("blpop" | "bzpopmin", [keys @ .., timeout]) if !keys.is_empty() => {
                 (keys, End::First, None, timeout)
             }
@@ -51,7 +64,7 @@ impl BlockingPop {
         };
         // Copies, because a slice would pin the request's buffer for as long as the command waits.
         let keys = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
-        Ok(Self { keys, timeout_ms: timeout_ms(timeout)?, count, is_sorted, end })
+        Ok(Self { keys, timeout_ms: timeout_ms(timeout)?, count, is_sorted, end, target })
     }
 
     /// Takes its elements from one key, if that has any.
@@ -59,6 +72,24 @@ impl BlockingPop {
     pub fn pop(&self) -> Command {
         let name = self.choose([["lpop", "rpop"], ["zpopmin", "zpopmax"]]);
         Command::parse(name, &[self.count.unwrap_or(1).to_string().into()]).expect("a pop takes a count")
+    }
+
+    /// Whether it puts its element into a list. Only a bundle can do that.
+    #[must_use]
+    pub fn is_move(&self) -> bool {
+        self.target.is_some()
+    }
+
+    /// Takes its elements from one key of a bundle. A move replies with its element alone.
+    ///
+    /// # Errors
+    /// Those of Redis, and at a limit.
+    #[doc(hidden)]
+    pub fn run_in(&self, bundle: &mut Bundle<'_>, key: &Bytes) -> Result<Reply, ParseError> {
+        match &self.target {
+            Some((target, to)) => bundle.move_element(key, self.end, target, *to),
+            None => Ok(bundle.try_run(key, &self.pop())?),
+        }
     }
 
     /// Counts the elements of one key.

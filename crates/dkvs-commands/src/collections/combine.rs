@@ -17,7 +17,7 @@ use crate::slot::Slot;
 use crate::words::{integer, is};
 
 /// Bounds the work, which grows with the bytes of all sources. A key counts each time that it is named.
-const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
+pub(super) const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
 
 /// `SUNION`, `ZINTERCARD` and their kin, without their keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,15 +68,18 @@ impl Combination {
     /// The reply for the values of the keys, in the order in which the command names them.
     #[must_use]
     pub fn run(&self, values: &[Option<&Value>]) -> Reply {
-        let reply =
-            self.members(values.iter().copied()).and_then(|(members, options)| match options.counts {
-                Some(0) => Ok(Reply::length(members.len())),
-                Some(limit) => Ok(Reply::length(members.len().min(limit))),
-                None if self.has_scores => {
-                    Shown::scores_if(options.with_scores).list(members.into_iter(), ITEMS_LEN_MAX)
-                }
-                None => Shown::Names.shaped(Shape::Set, members.into_iter(), ITEMS_LEN_MAX),
-            });
+        self.reply(values.iter().copied(), ITEMS_LEN_MAX)
+    }
+
+    pub(super) fn reply<'a>(&self, values: impl Iterator<Item = Option<&'a Value>>, len_max: usize) -> Reply {
+        let reply = self.members(values).and_then(|(members, options)| match options.counts {
+            Some(0) => Ok(Reply::length(members.len())),
+            Some(limit) => Ok(Reply::length(members.len().min(limit))),
+            None if self.has_scores => {
+                Shown::scores_if(options.with_scores).list(members.into_iter(), len_max)
+            }
+            None => Shown::Names.shaped(Shape::Set, members.into_iter(), len_max),
+        });
         reply.unwrap_or_else(Reply::Error)
     }
 
@@ -92,13 +95,21 @@ impl Combination {
     pub(super) fn store(&self, slot: &mut Slot, copies: usize) -> Result<Reply, CommandError> {
         // Copies of no value combine to nothing, however many there are.
         let copies = if slot.value.is_some() { copies } else { 1 };
-        let (members, _) = self.members(std::iter::repeat_n(slot.value.as_ref(), copies))?;
-        let kind = self.kinds()[0];
-        let reply = Reply::length(members.len());
-        let value =
-            Flat::encode(kind, members, VALUE_LEN_MAX)?.map(|bytes| Value { kind, bytes, expires: None });
+        let (value, count) = self.value(std::iter::repeat_n(slot.value.as_ref(), copies), VALUE_LEN_MAX)?;
         slot.replace_if_different(value);
-        Ok(reply)
+        Ok(Reply::length(count))
+    }
+
+    /// The result as a flat value, and the number of its members.
+    pub(super) fn value<'a>(
+        &self,
+        values: impl Iterator<Item = Option<&'a Value>>,
+        len_max: usize,
+    ) -> Result<(Option<Value>, usize), CommandError> {
+        let (members, _) = self.members(values)?;
+        let kind = self.kinds()[0];
+        let count = members.len();
+        Ok((Flat::encode(kind, members, len_max)?.map(|bytes| Value { kind, bytes, expires: None }), count))
     }
 
     /// The kinds of sources. The first is that of the result.

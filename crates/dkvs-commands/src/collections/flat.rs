@@ -221,7 +221,7 @@ pub(super) fn number(number: usize) -> Number {
 }
 
 /// The first of these positions that is not before something, by binary search.
-pub(super) fn partition_point(mut positions: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
+pub(crate) fn partition_point(mut positions: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
     while !positions.is_empty() {
         let middle = positions.start.midpoint(positions.end);
         positions = if is_before(middle) { middle + 1..positions.end } else { positions.start..middle };

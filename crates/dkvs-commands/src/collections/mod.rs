@@ -7,6 +7,9 @@
 mod command;
 mod several_keys;
 
+mod across;
+mod sort_across;
+
 mod hashes;
 mod lists;
 mod sets;
@@ -36,8 +39,10 @@ pub use blocking::BlockingPop;
 pub use combine::Combination;
 pub use command::CollectionCommand;
 pub use flat::Element;
+pub(crate) use flat::partition_point;
 pub(crate) use paged::{Paged, flat_len};
 pub use plain::Collection;
 pub use several_keys::SeveralKeys;
+pub use sort_across::SortAcross;
 pub use streamed::EntryOrder;
 pub(crate) use whole::whole;

@@ -1,6 +1,7 @@
 //! Commands on collections that name several keys.
 //!
-//! A change is one step on one register, so all its keys must be the same. A read may take its keys one by one.
+//! A change is one step on one register. So all its keys must be the same, unless they are [in a bundle](super::across).
+//! A read may take its keys one by one.
 
 use bytes::Bytes;
 
@@ -26,6 +27,17 @@ pub enum SeveralKeys<'a> {
     Combined(&'a [Bytes], Combination),
 }
 
+/// Such a command, whether or not its keys are the same.
+pub(super) enum KeysCommand<'a> {
+    Read(&'a [Bytes], Combination),
+    /// `operation` is what it does if all keys are the same.
+    Change {
+        key: &'a Bytes,
+        others: &'a [Bytes],
+        operation: Operation,
+    },
+}
+
 impl<'a> SeveralKeys<'a> {
     /// Reads a Redis command from its name, in any case, and all its arguments.
     ///
@@ -34,6 +46,20 @@ impl<'a> SeveralKeys<'a> {
     /// # Errors
     /// Those that Redis gives before it looks at the keys, and [`ParseError::SeveralKeys`].
     pub fn parse(name: &[u8], arguments: &'a [Bytes]) -> Result<Self, ParseError> {
+        match KeysCommand::parse(name, arguments)? {
+            KeysCommand::Read(keys, combination) => Ok(Self::Combined(keys, combination)),
+            KeysCommand::Change { key, others, operation } if others.iter().all(|other| other == key) => {
+                Ok(Self::Same(key, operation.into_command()?))
+            }
+            KeysCommand::Change { .. } => {
+                Err(ParseError::SeveralKeys(String::from_utf8_lossy(name).to_ascii_uppercase()))
+            }
+        }
+    }
+}
+
+impl<'a> KeysCommand<'a> {
+    pub(super) fn parse(name: &[u8], arguments: &'a [Bytes]) -> Result<Self, ParseError> {
         let name = &String::from_utf8_lossy(name).to_ascii_lowercase()[..];
         let list_move = |from, to| Operation::List(ListCommand::Move { from, to });
         let store = |sources: &[Bytes], options| {
@@ -81,14 +107,11 @@ impl<'a> SeveralKeys<'a> {
             ) => return Err(ParseError::arity(name)),
             _ => return Err(ParseError::Unknown),
         };
-        if others.iter().any(|other| other != key) {
-            return Err(ParseError::SeveralKeys(name.to_ascii_uppercase()));
-        }
-        Ok(Self::Same(key, operation.into_command()?))
+        Ok(Self::Change { key, others, operation })
     }
 
     fn combined(name: &str, keys: &'a [Bytes], options: &[Bytes]) -> Self {
-        Self::Combined(keys, Combination::parse(name, keys.len(), options))
+        Self::Read(keys, Combination::parse(name, keys.len(), options))
     }
 
     /// Unlike `ZINTERCARD`, it checks its options before the keys.
@@ -96,7 +119,7 @@ impl<'a> SeveralKeys<'a> {
         let too_many = ParseError::Other("Number of keys can't be greater than number of args");
         let (keys, options) = rest.split_at_checked(at_least(1, count, NO_KEYS)?).ok_or(too_many)?;
         let combination = Combination::parse("sintercard", keys.len(), options);
-        combination.error().map_or(Ok(Self::Combined(keys, combination)), |error| Err(error.into()))
+        combination.error().map_or(Ok(Self::Read(keys, combination)), |error| Err(error.into()))
     }
 }
 

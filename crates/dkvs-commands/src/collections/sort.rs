@@ -18,13 +18,13 @@ use crate::words::{is, number};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sort {
-    is_descending: bool,
+    pub(super) is_descending: bool,
     /// `ALPHA`: by bytes, as Redis does in the C locale.
-    is_textual: bool,
+    pub(super) is_textual: bool,
     /// `BY` with a pattern that names no keys, such as `nosort`.
-    keeps_order: bool,
-    offset: usize,
-    count: Option<usize>,
+    pub(super) keeps_order: bool,
+    pub(super) offset: usize,
+    pub(super) count: Option<usize>,
 }
 
 /// A copy of an element that may be in the reply.
@@ -33,9 +33,32 @@ struct Candidate {
     name: Box<[u8]>,
 }
 
+/// The options that only a bundle has.
+#[derive(Default)]
+pub(super) struct OtherKeys<'a> {
+    pub(super) by: Option<&'a Bytes>,
+    pub(super) gets: Vec<&'a Bytes>,
+    pub(super) store: Option<&'a Bytes>,
+}
+
+impl OtherKeys<'_> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by.is_none() && self.gets.is_empty() && self.store.is_none()
+    }
+}
+
 impl Sort {
-    pub(super) fn parse(name: &str, mut options: &[Bytes]) -> Result<Self, ParseError> {
+    pub(super) fn parse(name: &str, options: &[Bytes]) -> Result<Self, ParseError> {
+        let (sort, others) = Self::parse_all(name, options)?;
+        if others.is_empty() { Ok(sort) } else { Err(ParseError::SeveralKeys(name.to_ascii_uppercase())) }
+    }
+
+    pub(super) fn parse_all<'a>(
+        name: &str,
+        mut options: &'a [Bytes],
+    ) -> Result<(Self, OtherKeys<'a>), ParseError> {
         let mut sort = Self::default();
+        let mut others = OtherKeys::default();
         while let [word, rest @ ..] = options {
             options = rest;
             match rest {
@@ -50,15 +73,22 @@ impl Sort {
                     sort.keeps_order = true;
                     options = rest;
                 }
-                [_, ..] if is(word, "BY") || is(word, "GET") || (is(word, "STORE") && name == "sort") => {
-                    return Err(ParseError::Other(
-                        "SORT takes no BY pattern, GET or STORE here: DKVS cannot reach several keys in one step",
-                    ));
+                [pattern, rest @ ..] if is(word, "BY") => {
+                    others.by = Some(pattern);
+                    options = rest;
+                }
+                [pattern, rest @ ..] if is(word, "GET") => {
+                    others.gets.push(pattern);
+                    options = rest;
+                }
+                [key, rest @ ..] if is(word, "STORE") && name == "sort" => {
+                    others.store = Some(key);
+                    options = rest;
                 }
                 _ => return Err(ParseError::Syntax),
             }
         }
-        Ok(sort)
+        Ok((sort, others))
     }
 
     pub(super) fn run(self, draft: &Draft<'_>) -> Result<Reply, CommandError> {
@@ -131,7 +161,7 @@ impl Candidate {
     }
 }
 
-fn score(text: &[u8]) -> Option<f64> {
+pub(super) fn score(text: &[u8]) -> Option<f64> {
     let (score, is_in_range) = double::lenient(text)?;
     if is_in_range && !score.is_subnormal() { Some(score) } else { None }
 }

@@ -53,9 +53,12 @@ impl Command {
             Self::String(StringCommand::GetEx(_)) => true,
             Self::String(_) | Self::Bits(_) => self.class() == Class::Read,
             Self::Collection(command) => command.merges(),
-            Self::Create(_) | Self::FetchTimed | Self::FetchStored | Self::FetchState(_) | Self::Lock(_) => {
-                false
-            }
+            Self::Create(_)
+            | Self::FetchTimed
+            | Self::FetchStored
+            | Self::FetchClocked
+            | Self::FetchState(_)
+            | Self::Lock(_) => false,
             Self::Replay { .. } | Self::Graft(_) => false,
         }
     }

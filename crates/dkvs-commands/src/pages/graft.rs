@@ -30,7 +30,7 @@ pub struct Graft {
     value: Option<Value>,
     #[serde(with = "wire::list")]
     pages: Vec<Page>,
-    /// Inner pages of the basis that the new tree does not have, parents first.
+    /// The pages of the basis that have children, and are not in the new tree, parents first.
     #[serde(with = "wire::list")]
     replaced: Vec<PageId>,
     /// The proposer has no use for these.
@@ -60,7 +60,8 @@ impl Graft {
                 open.extend(page.children().map(|child| child.id));
             }
         }
-        let (replaced, replaced_leaves) = replaced.into_iter().partition(|id| id.level() > 0);
+        let (replaced, replaced_leaves) =
+            replaced.into_iter().partition(|id| read[id].children().next().is_some());
         let is_too_large = !fits_proposal(pages.iter(), basis, Some(&value));
         Some(Self { value: Some(value), pages, replaced, replaced_leaves, is_too_large })
     }

@@ -9,11 +9,12 @@
 use std::cell::RefCell;
 
 use dkvs_core::register::Value;
-use dkvs_proto::page::{Descriptor, PageIds};
+use dkvs_proto::page::{Child, Descriptor, PageId, PageIds};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::graft::Graft;
 use super::miss::{Miss, PREFETCH_COMMANDS_MAX, Prefetch, read_ahead};
-use super::pager::{CHANGE_LEN_MAX, PageLimits, PageMap, Pager};
+use super::pager::{CHANGE_LEN_MAX, PageLimits, PageMap, Pager, SHRINKING_LEN_MAX};
 use super::replay::ReplayLog;
 use super::run_pages::RunPages;
 use super::runner::paginate_if_long;
@@ -75,25 +76,21 @@ impl<'a> Journal<'a> {
         if let Err(error) = self.drop_replaced_pages() {
             return Reply::Error(error);
         }
-        let missed_before = self.missed();
-        let reply = self.apply(command, slot);
+        let reply = self.run_on(command, slot);
         self.value = slot.value.clone();
-        if self.missed() == 0 {
-            return reply;
-        }
-
-        self.since_miss = if self.missed() > missed_before { 0 } else { self.since_miss + 1 };
-        self.is_last_void = self.pager.as_ref().is_some_and(Pager::is_void);
-        if !self.is_last_void {
-            return reply;
-        }
-        if let Some(prefetch) = &mut self.prefetch {
+        if self.is_last_void
+            && let Some(prefetch) = &mut self.prefetch
+        {
             prefetch.offer(command);
         }
-        if missed_before == 0 {
-            self.read_ahead();
-        }
-        command.run(&mut Slot::new(None, slot.now))
+        reply
+    }
+
+    /// Whether any command has missed a page. The run then goes on only to find the others that it needs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_missed(&self) -> bool {
+        self.missed() > 0
     }
 
     /// Whether the last command has missed a page. Its reply means nothing then.
@@ -132,18 +129,74 @@ impl<'a> Journal<'a> {
     ///
     /// # Errors
     /// If it is void.
-    pub fn finish(self) -> Result<Changes, Miss> {
-        let grafting_pages = self.grafting_pages();
-        let Some((pager, prefetch)) = self.pager.zip(self.prefetch) else { return Ok(Changes::default()) };
-        let missing = pager.missing.take();
-        if !missing.is_empty() {
-            return Err(prefetch.into_miss(missing.into_iter().collect()));
+    pub fn finish(mut self) -> Result<Changes, Miss> {
+        let Some(prefetch) = self.prefetch.take() else { return Ok(Changes::default()) };
+        if self.has_missed() {
+            return Err(prefetch.into_miss(self.into_missing()));
         }
-        let Some((pages, value)) = grafting_pages.zip(self.value) else {
-            return Ok(Changes { graft: None, replay: self.replay });
+        let value = self.value.take();
+        Ok(self.into_changes(prefetch.basis.as_ref(), value))
+    }
+}
+
+/// The steps of a run, for one value or for the many of a bundle.
+impl<'a> Journal<'a> {
+    pub(super) fn run_on(&mut self, command: &Command, slot: &mut Slot) -> Reply {
+        let missed_before = self.missed();
+        let reply = self.apply(command, slot);
+        self.note_misses(missed_before, || Some(Descriptor::of(slot.value.as_ref()?)?.root));
+        if self.is_last_void { command.run(&mut Slot::new(None, slot.now)) } else { reply }
+    }
+
+    /// Does other work than a command, within the same limits. `None` if it misses a page of the tree below `root`.
+    pub(super) fn attempt<A>(
+        &mut self,
+        root: Option<Child>,
+        work: impl FnOnce(&Pager<'_>) -> Result<A, CommandError>,
+    ) -> Result<Option<A>, CommandError> {
+        let missed_before = self.missed();
+        let pager = self.pager.as_ref().ok_or(CommandError::Malformed)?;
+        pager.begin_command(LONG_REPLY_LEN_MAX);
+        let result = work(pager);
+        let result = pager.check().and(result);
+        self.note_misses(missed_before, || root);
+        if self.is_last_void { Ok(None) } else { result.map(Some) }
+    }
+
+    /// Lets the next transaction of a void run find its own missing pages.
+    pub(super) fn renew_patience(&mut self) {
+        self.since_miss = 0;
+    }
+
+    /// A number that no other run makes, with all but certainty.
+    pub(super) fn unique_number(&self) -> u64 {
+        self.pager.as_ref().map_or(0, |pager| xxh3_64(&pager.next_id(0).to_bytes()))
+    }
+
+    /// Now and then drops the new pages that none of `roots` reaches. Fails if the others fit no commit.
+    pub(super) fn keep_only(&mut self, roots: impl Iterator<Item = PageId>) -> Result<(), CommandError> {
+        if let Some(pager) = &self.pager
+            && pager.made_len.get() > self.slack()
+        {
+            pager.keep_only(roots);
+            if pager.made_len.get() > SHRINKING_LEN_MAX {
+                return Err(CommandError::ChangeTooLarge);
+            }
+            self.pruned_len = pager.made_len.get();
+        }
+        Ok(())
+    }
+
+    pub(super) fn into_missing(self) -> Vec<PageId> {
+        self.pager.into_iter().flat_map(|pager| pager.missing.take()).collect()
+    }
+
+    pub(super) fn into_changes(self, basis: Option<&Value>, value: Option<Value>) -> Changes {
+        let (Some(pages), Some(pager), Some(value)) = (self.grafting_pages(), self.pager, value) else {
+            return Changes { graft: None, replay: self.replay };
         };
-        let graft = Graft::of(prefetch.basis.as_ref(), value, pager.made.take(), &pages.read.borrow());
-        Ok(Changes { graft: graft.map(Box::new), replay: ReplayLog::default() })
+        let graft = Graft::of(basis, value, pager.made.take(), &pages.read.borrow());
+        Changes { graft: graft.map(Box::new), replay: ReplayLog::default() }
     }
 
     /// Runs a command, and prepares the commit of its change. After an error the slot is as it was.
@@ -171,8 +224,7 @@ impl<'a> Journal<'a> {
 
     /// Fails if the other new pages are too many for a commit.
     fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
-        // The doubling keeps this work in proportion to that of the commands.
-        let slack = SCRATCH_LEN_MAX + (2 * self.pruned_len).min(CHANGE_LEN_MAX.max(self.pruned_len));
+        let slack = self.slack();
         if let Some(pager) = &self.pager
             && self.grafting_pages().is_some()
             && pager.made_len.get() > slack
@@ -184,11 +236,23 @@ impl<'a> Journal<'a> {
         Ok(())
     }
 
-    fn read_ahead(&self) {
-        if let Some((pager, pages)) = self.pager.as_ref().zip(self.pages)
-            && let Some(descriptor) = self.value.as_ref().and_then(Descriptor::of)
+    /// New pages are pruned beyond so many bytes. The doubling keeps that work in proportion to that of the commands.
+    fn slack(&self) -> usize {
+        SCRATCH_LEN_MAX + (2 * self.pruned_len).min(CHANGE_LEN_MAX.max(self.pruned_len))
+    }
+
+    /// Follows each step. After the run's first miss, it reads ahead in the tree below `root`.
+    fn note_misses(&mut self, missed_before: usize, root: impl FnOnce() -> Option<Child>) {
+        if !self.has_missed() {
+            return;
+        }
+        self.since_miss = if self.missed() > missed_before { 0 } else { self.since_miss + 1 };
+        self.is_last_void = self.pager.as_ref().is_some_and(Pager::is_void);
+        if missed_before == 0
+            && let Some((pager, pages)) = self.pager.as_ref().zip(self.pages)
+            && let Some(root) = root()
         {
-            read_ahead(pager, descriptor.root, pages.read_ahead_len(descriptor.root.len));
+            read_ahead(pager, root, pages.read_ahead_len(root.len));
         }
     }
 

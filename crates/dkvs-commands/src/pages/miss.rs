@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use dkvs_core::register::Value;
-use dkvs_proto::page::{Child, Descriptor, PageId, PageIds};
+use dkvs_proto::page::{Child, Descriptor, PageId};
 use dkvs_proto::{codec, wire};
 use serde::{Deserialize, Serialize};
 
-use super::pager::{PageLimits, PageSource, Pager};
+use super::pager::Pager;
 use super::tree::Tree;
 use crate::command::Command;
 use crate::items::ITEMS_LEN_MAX;
@@ -14,7 +14,7 @@ use crate::slot::{Slot, optional_value};
 
 /// Limits for the commands that a server runs to prefetch their pages.
 pub(super) const PREFETCH_COMMANDS_MAX: usize = 128;
-const PREFETCH_LEN_MAX: usize = 32 << 10;
+pub(super) const PREFETCH_LEN_MAX: usize = 32 << 10;
 
 /// Each of them may read so many bytes, and more for each byte of its arguments. That covers the paths of its lookups.
 /// Of a long range the client may have cached nearly all, and its next runs name the rest.
@@ -26,7 +26,7 @@ const PATHS_LEN_PER_BYTE: usize = 256;
 pub struct Miss {
     /// The pages that it has not found. The next run may find that it needs more.
     pub ids: Vec<PageId>,
-    /// With this, [`prefetch`] reads most of those too.
+    /// With this, [`prefetch`](super::prefetch) reads most of those too.
     pub prefetch: Bytes,
 }
 
@@ -36,8 +36,9 @@ pub(super) struct Prefetch {
     /// The value before the run.
     #[serde(with = "optional_value")]
     pub(super) basis: Option<Value>,
+    /// For a bundle they are hints.
     #[serde(with = "wire::keys")]
-    commands: Vec<Bytes>,
+    pub(super) commands: Vec<Bytes>,
 }
 
 impl Prefetch {
@@ -74,19 +75,13 @@ pub(super) fn read_ahead(pager: &Pager<'_>, root: Child, len_max: usize) {
     tree.entries(&around(radius));
 }
 
-/// Runs the commands of a [`Miss`] and drops their results. `source` sees which pages they read.
-pub fn prefetch(encoded: &[u8], source: &dyn PageSource) {
-    let Ok(Prefetch { basis, commands }) = codec::decode(encoded) else { return };
-    let pager = Pager::new(source, PageLimits::default(), PageIds::default());
-    let mut slot = Slot::new(basis, 0);
-    for command in commands.iter().take(PREFETCH_COMMANDS_MAX).filter_map(|command| Command::decode(command))
-    {
-        if Descriptor::root_of(slot.value.as_ref()).is_none() || pager.is_void() || pager.is_full() {
-            return;
-        }
-        pager.guard(&mut slot, ITEMS_LEN_MAX, |slot| {
+/// Runs a command on a large collection, as far as the paths of its lookups.
+pub(super) fn read_paths(command: &Command, slot: &mut Slot, pager: &Pager<'_>) {
+    if Descriptor::root_of(slot.value.as_ref()).is_some() {
+        pager.guard(slot, ITEMS_LEN_MAX, |slot| {
             pager.read_len_left.set(PATHS_LEN + PATHS_LEN_PER_BYTE * command.carried_len());
-            command.run_with(slot, Some(&pager))
+            command.run_with(slot, Some(pager))
         });
+        pager.read_len_left.set(usize::MAX);
     }
 }

@@ -26,9 +26,13 @@ mod journal;
 
 mod graft;
 
+mod bundle;
+
 mod run_pages;
 
 mod miss;
+
+mod owner_prefetch;
 
 mod replay;
 
@@ -49,13 +53,16 @@ mod cached_run;
 #[doc(hidden)]
 pub use self::builder::TreeBuilder;
 #[doc(hidden)]
+pub use self::bundle::{Bundle, KeyRecord, younger_pages};
+#[doc(hidden)]
 pub use self::cache::PageCache;
 #[doc(hidden)]
 pub use self::cached_run::{CachedRun, pages_to_cache, run_cached};
 #[doc(hidden)]
 pub use self::graft::Graft;
 pub use self::journal::{Changes, Journal};
-pub use self::miss::{Miss, prefetch};
+pub use self::miss::Miss;
+pub use self::owner_prefetch::prefetch;
 pub(crate) use self::pager::{CHANGE_LEN_MAX, UNPAGED_LEN_MAX};
 pub use self::pager::{PageLimits, PageMap, PageSource};
 #[doc(hidden)]

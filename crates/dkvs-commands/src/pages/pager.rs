@@ -114,19 +114,24 @@ impl<'a> Pager<'a> {
         reply_len_max: usize,
         command: impl FnOnce(&mut Slot) -> Reply,
     ) -> Reply {
-        self.fault.set(None);
-        self.is_stopped.set(false);
-        self.read_len_left.set(READ_LEN_MAX);
-        self.reply_len_max.set(reply_len_max);
+        self.begin_command(reply_len_max);
         let before = slot.clone();
         let reply = command(slot);
         self.is_stopped.set(false);
         if collection_len(slot) > self.limits.collection_len_max.max(collection_len(&before)) {
-            self.fail(CommandError::CollectionFull);
+            let is_bundle = slot.value.as_ref().is_some_and(|value| value.kind == Kind::BUNDLE);
+            self.fail(if is_bundle { CommandError::BundleFull } else { CommandError::CollectionFull });
         }
         let Some(fault) = self.fault.get() else { return reply };
         *slot = before;
         Reply::Error(fault)
+    }
+
+    pub(super) fn begin_command(&self, reply_len_max: usize) {
+        self.fault.set(None);
+        self.is_stopped.set(false);
+        self.read_len_left.set(READ_LEN_MAX);
+        self.reply_len_max.set(reply_len_max);
     }
 
     pub(crate) fn reply_len_max(&self) -> usize {
@@ -181,10 +186,15 @@ impl<'a> Pager<'a> {
         Some(page)
     }
 
-    pub(super) fn make(&self, level: u8, entries: &[impl AsRef<[u8]>]) -> Child {
+    pub(super) fn next_id(&self, level: u8) -> PageId {
         let mut ids = self.ids.get();
-        let page = Page::new(ids.next(level), entries);
+        let id = ids.next(level);
         self.ids.set(ids);
+        id
+    }
+
+    pub(super) fn make(&self, level: u8, entries: &[impl AsRef<[u8]>]) -> Child {
+        let page = Page::new(self.next_id(level), entries);
         self.spend(weight(&page));
         let child = page.as_child();
         self.add(page);
@@ -207,17 +217,21 @@ impl<'a> Pager<'a> {
         if self.made_len.get() <= slack {
             return Ok(());
         }
-        let mut made = self.made.take();
-        let roots = [before, after].into_iter().filter_map(Descriptor::root_of);
-        let kept: PageMap =
-            roots.flat_map(|root| reachable(root, &mut made)).map(|page| (page.id(), page)).collect();
-        self.made_len.set(kept.values().map(weight).sum());
-        self.made.replace(kept);
+        self.keep_only([before, after].into_iter().filter_map(Descriptor::root_of));
         if fits_proposal(self.made.borrow().values(), before, after) {
             Ok(())
         } else {
             Err(CommandError::ChangeTooLarge)
         }
+    }
+
+    /// Drops the new pages that none of these roots reaches.
+    pub(super) fn keep_only(&self, roots: impl Iterator<Item = PageId>) {
+        let mut made = self.made.take();
+        let kept: PageMap =
+            roots.flat_map(|root| reachable(root, &mut made)).map(|page| (page.id(), page)).collect();
+        self.made_len.set(kept.values().map(weight).sum());
+        self.made.replace(kept);
     }
 
     /// Whether further commands should wait for the next proposal, and so keep most of its limit for themselves.
@@ -236,9 +250,9 @@ pub(super) fn fits_proposal<'p>(
     before: Option<&Value>,
     after: Option<&Value>,
 ) -> bool {
-    let is_sorted_set = after.is_some_and(|after| after.kind == Kind::SORTED_SET);
+    let may_have_scores = after.is_some_and(|after| matches!(after.kind, Kind::SORTED_SET | Kind::BUNDLE));
     let has_shrunk = after.map(Descriptor::flat_len_of) < before.map(Descriptor::flat_len_of);
-    let len_max = if is_sorted_set && has_shrunk { SHRINKING_LEN_MAX } else { CHANGE_LEN_MAX };
+    let len_max = if may_have_scores && has_shrunk { SHRINKING_LEN_MAX } else { CHANGE_LEN_MAX };
     pages.len() <= LIST_LEN_MAX && pages.map(weight).sum::<usize>() <= len_max
 }
 

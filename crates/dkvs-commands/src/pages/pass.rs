@@ -65,7 +65,7 @@ impl Tree<'_> {
     /// The bytes in the leaves that a route touches. It reads only inner pages.
     fn leaves_len(&self, node: &Node, start: usize, route: &Route<'_>) -> usize {
         let len = |branch: Branch| {
-            if branch.child.id.level() == 0 {
+            if branch.child.id.is_leaf() {
                 return branch.child.len;
             }
             let detached = self.detach(node, &branch);

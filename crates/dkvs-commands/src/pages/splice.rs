@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use dkvs_proto::page::{Child, ENTRY_OVERHEAD};
+use dkvs_proto::page::{Child, ENTRY_OVERHEAD, is_leaf_level};
 
 use super::pager::{Pager, SHRINKING_LEN_MAX};
 use super::tree::{Branch, FILL_MAX, Node, Tree, covers, overlap};
@@ -53,16 +53,25 @@ impl Splice {
 }
 
 /// Makes a tree of entries. `None` if there are none.
-pub(crate) fn build(mut entries: impl Iterator<Item = Vec<u8>>, pager: &Pager<'_>) -> Option<Child> {
+pub(crate) fn build(entries: impl Iterator<Item = Vec<u8>>, pager: &Pager<'_>) -> Option<Child> {
+    build_from(0, entries, pager)
+}
+
+/// The same with leaves of this level.
+pub(super) fn build_from(
+    level: u8,
+    mut entries: impl Iterator<Item = Vec<u8>>,
+    pager: &Pager<'_>,
+) -> Option<Child> {
     let mut leaves = Entries::new();
     loop {
         let mut step: Entries<'_> = entries.by_ref().take(BUILD_STEP).map(Cow::Owned).collect();
         if pager.is_stopped() {
             return None;
         } else if step.is_empty() {
-            return root(1, leaves, pager);
+            return root(level + 1, leaves, pager);
         }
-        pack(0, &mut step, &mut leaves, pager);
+        pack(level, &mut step, &mut leaves, pager);
     }
 }
 
@@ -175,7 +184,7 @@ impl<'a> Rewrite<'a> {
             tree.pager.stop(CommandError::ChangeTooLarge);
         }
         // Leaves go with their parent, so that their entries need no copies.
-        if branch.child.id.level() > 0
+        if !branch.child.id.is_leaf()
             && let Some(detached) = tree.detach(parent, branch)
         {
             let entries = self.child(&detached, branch)?;
@@ -223,7 +232,7 @@ impl<'a> Rewrite<'a> {
 
 /// The root above the entries of one level. A root with a single child gives way to that.
 fn root(mut level: u8, mut entries: Entries<'_>, pager: &Pager<'_>) -> Option<Child> {
-    while level == 0 || entries.len() > 1 {
+    while is_leaf_level(level) || entries.len() > 1 {
         let mut parents = Entries::new();
         pack(level, &mut entries, &mut parents, pager);
         entries = parents;
@@ -234,7 +243,7 @@ fn root(mut level: u8, mut entries: Entries<'_>, pager: &Pager<'_>) -> Option<Ch
         level = above;
     }
     let mut root = Child::decode(entries.first()?)?;
-    while root.id.level() > 0
+    while !root.id.is_leaf()
         && let Some(page) = pager.read(root.id).filter(|page| page.count() == 1)
     {
         root = page.children().next()?;

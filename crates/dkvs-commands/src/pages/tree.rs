@@ -50,13 +50,13 @@ struct Bound<'a> {
 impl Branch {
     /// Whether it is a leaf with one entry, which is too long to share a page. Its parent then knows its only key.
     pub(super) fn is_long_entry(&self) -> bool {
-        self.child.count == 1 && self.child.len > FILL_MAX && self.child.id.level() == 0
+        self.child.count == 1 && self.child.len > FILL_MAX && self.child.id.is_leaf()
     }
 }
 
 impl Node {
     fn new(page: Page) -> Self {
-        let count = if page.id().level() == 0 { 0 } else { page.count() };
+        let count = if page.id().is_leaf() { 0 } else { page.count() };
         Self { page, children: (0..count).map(|_| LazyNode::new()).collect() }
     }
 
@@ -66,7 +66,7 @@ impl Node {
 
     /// `start` is the position of this node's first entry.
     pub(super) fn branches(&self, mut start: usize) -> impl Iterator<Item = Branch> {
-        self.page.children().enumerate().map(move |(index, child)| {
+        self.page.subtrees().enumerate().map(move |(index, child)| {
             let positions = start..start + child.count;
             start = positions.end;
             Branch { index, child, positions }
@@ -160,7 +160,7 @@ impl<'a> Tree<'a> {
                 branch = branches.next()?;
             }
             start = branch.positions.start;
-            if branch.child.id.level() == 0 {
+            if branch.child.id.is_leaf() {
                 return Some(start);
             }
             node = self.child(node, &branch)?;
@@ -187,7 +187,7 @@ impl<'a> Tree<'a> {
 
     pub(super) fn child<'n>(&self, parent: &'n Node, branch: &Branch) -> Option<&'n Node> {
         let child = self.load(&parent.children[branch.index], branch.child.id);
-        if child.is_none() && branch.child.id.level() == 0 {
+        if child.is_none() && branch.child.id.is_leaf() {
             self.pager.first_missed_leaf.update(|first| first.or(Some(branch.positions.start)));
         }
         child

@@ -1,0 +1,164 @@
+//! Commands that read some keys of a [bundle](Bundle) and change others, as short sequences of steps on single keys.
+//!
+//! Each checks the kinds of all its keys before its first change, so that an error changes nothing.
+
+use bytes::Bytes;
+use dkvs_core::register::{Kind, Value};
+use dkvs_proto::page::Descriptor;
+
+use super::combine::SOURCES_LEN_MAX;
+use super::command::Operation;
+use super::draft::Draft;
+use super::flat::Flat;
+use super::lists::{End, ListCommand};
+use super::paged::Paged;
+use super::ranges::Selection;
+use super::sets::SetCommand;
+use super::several_keys::KeysCommand;
+use super::sorted_sets::SortedSetCommand;
+use crate::error::{CommandError, LONG_REPLY_LEN_MAX, ParseError};
+use crate::items::{Item, Items};
+use crate::pages::{Bundle, CHANGE_LEN_MAX};
+use crate::reply::Reply;
+use crate::slot::Slot;
+
+impl Bundle<'_> {
+    /// Runs a command that [`SeveralKeys`](super::SeveralKeys) knows. `LMPOP` and `ZMPOP` also return their key.
+    ///
+    /// # Errors
+    /// Those of Redis, and [`ParseError::Unknown`] for any other command.
+    pub fn run_across<'k>(
+        &mut self,
+        name: &[u8],
+        arguments: &'k [Bytes],
+    ) -> Result<(Reply, Option<&'k Bytes>), ParseError> {
+        let (key, others, operation) = match KeysCommand::parse(name, arguments)? {
+            KeysCommand::Change { key, others, operation } => (key, others, operation),
+            KeysCommand::Read(keys, combination) => {
+                let values = self.flat_values(keys)?;
+                return Ok((combination.reply(values.iter().map(Option::as_ref), LONG_REPLY_LEN_MAX), None));
+            }
+        };
+        let reply = match operation {
+            Operation::List(ListCommand::Move { from, to }) => {
+                self.move_element(key, from, &others[0], to)?
+            }
+            Operation::Set(SetCommand::Has(member)) => self.move_member(key, &others[0], &member)?,
+            Operation::SortedSet(SortedSetCommand::KeepRange(range)) => {
+                self.store_range(key, &others[0], &range)?
+            }
+            Operation::Store(combination, _) => {
+                let values = self.flat_values(others)?;
+                let combined = combination.value(values.iter().map(Option::as_ref), CHANGE_LEN_MAX);
+                let (value, count) = combined.map_err(beyond_change)?;
+                self.store(key, value)?;
+                Reply::length(count)
+            }
+            pop @ (Operation::List(_)
+            | Operation::SortedSet(_)
+            | Operation::Set(_)
+            | Operation::Hash(_)
+            | Operation::Sort(_)) => return self.pop_first(others, pop),
+        };
+        Ok((reply, None))
+    }
+
+    /// `LMOVE`
+    pub(super) fn move_element(
+        &mut self,
+        source: &Bytes,
+        from: End,
+        target: &Bytes,
+        to: End,
+    ) -> Result<Reply, ParseError> {
+        if source == target {
+            return self.step(source, Operation::List(ListCommand::Move { from, to }));
+        }
+        let target_check = self.step(target, Operation::List(ListCommand::Len));
+        if self.has(source)? {
+            target_check?;
+        }
+        let popped = self.step(source, Operation::List(ListCommand::Pop(from, None)))?;
+        if let Reply::Bulk(element) = &popped {
+            let elements = Items::arguments([Item::Bulk(element)])?;
+            self.step(target, Operation::List(ListCommand::Push { end: to, elements, needs_list: false }))?;
+        }
+        Ok(popped)
+    }
+
+    /// The values of keys without their pages.
+    pub(super) fn flat_values(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Value>>, CommandError> {
+        let mut len = 0;
+        let flat = |key| {
+            self.inspect(key, |value, pager| {
+                len += Descriptor::flat_len_of(&value);
+                if len > SOURCES_LEN_MAX {
+                    return Err(CommandError::TooMuchWork);
+                }
+                match Paged::of(Some(&value), Some(pager)) {
+                    Some(paged) => Ok(Value { bytes: paged.to_flat()?, ..value }),
+                    None => Ok(value),
+                }
+            })
+        };
+        keys.iter().map(flat).collect()
+    }
+
+    fn move_member(&mut self, source: &Bytes, target: &Bytes, member: &[u8]) -> Result<Reply, ParseError> {
+        let members = Items::arguments([Item::Bulk(member)])?;
+        let target_check =
+            self.step(target, Operation::Set(SetCommand::Has((&Bytes::copy_from_slice(member)).into())));
+        if source == target {
+            return target_check;
+        } else if self.has(source)? {
+            target_check?;
+        }
+        let removed = self.step(source, Operation::Set(SetCommand::Remove(members.clone())))?;
+        if removed == Reply::Integer(1) {
+            self.step(target, Operation::Set(SetCommand::Add(members)))?;
+        }
+        Ok(removed)
+    }
+
+    fn store_range(
+        &mut self,
+        target: &Bytes,
+        source: &Bytes,
+        range: &Selection,
+    ) -> Result<Reply, CommandError> {
+        let kind = Kind::SORTED_SET;
+        let mut bytes = None;
+        let count = self.inspect(source, |value, pager| {
+            Draft::with(&mut Slot::new(Some(value), 0), Some(pager), &[kind], |draft| {
+                let positions = range.positions(draft.table);
+                let members = draft.table.range(positions.clone(), false)?;
+                bytes = Flat::encode(kind, members, CHANGE_LEN_MAX).map_err(beyond_change)?;
+                Ok(Reply::length(positions.len()))
+            })
+        })?;
+        self.store(target, bytes.map(|bytes| Value { kind, bytes, expires: None }))?;
+        Ok(count.unwrap_or(Reply::Integer(0)))
+    }
+
+    fn pop_first<'k>(
+        &mut self,
+        keys: &'k [Bytes],
+        pop: Operation,
+    ) -> Result<(Reply, Option<&'k Bytes>), ParseError> {
+        for key in keys {
+            if self.has(key)? {
+                return Ok((self.step(key, pop)?, Some(key)));
+            }
+        }
+        Ok((Reply::NilArray, None))
+    }
+
+    fn step(&mut self, key: &Bytes, operation: Operation) -> Result<Reply, ParseError> {
+        Ok(self.try_run(key, &operation.into_command()?)?)
+    }
+}
+
+/// A stored result is limited by its commit, and not by the length of a flat value.
+pub(super) fn beyond_change(error: CommandError) -> CommandError {
+    if error == CommandError::CollectionTooLong { CommandError::ChangeTooLarge } else { error }
+}

@@ -1,0 +1,69 @@
+//! Keeps the last part of a bundle for the workers that empty it.
+//!
+//! A job often grows before it ends: it gets a lock, a time and a result. If producers could fill a bundle to its
+//! limit, no job would end any more. So a transaction that frees nothing is refused earlier:
+//!
+//! | beyond | if it | because |
+//! |---|---|---|
+//! | 960 MiB | lengthens a list | most producers do that, and their workers may record a job only after its pop |
+//! | 992 MiB | lengthens a sorted set, or makes a string or hash without an expiry | the other producers do that |
+//! | 1 GiB | grows the bundle at all | the proposer has this limit for each register |
+
+use dkvs_core::register::{Kind, Value};
+use dkvs_proto::page::Descriptor;
+
+use super::Bundle;
+use crate::error::CommandError;
+use crate::pages::pager::PageLimits;
+
+/// Each of the two reserves is the limit divided by this.
+const RESERVE_DIVISOR: usize = 32;
+
+/// What the present transaction does to the size.
+pub(super) struct Growth {
+    /// How many times a reserve still fits the bundle.
+    reserves_left: usize,
+    /// It has done what the bundle is too full for.
+    adds_work: bool,
+    frees: bool,
+}
+
+impl Growth {
+    pub(super) fn new(len: usize, limits: PageLimits) -> Self {
+        let len_max = limits.collection_len_max;
+        let reserves_left = len_max.saturating_sub(len) / (len_max / RESERVE_DIVISOR).max(1);
+        Self { reserves_left, adds_work: false, frees: false }
+    }
+
+    pub(super) fn reset(&mut self) {
+        self.adds_work = false;
+        self.frees = false;
+    }
+
+    pub(super) fn note(&mut self, before: Option<&Value>, after: Option<&Value>) {
+        let change = after.map(Descriptor::flat_len_of).cmp(&before.map(Descriptor::flat_len_of));
+        self.frees |= change.is_lt();
+        self.adds_work |= after.is_some_and(|after| match after.kind {
+            Kind::LIST => self.reserves_left < 2 && change.is_gt(),
+            _ if self.reserves_left > 0 => false,
+            Kind::SORTED_SET => change.is_gt(),
+            Kind::STRING | Kind::HASH => before.is_none() && after.expires.is_none(),
+            _ => false,
+        });
+    }
+
+    pub(super) fn note_flush(&mut self) {
+        self.frees = true;
+    }
+}
+
+impl Bundle<'_> {
+    /// Ends a transaction.
+    ///
+    /// # Errors
+    /// If the bundle is too full for it. The caller must then [roll back](Self::roll_back).
+    pub fn check_capacity(&self) -> Result<(), CommandError> {
+        let Growth { adds_work, frees, .. } = self.growth;
+        if adds_work && !frees { Err(CommandError::BundleFull) } else { Ok(()) }
+    }
+}

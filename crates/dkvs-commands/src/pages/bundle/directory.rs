@@ -1,0 +1,107 @@
+//! Finds keys in a bundle's tree, and writes the changed ones back with one splice.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_proto::page::{Child, DIRECTORY_LEVEL, key_of};
+
+use super::entry::{KeyRecord, Timeline, order};
+use crate::collections::partition_point;
+use crate::error::CommandError;
+use crate::pages::pager::{CHANGE_LEN_MAX, Pager};
+use crate::pages::splice::{Splice, build_from};
+use crate::pages::tree::Tree;
+
+pub(super) struct Directory<'a> {
+    pub(super) tree: Tree<'a>,
+}
+
+/// The keys that a run has looked up, by name.
+pub(super) type TouchedKeys = BTreeMap<Bytes, TouchedKey>;
+
+#[derive(Clone, Default)]
+pub(super) struct TouchedKey {
+    /// As the run has left it so far.
+    pub(super) record: Option<KeyRecord>,
+    /// The number of the transaction that has written it last, if any has.
+    pub(super) written_in: Option<usize>,
+    /// Its entry in the tree. Without one, it is the empty range where that belongs.
+    positions: Range<usize>,
+    /// The key of its expiry's entry in the tree.
+    stored_expiry: Option<u64>,
+}
+
+impl<'a> Directory<'a> {
+    pub(super) fn new(root: Child, pager: &'a Pager<'a>) -> Self {
+        Self { tree: Tree::new(root, pager) }
+    }
+
+    pub(super) fn look_up(&self, name: &[u8]) -> Result<TouchedKey, CommandError> {
+        let (position, entry) = self.find(order(name), name);
+        let decode =
+            |entry| KeyRecord::decode(entry).map(|(_, record)| record).ok_or(CommandError::Malformed);
+        let record = entry.map(decode).transpose()?;
+        Ok(TouchedKey {
+            positions: position..position + usize::from(record.is_some()),
+            stored_expiry: record.as_ref().and_then(KeyRecord::expiry_key),
+            written_in: None,
+            record,
+        })
+    }
+
+    /// The first position whose key is at least this.
+    pub(super) fn seek(&self, key: u64) -> usize {
+        self.tree.seek(&(0..self.tree.root.count), key)
+    }
+
+    /// The position after the last key.
+    pub(super) fn keys_end(&self) -> usize {
+        self.seek(Timeline::Values.key(0))
+    }
+
+    /// The positions of the expiries before `time`.
+    pub(super) fn due(&self, timeline: Timeline, time: WallMs) -> Range<usize> {
+        self.seek(timeline.key(0))..self.seek(timeline.key(time))
+    }
+
+    /// The position where this entry is or belongs, and the entry if it is there.
+    pub(super) fn find(&self, key: u64, name: &[u8]) -> (usize, Option<&[u8]>) {
+        let (mut position, mut entry) = self.tree.find(&(0..self.tree.root.count), key);
+        if entry.is_some_and(|entry| KeyRecord::name_in(entry) < name) {
+            let end = self.seek(key.saturating_add(1));
+            position =
+                partition_point(position + 1..end, |at| KeyRecord::name_in(self.tree.entry(at)) < name);
+            entry = if position < end { Some(self.tree.entry(position)) } else { None };
+        }
+        (position, entry.filter(|entry| KeyRecord::name_in(entry) == name))
+    }
+}
+
+/// The root of the directory that has the written keys. `None` if no entry is left.
+pub(super) fn write(
+    root: Option<Child>,
+    touched: &TouchedKeys,
+    pager: &Pager<'_>,
+) -> Result<Option<Child>, CommandError> {
+    let directory = root.map(|root| Directory::new(root, pager));
+    let place = |key, name| directory.as_ref().map_or(0, |directory| directory.find(key, name).0);
+    let mut splice = Splice { removed: Vec::new(), added: Vec::new() };
+    for (name, key) in touched.iter().filter(|(_, key)| key.written_in.is_some()) {
+        let record = key.record.as_ref();
+        splice.removed.push(key.positions.clone());
+        splice.added.extend(record.map(|record| (key.positions.start, record.encode(name))));
+        if record.and_then(KeyRecord::expiry_key) != key.stored_expiry {
+            splice.removed.extend(key.stored_expiry.map(|old| place(old, name)).map(|at| at..at + 1));
+            let new = record.and_then(|record| record.encode_expiry(name));
+            splice.added.extend(new.map(|entry| (place(key_of(&entry), name), entry)));
+        }
+    }
+    // The names have come in their order, and this sort keeps that among equal keys.
+    splice.added.sort_by_key(|(_, entry)| key_of(entry));
+    match &directory {
+        Some(directory) => splice.apply(&directory.tree, CHANGE_LEN_MAX),
+        None => Ok(build_from(DIRECTORY_LEVEL, splice.added.into_iter().map(|(_, entry)| entry), pager)),
+    }
+}

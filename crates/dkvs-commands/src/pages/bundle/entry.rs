@@ -1,0 +1,144 @@
+//! The entries in the leaves of a bundle's directory. Disks hold these bytes, so they never change.
+//!
+//! ```text
+//!   key       u64 order | u8 flags and kind | u64 mark | [u64 expiry | u64 timekeeper] | u16 length | name | value
+//!   expiry    u64 timeline and expiry | u8 0 | name
+//! ```
+//! Integers are big-endian. Entries sort by their first eight bytes, and then by name. So all keys come first, then the
+//! expiries of values, and then those of placeholders.
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::{Kind, Value};
+use dkvs_proto::page::{Descriptor, LINK_FLAG, key_of};
+use xxhash_rust::xxh3::xxh3_64;
+
+const EXPIRY_FLAG: u8 = 0x40;
+const KIND_BITS: u8 = 0x3f;
+
+/// The kind of an entry without a value, which `WATCH` has made for its mark.
+const PLACEHOLDER: Kind = Kind(0);
+
+/// A key of a bundle, without its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyRecord {
+    /// A flat value, or the descriptor of a large collection.
+    pub value: Value,
+    /// A random number that changes with each write.
+    pub mark: u64,
+    /// The server whose clock has set the expiry.
+    pub timekeeper: u64,
+}
+
+/// A section of the directory that is ordered by expiry.
+#[derive(Clone, Copy)]
+pub(super) enum Timeline {
+    Values = 2,
+    Placeholders = 3,
+}
+
+impl KeyRecord {
+    pub(super) fn placeholder(mark: u64, expires: WallMs) -> Self {
+        let value = Value { kind: PLACEHOLDER, bytes: Bytes::new(), expires: Some(expires) };
+        Self { value, mark, timekeeper: 0 }
+    }
+
+    /// Whether it only holds a mark, so that commands find no key.
+    #[must_use]
+    pub fn is_placeholder(&self) -> bool {
+        self.value.kind == PLACEHOLDER
+    }
+
+    /// The name and the record of a key's entry. `None` for any other bytes, such as the entry of an expiry.
+    #[must_use]
+    pub fn decode(entry: &[u8]) -> Option<(&[u8], Self)> {
+        let (name, mut record, value) = Self::split(entry)?;
+        record.value.bytes = Bytes::copy_from_slice(value);
+        Some((name, record))
+    }
+
+    /// The key's entry.
+    ///
+    /// # Panics
+    /// If the name is longer than a key may be.
+    #[must_use]
+    pub fn encode(&self, name: &[u8]) -> Vec<u8> {
+        let Value { kind, bytes, expires } = &self.value;
+        let link_flag = if Descriptor::of(&self.value).is_some() { LINK_FLAG } else { 0 };
+        let expiry_flag = if expires.is_some() { EXPIRY_FLAG } else { 0 };
+        let mut entry = Vec::with_capacity(self.len_max(name));
+        entry.extend_from_slice(&order(name).to_be_bytes());
+        entry.push(link_flag | expiry_flag | kind.0 & KIND_BITS);
+        entry.extend_from_slice(&self.mark.to_be_bytes());
+        if let Some(expires) = expires {
+            entry.extend_from_slice(&expires.to_be_bytes());
+            entry.extend_from_slice(&self.timekeeper.to_be_bytes());
+        }
+        entry.extend_from_slice(&u16::try_from(name.len()).expect("keys are checked").to_be_bytes());
+        entry.extend_from_slice(name);
+        entry.extend_from_slice(bytes);
+        entry
+    }
+
+    /// The entry of its expiry, if it has one.
+    #[must_use]
+    pub fn encode_expiry(&self, name: &[u8]) -> Option<Vec<u8>> {
+        Some([&self.expiry_key()?.to_be_bytes()[..], &[0], name].concat())
+    }
+
+    /// The name in an entry of either kind.
+    #[must_use]
+    pub fn name_in(entry: &[u8]) -> &[u8] {
+        match Self::split(entry) {
+            Some((name, ..)) => name,
+            None => entry.get(size_of::<u64>() + 1..).unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn expiry_key(&self) -> Option<u64> {
+        let timeline = if self.is_placeholder() { Timeline::Placeholders } else { Timeline::Values };
+        Some(timeline.key(self.value.expires?))
+    }
+
+    pub(super) fn len_max(&self, name: &[u8]) -> usize {
+        4 * size_of::<u64>() + 3 + name.len() + self.value.bytes.len()
+    }
+
+    /// Like [`decode`](Self::decode), but the bytes of the value stay in the entry.
+    pub(super) fn split(entry: &[u8]) -> Option<(&[u8], Self, &[u8])> {
+        if key_of(entry) >= Timeline::Values.key(0) {
+            return None;
+        }
+        let (flags, mut rest) = entry.get(size_of::<u64>()..)?.split_first()?;
+        let mut number = || Some(key_of(rest.split_off(..size_of::<u64>())?));
+        let mark = number()?;
+        let (expires, timekeeper) =
+            if flags & EXPIRY_FLAG == 0 { (None, 0) } else { (Some(number()?), number()?) };
+        let (name_len, rest) = rest.split_first_chunk()?;
+        let (name, bytes) = rest.split_at_checked(u16::from_be_bytes(*name_len).into())?;
+        let value = Value { kind: Kind(flags & KIND_BITS), bytes: Bytes::new(), expires };
+        Some((name, Self { value, mark, timekeeper }, bytes))
+    }
+}
+
+impl Timeline {
+    pub(super) fn key(self, expires: WallMs) -> u64 {
+        (self as u64) << 62 | expires.min((1 << 62) - 2)
+    }
+}
+
+/// A key's place in the directory, which is also the cursor of `SCAN`. It has 52 bits:
+///
+/// ```text
+///   28   a hash of the name up to the final two digits of its last number      job:41|07|:lock
+///    7   those digits
+///   17   a hash of the whole name
+/// ```
+/// So consecutive jobs and their locks share leaves, and a commit writes fewer pages.
+pub(super) fn order(name: &[u8]) -> u64 {
+    let whole = xxh3_64(name);
+    let Some(last) = name.iter().rposition(u8::is_ascii_digit) else { return whole >> 12 };
+    let first = if last > 0 && name[last - 1].is_ascii_digit() { last - 1 } else { last };
+    let digits = name[first..=last].iter().fold(0, |number, digit| 10 * number + u64::from(digit - b'0'));
+    xxh3_64(&name[..first]) >> 36 << 24 | digits << 17 | whole >> 47
+}

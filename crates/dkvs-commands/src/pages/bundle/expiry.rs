@@ -1,0 +1,63 @@
+//! Removes the expired keys of a bundle. No server does that, so an idle bundle keeps them until its next command.
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+
+use super::Bundle;
+use super::directory::Directory;
+use super::entry::{KeyRecord, Timeline, order};
+use crate::error::CommandError;
+
+/// Limits for what one batch removes from each timeline. It has to read those keys.
+const PURGED_COUNT_MAX: usize = 256;
+const PURGED_LEN_MAX: usize = 1 << 20;
+
+impl Bundle<'_> {
+    /// Deletes the first keys and placeholders that have expired. It uses the time if any is due.
+    ///
+    /// # Errors
+    /// If the directory is malformed.
+    pub fn purge(&mut self) -> Result<(), CommandError> {
+        let earliest = self.clock.earliest;
+        let both = |directory: &Directory<'_>| {
+            Ok([Timeline::Values, Timeline::Placeholders]
+                .map(|timeline| first_due(directory, timeline, earliest)))
+        };
+        let Some(names) = self.search(both)? else {
+            self.hints.offer_due(earliest);
+            return Ok(());
+        };
+        for name in names.iter().flatten() {
+            if self.record(name)?.is_some_and(|record| self.has_expired(&record)) {
+                self.write(name, None)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_expired(&mut self, record: &KeyRecord) -> bool {
+        let Some(expires) = record.value.expires else { return false };
+        self.uses_time = true;
+        self.clock.has_passed(expires, record.timekeeper)
+    }
+}
+
+/// The names that one batch looks at.
+pub(super) fn first_due(directory: &Directory<'_>, timeline: Timeline, time: WallMs) -> Vec<Bytes> {
+    let due = directory.due(timeline, time);
+    if directory.tree.pager.is_void() {
+        return Vec::new();
+    }
+    let mut names = Vec::new();
+    let mut len = 0;
+    for entry in directory.tree.entries(&(due.start..due.end.min(due.start + PURGED_COUNT_MAX))) {
+        let name = KeyRecord::name_in(entry);
+        names.push(Bytes::copy_from_slice(name));
+        let position = directory.seek(order(name));
+        len += directory.tree.len_of(&(position..position + 1));
+        if len > PURGED_LEN_MAX {
+            break;
+        }
+    }
+    names
+}

@@ -1,0 +1,111 @@
+//! What a bundle does with whole keys: it watches, renames, copies, stores and flushes them.
+
+use bytes::Bytes;
+use dkvs_core::register::Value;
+use dkvs_proto::page::Descriptor;
+
+use super::Bundle;
+use super::entry::KeyRecord;
+use crate::error::CommandError;
+use crate::pages::pager::{CHANGE_LEN_MAX, Pager};
+use crate::pages::runner::paginate_if_long;
+use crate::pages::splice::build;
+use crate::pages::tree::Tree;
+
+/// The watch of an absent key lasts at least this long. Its placeholder gets twice the time, so that few watches write.
+const ABSENT_WATCH_MS: u64 = 60_000;
+
+/// Stands for an absent key without a placeholder.
+const ABSENT_MARK: u64 = 0;
+
+#[expect(clippy::missing_errors_doc, reason = "each fails only at a limit, which undoes its transaction")]
+impl Bundle<'_> {
+    /// The mark that a key keeps until its next write. An absent key gets a placeholder for that.
+    pub fn watch(&mut self, name: &Bytes) -> Result<u64, CommandError> {
+        let needed_until = self.clock.now + ABSENT_WATCH_MS;
+        let mark = match self.record(name)? {
+            Some(record) if !record.is_placeholder() || record.value.expires >= Some(needed_until) => {
+                return Ok(record.mark);
+            }
+            Some(placeholder) => placeholder.mark,
+            None => self.journal.unique_number(),
+        };
+        self.uses_time = true;
+        self.write(name, Some(KeyRecord::placeholder(mark, needed_until + ABSENT_WATCH_MS)))?;
+        Ok(mark)
+    }
+
+    /// Like [`watch`](Self::watch) for a client that may not write. It misses a key that comes and goes again, which
+    /// makes no difference to a transaction that only reads.
+    pub fn watch_for_reads(&mut self, name: &Bytes) -> Result<u64, CommandError> {
+        if self.has(name)? { self.watch(name) } else { Ok(ABSENT_MARK) }
+    }
+
+    /// Whether nobody has written a key since [`watch`](Self::watch) returned this mark.
+    pub fn has_mark(&mut self, name: &Bytes, mark: u64) -> Result<bool, CommandError> {
+        if mark == ABSENT_MARK {
+            return Ok(!self.has(name)?);
+        }
+        Ok(self.record(name)?.is_some_and(|record| record.mark == mark))
+    }
+
+    /// Whether a key has a value.
+    pub fn has(&mut self, name: &Bytes) -> Result<bool, CommandError> {
+        Ok(self.value(name)?.is_some())
+    }
+
+    /// Moves a key's value to another key, if it has one. A large collection keeps its pages.
+    pub fn rename(&mut self, from: &Bytes, to: &Bytes) -> Result<(), CommandError> {
+        self.record(to)?;
+        let Some(record) = self.record(from)?.filter(|record| !record.is_placeholder()) else {
+            return Ok(());
+        };
+        self.write(from, None)?;
+        self.write(to, Some(KeyRecord { mark: self.journal.unique_number(), ..record }))
+    }
+
+    /// Copies a key's value to another key, if it has one.
+    pub fn copy(&mut self, from: &Bytes, to: &Bytes) -> Result<(), CommandError> {
+        let source = self.record(from)?;
+        let Some((copy, source)) = self.inspect(from, with_new_pages)?.zip(source) else { return Ok(()) };
+        self.store(to, Some(copy))?;
+        if let Some(record) = self.contents.touched.get_mut(to).and_then(|key| key.record.as_mut()) {
+            record.timekeeper = source.timekeeper;
+        }
+        Ok(())
+    }
+
+    /// Replaces or deletes a key's value. A flat collection may have any length.
+    pub fn store(&mut self, name: &Bytes, mut value: Option<Value>) -> Result<(), CommandError> {
+        if !self.has(name)? && value.is_none() {
+            return Ok(());
+        }
+        if let Some(value) = &mut value {
+            self.journal.attempt(None, |pager| paginate_if_long(value, pager))?;
+        }
+        self.set(name, value)?;
+        self.drop_replaced_pages()
+    }
+
+    /// Deletes all keys.
+    pub fn flush(&mut self) {
+        // Placeholders alone may stay, and their watches with them.
+        if self.totals.keys > 0 {
+            self.replace_contents(None);
+            self.growth.note_flush();
+            self.totals.keys = 0;
+            self.totals.is_changed = true;
+        }
+    }
+}
+
+fn with_new_pages(value: Value, pager: &Pager<'_>) -> Result<Value, CommandError> {
+    let Some(descriptor) = Descriptor::of(&value) else { return Ok(value) };
+    if descriptor.root.len > CHANGE_LEN_MAX {
+        return Err(CommandError::ChangeTooLarge);
+    }
+    let tree = Tree::new(descriptor.root, pager);
+    let entries = tree.entries(&(0..descriptor.root.count));
+    let root = build(entries.into_iter().map(<[u8]>::to_vec), pager).ok_or(CommandError::Malformed)?;
+    Ok(Value { bytes: Descriptor { root, ..descriptor }.encode(), ..value })
+}

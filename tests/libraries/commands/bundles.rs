@@ -1,0 +1,266 @@
+//! Bundles answer as separate values do, and their commits cost what they touch.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_commands::pages::{Bundle, FetchedPages, PageLimits, RunPages};
+use dkvs_commands::{Command, CommandError, Reply, Slot};
+use dkvs_core::register::Value;
+use dkvs_core::register::state::{EXPIRY_GRACE_MS, Reading};
+use dkvs_proto::page::{Descriptor, PageIds};
+use proptest::prelude::*;
+use proptest::sample::select;
+use proptest::test_runner::RngSeed;
+
+use super::collections::parse;
+use super::pages::Owner;
+
+/// A front end that begins each batch without pages.
+#[derive(Default)]
+struct Database {
+    owner: Owner,
+    now: u64,
+    timekeeper: u64,
+    /// Of the last batch.
+    fetched: FetchedPages,
+}
+
+impl Database {
+    fn try_batch<T>(&mut self, code: impl Fn(&mut Bundle<'_>) -> T) -> Result<T, CommandError> {
+        let Self { owner, fetched, .. } = self;
+        let clock = Reading { now: self.now, earliest: self.now, timekeeper: self.timekeeper + 1 };
+        *fetched = FetchedPages::default();
+        loop {
+            let pages = RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits);
+            let mut bundle = Bundle::new(owner.value.clone(), clock, &pages);
+            bundle.purge()?;
+            bundle.savepoint();
+            let result = code(&mut bundle);
+            let capacity = bundle.check_capacity();
+            bundle.settle()?;
+            match bundle.finish() {
+                Ok((slot, _)) if !slot.is_changed => return Ok(result),
+                Ok((slot, changes)) => {
+                    capacity?;
+                    let reply = owner.run(&Command::decode(&changes.into_commit(&slot).encode()).unwrap());
+                    return if let Reply::Error(error) = reply { Err(error) } else { Ok(result) };
+                }
+                Err(miss) => {
+                    fetched.void_runs += 1;
+                    for id in miss.ids {
+                        fetched.len += owner.pages[&id].bytes().len();
+                        Arc::make_mut(&mut fetched.pages).insert(id, owner.pages[&id].clone());
+                    }
+                }
+            }
+        }
+    }
+
+    fn batch<T>(&mut self, code: impl Fn(&mut Bundle<'_>) -> T) -> T {
+        self.try_batch(code).unwrap()
+    }
+
+    fn ask(&mut self, key: &str, line: &str) -> Reply {
+        self.batch(|bundle| run(bundle, key, line))
+    }
+
+    fn fill(&mut self, count: usize, line: &str) {
+        self.batch(|bundle| (0..count).for_each(|number| _ = run(bundle, &format!("job:{number}"), line)));
+    }
+
+    fn entries(&self) -> usize {
+        self.owner.value.as_ref().and_then(Descriptor::of).map_or(0, |descriptor| descriptor.root.count)
+    }
+}
+
+fn name(key: &str) -> Bytes {
+    key.to_owned().into()
+}
+
+fn run(bundle: &mut Bundle<'_>, key: &str, line: &str) -> Reply {
+    bundle.run(&name(key), &parse(line).unwrap())
+}
+
+fn list(bundle: &mut Bundle<'_>) -> Vec<Bytes> {
+    let mut names = Vec::new();
+    let mut cursor = 0;
+    loop {
+        let visit = |name: &[u8], _| {
+            names.push(Bytes::copy_from_slice(name));
+            true
+        };
+        cursor = bundle.scan(cursor, 3, visit).unwrap();
+        if cursor == 0 {
+            names.sort();
+            return names;
+        }
+    }
+}
+
+/// A line, its key, and a second key.
+type Step = (&'static str, usize, usize);
+
+/// Lower case is for what is no command on one key.
+const LINES: &str = "RPUSH a b c d e f|RPUSH g h i|LPOP 2|LRANGE 0 -1|LRANGE 0 -1|SET v|SET v PX 3|PEXPIRE 2|\
+    PERSIST|PTTL|DEL|ZADD 1 a 2 b 3 c|ZPOPMIN|rename|copy|list|watch|flush";
+
+fn step_in_bundle(bundle: &mut Bundle<'_>, &(line, key, other): &Step) -> String {
+    let [from, to] = [key, other].map(|number| name(&format!("k{number}")));
+    match line {
+        "list" => return format!("{:?}", list(bundle)),
+        "rename" => bundle.rename(&from, &to).unwrap(),
+        "copy" => bundle.copy(&from, &to).unwrap(),
+        "watch" => _ = bundle.watch(&from).unwrap(),
+        "flush" if key == 0 => bundle.flush(),
+        "flush" => {}
+        _ => return format!("{:?}", bundle.run(&from, &parse(line).unwrap())),
+    }
+    String::new()
+}
+
+fn step_in_model(model: &mut BTreeMap<Bytes, Value>, &(line, key, other): &Step, now: u64) -> String {
+    let [from, to] = [key, other].map(|number| name(&format!("k{number}")));
+    match line {
+        "list" => return format!("{:?}", model.keys()),
+        "rename" => _ = model.remove(&from).map(|value| model.insert(to, value)),
+        "copy" => _ = model.get(&from).cloned().map(|value| model.insert(to, value)),
+        "flush" if key == 0 => model.clear(),
+        "flush" | "watch" => {}
+        _ => {
+            let mut slot = Slot::new(model.remove(&from), now);
+            let reply = parse(line).unwrap().run(&mut slot);
+            model.extend(slot.value.map(|value| (from, value)));
+            return format!("{reply:?}");
+        }
+    }
+    String::new()
+}
+
+/// Batches of transactions, each with whether it is rolled back.
+fn batches() -> impl Strategy<Value = Vec<Vec<(Vec<Step>, bool)>>> {
+    let step = (select(Vec::from_iter(LINES.split('|'))), 0..16_usize, 0..16_usize);
+    let transaction = (prop::collection::vec(step, 1..6), prop::bool::weighted(0.2));
+    prop::collection::vec(prop::collection::vec(transaction, 1..4), 30)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 16,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn a_bundle_answers_like_a_map_of_values(batches in batches(), entries_max in 2..6_usize) {
+        let mut database = Database::default();
+        database.owner.limits = PageLimits { flat_len_max: 30, entries_max, ..PageLimits::default() };
+        let mut model = BTreeMap::<Bytes, Value>::new();
+        for batch in batches {
+            database.now += 1;
+            model.retain(|_, value| value.expires.is_none_or(|expires| expires >= database.now));
+            let mut expected = Vec::new();
+            for (steps, is_undone) in &batch {
+                let mut after = model.clone();
+                expected.extend(steps.iter().map(|step| step_in_model(&mut after, step, database.now)));
+                if !is_undone {
+                    model = after;
+                }
+            }
+            let replies = database.batch(|bundle| {
+                let mut replies = Vec::new();
+                for (steps, is_undone) in &batch {
+                    bundle.savepoint();
+                    replies.extend(steps.iter().map(|step| step_in_bundle(bundle, step)));
+                    if *is_undone {
+                        bundle.roll_back();
+                    }
+                }
+                replies
+            });
+            prop_assert_eq!(replies, expected);
+            prop_assert_eq!(database.batch(|bundle| bundle.count()), Ok(model.len() as u64));
+        }
+    }
+}
+
+#[test]
+fn a_change_among_many_keys_reads_and_writes_one_path() {
+    let mut database = Database::default();
+    database.fill(10_000, "SET value");
+    let before = database.owner.pages.len();
+    assert_eq!(database.ask("job:7777", "APPEND s"), Reply::Integer(6));
+    assert!(database.owner.pages.len() - before <= 6);
+    assert!(database.fetched.void_runs <= 5, "{}", database.fetched.void_runs);
+}
+
+#[test]
+fn expired_keys_go_in_portions_and_leave_nothing() {
+    let mut database = Database::default();
+    database.fill(600, "SET value PX 5");
+    database.now = 1_000;
+    assert_eq!(database.batch(|bundle| (bundle.count(), list(bundle))), (Ok(0), Vec::new()));
+    assert_eq!(database.entries(), 2 * (600 - 256));
+    database.batch(|_| ());
+    database.batch(|_| ());
+    assert_eq!(database.owner.value, None);
+}
+
+#[test]
+fn another_clock_gives_an_expiry_its_grace_and_an_expired_key_never_returns() {
+    let mut database = Database::default();
+    database.ask("lock", "SET me PX 10");
+    database.timekeeper += 1;
+    for (now, exists) in [(10 + EXPIRY_GRACE_MS, 1), (11 + EXPIRY_GRACE_MS, 0), (0, 0)] {
+        database.now = now;
+        assert_eq!(database.ask("lock", "EXISTS"), Reply::Integer(exists), "at {now}");
+    }
+}
+
+#[test]
+fn a_placeholder_lasts_a_minute_after_its_last_watch() {
+    let mut database = Database::default();
+    let mark = database.batch(|bundle| bundle.watch(&name("k"))).unwrap();
+    database.now = 100_000;
+    assert_eq!(database.batch(|bundle| bundle.watch(&name("k"))), Ok(mark));
+    database.now += 60_000;
+    assert_eq!(database.batch(|bundle| bundle.has_mark(&name("k"), mark)), Ok(true));
+    database.now += 61_000;
+    assert_eq!(database.batch(|bundle| bundle.has_mark(&name("k"), mark)), Ok(false));
+    assert_eq!(database.owner.value, None);
+}
+
+#[test]
+fn a_full_bundle_takes_no_new_work_but_lets_jobs_finish() {
+    let mut database = Database::default();
+    database.owner.limits.collection_len_max = 20_000;
+    database.ask("job", "HSET data x");
+    let mut attempt = |lines: &[(&str, &str)]| {
+        database.try_batch(|bundle| lines.iter().for_each(|(key, line)| _ = run(bundle, key, line)))
+    };
+    let push = format!("RPUSH {}", "x".repeat(200));
+    assert_eq!((0..200).try_for_each(|_| attempt(&[("wait", &push)])), Err(CommandError::BundleFull));
+    assert_eq!(attempt(&[("wait", "LPOP"), ("active", &push)]), Ok(()));
+    assert_eq!(attempt(&[("lock", "SET me PX 99"), ("job", "HSET started 1")]), Ok(()));
+    assert_eq!(attempt(&[("unacked", "ZADD 1 job")]), Ok(()));
+    let beyond_reserve = format!("HSET result {}", "x".repeat(2_000));
+    assert_eq!(attempt(&[("job", &beyond_reserve)]), Err(CommandError::BundleFull));
+    assert_eq!(attempt(&[("wait", "LPOP 9"), ("job", "DEL")]), Ok(()));
+    assert_eq!(attempt(&[("wait", &push)]), Ok(()));
+}
+
+#[test]
+fn a_long_transaction_keeps_the_pages_that_its_rollback_needs() {
+    let mut database = Database::default();
+    database.batch(|bundle| {
+        for value in ["kept", "undone"] {
+            bundle.savepoint();
+            for number in 0..1_200 {
+                run(bundle, "h", &format!("HSET {number} {value}"));
+            }
+        }
+        bundle.roll_back();
+    });
+    assert_eq!(database.ask("h", "HGET 7"), Reply::Bulk("kept".into()));
+}
