@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::Command;
 use dkvs_core::membership::features::{
-    GRAFTS_PROTOCOL, ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGES_PROTOCOL, REGISTERS_PROTOCOL,
+    BUNDLES_PROTOCOL, GRAFTS_PROTOCOL, ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGES_PROTOCOL, REGISTERS_PROTOCOL,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -41,6 +41,11 @@ impl ClientCore {
     /// A snapshot of a cluster that has counters and collections that merge.
     pub(crate) async fn with_merging(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
         self.speaking(MERGING_PROTOCOL, "the keys that merge", deadline).await
+    }
+
+    /// A snapshot of a cluster that has bundles.
+    pub(crate) async fn with_bundles(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        self.speaking(BUNDLES_PROTOCOL, "the databases 16 to 31", deadline).await
     }
 
     pub(crate) fn has_pages(&self) -> bool {

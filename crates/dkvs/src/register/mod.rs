@@ -31,7 +31,11 @@ mod update;
 
 mod transaction;
 
+mod basis;
+
 mod forecast;
+
+mod bundle;
 
 mod rename;
 
@@ -71,6 +75,8 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::item::{ItemError, has_mark};
 use dkvs_core::limits::KEY_LEN_MAX;
 pub use dkvs_core::membership::view::{Db0, Features};
+pub use dkvs_core::register::bundle::BUNDLES;
+use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::name_of;
 use dkvs_core::register::state::Condition;
 pub use dkvs_core::register::{Ballot, COLLECTION_LEN_MAX, DATABASES, Kind, Round, VALUE_LEN_MAX, Value};
@@ -89,12 +95,14 @@ pub use self::lock::Lock;
 pub use self::page_memory::PageMemory;
 pub use self::pages::largest::{LargeCollection, LargestCollections};
 #[doc(hidden)]
-pub use self::pages::{Opened, download::Download, reader::PageReader, upload::Upload};
+pub use self::pages::{
+    Opened, bundle_upload::BundleUpload, download::Download, reader::PageReader, upload::Upload,
+};
 #[doc(hidden)]
 pub use self::rename::Renamed;
 use self::shared::ProposerHint;
 #[doc(hidden)]
-pub use self::transaction::{Basis, Transaction};
+pub use self::{basis::Basis, transaction::Transaction};
 use crate::client::Client;
 use crate::client_core::{ClientCore, NONSENSE};
 use crate::error::Error;
@@ -188,6 +196,8 @@ impl<S: Socket> Client<S> {
     /// The register with this key in database `db`, from 0 to 15. Database 1 is the first that Redis clients reach by
     /// default. The key may be empty.
     pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register<S> {
+        // No key may reach the register that holds a bundle. Operations refuse the empty one there.
+        let key = if BUNDLES.contains(&db) { Bytes::new() } else { key.into_bytes() };
         Register { core: self.core.register(db, key), socket: PhantomData }
     }
 
@@ -285,6 +295,9 @@ impl RegisterCore {
     }
 
     fn check(&self) -> Result<(), Error> {
+        if is_bundle(&self.name) {
+            return Ok(());
+        }
         check_db(self.name[0])?;
         match self.name.len() - 1 {
             _ if has_mark(&self.name[1..]) => Err(ItemError::Mark.into()),
@@ -314,6 +327,13 @@ impl std::fmt::Debug for RegisterCore {
 }
 
 pub(crate) fn check_db(db: u8) -> Result<(), Error> {
+    if BUNDLES.contains(&db) {
+        return Err(Error::Usage(format!(
+            "registers are in databases 0 to {}. Database {db} is a bundle, whose keys only Redis clients reach: try \
+             redis-cli -n {db}",
+            DATABASES - 1
+        )));
+    }
     let usage = || Error::Usage(format!("registers are in databases 0 to {}, not {db}", DATABASES - 1));
     if db < DATABASES { Ok(()) } else { Err(usage()) }
 }

@@ -1,9 +1,11 @@
 //! The memory that the transactions and long reads of a front end have for pages.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
 use dkvs_commands::pages::{PageCache, PageLimits};
 use dkvs_metrics::Budget;
+use dkvs_proto::page::PageId;
 use tokio::sync::Semaphore;
 
 const BESIDE_TURN_LEN_MAX: usize = 64 << 20;
@@ -22,6 +24,8 @@ pub struct PageMemory {
     pub(super) beside_turn: Budget,
     /// Fetches of the pages that reads from the cache have lacked.
     pub(super) background_fetches: Budget,
+    /// For each bundle, the last root that a transaction has read or written.
+    pub(super) bundle_roots: Arc<Mutex<BTreeMap<u8, PageId>>>,
 }
 
 impl PageMemory {
@@ -34,6 +38,7 @@ impl PageMemory {
             large_turn: Arc::new(Semaphore::new(1)),
             beside_turn: Budget::new(BESIDE_TURN_LEN_MAX),
             background_fetches: Budget::new(BACKGROUND_FETCHES_MAX),
+            bundle_roots: Arc::default(),
         }
     }
 }

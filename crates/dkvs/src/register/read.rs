@@ -38,6 +38,7 @@ use crate::snapshot::Snapshot;
 
 static FETCH_TIMED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchTimed.encode());
 static FETCH_STORED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchStored.encode());
+static FETCH_CLOCKED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchClocked.encode());
 
 /// A read with this command fills the cache.
 pub(super) static FETCH_STATE: LazyLock<Bytes> =
@@ -294,7 +295,7 @@ impl RegisterRules<'_> {
 
 /// Whether a transaction takes its time from this read.
 fn tells_time(command: &Bytes) -> bool {
-    *command == *FETCH_TIMED || *command == *FETCH_STORED
+    *command == *FETCH_TIMED || *command == *FETCH_STORED || *command == *FETCH_CLOCKED
 }
 
 fn likely_proposer(snapshot: &Snapshot, group: &Group) -> Option<ServerIndex> {

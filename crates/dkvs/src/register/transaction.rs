@@ -28,23 +28,24 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{Changes, Miss, PageLimits, PageMap, RunPages};
+use dkvs_commands::pages::{Changes, Miss, PageMap, RunPages};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::membership::features::THIRD_PROTOCOL;
-use dkvs_core::register::state::{Condition, Stamp};
-use dkvs_core::register::{Kind, Value};
+use dkvs_core::register::Value;
+use dkvs_core::register::bundle::is_bundle;
+use dkvs_core::register::state::{Condition, Reading, Stamp};
 use dkvs_net::Socket;
 use dkvs_proto::message::register::{Action, Outcome};
-use dkvs_proto::page::Descriptor;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
+use super::basis::{Basis, stays_whole, with_clock};
 use super::forecast::{BasisSource, Forecast};
 use super::id::PendingChange;
 use super::pages::reader::PageReader;
 use super::propose::{Executed, FORGOTTEN};
 use super::shared::ProposerHint;
-use super::{Register, RegisterCore, nonsense, rejected, unexpected};
+use super::{Register, RegisterCore, nonsense, rejected};
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::window::WindowPermit;
 
@@ -79,18 +80,6 @@ pub(super) struct TransactionCore {
     reader: Option<Box<PageReader>>,
     /// The commit whose outcome is unknown, while it can still be learned.
     undecided: Option<Commit>,
-}
-
-/// What a transaction runs on.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Basis {
-    /// The value and the time.
-    pub slot: Slot,
-    /// The version of the value.
-    pub version: u64,
-    /// Whether it is a guess. The caller must then throw away a run that has used the slot's time.
-    pub is_guess: bool,
 }
 
 /// A run between `read` and `end`.
@@ -252,21 +241,34 @@ impl TransactionCore {
         Box::pin(async move {
             self.register.check()?;
             let RegisterCore { client, timeout, .. } = &self.register;
-            client.with_registers(client.allow_for_start(self.start + *timeout)).await?;
+            let deadline = client.allow_for_start(self.start + *timeout);
+            if is_bundle(&self.register.name) {
+                client.with_bundles(deadline).await?;
+            } else {
+                client.with_registers(deadline).await?;
+            }
             let has_pages = self.takes_pages && client.has_pages();
-            let (slot, mut run) = match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
-                (BasisSource::Guess(value), Some(version)) => {
-                    (Slot::new(value, self.register.client.wall_ms()), TransactionRun::new(version, None))
-                }
-                (BasisSource::Read, _) if self.has_third_protocol() => self.read_directly(has_pages).await?,
-                (BasisSource::Read | BasisSource::Reservation | BasisSource::Guess(_), _) => {
-                    self.reserve(has_pages).await?
-                }
-            };
-            let basis = Basis { slot, version: run.version, is_guess: run.timekeeper.is_none() };
+            let (value, clock, mut run) =
+                match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
+                    (BasisSource::Guess(value), Some(version)) => (
+                        value,
+                        Reading::anonymous(self.register.client.wall_ms()),
+                        TransactionRun::new(version, None),
+                    ),
+                    (BasisSource::Read, _) if self.has_third_protocol() => {
+                        self.read_directly(has_pages).await?
+                    }
+                    (BasisSource::Read | BasisSource::Reservation | BasisSource::Guess(_), _) => {
+                        self.reserve(has_pages).await?
+                    }
+                };
+            let slot = Slot::new(value, clock.now);
+            let basis = Basis { slot, clock, version: run.version, is_guess: run.timekeeper.is_none() };
             if has_pages {
                 let new = || Box::new(PageReader::new(self.register.clone(), None));
-                run.reader.insert(self.reader.take().unwrap_or_else(new)).move_to(basis.slot.value.as_ref());
+                let reader = run.reader.insert(self.reader.take().unwrap_or_else(new));
+                reader.move_to(basis.slot.value.as_ref());
+                reader.catch_up(basis.slot.value.as_ref()).await;
             }
             self.run = Some(run);
             Ok(basis)
@@ -295,6 +297,9 @@ impl TransactionCore {
                 self.forecast.source = BasisSource::Reservation;
                 return Ok(None);
             };
+            if let Some(reader) = &run.reader {
+                reader.note_bundle(slot.value.as_ref());
+            }
             let can_guess = if let Command::Graft(graft) = &command {
                 if let Some(memory) = self.register.client.registers().page_memory.get() {
                     graft.update_cache(&memory.cache);
@@ -334,15 +339,21 @@ impl TransactionCore {
         })
     }
 
-    async fn read_directly(&self, has_pages: bool) -> Result<(Slot, TransactionRun), Error> {
-        let decided =
-            self.register.read(if has_pages { &Command::FetchStored } else { &Command::FetchTimed }).await?;
-        let reply = decided.reply()?;
-        let Reply::Timed(value, now) = reply else { return Err(unexpected(&reply)) };
-        Ok((Slot::new(value, now), TransactionRun::new(decided.version, Some(decided.source))))
+    async fn read_directly(
+        &self,
+        has_pages: bool,
+    ) -> Result<(Option<Value>, Reading, TransactionRun), Error> {
+        let command = match has_pages {
+            true if is_bundle(&self.register.name) => Command::FetchClocked,
+            true => Command::FetchStored,
+            false => Command::FetchTimed,
+        };
+        let decided = self.register.read(&command).await?;
+        let (value, clock) = with_clock(decided.reply()?)?;
+        Ok((value, clock, TransactionRun::new(decided.version, Some(decided.source))))
     }
 
-    async fn reserve(&mut self, has_pages: bool) -> Result<(Slot, TransactionRun), Error> {
+    async fn reserve(&mut self, has_pages: bool) -> Result<(Option<Value>, Reading, TransactionRun), Error> {
         self.enter_window().await?;
         let (stamp, waiting) = self.register.client.stamp(&self.register.name, None);
         let op = stamp.op;
@@ -352,10 +363,14 @@ impl TransactionCore {
         let reserved = self.submit(action, false, None).await?;
         let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
         let reply = Reply::decode(reply).ok_or_else(nonsense)?;
-        let (Reply::Whole(value) | Reply::Timed(value, _)) = reply else { return Err(unexpected(&reply)) };
-        let slot = Slot::new(value, *now);
+        let reply = if let Reply::Whole(value) = reply { Reply::Timed(value, *now) } else { reply };
+        let (value, clock) = with_clock(reply)?;
         let run = TransactionRun::new(*version, Some(reserved.hint()));
-        Ok((slot, TransactionRun { reservation: Some(Reservation { reserved, stamp, waiting }), ..run }))
+        Ok((
+            value,
+            clock,
+            TransactionRun { reservation: Some(Reservation { reserved, stamp, waiting }), ..run },
+        ))
     }
 
     async fn end_unchanged(&mut self, run: TransactionRun) -> Option<u64> {
@@ -467,12 +482,6 @@ impl TransactionCore {
     fn has_third_protocol(&self) -> bool {
         self.register.client.snapshot().ring.features().speaks(THIRD_PROTOCOL)
     }
-}
-
-/// Whether the proposer stores this value as it is. Without a graft, only the proposer knows the ids of new pages.
-fn stays_whole(value: &Value) -> bool {
-    value.kind == Kind::STRING
-        || (Descriptor::of(value).is_none() && value.bytes.len() <= PageLimits::default().flat_len_max)
 }
 
 impl TransactionRun {

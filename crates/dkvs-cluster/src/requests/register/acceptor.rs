@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_commands::{Class, Command, Slot};
+use dkvs_commands::{Class, Command, Reply, Slot};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_net::Reach;
 use dkvs_proto::limits::LONG_COPY_LEN_MAX;
@@ -201,6 +201,12 @@ impl Registers {
             return None;
         }
         let mut slot = Slot::new(accepted.and_then(|accepted| accepted.value()), now);
+        if matches!(command, Command::FetchClocked) {
+            return Some(Ok(Held {
+                reply: Reply::Clocked(slot.value, self.read_clock().into()).encode(),
+                ..held
+            }));
+        }
         Some(match self.read_now(name, command, &mut slot) {
             Some(reply) => Ok(Held { reply, ..held }),
             None => Err(Box::new(SlowRead { held, command: command.clone(), slot })),

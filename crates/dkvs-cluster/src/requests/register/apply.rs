@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use dkvs_commands::pages::{PageSource, Runner};
-use dkvs_commands::{Command, Slot};
-use dkvs_core::register::Kind;
-use dkvs_core::register::state::{Answer, Applied, COMMANDS_MAX, NO_TIMEKEEPER, Now, Proposal, Ran, State};
+use dkvs_commands::{Command, Reply, Slot};
+use dkvs_core::register::state::{
+    Answer, Applied, COMMANDS_MAX, NO_TIMEKEEPER, Now, Proposal, Ran, Reading, State,
+};
+use dkvs_core::register::{Kind, Value};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Outcome, Purpose};
@@ -44,19 +46,19 @@ impl Registers {
         state: State,
         commands: &[QueuedCommand],
     ) -> Option<AppliedBatch> {
-        let (proposal, now) = self.begin_proposal(state);
+        let (proposal, clock) = self.begin_proposal(state);
         let jobs = commands.iter().map(QueuedCommand::job_in_time);
         let has_collection = collection_len(&proposal.state).is_some()
             || commands.iter().any(|command| makes_collection(&command.job));
         let reads_bits = commands.iter().any(|command| matches!(command.job, Job::Read(Command::Bits(_))));
         // Only a runner counts work. The other commands on strings do no more than copy them.
         if !(has_collection || reads_bits) || !self.has_pages() {
-            return Some(AppliedBatch::of(jobs, proposal, now, None));
+            return Some(AppliedBatch::of(jobs, proposal, clock, None));
         }
-        let ids = PageIds::new(now.wall_ms, self.views.random());
+        let ids = PageIds::new(clock.now, self.views.random());
         self.owners.replica.with_pages_now(name, INLINE_LEN_MAX * COMMANDS_MAX / 2, |source| {
             let runner = Runner::new(source, self.config.page_limits, ids, proposal.state.value.as_ref());
-            AppliedBatch::of(jobs, proposal, now, Some(runner))
+            AppliedBatch::of(jobs, proposal, clock, Some(runner))
         })
     }
 
@@ -74,14 +76,14 @@ impl Registers {
         loop {
             let mut in_time_before = 0;
             let prepare = || {
-                let (proposal, now) = self.begin_proposal(state.clone());
+                let (proposal, clock) = self.begin_proposal(state.clone());
                 let jobs: Vec<_> = commands.iter().map(|command| command.job_in_time().cloned()).collect();
                 in_time_before = jobs.iter().flatten().count();
-                let ids = PageIds::new(now.wall_ms, self.views.random());
+                let ids = PageIds::new(clock.now, self.views.random());
                 let limits = self.config.page_limits;
                 move |source: &dyn PageSource| {
                     let runner = Runner::new(source, limits, ids, proposal.state.value.as_ref());
-                    AppliedBatch::of(jobs.iter().map(Option::as_ref), proposal, now, Some(runner))
+                    AppliedBatch::of(jobs.iter().map(Option::as_ref), proposal, clock, Some(runner))
                 }
             };
             let (read, turn) =
@@ -107,12 +109,17 @@ impl Registers {
         }
     }
 
-    fn begin_proposal(&self, state: State) -> (Proposal, Now) {
-        let listed_ms_max = u64::try_from(self.config.timeout_max.as_millis()).unwrap_or(u64::MAX);
+    pub(super) fn read_clock(&self) -> Reading {
         let time = self.clock.time();
         let timekeeper = if time.is_own() { self.disk().bits() } else { NO_TIMEKEEPER };
-        let now = Now { wall_ms: time.now, timekeeper, listed_ms_max };
-        (Proposal::expiring_by(state, now, time.earliest), now)
+        Reading { now: time.now, earliest: time.earliest, timekeeper }
+    }
+
+    fn begin_proposal(&self, state: State) -> (Proposal, Reading) {
+        let listed_ms_max = u64::try_from(self.config.timeout_max.as_millis()).unwrap_or(u64::MAX);
+        let clock = self.read_clock();
+        let now = Now { wall_ms: clock.now, timekeeper: clock.timekeeper, listed_ms_max };
+        (Proposal::expiring_by(state, now, clock.earliest), clock)
     }
 }
 
@@ -121,12 +128,12 @@ impl AppliedBatch {
     fn of<'a>(
         jobs: impl Iterator<Item = Option<&'a Job>> + Clone,
         mut proposal: Proposal,
-        now: Now,
+        clock: Reading,
         runner: Option<Runner<'_>>,
     ) -> Self {
         let len_before = collection_len(&proposal.state);
         let entries: Vec<_> =
-            jobs.clone().map(|job| apply(&mut proposal, job, now, runner.as_ref())).collect();
+            jobs.clone().map(|job| apply(&mut proposal, job, clock, runner.as_ref())).collect();
         let delta =
             runner.zip(proposal.state.value.as_mut()).and_then(|(runner, value)| runner.finish(value));
         let has_reproposal = jobs.clone().any(|job| matches!(job, Some(Job::Repropose)));
@@ -182,12 +189,13 @@ fn makes_collection(job: &Job) -> bool {
 fn apply(
     proposal: &mut Proposal,
     job: Option<&Job>,
-    Now { wall_ms: now, timekeeper, .. }: Now,
+    clock: Reading,
     runner: Option<&Runner<'_>>,
 ) -> AppliedCommand {
+    let Reading { now, timekeeper, .. } = clock;
     let State { value, version, .. } = &proposal.state;
     let done = |Answer { version, reply }| Outcome::Done { version, reply: Bytes::copy_from_slice(&reply) };
-    let read = |command| read(command, Slot::new(value.clone(), now), runner);
+    let read = |command| read(command, value.clone(), clock, runner);
     let outcome = match job {
         None => Outcome::Late,
         Some(Job::Read(command)) => Outcome::Done { version: *version, reply: read(command) },
@@ -222,7 +230,11 @@ fn apply(
 }
 
 /// The encoded reply of a command that changes nothing.
-fn read(command: &Command, mut slot: Slot, runner: Option<&Runner<'_>>) -> Bytes {
+fn read(command: &Command, value: Option<Value>, clock: Reading, runner: Option<&Runner<'_>>) -> Bytes {
+    if matches!(command, Command::FetchClocked) {
+        return Reply::Clocked(value, clock.into()).encode();
+    }
+    let mut slot = Slot::new(value, clock.now);
     match runner {
         Some(runner) => runner.read(command, &mut slot).encode(),
         None => command.run(&mut slot).encode(),

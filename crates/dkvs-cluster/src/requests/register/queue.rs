@@ -19,6 +19,7 @@ use bytes::Bytes;
 use dkvs_commands::{Class, Command};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
+use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::{COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Lease;
@@ -285,6 +286,9 @@ impl Registers {
                 change(command, Condition::Unchanged(version), stamp, has_your_time)?
             }
             Action::Reserve { op, hold_ms } => Job::Reserve(op, hold(hold_ms), &Command::Fetch),
+            Action::ReserveStored { op, hold_ms } if is_bundle(name) => {
+                Job::Reserve(op, hold(hold_ms), &Command::FetchClocked)
+            }
             Action::ReserveStored { op, hold_ms } => Job::Reserve(op, hold(hold_ms), &Command::FetchStored),
             Action::Release(op) => Job::Release(op),
             Action::Settle => Job::Repropose,

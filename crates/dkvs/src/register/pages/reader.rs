@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::CommandError;
-use dkvs_commands::pages::{FetchedPages, Miss, PageLimits, PageMap, RunPages};
+use dkvs_commands::pages::{FetchedPages, Miss, PageLimits, PageMap, RunPages, younger_pages};
 use dkvs_core::membership::features::GRAFTS_PROTOCOL;
-use dkvs_core::register::{Value, partition_of};
+use dkvs_core::register::{Kind, Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Permit;
 use dkvs_net::CallOptions;
@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::client_core::{NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
+use crate::lock;
 use crate::progress::OVERLOAD_PAUSE;
 use crate::register::{PageMemory, RegisterCore, rejected};
 use crate::snapshot::Snapshot;
@@ -37,6 +38,9 @@ const SMALL_LEN_MAX: usize = 8 << 20;
 
 /// Most bytes of pages that one transaction or read keeps.
 const FETCHED_LEN_MAX: usize = 256 << 20;
+
+/// A front end that has not used a bundle for longer fetches only what its commands miss.
+const CATCH_UP_MS_MAX: u64 = 200;
 
 /// How often each owner is asked for the same pages.
 const TRIES: usize = 3;
@@ -123,6 +127,25 @@ impl PageReader {
             }
             Ok(())
         })
+    }
+
+    /// If this is a busy bundle, fetches the pages that other front ends have just written. The run will probably need
+    /// them, and so need not be void first.
+    pub(in crate::register) async fn catch_up(&mut self, value: Option<&Value>) {
+        if let Some(known) = self.note_bundle(value)
+            && let Some((value, root)) = value.zip(self.root)
+            && root != known
+            && root.made_at() < known.made_at() + CATCH_UP_MS_MAX
+            && let Err(error) = self.fetch(younger_pages(value, root, known)).await
+        {
+            tracing::debug!(%error, "the newest pages of a bundle cannot be fetched");
+        }
+    }
+
+    /// Remembers the root of a bundle, and returns the one before.
+    pub(in crate::register) fn note_bundle(&self, value: Option<&Value>) -> Option<PageId> {
+        let root = Descriptor::root_of(value.filter(|value| value.kind == Kind::BUNDLE))?;
+        lock(&self.memory()?.bundle_roots).insert(self.register.name[0], root)
     }
 
     /// Fetches the whole tree.

@@ -156,7 +156,7 @@ impl Registers {
             },
         };
         let pages = delta.into_iter().flat_map(|delta| &delta.pages).cloned();
-        let (leaves, inner): (Vec<_>, Vec<_>) = pages.partition(|page| page.id().level() == 0);
+        let (leaves, inner): (Vec<_>, Vec<_>) = pages.partition(|page| page.children().next().is_none());
         if !leaves.is_empty() {
             replica.store_pages(&backlog.base, &leaves, Cause::Background).ok()?;
         }

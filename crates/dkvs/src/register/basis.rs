@@ -1,0 +1,39 @@
+//! The copy of a register that a [transaction](super::transaction) gets.
+
+use dkvs_commands::pages::PageLimits;
+use dkvs_commands::{Reply, Slot};
+use dkvs_core::register::state::Reading;
+use dkvs_core::register::{Kind, Value};
+use dkvs_proto::page::Descriptor;
+
+use super::unexpected;
+use crate::error::Error;
+
+/// What a transaction runs on.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Basis {
+    /// The value and the time.
+    pub slot: Slot,
+    /// The version of the value.
+    pub version: u64,
+    /// Whether it is a guess. The caller must then throw away a run that has used the slot's time.
+    pub is_guess: bool,
+    /// For a bundle, whose keys expire in its transactions: more about the slot's time.
+    pub clock: Reading,
+}
+
+/// The value and the time in an owner's reply.
+pub(super) fn with_clock(reply: Reply) -> Result<(Option<Value>, Reading), Error> {
+    if let Reply::Clocked(value, clock) = reply {
+        return Ok((value, *clock));
+    }
+    let Reply::Timed(value, now) = reply else { return Err(unexpected(&reply)) };
+    Ok((value, Reading::anonymous(now)))
+}
+
+/// Whether the proposer stores this value as it is. Without a graft, only the proposer knows the ids of new pages.
+pub(super) fn stays_whole(value: &Value) -> bool {
+    value.kind == Kind::STRING
+        || (Descriptor::of(value).is_none() && value.bytes.len() <= PageLimits::default().flat_len_max)
+}
