@@ -91,6 +91,29 @@ const GAMES: [Game; 6] = [
     },
 ];
 
+/// Their commands change one key by another.
+const BUNDLE_GAMES: [Game; 4] = [
+    Game {
+        commands: "RPOPLPUSH $K $L|LMOVE $K $L $E $E|LMPOP 2 $K $L $E COUNT $N|BLMOVE $K $L $E $E 0.001|\
+            BRPOP $K $L 0.001|RENAME $K $L|RENAMENX $K $L|SORT $K ALPHA LIMIT $N $N STORE $L|MSET w1 7 wa 3 wb -1|\
+            SORT $K BY w* DESC GET # GET w*|SORT_RO $K BY nosort GET h*sh->f",
+        ..GAMES[1]
+    },
+    Game {
+        commands: "SMOVE $K $L $M|SMOVE $K $L $M|SUNIONSTORE b $K $L|SINTERSTORE $K $L a|SDIFFSTORE b $K $L|DBSIZE",
+        ..GAMES[2]
+    },
+    Game {
+        commands: "ZUNIONSTORE b 2 $K $L $C|ZINTERSTORE b 2 $K $L $C|ZDIFFSTORE b 2 $K $L|ZMPOP 2 $K $L MIN|\
+            ZRANGESTORE $K $L $N $N $O|ZRANGESTORE $K $L $B $B BYSCORE $O|BZPOPMAX $K $L 0.001",
+        ..GAMES[3]
+    },
+    Game {
+        commands: "BITOP AND b $K $L|BITOP or $K $L a|BITOP XOR b $K $L|BITOP NOT $K $L|MSETNX $K $V $L $V|DEL $K $L",
+        ..GAMES[5]
+    },
+];
+
 /// Commands that every game has.
 const ANY_KIND: &str = "TYPE $K|EXISTS $K|PEXPIREAT $K 33177117420000|PEXPIRETIME $K|MGET $K $L|STRLEN $K|DEL a|\
     COPY a b|COPY b a REPLACE";
@@ -125,7 +148,12 @@ fn words(placeholder: char, is_old: bool) -> &'static str {
 
 #[tokio::test]
 async fn random_commands_on_collections_get_the_replies_of_redis() {
-    compare_with_redis(Plan::of(3)).await;
+    compare_with_redis(Plan::of(3), 1, &GAMES).await;
+}
+
+#[tokio::test]
+async fn they_also_do_in_a_bundle_and_across_its_keys() {
+    compare_with_redis(Plan::of(3), 16, &Vec::from_iter(GAMES.into_iter().chain(BUNDLE_GAMES))).await;
 }
 
 #[tokio::test]
@@ -135,10 +163,10 @@ async fn they_also_do_while_collections_go_from_flat_to_paged_and_back() {
         config.page_limits.flat_len_max = 20;
         config.page_limits.entries_max = 2;
     };
-    compare_with_redis(plan).await;
+    compare_with_redis(plan, 1, &GAMES).await;
 }
 
-async fn compare_with_redis(plan: Plan) {
+async fn compare_with_redis(plan: Plan, db: u8, games: &[Game]) {
     let output = Command::new("redis-server").arg("--version").output();
     let version =
         output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
@@ -146,7 +174,7 @@ async fn compare_with_redis(plan: Plan) {
         return skip("there is no redis-server 7 (Debian package redis-server)");
     }
     let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
-    let _redis = Process::redis(directory.path(), port, &[]);
+    let _redis = Process::redis(directory.path(), port, &["--databases", "32"]);
     let cluster = Cluster::start(plan).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
 
@@ -154,16 +182,16 @@ async fn compare_with_redis(plan: Plan) {
         let mut clients =
             [RawClient::connect(SocketAddr::from(([127, 0, 0, 1], port))).await, front_end.connect().await];
         for client in &mut clients {
-            assert_eq!(client.ask("SELECT 1").await, "OK");
+            assert_eq!(client.ask(&format!("SELECT {db}")).await, "OK");
             reply(client, &format!("HELLO {protocol}")).await;
         }
         let [theirs, ours] = &mut clients;
-        for (game, round) in GAMES.iter().flat_map(|game| (0..ROUNDS).map(move |round| (game, round))) {
+        for (game, round) in games.iter().flat_map(|game| (0..ROUNDS).map(move |round| (game, round))) {
             let lines = round_of(game, protocol * ROUNDS + round, version.contains(" v=7.0."));
             for (number, line) in lines.iter().enumerate().filter(|(_, line)| is_comparable(line, &version)) {
                 let got = reply(ours, line).await;
                 // A wrong argument may name a second key. The refusal has changed nothing.
-                if !got.contains("several keys in one step") {
+                if db == 16 || !got.contains("several keys in one step") {
                     let expected = reply(theirs, line).await;
                     let (got, expected) = (essence(line, &got), essence(line, &expected));
                     assert_eq!(got, expected, "{line} in RESP{protocol}, after {:?}", &lines[..number]);

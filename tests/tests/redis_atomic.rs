@@ -250,7 +250,7 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         (format!("SCRIPT LOAD {value}"), "SCRIPT LOAD/limit"),
         (format!("SET l {text}; LCS l l"), "LCS/limit"),
         ("EVAL ::a 0; EVAL repeat\tuntil(false) 0".into(), "EVAL/limit"),
-        ("SELECT 0; MULTI; BRPOPLPUSH a b 0".into(), "BRPOPLPUSH/unsupported"),
+        ("SELECT 0; MULTI; BRPOPLPUSH a b 0".into(), "BRPOPLPUSH/several_keys"),
         ("XADD a * b 1".into(), "XADD/unsupported"),
         ("pfadd a 1".into(), "PFADD/unsupported"),
         ("FUNCTION LOAD x".into(), "FUNCTION LOAD/unsupported"),
@@ -273,7 +273,7 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         let expected = Vec::from_iter((!label.is_empty()).then(|| (label.to_owned(), 1)));
         assert_eq!(new, expected, "{commands:.60}");
     }
-    let advice = "ERR BLMOVE is not supported: DKVS cannot move an element between keys. Use BLPOP or BRPOP…";
+    let advice = "ERR BLMOVE does not work in this database: for several keys in one step, use database 16…";
     front_end.select(1).await.check(&[("BLMOVE a b LEFT LEFT 0", advice)]).await;
 }
 

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use dkvs::{Error, ErrorKind, QuorumKind, QuorumReport};
-use dkvs_commands::{CommandError, ParseError};
+use dkvs_commands::{CommandError, ParseError, SEVERAL_KEYS_CURE};
 use dkvs_metrics::Outcome;
 use dkvs_resp::Reply;
 
@@ -23,6 +23,9 @@ impl Failure {
     pub(crate) const SYNTAX: Self = Self::fixed("ERR syntax error");
     pub(crate) const NO_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
     pub(crate) const STOPPING: Self = Self::fixed("ERR the server is stopping");
+    pub(crate) const ACROSS_DATABASES: Self = Self::fixed(
+        "ERR DKVS reaches several keys in one step only within one database: keep them in the same one",
+    );
 
     pub(crate) const NO_CREDENTIAL: Self = Self::fixed("NOAUTH Authentication required.");
     pub(crate) const WRONG_CREDENTIAL: Self =
@@ -71,6 +74,14 @@ impl Failure {
     /// Adds the second cure to that refusal.
     pub(crate) fn or_merge(self) -> Self {
         Self::new(format!("{}. Or name the key in --redis-merge-keys, if its changes may merge", self.0))
+    }
+
+    /// The refusal of a command that reads one key and changes another.
+    pub(crate) fn needs_bundle(command: &str) -> Self {
+        Self::other(format_args!(
+            "{} does not work in this database: {SEVERAL_KEYS_CURE}",
+            command.to_uppercase()
+        ))
     }
 
     /// Marks the failure of a multi-key command that has already changed other keys, or may have.
@@ -145,6 +156,8 @@ impl From<Error> for Failure {
                  see 'dkvs-client status'"
             ),
             Error::Refused { .. } if error.kind() == ErrorKind::Overloaded => format!("TRYAGAIN {error}"),
+            // The proposer has found a bundle full.
+            Error::Usage(text) if text.starts_with("OOM ") => text.clone(),
             Error::Usage(_) | Error::Refused { .. } | Error::Siblings(_) | Error::TooManySiblings { .. } => {
                 format!("ERR {error}")
             }

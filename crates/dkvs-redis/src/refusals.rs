@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dkvs_proto::message::refused::RefusalReason::{self, FlushOff, Limit, SeveralKeys, Unsupported};
 
 /// The first phrase that an error contains tells its reason.
-const PHRASES: [(&str, RefusalReason); 21] = [
+const PHRASES: [(&str, RefusalReason); 22] = [
     ("several keys in one step", SeveralKeys),
     ("deleting all keys is switched off", FlushOff),
     (" is not supported: DKVS ", Unsupported),
@@ -17,6 +17,7 @@ const PHRASES: [(&str, RefusalReason); 21] = [
     ("can't set immutable config", Unsupported),
     ("Unknown Redis command called from script", Unsupported),
     (" maximum allowed size", Limit),
+    ("OOM this database is full", Limit),
     ("the command reads more than", Limit),
     ("too large to be read as one value", Limit),
     (" bytes; at most ", Limit),
@@ -50,9 +51,7 @@ pub(crate) fn reason(error: &str) -> Option<RefusalReason> {
 
 /// Whether a command has failed for a size, an amount of work, or a second key.
 pub(crate) fn is_limit(error: &str) -> bool {
-    // `BLMOVE` needs a second key too, but is counted as unsupported.
     matches!(reason(error), Some(Limit | SeveralKeys))
-        || error.contains("cannot move an element between keys")
 }
 
 /// The name of an unknown command, if Redis has it.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::Register;
+use dkvs::register::{BUNDLES, Register};
 use dkvs::{Client, Context, Error, Get, Hlc, KeyPage, MergingKey, Put, Quorum, Scope, TTL_MAX, WallMs};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -118,7 +118,7 @@ impl Change {
     }
 }
 
-/// A register's database and key.
+/// The database and key of a register, or of a key in a bundle.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RegisterName {
     pub(crate) db: u8,
@@ -126,9 +126,28 @@ pub(crate) struct RegisterName {
 }
 
 impl RegisterName {
-    /// A `timeout` of `None` is the client's usual one.
+    pub(crate) fn is_bundled(&self) -> bool {
+        BUNDLES.contains(&self.db)
+    }
+
+    /// The name that stands for all keys of a bundle.
+    pub(crate) fn of_bundle(db: u8) -> Self {
+        Self { db, key: Bytes::new() }
+    }
+
+    /// A name that is the same for all keys of one register.
+    pub(crate) fn home(self) -> Self {
+        if self.is_bundled() { Self::of_bundle(self.db) } else { self }
+    }
+
+    /// The register that holds the key. A `timeout` of `None` is the client's usual one.
     pub(crate) fn register(&self, cluster: &Client, timeout: Option<Duration>) -> Register {
-        cluster.register(self.db, self.key.clone()).timeout(timeout.unwrap_or_else(|| cluster.timeout()))
+        let register = if self.is_bundled() {
+            cluster.bundle(self.db)
+        } else {
+            cluster.register(self.db, self.key.clone())
+        };
+        register.timeout(timeout.unwrap_or_else(|| cluster.timeout()))
     }
 }
 

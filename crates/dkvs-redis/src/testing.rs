@@ -57,6 +57,7 @@ pub fn run_script(
     slot: &mut Slot,
 ) -> Result<Reply, Reply> {
     let invocation = Invocation {
+        may_flush: false,
         script: Arc::new(Script::new(source)),
         keys: vec![key.clone()],
         arguments,
@@ -69,6 +70,6 @@ pub fn run_script(
     };
     let mut copy = WorkingCopy::new(slot.clone(), None);
     let returned = invocation.run(key, &mut copy);
-    *slot = copy.slot;
+    *slot = copy.finish().expect("a copy without pages misses none").0;
     Ok(returned?.reply)
 }

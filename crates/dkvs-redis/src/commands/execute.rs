@@ -66,7 +66,7 @@ pub(crate) fn begin_in_line(
     Plan { mut steps, finish }: Plan,
 ) -> Result<Running, Failure> {
     let Step { key, command, count } = steps.remove(0);
-    enqueue(caller, RegisterName { db, key }, Job::Command(command, count), Some(finish))
+    enqueue(caller, RegisterName { db, key: key.clone() }, Job::Command { key, command, count }, Some(finish))
 }
 
 /// Queues a job as a transaction of its own. A command needs its plan's `finish`. A script's messages leave when the
@@ -79,11 +79,9 @@ pub(crate) fn enqueue(
 ) -> Result<Running, Failure> {
     caller.note_register_change();
     let front_end = caller.front_end.clone();
-    let transaction = front_end.registers.transact(name, vec![job], None);
+    let transaction = front_end.registers.run_job(name, job);
     Ok(Box::pin(async move {
-        let (results, _charge) = transaction.await?;
-        let done =
-            results.and_then(|mut results| results.pop()).expect("without a watch, each job has a result");
+        let (done, _charge) = transaction.await?;
         reply_of(&front_end, done, finish).await
     }))
 }
@@ -93,6 +91,7 @@ pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Fi
     match done {
         Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
         Done::Script(returned) => finish_script(front_end, returned).await,
+        Done::Marks(_) | Done::Popped(..) => unreachable!("`WATCH` and blocking pops make their own replies"),
     }
 }
 

@@ -15,6 +15,8 @@ pub(crate) mod spec;
 pub(crate) mod execute;
 pub(crate) mod merging;
 
+pub(crate) mod call;
+
 pub(crate) mod handlers;
 
 pub(crate) mod plan;

@@ -42,7 +42,6 @@ pub(crate) struct Spec {
     pub(crate) is_blocking: bool,
     pub(crate) while_draining: WhileDraining,
     /// `None` if it follows from the handler.
-    #[cfg_attr(not(test), expect(dead_code, reason = "a test records it for dkvs-commands"))]
     pub(crate) support: Option<Support>,
 }
 
@@ -252,6 +251,11 @@ impl Spec {
     /// Whether plain quorum keys refuse it. Keys that [merge](super::merging) run some of these commands.
     pub(crate) fn needs_register(&self) -> bool {
         matches!(self.run, Execution::Watch | Execution::Keys(_, Handler::Atomic(_) | Handler::Sequence(_)))
+    }
+
+    /// Whether it works on the keys of the selected database.
+    pub(crate) fn uses_database(&self) -> bool {
+        matches!(self.run, Execution::Keys(_, handler) if !matches!(handler, Handler::Own(_)))
     }
 
     /// The planner, if the command is a plan on registers.

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use dkvs::register::BUNDLES;
 use dkvs_commands::{BlockingPop, Reply as StepReply};
 use dkvs_resp::Reply;
 use tokio::time::{Instant, sleep};
@@ -61,11 +62,13 @@ impl Connection {
         took: Duration,
     ) -> Result<(), End> {
         let answer = match &taken {
+            Ok(Some(moved)) if pop.is_move() => answer(&moved.reply),
             Ok(Some(Popped { name, reply, .. })) => {
                 let finish = Box::new(|replies: &[StepReply]| answer(&replies[0]));
                 let elements = finished(self.session.front_end(), finish, [reply.clone()]).await;
                 elements.map(|elements| with_key(name.key.clone(), elements, pop.count.is_some()))
             }
+            Ok(None) if pop.is_move() && self.session.caller.is_in_exec => Ok(Reply::Null),
             Ok(None) => Ok(Reply::NullArray),
             Err(failure) => Err(failure.clone()),
         };
@@ -87,6 +90,7 @@ impl Connection {
             return Err(Failure::other(format_args!("a blocking pop cannot have more than {KEYS_MAX} keys")));
         }
         match self.keyspace(self.session.caller.db).await? {
+            keyspace if pop.is_move() && keyspace.bundle().is_none() => Err(Failure::needs_bundle(spec.name)),
             Keyspace::Atomic(db) => Ok((pop, db)),
             Keyspace::Quorum => Err(self.session.front_end().refuse(&spec.name.to_uppercase())),
         }
@@ -94,6 +98,14 @@ impl Connection {
 
     /// Pops from the first key that has elements, beyond those for the clients that wait already.
     async fn take_first(&mut self, pop: &BlockingPop, db: u8) -> Result<Taken, End> {
+        if BUNDLES.contains(&db) {
+            let front_end = self.session.front_end();
+            let claimed =
+                |key: &Bytes| front_end.blocked.claimed(&RegisterName { db, key: key.clone() }, pop);
+            let claims = pop.keys.iter().map(|key| (key.clone(), claimed(key))).collect();
+            let taking = Popped::take_first(front_end.registers.clone(), db, pop.clone(), claims);
+            return Ok(self.unless_closed(taking).await?.map(|popped| Some(popped).filter(Popped::is_final)));
+        }
         for key in &pop.keys {
             let name = RegisterName { db, key: key.clone() };
             match self.is_claimed(&name, pop).await {
@@ -102,7 +114,7 @@ impl Connection {
                 Err(failure) => return Ok(Err(failure)),
             }
             match self.take(name, pop).await? {
-                Ok(popped) if !popped.has_elements() && !matches!(popped.reply, StepReply::Error(_)) => {}
+                Ok(popped) if !popped.is_final() => {}
                 taken => return Ok(taken.map(Some)),
             }
         }
@@ -120,9 +132,18 @@ impl Connection {
         Ok(matches!(len, StepReply::Integer(len) if usize::try_from(len).is_ok_and(|len| len <= claimed)))
     }
 
-    /// Pops from one key. Ends the connection if its client leaves first.
+    /// Pops from one key.
     async fn take(&mut self, name: RegisterName, pop: &BlockingPop) -> Result<Result<Popped, Failure>, End> {
-        let taking = Popped::take(self.session.front_end().registers.clone(), name, pop.clone());
+        let registers = self.session.front_end().registers.clone();
+        if name.is_bundled() {
+            self.unless_closed(Popped::take_first(registers, name.db, pop.clone(), vec![(name.key, 0)])).await
+        } else {
+            self.unless_closed(Popped::take(registers, name, pop.clone())).await
+        }
+    }
+
+    /// Ends the connection if its client leaves before the pop has ended.
+    async fn unless_closed<A>(&mut self, taking: impl Future<Output = A>) -> Result<A, End> {
         // The rest of an `EXEC` must run in any case.
         if self.session.caller.is_in_exec {
             return Ok(taking.await);
@@ -143,7 +164,7 @@ impl Connection {
     ) -> Result<Taken, End> {
         let front_end = self.session.caller.front_end.clone();
         let _blocked = front_end.config.metrics.blocked.charge(1);
-        let waiter = match front_end.blocked.join(&front_end.cluster, pop, db, ticket) {
+        let waiter = match front_end.blocked.join(&front_end.registers, pop, db, ticket) {
             Ok(waiter) => waiter,
             Err(failure) => return Ok(Err(failure)),
         };

@@ -1,6 +1,7 @@
 //! Checks a command, and then starts it, answers it, or queues it for `EXEC`.
 
 use bytes::Bytes;
+use dkvs_commands::Support;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 use tokio::time::Instant;
@@ -9,16 +10,22 @@ use super::io::WRITE_LEN;
 use super::pacing::pace_commands;
 use super::under_way::{CachedRead, Held, Stage, UnderWay};
 use super::{Connection, End};
+use crate::commands::call::CallJob;
+use crate::commands::execute::enqueue;
 use crate::commands::lookup::checked;
 use crate::commands::merging;
+use crate::commands::plan::Finish;
 use crate::commands::spec::{Access, Answer, Execution, Handler, Spec};
 use crate::commands::table::COMMANDS;
 use crate::connection::footprint::Footprint;
 use crate::connection::multi::Queue;
 use crate::failure::Failure;
+use crate::keyspace::atomic::Job;
 use crate::keyspace::databases::Keyspace;
 use crate::peers::drain::WhileDraining;
 use crate::refusals;
+use crate::requests::RegisterName;
+use crate::scripts::Invocation;
 use crate::scripts::eval::{eval, parse_eval};
 use crate::session::Replies;
 
@@ -78,7 +85,7 @@ impl Connection {
                 // Another database would not cure what the plan refuses.
                 let front_end = self.session.front_end();
                 let admitted = match spec.planner() {
-                    Some(plan) if !spec.is_blocking => {
+                    Some(plan) if !spec.is_blocking || spec.support == Some(Support::OneKey) => {
                         plan(&arguments).and_then(|plan| merging::admitted(front_end, spec, plan)).map(drop)
                     }
                     Some(_) | None => Err(front_end.refuse(&spec.name.to_uppercase())),
@@ -133,9 +140,16 @@ impl Connection {
 
     /// The keys that a command works on while `db` is selected.
     async fn keyspace_of(&mut self, spec: &Spec, db: u8) -> Result<Keyspace, Failure> {
-        let is_selected =
-            matches!(spec.run, Execution::Keys(_, handler) if !matches!(handler, Handler::Own(_)));
-        if is_selected { self.keyspace(db).await } else { Ok(Keyspace::Quorum) }
+        if spec.uses_database() { self.keyspace(db).await } else { Ok(Keyspace::Quorum) }
+    }
+
+    /// The keys that a script may touch. In a bundle it need not declare any.
+    pub(super) async fn script_keyspace(&mut self, invocation: &Invocation) -> Result<Keyspace, Failure> {
+        match self.keyspace(invocation.db).await {
+            Ok(keyspace) if keyspace.bundle().is_some() => Ok(keyspace),
+            keyspace if invocation.has_keys() => keyspace,
+            Ok(_) | Err(_) => Ok(Keyspace::Quorum),
+        }
     }
 
     /// Forgets the watched key, and returns the commands since `MULTI`.
@@ -197,6 +211,10 @@ impl Connection {
             Some(_) | None => Instant::now(),
         };
         let mut keyspace = self.keyspace_of(spec, self.session.caller.db).await;
+        if let Some(db) = keyspace.as_ref().ok().and_then(|keyspace| keyspace.bundle()) {
+            let job = CallJob::in_bundle(&self.session, self.session.caller.db, spec, arguments);
+            return Box::pin(self.start_in_bundle(spec, db, job, begun)).await;
+        }
         if access == Access::Publish
             && let Err(failure) = Box::pin(self.session.front_end().peers.check_protocol()).await
         {
@@ -248,6 +266,23 @@ impl Connection {
         Ok(())
     }
 
+    /// The bundle's queue keeps its commands in order, so none waits for another here.
+    async fn start_in_bundle(
+        &mut self,
+        spec: &'static Spec,
+        db: u8,
+        job: Result<(Job, Option<Finish>), Failure>,
+        begun: Instant,
+    ) -> Result<(), End> {
+        let mut footprint = Footprint::of(Access::Replace, None);
+        self.make_way(&mut footprint, false).await?;
+        let name = RegisterName::of_bundle(db);
+        let running = job.and_then(|(job, finish)| enqueue(&self.session.caller, name, job, finish));
+        let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
+        self.push(spec, footprint, Stage::Running(running), begun);
+        Ok(())
+    }
+
     async fn start_script(&mut self, spec: &'static Spec, arguments: &[Bytes]) -> Result<(), End> {
         let begun = Instant::now();
         let db = self.session.caller.db;
@@ -257,7 +292,10 @@ impl Connection {
             Ok(invocation) => invocation,
             Err(failure) => return self.answer_to(spec.name, Err(failure)).await,
         };
-        let keyspace = if invocation.has_keys() { self.keyspace(db).await } else { Ok(Keyspace::Quorum) };
+        let keyspace = self.script_keyspace(&invocation).await;
+        if let Some(db) = keyspace.as_ref().ok().and_then(|keyspace| keyspace.bundle()) {
+            return self.start_in_bundle(spec, db, Ok((Job::Script(invocation), None)), begun).await;
+        }
         // A register's queue keeps its scripts in order. Any other script waits for the whole pipeline.
         let key = if matches!(keyspace, Ok(Keyspace::Atomic(_))) { invocation.only_key() } else { None };
         let mut footprint = Footprint::of(if key.is_some() { Access::Replace } else { Access::All }, key);

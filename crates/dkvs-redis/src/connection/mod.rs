@@ -26,7 +26,7 @@ mod transaction;
 
 mod multi;
 
-mod combining;
+mod watch;
 
 mod footprint;
 

@@ -1,41 +1,37 @@
-//! `WATCH` and `EXEC`.
+//! `EXEC`.
 //!
 //! If all queued commands that touch a key touch the same register, they run as one transaction on it. Otherwise they
 //! are a batch, which others may see half done. A batch cannot honor a `WATCH`, so after one it is refused.
 //! In a batch, neighbors with the same register, or the same key that merges, are still one step.
-//! Commands without a key, such as `PUBLISH`, run once the transaction is done.
+//! All keys of a bundle are one register. Commands without a key, such as `PUBLISH`, run after the transaction.
 //!
 //! A [limit](Failure::is_limit) discards the transaction. One that shows in the arguments discards a batch too.
 
 use std::collections::VecDeque;
 use std::iter;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::{BlockingPop, Class, Command, CommandError};
+use dkvs_commands::{BlockingPop, Class, Command, CommandError, SEVERAL_KEYS_CURE};
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_resp::Reply;
 use tokio::time::Instant;
 
-use super::combining::Combining;
 use super::pacing::pace_commands;
 use super::pipeline::outcome;
 use super::{Connection, End};
+use crate::commands::call::CallJob;
 use crate::commands::execute::reply_of;
 use crate::commands::handlers::pubsub;
 use crate::commands::handlers::scripting::load_script;
-use crate::commands::plan::{Finish, Plan};
+use crate::commands::plan::{Finish, Plan, Step};
 use crate::commands::spec::{Answer, Execution};
 use crate::connection::multi::Queued;
 use crate::failure::Failure;
-use crate::keyspace::atomic::Job;
+use crate::keyspace::atomic::{Job, Watched};
 use crate::keyspace::databases::Keyspace;
 use crate::requests::RegisterName;
 use crate::scripts::eval::parse_eval;
 use crate::session::Watch;
-
-const SEVERAL_KEYS: Failure =
-    Failure::fixed("ERR WATCH takes one key here: DKVS cannot check several keys in one step");
 
 /// What a queued command does.
 enum ExecStep {
@@ -114,38 +110,6 @@ async fn take_jobs(parts: Vec<(ExecStep, Queued)>) -> (Vec<Job>, Vec<(ReplySourc
 }
 
 impl Connection {
-    /// `WATCH key [key …]`
-    pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Answer {
-        let keyspace = self.keyspace(self.session.caller.db).await;
-        if keyspace == Ok(Keyspace::Quorum) {
-            if keys.iter().any(|key| *key != keys[0]) {
-                return Err(SEVERAL_KEYS);
-            }
-            return Err(self.session.front_end().refuse("WATCH"));
-        }
-        // A client may send `EXEC` before it reads an error here, so that must not run unguarded.
-        let before = self.session.watch.replace(Box::new(Watch::Failed { is_told: false }));
-        let db = keyspace.map(|_| self.session.caller.db)?;
-        // Copy the key, because a slice would pin the whole request buffer.
-        let name = RegisterName { db, key: Bytes::copy_from_slice(&keys[0]) };
-        let is_one_key = keys.iter().all(|key| *key == name.key);
-        let version = match before.map(|watch| *watch) {
-            None | Some(Watch::Failed { is_told: true }) if is_one_key => {
-                name.register(&self.session.front_end().cluster, None)
-                    .run(&Command::FetchShort(0))
-                    .await?
-                    .version
-            }
-            Some(Watch::Key(watched, version)) if is_one_key && watched == name => version,
-            Some(Watch::Failed { is_told: false }) => {
-                return Err(Failure::fixed("ERR an earlier WATCH has failed: send UNWATCH first"));
-            }
-            None | Some(Watch::Key(..) | Watch::Failed { .. }) => return Err(SEVERAL_KEYS),
-        };
-        self.session.watch = Some(Box::new(Watch::Key(name, version)));
-        Ok(Reply::OK)
-    }
-
     /// Runs the commands queued since `MULTI`. Their replies form one array.
     pub(super) async fn exec(&mut self) -> Result<(), End> {
         if self.queue.is_none() {
@@ -158,7 +122,7 @@ impl Connection {
         };
         let (name, watched) = match watch.map(|watch| *watch) {
             None => (None, None),
-            Some(Watch::Key(name, version)) => (Some(name), Some(version)),
+            Some(Watch::Register(name, watched)) => (Some(name), Some(watched)),
             Some(Watch::Failed { .. }) => {
                 return self.answer(Err(Failure::aborted("a WATCH has failed"))).await;
             }
@@ -180,9 +144,12 @@ impl Connection {
             Some(name) if watched.is_some() || parts.len() > 1 => {
                 self.transact(name, parts.into(), watched, true).await
             }
+            None if matches!(watched, Some(Watched::Marks(_))) => {
+                self.answer_to("exec", Err(Failure::ACROSS_DATABASES.aborting())).await
+            }
             None if watched.is_some() => {
-                let reason = "after WATCH all commands must have the watched key and no other: DKVS cannot change \
-                              several keys in one step";
+                let reason =
+                    format!("after WATCH all commands must have the watched key: {SEVERAL_KEYS_CURE}");
                 self.answer_to("exec", Err(Failure::aborted(reason))).await
             }
             None | Some(_) => self.batch(parts).await,
@@ -199,6 +166,19 @@ impl Connection {
         if let Some(failure) = keyless_failure {
             return ExecStep::Wrong(failure);
         }
+        if (spec.uses_database() || matches!(spec.run, Execution::Script))
+            && let Some(bundle) = self.keyspace(*db).await.ok().and_then(Keyspace::bundle)
+        {
+            let job = if spec.uses_database() {
+                CallJob::in_bundle(&self.session, *db, spec, arguments.clone())
+            } else {
+                parse_eval(&self.session, *db, spec, arguments)
+                    .await
+                    .map(|script| (Job::Script(script), None))
+            };
+            let step = |(job, finish)| ExecStep::Job(RegisterName::of_bundle(bundle), job, finish);
+            return job.map_or_else(ExecStep::Wrong, step);
+        }
         let (key, job, finish) = if matches!(spec.run, Execution::Script) {
             match parse_eval(&self.session, *db, spec, arguments).await {
                 Ok(invocation) => match invocation.only_key() {
@@ -210,12 +190,16 @@ impl Connection {
         } else {
             match spec.planner().map(|plan| plan(arguments)) {
                 Some(Ok(Plan { steps, finish })) => match steps.into_inner() {
-                    Ok([step]) => (step.key, Job::Command(step.command, step.count), Some(finish)),
+                    Ok([Step { key, command, count }]) => {
+                        (key.clone(), Job::Command { key, command, count }, Some(finish))
+                    }
                     Err(_) => return ExecStep::Alone,
                 },
                 // It tries several keys one after the other.
                 Some(Err(_))
-                    if spec.is_blocking && BlockingPop::parse(&arguments[0], &arguments[1..]).is_ok() =>
+                    if spec.is_blocking
+                        && BlockingPop::parse(&arguments[0], &arguments[1..])
+                            .is_ok_and(|pop| !pop.is_move()) =>
                 {
                     return ExecStep::Alone;
                 }
@@ -230,18 +214,22 @@ impl Connection {
             }
         };
         match self.keyspace(*db).await {
-            Ok(Keyspace::Atomic(db)) => match (job, spec.planner()) {
-                (Job::Command(command, _), _) if command.is_too_long() => {
+            Ok(Keyspace::Atomic(db)) => match job {
+                Job::Command { command, .. } if command.is_too_long() => {
                     ExecStep::Wrong(CommandError::TooLong.into())
                 }
-                (Job::Command(Command::Fetch, _), Some(planner)) => {
-                    let combining = Combining { planner, arguments: arguments.clone() };
-                    ExecStep::Job(RegisterName { db, key }, Job::Script(Arc::new(combining)), None)
+                // `LCS`, `SUNION` and their kin can meet a limit in their reply, so they make it before the commit.
+                Job::Command { command: Command::Fetch, .. } => ExecStep::Job(
+                    RegisterName { db, key },
+                    CallJob::of(&self.session, db, spec, arguments.clone()),
+                    None,
+                ),
+                Job::Command { .. } | Job::Script(_) | Job::Watch { .. } | Job::Pop(..) => {
+                    ExecStep::Job(RegisterName { db, key }, job, finish)
                 }
-                (job, _) => ExecStep::Job(RegisterName { db, key }, job, finish),
             },
             Ok(Keyspace::Quorum) => match (job, finish) {
-                (Job::Command(command, 1), Some(finish))
+                (Job::Command { command, count: 1, .. }, Some(finish))
                     if command.merges() && self.session.front_end().merges(&key) =>
                 {
                     ExecStep::Edit(key, command, finish)
@@ -311,7 +299,7 @@ impl Connection {
         &mut self,
         name: RegisterName,
         parts: Vec<(ExecStep, Queued)>,
-        watched: Option<u64>,
+        watched: Option<Watched>,
         is_whole: bool,
     ) -> Result<(), End> {
         let front_end = self.session.caller.front_end.clone();

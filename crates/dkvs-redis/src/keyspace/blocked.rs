@@ -7,13 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use dkvs::{Client, Watch};
 use dkvs_commands::{BlockingPop, Reply};
 use dkvs_metrics::{Budget, Permit};
+use futures::StreamExt;
+use futures::stream::BoxStream;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use crate::failure::Failure;
+use crate::keyspace::atomic::Registers;
 use crate::lock;
 use crate::requests::RegisterName;
 
@@ -77,7 +79,7 @@ impl Blocked {
 
     pub(crate) fn join(
         self: &Arc<Self>,
-        cluster: &Client,
+        registers: &Arc<Registers>,
         pop: &BlockingPop,
         db: u8,
         ticket: u64,
@@ -91,7 +93,7 @@ impl Blocked {
         let mut queues = lock(&self.queues);
         for name in &names {
             let queue = queues.entry(name.clone()).or_insert_with(|| {
-                let lengths = name.register.register(cluster, None).watch_reply(&pop.length());
+                let lengths = registers.watch_reply(name.register.clone(), pop.length());
                 let watch = tokio::spawn(self.clone().follow(name.clone(), lengths)).abort_handle();
                 WaiterQueue { turns: BTreeMap::new(), len: Ok(0), watch }
             });
@@ -104,7 +106,11 @@ impl Blocked {
         Ok(Waiter { blocked: self.clone(), names, ticket, bell, _bytes })
     }
 
-    async fn follow(self: Arc<Self>, name: QueueName, mut lengths: Watch<Reply>) {
+    async fn follow(
+        self: Arc<Self>,
+        name: QueueName,
+        mut lengths: BoxStream<'static, Result<Reply, Failure>>,
+    ) {
         while let Some(reply) = lengths.next().await {
             let mut queues = lock(&self.queues);
             // On another thread, an aborted task may still finish its step.
@@ -115,7 +121,7 @@ impl Blocked {
             queue.len = match reply {
                 Ok(Reply::Integer(len)) => Ok(usize::try_from(len).unwrap_or(0)),
                 Ok(_) => Ok(0),
-                Err(error) => Err(error.into()),
+                Err(failure) => Err(failure),
             };
             queue.call();
         }

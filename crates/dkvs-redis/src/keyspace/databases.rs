@@ -1,13 +1,13 @@
 //! Which keys a database number stands for.
 //!
-//! Databases 1 to 15 are registers. For database 0 the cluster's view decides, and the front end follows it. A front
-//! end whose setting contradicts the view serves neither kind of key there: its clients expect the other one.
+//! Databases 1 to 15 are registers, and 16 to 31 are bundles. For database 0 the cluster's view decides, and the front
+//! end follows it. A front end whose setting contradicts the view serves no keys there: its clients expect other ones.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dkvs::Client;
-use dkvs::register::{DATABASES, Db0};
+use dkvs::register::{BUNDLES, Db0};
 use dkvs_commands::integer;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -32,8 +32,18 @@ const VOTE_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keyspace {
     Quorum,
-    /// The registers of this namespace.
+    /// The registers of this namespace, or the keys of this bundle.
     Atomic(u8),
+}
+
+impl Keyspace {
+    /// The database, if it is a bundle.
+    pub(crate) fn bundle(self) -> Option<u8> {
+        match self {
+            Self::Atomic(db) if BUNDLES.contains(&db) => Some(db),
+            Self::Atomic(_) | Self::Quorum => None,
+        }
+    }
 }
 
 /// Follows the mode of database 0.
@@ -59,7 +69,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<u8, Failure> {
     }
     u8::try_from(number)
         .ok()
-        .filter(|db| *db < DATABASES)
+        .filter(|db| *db < BUNDLES.end)
         .ok_or(Failure::fixed("ERR DB index is out of range"))
 }
 
@@ -94,6 +104,7 @@ impl Databases {
         Some(match mode {
             Db0::Quorum => Keyspace::Quorum,
             Db0::Atomic => Keyspace::Atomic(0),
+            Db0::Bundle => Keyspace::Atomic(BUNDLES.start),
         })
     }
 

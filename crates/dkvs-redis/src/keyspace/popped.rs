@@ -4,12 +4,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Items, Reply};
 use dkvs_metrics::Permit;
 use tokio::runtime::Handle;
 
 use crate::failure::Failure;
-use crate::keyspace::atomic::Registers;
+use crate::keyspace::atomic::{Done, Job, Registers};
 use crate::requests::RegisterName;
 
 /// The result of a pop. Dropping it puts its elements back.
@@ -36,8 +37,31 @@ impl Popped {
         async { task.await.map_err(|_| Failure::STOPPING)? }
     }
 
+    /// The same in a bundle, for the first key that has more elements than are claimed.
+    pub(crate) fn take_first(
+        registers: Arc<Registers>,
+        db: u8,
+        pop: BlockingPop,
+        claims: Vec<(Bytes, usize)>,
+    ) -> impl Future<Output = Result<Self, Failure>> {
+        let popping = registers.run_job(RegisterName::of_bundle(db), Job::Pop(Box::new(pop.clone()), claims));
+        let task = tokio::spawn(async move {
+            let (Done::Popped(key, reply), _charge) = popping.await? else {
+                unreachable!("the job is a pop")
+            };
+            Ok(Self { name: RegisterName { db, key }, reply, pop, is_delivered: false, registers, _charge })
+        });
+        async { task.await.map_err(|_| Failure::STOPPING)? }
+    }
+
+    /// Whether it ends its command.
+    pub(crate) fn is_final(&self) -> bool {
+        self.has_elements() || matches!(self.reply, Reply::Error(_))
+    }
+
+    /// The element of a move is safe in its new list, and never goes back.
     pub(crate) fn has_elements(&self) -> bool {
-        self.elements().is_some()
+        self.elements().is_some() || matches!(self.reply, Reply::Bulk(_))
     }
 
     /// The client has its reply.

@@ -47,6 +47,7 @@ pub(crate) async fn parse_eval(
         version: session.version,
         role: session.role,
         db,
+        may_flush: front_end.config.flush,
         seed: machine::random(),
         subscriptions: front_end.subscriptions.clone(),
     }))

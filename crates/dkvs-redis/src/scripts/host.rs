@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
-use dkvs_commands::{Command, Reply as StepReply};
+use dkvs_commands::SEVERAL_KEYS_CURE;
 use dkvs_proto::message::front_end::Published;
 use dkvs_resp::Reply;
 
 use super::Invocation;
+use crate::commands::call::{call, run_plan};
+use crate::commands::handlers::bundled::CallTerms;
 use crate::commands::handlers::{pubsub, server};
 use crate::commands::lookup::checked;
 use crate::commands::spec::{Answer, Execution, Spec};
@@ -52,21 +54,18 @@ impl<'a, 'p> Host<'a, 'p> {
 
     fn run(&mut self, words: &[Bytes]) -> Answer {
         let spec = self.check(words)?;
-        if let Some(plan) = spec.planner() {
-            let plan = plan(words)?;
-            plan.steps.iter().try_for_each(|step| self.touch(&step.key))?;
-            let replies = plan
-                .steps
-                .into_iter()
-                .map(|step| self.run_step(step.command))
-                .collect::<Result<Vec<_>, _>>()?;
-            return (plan.finish)(&replies);
+        if spec.planner().is_some() || spec.uses_database() && self.copy.bundle().is_some() {
+            let answer = self.run_on_keys(spec, words);
+            if self.copy.journal().is_futile() {
+                return Err(self
+                    .refusal
+                    .insert(Failure::other("the script runs again with more pages"))
+                    .clone());
+            }
+            return answer;
         }
         match (spec.name, words) {
-            ("time", _) => {
-                self.copy.uses_time = true;
-                Ok(server::time_reply(Duration::from_millis(self.copy.slot.now)))
-            }
+            ("time", _) => Ok(server::time_reply(Duration::from_millis(self.copy.use_time()))),
             // Nothing is written before the script ends.
             ("wait", _) => Ok(Reply::Integer(0)),
             ("ping", [_]) => Ok(Reply::Status("PONG".into())),
@@ -77,20 +76,28 @@ impl<'a, 'p> Host<'a, 'p> {
             _ if matches!(spec.run, Execution::Keys(..)) && !spec.flags.names.contains(&"noscript")
                 || spec.name == "select" =>
             {
+                if self.copy.bundle().is_some() {
+                    return Err(Failure::ACROSS_DATABASES);
+                }
                 self.refuse(format_args!("{} reaches beyond that key", spec.name.to_uppercase()))
             }
             _ => Err(Failure::fixed("ERR This Redis command is not allowed from script")),
         }
     }
 
-    fn run_step(&mut self, command: Command) -> Result<StepReply, Failure> {
+    fn run_on_keys(&mut self, spec: &Spec, words: &[Bytes]) -> Answer {
         self.calls += 1;
-        let reply =
-            self.copy.run_within_limits(&command.seeded(self.invocation.seed.wrapping_add(self.calls)));
-        if self.copy.is_futile() {
-            return Err(self.refusal.insert(Failure::other("the script runs again with more pages")).clone());
+        let Invocation { db, seed, role, is_read_only, may_flush, .. } = *self.invocation;
+        let seed = seed.wrapping_add(self.calls);
+        if let Some(planner) = spec.planner()
+            && self.copy.bundle().is_none()
+        {
+            let plan = planner(words)?;
+            plan.steps.iter().try_for_each(|step| self.touch(&step.key))?;
+            return run_plan(plan, seed, self.copy);
         }
-        reply
+        let may_write = !is_read_only && role.is_none_or(|role| role >= Role::Write);
+        call(spec, words, CallTerms { db, seed, may_write, may_flush }, self.copy)
     }
 
     fn check(&self, words: &[Bytes]) -> Result<&'static Spec, Failure> {
@@ -143,8 +150,8 @@ impl<'a, 'p> Host<'a, 'p> {
 
     fn refuse<A>(&mut self, reason: impl std::fmt::Display) -> Result<A, Failure> {
         let refusal = Failure::other(format_args!(
-            "a script may touch only one key here, which it declares, and {reason}. It had no effect: DKVS cannot \
-             change several keys in one step"
+            "a script may touch only one key here, which it declares, and {reason}. It had no effect: \
+             {SEVERAL_KEYS_CURE}"
         ));
         Err(self.refusal.insert(refusal).clone())
     }
@@ -165,7 +172,7 @@ impl dkvs_lua::Host for Host<'_, '_> {
     }
 
     fn is_void(&self) -> bool {
-        self.copy.has_missed
+        self.copy.journal().has_missed()
     }
 
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {

@@ -1,11 +1,11 @@
-//! Scripts on one key: what lies between `EVAL` and the [sandbox](dkvs_lua).
+//! Scripts: what lies between `EVAL` and the [sandbox](dkvs_lua).
 //!
 //! A script runs on a [worker](crate::machine::workers) as the body of a [transaction](crate::keyspace::atomic), so on
 //! a copy of its key's value. Its writes and messages take effect together afterwards, or not at all. Servers never see
 //! Lua.
 //!
-//! A script that declares several keys, or a quorum key, first runs without any. If it then touches one, that run is
-//! thrown away, and the key is known.
+//! In a bundle it may touch all keys. Elsewhere, a script that declares several keys, or a quorum key, first runs
+//! without any. If it then touches one, that run is thrown away, and the key is known.
 
 pub(crate) mod eval;
 mod host;
@@ -33,6 +33,7 @@ pub(crate) struct Invocation {
     pub(crate) version: Version,
     pub(crate) role: Option<Role>,
     pub(crate) db: u8,
+    pub(crate) may_flush: bool,
     /// Each run draws the same numbers, so that it needs the pages that were fetched for the one before.
     pub(crate) seed: u64,
     pub(crate) subscriptions: Arc<Subscriptions>,

@@ -12,6 +12,7 @@ pub(crate) use self::caller::Caller;
 pub(crate) use self::recent_writes::RecentWrites;
 use crate::clients::Client;
 use crate::front_end::FrontEnd;
+use crate::keyspace::atomic::Watched;
 use crate::pubsub::Subscriber;
 use crate::requests::RegisterName;
 
@@ -32,8 +33,8 @@ pub(crate) struct Session {
 
 /// What the next `EXEC` depends on.
 pub(crate) enum Watch {
-    /// The register must still have this version.
-    Key(RegisterName, u64),
+    /// All commands must be for this register.
+    Register(RegisterName, Watched),
     /// A `WATCH` has failed, so `EXEC` runs nothing.
     Failed {
         /// Whether the error has been sent. A new `WATCH` then begins anew, since libraries send no `UNWATCH` first.
@@ -87,6 +88,10 @@ impl Session {
     /// Whether the client could not tell a reply from a message, so that it may send only a few commands.
     pub(crate) fn is_listening(&self) -> bool {
         self.version == Version::Two && self.subscriber.is_some()
+    }
+
+    pub(crate) fn may_write(&self) -> bool {
+        self.role.is_none_or(|role| role >= Role::Write)
     }
 
     /// Whether the client must still authenticate.

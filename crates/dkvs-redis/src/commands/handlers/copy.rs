@@ -13,27 +13,48 @@ use crate::requests::RegisterName;
 use crate::session::Caller;
 
 /// `COPY source destination [DB number] [REPLACE]`
-pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let [from, mut to] = [1, 2].map(|index| RegisterName { db, key: arguments[index].clone() });
-    let mut replaces = false;
-    let mut options = arguments[3..].iter();
-    while let Some(option) = options.next() {
-        if is(option, "REPLACE") {
-            replaces = true;
-        } else if is(option, "DB") {
-            to.db = databases::parse(options.next().ok_or(Failure::SYNTAX)?)?;
-        } else {
-            return Err(Failure::SYNTAX);
+pub(super) struct CopyRequest {
+    pub(super) from: RegisterName,
+    pub(super) to: RegisterName,
+    pub(super) replaces: bool,
+}
+
+impl CopyRequest {
+    pub(super) const BEYOND_BUNDLE: Failure = Failure::fixed(
+        "ERR DKVS does not copy a key into or out of the databases 16 to 31: read its value, and write that",
+    );
+
+    pub(super) fn parse(db: u8, arguments: &[Bytes]) -> Result<Self, Failure> {
+        let [from, mut to] = [1, 2].map(|index| RegisterName { db, key: arguments[index].clone() });
+        let mut replaces = false;
+        let mut options = arguments[3..].iter();
+        while let Some(option) = options.next() {
+            if is(option, "REPLACE") {
+                replaces = true;
+            } else if is(option, "DB") {
+                to.db = databases::parse(options.next().ok_or(Failure::SYNTAX)?)?;
+            } else {
+                return Err(Failure::SYNTAX);
+            }
         }
+        if from == to {
+            return Err(Failure::fixed("ERR source and destination objects are the same"));
+        }
+        Ok(Self { from, to, replaces })
     }
-    if from == to {
-        return Err(Failure::fixed("ERR source and destination objects are the same"));
-    }
+}
+
+pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let CopyRequest { from, to, replaces } = CopyRequest::parse(db, arguments)?;
     let front_end = caller.front_end.clone();
     caller.note_register_change();
     start(async move {
-        if to.db == 0 && front_end.databases.await_db0().await? == Keyspace::Quorum {
+        let keyspace =
+            if to.db == 0 { front_end.databases.await_db0().await? } else { Keyspace::Atomic(to.db) };
+        if keyspace == Keyspace::Quorum {
             return Err(front_end.refuse("COPY"));
+        } else if keyspace.bundle().is_some() {
+            return Err(CopyRequest::BEYOND_BUNDLE);
         }
         // This only saves a copy in vain: the write checks again that the destination is free.
         if !replaces

@@ -1,4 +1,4 @@
-//! `FLUSHDB` and `FLUSHALL`: they delete the keys page by page, not atomically.
+//! `FLUSHDB` and `FLUSHALL`: they delete the keys page by page, not atomically. Only a bundle goes in one step.
 //!
 //! Among millions of deletes some fail, so each is retried. One that is repeated may also remove a value that was
 //! written since the flush began, as any delete of the flush may.
@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::DATABASES;
+use dkvs::register::{BUNDLES, DATABASES};
 use dkvs::{KeyWalk, Listing};
 use dkvs_commands::{Command, is};
+use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_metrics::Outcome;
 use dkvs_resp::Reply;
 use futures::StreamExt;
@@ -38,35 +39,38 @@ struct Flush<'a> {
 
 /// `FLUSHDB [ASYNC | SYNC]`
 pub(crate) fn flushdb(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
-    check_flush(caller, arguments)?;
+    check_flush(caller.front_end.config.flush, arguments)?;
     let caller = caller.clone();
     start(async move { flush(&caller, keyspace).await.map(|()| Reply::OK) })
 }
 
 /// `FLUSHALL [ASYNC | SYNC]`: all databases. While database 0 is atomic, quorum keys are in none.
 pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    check_flush(caller, arguments)?;
+    check_flush(caller.front_end.config.flush, arguments)?;
     let caller = caller.clone();
     start(async move {
         let cluster = &caller.front_end.cluster;
-        if !cluster.has_registers() {
+        let has_bundles = || cluster.ring().features().speaks(BUNDLES_PROTOCOL);
+        if !has_bundles() {
             refresh(cluster, false).await;
         }
         let db0 = caller.front_end.databases.await_db0().await?;
         let others = 1..if cluster.has_registers() { DATABASES } else { 1 };
-        let keyspaces: Vec<_> = others.map(Keyspace::Atomic).chain([db0]).collect();
+        let bundles = if has_bundles() { BUNDLES } else { 0..0 };
+        let others = others.chain(bundles).map(Keyspace::Atomic).filter(|other| *other != db0);
+        let keyspaces: Vec<_> = others.chain([db0]).collect();
         all_written(each(keyspaces, |keyspace| flush(&caller, keyspace)).await)?;
         Ok(Reply::OK)
     })
 }
 
-fn check_flush(caller: &Caller, arguments: &[Bytes]) -> Result<(), Failure> {
+pub(super) fn check_flush(is_allowed: bool, arguments: &[Bytes]) -> Result<(), Failure> {
     match &arguments[1..] {
         [] => {}
         [option] if is(option, "ASYNC") || is(option, "SYNC") => {}
         _ => return Err(Failure::SYNTAX),
     }
-    if !caller.front_end.config.flush {
+    if !is_allowed {
         return Err(Failure::fixed(
             "ERR deleting all keys is switched off: start the server with --redis-flush, or set redis_flush = true",
         ));
@@ -75,6 +79,11 @@ fn check_flush(caller: &Caller, arguments: &[Bytes]) -> Result<(), Failure> {
 }
 
 async fn flush(caller: &Caller, keyspace: Keyspace) -> Result<(), Failure> {
+    if let Some(db) = keyspace.bundle() {
+        caller.note_register_change();
+        caller.front_end.cluster.bundle(db).run(&Command::DELETE).await?;
+        return Ok(());
+    }
     let flush = Flush { caller, keyspace, may_have_deleted: false.into(), has_failed: false.into() };
     let ended = flush.run().await;
     if flush.may_have_deleted.into_inner() { ended.map_err(Failure::after_others) } else { ended }

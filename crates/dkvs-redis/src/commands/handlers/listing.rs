@@ -31,25 +31,44 @@ const PAGES_MAX: usize = 64;
 const PAGE: usize = 4_096;
 
 /// The most keys in the reply to `KEYS`.
-const KEYS_MAX: usize = 100_000;
+pub(super) const KEYS_MAX: usize = 100_000;
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-pub(crate) fn scan(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let cursor = cursor(&arguments[1]).ok_or(Failure::fixed("ERR invalid cursor"))?;
-    let mut count = COUNT_DEFAULT;
-    let mut pattern = None;
-    let mut kind = None;
-    for option in arguments[2..].chunks(2) {
-        match option {
-            [name, number] if is(name, "COUNT") => {
-                let number = integer(number).ok_or(Failure::NO_INTEGER)?;
-                count = usize::try_from(number).ok().filter(|count| *count > 0).ok_or(Failure::SYNTAX)?;
+pub(super) struct ScanRequest {
+    pub(super) cursor: u64,
+    pub(super) count: usize,
+    pattern: Option<Bytes>,
+    pub(super) kind: Option<Bytes>,
+}
+
+impl ScanRequest {
+    pub(super) fn parse(arguments: &[Bytes]) -> Result<Self, Failure> {
+        let cursor = cursor(&arguments[1]).ok_or(Failure::fixed("ERR invalid cursor"))?;
+        let mut count = COUNT_DEFAULT;
+        let mut pattern = None;
+        let mut kind = None;
+        for option in arguments[2..].chunks(2) {
+            match option {
+                [name, number] if is(name, "COUNT") => {
+                    let number = integer(number).ok_or(Failure::NO_INTEGER)?;
+                    count = usize::try_from(number).ok().filter(|count| *count > 0).ok_or(Failure::SYNTAX)?;
+                }
+                [name, given] if is(name, "MATCH") => pattern = Some(given.clone()),
+                [name, given] if is(name, "TYPE") => kind = Some(given.clone()),
+                _ => return Err(Failure::SYNTAX),
             }
-            [name, given] if is(name, "MATCH") => pattern = Some(given.clone()),
-            [name, given] if is(name, "TYPE") => kind = Some(given.clone()),
-            _ => return Err(Failure::SYNTAX),
         }
+        Ok(Self { cursor, count, pattern, kind })
     }
+
+    pub(super) fn matches(&self, key: &[u8]) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key))
+    }
+}
+
+pub(crate) fn scan(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let request = ScanRequest::parse(arguments)?;
+    let ScanRequest { cursor, count, .. } = request;
     let caller = caller.clone();
     start(async move {
         // A cursor beyond the last partition ends the scan.
@@ -64,8 +83,8 @@ pub(crate) fn scan(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> 
                 found.extend(page.keys);
             }
         }
-        found.retain(|key| pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key)));
-        if let Some(kind) = kind {
+        found.retain(|key| request.matches(key));
+        if let Some(kind) = request.kind {
             found = of_kind(&caller, keyspace, found, &kind).await?;
         }
         let next = next.map_or(0, Partition::number);
@@ -107,12 +126,15 @@ pub(crate) fn keys(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> 
             // Copied, so that a key does not keep the buffer of its whole page alive.
             found.extend(matching.map(|key| Reply::Bulk(Bytes::copy_from_slice(key))));
             if found.len() > KEYS_MAX {
-                let text = format_args!("KEYS would find more than {KEYS_MAX} keys: use SCAN");
-                return Err(Failure::other(text));
+                return Err(too_many_keys());
             }
         }
         Ok(Reply::Array(found))
     })
+}
+
+pub(super) fn too_many_keys() -> Failure {
+    Failure::other(format_args!("KEYS would find more than {KEYS_MAX} keys: use SCAN"))
 }
 
 /// `RANDOMKEY`

@@ -1,8 +1,9 @@
 //! The handlers that the table names, by topic.
 
+pub(crate) mod bundled;
 pub(crate) mod config;
 pub(crate) mod connection;
-pub(crate) mod copy;
+pub(super) mod copy;
 pub(crate) mod counts;
 pub(crate) mod extensions;
 pub(crate) mod flush;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dkvs::register::Kind;
 use dkvs_commands::{
-    BlockingPop, Command, CommandError, KeyCommand, ParseError, Reply as StepReply, SeveralKeys,
-    StringCommand, integer, is,
+    BlockingPop, Command, CommandError, KeyCommand, ParseError, Reply as StepReply, SEVERAL_KEYS_CURE,
+    SeveralKeys, StringCommand, integer, is,
 };
 use dkvs_resp::{Grouping, Reply};
 
@@ -88,18 +88,9 @@ pub(crate) fn with_key(key: Bytes, popped: Reply, is_nested: bool) -> Reply {
     }
 }
 
-/// `BLMOVE` and `BRPOPLPUSH`
-pub(crate) fn blocking_move(arguments: &[Bytes]) -> Result<Plan, Failure> {
-    let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();
-    Err(Failure::other(format_args!(
-        "{name} is not supported: DKVS cannot move an element between keys. Use BLPOP or BRPOP, and then push the \
-         element. A crash between these two steps loses it"
-    )))
-}
-
-/// `BITOP operation destination key [key …]`
-pub(crate) fn bitop(_: &[Bytes]) -> Result<Plan, Failure> {
-    Err(Failure::fixed("ERR BITOP is not supported: DKVS cannot reach several keys in one step"))
+/// `BLMOVE`, `BRPOPLPUSH` and `BITOP` outside a bundle.
+pub(crate) fn needs_bundle(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    Err(Failure::needs_bundle(&String::from_utf8_lossy(&arguments[0])))
 }
 
 /// `XADD` and its kin.
@@ -159,9 +150,7 @@ pub(crate) fn mset(arguments: &[Bytes]) -> Result<Plan, Failure> {
 pub(crate) fn msetnx(arguments: &[Bytes]) -> Result<Plan, Failure> {
     match &Vec::from_iter(pairs(arguments)?)[..] {
         [(key, value)] => Ok(Plan::one(key, Command::String(StringCommand::SetNx(value.clone())), answer)),
-        _ => {
-            Err(Failure::fixed("ERR MSETNX takes one key here: DKVS cannot change several keys in one step"))
-        }
+        _ => Err(Failure::other(format_args!("MSETNX takes one key here: {SEVERAL_KEYS_CURE}"))),
     }
 }
 

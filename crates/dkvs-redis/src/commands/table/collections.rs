@@ -39,9 +39,9 @@ pub(super) const LIST: &[Spec] = &[
     row("linsert", "key BEFORE|AFTER pivot element", WRITE_NEW, FIRST, CHANGES, "Inserts an element beside another"),
     row("llen", "key", READ, FIRST, READS, "Counts the elements"),
     row("lmove", "source destination LEFT|RIGHT LEFT|RIGHT", WRITE_NEW, TWO, CHANGES_SEVERAL,
-        "Moves an element from one end to another. All keys must be the same").one_key(),
+        "Moves an element from one end to another. Several keys need a bundle").one_key(),
     row("lmpop", "numkeys key [key ...] LEFT|RIGHT [COUNT count]", WRITE_COUNTED, NONE, Keys(All, Atomic(values::mpop)),
-        "Takes elements from one end. All keys must be the same").one_key(),
+        "Takes elements from one end. Several keys need a bundle").one_key(),
     row("lpop", "key [count]", WRITE, FIRST, CHANGES, "Takes elements from the head"),
     row("lpos", "key element [RANK rank] [COUNT count] [MAXLEN len]", READ_ALL, FIRST, READS,
         "Finds the indexes of an element"),
@@ -54,7 +54,7 @@ pub(super) const LIST: &[Spec] = &[
     row("ltrim", "key start stop", WRITE, FIRST, CHANGES, "Keeps only the elements between two indexes"),
     row("rpop", "key [count]", WRITE, FIRST, CHANGES, "Takes elements from the tail"),
     row("rpoplpush", "source destination", WRITE_NEW, TWO, CHANGES_SEVERAL,
-        "Moves the last element to the head. All keys must be the same").one_key(),
+        "Moves the last element to the head. Several keys need a bundle").one_key(),
     row("rpush", "key element [element ...]", WRITE_NEW, FIRST, CHANGES, "Adds elements at the tail"),
     row("rpushx", "key element [element ...]", WRITE_NEW, FIRST, CHANGES, "Is RPUSH, if the list exists"),
 ];
@@ -66,18 +66,18 @@ pub(super) const SET: &[Spec] = &[
     row("sdiff", "key [key ...]", READ_ALL, EACH, Keys(Read, Atomic(values::several)),
         "Lists the members that only the first set has"),
     row("sdiffstore", "destination key [key ...]", WRITE_NEW, EACH, CHANGES_SEVERAL,
-        "Stores the result of SDIFF. All keys must be the same").one_key(),
+        "Stores the result of SDIFF. Several keys need a bundle").one_key(),
     row("sinter", "key [key ...]", READ_ALL, EACH, Keys(Read, Atomic(values::several)),
         "Lists the members that all sets have"),
     row("sintercard", "numkeys key [key ...] [LIMIT limit]", READ_COUNTED, NONE, COUNTED,
         "Counts the members that all sets have"),
     row("sinterstore", "destination key [key ...]", WRITE_NEW, EACH, CHANGES_SEVERAL,
-        "Stores the result of SINTER. All keys must be the same").one_key(),
+        "Stores the result of SINTER. Several keys need a bundle").one_key(),
     row("sismember", "key member", READ, FIRST, READS, "Tells whether a set has a member"),
     row("smembers", "key", READ_ALL, FIRST, READS, "Lists the members"),
     row("smismember", "key member [member ...]", READ, FIRST, READS, "Tells which of these members a set has"),
     row("smove", "source destination member", WRITE, TWO, CHANGES_SEVERAL,
-        "Is SISMEMBER. All keys must be the same").one_key(),
+        "Moves a member to another set. Several keys need a bundle").one_key(),
     row("spop", "key [count]", WRITE, FIRST, Keys(Change, Atomic(values::random)), "Takes random members"),
     row("srandmember", "key [count]", READ_ALL, FIRST, Keys(Read, Atomic(values::random)),
         "Chooses members. A negative count allows repetitions"),
@@ -86,7 +86,7 @@ pub(super) const SET: &[Spec] = &[
     row("sunion", "key [key ...]", READ_ALL, EACH, Keys(Read, Atomic(values::several)),
         "Lists the members that any of the sets has"),
     row("sunionstore", "destination key [key ...]", WRITE_NEW, EACH, CHANGES_SEVERAL,
-        "Stores the result of SUNION. All keys must be the same").one_key(),
+        "Stores the result of SUNION. Several keys need a bundle").one_key(),
 ];
 
 #[rustfmt::skip]
@@ -104,18 +104,18 @@ pub(super) const SORTED_SET: &[Spec] = &[
     row("zdiff", "numkeys key [key ...] [WITHSCORES]", READ_COUNTED, NONE, COUNTED,
         "Lists the members that only the first set has"),
     row("zdiffstore", "destination numkeys key [key ...]", WRITE_NEW, FIRST, CHANGES_SEVERAL,
-        "Stores the result of ZDIFF. All keys must be the same").one_key(),
+        "Stores the result of ZDIFF. Several keys need a bundle").one_key(),
     row("zincrby", "key number member", WRITE_NEW, FIRST, CHANGES, "Adds to the score of a member"),
     row("zinter", "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]", READ_COUNTED, NONE,
         COUNTED, "Lists the members that all sets have"),
     row("zintercard", "numkeys key [key ...] [LIMIT limit]", READ_COUNTED, NONE, COUNTED,
         "Counts the members that all sets have"),
     row("zinterstore", "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]", WRITE_NEW,
-        FIRST, CHANGES_SEVERAL, "Stores the result of ZINTER. All keys must be the same").one_key(),
+        FIRST, CHANGES_SEVERAL, "Stores the result of ZINTER. Several keys need a bundle").one_key(),
     row("zlexcount", "key min max", READ, FIRST, READS,
         "Counts the members between two strings, if all scores are equal"),
     row("zmpop", "numkeys key [key ...] MIN|MAX [COUNT count]", WRITE_COUNTED, NONE, Keys(All, Atomic(values::mpop)),
-        "Takes members from one end. All keys must be the same").one_key(),
+        "Takes members from one end. Several keys need a bundle").one_key(),
     row("zmscore", "key member [member ...]", READ, FIRST, READS, "Gets the scores of several members"),
     row("zpopmax", "key [count]", WRITE, FIRST, CHANGES, "Takes the members with the highest scores"),
     row("zpopmin", "key [count]", WRITE, FIRST, CHANGES, "Takes the members with the lowest scores"),
@@ -127,7 +127,7 @@ pub(super) const SORTED_SET: &[Spec] = &[
     row("zrangebyscore", "key min max [WITHSCORES] [LIMIT offset count]", READ_ALL, FIRST, READS,
         "Is ZRANGE with BYSCORE"),
     row("zrangestore", "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]", WRITE_NEW, TWO,
-        CHANGES_SEVERAL, "Stores the result of ZRANGE. All keys must be the same").one_key(),
+        CHANGES_SEVERAL, "Stores the result of ZRANGE. Several keys need a bundle").one_key(),
     row("zrank", "key member [WITHSCORE]", READ, FIRST, READS, "Counts the members before this one"),
     row("zrem", "key member [member ...]", WRITE, FIRST, CHANGES, "Removes members, and counts those that existed"),
     row("zremrangebylex", "key min max", WRITE, FIRST, CHANGES, "Removes the members between two strings"),
@@ -144,7 +144,7 @@ pub(super) const SORTED_SET: &[Spec] = &[
     row("zunion", "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]", READ_COUNTED, NONE,
         COUNTED, "Lists the members that any of the sets has"),
     row("zunionstore", "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]", WRITE_NEW,
-        FIRST, CHANGES_SEVERAL, "Stores the result of ZUNION. All keys must be the same").one_key(),
+        FIRST, CHANGES_SEVERAL, "Stores the result of ZUNION. Several keys need a bundle").one_key(),
 ];
 
 #[rustfmt::skip]
@@ -167,9 +167,8 @@ pub(super) const STREAM: &[Spec] = &[
 ];
 
 const fn blocking_move(name: &'static str, usage: &'static str) -> Spec {
-    let help = "Is refused: DKVS cannot move an element between keys";
-    row(name, usage, WRITE_NEW, NONE, Keys(All, Atomic(values::blocking_move)), help)
-        .refused("DKVS has no blocking moves")
+    let help = "Moves an element to another list, or waits for one. Needs a bundle";
+    row(name, usage, BLOCKING, TWO, Keys(All, Atomic(values::needs_bundle)), help).blocks().one_key()
 }
 
 const fn stream(name: &'static str, usage: &'static str, flags: Flags) -> Spec {

@@ -3,6 +3,7 @@
 use dkvs::register::{Changed, Value};
 use dkvs_commands::{Command, Reply};
 
+use super::working_copy::Unfinished;
 use super::{Charged, Registers, WorkingCopy};
 use crate::failure::Failure;
 use crate::reply_budget;
@@ -25,14 +26,16 @@ impl Registers {
             let pages = opened.reader.run_pages();
             let slot = opened.slot.clone();
             let command = command.clone();
+            let key = name.key.clone();
             let run = move || {
                 let mut copy = WorkingCopy::new(slot, Some(&pages));
-                let reply = copy.run(&command);
+                let reply = copy.run(&key, &command);
                 copy.finish().map(|_| reply)
             };
             match self.work_queue.run(run).await? {
                 Ok(reply) => return Ok(opened.with_result(reply)),
-                Err(miss) => opened.reader.fetch(miss).await?,
+                Err(Unfinished::Void(miss)) => opened.reader.fetch(miss).await?,
+                Err(Unfinished::Refused(error)) => return Err(error.into()),
             }
         }
     }

@@ -4,8 +4,12 @@
 //! [transactions], and so are pipelined changes of one key, which then share a sync. Long values wait for the same
 //! [`Backpressure`] as those of quorum keys. A read learns from its first request whether its value is long, so short
 //! values never queue behind long ones.
+//!
+//! In a bundle, each command is a transaction of the register that holds all its keys.
 
 mod transactions;
+
+mod batch;
 
 mod jobs;
 
@@ -18,15 +22,19 @@ mod forecasts;
 mod work_queue;
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use dkvs::Client;
 use dkvs::register::{Changed, PageMemory, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
+use tokio::time::sleep;
 
 use self::forecasts::Forecasts;
-pub(crate) use self::jobs::{Done, Job, Returned, ScriptRun};
+pub(crate) use self::jobs::{Done, Job, Marks, Returned, ScriptRun, Watched};
 use self::transactions::Arrivals;
 use self::work_queue::WorkQueue;
 pub(crate) use self::working_copy::WorkingCopy;
@@ -39,6 +47,9 @@ use crate::requests::RegisterName;
 /// Reads a value if it is short, and otherwise its length.
 #[allow(clippy::cast_possible_truncation, reason = "the constant fits")]
 const FETCH_SHORT: Command = Command::FetchShort(SHORT_LEN as u32);
+
+/// Between the attempts of a read for blocked clients.
+const READ_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Registers {
     cluster: Client,
@@ -102,14 +113,40 @@ impl Registers {
         name: RegisterName,
         command: Command,
     ) -> Result<Charged<Reply>, Failure> {
-        if command.class() != Class::Long || command.is_too_long() {
+        if !name.is_bundled() && (command.class() != Class::Long || command.is_too_long()) {
             return self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
         }
-        let (results, charge) = self.transact(name, vec![Job::Command(command, 1)], None).await?;
-        let Some(Done::Command(reply)) = results.and_then(|mut results| results.pop()) else {
-            unreachable!("without a watch, each command has a reply");
+        let job = Job::Command { key: name.key.clone(), command, count: 1 };
+        let (Done::Command(reply), charge) = self.run_job(name, job).await? else {
+            unreachable!("a command has a reply");
         };
         Ok((reply, charge))
+    }
+
+    /// The reply to a read: now, and after each change. The keys of a bundle share one watch of its version, and the
+    /// reads that follow it share a batch.
+    pub(crate) fn watch_reply(
+        self: &Arc<Self>,
+        name: RegisterName,
+        read: Command,
+    ) -> BoxStream<'static, Result<Reply, Failure>> {
+        let register = name.register(&self.cluster, None);
+        if !name.is_bundled() {
+            return register.watch_reply(&read).err_into().boxed();
+        }
+        let registers = self.clone();
+        let read_again = move |_| registers.clone().read_patiently(name.clone(), read.clone());
+        register.watch_reply(&Command::FetchShort(0)).err_into().and_then(read_again).boxed()
+    }
+
+    /// Like a watch, it outlasts an outage.
+    async fn read_patiently(self: Arc<Self>, name: RegisterName, read: Command) -> Result<Reply, Failure> {
+        loop {
+            match self.run(name.clone(), read.clone()).await {
+                Err(failure) if failure.may_pass() => sleep(READ_PAUSE).await,
+                ran => return ran.map(|(reply, _)| reply),
+            }
+        }
     }
 
     /// Runs a read or a short change, and tells the version too.

@@ -1,6 +1,6 @@
-//! Transactions: scripts, `MULTI` on one key, and changes whose reply may be long.
+//! Transactions: scripts, `MULTI`, changes whose reply may be long, and all commands in a bundle.
 //!
-//! Each key has one queue here, and one [transaction of the client library](dkvs::register::Transaction) under way.
+//! A register has one queue here, and one [transaction of the client library](dkvs::register::Transaction) under way.
 //! Those in the queue run in order on its copy of the value, and share its commit. So many connections on a hot key
 //! neither conflict nor each wait for a sync.
 //!
@@ -18,13 +18,15 @@ use std::time::Duration;
 
 use dkvs::ErrorKind;
 use dkvs::register::Basis;
-use dkvs_commands::pages::{Changes, Miss, RunPages};
+use dkvs_commands::pages::{Changes, RunPages};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::key_queue::KeyQueue;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::jobs::{Batch, Done, JOBS_MAX, Job, Outcome, Ran, Results, Transaction};
+use super::batch::{Batch, JOBS_MAX, Ran};
+use super::jobs::{Done, Job, Outcome, Results, Transaction, Watched};
+use super::working_copy::Unfinished;
 use super::{Charged, FETCH_SHORT, Registers};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Turn;
@@ -42,7 +44,7 @@ const JOB_LEN: usize = 4 << 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 const BEHIND_UNDECIDED: Failure =
-    Failure::fixed("TRYAGAIN an earlier command on this key still waits for the key's owners");
+    Failure::fixed("TRYAGAIN an earlier command on this key or bundle still waits for its owners");
 
 /// The keys that have a task, each with the transactions that the task has not seen yet.
 #[derive(Default)]
@@ -56,15 +58,29 @@ struct QueuedTransaction {
 }
 
 impl Registers {
-    /// Runs `jobs` in one step, if the register still has the `watched` version. They are queued at once, so the
+    /// Runs `jobs` in one step, if nothing `watched` has changed. They are queued at once, so the
     /// transactions of a key run in the order of these calls.
     pub(crate) fn transact(
         self: &Arc<Self>,
         name: RegisterName,
         jobs: Vec<Job>,
-        watched: Option<u64>,
+        watched: Option<Watched>,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
         self.enqueue(name, Transaction { jobs, watched, must_be_known: false })
+    }
+
+    /// Like [`transact`](Self::transact), for one job.
+    pub(crate) fn run_job(
+        self: &Arc<Self>,
+        name: RegisterName,
+        job: Job,
+    ) -> impl Future<Output = Result<Charged<Done>, Failure>> + use<> {
+        let transaction = self.transact(name, vec![job], None);
+        async {
+            let (results, charge) = transaction.await?;
+            let done = results.and_then(|mut results| results.pop());
+            Ok((done.expect("without a watch, each job has a result"), charge))
+        }
     }
 
     /// Runs a change that must be done exactly once, and tries until it is.
@@ -74,7 +90,7 @@ impl Registers {
         command: Command,
     ) -> Result<(), Failure> {
         loop {
-            let jobs = vec![Job::Command(command.clone(), 1)];
+            let jobs = vec![Job::Command { key: name.key.clone(), command: command.clone(), count: 1 }];
             match self.enqueue(name.clone(), Transaction { jobs, watched: None, must_be_known: true }).await {
                 Ok((results, _)) => {
                     return match results.as_deref() {
@@ -95,6 +111,7 @@ impl Registers {
         name: RegisterName,
         transaction: Transaction,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
+        let name = name.home();
         let (caller, outcome) = oneshot::channel();
         let queued = QueuedTransaction { transaction: Arc::new(transaction), caller, is_alone: false };
         let was_idle = lock(&self.arrivals.0).push(name.clone(), queued);
@@ -148,10 +165,13 @@ impl Registers {
             let ran = loop {
                 match self.run_batch(name, queue, &basis, || transaction.run_pages(), older_len).await {
                     Ok(ran) => break Some(ran),
-                    Err(miss) => match transaction.fetch(miss).await {
+                    Err(Unfinished::Refused(error)) => {
+                        return fail_or_separate(name, queue, batch_len(queue), error);
+                    }
+                    Err(Unfinished::Void(miss)) => match transaction.fetch(miss).await {
                         Ok(true) => {}
                         Ok(false) => break None,
-                        Err(error) => return fail_or_separate(queue, batch_len(queue), error),
+                        Err(error) => return fail_or_separate(name, queue, batch_len(queue), error),
                     },
                 }
             };
@@ -172,7 +192,7 @@ impl Registers {
                 // The basis was out of date, so the batch runs again.
                 Ok(None) => {}
                 Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::DiskFull) => {
-                    return fail_or_separate(queue, outcomes.len(), error);
+                    return fail_or_separate(name, queue, outcomes.len(), error);
                 }
                 Err(error) => return vec![Err(error.into()); outcomes.len()],
             }
@@ -211,14 +231,25 @@ impl Registers {
         basis: &Basis,
         pages: impl Fn() -> Option<RunPages>,
         older_len: usize,
-    ) -> Result<Ran, Miss> {
+    ) -> Result<Ran, Unfinished> {
         let value_len = basis.slot.value.as_ref().map_or(0, |value| value.bytes.len());
         self.transacted_len.saw(value_len);
         let transactions =
             queue.iter().take(batch_len(queue)).map(|queued| queued.transaction.clone()).collect();
-        let batch = Batch { key: name.key.clone(), version: basis.version, transactions, older_len };
+        let batch = Batch {
+            name: name.clone(),
+            version: basis.version,
+            clock: basis.clock,
+            transactions,
+            older_len,
+            is_alone: queue[0].is_alone,
+        };
         let cost = |job: &Job| {
-            if matches!(job, Job::Script(_)) { usize::MAX } else { JOB_LEN + value_len + job.carried_len() }
+            if matches!(job, Job::Script(script) if !script.is_quick()) {
+                usize::MAX
+            } else {
+                JOB_LEN + value_len + job.carried_len()
+            }
         };
         let jobs = batch.transactions.iter().flat_map(|transaction| &transaction.jobs);
         if let Some(work_left) = INLINE_LEN_MAX.checked_sub(jobs.map(cost).fold(0, usize::saturating_add)) {
@@ -250,8 +281,14 @@ fn batch_len(queue: &VecDeque<QueuedTransaction>) -> usize {
 
 /// Handles an error after which the first `len` transactions have had no effect. If they are several, none has an
 /// outcome yet, and each runs again alone.
-fn fail_or_separate(queue: &mut VecDeque<QueuedTransaction>, len: usize, error: dkvs::Error) -> Vec<Outcome> {
-    if len == 1 {
+fn fail_or_separate(
+    name: &RegisterName,
+    queue: &mut VecDeque<QueuedTransaction>,
+    len: usize,
+    error: impl Into<Failure>,
+) -> Vec<Outcome> {
+    // In a bundle, even one may have shared its batch with a purge.
+    if len == 1 && (queue[0].is_alone || !name.is_bundled()) {
         return vec![Err(error.into())];
     }
     for queued in queue.iter_mut().take(len) {

@@ -1,40 +1,61 @@
-//! The copy of a register's value on which transactions run.
+//! The copy of a register on which transactions run. It has one key, or all those of a bundle.
 
-use dkvs_commands::pages::{Changes, Journal, Miss, RunPages};
-use dkvs_commands::{Command, Reply, Slot};
+use bytes::Bytes;
+use dkvs::WallMs;
+use dkvs_commands::pages::{Bundle, Changes, Journal, Miss, RunPages};
+use dkvs_commands::{Command, CommandError, Reply, Slot};
+use dkvs_core::register::state::Reading;
 
 use crate::failure::Failure;
 
-/// A value, with the pages that its changes have made.
+/// Values, with the pages that their changes have made.
 pub(crate) struct WorkingCopy<'a> {
-    pub(crate) slot: Slot,
-    journal: Journal<'a>,
-    /// Set when a result depends on the slot's time.
-    pub(crate) uses_time: bool,
-    /// Whether some command has lacked a page. The run then goes on only to find the other pages that it needs.
-    pub(crate) has_missed: bool,
+    keys: CopiedKeys<'a>,
+    now: WallMs,
+    uses_time: bool,
 }
 
-pub(super) struct Savepoint {
+#[expect(clippy::large_enum_variant, reason = "a batch has one, on its stack")]
+enum CopiedKeys<'a> {
+    One { slot: Slot, journal: Journal<'a>, saved: Option<Savepoint> },
+    Bundle(Bundle<'a>),
+}
+
+struct Savepoint {
     slot: Slot,
     journal: usize,
 }
 
 impl<'a> WorkingCopy<'a> {
     pub(crate) fn new(slot: Slot, pages: Option<&'a RunPages>) -> Self {
-        Self { slot, journal: Journal::on(pages), uses_time: false, has_missed: false }
+        let now = slot.now;
+        Self {
+            keys: CopiedKeys::One { slot, journal: Journal::on(pages), saved: None },
+            now,
+            uses_time: false,
+        }
     }
 
-    pub(crate) fn run(&mut self, command: &Command) -> Reply {
+    pub(super) fn of_bundle(slot: Slot, clock: Reading, pages: &'a RunPages) -> Self {
+        Self {
+            keys: CopiedKeys::Bundle(Bundle::new(slot.value, clock, pages)),
+            now: slot.now,
+            uses_time: false,
+        }
+    }
+
+    /// Outside a bundle, the caller has checked that `key` is the register's.
+    pub(crate) fn run(&mut self, key: &Bytes, command: &Command) -> Reply {
         self.uses_time |= command.needs_time();
-        let reply = self.journal.run(command, &mut self.slot);
-        self.has_missed |= self.journal.is_last_void();
-        reply
+        match &mut self.keys {
+            CopiedKeys::One { slot, journal, .. } => journal.run(command, slot),
+            CopiedKeys::Bundle(bundle) => bundle.run(key, command),
+        }
     }
 
     /// Like [`run`](Self::run), but fails at a [limit](Failure::is_limit). The caller must then undo its transaction.
-    pub(crate) fn run_within_limits(&mut self, command: &Command) -> Result<Reply, Failure> {
-        let reply = self.run(command);
+    pub(crate) fn run_within_limits(&mut self, key: &Bytes, command: &Command) -> Result<Reply, Failure> {
+        let reply = self.run(key, command);
         if let Reply::Error(error) = reply
             && Failure::from(error).is_limit()
         {
@@ -43,26 +64,80 @@ impl<'a> WorkingCopy<'a> {
         Ok(reply)
     }
 
-    /// Whether the run is void, and finds no further pages that it lacks.
-    pub(crate) fn is_futile(&self) -> bool {
-        self.journal.is_futile()
+    pub(crate) fn bundle(&mut self) -> Option<&mut Bundle<'a>> {
+        if let CopiedKeys::Bundle(bundle) = &mut self.keys { Some(bundle) } else { None }
+    }
+
+    /// The time at which the copy was read.
+    pub(crate) fn use_time(&mut self) -> WallMs {
+        self.uses_time = true;
+        self.now
+    }
+
+    /// Whether a result since the last call has depended on that time.
+    pub(super) fn take_time_use(&mut self) -> bool {
+        std::mem::take(&mut self.uses_time) | self.bundle().is_some_and(Bundle::take_time_use)
+    }
+
+    /// It knows whether the run is void.
+    pub(crate) fn journal(&self) -> &Journal<'a> {
+        match &self.keys {
+            CopiedKeys::One { journal, .. } => journal,
+            CopiedKeys::Bundle(bundle) => bundle.journal(),
+        }
+    }
+
+    pub(super) fn is_changed(&self) -> bool {
+        match &self.keys {
+            CopiedKeys::One { slot, .. } => slot.is_changed,
+            CopiedKeys::Bundle(bundle) => bundle.is_changed(),
+        }
     }
 
     /// Whether further transactions should wait for the next commit.
     pub(super) fn is_full(&self) -> bool {
-        self.journal.is_full()
+        match &self.keys {
+            CopiedKeys::One { journal, .. } => journal.is_full(),
+            CopiedKeys::Bundle(bundle) => bundle.is_full(),
+        }
     }
 
-    pub(super) fn savepoint(&self) -> Savepoint {
-        Savepoint { slot: self.slot.clone(), journal: self.journal.savepoint() }
+    pub(super) fn savepoint(&mut self) {
+        match &mut self.keys {
+            CopiedKeys::One { slot, journal, saved } => {
+                *saved = Some(Savepoint { slot: slot.clone(), journal: journal.savepoint() });
+            }
+            CopiedKeys::Bundle(bundle) => bundle.savepoint(),
+        }
     }
 
-    pub(super) fn roll_back(&mut self, savepoint: Savepoint) {
-        self.slot = savepoint.slot;
-        self.journal.roll_back(savepoint.journal);
+    /// Goes back to the last savepoint.
+    pub(super) fn roll_back(&mut self) {
+        match &mut self.keys {
+            CopiedKeys::One { slot, journal, saved } => {
+                let saved = saved.take().expect("each transaction begins with a savepoint");
+                *slot = saved.slot;
+                journal.roll_back(saved.journal);
+            }
+            CopiedKeys::Bundle(bundle) => bundle.roll_back(),
+        }
     }
 
-    pub(super) fn finish(self) -> Result<(Slot, Changes), Miss> {
-        Ok((self.slot, self.journal.finish()?))
+    pub(crate) fn finish(self) -> Result<(Slot, Changes), Unfinished> {
+        match self.keys {
+            CopiedKeys::One { slot, journal, .. } => Ok((slot, journal.finish().map_err(Unfinished::Void)?)),
+            CopiedKeys::Bundle(mut bundle) => {
+                bundle.settle().map_err(Unfinished::Refused)?;
+                bundle.finish().map_err(Unfinished::Void)
+            }
+        }
     }
+}
+
+/// Why a run has no result.
+#[derive(Debug)]
+pub(crate) enum Unfinished {
+    Void(Miss),
+    /// Its changes together have met a limit.
+    Refused(CommandError),
 }

@@ -1,0 +1,110 @@
+//! Runs a whole Redis command on the working copy of a transaction, for a script or as a job of its own.
+//!
+//! A command with one step needs none of this: it is a plain job, and its reply is made after the commit.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_commands::{Command, ParseError};
+use smallvec::SmallVec;
+
+use super::handlers::bundled::{self, CallTerms};
+use super::plan::{Finish, Plan, Step};
+use super::spec::{Answer, Spec};
+use crate::failure::Failure;
+use crate::keyspace::atomic::{Job, Returned, ScriptRun, WorkingCopy};
+use crate::machine;
+use crate::reply_budget::VALUES_LEN_MAX;
+use crate::session::Session;
+
+/// With at most so many words, a command that only looks keys up or moves an element needs no worker.
+const QUICK_WORDS_MAX: usize = 16;
+const QUICK: [&str; 13] = [
+    "dbsize",
+    "del",
+    "exists",
+    "lmove",
+    "mget",
+    "mset",
+    "msetnx",
+    "rename",
+    "renamenx",
+    "rpoplpush",
+    "smove",
+    "touch",
+    "unlink",
+];
+
+/// A command as a job. A transaction may run several times, and each run uses up a plan, so it keeps the words.
+pub(crate) struct CallJob {
+    spec: &'static Spec,
+    words: Vec<Bytes>,
+    terms: CallTerms,
+}
+
+impl CallJob {
+    /// `db` is the database as the client has named it.
+    pub(crate) fn of(session: &Session, db: u8, spec: &'static Spec, words: Vec<Bytes>) -> Job {
+        let may_write = session.may_write();
+        let may_flush = session.front_end().config.flush;
+        let terms = CallTerms { db, seed: machine::random(), may_write, may_flush };
+        Job::Script(Arc::new(Self { spec, words, terms }))
+    }
+
+    /// The job for any command on the keys of a bundle. A plain job comes with the finish of its plan.
+    pub(crate) fn in_bundle(
+        session: &Session,
+        db: u8,
+        spec: &'static Spec,
+        words: Vec<Bytes>,
+    ) -> Result<(Job, Option<Finish>), Failure> {
+        if bundled::handler(spec).is_none()
+            && let Some(planner) = spec.planner()
+            && let Plan { steps, finish } = planner(&words)?
+            && let Ok([Step { key, command, count }]) = steps.into_inner()
+            && command != Command::Fetch
+        {
+            return Ok((Job::Command { key, command, count }, Some(finish)));
+        }
+        Ok((Self::of(session, db, spec, words), None))
+    }
+}
+
+impl ScriptRun for CallJob {
+    fn carried_len(&self) -> usize {
+        self.words.iter().map(Bytes::len).max().unwrap_or(0)
+    }
+
+    fn is_quick(&self) -> bool {
+        self.words.len() <= QUICK_WORDS_MAX && QUICK.contains(&self.spec.name)
+    }
+
+    fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
+        match call(self.spec, &self.words, self.terms, copy) {
+            Err(failure) if failure.is_limit() => Err(failure),
+            answer => Ok(Returned { reply: answer.unwrap_or_else(Into::into), messages: Vec::new() }),
+        }
+    }
+}
+
+/// Runs a command whose keys are all in `copy`.
+pub(crate) fn call(spec: &Spec, words: &[Bytes], terms: CallTerms, copy: &mut WorkingCopy<'_>) -> Answer {
+    if let Some((bundle, handler)) = copy.bundle().zip(bundled::handler(spec)) {
+        return handler(bundle, words, terms);
+    }
+    run_plan(spec.planner().ok_or(ParseError::Unknown)?(words)?, terms.seed, copy)
+}
+
+pub(crate) fn run_plan(plan: Plan, seed: u64, copy: &mut WorkingCopy<'_>) -> Answer {
+    let mut replies = SmallVec::<[_; 1]>::new();
+    let mut len = 0;
+    for Step { key, command, count } in plan.steps {
+        let reply = copy.run_within_limits(&key, &command.seeded(seed))?;
+        len += reply.carried_len() * count;
+        if len > VALUES_LEN_MAX && !replies.is_empty() {
+            return Err(Failure::other(format_args!("the values have more than {VALUES_LEN_MAX} bytes")));
+        }
+        replies.push(reply);
+    }
+    (plan.finish)(&replies)
+}

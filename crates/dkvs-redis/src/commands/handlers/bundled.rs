@@ -1,0 +1,186 @@
+//! The commands that work differently in a bundle, where one step reaches all keys. All others run their usual plans.
+
+use bytes::Bytes;
+use dkvs::register::Value;
+use dkvs_commands::pages::Bundle;
+use dkvs_commands::{BlockingPop, Command, CommandError, SortAcross, StringCommand, glob, is};
+use dkvs_resp::Reply;
+
+use super::copy::CopyRequest;
+use super::flush::check_flush;
+use super::listing::{KEYS_MAX, ScanRequest, too_many_keys};
+use super::values::{pairs, with_key};
+use crate::commands::plan::answer;
+use crate::commands::spec::{Answer, Spec};
+use crate::failure::Failure;
+
+/// Most bytes that `BITOP` reads.
+const BITOP_LEN_MAX: usize = 64 << 20;
+
+/// What a command in a transaction knows of its caller.
+#[derive(Clone, Copy)]
+pub(crate) struct CallTerms {
+    /// As the client has named it.
+    pub(crate) db: u8,
+    pub(crate) seed: u64,
+    pub(crate) may_write: bool,
+    pub(crate) may_flush: bool,
+}
+
+type BundleHandler = fn(&mut Bundle<'_>, &[Bytes], CallTerms) -> Answer;
+
+pub(crate) fn handler(spec: &Spec) -> Option<BundleHandler> {
+    Some(match spec.name {
+        _ if spec.is_blocking => pop_at_once,
+        "lmove" | "rpoplpush" | "smove" | "lmpop" | "zmpop" | "zrangestore" => across,
+        "sunion" | "sinter" | "sdiff" | "sintercard" | "sunionstore" | "sinterstore" | "sdiffstore" => across,
+        "zunion" | "zinter" | "zdiff" | "zintercard" | "zunionstore" | "zinterstore" | "zdiffstore" => across,
+        "sort" | "sort_ro" => sort,
+        "rename" | "renamenx" => rename,
+        "copy" => copy,
+        "msetnx" => msetnx,
+        "bitop" => bitop,
+        "scan" => scan,
+        "keys" => keys,
+        "randomkey" => |bundle, _, terms| Ok(bundle.random_key(terms.seed)?.map_or(Reply::Null, Reply::Bulk)),
+        "dbsize" => |bundle, _, _| Ok(Reply::Integer(bundle.count()?.cast_signed())),
+        "flushdb" => flushdb,
+        _ => return None,
+    })
+}
+
+/// `BLPOP` and its kin in a script or a transaction, where they do not block.
+fn pop_at_once(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+    let pop = BlockingPop::parse(&words[0], &words[1..])?;
+    for key in &pop.keys {
+        if bundle.has(key)? {
+            let popped = answer(&pop.run_in(bundle, key)?)?;
+            return Ok(if pop.is_move() {
+                popped
+            } else {
+                with_key(key.clone(), popped, pop.count.is_some())
+            });
+        }
+    }
+    Ok(if pop.is_move() { Reply::Null } else { Reply::NullArray })
+}
+
+fn across(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+    match bundle.run_across(&words[0], &words[1..])? {
+        (popped, Some(key)) => Ok(with_key(key.clone(), answer(&popped)?, true)),
+        (reply, None) => answer(&reply),
+    }
+}
+
+fn sort(bundle: &mut Bundle<'_>, words: &[Bytes], terms: CallTerms) -> Answer {
+    let name = if is(&words[0], "SORT") { "sort" } else { "sort_ro" };
+    match SortAcross::parse(name, &words[1], &words[2..])? {
+        // The table lets readers sort.
+        Some(sort) if sort.writes() && !terms.may_write => Err(Failure::forbidden("sort|store")),
+        Some(sort) => answer(&sort.run(bundle)?),
+        None => answer(&bundle.run(&words[1], &Command::parse(&words[0], &words[2..])?)),
+    }
+}
+
+fn rename(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+    let replaces = is(&words[0], "RENAME");
+    let is_taken = bundle.has(&words[2])?;
+    if !bundle.has(&words[1])? {
+        return Err(CommandError::NoKey.into());
+    }
+    if words[1] != words[2] && (replaces || !is_taken) {
+        bundle.rename(&words[1], &words[2])?;
+    }
+    Ok(if replaces { Reply::OK } else { Reply::Integer((!is_taken).into()) })
+}
+
+fn copy(bundle: &mut Bundle<'_>, words: &[Bytes], terms: CallTerms) -> Answer {
+    let CopyRequest { from, to, replaces } = CopyRequest::parse(terms.db, words)?;
+    if to.db != from.db {
+        return Err(CopyRequest::BEYOND_BUNDLE);
+    }
+    let copies = (!bundle.has(&to.key)? || replaces) && bundle.has(&from.key)?;
+    if copies {
+        bundle.copy(&from.key, &to.key)?;
+    }
+    Ok(Reply::Integer(copies.into()))
+}
+
+fn msetnx(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+    let pairs = pairs(words)?;
+    for key in pairs.keys() {
+        if bundle.has(key)? {
+            return Ok(Reply::Integer(0));
+        }
+    }
+    for (key, value) in pairs {
+        answer(&bundle.run(&key, &Command::String(StringCommand::SetNx(value))))?;
+    }
+    Ok(Reply::Integer(1))
+}
+
+/// `BITOP AND|OR|XOR|NOT destination key [key …]`: a shorter string counts as filled up with zeros.
+fn bitop(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+    let (start, combine): (u8, fn(u8, u8) -> u8) = match &words[1].to_ascii_uppercase()[..] {
+        b"AND" => (u8::MAX, |a, b| a & b),
+        b"OR" => (0, |a, b| a | b),
+        b"XOR" => (0, |a, b| a ^ b),
+        b"NOT" if words.len() == 4 => (0, |_, b| !b),
+        b"NOT" => return Err(Failure::fixed("ERR BITOP NOT must be called with a single source key.")),
+        _ => return Err(Failure::SYNTAX),
+    };
+    let keys = &words[3..];
+    let mut sources = Vec::new();
+    let mut len = 0;
+    for key in keys {
+        let found = answer(&bundle.run(key, &Command::String(StringCommand::Get)))?;
+        let source = if let Reply::Bulk(bytes) = found { bytes } else { Bytes::new() };
+        len = len.max(source.len());
+        if len * keys.len() > BITOP_LEN_MAX {
+            return Err(CommandError::TooMuchWork.into());
+        }
+        sources.push(source);
+    }
+    let byte_at =
+        |index| sources.iter().map(|source| source.get(index).copied().unwrap_or(0)).fold(start, combine);
+    let value = if len == 0 { None } else { Some(Value::string(Vec::from_iter((0..len).map(byte_at)))) };
+    bundle.store(&words[2], value)?;
+    Ok(Reply::count(len))
+}
+
+fn scan(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+    let request = ScanRequest::parse(words)?;
+    let mut found = Vec::new();
+    let next = bundle.scan(request.cursor, request.count.min(KEYS_MAX), |key, kind| {
+        if request.matches(key) && request.kind.as_ref().is_none_or(|name| is(name, kind.name())) {
+            found.push(Reply::Bulk(Bytes::copy_from_slice(key)));
+        }
+        true
+    })?;
+    Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(found)]))
+}
+
+fn keys(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+    let pattern = &words[1];
+    if glob::is_plain(pattern) {
+        return Ok(Reply::Array(if bundle.has(pattern)? {
+            vec![Reply::Bulk(pattern.clone())]
+        } else {
+            Vec::new()
+        }));
+    }
+    let mut found = Vec::new();
+    bundle.scan(0, usize::MAX, |key, _| {
+        if glob::matches(pattern, key) {
+            found.push(Reply::Bulk(Bytes::copy_from_slice(key)));
+        }
+        found.len() <= KEYS_MAX
+    })?;
+    if found.len() > KEYS_MAX { Err(too_many_keys()) } else { Ok(Reply::Array(found)) }
+}
+
+fn flushdb(bundle: &mut Bundle<'_>, words: &[Bytes], terms: CallTerms) -> Answer {
+    check_flush(terms.may_flush, words)?;
+    bundle.flush();
+    Ok(Reply::OK)
+}

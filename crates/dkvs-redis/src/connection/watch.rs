@@ -1,0 +1,83 @@
+//! `WATCH`: notes the version of a register, or the marks of some keys of a bundle. `EXEC` then checks those.
+
+use bytes::Bytes;
+use dkvs_commands::{Command, SEVERAL_KEYS_CURE};
+use dkvs_resp::Reply;
+
+use super::Connection;
+use crate::commands::spec::Answer;
+use crate::failure::Failure;
+use crate::keyspace::atomic::{Done, Job, Marks, Watched};
+use crate::keyspace::databases::Keyspace;
+use crate::requests::RegisterName;
+use crate::session::{Session, Watch};
+
+/// The memory for a connection's watched keys, and about what one takes apart from its name.
+const WATCHED_LEN_MAX: usize = 1 << 20;
+const MARK_LEN: usize = 64;
+
+impl Connection {
+    /// `WATCH key [key …]`
+    pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Answer {
+        let is_one_key = keys.iter().all(|key| *key == keys[0]);
+        let db = match self.keyspace(self.session.caller.db).await {
+            Ok(Keyspace::Quorum) if is_one_key => return Err(self.session.front_end().refuse("WATCH")),
+            Ok(Keyspace::Quorum) => return Err(several_keys()),
+            Ok(Keyspace::Atomic(db)) => Ok(db),
+            Err(failure) => Err(failure),
+        };
+        // A client may send `EXEC` before it reads an error here, so that must not run unguarded.
+        let before = self.session.watch.replace(Box::new(Watch::Failed { is_told: false }));
+        // Copy the key, because a slice would pin the whole request buffer.
+        let name = RegisterName { db: db?, key: Bytes::copy_from_slice(&keys[0]) }.home();
+        let before = match before.map(|watch| *watch) {
+            None | Some(Watch::Failed { is_told: true }) => None,
+            Some(Watch::Register(earlier, watched)) if earlier == name => Some(watched),
+            Some(Watch::Register(earlier, _)) if earlier.is_bundled() || name.is_bundled() => {
+                return Err(Failure::ACROSS_DATABASES);
+            }
+            Some(Watch::Register(..)) => return Err(several_keys()),
+            Some(Watch::Failed { is_told: false }) => {
+                return Err(Failure::fixed("ERR an earlier WATCH has failed: send UNWATCH first"));
+            }
+        };
+        let front_end = self.session.front_end();
+        let watched = match before {
+            Some(Watched::Marks(marks)) => add_marks(&self.session, &name, keys, marks).await?,
+            None if name.is_bundled() => add_marks(&self.session, &name, keys, Marks::new()).await?,
+            _ if !is_one_key => return Err(several_keys()),
+            Some(version @ Watched::Version(_)) => version,
+            None => {
+                let register = name.register(&front_end.cluster, None);
+                Watched::Version(register.run(&Command::FetchShort(0)).await?.version)
+            }
+        };
+        self.session.watch = Some(Box::new(Watch::Register(name, watched)));
+        Ok(Reply::OK)
+    }
+}
+
+/// A key that is watched already keeps its earlier mark.
+async fn add_marks(
+    session: &Session,
+    bundle: &RegisterName,
+    keys: &[Bytes],
+    mut marks: Marks,
+) -> Result<Watched, Failure> {
+    let new = keys.iter().filter(|key| !marks.contains_key(*key));
+    if marks.keys().chain(new.clone()).map(|key| MARK_LEN + key.len()).sum::<usize>() > WATCHED_LEN_MAX {
+        return Err(Failure::other("the watched keys exceed maximum allowed size (1 MiB): watch fewer"));
+    }
+    let job = Job::Watch {
+        keys: new.map(|key| Bytes::copy_from_slice(key)).collect(),
+        may_write: session.may_write(),
+    };
+    if let (Done::Marks(added), _) = session.front_end().registers.run_job(bundle.clone(), job).await? {
+        marks.extend(added);
+    }
+    Ok(Watched::Marks(marks))
+}
+
+fn several_keys() -> Failure {
+    Failure::other(format_args!("WATCH takes one key here: {SEVERAL_KEYS_CURE}"))
+}

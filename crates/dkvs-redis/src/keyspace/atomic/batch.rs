@@ -1,0 +1,194 @@
+//! Runs a batch of transactions on one copy of their register.
+//!
+//! The copy was read at some moment, and has that moment's time. For a transaction that was waiting by then, both are
+//! current. For a *latecomer* both are from the past. It may still run, because a commit proves that the value has not
+//! changed since. So:
+//!
+//! - A latecomer counts only in a batch that changes the value.
+//! - The run of a latecomer that uses the time is thrown away. It runs again on the next copy.
+//!
+//! A transaction that reaches a [limit](Failure::is_limit) is undone as a whole. Some limits apply to the whole write,
+//! so only the first transaction of a batch fails for one. Any other runs again, as the first of the next batch.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_commands::Slot;
+use dkvs_commands::pages::{Changes, RunPages};
+use dkvs_core::register::state::Reading;
+use tokio::time::Instant;
+
+use super::jobs::{Outcome, Transaction};
+use super::working_copy::{Unfinished, WorkingCopy};
+use crate::requests::RegisterName;
+
+/// No further transaction joins a write once this many jobs have run, their replies have this many bytes, or this much
+/// time has passed.
+pub(super) const JOBS_MAX: usize = 4_096;
+const REPLIES_LEN_MAX: usize = 16 << 20;
+const TIME_MAX: Duration = Duration::from_millis(10);
+
+/// Transactions that may share a write.
+pub(super) struct Batch {
+    pub(super) name: RegisterName,
+    /// The version and the time of the copy.
+    pub(super) version: u64,
+    pub(super) clock: Reading,
+    pub(super) transactions: Vec<Arc<Transaction>>,
+    /// How many of them are older than the copy. The others are latecomers.
+    pub(super) older_len: usize,
+    /// Whether it repeats a failed transaction, which must then get only its own error.
+    pub(super) is_alone: bool,
+}
+
+/// The result of a [`Batch`].
+pub(super) struct Ran {
+    pub(super) slot: Slot,
+    pub(super) changes: Changes,
+    /// For a prefix of the transactions. It is empty only if all are latecomers.
+    pub(super) outcomes: Vec<Outcome>,
+    pub(super) has_used_time: bool,
+}
+
+impl Batch {
+    /// `pages` is `None` in a cluster without pages.
+    pub(super) fn run(&self, slot: Slot, pages: Option<&RunPages>) -> Result<Ran, Unfinished> {
+        let mut copy = match pages {
+            Some(pages) if self.name.is_bundled() => WorkingCopy::of_bundle(slot, self.clock, pages),
+            Some(_) | None => WorkingCopy::new(slot, pages),
+        };
+        let mut has_used_time = !self.is_alone && self.purge(&mut copy);
+        let start = Instant::now();
+        let mut outcomes = Vec::new();
+        let mut jobs = 0;
+        let mut replies_len = 0;
+        for (index, transaction) in self.transactions.iter().enumerate() {
+            let is_latecomer = index >= self.older_len;
+            // If the older ones only read, they must not wait for a write.
+            if is_latecomer && self.older_len > 0 && !copy.is_changed() && !copy.journal().has_missed() {
+                break;
+            }
+            copy.savepoint();
+            let outcome = transaction.run(&self.name.key, &mut copy, self.version);
+            let uses_time = copy.take_time_use();
+            has_used_time |= uses_time;
+            if is_latecomer && uses_time {
+                copy.roll_back();
+                break;
+            }
+            if let Err(failure) = &outcome {
+                copy.roll_back();
+                if index > 0 && failure.is_limit() && !copy.journal().has_missed() {
+                    break;
+                }
+            }
+            jobs += transaction.jobs.len();
+            replies_len += outcome.as_ref().map_or(0, |(_, len)| *len);
+            outcomes.push(outcome);
+            if jobs >= JOBS_MAX
+                || replies_len >= REPLIES_LEN_MAX
+                || copy.is_full()
+                || start.elapsed() >= TIME_MAX
+            {
+                break;
+            }
+        }
+        let (slot, changes) = copy.finish()?;
+        if !slot.is_changed {
+            outcomes.truncate(self.older_len);
+        }
+        Ok(Ran { slot, changes, outcomes, has_used_time })
+    }
+
+    /// Deletes some expired keys of a bundle. Returns whether any is due, so that the next copy should have the time.
+    fn purge(&self, copy: &mut WorkingCopy<'_>) -> bool {
+        let Some(bundle) = copy.bundle() else { return false };
+        // If all are latecomers, the time is only a guess.
+        if bundle.purge().is_err() || self.older_len == 0 {
+            bundle.roll_back();
+        }
+        bundle.take_time_use()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use dkvs::register::{VALUE_LEN_MAX, Value};
+    use dkvs_commands::{Command, Reply, StringCommand};
+
+    use super::*;
+    use crate::keyspace::atomic::{Done, Job, Watched};
+    use crate::reply_budget::VALUES_LEN_MAX;
+
+    const INCR: Command = Command::Add { by: 1, ttl_ms: None };
+    const INCR_FOR_A_WHILE: Command = Command::Add { by: 1, ttl_ms: Some(9) };
+    const GET: Command = Command::String(StringCommand::Get);
+
+    fn transaction(commands: Vec<Command>, watched: Option<u64>) -> Arc<Transaction> {
+        let jobs = commands
+            .into_iter()
+            .map(|command| Job::Command { key: Bytes::new(), command, count: 1 })
+            .collect();
+        Arc::new(Transaction { jobs, watched: watched.map(Watched::Version), must_be_known: false })
+    }
+
+    fn run(transactions: Vec<Arc<Transaction>>, older_len: usize, value: Option<Value>) -> Ran {
+        let name = RegisterName { db: 1, key: Bytes::new() };
+        Batch { name, version: 7, clock: Reading::anonymous(0), transactions, older_len, is_alone: false }
+            .run(Slot::new(value, 0), None)
+            .unwrap()
+    }
+
+    // With paused time, no batch ends because the machine is slow.
+    #[tokio::test(start_paused = true)]
+    async fn a_latecomer_counts_only_with_a_write_and_never_with_the_time() {
+        // The transactions, how many are older than the copy, how many count, and the value afterwards.
+        let table: [(&[&[Command]], _, _, _); 7] = [
+            (&[&[GET], &[GET], &[INCR]], 1, 1, None),
+            (&[&[GET], &[GET]], 0, 0, None),
+            (&[&[GET], &[INCR], &[GET]], 0, 3, Some("1")),
+            (&[&[INCR], &[GET], &[INCR]], 1, 3, Some("2")),
+            (&[&[INCR], &[INCR, INCR_FOR_A_WHILE], &[INCR]], 1, 1, Some("1")),
+            (&[&[INCR_FOR_A_WHILE]], 0, 0, None),
+            (&[&[INCR], &[INCR_FOR_A_WHILE]], 2, 2, Some("2")),
+        ];
+        for (commands, older_len, counted, value) in table {
+            let transactions = commands.iter().map(|commands| transaction(commands.to_vec(), None)).collect();
+            let Ran { slot, outcomes, .. } = run(transactions, older_len, None);
+            let after = slot.value.map(|value| value.bytes);
+            assert_eq!(
+                (outcomes.len(), after),
+                (counted, value.map(Bytes::from)),
+                "{commands:?}, {older_len}"
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_sees_the_changes_of_transactions_that_share_its_write() {
+        let table = [
+            (INCR, Some(6), None),
+            (GET, Some(7), Some(Reply::Nil)),
+            (INCR, Some(7), Some(Reply::Integer(1))),
+            (INCR, Some(7), None),
+            (INCR, None, Some(Reply::Integer(2))),
+        ];
+        let transactions =
+            table.iter().map(|(command, watched, _)| transaction(vec![command.clone()], *watched));
+        let outcomes = run(transactions.collect(), table.len(), None).outcomes;
+        assert_eq!(outcomes, table.map(|(.., reply)| Ok((reply.map(|reply| vec![Done::Command(reply)]), 0))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_replies_end_a_write_and_too_long_ones_undo_their_transaction() {
+        let value = Value::string(Bytes::from(vec![0; VALUE_LEN_MAX]));
+        let set = Command::Store { value: Some(value.clone()), ttl_ms: Some(1) };
+        let too_long = [vec![set], vec![GET; VALUES_LEN_MAX / VALUE_LEN_MAX + 1]].concat();
+        let commands = [too_long, vec![GET; REPLIES_LEN_MAX / VALUE_LEN_MAX], vec![Command::DELETE]];
+        let transactions = commands.map(|commands| transaction(commands, None));
+        let Ran { slot, outcomes, .. } = run(transactions.into(), 3, Some(value));
+        assert_eq!(outcomes.iter().map(Result::is_ok).collect::<Vec<_>>(), [false, true]);
+        assert!(!slot.is_changed && slot.value.is_some_and(|value| value.expires.is_none()));
+    }
+}
