@@ -11,12 +11,12 @@ from flask_limiter import Limiter
 LIMIT = 20
 
 
-def application(address, strategy):
+def application(address, strategy, database):
     app = Flask(__name__)
     limiter = Limiter(
         lambda: request.args["user"],
         app=app,
-        storage_uri=f"redis://{address}/1",
+        storage_uri=f"redis://{address}/{database}",
         storage_options={"socket_timeout": 60},
         strategy=strategy,
         key_prefix=strategy,
@@ -31,8 +31,8 @@ def application(address, strategy):
     return app
 
 
-def check(strategy):
-    apps = [application(address, strategy) for address in sys.argv[1:]]
+def check(strategy, database):
+    apps = [application(address, strategy, database) for address in sys.argv[1:]]
 
     def get(number, user="ada"):
         return apps[number % len(apps)].test_client().get(f"/?user={user}")
@@ -46,6 +46,8 @@ def check(strategy):
     assert remaining == [LIMIT - 1, LIMIT - 2, LIMIT - 3], (strategy, remaining)
 
 
-check("fixed-window")
-check("moving-window")
+check("fixed-window", database=1)
+check("moving-window", database=1)
+# Its script has two keys, so it needs a bundle.
+check("sliding-window-counter", database=16)
 print("done")

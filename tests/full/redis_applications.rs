@@ -1,6 +1,7 @@
 //! Libraries that need scripts, collections or pub/sub run unchanged, through the front ends of three real servers.
 //!
-//! `clients/` has the programs, which pass against Redis too. Without a library its test prints `SKIPPED`.
+//! `clients/` has the programs, which also pass against a Redis with 32 databases. Without a library its test prints
+//! `SKIPPED`.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,7 +13,9 @@ use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::tools::skip;
 
-/// The command that runs a Python or Node program of `tests/clients`. Calls [`skip`] and returns `None` if one of
+const BUNDLE_IN_DB0: &str = "redis_db0 = \"bundle\"";
+
+/// The command that runs a program of `tests/clients`. Calls [`skip`] and returns `None` if one of
 /// these modules is not installed.
 pub(crate) fn client_program(program: &str, modules: &[&str]) -> Option<Command> {
     // The checks only look for the modules, since loading some takes as long as their test.
@@ -20,7 +23,9 @@ pub(crate) fn client_program(program: &str, modules: &[&str]) -> Option<Command>
         Some("py") => {
             ("python3", ["-c", "import sys, importlib.util as u; assert all(map(u.find_spec, sys.argv[1:]))"])
         }
-        Some("php") => ("php", ["-r", "exit(stream_resolve_include_path($argv[1]) ? 0 : 1);"]),
+        Some("php") => {
+            ("php", ["-r", "while ($file = next($argv)) stream_resolve_include_path($file) or exit(1);"])
+        }
         Some("rb") => ("ruby", ["-e", "ARGV.each { |name| Gem::Specification.find_by_name(name) }"]),
         _ => ("node", ["-e", "for (const name of process.argv.slice(1)) require.resolve(name)"]),
     };
@@ -30,6 +35,12 @@ pub(crate) fn client_program(program: &str, modules: &[&str]) -> Option<Command>
         if std::env::var_os("NODE_PATH").is_none() {
             // Debian's npm and that of nodejs.org install programs for everybody in these directories.
             command.env("NODE_PATH", "/usr/local/lib/node_modules:/usr/lib/node_modules");
+        }
+        // arq requires an older redis-py than the other programs, so both may be installed in a folder of their own.
+        if modules.contains(&"arq")
+            && let Some(folder) = std::env::var_os("DKVS_ARQ_PATH")
+        {
+            command.env("PYTHONPATH", folder);
         }
         command
     };
@@ -43,8 +54,8 @@ pub(crate) fn client_program(program: &str, modules: &[&str]) -> Option<Command>
 }
 
 /// Three servers whose registers are ready, and the addresses of their Redis front ends.
-pub(crate) async fn servers(directory: &Path) -> (Fleet, Vec<SocketAddr>) {
-    let mut fleet = Fleet::new(&binary("dkvs-server"), directory, 3, "");
+pub(crate) async fn servers(directory: &Path, settings: &str) -> (Fleet, Vec<SocketAddr>) {
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory, 3, settings);
     let front_ends = fleet.configure_redis();
     fleet.start(&fleet.all());
     let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::default() };
@@ -56,9 +67,13 @@ pub(crate) async fn servers(directory: &Path) -> (Fleet, Vec<SocketAddr>) {
 
 /// Runs a program that needs these modules against a new cluster.
 async fn passes(program: &str, modules: &[&str]) {
+    passes_with("", program, modules).await;
+}
+
+async fn passes_with(settings: &str, program: &str, modules: &[&str]) {
     let Some(mut command) = client_program(program, modules) else { return };
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, front_ends) = servers(directory.path()).await;
+    let (_fleet, front_ends) = servers(directory.path(), settings).await;
     command.args(front_ends.iter().map(ToString::to_string));
     let ended = Process::spawn(&mut command, Stdio::piped()).wait();
     assert_eq!((ended.status, &*ended.stdout), (Some(0), "done\n"), "{program} says:\n{}", ended.stderr);
@@ -75,7 +90,7 @@ async fn django_redis_caches_counts_locks_and_keeps_sessions() {
 }
 
 #[tokio::test]
-async fn flask_limiter_keeps_an_exact_limit_in_fixed_and_moving_windows() {
+async fn flask_limiter_keeps_an_exact_limit_in_fixed_moving_and_sliding_windows() {
     passes("flask_rate_limits.py", &["flask_limiter", "redis"]).await;
 }
 
@@ -85,7 +100,38 @@ async fn celery_delivers_results_of_tasks_groups_and_polled_chords() {
 }
 
 #[tokio::test]
-async fn redlock_excludes() {
+async fn celery_runs_its_broker_and_chords_with_default_settings() {
+    passes_with(BUNDLE_IN_DB0, "celery_broker.py", &["celery", "redis"]).await;
+}
+
+#[tokio::test]
+async fn bull_orders_delays_and_retries_jobs_with_default_settings() {
+    passes_with(BUNDLE_IN_DB0, "bull_jobs.js", &["bull"]).await;
+}
+
+#[tokio::test]
+async fn dramatiq_delays_retries_and_keeps_dead_letters() {
+    passes("dramatiq_actors.py", &["dramatiq", "redis"]).await;
+}
+
+#[tokio::test]
+async fn arq_drops_only_duplicate_jobs() {
+    passes("arq_jobs.py", &["arq"]).await;
+}
+
+#[tokio::test]
+async fn node_resque_runs_schedules_and_retries_jobs() {
+    passes("node_resque_jobs.js", &["node-resque"]).await;
+}
+
+#[tokio::test]
+async fn laravel_runs_its_queue_and_its_funnel() {
+    let modules = ["Illuminate/Queue/autoload.php", "Illuminate/Redis/autoload.php", "Predis/autoload.php"];
+    passes("laravel_queue.php", &modules).await;
+}
+
+#[tokio::test]
+async fn redlock_excludes_on_one_resource_and_on_two() {
     passes("redlock_locks.js", &["redlock", "ioredis"]).await;
 }
 

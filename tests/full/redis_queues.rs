@@ -13,7 +13,7 @@ use crate::redis_applications::{client_program, servers};
 async fn outlasts_its_server(program: &str, module: &str) {
     let Some(mut command) = client_program(program, &[module]) else { return };
     let directory = tempfile::tempdir().unwrap();
-    let (mut fleet, front_ends) = servers(directory.path()).await;
+    let (mut fleet, front_ends) = servers(directory.path(), "").await;
     let queue = Process::spawn(command.args(front_ends.iter().map(ToString::to_string)), Stdio::piped());
     queue.wait_for_log("idle");
     let with_workers = async || {

@@ -1,0 +1,58 @@
+// node-resque on a bundle, with a worker and a scheduler at each front end. Arguments: their addresses. Prints "done"
+// if everything is as with Redis.
+const assert = require('node:assert/strict');
+const { setTimeout: sleep } = require('node:timers/promises');
+const { Queue, Scheduler, Worker } = require('node-resque');
+
+const POLL_MS = 100;
+const FAILS_ONCE = -1;
+const runs = [];
+const jobs = {
+  async record(number) {
+    const isFirstRun = !runs.includes(number);
+    runs.push(number);
+    if (number === FAILS_ONCE && isFirstRun) throw new Error('planned');
+  },
+};
+
+async function connect(Kind, address, options) {
+  const [host, port] = address.split(':');
+  const part = new Kind({ connection: { host, port: Number(port), database: 16 }, timeout: POLL_MS, ...options }, jobs);
+  part.on('error', assert.ifError);
+  await part.connect();
+  return part;
+}
+
+async function until(holds) {
+  while (!(await holds())) await sleep(POLL_MS);
+}
+
+async function main() {
+  const addresses = process.argv.slice(2);
+  const queue = await connect(Queue, addresses[0]);
+  const running = await Promise.all(addresses.flatMap((address, index) => [
+    connect(Worker, address, { name: `worker:${index}`, queues: ['numbers'] }),
+    connect(Scheduler, address, { name: `scheduler:${index}` }),
+  ]));
+  for (const part of running) part.start();
+
+  const numbers = [...Array(30).keys()];
+  await queue.enqueueIn(200, 'numbers', 'record', [30]);
+  await Promise.all([FAILS_ONCE, ...numbers].map((number) => queue.enqueue('numbers', 'record', [number])));
+  await until(() => queue.failedCount());
+  const [failed] = await queue.failed(0, -1);
+  assert.equal(failed.error, 'planned');
+  await queue.retryAndRemoveFailed(failed);
+
+  await until(async () => (await queue.stats()).processed >= 32);
+  // The scheduler removes a timestamp without jobs under a WATCH.
+  await until(async () => (await queue.connection.redis.zcard('resque:delayed_queue_schedule')) === 0);
+  assert.equal(running.filter((part) => part.leader).length, 1);
+  await Promise.all(running.map((part) => part.end()));
+  assert.deepEqual(runs.sort((a, b) => a - b), [FAILS_ONCE, FAILS_ONCE, ...numbers, 30]);
+  assert.deepEqual([await queue.length('numbers'), await queue.failedCount(), await queue.workers()], [0, 0, {}]);
+  await queue.end();
+  console.log('done');
+}
+
+main();
