@@ -6,6 +6,7 @@
 //! - [`linearizability`]: does some order of the operations on a key with one writer explain all reads?
 //! - [`registers`]: does some order of the operations on a register explain all answers?
 //! - [`redis`]: which calls of Redis clients count for a key?
+//! - `bank`: which steps on several keys has a snapshot seen, and which may have written a key?
 //! - [`causality`]: do the siblings fit the contexts?
 //! - [`ranges`]: what does a page prove by leaving an item out?
 //! - `merging`: what must an edit or a read of a counter, set or hash have seen?
@@ -22,6 +23,7 @@
 
 pub mod evidence;
 
+pub(crate) mod bank;
 pub mod causality;
 pub mod clocks;
 pub mod cluster_time;

@@ -4,6 +4,7 @@
 //! and the version vectors inside the contexts. So it knows exactly which writes a context covers. It also
 //! sees the records on all disks after the faults.
 
+pub mod bank;
 pub mod merging;
 pub mod redis;
 mod register_name;

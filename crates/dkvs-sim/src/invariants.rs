@@ -47,6 +47,14 @@ mod redis_locks_never_end_early;
 mod redis_queues_are_linearizable;
 mod redis_times_lie_within_their_calls;
 
+mod blocked_moves_are_woken;
+mod bundle_keys_never_expire_early;
+mod bundle_steps_are_atomic;
+mod bundle_steps_count_once;
+mod bundle_watches_abort_only_for_writes;
+mod bundle_watches_miss_no_write;
+mod expired_bundle_keys_never_return;
+
 mod gets_are_no_older_than_their_context;
 mod locks_have_one_holder;
 mod watchers_end_on_the_final_state;
@@ -63,7 +71,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 37] = [
+const ALL: [Invariant; 44] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -95,6 +103,13 @@ const ALL: [Invariant; 37] = [
     ("redis_locks_never_end_early", redis_locks_never_end_early::check),
     ("redis_times_lie_within_their_calls", redis_times_lie_within_their_calls::check),
     ("redis_calls_get_proper_replies", redis_calls_get_proper_replies::check),
+    ("bundle_steps_are_atomic", bundle_steps_are_atomic::check),
+    ("bundle_steps_count_once", bundle_steps_count_once::check),
+    ("bundle_watches_miss_no_write", bundle_watches_miss_no_write::check),
+    ("bundle_watches_abort_only_for_writes", bundle_watches_abort_only_for_writes::check),
+    ("bundle_keys_never_expire_early", bundle_keys_never_expire_early::check),
+    ("expired_bundle_keys_never_return", expired_bundle_keys_never_return::check),
+    ("blocked_moves_are_woken", blocked_moves_are_woken::check),
     ("trees_are_whole", trees_are_whole::check),
     ("pages_never_change", pages_never_change::check),
     ("watchers_never_go_back", watchers_never_go_back::check),

@@ -28,7 +28,7 @@ struct Arguments {
     #[arg(long)]
     seeds: Option<u64>,
     /// Runs the seeds listed in a file. After a seed may stand --changes, --registers, --datacenters,
-    /// --watches, --items, --collections, --merging and --cache. Text after # is a comment.
+    /// --watches, --items, --collections, --bundles, --merging and --cache. Text after # is a comment.
     #[arg(long)]
     regressions: Option<PathBuf>,
     /// Starts no new seeds after this many minutes.
@@ -64,6 +64,9 @@ struct Arguments {
     /// Gives Redis clients lists, hashes and sorted sets, with two or three entries in a page.
     #[arg(long, conflicts_with = "items")]
     collections: bool,
+    /// Lets Redis clients move amounts and elements between the keys of a bundle, with pages as small.
+    #[arg(long, conflicts_with_all = ["items", "collections", "merging"])]
+    bundles: bool,
     /// Makes all keys counters, sets and hashes that merge. Some runs evict them.
     #[arg(long, conflicts_with_all = ["registers", "watches", "items", "collections"])]
     merging: bool,
@@ -86,6 +89,7 @@ impl Arguments {
             watches: self.watches,
             items: self.items,
             collections: self.collections,
+            bundles: self.bundles,
             merging: self.merging,
             cache: self.cache,
         }
@@ -114,6 +118,9 @@ impl Arguments {
         }
         if wishes.collections {
             command += " --collections";
+        }
+        if wishes.bundles {
+            command += " --bundles";
         }
         if wishes.merging {
             command += " --merging";
@@ -178,13 +185,24 @@ fn read_seeds(path: &Path, wishes: Wishes) -> Result<Vec<(u64, Wishes)>> {
             "--watches",
             "--items",
             "--collections",
+            "--bundles",
             "--merging",
             "--cache",
         ];
-        let [changes, registers, datacenters, watches, items, collections, merging, cache] =
+        let [changes, registers, datacenters, watches, items, collections, bundles, merging, cache] =
             flags.map(|flag| line.contains(flag));
-        let wishes =
-            Wishes { changes, registers, datacenters, watches, items, collections, merging, cache, ..wishes };
+        let wishes = Wishes {
+            changes,
+            registers,
+            datacenters,
+            watches,
+            items,
+            collections,
+            bundles,
+            merging,
+            cache,
+            ..wishes
+        };
         let seed = flags.iter().fold(line.to_owned(), |line, flag| line.replace(flag, ""));
         Ok((seed.trim().parse().with_context(|| format!("{line:?} is not a seed"))?, wishes))
     };

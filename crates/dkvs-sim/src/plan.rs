@@ -105,6 +105,8 @@ pub struct Wishes {
     pub items: bool,
     /// Whether only Redis clients work, on collections with tiny pages.
     pub collections: bool,
+    /// Whether only Redis clients work, on the keys of a bundle with tiny pages.
+    pub bundles: bool,
     /// Whether clients use only counters, sets and hashes that merge.
     pub merging: bool,
     /// Whether all clients cache their reads, and readers make hits frequent.
@@ -410,7 +412,7 @@ impl Plan {
             plan.let_servers_change(&mut seed::random(seed, "members", 0));
         }
         datacenters.into_iter().for_each(|datacenters| plan.spread_over(datacenters));
-        plan.add_registers(wishes.registers || wishes.collections);
+        plan.add_registers(wishes.registers || wishes.collections || wishes.bundles);
         if wishes.items {
             keys::make_items(&mut plan.keys, &mut seed::random(seed, "items", 0));
             plan.given.clear();
@@ -419,6 +421,9 @@ impl Plan {
             plan.merging = Some(MergingPlan::of(&mut plan));
             plan.keys.iter_mut().for_each(|key| key.sloppy = 0.0);
             plan.given.clear();
+            plan.registers.workers_per_host = 0;
+        } else if wishes.bundles {
+            plan.redis = RedisPlan::of(&plan).with_bundle(&plan);
             plan.registers.workers_per_host = 0;
         } else if wishes.collections {
             plan.redis = RedisPlan::of(&plan).with_collections(&plan);

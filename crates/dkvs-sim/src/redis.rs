@@ -10,6 +10,8 @@ pub(crate) mod workload;
 
 mod requests;
 
+mod bank;
+
 mod connection;
 
 /// The port of all front ends.

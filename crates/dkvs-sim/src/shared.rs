@@ -184,7 +184,8 @@ impl Shared {
         };
         let names = self.plan.registers.names().chain(self.plan.redis.keys.iter().map(|(name, _)| name));
         let lock = self.plan.watches.then(lock_name);
-        let registers = names.chain(&lock).map(|name| (name.clone(), copies(name))).collect();
+        let registers =
+            names.chain(&lock).map(Name::register).map(|name| (name.clone(), copies(&name))).collect();
         Census { registers, ..Census::default() }
     }
 

@@ -479,10 +479,11 @@ impl World {
     }
 }
 
-/// Returns the owner at this place in the preference list of one of the plan's keys.
+/// Returns the owner at this place in the preference list of one of the plan's keys. A bundle stands for them all.
 pub(crate) fn owner(shared: &Shared, key: usize, place: usize) -> Host {
     let key = &shared.plan.keys[key];
-    let owners = shared.ring.owners_of_key(&key_of(&key.name), key.n_max());
+    let name = shared.plan.redis.bundle.as_ref().map_or(&key.name, |bundle| &bundle.key);
+    let owners = shared.ring.owners_of_key(&key_of(name), key.n_max());
     owners[place].as_usize()
 }
 

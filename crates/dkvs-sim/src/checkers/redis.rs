@@ -10,7 +10,7 @@ use crate::history::redis::{Call, KeyUse, Outcome};
 pub fn by_key(history: &History, kind: KeyUse) -> Vec<Vec<Call>> {
     let mut keys: BTreeMap<_, Vec<Call>> = BTreeMap::new();
     for call in history.registers.redis.iter().filter(|call| call.kind == kind) {
-        let end = history.registers.lost.get(&call.name).copied().unwrap_or(u64::MAX);
+        let end = history.registers.lost.get(&call.name.register()).copied().unwrap_or(u64::MAX);
         let calls = keys.entry(&call.name).or_default();
         if call.returned < end {
             calls.push(call.clone());

@@ -79,7 +79,7 @@ fn copies(tree: &Tree) -> impl Iterator<Item = (&(Keyspace, Bytes), Name, &Bytes
     let entries = tree.range((Keyspace::Registers, Bytes::new())..);
     let entries = entries.take_while(|((keyspace, _), _)| *keyspace == Keyspace::Registers);
     let named = entries.filter_map(|(place, value)| Some((place, name(&place.1)?, value)));
-    named.filter(|(_, name, _)| name.key.starts_with(KEY_PREFIX))
+    named.filter(|(_, name, _)| name.key.starts_with(KEY_PREFIX) || name.is_bundled())
 }
 
 /// A register's place is its partition, its database and its key.

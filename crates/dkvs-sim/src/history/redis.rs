@@ -6,10 +6,9 @@
 use dkvs_core::causal::hlc::WallMs;
 
 use super::Micros;
+pub use super::bank::Token;
+use super::bank::{Snapshot, Step};
 use super::register_name::Name;
-
-/// A value that only one call of the run writes.
-pub type Token = u64;
 
 /// In the reply to a change that has left its register's list of changes.
 const FORGOTTEN: &str = "too many changes have followed";
@@ -23,6 +22,8 @@ pub enum KeyUse {
     Queue,
     /// A string with the token of its holder, and an expiry.
     Lock,
+    /// All keys of the [bank](super::bank), under the name of their bundle. Its tokens are the receipts.
+    Bank,
 }
 
 /// One command, script or transaction on one key.
@@ -61,6 +62,8 @@ pub enum Request {
     Lock(Token, u64),
     /// Frees a lock that this token holds.
     Unlock(Token),
+    /// Changes or watches the bank.
+    Step(Step),
 }
 
 /// The reply as the client sees it.
@@ -85,12 +88,20 @@ pub struct Answer {
     pub tokens: Option<Vec<Token>>,
     /// The number of tokens in a journal after an append.
     pub len: Option<usize>,
-    /// Whether a lock was taken or freed.
+    /// Whether a lock was taken or freed, or a step has changed the bank.
     pub is_granted: bool,
     /// The `TIME` of a script.
     pub time_ms: Option<WallMs>,
     /// The expiry of the lock that was taken or read.
     pub expires: Option<WallMs>,
+    /// What a read of the bank has found.
+    pub snapshot: Option<Box<Snapshot>>,
+}
+
+impl Outcome {
+    pub(crate) fn of_error(text: &str) -> Self {
+        if text.starts_with("UNKNOWN") { Self::Unknown(text.into()) } else { Self::NothingDone(text.into()) }
+    }
 }
 
 impl Call {
@@ -104,6 +115,26 @@ impl Call {
     #[must_use]
     pub fn tokens(&self) -> Option<&[Token]> {
         self.answer()?.tokens.as_deref()
+    }
+
+    pub(crate) fn shows(&self, token: Token) -> bool {
+        self.tokens().is_some_and(|tokens| tokens.contains(&token))
+    }
+
+    pub(crate) fn snapshot(&self) -> Option<&Snapshot> {
+        self.answer()?.snapshot.as_deref()
+    }
+
+    pub(crate) fn step(&self) -> Option<Step> {
+        if let Request::Step(step) = self.request { Some(step) } else { None }
+    }
+
+    pub(crate) fn is_granted(&self) -> bool {
+        self.answer().is_some_and(|answer| answer.is_granted)
+    }
+
+    pub(crate) fn may_be_granted(&self) -> bool {
+        self.may_have_run() && self.answer().is_none_or(|answer| answer.is_granted)
     }
 
     /// Whether the call has run, or may have.

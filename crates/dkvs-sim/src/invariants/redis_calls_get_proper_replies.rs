@@ -7,6 +7,7 @@ use super::Findings;
 use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
 use crate::history::SETTLE;
+use crate::history::bank::Step;
 use crate::history::redis::Outcome;
 use crate::trace::micros;
 
@@ -15,12 +16,13 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     // Under scarce limits, calls may fail without any fault.
     let healed = if registers.is_scarce { None } else { history.healed };
     let settled = healed.map_or(u64::MAX, |healed| {
-        let during_faults = registers.redis.iter().filter(|call| call.called <= healed);
+        let during_faults =
+            registers.redis.iter().filter(|call| call.called <= healed && call.step() != Some(Step::Await));
         during_faults.map(|call| call.returned).fold(healed, u64::max) + micros(SETTLE)
     });
     let was_ahead = cluster_time::was_far_ahead(history);
     for call in &registers.redis {
-        let may_fail = call.called < settled || registers.stuck.contains(&call.name);
+        let may_fail = call.called < settled || registers.stuck.contains(&call.name.register());
         let is_proper = match call.outcome {
             Outcome::Done(_) | Outcome::Aborted => true,
             Outcome::NothingDone(_) => may_fail,

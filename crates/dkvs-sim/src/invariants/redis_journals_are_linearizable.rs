@@ -15,12 +15,16 @@ use crate::history::redis::{Call, KeyUse, Request, Token};
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     for calls in by_key(evidence.history, KeyUse::Journal) {
-        let places = places(&calls, findings);
-        let spans: Vec<_> = calls.iter().filter_map(|call| Some((call, span(call, &places)?))).collect();
-        for (call, (before, _)) in &spans {
-            let missed = spans.iter().find(|(earlier, (_, after))| earlier.precedes(call) && after > before);
-            findings.claim(missed.is_none(), || format!("{call:?} lies before {missed:?}"));
-        }
+        check_journal(&calls, findings);
+    }
+}
+
+pub(super) fn check_journal(calls: &[Call], findings: &mut Findings) {
+    let places = places(calls, findings);
+    let spans: Vec<_> = calls.iter().filter_map(|call| Some((call, span(call, &places)?))).collect();
+    for (call, (before, _)) in &spans {
+        let missed = spans.iter().find(|(earlier, (_, after))| earlier.precedes(call) && after > before);
+        findings.claim(missed.is_none(), || format!("{call:?} lies before {missed:?}"));
     }
 }
 

@@ -50,8 +50,8 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
 impl<'a> Grant<'a> {
     fn of(call: &'a Call, all: &'a [Call]) -> Option<Self> {
         let Request::Lock(token, ttl_ms) = call.request else { return None };
-        let frees = |other: &&Call| other.request == Request::Unlock(token) && may_be_granted(other);
-        if !is_granted(call) {
+        let frees = |other: &&Call| other.request == Request::Unlock(token) && other.may_be_granted();
+        if !call.is_granted() {
             return None;
         }
         Some(Self { call, token, ttl_ms, unlocks: all.iter().filter(frees).collect() })
@@ -69,7 +69,7 @@ impl<'a> Grant<'a> {
     fn is_found_by(&self, call: &Call) -> bool {
         match call.tokens() {
             Some(tokens) => tokens == [self.token],
-            None => is_granted(call) == (call.request == Request::Unlock(self.token)),
+            None => call.is_granted() == (call.request == Request::Unlock(self.token)),
         }
     }
 }
@@ -77,15 +77,7 @@ impl<'a> Grant<'a> {
 /// Whether `token` may hold the lock when `read` runs.
 fn may_hold(token: Token, read: &Call, calls: &[Call]) -> bool {
     let takes = |call: &Call| matches!(call.request, Request::Lock(own, _) if own == token);
-    let frees = |call: &Call| call.request == Request::Unlock(token) && is_granted(call);
-    calls.iter().any(|call| takes(call) && may_be_granted(call) && !read.precedes(call))
+    let frees = |call: &Call| call.request == Request::Unlock(token) && call.is_granted();
+    calls.iter().any(|call| takes(call) && call.may_be_granted() && !read.precedes(call))
         && !calls.iter().any(|call| frees(call) && call.precedes(read))
-}
-
-fn is_granted(call: &Call) -> bool {
-    call.answer().is_some_and(|answer| answer.is_granted)
-}
-
-fn may_be_granted(call: &Call) -> bool {
-    call.may_have_run() && call.answer().is_none_or(|answer| answer.is_granted)
 }

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use dkvs_commands::pages::PageLimits;
+use dkvs_core::register::bundle::BUNDLES;
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
@@ -35,7 +36,7 @@ const CONNECTIONS: u16 = 12;
 pub enum Form {
     /// One command.
     Plain,
-    /// `BLPOP`, which takes the place of a plain pop in runs with watches.
+    /// `BLPOP`, which takes the place of a plain pop in runs with watches, or `BLMOVE`.
     Blocking,
     /// A script.
     Script,
@@ -94,8 +95,10 @@ pub struct RedisPlan {
     pub slow_timekeeper: Option<Host>,
     /// The type of journals.
     pub shape: Shape,
-    /// Set in runs with collections.
+    /// Set in runs with collections or a bundle.
     pub page_limits: Option<PageLimits>,
+    /// The register that holds the keys and the [bank](crate::history::bank), in runs with a bundle.
+    pub bundle: Option<Name>,
 }
 
 impl RedisPlan {
@@ -165,6 +168,25 @@ impl RedisPlan {
             page_limits: Some(page_limits),
             slow_timekeeper: None,
             ..self
+        }
+    }
+
+    /// One key stays, as a collection or with the usual forms. It shares a bundle of tiny pages with the bank.
+    pub(super) fn with_bundle(self, plan: &Plan) -> Self {
+        let random = &mut seed::random(plan.seed, "bundle", 0);
+        let db = random.random_range(BUNDLES);
+        let mut redis = self.clone().with_collections(plan);
+        if random.random_bool(0.6) {
+            redis = Self { keys: self.keys, forms: self.forms, shape: self.shape, ..redis };
+        }
+        Self {
+            keys: vec![(Name { db, ..name(0) }, redis.keys[0].1)],
+            bundle: Some(Name::of_bundle(db)),
+            pipeline_max: *pick(&[1, 3], random),
+            ttl_max: redis.think * *pick(&[1, 4], random),
+            // Clients wait for each other, so they need longer for as many calls.
+            rush: redis.rush * 2,
+            ..redis
         }
     }
 

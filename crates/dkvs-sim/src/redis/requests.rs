@@ -4,6 +4,7 @@
 
 use dkvs_resp::Reply;
 
+use super::bank;
 use super::connection::Words;
 use crate::history::redis::{Answer, KeyUse, Outcome, Request, Token};
 use crate::history::registers::Name;
@@ -37,6 +38,9 @@ pub(super) struct Order {
 impl Order {
     /// The commands to send. The last one's reply tells the outcome.
     pub(super) fn commands(&self) -> Vec<Words> {
+        if self.kind == KeyUse::Bank {
+            return bank::commands(self.request, self.form);
+        }
         let (name, arguments) = self.main();
         let (probe, probe_arguments) = self.probe();
         let key = || self.name.key.clone();
@@ -79,6 +83,7 @@ impl Order {
                 ("SET", vec![text(token), "NX".into(), "PX".into(), ttl_ms.to_string()])
             }
             Request::Unlock(token) => ("DEL", vec![text(token)]),
+            Request::Step(_) => unreachable!("the bank has its own commands"),
         }
     }
 
@@ -89,12 +94,13 @@ impl Order {
             (KeyUse::Lock, _) | (KeyUse::Journal, Shape::String) => ("GET", vec![]),
             (KeyUse::Journal, Shape::Hash) => ("HVALS", vec![]),
             (KeyUse::Journal, Shape::SortedSet) => ("ZRANGE", all),
+            (KeyUse::Bank, _) => unreachable!("the bank has its own commands"),
         }
     }
 
     fn probe(&self) -> (&'static str, Words) {
         match self.kind {
-            KeyUse::Journal => self.read(),
+            KeyUse::Journal | KeyUse::Bank => self.read(),
             KeyUse::Queue => ("LLEN", vec![]),
             KeyUse::Lock => ("PEXPIRETIME", vec![]),
         }
@@ -106,7 +112,12 @@ impl Order {
             Request::Append(_) if self.shape == Shape::String => APPEND.to_owned(),
             Request::Append(_) if self.shape == Shape::SortedSet => APPEND_MEMBER.to_owned(),
             Request::Unlock(_) => UNLOCK.to_owned(),
-            Request::Read | Request::Push(_) | Request::Append(_) | Request::Pop | Request::Lock(..) => {
+            Request::Read
+            | Request::Push(_)
+            | Request::Append(_)
+            | Request::Pop
+            | Request::Lock(..)
+            | Request::Step(_) => {
                 format!("redis.call('{name}', KEYS[1], unpack(ARGV))")
             }
         };
@@ -126,9 +137,11 @@ impl Order {
         // A read after a failed `WATCH` is of no use.
         let failed_watch = replies.first().filter(|_| self.form == Form::Watch).filter(is_error);
         let Some(reply) = failed_watch.or(replies.last()) else { unreachable!("an order has a command") };
+        if self.kind == KeyUse::Bank {
+            return bank::outcome(self.request, self.form, reply);
+        }
         if let Reply::Error(text) = reply {
-            let outcome = if text.starts_with("UNKNOWN") { Outcome::Unknown } else { Outcome::NothingDone };
-            return outcome(text.to_string());
+            return Outcome::of_error(text);
         }
         if *reply == Reply::NullArray && (self.watched.is_some() || self.form == Form::Blocking) {
             return Outcome::Aborted;

@@ -1,5 +1,7 @@
 //! The work of Redis clients. Each has one connection, and turns to any front end when that fails.
 
+mod bank;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::connection::{Connection, Words};
 use super::requests::Order;
 use crate::history::SETTLE;
+use crate::history::bank::{AWAIT_TIMEOUT, Step};
 use crate::history::redis::{Call, KeyUse, Outcome, Request, Token};
 use crate::history::registers::Name;
 use crate::host::Host;
@@ -62,7 +65,13 @@ pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
             worker.connection = None;
             has_settled = now() >= healed + micros(SETTLE);
         }
-        worker.step().await;
+        match &shared.plan.redis.bundle {
+            Some(bundle) => worker.step_in_bundle(bundle, index).await,
+            None => worker.step().await,
+        }
+    }
+    if let Some(bundle) = &shared.plan.redis.bundle {
+        worker.wake_sleeper(bundle, index).await;
     }
     if shared.redis_finished.fetch_add(1, Ordering::Relaxed) + 1 == shared.plan.redis_workers() {
         worker.read_all().await;
@@ -119,7 +128,8 @@ impl Worker {
             shape: self.shared.plan.redis.shape,
             token: 0,
         };
-        let orders: Vec<_> = self.shared.plan.redis.keys.iter().map(read).collect();
+        let bank = self.shared.plan.redis.bundle.clone().map(|bundle| (bundle, KeyUse::Bank));
+        let orders: Vec<_> = self.shared.plan.redis.keys.iter().chain(&bank).map(read).collect();
         for _ in 0..LAST_READS {
             self.connection = None;
             let outcomes = self.call(&orders).await;
@@ -136,7 +146,9 @@ impl Worker {
         let token = self.shared.recorder.new_register_write();
         let is_consumer = plan.has_consumers && self.front_end == plan.front_ends[0];
         let request = match (kind, random.random_range(0..10)) {
-            (KeyUse::Journal, 0..5) | (KeyUse::Queue, 0..1) | (KeyUse::Lock, 0..2) => Request::Read,
+            (KeyUse::Journal, 0..5) | (KeyUse::Queue, 0..1) | (KeyUse::Lock, 0..2) | (KeyUse::Bank, _) => {
+                Request::Read
+            }
             (KeyUse::Journal, _) if is_consumer => Request::Read,
             (KeyUse::Journal, _) => Request::Append(token),
             // More pops than pushes keep a queue short, and often empty.
@@ -182,9 +194,7 @@ impl Worker {
         for ((order, commands), number) in orders.iter().zip(&commands).zip(numbers) {
             let mut replies = Vec::new();
             while broken.is_none() && replies.len() < commands.len() {
-                // Half of the connections wait out an outage for a pop. The others leave.
-                let is_patient = order.request == Request::Pop && id % 2 == 0;
-                let time_max = shared.plan.timeout * if is_patient { POP_TIMEOUTS } else { TIMEOUTS };
+                let time_max = reply_timeout(shared.plan.timeout, order.request, id);
                 let reply =
                     timeout(time_max, connection.read()).await.unwrap_or_else(|late| Err(late.into()));
                 broken = reply.map(|reply| replies.push(reply)).err();
@@ -214,7 +224,8 @@ impl Worker {
     async fn connect(&mut self) -> io::Result<(Connection, u32)> {
         let server = self.front_end;
         let mut connection = self.patiently(Connection::open(self.shared.ips[server])).await?;
-        let select: Words = vec!["SELECT".into(), REDIS_DB.to_string()];
+        let db = self.shared.plan.redis.bundle.as_ref().map_or(REDIS_DB, |bundle| bundle.db);
+        let select: Words = vec!["SELECT".into(), db.to_string()];
         connection.send(&[select], |len| len).await?;
         assert_eq!(self.patiently(connection.read()).await?, Reply::OK, "SELECT needs no server");
         let id = self.shared.recorder.new_redis_number();
@@ -236,6 +247,13 @@ impl Worker {
             self.locks.remove(&order.name);
         }
     }
+}
+
+fn reply_timeout(front_end_timeout: Duration, request: Request, connection: u32) -> Duration {
+    // Half of the connections wait out an outage for a pop. The others leave.
+    let is_patient = request == Request::Pop && connection.is_multiple_of(2);
+    let blocked = if request == Request::Step(Step::Await) { AWAIT_TIMEOUT } else { 0 };
+    Duration::from_micros(blocked) + front_end_timeout * if is_patient { POP_TIMEOUTS } else { TIMEOUTS }
 }
 
 /// Puts a call into the history, and returns its number.

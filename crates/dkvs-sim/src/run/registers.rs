@@ -8,7 +8,7 @@ use dkvs_core::ring::ServerIndex;
 
 use super::{LOOK_PAUSE, Simulation, WIND_UP};
 use crate::clock::SkewedClock;
-use crate::history::registers::{Census, Held};
+use crate::history::registers::{Census, Held, Name};
 use crate::invariants::are_registers_at_rest;
 use crate::plan::REDIS_DB;
 use crate::shared::{Shared, Task};
@@ -57,7 +57,7 @@ impl Simulation {
         let lagging = |shared: &Shared| {
             let mut census = Census { is_repaired: true, ..shared.register_census() };
             census.registers.retain(|name, copies| {
-                name.db == REDIS_DB && copies.held.values().all(|held| *held != Held::Damaged)
+                is_of_redis(name) && copies.held.values().all(|held| *held != Held::Damaged)
             });
             (!are_registers_at_rest(&census)).then(|| format!("{:?}", census.registers))
         };
@@ -87,7 +87,7 @@ impl Simulation {
         loop {
             census.registers = self.shared.register_census().registers;
             // The auditor does not change the registers of Redis clients.
-            census.registers.retain(|name, _| name.db != REDIS_DB);
+            census.registers.retain(|name, _| !is_of_redis(name));
             // A register that only one owner has accepted was never decided. If that loses its name, nobody can repair
             // it.
             census.registers.retain(|name, copies| {
@@ -105,4 +105,8 @@ impl Simulation {
             }
         }
     }
+}
+
+fn is_of_redis(name: &Name) -> bool {
+    name.db == REDIS_DB || name.is_bundled()
 }

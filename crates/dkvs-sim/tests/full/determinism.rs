@@ -39,3 +39,14 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
         assert_eq!(again, first, "seed {seed}, a second time");
     }
 }
+
+#[test]
+fn the_seed_decides_the_marks_and_pages_of_a_bundle() {
+    let [first, second] = [1, 1].map(|seed| run(seed, Wishes { bundles: true, ..Wishes::default() }, false));
+    assert_eq!(first.violations, []);
+    assert!(
+        first.history.registers.redis.iter().filter_map(|call| call.answer()).any(|it| it.snapshot.is_some())
+    );
+    assert_eq!(first.history.registers.pages, second.history.registers.pages);
+    assert_eq!(first.hash, second.hash);
+}

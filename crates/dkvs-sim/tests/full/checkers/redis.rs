@@ -1,5 +1,7 @@
 //! Each invariant of Redis clients catches its wrong histories, and accepts their right neighbours.
 
+mod bank;
+
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_sim::history::redis::Request::{Append, Lock, Pop, Push, Read, Unlock};
 use dkvs_sim::history::redis::{Answer, Call, KeyUse, Outcome, Request, Token};

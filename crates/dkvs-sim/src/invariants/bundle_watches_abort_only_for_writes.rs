@@ -1,0 +1,36 @@
+//! `EXEC` aborts only if the watched key may have been written after its `WATCH`. Writes of other keys, other watches
+//! and failovers are no cause.
+//!
+//! Excused: a watch whose placeholder may have expired.
+
+use super::Findings;
+use crate::checkers::bank::{Bank, Guarded};
+use crate::checkers::cluster_time;
+use crate::checkers::evidence::Evidence;
+use crate::history::bank::Step;
+use crate::history::redis::{Call, Outcome};
+
+/// The watch of an absent key lasts at least this long.
+const ABSENT_WATCH_MS: u64 = 60_000;
+
+pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
+    let bank = Bank::of(evidence.history);
+    for Guarded { key, watch, exec } in bank.guarded() {
+        let age_ms = (exec.returned - watch.called) / 1_000
+            + cluster_time::shortening_ms(evidence.history, exec.returned);
+        if exec.outcome == Outcome::Aborted && age_ms < ABSENT_WATCH_MS {
+            let has_cause = bank.writes(key).any(|write| may_lie_between(&bank, write, watch, exec));
+            findings.claim(has_cause, || format!("nobody has written between {watch:?} and {exec:?}"));
+        }
+    }
+}
+
+/// If the outcome of `write` is unknown, its receipt may still tell.
+fn may_lie_between(bank: &Bank, write: &Call, watch: &Call, exec: &Call) -> bool {
+    let is_ruled_out = write.step().and_then(Step::receipt).is_some_and(|receipt| {
+        bank.snapshots().any(|(read, _)| {
+            if read.shows(receipt) { read.precedes(watch) } else { exec.returned < read.called }
+        })
+    });
+    !is_ruled_out && !write.precedes(watch) && write.called <= exec.returned
+}

@@ -1,0 +1,117 @@
+//! The work of Redis clients on the [bank](crate::history::bank).
+//!
+//! The first clients are *sleepers*, which only wait for the inbox. As many others add an element to it in the end, so
+//! that a wait that has lasted through the faults must still end.
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use tokio::time::sleep;
+
+use super::Worker;
+use crate::history::bank::{BankKey, INBOX, Route, Step, Token, WIDTH};
+use crate::history::redis::{KeyUse, Outcome, Request};
+use crate::history::registers::Name;
+use crate::plan::{Form, Shape};
+use crate::redis::requests::Order;
+use crate::seed::pick;
+use crate::trace::micros;
+
+const SLEEPERS: usize = 2;
+
+/// Part of the steps that use the bundle's journal, queue or lock instead.
+const SINGLE_KEYS: f64 = 0.25;
+
+/// Part of the other steps that use `WATCH`.
+const WATCHES: f64 = 0.25;
+
+impl Worker {
+    pub(super) async fn step_in_bundle(&mut self, bundle: &Name, index: usize) {
+        if index < SLEEPERS {
+            self.call(&[order(bundle, Request::Step(Step::Await), Form::Blocking)]).await;
+        } else if self.random.random_bool(SINGLE_KEYS) {
+            self.step().await;
+        } else if self.random.random_bool(WATCHES) {
+            self.transfer_under_watch(bundle).await;
+        } else {
+            let len = self.random.random_range(1..=self.shared.plan.redis.pipeline_max);
+            let orders: Vec<_> = (0..len).map(|_| self.bank_order(bundle)).collect();
+            self.call(&orders).await;
+        }
+    }
+
+    pub(super) async fn wake_sleeper(&mut self, bundle: &Name, index: usize) {
+        if (SLEEPERS..2 * SLEEPERS).contains(&index) {
+            let add = Step::Add(self.shared.recorder.new_register_write(), INBOX);
+            self.connection = None;
+            self.call(&[order(bundle, Request::Step(add), Form::Multi)]).await;
+        }
+    }
+
+    async fn transfer_under_watch(&mut self, bundle: &Name) {
+        let route = self.route(0);
+        let keys = [
+            BankKey::Account(route.from),
+            BankKey::List(route.from),
+            BankKey::Set(route.from),
+            BankKey::Spare,
+            BankKey::Unused,
+            BankKey::Unused,
+        ];
+        let watch = Step::Watch(*pick(&keys, &mut self.random));
+        let outcomes = self.call(&[order(bundle, Request::Step(watch), Form::Plain)]).await;
+        if !matches!(outcomes[..], [Outcome::Done(_)]) {
+            // That ends the watch.
+            self.connection = None;
+            return;
+        }
+        sleep(self.shared.plan.redis.think * self.random.random_range(0..2)).await;
+        let transfer = Step::Transfer(self.shared.recorder.new_register_write(), route);
+        self.call(&[order(bundle, Request::Step(transfer), Form::Watch)]).await;
+    }
+
+    fn bank_order(&mut self, bundle: &Name) -> Order {
+        let token = self.shared.recorder.new_register_write();
+        let route = self.route(0);
+        let ttl_ms_max = micros(self.shared.plan.redis.ttl_max) / 1_000;
+        let mut form = *pick(&[Form::Script, Form::Multi], &mut self.random);
+        let step = match self.random.random_range(0..20) {
+            0..2 => Step::Transfer(token, route),
+            2..4 => Step::Add(token, route.to),
+            4..6 => Step::Lease(token, self.random.random_range(1..=ttl_ms_max)),
+            6..10 => {
+                form = *pick(&[Form::Plain, Form::Script, Form::Blocking], &mut self.random);
+                Step::MoveElement(self.route(INBOX + 1))
+            }
+            10..12 => Step::MoveMember(self.likely_member(route.from).unwrap_or(token), route),
+            12 => Step::Rename(route),
+            13..15 => Step::Swap(route),
+            _ => return order(bundle, Request::Read, form),
+        };
+        order(bundle, Request::Step(step), form)
+    }
+
+    fn route(&mut self, from_min: usize) -> Route {
+        let from = self.random.random_range(from_min..WIDTH);
+        Route { from, to: (from + self.random.random_range(1..WIDTH)) % WIDTH }
+    }
+
+    /// A member that the set had in the latest snapshot.
+    fn likely_member(&mut self, set: usize) -> Option<Token> {
+        self.shared.recorder.with(|history| {
+            let snapshot = history.registers.redis.iter().rev().find_map(|call| call.snapshot())?;
+            snapshot.sets[set].choose(&mut self.random).copied()
+        })
+    }
+}
+
+fn order(bundle: &Name, request: Request, form: Form) -> Order {
+    Order {
+        name: bundle.clone(),
+        kind: KeyUse::Bank,
+        request,
+        form,
+        shape: Shape::List,
+        token: 0,
+        watched: None,
+    }
+}
