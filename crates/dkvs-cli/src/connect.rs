@@ -79,8 +79,15 @@ impl Cluster {
         let Some(db) = db else { return Self::open(common).await };
         // Registers have no N, R or W to choose.
         let cluster = Self::open(&Common { n: None, r: None, w: None, ..common.clone() }).await?;
-        if db == 0 && cluster.client.refresh().await.is_ok() && cluster.client.redis_db0() == Db0::Quorum {
-            note("--db 0 means registers, but in this cluster Redis database 0 has the keys of put and get");
+        if db == 0 && cluster.client.refresh().await.is_ok() {
+            let keys = match cluster.client.redis_db0() {
+                Db0::Quorum => "put and get",
+                Db0::Bundle => "database 16",
+                Db0::Atomic => return Ok(cluster),
+            };
+            note(&format!(
+                "--db 0 means registers, but in this cluster Redis database 0 has the keys of {keys}"
+            ));
         }
         Ok(cluster)
     }

@@ -30,22 +30,29 @@ pub struct Eviction {
 pub struct CacheError;
 
 impl Eviction {
-    /// The caches by the kind of their keys: a database that remains has registers.
+    /// The caches by the kind of their keys: a database that remains has registers. A bundle is never a cache.
     #[must_use]
     pub fn resolved(&self, db0: Db0) -> Vec<Cache> {
-        self.caches.iter().map(|cache| cache.resolved(db0)).collect()
+        self.caches.iter().filter_map(|cache| cache.resolved(db0)).collect()
     }
 
     /// Whether Redis clients may lose values of this database.
     #[must_use]
     pub fn covers(&self, db: u8, db0: Db0) -> bool {
-        self.resolved(db0).contains(&Cache::Database(db).resolved(db0))
+        Cache::Database(db).resolved(db0).is_some_and(|cache| self.resolved(db0).contains(&cache))
     }
 }
 
 impl Cache {
-    fn resolved(self, db0: Db0) -> Self {
-        if self == Self::Database(0) && db0 == Db0::Quorum { Self::QuorumKeys } else { self }
+    fn resolved(self, db0: Db0) -> Option<Self> {
+        if self != Self::Database(0) {
+            return Some(self);
+        }
+        match db0 {
+            Db0::Quorum => Some(Self::QuorumKeys),
+            Db0::Atomic => Some(self),
+            Db0::Bundle => None,
+        }
     }
 }
 

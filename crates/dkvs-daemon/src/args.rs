@@ -291,7 +291,7 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "IP:PORT", help_heading = "Front ends")]
     pub(crate) redis: Option<String>,
 
-    /// The kind of keys in Redis database 0. It changes once all servers are set to the other kind, and no key moves
+    /// The kind of keys in Redis database 0. It changes once all servers are set to the same kind, and no key moves
     /// [default: as the cluster has it; quorum in a new one]
     #[arg(long, value_enum, value_name = "KIND", help_heading = "Front ends")]
     pub(crate) redis_db0: Option<Db0Mode>,
@@ -558,7 +558,7 @@ mod tests {
             (&["--listen", "0.0.0.0:1"], "--listen is for one server"),
             (&["--insecure"], "--insecure is for one server"),
             (&["--durability", "fsnyc"], "[possible values: fsync, interval, memory]"),
-            (&["--redis-db0", "on"], "[possible values: quorum, atomic]"),
+            (&["--redis-db0", "on"], "[possible values: quorum, atomic, bundle]"),
             (&["--log-format", "xml"], "[possible values: human, json]"),
         ];
         for (arguments, expected) in table {

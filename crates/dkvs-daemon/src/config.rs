@@ -151,6 +151,8 @@ pub(crate) enum Db0Mode {
     Quorum,
     /// Registers, as in the databases 1 to 15
     Atomic,
+    /// Another name for database 16, where one step can change several keys. It holds up to 1 GiB
+    Bundle,
 }
 
 impl From<Db0Mode> for Db0 {
@@ -158,6 +160,7 @@ impl From<Db0Mode> for Db0 {
         match mode {
             Db0Mode::Quorum => Self::Quorum,
             Db0Mode::Atomic => Self::Atomic,
+            Db0Mode::Bundle => Self::Bundle,
         }
     }
 }

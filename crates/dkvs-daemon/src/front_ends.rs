@@ -167,8 +167,10 @@ impl Setup {
                     if is_encrypted { ("rediss", " --tls --cacert ca.crt") } else { ("redis", "") };
                 let password = if self.credentials.is_open() { "" } else { " -a CREDENTIAL" };
                 // Most applications count or lock, so they need a database of registers.
-                let (path, flag) =
-                    if self.redis.db0 == Some(Db0::Atomic) { ("", "") } else { ("/1", " -n 1") };
+                let (path, flag) = match self.redis.db0 {
+                    Some(Db0::Atomic | Db0::Bundle) => ("", ""),
+                    Some(Db0::Quorum) | None => ("/1", " -n 1"),
+                };
                 format!(
                     "redis   {scheme}://{address}{path}  or  redis-cli -h {ip} -p {port}{flag}{tls}{password}"
                 )

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dkvs_core::causal::record::OpId;
+use dkvs_core::eviction::{Cache, Eviction};
 use dkvs_core::membership::paxos::TooLate;
-use dkvs_core::membership::view::{Db0, Layout, View, Wish};
+use dkvs_core::membership::view::{Db0, Features, Layout, View, Wish};
 use dkvs_core::register::acceptor::{Highest, Promises};
 use dkvs_core::register::proposer::{Rounds, Tally};
 use dkvs_core::register::state::{
@@ -291,6 +292,24 @@ fn a_group_is_the_partitions_with_the_same_owners_in_the_same_order() {
         }
         assert!(groups.contains(&seen.len()), "{}", seen.len());
     }
+}
+
+#[test]
+fn database_0_becomes_a_bundle_only_in_protocol_14_and_can_change_back() {
+    let wish = |protocol, db0| Wish::from_bits(Wish { protocol, db0: Some(db0) }.bits());
+    assert_eq!(wish(14, Db0::Bundle).bits(), 0x200e, "older servers read bits 14 and 15 as their modes");
+    assert_eq!(Features(13).granted(wish(13, Db0::Bundle)), Features(13));
+    let bundled = Features(13).granted(wish(14, Db0::Bundle));
+    assert_eq!((bundled.0, bundled.protocol(), bundled.db0()), (0x808e, 14, Db0::Bundle));
+    assert_eq!(bundled.granted(wish(14, Db0::Atomic)), Features(0x800e));
+    assert_eq!(bundled.granted(wish(14, Db0::Quorum)), Features(14));
+}
+
+#[test]
+fn a_bundle_in_database_0_is_no_cache() {
+    let eviction = Eviction { caches: vec![Cache::Database(0), Cache::Database(2)], bytes_max: 1 };
+    assert_eq!(eviction.resolved(Db0::Bundle), [Cache::Database(2)]);
+    assert_eq!([0, 2, 16].map(|db| eviction.covers(db, Db0::Bundle)), [false, true, false]);
 }
 
 #[test]

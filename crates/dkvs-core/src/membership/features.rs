@@ -4,11 +4,15 @@
 //! refuse a view with further fields, on the wire and in their source, but accept any number there.
 //!
 //! ```text
-//!   bits 0 to 7    the protocol
+//!   bits 0 to 6    the protocol
+//!        7         Redis database 0 is a bundle
 //!        8 to 13   how often registers were recovered
 //!        14        no membership change has happened, although the epoch is above 1
-//!        15        Redis database 0 is atomic
+//!        15        Redis database 0 is atomic, or a bundle
 //! ```
+//! Releases without bundles count bit 7 to the protocol. That does no harm, since it is only set beside a protocol that
+//! is above theirs anyway.
+//!
 //! A server reports its own protocol and setting in the same way: see [`Wish`].
 
 use serde::{Deserialize, Serialize};
@@ -52,13 +56,18 @@ pub const GRAFTS_PROTOCOL: u16 = 12;
 /// The protocol in which front ends confirm their cached reads with barriers.
 pub const BARRIERS_PROTOCOL: u16 = 13;
 
-const PROTOCOL: u16 = 0xff;
+/// The protocol with bundles.
+pub const BUNDLES_PROTOCOL: u16 = 14;
+
+const PROTOCOL: u16 = 0x7f;
+const BUNDLE: u16 = 1 << 7;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;
 const FIRST_LAYOUT: u16 = 1 << 14;
 const ATOMIC: u16 = 1 << 15;
-/// Only in a [`Wish`].
-const QUORUM: u16 = 1 << 14;
+
+/// The flags of a [`Wish`]. Releases without bundles ignore bit 13, so they see no setting, and keep the mode.
+const WISHES: [(u16, Db0); 3] = [(1 << 13, Db0::Bundle), (1 << 14, Db0::Quorum), (1 << 15, Db0::Atomic)];
 
 /// The kind of keys in Redis database 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +76,8 @@ pub enum Db0 {
     Quorum,
     /// Registers.
     Atomic,
+    /// The keys of database 16, which is a bundle.
+    Bundle,
 }
 
 impl Db0 {
@@ -76,6 +87,15 @@ impl Db0 {
         match self {
             Self::Quorum => "quorum",
             Self::Atomic => "atomic",
+            Self::Bundle => "bundle",
+        }
+    }
+
+    /// The first protocol in which servers can agree on it.
+    fn protocol(self) -> u16 {
+        match self {
+            Self::Quorum | Self::Atomic => REGISTERS_PROTOCOL,
+            Self::Bundle => BUNDLES_PROTOCOL,
         }
     }
 }
@@ -95,12 +115,12 @@ pub struct ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// Those that all servers agree on. The protocol never falls, and only one with registers has a mode.
+    /// Those that all servers agree on. The protocol never falls, and a mode waits for the protocol that has it.
     #[must_use]
     pub fn granted(self, wish: Wish) -> Self {
         let protocol = self.protocol.max(wish.protocol);
         let redis_db0 = match wish.db0 {
-            Some(wished) if protocol >= REGISTERS_PROTOCOL => wished,
+            Some(wished) if protocol >= wished.protocol() => wished,
             _ => self.redis_db0,
         };
         Self { protocol, redis_db0, ..self }
@@ -118,7 +138,11 @@ impl ClusterSettings {
     #[must_use]
     pub fn encode(self) -> u16 {
         let layout = if self.has_first_layout { FIRST_LAYOUT } else { 0 };
-        let mode = if self.redis_db0 == Db0::Atomic { ATOMIC } else { 0 };
+        let mode = match self.redis_db0 {
+            Db0::Quorum => 0,
+            Db0::Atomic => ATOMIC,
+            Db0::Bundle => ATOMIC | BUNDLE,
+        };
         self.protocol & PROTOCOL | self.recoveries << RECOVERIES_SHIFT | layout | mode
     }
 }
@@ -135,7 +159,11 @@ impl Features {
         ClusterSettings {
             protocol: self.0 & PROTOCOL,
             recoveries: self.0 >> RECOVERIES_SHIFT & RECOVERIES_MAX,
-            redis_db0: if self.0 & ATOMIC == 0 { Db0::Quorum } else { Db0::Atomic },
+            redis_db0: match self.0 & (ATOMIC | BUNDLE) {
+                0 => Db0::Quorum,
+                ATOMIC => Db0::Atomic,
+                _ => Db0::Bundle,
+            },
             has_first_layout: self.0 & FIRST_LAYOUT != 0,
         }
     }
@@ -187,18 +215,18 @@ pub struct Wish {
 }
 
 impl Wish {
-    /// Reads the number that a server reports: the protocol, bit 14 for quorum keys, and bit 15 for registers.
+    /// Reads the number that a server reports: the protocol, and a flag for its setting.
     #[must_use]
     pub fn from_bits(bits: u16) -> Self {
-        let modes = [(QUORUM, Db0::Quorum), (ATOMIC, Db0::Atomic)];
-        let db0 = modes.into_iter().find(|(flag, _)| bits & flag != 0).map(|(_, db0)| db0);
+        let db0 = WISHES.into_iter().find(|(flag, _)| bits & flag != 0).map(|(_, db0)| db0);
         Self { protocol: bits & PROTOCOL, db0 }
     }
 
     /// The number that a server reports.
     #[must_use]
     pub fn bits(self) -> u16 {
-        self.protocol | self.db0.map_or(0, |db0| if db0 == Db0::Atomic { ATOMIC } else { QUORUM })
+        let wished = WISHES.into_iter().find(|(_, db0)| self.db0 == Some(*db0));
+        self.protocol | wished.map_or(0, |(flag, _)| flag)
     }
 
     /// What two servers have in common.

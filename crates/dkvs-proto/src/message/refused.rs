@@ -43,7 +43,9 @@ impl RefusalReason {
             Self::QuorumKeys => {
                 "let the program select one of the databases 1 to 15, or start all servers with --redis-db0 atomic"
             }
-            Self::SeveralKeys => "DKVS changes one key in a step, so keep this data in one key, or in Redis",
+            Self::SeveralKeys => {
+                "let the program select database 16 (any of 16 to 31), or start all servers with --redis-db0 bundle"
+            }
             Self::Limit => {
                 "something was too large, such as a register above 1 MiB or a collection above 1 GiB. That key keeps \
                  its old value"
