@@ -18,6 +18,7 @@ use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit
 use dkvs_testkit::{WALL_MS, name};
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
+use dkvs_tests::redis::RawClient;
 use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually};
 use futures::future::join_all;
 use tempfile::TempDir;
@@ -86,7 +87,8 @@ async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     }
     if golden >= "store-6" {
         has_paged_collections(&client).await;
-        assert_eq!(client.largest_collections().await.unwrap().collections.len(), 4);
+        let trees = if golden >= "store-8" { 5 } else { 4 };
+        assert_eq!(client.largest_collections().await.unwrap().collections.len(), trees);
     }
     if golden >= "store-7" {
         has_keys_that_merge(&client).await;
@@ -94,6 +96,30 @@ async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     let starts = client.register(1, "starts").add(1).await.unwrap().result;
     assert!(fleet.terminate(0).success());
     starts
+}
+
+/// Starts the server, checks database 16, and stops it. A lookup by name also pins the order of the directory.
+async fn has_bundle(fleet: &mut Fleet) {
+    let redis = fleet.configure_redis()[0];
+    fleet.start(&[0]);
+    let size = async || RawClient::connect(redis).await.last("SELECT 16; DBSIZE").await.parse::<u64>().ok();
+    assert_eq!(eventually("the bundle's size", size).await, 111);
+    let table = [
+        ("SELECT 16; MGET color last job:7:lock job:99:lock watched", "[green, word, 7, 99, nil]"),
+        ("EXPIRETIME session", "5000000000"),
+        ("LRANGE flat-list 0 -1", "[a, b]"),
+        ("HGET flat-hash a", "b"),
+        ("SMEMBERS flat-set", "[a, b]"),
+        ("ZRANK flat-zset b", "1"),
+        ("LPOS list element-0007", "292"),
+        ("HSTRLEN hash element-0007", "12"),
+        ("SISMEMBER set element-0007", "1"),
+        ("ZRANK zset element-0007", "292"),
+        ("LMOVE list watched LEFT LEFT", "element-0299"),
+        ("PERSIST session; DBSIZE", "112"),
+    ];
+    RawClient::connect(redis).await.check(&table).await;
+    assert!(fleet.terminate(0).success());
 }
 
 async fn items(client: &Client) -> Vec<String> {
@@ -158,8 +184,17 @@ fn side_by_side<C: Send>(cases: impl Iterator<Item = C>, run: impl AsyncFn(C) + 
 
 #[test]
 fn data_of_every_format_opens_whole() {
-    let layouts =
-        ["store-1-first", "store-1", "store-2", "store-3", "store-4", "store-5", "store-6", "store-7"];
+    let layouts = [
+        "store-1-first",
+        "store-1",
+        "store-2",
+        "store-3",
+        "store-4",
+        "store-5",
+        "store-6",
+        "store-7",
+        "store-8",
+    ];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
     let opens = async |golden: String| {
@@ -172,8 +207,11 @@ fn data_of_every_format_opens_whole() {
         for start in 1..=2 {
             assert_eq!(has_all(&mut fleet, &golden).await, start, "{golden}");
         }
+        if golden.as_str() >= "store-8" {
+            has_bundle(&mut fleet).await;
+        }
         check(&fleet);
-        assert_eq!(format_of(&fleet), "7\n");
+        assert_eq!(format_of(&fleet), "8\n");
         if before == "1\n" {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }
@@ -260,7 +298,7 @@ fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
             fs::remove_dir_all(store.join("trees/meta")).unwrap();
         }
         has_all(&mut fleet, GOLDEN).await;
-        assert!(!store.join("trees").exists() && format_of(&fleet) == "7\n", "step {step}");
+        assert!(!store.join("trees").exists() && format_of(&fleet) == "8\n", "step {step}");
     };
     side_by_side(0..3, opens);
 }
