@@ -149,7 +149,7 @@ groups:
           description: Renew the certificate, and send the server SIGHUP.
 
       - alert: DkvsKeyNearlyFull
-        expr: max by (key) (dkvs_collection_largest_bytes{key!=""})
+        expr: max by (key) (dkvs_collection_largest_bytes{key!="", key!~"(1[6-9]|2[0-9]|3[01])/.*"})
         for: 1m
         labels: { severity: ticket }
         annotations:
@@ -157,6 +157,16 @@ groups:
           description: >-
             Its owners have the health key_nearly_full. At the limit it takes no more elements, and a job queue may lose
             jobs. Remove elements, or spread them over several keys.
+
+      - alert: DkvsBundleNearlyFull
+        expr: max by (db) (dkvs_bundle_bytes) >= 768 * 1024 * 1024
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The bundle of Redis database {{ $labels.db }} has three quarters of its 1 GiB"
+          description: >-
+            From 960 MiB on it refuses new work with OOM. Let job queues delete their finished jobs, as Bull does with
+            removeOnComplete and removeOnFail, or move a program to another of the databases 16 to 31.
 
       - alert: DkvsCacheCannotEvict
         expr: dkvs_eviction_stuck == 1

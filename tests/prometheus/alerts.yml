@@ -152,6 +152,19 @@ tests:
         exp_samples:
           - { labels: '{key="1/retry"}', value: 1 }
 
+  - name: a bundle that is nearly full fires only its own alert
+    interval: 1m
+    input_series:
+      - { series: 'dkvs_collection_largest_bytes{server="a", key="16/16"}', values: '805306368x20' }
+      - { series: 'dkvs_bundle_bytes{server="a", db="16"}', values: '805306368x20' }
+      - { series: 'dkvs_bundle_bytes{server="b", db="16"}', values: '805306368x20' }
+      - { series: 'dkvs_bundle_bytes{server="a", db="17"}', values: '805306367x20' }
+    promql_expr_test:
+      - expr: count by (alertname, db) (ALERTS{alertname=~".*NearlyFull", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="DkvsBundleNearlyFull", db="16"}', value: 1 }
+
   - name: a cut between datacenters
     interval: 1m
     input_series:

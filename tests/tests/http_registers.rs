@@ -95,7 +95,8 @@ fn a_change_is_made_only_if_its_precondition_holds() {
     assert_eq!(ask(a, "GET 1/k", &[], b"").body, b"next");
 
     for (request, header, status, kind, reason) in [
-        ("PUT 16/k", None, 400, "usage", "from 0 to 15"),
+        ("PUT 32/k", None, 400, "usage", "from 0 to 15"),
+        ("PUT 16/16", None, 400, "usage", "redis-cli -n 16"),
         ("GET one", None, 400, "usage", "from 0 to 15"),
         ("GET 1?from=10000", None, 400, "usage", "next of the previous page"),
         ("GET 1/k?r=1", None, 400, "usage", "no parameter `r`"),

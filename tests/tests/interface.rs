@@ -16,6 +16,8 @@ use dkvs_tests::processes::binary;
 use dkvs_tests::{PATIENCE, free_ports};
 use serde_json::Value;
 
+use crate::bundle_tools::write_to_bundle;
+
 /// Pairs of a subject and a name.
 type Names = BTreeSet<(String, String)>;
 
@@ -140,10 +142,11 @@ fn routes_commands_and_metrics_stay() {
             names.insert((format!("route {path}"), method.clone()));
         }
     }
-    let mut redis = redis::Client::open(format!("redis://{redis}")).unwrap();
-    let commands: Vec<String> = redis::cmd("COMMAND").arg("LIST").query(&mut redis).unwrap();
+    let mut client = redis::Client::open(format!("redis://{redis}")).unwrap();
+    let commands: Vec<String> = redis::cmd("COMMAND").arg("LIST").query(&mut client).unwrap();
     names.extend(commands.into_iter().map(|command| ("redis".into(), command)));
     collect("served.txt", &mut names, |names| {
+        write_to_bundle(redis);
         add_metrics(&http(web, "GET /metrics", &[], b"").text(), names);
     });
     check_equal("served.txt", &names);
@@ -182,7 +185,7 @@ const TWINS: &str = r#"{"key":"twins","siblings":[{"value":"a"},{"value_base64":
 #[test]
 fn json_fields_stay() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut fleet, web, _) = start(directory.path());
+    let (mut fleet, web, redis) = start(directory.path());
     fs::write(directory.path().join("bytes"), b"\xff").unwrap();
     fs::write(directory.path().join("twins.jsonl"), TWINS).unwrap();
     let look = |names: &mut Names, timeout: &str| {
@@ -203,6 +206,7 @@ fn json_fields_stay() {
     let mut names = Names::new();
     // Some fields tell of a server that is down, or of hints for it.
     collect("json.txt", &mut names, |names| {
+        write_to_bundle(redis);
         look(names, "1s");
         look(names, "1s");
         fleet.kill(&[2]);

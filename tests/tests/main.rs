@@ -12,6 +12,7 @@ mod common;
 mod load;
 
 mod basics;
+mod bundle_tools;
 mod causality;
 mod changes;
 mod failures;
@@ -22,6 +23,7 @@ mod placement;
 mod recipes;
 mod redis;
 mod redis_atomic;
+mod redis_bundles;
 mod redis_coalescing;
 mod redis_collections;
 mod redis_limits;

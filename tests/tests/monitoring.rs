@@ -10,6 +10,7 @@ use dkvs_tests::free_ports;
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::processes::Process;
 
+use crate::bundle_tools::write_to_bundle;
 use crate::datacenters::Datacenters;
 
 const CONFIGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../configs");
@@ -120,6 +121,11 @@ fn the_dashboard_and_the_alerts_use_metrics_that_exist() {
     let start = std::time::Instant::now();
     while !status().to_lowercase().contains(r#"[{"command":"incr","count":1,"reason":"quorum_keys"}]"#) {
         assert!(start.elapsed() < dkvs_tests::PATIENCE, "no refused command in {}", status());
+    }
+    // The same holds for a bundle.
+    while !metrics(front_ends[0], "").contains("dkvs_bundle_bytes{") {
+        assert!(start.elapsed() < dkvs_tests::PATIENCE, "no bundle in the metrics");
+        write_to_bundle(redis);
     }
     let datacenters = Datacenters::start(directory.path());
     let metrics = metrics(front_ends[0], "") + &metrics(datacenters.http[0], "");

@@ -8,7 +8,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use bytes::Bytes;
 use dkvs::check_key;
-use dkvs::register::DATABASES;
+use dkvs::register::{BUNDLES, DATABASES};
 use futures::StreamExt;
 use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, timeout_at};
@@ -53,6 +53,13 @@ pub(crate) fn bytes_in_query(uri: &Uri, name: &str) -> Option<Bytes> {
 
 /// Parses the number of a register namespace.
 pub(crate) fn database(text: &str) -> Result<u8, Early> {
+    if let Some(db) = text.parse().ok().filter(|db: &u8| BUNDLES.contains(db)) {
+        return Err(usage(&format!(
+            "the database must be a number from 0 to {}. Database {db} is a bundle, whose keys only Redis clients \
+             reach: try redis-cli -n {db}",
+            DATABASES - 1
+        )));
+    }
     let db = text.parse().ok().filter(|db| *db < DATABASES);
     db.ok_or_else(|| usage(&format!("the database must be a number from 0 to {}", DATABASES - 1)))
 }

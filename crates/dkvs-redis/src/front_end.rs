@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dkvs::register::DATABASES;
+use dkvs::register::BUNDLES;
 use dkvs::{Client, ReadCacheConfig};
 use dkvs_commands::glob;
 use dkvs_lua::ScriptCache;
@@ -50,7 +50,7 @@ pub(crate) struct FrontEnd {
     pub(crate) peers: Arc<Peers>,
     pub(crate) drain: Arc<Drain>,
     /// The registers of each database, as `INFO` has last estimated them.
-    pub(crate) register_counts: Arc<[AtomicU64; DATABASES as usize]>,
+    pub(crate) register_counts: Arc<[AtomicU64; BUNDLES.end as usize]>,
     /// Held while they are sampled.
     pub(crate) counting: Arc<tokio::sync::Mutex<()>>,
     /// Memory for replies.

@@ -40,7 +40,7 @@ use self::cluster::ClusterOp;
 pub(crate) use self::data::DataOp;
 use self::item::{ItemCommand, ItemOp};
 use self::merging::MergingOp;
-use self::numbers::{count, database, timeout};
+use self::numbers::{any_database, count, timeout};
 use self::register::RegisterOp;
 use self::wait::{LockOp, WatchOp};
 use crate::failure::Failure;
@@ -247,7 +247,7 @@ pub(crate) enum InspectOp {
     /// equal to theirs, DIFFERING the partitions that are not, and COPIED the records that it has repaired. TICK is
     /// the longest step of its event loop, during which requests wait.
     Top,
-    /// List the largest hashes, lists, sets and sorted sets
+    /// List the largest hashes, lists, sets, sorted sets and bundles
     ///
     /// FULL is the share of their limit, 1 GiB. Servers keep an index, so this scans nothing.
     Largest {
@@ -260,8 +260,9 @@ pub(crate) enum InspectOp {
         /// The key to look at
         #[arg(value_parser = bytes())]
         key: Bytes,
-        /// Look at the register in this database, 0 to 15: each acceptor's promise, ballot and version
-        #[arg(long, value_name = "DB", value_parser = database, allow_negative_numbers = true)]
+        /// Look at the register in this database, 0 to 15: each acceptor's promise, ballot and version. In 16 to
+        /// 31, any key shows the one register of that bundle
+        #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
         db: Option<u8>,
     },
 }
@@ -583,7 +584,8 @@ mod tests {
             ("item delete-range p", "--all"),
             ("item delete-range p --all --below 7", "cannot be used with"),
             ("register", "Usage:"),
-            ("register get --db 16 k", "it must be a whole number from 0 to 15"),
+            ("register get --db 32 k", "it must be a whole number from 0 to 15"),
+            ("register get --db 16 k", "try redis-cli -n 16"),
             ("keys --db -1", "it must be a whole number from 0 to 15"),
             ("register add k 1.5", "invalid value '1.5' for '[AMOUNT]'"),
             ("register set --if-absent --if-version 7 k v", "cannot be used with"),

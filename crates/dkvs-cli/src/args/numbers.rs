@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use dkvs::TTL_MAX;
-use dkvs::register::DATABASES;
+use dkvs::register::{BUNDLES, DATABASES};
 
 /// The longest timeout, small enough that adding it to a clock cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -27,8 +27,21 @@ pub(super) fn amount(text: &str) -> Result<i64, String> {
 }
 
 pub(super) fn database(text: &str) -> Result<u8, String> {
+    if let Some(db) = text.parse().ok().filter(|db: &u8| BUNDLES.contains(db)) {
+        return Err(format!(
+            "it must be a whole number from 0 to {}. Database {db} is a bundle, whose keys only Redis clients reach: \
+             try redis-cli -n {db}",
+            DATABASES - 1
+        ));
+    }
     let db = text.parse().ok().filter(|db| *db < DATABASES);
     db.ok_or_else(|| format!("it must be a whole number from 0 to {}", DATABASES - 1))
+}
+
+/// Like [`database`], with the bundles.
+pub(super) fn any_database(text: &str) -> Result<u8, String> {
+    let db = text.parse().ok().filter(|db| *db < BUNDLES.end);
+    db.ok_or_else(|| format!("it must be a whole number from 0 to {}", BUNDLES.end - 1))
 }
 
 pub(super) fn version(text: &str) -> Result<u64, String> {

@@ -3,8 +3,9 @@
 use std::io::Write;
 
 use bytes::Bytes;
-use dkvs::register::{Ballot, RegisterReport, StateReport, Voting};
+use dkvs::register::{BUNDLES, Ballot, RegisterReport, StateReport, Voting};
 use dkvs::{Client, Partition, Position, Ring, ServerName};
+use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::utc;
 use dkvs_json::AcceptorJson;
 use futures::future::join_all;
@@ -35,6 +36,8 @@ pub(super) async fn run(
     key: &Bytes,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
+    let is_bundle = BUNDLES.contains(&db);
+    let key = if is_bundle { &Bytes::copy_from_slice(&bundle_key(db)) } else { key };
     let ring = client.ring();
     let asked = client.register_owners(key).into_iter().filter_map(|server| {
         let name = ring.servers().get(server)?.name.clone();
@@ -63,6 +66,9 @@ pub(super) async fn run(
             out.table(&std::iter::once(heading).chain(rows).collect::<Vec<_>>(), &[])?;
             out.text(format_args!("{}\n", verdict(decided, votes.iter().flatten().any(Option::is_some))))?;
             out.finish()?;
+            if is_bundle {
+                note(&format!("database {db} is a bundle: this one register holds all its keys"));
+            }
             for error in errors() {
                 note(&one_line(&error.to_string()));
             }

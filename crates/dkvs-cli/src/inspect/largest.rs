@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use dkvs::Client;
-use dkvs::register::{COLLECTION_LEN_MAX, LargeCollection};
+use dkvs::register::{COLLECTION_LEN_MAX, Kind, LargeCollection};
 use dkvs_commands::ReadableBytes;
 use serde_json::json;
 
@@ -33,7 +33,8 @@ pub(super) async fn run(client: &Client, count: u8, out: &mut Output<impl Write>
     }
     let row = |LargeCollection { db, key, kind, len, .. }: &LargeCollection| {
         let percent = len.saturating_mul(100) / COLLECTION_LEN_MAX as u64;
-        vec![grouped(*len), format!("{percent}%"), db.to_string(), kind.name().into(), escaped(key)]
+        let key = if *kind == Kind::BUNDLE { "(all keys)".into() } else { escaped(key) };
+        vec![grouped(*len), format!("{percent}%"), db.to_string(), kind.name().into(), key]
     };
     let header = ["BYTES", "FULL", "DB", "TYPE", "KEY"].map(String::from).to_vec();
     let rows: Vec<_> = [header].into_iter().chain(largest.collections.iter().map(row)).collect();

@@ -12,6 +12,8 @@ mod datacenters;
 
 mod status;
 
+mod bundles;
+
 mod peer_remarks;
 mod shared_hosts;
 

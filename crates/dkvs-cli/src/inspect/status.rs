@@ -11,6 +11,7 @@ use dkvs_json::{DatacenterJson, ServerJson};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use super::bundles::{self, BundleStatus};
 use super::peer_remarks::{self, Remark};
 use super::{datacenters, registers, shared_hosts};
 use crate::args::Common;
@@ -55,6 +56,7 @@ struct StatusJson {
     change: Option<String>,
     has_registers: bool,
     redis_db0: &'static str,
+    bundles: Vec<BundleStatus>,
     datacenters: Vec<DatacenterJson>,
     servers: Vec<ServerJson>,
 }
@@ -69,6 +71,7 @@ pub(super) async fn run(
     let unsettled = if has_waited_in_vain { unsettled(&answers) } else { None };
     let Answers { ring, reports, registers, change } = answers;
     let db0 = client.redis_db0();
+    let bundles = bundles::ask_all(client, &ring, &registers).await;
     let mut problems = problems(&ring, &reports);
     if problems.is_empty() {
         problems.extend(unsettled);
@@ -88,6 +91,7 @@ pub(super) async fn run(
             write_servers(&ring, &rows, out)?;
             datacenters::write_table(&ring, &datacenters, out)?;
             registers::write_table(&ring, &registers, db0, out)?;
+            bundles::write_table(&bundles, out)?;
             out.finish()?;
             for (name, report) in &rows {
                 remark_on(&ring, name, report);
@@ -119,6 +123,7 @@ pub(super) async fn run(
                 change,
                 has_registers,
                 redis_db0,
+                bundles,
                 datacenters,
                 servers,
             })?;

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::view::Db0;
-use dkvs_core::register::COLLECTION_LEN_MAX;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::utc;
@@ -110,7 +109,7 @@ struct Facts<'a> {
     has_lost_votes: bool,
     /// The servers that have long failed to confirm this one's disk, so that it does not vote.
     overdue_witnesses: Vec<&'a ServerName>,
-    /// The cluster's mode of Redis database 0, if this server is set to the other one.
+    /// The cluster's mode of Redis database 0, if this server is set to another.
     other_db0: Option<Db0>,
 }
 
@@ -281,7 +280,7 @@ impl Facts<'_> {
             Health::new(HealthState::TcpBlocked, reason)
         } else if let Some(db0) = self.other_db0 {
             let reason =
-                format!("the cluster's mode is {}, until all servers are set to the other one", db0.name());
+                format!("the cluster's mode is {}, until all servers are set like this one", db0.name());
             Health::new(HealthState::Db0Differs, reason)
         } else if self.clock_error_ms.unsigned_abs() > EXPIRY_GRACE_MS {
             let error_s = Duration::from_millis(self.clock_error_ms.unsigned_abs()).as_secs_f64();
@@ -296,9 +295,7 @@ impl Facts<'_> {
                 HealthState::Filling,
                 "it serves, and pulls a large collection. Stop no other server meanwhile",
             )
-        } else if let Largest { len, nearly_full: Some(name) } = &self.largest {
-            let reason =
-                format!("the register {name} has reached {} of {} MiB", len >> 20, COLLECTION_LEN_MAX >> 20);
+        } else if let Some(reason) = self.largest.warning() {
             Health::new(HealthState::KeyNearlyFull, reason)
         } else {
             Health::default()

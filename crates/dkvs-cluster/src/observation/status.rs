@@ -93,7 +93,7 @@ impl Status {
                 let Owners { peers, replica, .. } = &*self.owners;
                 // The copies of a server that casts no votes are stale.
                 match peers.check().and_then(|()| replica.check_voting()) {
-                    Ok(()) => AdminAnswer::RegisterCounts(replica.register_counts()),
+                    Ok(()) => AdminAnswer::RegisterCounts(self.registers.counts().await),
                     Err(refusal) => AdminAnswer::Refused(refusal),
                 }
             }

@@ -176,7 +176,7 @@ impl HealthState {
         Some(match self {
             Self::Ok | Self::Filling => return None,
             Self::KeyNearlyFull => {
-                "Remove elements, or spread them over several keys. 'dkvs-client largest' lists such keys"
+                "Remove elements, or spread them over several keys or bundles. 'dkvs-client largest' lists such keys"
             }
             Self::CertExpiring | Self::CertExpired => "Renew the certificate, and send the server SIGHUP",
             Self::ClockOff => "Synchronize its clock, as by NTP",

@@ -383,7 +383,7 @@ pub struct RegistersReport {
     pub conflicts: u64,
     /// Rounds that an acceptor has ended.
     pub refused_rounds: u64,
-    /// Its setting for Redis database 0.
+    /// Its setting for Redis database 0. Never [`Db0::Bundle`], which older clients cannot decode.
     pub redis_db0: Option<Db0>,
     /// The commands that its front end has refused in database 0, because they need registers.
     #[serde(with = "wire::list")]
@@ -395,7 +395,8 @@ pub struct RegistersReport {
 pub struct RegisterCounts {
     /// The partitions that are counted: all 65,536, except during the scan after a crash.
     pub partitions: u32,
-    /// States with a value, also an expired one. Indexed by database.
+    /// States with a value, also an expired one. Indexed by database. For a bundle it is the keys in this server's
+    /// copy, and the list may end before bundles that the server lacks.
     #[serde(with = "wire::list")]
     pub databases: Vec<u64>,
 }

@@ -1,6 +1,7 @@
 //! What a cluster and its servers tell about their registers.
 
 use dkvs_core::membership::view::{Db0, Features};
+use dkvs_core::register::bundle::{BUNDLES, bundle_key};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
@@ -36,7 +37,7 @@ pub struct RegisterStatus {
     pub conflicts: u64,
     /// Paxos rounds that a higher one has ended. They are rare, unless two servers propose for the same keys.
     pub refused_rounds: u64,
-    /// Its setting for Redis database 0.
+    /// Its setting for Redis database 0, if that is `quorum` or `atomic`. [`Client::redis_db0`] tells the mode.
     pub redis_db0: Option<Db0>,
     /// The commands that its Redis front end has refused in database 0, because they need registers, and how often.
     pub refused_commands: Vec<(String, u64)>,
@@ -103,6 +104,13 @@ impl<S: Socket> Client<S> {
         self.core.snapshot().ring.group(Partition::of_key(key)).owners.clone()
     }
 
+    /// The acceptors of the bundle of database `db`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bundle_owners(&self, db: u8) -> Vec<ServerIndex> {
+        self.register_owners(&bundle_key(db))
+    }
+
     /// The state of a server's registers; `None` if the cluster has none yet. Needs the role admin.
     ///
     /// # Errors
@@ -131,6 +139,8 @@ impl<S: Socket> Client<S> {
 
     /// One server's promise and state for a register. It changes nothing. Needs the role admin.
     ///
+    /// In the databases 16 to 31 every key stands for the one register of its bundle.
+    ///
     /// # Errors
     /// [`Error::Connect`] if the server does not answer.
     pub async fn explain_register<K>(
@@ -139,7 +149,7 @@ impl<S: Socket> Client<S> {
         db: u8,
         key: impl IntoBytes<K>,
     ) -> Result<RegisterReport, Error> {
-        let register = self.core.register(db, key);
+        let register = if BUNDLES.contains(&db) { self.bundle(db).core } else { self.core.register(db, key) };
         let deadline = Instant::now() + self.core.timeout();
         register.check()?;
         let (mut snapshot, mut server) = self.core.find(server.into()).await?;

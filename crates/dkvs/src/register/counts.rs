@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use dkvs_core::membership::features::THIRD_PROTOCOL;
 use dkvs_core::register::DATABASES;
+use dkvs_core::register::bundle::{BUNDLES, bundle_key};
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::register::RegisterCounts;
@@ -15,7 +18,7 @@ use crate::client::Client;
 const PARTITIONS: u32 = 1 << 16;
 
 impl<S: Socket> Client<S> {
-    /// Estimates the registers of each database, without reading any. `None` if the cluster's protocol is too old, or
+    /// Estimates the keys of each database, without reading any. `None` if the cluster's protocol is too old, or
     /// no server has counts within `time_max`. Needs the role admin.
     #[doc(hidden)]
     pub async fn register_counts(&self, time_max: Duration) -> Option<Vec<u64>> {
@@ -28,8 +31,28 @@ impl<S: Socket> Client<S> {
                 timeout(time_max, self.core.ask_admin(snapshot, server, AdminRequest::RegisterCounts)).await;
             if let Ok(Ok(AdminAnswer::RegisterCounts(counts))) = answer { Some(counts) } else { None }
         };
-        estimate(&join_all(snapshot.ring.servers().indices().map(ask)).await, snapshot.ring.copies())
+        let servers = join_all(snapshot.ring.servers().indices().map(ask)).await;
+        let mut sizes = estimate(&servers, snapshot.ring.copies())?;
+        for db in BUNDLES {
+            // The first owner that is up proposes, so its copy is the newest.
+            let owners = &snapshot.ring.group(Partition::of_key(&bundle_key(db))).owners;
+            let counts = owners.iter().find_map(|owner| servers[owner.as_usize()].as_ref());
+            sizes.push(counts.map_or(0, |counts| count_of(counts, db)));
+        }
+        Some(sizes)
     }
+
+    /// The keys in one server's copy of a bundle. `None` if it does not tell them. Needs the role admin.
+    #[doc(hidden)]
+    pub async fn bundle_key_count(&self, server: ServerIndex, db: u8) -> Option<u64> {
+        let (snapshot, server) = self.core.find(server.into()).await.ok()?;
+        let answer = self.core.ask_admin(&snapshot, server, AdminRequest::RegisterCounts).await;
+        if let Ok(AdminAnswer::RegisterCounts(counts)) = answer { Some(count_of(&counts, db)) } else { None }
+    }
+}
+
+fn count_of(counts: &RegisterCounts, db: u8) -> u64 {
+    counts.databases.get(usize::from(db)).copied().unwrap_or(0)
 }
 
 /// Servers that have not answered, and partitions that are not counted yet, are taken to be average.
@@ -37,8 +60,7 @@ fn estimate(servers: &[Option<RegisterCounts>], copies: usize) -> Option<Vec<u64
     let counted: u128 = servers.iter().flatten().map(|counts| u128::from(counts.partitions)).sum();
     let all = servers.len() as u128 * u128::from(PARTITIONS);
     let size = |db: u8| {
-        let held = servers.iter().flatten().filter_map(|counts| counts.databases.get(usize::from(db)));
-        let held: u128 = held.copied().map(u128::from).sum();
+        let held: u128 = servers.iter().flatten().map(|counts| u128::from(count_of(counts, db))).sum();
         u64::try_from((held * all).div_ceil(counted * copies as u128)).unwrap_or(u64::MAX)
     };
     if counted == 0 {

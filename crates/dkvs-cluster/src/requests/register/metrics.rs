@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use dkvs_core::membership::view::Db0;
 use dkvs_metrics::{Budget, Gauge, Level, Metric, Value, to_f64};
 use dkvs_proto::message::register::{Outcome, RefusedCommand, RegistersReport};
 use dkvs_replica::Totals;
@@ -11,6 +12,7 @@ use tokio::time::sleep;
 
 use super::Registers;
 use super::backpressure::PROPOSAL_BYTES_MAX;
+use super::bundles::BundleSize;
 use super::pages::catch_up::{BACKLOG_BYTES_MAX, CATCH_UPS_MAX};
 use super::pages::largest::Largest;
 use super::queue::WAITING_MAX;
@@ -38,6 +40,7 @@ pub(crate) struct RegisterMetrics {
     pub(super) backlog_bytes: Budget,
     pulled_bytes: AtomicU64,
     largest: Mutex<Largest>,
+    bundles: Mutex<Vec<BundleSize>>,
 }
 
 impl RegisterMetrics {
@@ -60,6 +63,7 @@ impl RegisterMetrics {
             backlog_bytes: Budget::new(BACKLOG_BYTES_MAX),
             pulled_bytes: AtomicU64::new(0),
             largest: Mutex::default(),
+            bundles: Mutex::default(),
         }
     }
 
@@ -93,6 +97,10 @@ impl RegisterMetrics {
 
     pub(super) fn set_largest(&self, largest: Largest) {
         *self.largest.lock().unwrap_or_else(PoisonError::into_inner) = largest;
+    }
+
+    fn bundles(&self) -> Vec<BundleSize> {
+        self.bundles.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn levels(&self) -> [Level; 5] {
@@ -153,8 +161,20 @@ impl RegisterMetrics {
                 "collection_largest_bytes",
                 "The largest collection on this server, to within an eighth. It is named if it is nearly full.",
                 largest.len,
-).label("key", largest.nearly_full.unwrap_or_default()),
+            )
+            .label("key", largest.nearly_full.unwrap_or_default()),
         ]);
+        for BundleSize { db, keys, bytes } in self.bundles() {
+            let sizes = [
+                gauge("bundle_keys", "Keys in this server's copy of a bundle.", keys),
+                gauge(
+                    "bundle_bytes",
+                    "Size of this server's copy of a bundle, as its limit counts it.",
+                    bytes,
+                ),
+            ];
+            into.extend(sizes.map(|size| size.label("db", db.to_string())));
+        }
     }
 }
 
@@ -165,6 +185,8 @@ impl Registers {
             let Totals { keys, tombstones, .. } = self.owners.replica.register_totals();
             self.metrics.registers.store(keys, Ordering::Relaxed);
             self.metrics.tombstones.store(tombstones, Ordering::Relaxed);
+            let bundles = self.bundle_sizes().await;
+            *self.metrics.bundles.lock().unwrap_or_else(PoisonError::into_inner) = bundles;
             sleep(PUBLISH_PAUSE).await;
         }
     }
@@ -184,7 +206,7 @@ impl Registers {
             unknown: metrics.unknown.load(Ordering::Relaxed),
             conflicts: metrics.conflicts.load(Ordering::Relaxed),
             refused_rounds: metrics.refused_rounds.load(Ordering::Relaxed),
-            redis_db0: self.config.redis_db0,
+            redis_db0: self.config.redis_db0.filter(|db0| *db0 != Db0::Bundle),
             refused_commands: refused.map(|(name, count)| RefusedCommand { name, count }).collect(),
         }
     }

@@ -12,7 +12,7 @@
 //! - [`repropose`] has a state accepted again. That is the only repair: [`crate::background::anti_entropy`] and
 //!   [`sweep`] use it.
 //! - [`sweep`] expires values, collects tombstones and repairs corruption.
-//! - [`pages`] moves and collects the pages of large collections.
+//! - [`pages`] moves and collects the pages of large collections. [`bundles`] are such trees too.
 //! - [`rollback`] keeps a disk that has lost votes from casting more.
 //!
 //! A [`Registers`] belongs to one ring. A new view ends its rounds and its commands, and clients repeat those.
@@ -34,6 +34,8 @@ mod ballot_box;
 mod acceptor;
 
 mod pages;
+
+mod bundles;
 
 mod repropose;
 
@@ -57,6 +59,7 @@ use dkvs_core::causal::record::OpId;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::register::DATABASES;
+use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::clocks::Time;
 use dkvs_core::register::proposer::Rounds;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
@@ -173,6 +176,7 @@ impl Registers {
     /// The group of a register that this server owns.
     fn own_group(&self, name: &[u8]) -> Result<&Group, Refusal> {
         check_name(name)?;
+        self.check_bundle(name)?;
         Some(self.group(name))
             .filter(|group| group.owners.contains(&self.owners.peers.me))
             .ok_or(Refusal::NotOwner)
@@ -212,7 +216,7 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), Refusal> {
         Some((_, key)) if key.len() > KEY_LEN_MAX => {
             Err(Refusal::TooLong { what: "key".into(), len: key.len() as u64, len_max: KEY_LEN_MAX as u64 })
         }
-        Some((db, _)) if *db < DATABASES => Ok(()),
+        Some((db, _)) if *db < DATABASES || is_bundle(name) => Ok(()),
         Some(_) | None => Err(Refusal::Invalid(format!("registers are in databases 0 to {}", DATABASES - 1))),
     }
 }

@@ -1,7 +1,7 @@
 //! `CONFIG`: the settings, under the names that they have in Redis.
 
 use bytes::Bytes;
-use dkvs::register::DATABASES;
+use dkvs::register::BUNDLES;
 use dkvs_commands::{glob, is};
 use dkvs_resp::{BULK_LEN_MAX, Reply};
 
@@ -18,7 +18,7 @@ fn parameters(caller: &Caller) -> Vec<(&'static str, String)> {
         ("appendonly", "no".into()),
         ("cluster-enabled", "no".into()),
         ("daemonize", "no".into()),
-        ("databases", DATABASES.to_string()),
+        ("databases", BUNDLES.end.to_string()),
         ("latency-monitor-threshold", "0".into()),
         ("maxclients", front_end.config.connections_max.to_string()),
         ("maxmemory", bytes_max.to_string()),

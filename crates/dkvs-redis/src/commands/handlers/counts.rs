@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{DATABASES, Db0};
+use dkvs::register::{BUNDLES, DATABASES, Db0};
 use dkvs::types::Placed;
 use dkvs::{Partition, Quorum};
 use dkvs_resp::Reply;
@@ -52,11 +52,14 @@ pub(crate) fn dbsize(caller: &Caller, keyspace: Keyspace, _: &[Bytes]) -> Result
 }
 
 /// Estimates the keys of each database.
-pub(super) async fn estimate_all(caller: &Caller) -> [u64; DATABASES as usize] {
+pub(super) async fn estimate_all(caller: &Caller) -> [u64; BUNDLES.end as usize] {
     let (quorum_keys, ()) = tokio::join!(quorum_keys(caller), update_registers(caller));
     let mut counts = caller.front_end.register_counts.each_ref().map(|count| count.load(Ordering::Relaxed));
-    if caller.front_end.cluster.redis_db0() == Db0::Quorum {
-        counts[0] = quorum_keys;
+    match caller.front_end.cluster.redis_db0() {
+        Db0::Quorum => counts[0] = quorum_keys,
+        Db0::Atomic => {}
+        // Tools add the databases up, so the keys appear under one of their two numbers.
+        Db0::Bundle => counts[0] = std::mem::take(&mut counts[usize::from(BUNDLES.start)]),
     }
     counts
 }

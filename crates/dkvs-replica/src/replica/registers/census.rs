@@ -5,19 +5,24 @@
 //!
 //! Invariant: the counts cover the committed registers up to the scan's position. Corruption can put them off by the
 //! registers that it hits, until the next scan. So they serve only for estimates.
+//!
+//! Bundles are left out, since each counts its own keys.
 
 use std::ops::RangeInclusive;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_core::register::DATABASES;
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::register::RegisterCounts;
-use dkvs_proto::register::Head;
+use dkvs_proto::page::Descriptor;
+use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Batch, Contents, Keyspace, Store, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::occupancy::{Bitmaps, Occupancy, SLOTS, WrittenSlots, slot_after, slot_at};
 use crate::disk::note::{self, read_note};
+use crate::disk::register::storage_key_of;
 use crate::disk::scan::{EntryPage, beyond, or_corrupt};
 use crate::disk::{PARTITION_LEN, partition_at, start_of};
 use crate::kind::RecordKind;
@@ -58,6 +63,16 @@ impl<T: Store> Replica<T> {
         let partitions =
             position.as_ref().map_or(1 << u16::BITS, |storage_key| partition_at(storage_key).number().into());
         RegisterCounts { partitions, databases: counts.to_vec() }
+    }
+
+    /// The descriptor of a bundle, which has its size. `None` if it is absent or unreadable. A server without bundles
+    /// seldom reads anything for this.
+    pub async fn bundle_descriptor(self: &Rc<Self>, name: &Bytes) -> Option<Descriptor> {
+        if !self.state.borrow().registers.census.occupancy.may_hold(&storage_key_of(name)) {
+            return None;
+        }
+        self.load_register(name).await.ok()?;
+        Accepted::trusted(self.state.borrow_mut().registers.common.cache.newest(name))?.descriptor()
     }
 }
 
@@ -170,7 +185,6 @@ mod tests {
     use dkvs_core::register::name_of;
 
     use super::*;
-    use crate::disk::register::storage_key_of;
     use crate::disk::scan::Corrupt;
 
     fn storage_key(number: u8) -> Bytes {

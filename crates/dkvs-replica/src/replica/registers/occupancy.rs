@@ -1,7 +1,7 @@
 //! Tracks in which partitions each database has registers, so that a listing skips all others.
 //!
 //! Storage keys sort by partition and then by database. So the registers of one database lie in up to 65,536 *slots*,
-//! between those of the other databases.
+//! between those of the other databases. Bundles are never listed, so they share the slots of database 15.
 //!
 //! Invariant: a slot with a committed register counts as occupied. An empty one may count too: after a crash all do,
 //! and a removal changes nothing. Listings and the scan of the [`census`](super::census) report the empty slots that
@@ -89,6 +89,11 @@ impl Occupancy {
         self.occupy(slot);
         self.listings
             .retain(|listing| listing.upgrade().map(|written| written.borrow_mut().insert(slot)).is_some());
+    }
+
+    /// Whether a register may be committed at this storage key.
+    pub(super) fn may_hold(&self, storage_key: &[u8]) -> bool {
+        self.partitions[(slot_at(storage_key) % PER_PARTITION) as usize].contains(partition_at(storage_key))
     }
 
     /// Returns the partitions that a listing has to read. Its snapshot must be taken afterwards.

@@ -1,5 +1,7 @@
 //! A server's largest collection, for its health and its metrics.
 
+use dkvs_core::register::COLLECTION_LEN_MAX;
+use dkvs_core::register::bundle::is_bundle;
 use dkvs_proto::message::pages::CollectionSize;
 
 /// Caps the bytes of a key that are shown, so that a report of health fits a datagram.
@@ -10,13 +12,33 @@ pub(crate) struct Largest {
     pub(crate) len: u64,
     /// Its name as `DB/KEY`, if it has three quarters of the limit.
     pub(crate) nearly_full: Option<String>,
+    /// Its database, if it is a bundle.
+    pub(crate) bundle: Option<u8>,
 }
 
 impl Largest {
     pub(super) fn of(CollectionSize { name, len, .. }: &CollectionSize, len_max: usize) -> Self {
         let is_nearly_full = *len >= len_max as u64 / 4 * 3;
+        let bundle = name.first().copied().filter(|_| is_bundle(name));
         let name = if is_nearly_full { name.split_first() } else { None };
-        Self { len: *len, nearly_full: name.map(|(db, key)| format!("{db}/{}", percent_encoded(key))) }
+        Self {
+            len: *len,
+            nearly_full: name.map(|(db, key)| format!("{db}/{}", percent_encoded(key))),
+            bundle,
+        }
+    }
+
+    /// The reason for the server's health, if it is nearly full.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let name = self.nearly_full.as_ref()?;
+        let size = format!("{} of {} MiB", self.len >> 20, COLLECTION_LEN_MAX >> 20);
+        Some(match self.bundle {
+            Some(db) => format!(
+                "the bundle of Redis database {db} has reached {size}. A job queue must delete its finished jobs, as \
+                 Bull does with removeOnComplete"
+            ),
+            None => format!("the register {name} has reached {size}"),
+        })
     }
 }
 

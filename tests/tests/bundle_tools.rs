@@ -1,0 +1,49 @@
+//! Bundles as an operator sees them, with real programs.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+
+use dkvs_tests::eventually;
+use dkvs_tests::fleet::Fleet;
+use dkvs_tests::processes::binary;
+use dkvs_tests::redis::RawClient;
+
+/// Tries once to set a key in database 16.
+pub(crate) fn write_to_bundle(redis: SocketAddr) {
+    let mut client = TcpStream::connect(redis).unwrap();
+    client.write_all(b"SELECT 16\r\nSET k v\r\nQUIT\r\n").unwrap();
+    client.read_to_end(&mut Vec::new()).unwrap();
+}
+
+#[tokio::test]
+async fn database_0_can_be_a_bundle_which_tools_show_as_one_register() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "redis_db0 = \"bundle\"");
+    let redis = fleet.configure_redis()[0];
+    fleet.start(&fleet.all());
+    let replies = async |commands: &str, expected: &str| {
+        let ask =
+            async || RawClient::connect(redis).await.last(commands).await.contains(expected).then_some(());
+        eventually(commands, ask).await;
+    };
+    replies("MSETNX a 1 b 2; SELECT 16; MGET a b", "[1, 2]").await;
+    replies("INFO keyspace", "db0:keys=2,").await;
+    replies("CONFIG GET databases", "[databases, 32]").await;
+    replies("SELECT 32", "out of range").await;
+
+    for (command, expected) in [
+        ("status", "Redis database 0: bundle BUNDLE KEYS BYTES FULL OWNERS 16 2 "),
+        ("largest", "0% 16 bundle (all keys)"),
+        ("explain --db 16 a", " bundle, "),
+        ("register get --db 0 a", "has the keys of database 16"),
+    ] {
+        let shows = async || {
+            let mut client = Command::new(binary("dkvs-client"));
+            let output = client.args(command.split(' ')).current_dir(&directory).output().unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            Vec::from_iter(text.split_whitespace()).join(" ").contains(expected).then_some(())
+        };
+        eventually(command, shows).await;
+    }
+}
