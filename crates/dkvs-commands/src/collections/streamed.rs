@@ -7,6 +7,7 @@ use dkvs_proto::page::key_of;
 use super::flat::{Element, Flat, Number, has_index};
 use super::paged::{decode_entry, hashed_entry, insertion, ordered_entry};
 use super::plain::Collection;
+use crate::pages::KeyRecord;
 
 /// An order of a tree's entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub enum EntryOrder {
     Name(Kind),
     /// That in which a hash has gained its fields.
     Insertion,
+    /// That of the keys and expiries of a bundle.
+    Directory,
 }
 
 impl EntryOrder {
@@ -24,7 +27,7 @@ impl EntryOrder {
     #[must_use]
     pub fn key(self, entry: &[u8]) -> u64 {
         match self {
-            Self::Score | Self::Name(_) => key_of(entry),
+            Self::Score | Self::Name(_) | Self::Directory => key_of(entry),
             Self::Insertion => insertion(entry),
         }
     }
@@ -36,6 +39,7 @@ impl EntryOrder {
             Self::Score => decode_entry(Kind::SORTED_SET, entry, false).name,
             Self::Name(kind) => decode_entry(kind, entry, true).name,
             Self::Insertion => decode_entry(Kind::HASH, entry, true).name,
+            Self::Directory => KeyRecord::name_in(entry),
         }
     }
 }

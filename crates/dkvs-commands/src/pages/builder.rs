@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use dkvs_core::register::Kind;
-use dkvs_proto::page::{Child, Descriptor, ENTRY_OVERHEAD, Page, PageIds};
+use dkvs_proto::page::{Child, DIRECTORY_LEVEL, Descriptor, ENTRY_OVERHEAD, Page, PageIds};
 
 use super::pager::{PageLimits, PageMap, Pager};
 use super::splice::pack;
@@ -15,6 +15,7 @@ use crate::collections::flat_len;
 pub struct TreeBuilder {
     ids: PageIds,
     batch_len: usize,
+    leaf_level: u8,
     /// The leaves' level comes first.
     levels: Vec<Level>,
     batches: Vec<Vec<Page>>,
@@ -31,7 +32,13 @@ impl TreeBuilder {
     /// A batch ends after `batch_len` bytes, which must be enough for several children.
     #[must_use]
     pub fn new(ids: PageIds, batch_len: usize) -> Self {
-        Self { ids, batch_len, levels: Vec::new(), batches: Vec::new() }
+        Self { ids, batch_len, leaf_level: 0, levels: Vec::new(), batches: Vec::new() }
+    }
+
+    /// The same for the directory of a bundle.
+    #[must_use]
+    pub fn for_directory(ids: PageIds, batch_len: usize) -> Self {
+        Self { leaf_level: DIRECTORY_LEVEL, ..Self::new(ids, batch_len) }
     }
 
     /// Adds the next entry, and returns the batches that are complete. Mostly there are none.
@@ -42,7 +49,17 @@ impl TreeBuilder {
 
     /// The descriptor, and the remaining batches. The last has only the root. `None` without entries.
     #[must_use]
-    pub fn finish(mut self, kind: Kind) -> Option<(Descriptor, Vec<Vec<Page>>)> {
+    pub fn finish(self, kind: Kind) -> Option<(Descriptor, Vec<Vec<Page>>)> {
+        let (root, batches) = self.into_root()?;
+        let insertions = root.count as u64 / if kind == Kind::SORTED_SET { 2 } else { 1 };
+        let descriptor =
+            Descriptor { root, flat_len: flat_len(kind, root), insertions, garbage: 0, generation: 0 };
+        Some((descriptor, batches))
+    }
+
+    /// Like [`finish`](Self::finish), for a tree that is no collection.
+    #[must_use]
+    pub fn into_root(mut self) -> Option<(Child, Vec<Vec<Page>>)> {
         let mut level = 0;
         let root = loop {
             match &self.levels[usize::from(level)..] {
@@ -52,10 +69,7 @@ impl TreeBuilder {
             }
             level += 1;
         };
-        let insertions = root.count as u64 / if kind == Kind::SORTED_SET { 2 } else { 1 };
-        let descriptor =
-            Descriptor { root, flat_len: flat_len(kind, root), insertions, garbage: 0, generation: 0 };
-        Some((descriptor, self.batches))
+        Some((root, self.batches))
     }
 
     /// A full batch ends only when another entry follows. So no batch has the root before `finish`.
@@ -75,7 +89,7 @@ impl TreeBuilder {
         let stored = PageMap::new();
         let pager = Pager::new(&stored, PageLimits::default(), self.ids);
         let mut children = Vec::new();
-        pack(level, &mut waiting.entries, &mut children, &pager);
+        pack(self.leaf_level + level, &mut waiting.entries, &mut children, &pager);
         self.ids = pager.ids.get();
         self.batches.push(pager.made.take().into_values().collect());
         for child in children {

@@ -1,16 +1,25 @@
-//! Reads one version of a collection from its first entry to its last, a few pages at a time.
+//! Reads one version of a collection or a bundle from its first entry to its last, a few pages at a time.
+//!
+//! A bundle gives the entries of its keys, without placeholders and expired keys. The elements of a collection with
+//! pages follow their key. One request takes the pages of many such collections.
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
-use dkvs_commands::pages::PageMap;
+use dkvs_commands::pages::{KeyRecord, PageMap};
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::{Kind, Value};
-use dkvs_proto::page::{Descriptor, Page, PageId, Walk, WalkStep};
+use dkvs_proto::page::{DIRECTORY_LEVEL, Descriptor, Page, PageId};
 
 use super::Opened;
 use super::reader::PageReader;
 use crate::error::Error;
-use crate::register::{Versioned, nonsense};
+use crate::register::Versioned;
 
-/// Each step renews the pin of the tree. After a pause of ten seconds, the next step may fail.
+/// One request asks for the pages among so many of the next pieces.
+const WINDOW_LEN: usize = 256;
+
+/// Each request renews the pin of the tree. After a pause of ten seconds, the next one may fail.
 #[derive(Debug)]
 pub struct Download {
     /// Its value is the descriptor.
@@ -18,55 +27,128 @@ pub struct Download {
     /// The bytes that the collection would have as one value.
     pub flat_len: usize,
     reader: PageReader,
-    walk: Walk,
-    entries_left: usize,
+    read_at: WallMs,
+    /// What is left, in its order.
+    pieces: VecDeque<Piece>,
+}
+
+#[derive(Debug)]
+enum Piece {
+    Entries(Vec<Bytes>),
+    /// The first `count` entries below a page that is not fetched yet.
+    Subtree {
+        id: PageId,
+        count: usize,
+    },
 }
 
 impl Download {
     /// `None` unless the value has pages.
     #[must_use]
-    pub fn of(Opened { slot, version, reader }: Opened) -> Option<Self> {
+    pub fn of(Opened { slot, version, reader, read_at }: Opened) -> Option<Self> {
         let value = slot.value?;
-        let Descriptor { root, flat_len, .. } = Descriptor::of(&value)?;
-        let Value { kind, bytes, expires } = value;
-        // The second half of a sorted set repeats the first.
-        let entries_left = root.count / if kind == Kind::SORTED_SET { 2 } else { 1 };
-        let stored = Versioned { value: bytes, kind, version, expires };
-        Some(Self { stored, flat_len, reader, walk: Walk::new(root.id), entries_left })
+        let pieces = VecDeque::from([Piece::of(&value)?]);
+        let flat_len = Descriptor::flat_len_of(&value);
+        Some(Self { stored: Self::versioned(value, version), flat_len, reader, read_at, pieces })
     }
 
-    /// The next entries, one for each element. `None` after the last.
+    /// How many entries a collection gives. `None` unless it has pages.
+    #[must_use]
+    pub fn element_count(value: &Value) -> Option<usize> {
+        // The second half of a sorted set repeats the first.
+        Some(Descriptor::of(value)?.root.count / if value.kind == Kind::SORTED_SET { 2 } else { 1 })
+    }
+
+    /// The value of a bundle's key, in the form of a register's.
+    #[must_use]
+    pub fn versioned(Value { kind, bytes, expires }: Value, version: u64) -> Versioned {
+        Versioned { value: bytes, kind, version, expires }
+    }
+
+    /// The next entries, one for each element or key. `None` after the last.
     ///
     /// # Errors
     /// If no owner gives a page. The download cannot go on then.
     pub async fn next_entries(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
-        while self.entries_left > 0 {
-            match self.walk.step().ok_or_else(nonsense)? {
-                WalkStep::Fetch(ids) => {
-                    let mut pages = self.first_pages(&ids).await?;
-                    if pages.is_empty() {
-                        // This owner lacks the first. A request for that alone goes on to the other owners.
-                        pages = self.first_pages(&ids[..1]).await?;
-                    }
-                    self.walk.fetched(ids, pages);
-                }
-                WalkStep::Store(pages) => {
-                    let leaves = pages.iter().filter(|page| page.id().level() == 0);
-                    let entries =
-                        leaves.flat_map(|leaf| leaf.entries().map(|entry| leaf.bytes().slice_ref(entry)));
-                    let entries: Vec<_> = entries.take(self.entries_left).collect();
-                    self.entries_left -= entries.len();
-                    return Ok(Some(entries));
-                }
-            }
+        while let Some(Piece::Subtree { .. }) = self.pieces.front() {
+            self.fetch_window().await?;
         }
-        Ok(None)
+        Ok(if let Some(Piece::Entries(entries)) = self.pieces.pop_front() { Some(entries) } else { None })
     }
 
-    /// These pages in their order, up to the first that one answer lacks.
-    async fn first_pages(&mut self, ids: &[PageId]) -> Result<Vec<Page>, Error> {
+    /// Replaces the first subtrees by what their top pages hold.
+    async fn fetch_window(&mut self) -> Result<(), Error> {
+        let window_len = self.pieces.len().min(WINDOW_LEN);
+        let ids: Vec<_> = self.pieces.range(..window_len).filter_map(Piece::id).collect();
+        let mut pages = self.first_pages(&ids).await?;
+        if pages.is_empty() {
+            // This owner lacks the first. A request for that alone goes on to the other owners.
+            pages = self.first_pages(&ids[..1]).await?;
+        }
+        let mut opened = Vec::new();
+        for piece in self.pieces.drain(..window_len) {
+            if let Piece::Subtree { id, count } = piece
+                && let Some(page) = pages.get(&id)
+            {
+                opened.extend(match id.level() {
+                    0 => vec![elements_in(page, count)],
+                    DIRECTORY_LEVEL => keys_in(page, self.read_at),
+                    _ => subtrees_in(page, count),
+                });
+            } else {
+                opened.push(piece);
+            }
+        }
+        for piece in opened.into_iter().rev() {
+            self.pieces.push_front(piece);
+        }
+        Ok(())
+    }
+
+    /// These pages, up to the first that one answer lacks. Later ones could pile up in memory.
+    async fn first_pages(&mut self, ids: &[PageId]) -> Result<PageMap, Error> {
         let pages = self.reader.ask(ids, Bytes::new()).await?;
         let mut pages: PageMap = pages.into_iter().map(|page| (page.id(), page)).collect();
-        Ok(ids.iter().map_while(|id| pages.remove(id)).collect())
+        Ok(ids.iter().map_while(|id| pages.remove_entry(id)).collect())
     }
+}
+
+impl Piece {
+    fn of(value: &Value) -> Option<Self> {
+        Some(Self::Subtree { id: Descriptor::root_of(Some(value))?, count: Download::element_count(value)? })
+    }
+
+    fn id(&self) -> Option<PageId> {
+        if let Self::Subtree { id, .. } = self { Some(*id) } else { None }
+    }
+}
+
+fn elements_in(leaf: &Page, count: usize) -> Piece {
+    Piece::Entries(leaf.entries().take(count).map(|entry| leaf.bytes().slice_ref(entry)).collect())
+}
+
+fn keys_in(leaf: &Page, now: WallMs) -> Vec<Piece> {
+    let mut pieces = Vec::new();
+    let mut keys = Vec::new();
+    for entry in leaf.entries() {
+        let Some((_, record)) = KeyRecord::decode(entry) else { continue };
+        if record.is_placeholder() || record.value.expires.is_some_and(|expires| expires < now) {
+            continue;
+        }
+        keys.push(leaf.bytes().slice_ref(entry));
+        if let Some(elements) = Piece::of(&record.value) {
+            pieces.extend([Piece::Entries(std::mem::take(&mut keys)), elements]);
+        }
+    }
+    pieces.push(Piece::Entries(keys));
+    pieces
+}
+
+fn subtrees_in(page: &Page, mut count_left: usize) -> Vec<Piece> {
+    let pieces = page.subtrees().map_while(|child| {
+        let count = child.count.min(count_left);
+        count_left -= count;
+        (count > 0).then_some(Piece::Subtree { id: child.id, count })
+    });
+    pieces.collect()
 }

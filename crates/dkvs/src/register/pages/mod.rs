@@ -5,6 +5,7 @@
 //! - [`reader`] fetches the pages that a command needs, or all of them.
 //! - [`download`] reads all entries in their order, and keeps none.
 //! - [`upload`] gives a tree to a register's owners, before one change stores its descriptor.
+//! - [`bundle_upload`] does that for all trees of a bundle.
 //! - [`largest`] lists the largest collections.
 
 pub(super) mod reader;
@@ -13,11 +14,15 @@ pub(super) mod download;
 
 pub(super) mod upload;
 
+pub(super) mod bundle_upload;
+
 pub(super) mod largest;
 
 use dkvs_commands::pages::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
+use dkvs_core::register::bundle::is_bundle;
 use dkvs_net::Socket;
 use dkvs_proto::page::Descriptor;
 use futures::future::BoxFuture;
@@ -37,9 +42,17 @@ pub struct Opened {
     pub version: u64,
     /// Fetches its pages.
     pub reader: PageReader,
+    /// The time of the read by a server's clock, or 0 if it has told none.
+    read_at: WallMs,
 }
 
 impl Opened {
+    /// The number of keys, if this is a bundle. Some may have expired.
+    #[must_use]
+    pub fn key_count(&self) -> u64 {
+        self.slot.value.as_ref().and_then(Descriptor::of).map_or(0, |descriptor| descriptor.insertions)
+    }
+
     /// The result of a read of this version.
     pub fn with_result<T>(&self, result: T) -> Changed<T> {
         Changed { version: self.version, result }
@@ -74,6 +87,15 @@ impl<S: Socket> Register<S> {
         Box::pin(upload::Upload::begin(&self.core)).await
     }
 
+    /// The same for the register of a bundle.
+    ///
+    /// # Errors
+    /// Without a majority of the owners, or if the cluster has no bundles yet.
+    #[doc(hidden)]
+    pub async fn begin_bundle_upload(&self) -> Result<bundle_upload::BundleUpload, Error> {
+        Box::pin(bundle_upload::BundleUpload::begin(&self.core)).await
+    }
+
     /// Copies the pages of another register's value to this one's owners, if it has any. A command may then store that
     /// value here, within ten seconds.
     ///
@@ -89,17 +111,29 @@ impl<S: Socket> Register<S> {
 impl RegisterCore {
     fn open(&self) -> BoxFuture<'_, Result<Opened, Error>> {
         Box::pin(async move {
-            self.client.with_registers(self.client.allow_for_start(Instant::now() + self.timeout)).await?;
+            self.await_feature().await?;
             let decided = self
                 .read(if self.client.has_pages() { &Command::FetchStored } else { &Command::Fetch })
                 .await?;
             let reply = decided.reply()?;
+            let read_at = if let Reply::Timed(_, now) = reply { now } else { 0 };
             let (Reply::Timed(value, _) | Reply::Whole(value)) = reply else {
                 return Err(unexpected(&reply));
             };
             let reader = PageReader::new(self.clone(), value.as_ref());
-            Ok(Opened { slot: Slot::new(value, self.client.wall_ms()), version: decided.version, reader })
+            let slot = Slot::new(value, self.client.wall_ms());
+            Ok(Opened { slot, version: decided.version, reader, read_at })
         })
+    }
+
+    /// Waits until the cluster has registers of this sort.
+    async fn await_feature(&self) -> Result<(), Error> {
+        let deadline = self.client.allow_for_start(Instant::now() + self.timeout);
+        if is_bundle(&self.name) {
+            self.client.with_bundles(deadline).await.map(drop)
+        } else {
+            self.client.with_registers(deadline).await.map(drop)
+        }
     }
 
     fn get_large(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
@@ -108,7 +142,7 @@ impl RegisterCore {
                 Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
                 found => return found,
             }
-            let Opened { slot, version, reader } = self.open().await?;
+            let Opened { slot, version, reader, .. } = self.open().await?;
             let Some(mut value) = slot.value else { return Ok(None) };
             flatten(&mut value, &reader.fetch_all().await?).map_err(RegisterError::Rejected)?;
             let Value { kind, bytes, expires } = value;

@@ -82,12 +82,7 @@ impl Upload {
     pub async fn finish(mut self, kind: Kind) -> Result<Bytes, Error> {
         let (descriptor, batches) =
             self.builder.finish(kind).ok_or_else(|| rejected(CommandError::Malformed))?;
-        let root = descriptor.root.id;
-        for pages in batches {
-            // That change needs a pin that is named after the root.
-            let pin = if pages.iter().any(|page| page.id() == root) { root } else { self.pin };
-            self.receivers.write(pin, pages).await?;
-        }
+        self.receivers.write_last(self.pin, descriptor.root.id, batches).await?;
         Ok(descriptor.encode())
     }
 }
@@ -113,8 +108,23 @@ impl Receivers {
         Ok(())
     }
 
+    /// Stores the last batches of a tree whose earlier ones are under `pin`.
+    pub(super) async fn write_last(
+        &mut self,
+        pin: PageId,
+        root: PageId,
+        batches: Vec<Vec<Page>>,
+    ) -> Result<(), Error> {
+        for pages in batches {
+            // The change that stores the descriptor needs a pin that is named after the root.
+            let pin = if pages.iter().any(|page| page.id() == root) { root } else { pin };
+            self.write(pin, pages).await?;
+        }
+        Ok(())
+    }
+
     /// Stores pages under the pin of `root`. Fails if no majority is left.
-    fn write(&mut self, root: PageId, pages: Vec<Page>) -> BoxFuture<'_, Result<(), Error>> {
+    pub(super) fn write(&mut self, root: PageId, pages: Vec<Page>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let request = WritePages { name: self.register.name.clone(), root, pages };
             let snapshot = self.snapshot.clone();

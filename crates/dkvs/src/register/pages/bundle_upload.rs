@@ -1,0 +1,111 @@
+//! Uploads a whole bundle: its directory, and before each leaf the collections that it names.
+//!
+//! All these trees share one pin, so each request keeps everything that was uploaded so far.
+
+use bytes::Bytes;
+use dkvs_commands::CommandError;
+use dkvs_commands::pages::{Bundle, KeyRecord, PageLimits, TreeBuilder, paginate};
+use dkvs_core::register::Kind;
+use dkvs_proto::message::pages::PAGES_LEN_MAX;
+use dkvs_proto::page::{Page, PageId};
+
+use super::upload::Receivers;
+use crate::client_core::ClientCore;
+use crate::error::Error;
+use crate::register::{RegisterCore, rejected};
+
+/// Like an [`Upload`](super::upload::Upload). It takes all keys and then their expiries, in the order of the directory.
+pub struct BundleUpload {
+    client: ClientCore,
+    receivers: Receivers,
+    pin: PageId,
+    directory: TreeBuilder,
+    keys: u64,
+    /// The collection of the next key.
+    collection: Option<TreeBuilder>,
+    /// Pages wait here, so that small trees share their requests.
+    waiting: Vec<Page>,
+    waiting_len: usize,
+}
+
+#[expect(
+    clippy::missing_errors_doc,
+    reason = "each fails without a majority of the owners, which ends the upload"
+)]
+impl BundleUpload {
+    pub(super) async fn begin(register: &RegisterCore) -> Result<Self, Error> {
+        register.await_feature().await?;
+        let mut ids = register.client.page_ids();
+        let pin = ids.next(0);
+        Ok(Self {
+            client: register.client.clone(),
+            receivers: Receivers::of(register).await?,
+            pin,
+            directory: TreeBuilder::for_directory(ids, PAGES_LEN_MAX),
+            keys: 0,
+            collection: None,
+            waiting: Vec::new(),
+            waiting_len: 0,
+        })
+    }
+
+    /// Adds an entry to the collection of the next key, in the order of its tree.
+    pub async fn push_element(&mut self, entry: Vec<u8>) -> Result<(), Error> {
+        let begin = || TreeBuilder::new(self.client.page_ids(), PAGES_LEN_MAX);
+        let batches = self.collection.get_or_insert_with(begin).push(entry);
+        self.add(batches).await
+    }
+
+    /// Adds a key with the elements before it, or else with its flat value.
+    pub async fn push_key(&mut self, name: &[u8], mut record: KeyRecord) -> Result<(), Error> {
+        let value = &mut record.value;
+        if let Some((descriptor, batches)) = self.collection.take().and_then(|tree| tree.finish(value.kind)) {
+            value.bytes = descriptor.encode();
+            self.add(batches).await?;
+        } else if value.kind != Kind::STRING && value.bytes.len() > PageLimits::default().flat_len_max {
+            let (_, pages) = paginate(value, self.client.page_ids()).map_err(rejected)?;
+            // Parents sort before their children.
+            self.add(vec![pages.into_values().rev().collect()]).await?;
+        }
+        self.keys += 1;
+        let batches = self.directory.push(record.encode(name));
+        self.add(batches).await
+    }
+
+    /// Adds the entry of an expiry.
+    pub async fn push_expiry(&mut self, entry: Vec<u8>) -> Result<(), Error> {
+        let batches = self.directory.push(entry);
+        self.add(batches).await
+    }
+
+    /// Returns the descriptor, which a change may store within ten seconds. It needs at least one key.
+    pub async fn finish(mut self) -> Result<Bytes, Error> {
+        self.flush().await?;
+        let (root, batches) = self.directory.into_root().ok_or_else(|| rejected(CommandError::Malformed))?;
+        self.receivers.write_last(self.pin, root.id, batches).await?;
+        Ok(Bundle::describe(root, self.keys).bytes)
+    }
+
+    /// Children must come before their parents.
+    async fn add(&mut self, batches: Vec<Vec<Page>>) -> Result<(), Error> {
+        for page in batches.into_iter().flatten() {
+            self.waiting_len += page.bytes().len();
+            self.waiting.push(page);
+            if self.waiting_len >= PAGES_LEN_MAX {
+                self.flush().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// An owner takes a page only after its children, so each level needs a request of its own.
+    async fn flush(&mut self) -> Result<(), Error> {
+        let mut pages = std::mem::take(&mut self.waiting);
+        self.waiting_len = 0;
+        pages.sort_by_key(|page| page.id().level());
+        for level in pages.chunk_by(|a, b| a.id().level() == b.id().level()) {
+            self.receivers.write(self.pin, level.to_vec()).await?;
+        }
+        Ok(())
+    }
+}
