@@ -131,6 +131,14 @@ impl Cluster {
         });
     }
 
+    /// Sends Redis commands, and checks their replies.
+    pub(crate) fn check_redis(&self, table: &[(&str, &str)]) {
+        runtime().block_on(async {
+            let front_end = dkvs_tests::redis::RedisFrontEnd::open(&self.servers).await;
+            front_end.connect().await.check(table).await;
+        });
+    }
+
     /// Writes a file next to `servers.txt`.
     pub(crate) fn file(&self, name: &str, content: &[u8]) {
         std::fs::write(self.directory.path().join(name), content).expect("a file");

@@ -35,6 +35,8 @@ mod collections;
 
 mod large_collections;
 
+mod bundles;
+
 mod waiting;
 
 mod help;

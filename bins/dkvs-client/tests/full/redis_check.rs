@@ -35,7 +35,11 @@ fn a_redis_that_fits_is_told_the_next_command() {
          {import}/3 --db 3\n"
     ));
     redis.eval("redis.call('GET','color')");
-    says("each use of EVAL must stay on one key");
+    says("EVAL may use several keys in one step, which needs a bundle");
+    says(&format!(
+        "database 3 becomes the bundle 19: change the application's setting\n\nNext, start the DKVS servers with \
+         --redis-db0 bundle, and run:\n  {import}/0 --db 0\n  {import}/3 --db 19\n"
+    ));
 
     // The earlier runs have left no command in the report.
     let json = check(&redis, ":secret", " --json").json();
@@ -52,8 +56,8 @@ fn a_redis_that_fits_is_told_the_next_command() {
 
 #[test]
 fn each_obstacle_is_named_and_fails_the_check() {
-    let Some(redis) = Redis::start(&["--databases", "32"]) else { return };
-    for command in ["-n 1 XADD log * a 1", "-n 2 SETRANGE long 1048576 x", "-n 3 SET a 1", "-n 20 SET far 1"]
+    let Some(redis) = Redis::start(&["--databases", "64"]) else { return };
+    for command in ["-n 1 XADD log * a 1", "-n 2 SETRANGE long 1048576 x", "-n 3 SET a 1", "-n 40 SET far 1"]
     {
         redis.ask(command);
     }
@@ -64,7 +68,7 @@ fn each_obstacle_is_named_and_fails_the_check() {
         "in database 2, 1 keys, whose values have more than 1048576 bytes: long\n",
         "do not work (DKVS has no streams):\n    XADD (1)\n",
         "do not work (unknown to DKVS):\n    PFADD (1)\n",
-        "This Redis does not fit:\n  - 2 keys cannot be copied\n  - database 20 has keys",
+        "This Redis does not fit:\n  - 2 keys cannot be copied\n  - database 40 has keys",
     ] {
         assert!(all.code == 4 && all.text().contains(part), "{part}: {all:?}");
     }
@@ -75,7 +79,7 @@ fn each_obstacle_is_named_and_fails_the_check() {
 
     redis.ask("CONFIG RESETSTAT");
     assert_eq!(
-        ["/1", "/2", "/3", "/20"].map(|database| check(&redis, ":secret", database).code),
+        ["/1", "/2", "/3", "/40"].map(|database| check(&redis, ":secret", database).code),
         [4, 4, 0, 4]
     );
 }

@@ -6,12 +6,13 @@ use bytes::Bytes;
 use clap::builder::ValueHint;
 
 use super::bytes;
-use super::numbers::database;
+use super::numbers::any_database;
 
 pub(super) const BACKUP_HELP: &str = "\
 The cluster keeps running. The backup has every write that was acknowledged before it began. A key
 that changes meanwhile is in it with its old or its new value. If too few servers answer to find
-every key, the backup fails.
+every key, the backup fails. Each bundle, which is a database from 16 to 31, is saved as it was at
+one moment.
 
 The backup grows in FILE.partial, which becomes FILE at the end. So a failure leaves an older FILE
 as it was. Only its owner may read the file. It is gzip, and zcat shows the lines of an export.
@@ -36,7 +37,8 @@ The restore verifies the whole file, says what it will add, replace and delete, 
 terminal it needs --yes, unless the cluster is empty. After an interruption, run it again with --yes.
 
 Stop the programs that write these keys first. The restore goes key by key: it undoes a write that
-comes before the key's turn, and keeps a later one.
+comes before the key's turn, and keeps a later one. A bundle, which is a database from 16 to 31, is
+replaced in one step. --prefix leaves bundles out.
 
 Examples:
   dkvs-client restore monday.gz --dry-run
@@ -53,8 +55,8 @@ pub(crate) struct RestoreOp {
     /// Restore only the keys, partition keys and registers that start with these bytes
     #[arg(long, value_parser = bytes())]
     pub(crate) prefix: Option<Bytes>,
-    /// Restore only the registers of this database, 0 to 15
-    #[arg(long, value_name = "DB", value_parser = database, allow_negative_numbers = true)]
+    /// Restore only this database: registers in 0 to 15, or a bundle in 16 to 31
+    #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
     pub(crate) db: Option<u8>,
     /// Only say what would be added, replaced and deleted
     #[arg(long)]

@@ -9,7 +9,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser, ValueHint};
 
 use super::backup::{BACKUP_HELP, RestoreOp, VERIFY_HELP};
 use super::bytes;
-use super::numbers::database;
+use super::numbers::{any_database, database};
 use super::redis_url::RedisUrl;
 use crate::failure::Failure;
 
@@ -38,7 +38,7 @@ same command again: within an hour it goes on with FILE.partial, and later it be
 A FILE that ends in .gz is compressed, and always begins anew.
 
 An export does not show a single moment. A key that changes meanwhile is in the file with its old or
-its new value.
+its new value. But each bundle, which is a database from 16 to 31, is saved as it was at one moment.
 
 Examples:
   dkvs-client export all.jsonl
@@ -50,6 +50,7 @@ From a file of 'dkvs-client export':
   value of a key, both stay as siblings. A key that was deleted gets its value back.
   To replace and delete keys, use 'dkvs-client restore'.
   A register is written only if it has no value, and gets a higher version than in the file.
+  A bundle, which is a database from 16 to 31, is written in one step, unless it has other keys.
   A line needs only \"key\" and \"value\", so other programs can write such files too.
   An item has \"partition\" and \"sort\" in place of \"key\".
 
@@ -62,6 +63,7 @@ From a running Redis or Valkey:
   The value in Redis replaces the one in the cluster. A second run does not delete keys that Redis
   has lost since. Any node of a Redis Cluster stands for all its masters; the import fails if slots
   move meanwhile.
+  A bundle is replaced in one step. If that would delete keys, the import needs --yes.
 
 After an interruption, run the same command again. Importing a line twice changes nothing: the
 import reads the keys that the cluster has already, and goes on with the others.
@@ -108,9 +110,12 @@ pub(crate) enum BulkOp {
         #[arg(value_name = "FILE|URL", value_hint = ValueHint::FilePath)]
         #[arg(value_parser = OsStringValueParser::new().try_map(Source::read))]
         source: Source,
-        /// Copy from Redis into the registers of this database, 0 to 15
-        #[arg(long, value_name = "DB", value_parser = database, allow_negative_numbers = true)]
+        /// Copy from Redis into this database: registers in 0 to 15, or a bundle in 16 to 31
+        #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
         db: Option<u8>,
+        /// Let an import from Redis into a bundle delete the keys that Redis lacks
+        #[arg(long, requires = "db")]
+        yes: bool,
         /// Copy nothing, but tell whether the Redis would fit; exit status 4 if not
         #[arg(long, conflicts_with = "db")]
         check: bool,
@@ -152,7 +157,7 @@ pub(crate) struct TlsFiles {
 impl BulkOp {
     /// Refuses options that do not apply to the source of an import.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        let Self::Import { source, db, check, tls } = self else { return Ok(()) };
+        let Self::Import { source, db, check, tls, .. } = self else { return Ok(()) };
         let usage = |text: &str| Err(Failure::Usage(text.into()));
         let url = if let Source::Redis(url) = source { Some(url) } else { None };
         if url.is_none() && db.is_some() {

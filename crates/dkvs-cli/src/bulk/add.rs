@@ -8,13 +8,14 @@
 //! value, and servers collapse writes of the same name into one.
 //!
 //! A register has no siblings, so it is written only if it has no value. Its version continues above the exported one,
-//! because fencing tokens from before the export may still be in use.
+//! because fencing tokens from before the export may still be in use. A bundle is written only if no key is lost.
 
 use dkvs::register::{self, Change, Kind, Register, RegisterError};
 use dkvs::{Bytes, Context, Got, Position, Put, Socket, Version, WallMs};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::register::state::time_at;
 
+use super::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
 use super::large::{Payload, fetch};
 use super::line::{Content, RegisterLine, Value};
 use super::{KeyError, persist, plain};
@@ -159,6 +160,33 @@ pub(super) async fn restore_register(
     }
     };
     persist(cluster.timeout(), write).await
+}
+
+/// Stores a bundle if that only adds keys, and returns their number.
+pub(super) async fn restore_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Result<u64, KeyError> {
+    let db = saved.db;
+    if saved.key_count == 0 {
+        return Ok(0);
+    }
+    let found = OutgoingBundle::download(cluster, db).await?;
+    let mut added = 0;
+    let mut has_others = false;
+    let count = |_, difference| match difference {
+        Difference::Same => {}
+        Difference::Missing => added += 1,
+        Difference::Changed | Difference::Extra => has_others = true,
+    };
+    compare(saved, &found, |saved, found| saved == found, count).await?;
+    if has_others {
+        return Err(KeyError::Cluster(dkvs::Error::Usage(format!(
+            "it has other keys or values, and a bundle is written only as a whole. To replace them, use 'restore \
+             --db {db}', or run FLUSHDB first"
+        ))));
+    }
+    if added > 0 {
+        saved.store(cluster, Some(&found)).await?;
+    }
+    Ok(added)
 }
 
 /// The change that stores a value. It uploads a large collection, so each retry must call it again.

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dkvs::{Bytes, Partition};
+use dkvs::Bytes;
 use tokio::sync::mpsc;
 
 use super::blocks::{Block, read_blocks, trimmed};
@@ -48,11 +48,16 @@ pub(super) struct Contents {
 
 impl Name {
     pub(super) fn new(section: Section, key: Bytes) -> Self {
-        Self { cursor: Cursor { section, partition: Partition::of_key(&key) }, key }
+        Self { cursor: Cursor { section, partition: section.partition_of(&key) }, key }
     }
 
     pub(super) fn section(&self) -> Section {
         self.cursor.section
+    }
+
+    /// Whether it may follow `other` in a file. The keys of a bundle may have any order.
+    pub(super) fn may_follow(&self, other: &Self) -> bool {
+        self > other || (self.section().is_bundle() && self.section() == other.section())
     }
 
     pub(super) fn db(&self) -> Option<u8> {

@@ -1,4 +1,4 @@
-//! `export`: writes all keys with their siblings, then the items and the registers, one line for each.
+//! `export`: writes all keys with their siblings, then the items, the registers and the bundles, one line for each.
 //!
 //! The first line names the format, so the export first looks for those. Without any, older clients can read it.
 
@@ -16,6 +16,7 @@ use futures::stream::{self, FuturesOrdered};
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
+use super::bundle::{self, OutgoingBundle};
 use super::large::{Fetched, Outgoing, fetch};
 use super::line::Part;
 use super::origin::{FORMAT_PARTS, Origin};
@@ -203,8 +204,16 @@ impl Export {
         let may_lack_keys =
             self.is_of_server || quorum.is_ok_and(|quorum| quorum.r() + quorum.w() <= quorum.n());
         let with_items = self.cluster.client.has_items();
-        let format = if self.has_parts { FORMAT_PARTS } else { origin.format };
-        Origin { format, registers_left_out: self.registers_left_out, may_lack_keys, with_items, ..origin }
+        let format = if self.has_parts { origin.format.max(FORMAT_PARTS) } else { origin.format };
+        let with_bundles = !self.registers_left_out && bundle::are_supported(&self.cluster);
+        Origin {
+            format,
+            registers_left_out: self.registers_left_out,
+            may_lack_keys,
+            with_items,
+            with_bundles,
+            ..origin
+        }
     }
 
     /// Passes the lines of the export to `write`, from this cursor on.
@@ -236,6 +245,8 @@ impl Export {
             };
             if self.is_of_server {
                 scan(&self.cluster, start, take).await?;
+            } else if let Some(db) = section.db().filter(|_| section.is_bundle()) {
+                Box::pin(read_bundle(&self.cluster, db, take)).await?;
             } else {
                 read_all(&self.cluster, start, take).await?;
             }
@@ -245,7 +256,7 @@ impl Export {
     }
 }
 
-/// The databases that have a register.
+/// The databases that have a register, and the bundles that have a key.
 pub(super) async fn databases_in_use(cluster: &Cluster) -> Result<Vec<u8>, dkvs::Error> {
     let client = &cluster.client;
     let timeout = cluster.timeout();
@@ -255,7 +266,8 @@ pub(super) async fn databases_in_use(cluster: &Cluster) -> Result<Vec<u8>, dkvs:
         return Ok(Vec::new());
     }
     let in_use = try_join_all((0..DATABASES).map(|db| has_keys(cluster, Section::Registers(db)))).await?;
-    Ok((0..DATABASES).filter(|&db| in_use[usize::from(db)]).collect())
+    let bundles = bundle::in_use(cluster).await?;
+    Ok((0..DATABASES).filter(|&db| in_use[usize::from(db)]).chain(bundles).collect())
 }
 
 async fn has_parts(cluster: &Cluster) -> Result<bool, dkvs::Error> {
@@ -371,7 +383,7 @@ async fn read_large(
     cluster: &Cluster,
     db: u8,
     key: Bytes,
-    mut take: impl FnMut(Read) -> Result<(), Failure>,
+    take: impl FnMut(Read) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let register = cluster.client.register(db, key.clone());
     let download = async || -> Result<_, KeyError> {
@@ -381,11 +393,37 @@ async fn read_large(
             None => None,
         })
     };
-    let large = match persist(cluster.timeout(), download).await {
-        Ok(Some(Fetched::Large(large))) => large,
-        Ok(Some(Fetched::Flat(got))) => return take(Read::single(line::of_register(db, &key, &got)?)),
-        Ok(None) => return Ok(()),
-        Err(error) => return Err(error.into_failure(|error| Failure::of_key(Some(db), &key, error))),
+    match persist(cluster.timeout(), download).await {
+        Ok(Some(value)) => lines_of(db, &key, value, take).await,
+        Ok(None) => Ok(()),
+        Err(error) => Err(error.into_failure(|error| Failure::of_key(Some(db), &key, error))),
+    }
+}
+
+/// Like [`read_all`], for one version of a bundle.
+async fn read_bundle(
+    cluster: &Cluster,
+    db: u8,
+    mut take: impl FnMut(Read, u64) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let bundle = OutgoingBundle::download(cluster, db).await;
+    let bundle = bundle.map_err(|error| error.into_failure(Failure::of_registers))?;
+    let mut keys = bundle.keys().map_err(Failure::Spool)?;
+    while let Some(key) = keys.next().await.map_err(Failure::Spool)? {
+        lines_of(db, &key.name, key.value, |read| take(read, 0)).await?;
+    }
+    Ok(())
+}
+
+async fn lines_of(
+    db: u8,
+    key: &Bytes,
+    value: Fetched<Outgoing>,
+    mut take: impl FnMut(Read) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let large = match value {
+        Fetched::Large(large) => large,
+        Fetched::Flat(got) => return take(Read::single(line::of_register(db, key, &got)?)),
     };
     let count = large.count_parts().await.map_err(Failure::Spool)?;
     let mut parts = large.parts().map_err(Failure::Spool)?;
@@ -394,7 +432,9 @@ async fn read_large(
         number += 1;
         let elements = Collection::of_elements(large.stored.kind, elements)
             .ok_or_else(|| Failure::UnknownType(key.clone()))?;
-        let line = line::of_part(db, &key, &large.stored, Some(&elements), Some(Part(number, count)));
+        // In a bundle, short collections come this way too.
+        let part = (count > 1 || !Section::Registers(db).is_bundle()).then_some(Part(number, count));
+        let line = line::of_part(db, key, &large.stored, Some(&elements), part);
         take(Read { has_more: number < count, ..Read::single(line) })?;
     }
     Ok(())

@@ -9,14 +9,15 @@ use futures::stream::FuturesUnordered;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::add::{Restored, restore, restore_collection, restore_register};
+use super::add::{Restored, restore, restore_bundle, restore_collection, restore_register};
 use super::blocks::{Block, open, read_blocks, trimmed};
+use super::bundle::{BundleLines, IncomingBundle};
 use super::large::Keep;
 use super::line::{Holds, Line};
 use super::parts::{Joiner, LineError, check_names};
 use super::section::Section;
 use super::window::Window;
-use super::{KeyError, REFUSED_SHOWN, has_db0, is_refusal, now_ms};
+use super::{KeyError, REFUSED_SHOWN, is_refusal, now_ms};
 use crate::args::Common;
 use crate::args::bulk::Source;
 use crate::connect::Cluster;
@@ -87,6 +88,7 @@ async fn import(
     let mut ends = 0_u64;
     let mut last_number = 0;
     let mut joiner = Joiner::new(Keep::Elements);
+    let mut bundles = BundleLines::new(Keep::Elements);
     let bad_line = 'file: loop {
         // Keep polling requests while the next block is read, which may take longer than their timeouts.
         let block = tokio::select! {
@@ -109,7 +111,7 @@ async fn import(
             last_number = number;
             let (key, holds) = match trimmed(line) {
                 b"" => continue,
-                line => match read_line(&mut joiner, line).await {
+                line => match read_line(&mut joiner, &mut bundles, line).await {
                     Ok(Some(Line::Start { .. })) => {
                         starts += 1;
                         continue;
@@ -120,7 +122,8 @@ async fn import(
                     }
                     Ok(Some(Line::Key { key, holds })) => (key, holds),
                     Ok(None) => {
-                        // Joining the parts may take longer than the timeouts of other keys.
+                        progress.update(read, || format!("{} keys", grouped(imported.keys)));
+                        // Joining parts or sorting a bundle may take longer than the timeouts of other keys.
                         while let Some((key, restored)) = under_way.next().await {
                             imported.add(key, restored, &progress)?;
                         }
@@ -153,6 +156,10 @@ async fn import(
     if starts != ends {
         return Err(Failure::CutOff { file, keys });
     }
+    let bad_end = |reason| Failure::BadLine { file: file.clone(), number: last_number, reason, keys };
+    for bundle in bundles.finish().await.map_err(|error| error.into_failure(bad_end))? {
+        imported.add_bundle(&bundle, Box::pin(restore_bundle(cluster, &bundle)).await, &progress)?;
+    }
     if starts == 0 && imported.keys == 0 {
         return Err(Failure::EmptyFile(file));
     }
@@ -161,12 +168,22 @@ async fn import(
     Ok(imported)
 }
 
-async fn read_line(joiner: &mut Joiner, line: &[u8]) -> Result<Option<Line>, LineError> {
+/// `None` for a line that is kept for later.
+async fn read_line(
+    joiner: &mut Joiner,
+    bundles: &mut BundleLines,
+    line: &[u8],
+) -> Result<Option<Line>, LineError> {
     let line = joiner.read(line)?;
     if let Some(Line::Key { key, holds }) = &line {
         check_names(key, holds).await?;
     }
-    Ok(line)
+    match line {
+        Some(Line::Key { key, holds: Holds::Register(line) }) if line.is_bundled() => {
+            bundles.push(key, line).await.map(|()| None)
+        }
+        line => Ok(line),
+    }
 }
 
 fn unreadable(error: &io::Error) -> String {
@@ -196,18 +213,16 @@ async fn restore_key(
 
 /// Says so if the mode of Redis database 0 hides keys of the file from Redis clients.
 async fn note_hidden(cluster: &Cluster, modes: &[Db0]) {
-    for &mode in modes {
-        let (keys, other) = match mode {
-            Db0::Quorum => ("quorum keys", Db0::Atomic),
-            Db0::Atomic => ("registers of database 0", Db0::Quorum),
-        };
-        if has_db0(cluster, other).await {
-            let needed = mode.name();
-            let present = other.name();
-            note(&format!(
-                "Redis clients will not see the file's {keys}: this cluster has --redis-db0 {present}, not {needed}"
-            ));
-        }
+    if modes.is_empty() || cluster.client.refresh().await.is_err() {
+        return;
+    }
+    let present = cluster.client.redis_db0().name();
+    for &mode in modes.iter().filter(|mode| mode.name() != present) {
+        let keys = if mode == Db0::Quorum { "quorum keys" } else { "registers of database 0" };
+        let needed = mode.name();
+        note(&format!(
+            "Redis clients will not see the file's {keys}: this cluster has --redis-db0 {present}, not {needed}"
+        ));
     }
 }
 
@@ -254,6 +269,33 @@ impl Imported {
                 return Err(Failure::Stopped { error: error.into(), keys: self.keys - self.refused - 1 });
             }
         }
+        Ok(())
+    }
+
+    /// Like [`add`](Self::add), with the number of keys that a bundle has gained.
+    fn add_bundle(
+        &mut self,
+        bundle: &IncomingBundle,
+        added: Result<u64, KeyError>,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        match added {
+            Ok(added) => {
+                self.written += added;
+                self.registers += added;
+                self.known += bundle.key_count - added;
+            }
+            Err(KeyError::Cluster(error)) if is_refusal(&error) => {
+                self.refused += bundle.key_count;
+                progress.note(&format!("database {} was not imported: {error}", bundle.db));
+            }
+            Err(error) => {
+                let keys = self.keys - self.refused;
+                return Err(error.into_failure(|error| Failure::Stopped { error: error.into(), keys }));
+            }
+        }
+        self.keys += bundle.key_count + bundle.expired;
+        self.expired += bundle.expired;
         Ok(())
     }
 

@@ -8,6 +8,7 @@
 //!   {"partition":"room","sort":"7","value":"hello",…}                       an item, in format 3
 //!   {"db":1,"key":"n","type":"string","value":"7","version":N}              a register, in format 2
 //!   {"db":1,"key":"l","type":"list","elements":["a","b"],"version":N}       a register with a collection
+//!   {"db":16,"key":"n","type":"string","value":"7","version":N}             a key of a bundle, in format 5
 //!   {"dkvs_export_end":true}                                                the last line
 //! ```
 //!
@@ -19,18 +20,18 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use dkvs::register::{Collection, DATABASES, Kind, Versioned};
+use dkvs::register::{BUNDLES, Collection, Kind, Versioned};
 use dkvs::{EXPIRES_MAX, Got, Hlc, Version, WallMs};
 use dkvs_commands::{Readable, plain_text};
 use dkvs_core::item::ItemName;
-use dkvs_core::limits::SIBLINGS_LEN_MAX;
+use dkvs_core::limits::{KEY_LEN_MAX, SIBLINGS_LEN_MAX};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::large::Payload;
 use super::mistakes::{mistake, other_format};
-use super::origin::{FORMAT_KEYS, FORMAT_PARTS, Origin};
+use super::origin::{FORMAT_BUNDLES, FORMAT_KEYS, Origin};
 use super::section::Section;
 use super::{elements, line_limits};
 use crate::args::register;
@@ -92,6 +93,12 @@ pub(super) struct RegisterLine {
     pub(super) expires: Option<WallMs>,
     /// Set if the value has only some of the elements.
     pub(super) part: Option<Part>,
+}
+
+impl RegisterLine {
+    pub(super) fn is_bundled(&self) -> bool {
+        BUNDLES.contains(&self.db)
+    }
 }
 
 /// The number of a line among those of its collection, from 1, and their count.
@@ -274,9 +281,9 @@ impl Line {
                 return Ok(Self::End);
             }
             let origin: Origin = serde_json::from_slice(line).map_err(|error| error.to_string())?;
-            if !(FORMAT_KEYS..=FORMAT_PARTS).contains(&origin.format) {
+            if !(FORMAT_KEYS..=FORMAT_BUNDLES).contains(&origin.format) {
                 return Err(format!(
-                    "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} to {FORMAT_PARTS}: use a \
+                    "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} to {FORMAT_BUNDLES}: use a \
                      newer one",
                     origin.format
                 ));
@@ -363,6 +370,10 @@ impl<'a> FieldsJson<'a> {
         let sort_key = bytes(self.sort.take(), self.sort_base64.take(), "sort")?;
         let checked = match (key, partition_key, sort_key, self.db) {
             (Some(key), None, None, None) => dkvs::check_key(&key).map(|()| key),
+            // A bundle reserves no names.
+            (Some(key), None, None, Some(db)) if db >= BUNDLES.start.into() && key.len() <= KEY_LEN_MAX => {
+                Ok(key)
+            }
             (Some(key), None, None, Some(_)) => register::check_key(&key).map(|()| key),
             (None, Some(partition_key), Some(sort_key), None) => {
                 dkvs::items::name_of(&partition_key, &sort_key)
@@ -379,8 +390,8 @@ impl<'a> FieldsJson<'a> {
     }
 
     fn register(self, db: u64) -> Result<RegisterLine, String> {
-        let known = u8::try_from(db).ok().filter(|db| *db < DATABASES);
-        let db = known.ok_or_else(|| format!("\"db\" is {db}, and must be from 0 to {}", DATABASES - 1))?;
+        let known = u8::try_from(db).ok().filter(|db| *db < BUNDLES.end);
+        let db = known.ok_or_else(|| format!("\"db\" is {db}, and must be from 0 to {}", BUNDLES.end - 1))?;
         let version = self.version.unwrap_or(0);
         let part = self.part;
         let dkvs::register::Value { kind, bytes, expires } = self.typed_value()?;
@@ -413,6 +424,7 @@ impl<'a> FieldsJson<'a> {
     fn known_kind(&self) -> Result<Kind, String> {
         let Some(name) = &self.kind else { return Ok(Kind::STRING) };
         Kind::named(name)
+            .filter(|kind| *kind != Kind::BUNDLE)
             .ok_or_else(|| format!("\"type\" is {name:?}, and must be string, hash, list, set or zset"))
     }
 
@@ -537,13 +549,13 @@ mod tests {
             (r#"{"key":"k","value":"v","deleted":true}"#, "\"deleted\" does not go"),
             (r#"{"key":"k","value":"v","expire":1}"#, "unknown field `expire`"),
             (r#"{"key":"k","siblings":[{"key":"k","value":"v"}]}"#, "a sibling has"),
-            (r#"{"dkvs_export":5,"ring":""}"#, "the file has format 5"),
+            (r#"{"dkvs_export":6,"ring":""}"#, "the file has format 6"),
             (r#"{"partition":"p","value":"v"}"#, "an item needs"),
             (r#"{"db":1,"partition":"p","sort":"s","value":"v"}"#, "an item needs"),
             (r#"{"partition":"p","sort":7,"value":"v"}"#, "\"sort\" is a number"),
             (r#"{"partition":"p","sort":"","value":"v"}"#, "the sort key has 0 bytes"),
             (r#"{"key_base64":"/+J1p+MPojUw7i93oMMxFwABcHM=","value":"v"}"#, "mark an item"),
-            (r#"{"db":16,"key":"k","value":"v"}"#, "must be from 0 to 15"),
+            (r#"{"db":32,"key":"k","value":"v"}"#, "must be from 0 to 31"),
             (r#"{"db":1,"key":"k","value":"v","type":"tree"}"#, "must be string, hash"),
             (r#"{"db":1,"key":"k","value":"v","type":"list"}"#, "a list must have \"elements\""),
             (r#"{"db":1,"key":"k","elements":["a"]}"#, "need the \"type\""),

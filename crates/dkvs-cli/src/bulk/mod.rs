@@ -10,7 +10,7 @@
 //!   restore  contents and pages ──> merge ──> get, then puts or a delete if the key differs
 //! ```
 //!
-//! Items and registers take the same paths, each as a [`Section`].
+//! Items and registers take the same paths, each as a [`Section`]. A [`bundle`] is read and written as a whole.
 //!
 //! All may run for hours while servers restart, so each request is retried for some seconds before it fails. Each can
 //! be interrupted and run again without duplicating a value in the file or in the cluster.
@@ -27,6 +27,8 @@ mod mistakes;
 mod elements;
 
 mod large;
+
+mod bundle;
 
 mod window;
 
@@ -64,7 +66,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use dkvs::register::{Db0, RegisterError};
+use dkvs::register::{BUNDLES, Db0, RegisterError};
 use dkvs::{Bytes, KeyPage, KeyWalk, Partition, Scope};
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
@@ -95,6 +97,9 @@ const PROBE_RECORDS: usize = 256;
 
 /// How many refused keys are reported individually.
 const REFUSED_SHOWN: u64 = 10;
+
+const DB0_IS_QUORUM: &str =
+    "--db 0 means registers, but in this cluster Redis database 0 has the keys of put and get";
 
 /// Why the work on one key has failed.
 #[derive(Debug, thiserror::Error)]
@@ -150,19 +155,11 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
         BulkOp::Import { source: Source::Redis(url), check: true, tls, .. } => {
             redis::check::run(&Server::new(url, tls)?, tls, common, out).await
         }
-        BulkOp::Import { source: Source::Redis(url), db, tls, .. } => {
+        BulkOp::Import { source: Source::Redis(url), db, yes, tls, .. } => {
             let seed = Server::new(url, tls)?;
-            let cluster = Cluster::open_for(common, *db).await?;
-            if db.is_none() && has_db0(&cluster, Db0::Atomic).await {
-                note(
-                    "Redis clients will not see these keys, because database 0 is atomic in this cluster: add --db 0",
-                );
-            }
-            if db.is_some() {
-                // A list of servers from a file does not tell how large a collection may be.
-                persist(cluster.timeout(), || cluster.client.refresh()).await?;
-            }
-            redis::import::run(Destination { cluster: &cluster, db: *db }, &seed, out).await
+            let (cluster, db) = open_for_redis(common, *db).await?;
+            let into = Destination { cluster: &cluster, db, may_delete: *yes };
+            Box::pin(redis::import::run(into, &seed, out)).await
         }
         BulkOp::Import { source: source @ (Source::File(_) | Source::Stdin), .. } => {
             import::run(common, source, out).await
@@ -199,9 +196,30 @@ async fn open_strict(common: &Common) -> Result<Cluster, Failure> {
     Ok(cluster)
 }
 
-/// Whether Redis database 0 is known to have this mode.
-async fn has_db0(cluster: &Cluster, mode: Db0) -> bool {
-    cluster.client.refresh().await.is_ok() && cluster.client.redis_db0() == mode
+/// Opens the cluster for an import from Redis. Returns the database that holds the keys of `db` for Redis clients.
+async fn open_for_redis(common: &Common, db: Option<u8>) -> Result<(Cluster, Option<u8>), Failure> {
+    if db.is_none() {
+        let cluster = Cluster::open(common).await?;
+        if cluster.client.refresh().await.is_ok() && cluster.client.redis_db0() != Db0::Quorum {
+            let mode = if cluster.client.redis_db0() == Db0::Atomic { "atomic" } else { "a bundle" };
+            note(&format!(
+                "Redis clients will not see these keys, because database 0 is {mode} in this cluster: add --db 0"
+            ));
+        }
+        return Ok((cluster, None));
+    }
+    // Registers have no N, R or W to choose.
+    let cluster = Cluster::open(&Common { n: None, r: None, w: None, ..common.clone() }).await?;
+    // A list of servers from a file tells neither the mode of database 0 nor how large a collection may be.
+    persist(cluster.timeout(), || cluster.client.refresh()).await?;
+    if db == Some(0) {
+        match cluster.client.redis_db0() {
+            Db0::Bundle => return Ok((cluster, Some(BUNDLES.start))),
+            Db0::Quorum => note(DB0_IS_QUORUM),
+            Db0::Atomic => {}
+        }
+    }
+    Ok((cluster, db))
 }
 
 /// Whether the name of a file stands for stdin or stdout.

@@ -17,6 +17,9 @@ const FORMAT_ITEMS: u32 = 3;
 /// The format that adds collections in [several lines](super::parts).
 pub(super) const FORMAT_PARTS: u32 = 4;
 
+/// The format that adds the databases 16 to 31.
+pub(super) const FORMAT_BUNDLES: u32 = 5;
+
 /// The format, the cluster and the time of an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Origin {
@@ -37,6 +40,9 @@ pub(super) struct Origin {
     /// Whether it has looked for items. Otherwise a restore keeps those that it lacks: older clients do not see them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) with_items: bool,
+    /// The same for bundles.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) with_bundles: bool,
     /// The mode of Redis database 0, in a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) redis_db0: Option<String>,
@@ -47,6 +53,7 @@ impl Origin {
     pub(super) fn of(ring: &Ring, started: WallMs, sections: &[Section]) -> Self {
         let format = |section: &Section| match section {
             Section::Keys => FORMAT_KEYS,
+            Section::Registers(_) if section.is_bundle() => FORMAT_BUNDLES,
             Section::Registers(_) => FORMAT_REGISTERS,
             Section::Items => FORMAT_ITEMS,
         };

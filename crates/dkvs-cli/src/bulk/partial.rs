@@ -83,7 +83,8 @@ pub(super) fn resume_point(file: &mut File, origin: &Origin) -> io::Result<Resul
         }
         let cursor = match Line::read(&line) {
             Ok(Line::Key { key, holds }) => {
-                Cursor { section: holds.section(&key), partition: Partition::of_key(&key) }
+                let section = holds.section(&key);
+                Cursor { section, partition: section.partition_of(&key) }
             }
             Ok(Line::Start(_) | Line::End) => continue,
             Err(reason) => return Ok(Err(reason)),

@@ -14,6 +14,7 @@ use dkvs_commands::Element;
 
 use super::large::{Collector, Keep, Payload};
 use super::line::{Holds, Line, Part, RegisterLine};
+use crate::failure::Failure;
 use crate::printable::key_text;
 
 /// Reads the lines of a file, and joins the parts of each collection.
@@ -36,6 +37,15 @@ pub(super) enum LineError {
     Mistake(String),
     #[error(transparent)]
     Spool(#[from] io::Error),
+}
+
+impl LineError {
+    pub(super) fn into_failure(self, of_mistake: impl FnOnce(String) -> Failure) -> Failure {
+        match self {
+            Self::Mistake(reason) => of_mistake(reason),
+            Self::Spool(error) => Failure::Spool(error),
+        }
+    }
 }
 
 impl From<String> for LineError {

@@ -1,6 +1,6 @@
 //! Writes a value from Redis over the cluster's value, unless the two are equal.
 
-use dkvs::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
+use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs::{Bytes, WallMs};
 
 use super::add::{put, set};
@@ -13,7 +13,7 @@ use crate::connect::Cluster;
 /// Expiries this close count as equal, to allow for clock skew between Redis, this machine and the servers.
 const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 
-/// A key in Redis.
+/// A key in Redis, or of a bundle in a file.
 pub(super) struct ImportedKey {
     pub(super) key: Bytes,
     pub(super) kind: Kind,
@@ -28,11 +28,13 @@ pub(super) enum Keyspace {
     Registers { collection_len_max: usize },
 }
 
-/// The quorum keys of a cluster, or one of its databases of registers.
+/// The quorum keys of a cluster, or one of its databases.
 #[derive(Clone, Copy)]
 pub(super) struct Destination<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) db: Option<u8>,
+    /// Whether a bundle may lose the keys that Redis lacks.
+    pub(super) may_delete: bool,
 }
 
 impl Keyspace {
@@ -74,6 +76,11 @@ impl Keyspace {
 }
 
 impl Destination<'_> {
+    /// Its database, if that is a bundle.
+    pub(super) fn bundle(self) -> Option<u8> {
+        self.db.filter(|db| BUNDLES.contains(db))
+    }
+
     pub(super) fn keyspace(self) -> Keyspace {
         match self.db {
             None => Keyspace::Quorum { value_len_max: self.cluster.value_len_max() },
@@ -112,7 +119,7 @@ impl Destination<'_> {
     }
 }
 
-fn is_same_time(theirs: Option<WallMs>, ours: Option<WallMs>) -> bool {
+pub(super) fn is_same_time(theirs: Option<WallMs>, ours: Option<WallMs>) -> bool {
     match (theirs, ours) {
         (Some(theirs), Some(ours)) => theirs.abs_diff(ours) < EXPIRY_TOLERANCE_MS,
         (None, None) => true,

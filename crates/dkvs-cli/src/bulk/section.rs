@@ -1,6 +1,7 @@
 //! The kinds of keys that bulk operations take one after another.
 
-use dkvs::Listing;
+use dkvs::register::BUNDLES;
+use dkvs::{Listing, Partition};
 use dkvs_core::item::has_mark;
 
 /// Files and listings have them in this order.
@@ -9,6 +10,7 @@ pub(super) enum Section {
     Keys,
     /// Their keys are their encoded names, and they are read and written like quorum keys.
     Items,
+    /// From database 16 on they are the keys of a [bundle](super::bundle), which no listing has.
     Registers(u8),
 }
 
@@ -20,6 +22,15 @@ impl Section {
     /// The database, if they are registers.
     pub(super) fn db(self) -> Option<u8> {
         if let Self::Registers(db) = self { Some(db) } else { None }
+    }
+
+    pub(super) fn is_bundle(self) -> bool {
+        self.db().is_some_and(|db| BUNDLES.contains(&db))
+    }
+
+    /// Where a key stands in the section. A bundle counts as one partition, so no export resumes within it.
+    pub(super) fn partition_of(self, key: &[u8]) -> Partition {
+        if self.is_bundle() { Partition::new(0) } else { Partition::of_key(key) }
     }
 
     pub(super) fn listing(self) -> Listing {

@@ -8,6 +8,7 @@ use dkvs_core::utc;
 use serde_json::json;
 
 use super::blocks::open;
+use super::bundle::BundleLines;
 use super::contents::Contents;
 use super::export::ago;
 use super::large::Keep;
@@ -71,18 +72,26 @@ pub(super) async fn run(path: &Path, out: &mut Output<impl Write>) -> Result<(),
 pub(super) async fn verify(mut contents: Contents, size: Option<u64>) -> Result<Summary, Failure> {
     let mut summary = Summary::default();
     let mut last = None;
+    let mut bundles = BundleLines::new(Keep::Names);
     let mut progress = Progress::new(size);
     while let Some((name, holds)) = contents.next().await? {
         if let Err(error) = check_names(&name.key, &holds).await {
             contents.reject(error)?;
         }
         summary.add(&name.key, &holds);
-        if last.as_ref().is_some_and(|last| *last >= name) {
+        if last.as_ref().is_some_and(|last| !name.may_follow(last)) {
             summary.out_of_order.get_or_insert(contents.line_number());
+        }
+        if let Holds::Register(line) = holds
+            && line.is_bundled()
+            && let Err(error) = bundles.push(name.key.clone(), line).await
+        {
+            contents.reject(error)?;
         }
         last = Some(name);
         progress.update(contents.file_bytes(), || format!("verifying: {} keys", grouped(summary.keys)));
     }
+    bundles.finish().await.map_err(|error| error.into_failure(|reason| contents.bad(reason)))?;
     let origin = contents.origin();
     let has_checksum = contents.has_checksum();
     let file_bytes = contents.file_bytes();

@@ -11,15 +11,31 @@ static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// The sum of the elements' hashes. Their order counts only in a list and in a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Fingerprint {
+pub(in crate::bulk) struct Fingerprint {
     pub(super) kind: Kind,
-    pub(super) count: u64,
+    pub(in crate::bulk) count: u64,
     sum: u64,
 }
 
 impl Fingerprint {
     pub(super) fn new(kind: Kind) -> Self {
         Self { kind, count: 0, sum: 0 }
+    }
+
+    /// That of an encoded collection. A string counts as one element.
+    pub(in crate::bulk) fn of_flat(kind: Kind, bytes: &[u8]) -> Self {
+        let mut fingerprint = Self::new(kind);
+        let elements = if kind == Kind::STRING { None } else { Element::all_of(kind, bytes) };
+        match elements {
+            Some(elements) => elements.for_each(|element| fingerprint.add(element)),
+            None => fingerprint.add(Element { name: bytes, value: &[], score: 0.0 }),
+        }
+        fingerprint
+    }
+
+    /// All of it in one number.
+    pub(in crate::bulk) fn digest(self) -> u64 {
+        HASHER.hash_one((self.kind.0, self.count, self.sum))
     }
 
     pub(super) fn add(&mut self, Element { name, value, score }: Element<'_>) {

@@ -76,6 +76,13 @@ impl Payload {
         }
     }
 
+    pub(in crate::bulk) fn fingerprint(&self, kind: Kind) -> Fingerprint {
+        match self {
+            Self::Flat(bytes) => Fingerprint::of_flat(kind, bytes),
+            Self::Large(large) => large.fingerprint,
+        }
+    }
+
     /// Whether a large collection has a field or member twice.
     pub(in crate::bulk) async fn has_repeats(&self) -> io::Result<bool> {
         let Self::Large(large) = self else { return Ok(false) };
@@ -175,10 +182,15 @@ impl Sorting {
 }
 
 impl Incoming {
+    /// The entries of its tree.
+    pub(in crate::bulk) fn halves(&self) -> [&Sorted; 2] {
+        assert_eq!(self.keep, Keep::Elements, "a tree needs the elements");
+        [&self.ordered, &self.hashed]
+    }
+
     async fn upload(&self, register: &Register<impl Socket>) -> Result<Bytes, KeyError> {
-        assert_eq!(self.keep, Keep::Elements, "an upload needs the elements");
         let mut upload = register.begin_upload().await?;
-        for entries in [&self.ordered, &self.hashed] {
+        for entries in self.halves() {
             let mut reader = entries.reader()?;
             while let Some(entry) = reader.next()? {
                 upload.push(entry).await?;

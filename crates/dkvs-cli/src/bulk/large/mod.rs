@@ -17,5 +17,7 @@ mod fingerprint;
 
 mod sort;
 
-pub(super) use self::incoming::{Collector, Keep, Payload};
+pub(super) use self::fingerprint::Fingerprint;
+pub(super) use self::incoming::{Collector, Incoming, Keep, Payload};
 pub(super) use self::outgoing::{Fetched, Found, Outgoing, fetch, find};
+pub(super) use self::sort::{Sorted, SortedReader, Sorter};

@@ -84,12 +84,21 @@ pub(in crate::bulk) async fn find(
 
 impl Outgoing {
     pub(in crate::bulk) async fn download(mut large: Box<Download>) -> Result<Self, KeyError> {
-        // Lists and sorted sets come in their order, and a set has none.
-        let mut sorter = Sorter::new((large.stored.kind == Kind::HASH).then_some(EntryOrder::Insertion));
+        let mut sorter = Self::sorter(large.stored.kind);
         while let Some(entries) = large.next_entries().await? {
             entries.iter().try_for_each(|entry| sorter.push(entry))?;
         }
-        Ok(Self { stored: large.stored, entries: sorter.finish()? })
+        Ok(Self::new(large.stored, sorter)?)
+    }
+
+    /// Takes the entries of a collection for [`new`](Self::new).
+    pub(in crate::bulk) fn sorter(kind: Kind) -> Sorter {
+        // Lists and sorted sets come in their order, and a set has none.
+        Sorter::new((kind == Kind::HASH).then_some(EntryOrder::Insertion))
+    }
+
+    pub(in crate::bulk) fn new(stored: Versioned, entries: Sorter) -> io::Result<Self> {
+        Ok(Self { stored, entries: entries.finish()? })
     }
 
     pub(in crate::bulk) fn parts(&self) -> io::Result<Parts<'_>> {
@@ -105,7 +114,7 @@ impl Outgoing {
         Ok(count)
     }
 
-    async fn fingerprint(&self) -> io::Result<Fingerprint> {
+    pub(in crate::bulk) async fn fingerprint(&self) -> io::Result<Fingerprint> {
         let mut parts = self.parts()?;
         let mut fingerprint = Fingerprint::new(self.stored.kind);
         while let Some(elements) = parts.next().await? {

@@ -22,8 +22,8 @@ const IN_MEMORY_LEN_MAX: usize = 8 << 20;
 
 const BUFFER_LEN: usize = 64 << 10;
 
-pub(super) struct Sorter {
-    /// Without one, the entries stay as they come, in a single run.
+pub(in crate::bulk) struct Sorter {
+    /// Without one, the entries stay as they come.
     order: Option<EntryOrder>,
     run_len_max: usize,
     /// The entries of the present run.
@@ -41,18 +41,18 @@ struct Place {
 
 /// Entries that can be read in their order, any number of times.
 #[derive(Debug)]
-pub(super) struct Sorted {
+pub(in crate::bulk) struct Sorted {
     order: Option<EntryOrder>,
     file: RefCell<SpooledTempFile>,
     runs: Vec<Range<u64>>,
 }
 
-pub(super) struct SortedReader<'a> {
+pub(in crate::bulk) struct SortedReader<'a> {
     order: Option<EntryOrder>,
     runs: Vec<BufReader<Run<'a>>>,
     heads: BinaryHeap<Reverse<Head>>,
     /// Whether two entries so far have had the same key and name.
-    pub(super) has_repeats: bool,
+    pub(in crate::bulk) has_repeats: bool,
 }
 
 struct Run<'a> {
@@ -69,7 +69,7 @@ struct Head {
 }
 
 impl Sorter {
-    pub(super) fn new(order: Option<EntryOrder>) -> Self {
+    pub(in crate::bulk) fn new(order: Option<EntryOrder>) -> Self {
         let file = BufWriter::with_capacity(BUFFER_LEN, SpooledTempFile::new(IN_MEMORY_LEN_MAX));
         Self {
             order,
@@ -81,7 +81,7 @@ impl Sorter {
         }
     }
 
-    pub(super) fn push(&mut self, entry: &[u8]) -> io::Result<()> {
+    pub(in crate::bulk) fn push(&mut self, entry: &[u8]) -> io::Result<()> {
         let Some(order) = self.order else { return write_entry(&mut self.file, entry) };
         if self.bytes.len() + size_of_val(&self.places[..]) + entry.len() > self.run_len_max {
             self.end_run()?;
@@ -92,12 +92,13 @@ impl Sorter {
         Ok(())
     }
 
-    pub(super) fn finish(mut self) -> io::Result<Sorted> {
+    pub(in crate::bulk) fn finish(mut self) -> io::Result<Sorted> {
         self.end_run()?;
         Ok(Sorted { order: self.order, file: self.file.into_inner()?.into(), runs: self.runs })
     }
 
-    fn end_run(&mut self) -> io::Result<()> {
+    /// Returns the number of the run.
+    pub(in crate::bulk) fn end_run(&mut self) -> io::Result<usize> {
         let name = |place: &Place| self.order.map(|order| order.name(&self.bytes[place.bytes.clone()]));
         self.places.sort_unstable_by(|a, b| a.key.cmp(&b.key).then_with(|| name(a).cmp(&name(b))));
         for place in self.places.drain(..) {
@@ -106,17 +107,25 @@ impl Sorter {
         self.bytes.clear();
         let start = self.runs.last().map_or(0, |run| run.end);
         self.runs.push(start..self.file.stream_position()?);
-        Ok(())
+        Ok(self.runs.len() - 1)
     }
 }
 
 impl Sorted {
-    pub(super) fn reader(&self) -> io::Result<SortedReader<'_>> {
+    pub(in crate::bulk) fn reader(&self) -> io::Result<SortedReader<'_>> {
+        self.merge(&self.runs)
+    }
+
+    pub(in crate::bulk) fn reader_of_run(&self, run: usize) -> io::Result<SortedReader<'_>> {
+        self.merge(self.runs.get(run..=run).ok_or(io::ErrorKind::InvalidData)?)
+    }
+
+    fn merge(&self, runs: &[Range<u64>]) -> io::Result<SortedReader<'_>> {
         let open = |unread| BufReader::with_capacity(BUFFER_LEN, Run { file: &self.file, unread });
-        let runs = self.runs.iter().cloned().map(open).collect();
+        let runs = runs.iter().cloned().map(open).collect();
         let mut reader =
             SortedReader { order: self.order, runs, heads: BinaryHeap::new(), has_repeats: false };
-        for run in 0..self.runs.len() {
+        for run in 0..reader.runs.len() {
             reader.advance(run)?;
         }
         Ok(reader)
@@ -124,7 +133,7 @@ impl Sorted {
 }
 
 impl SortedReader<'_> {
-    pub(super) fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub(in crate::bulk) fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some(Reverse(head)) = self.heads.pop() else { return Ok(None) };
         self.advance(head.run)?;
         self.has_repeats |= self.order.is_some() && self.heads.peek().is_some_and(|next| next.0 == head);

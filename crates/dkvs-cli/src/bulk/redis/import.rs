@@ -1,4 +1,4 @@
-//! Copies the keys of a Redis: all five types into registers, or only strings into quorum keys.
+//! Copies the keys of a Redis: all five types into registers or a bundle, or only strings into quorum keys.
 
 use std::io::Write;
 use std::time::Instant;
@@ -13,11 +13,14 @@ use super::left_out::LeftOut;
 use super::measure::{Measured, measure};
 use super::read::read;
 use super::topology::{Topology, databases_in};
-use crate::bulk::replace::{Destination, ImportedKey, Keyspace};
+use crate::bulk::bundle::{self, BundleCollector, Difference, IncomingBundle, OutgoingBundle};
+use crate::bulk::large::Keep;
+use crate::bulk::replace::{Destination, ImportedKey, Keyspace, is_same_time};
+use crate::bulk::{KeyError, is_refusal};
 use crate::failure::Failure;
 use crate::interrupt::ctrl_c;
 use crate::output::{Output, note};
-use crate::printable::{counted, keys_were};
+use crate::printable::{counted, key_text, keys_were};
 use crate::progress::{Progress, grouped};
 
 /// The approximate maximum bytes of values in one batch from Redis.
@@ -31,11 +34,16 @@ struct Imported {
     ok: bool,
     written: u64,
     known: u64,
+    /// Keys of a bundle that Redis lacks.
+    deleted: u64,
     left_out: LeftOut,
     seconds: f64,
     /// Whether registers would have taken a type that was left out.
     #[serde(skip)]
     needs_registers: bool,
+    /// The keys for a bundle wait here until all are read.
+    #[serde(skip)]
+    bundled: Option<BundleCollector>,
 }
 
 pub(in crate::bulk) async fn run(
@@ -60,7 +68,9 @@ pub(in crate::bulk) async fn run(
     if imported.needs_registers {
         note("hashes, lists, sets and sorted sets need registers: to copy all five types, add --db 1");
     }
-    note("an import deletes nothing: a key that is deleted in Redis stays here, also after a second run");
+    if into.bundle().is_none() {
+        note("an import deletes nothing: a key that is deleted in Redis stays here, also after a second run");
+    }
     // Without a database only strings were asked for, and scripts rely on status 0 then.
     let refused = if into.db.is_some() { imported.left_out.keys() } else { 0 };
     imported.ok = refused == 0;
@@ -69,6 +79,11 @@ pub(in crate::bulk) async fn run(
 
 async fn import(into: Destination<'_>, seed: &Server, imported: &mut Imported) -> Result<(), Failure> {
     let begun = Instant::now();
+    if let Some(db) = into.bundle() {
+        // A cluster without bundles should say so before all keys are read.
+        bundle::await_support(into.cluster).await.map_err(Failure::of_registers)?;
+        imported.bundled = Some(BundleCollector::new(db, Keep::Elements));
+    }
     let topology = Topology::find(seed).await?;
     if topology.is_cluster() {
         let masters = counted(topology.servers() as u64, "master");
@@ -83,6 +98,13 @@ async fn import(into: Destination<'_>, seed: &Server, imported: &mut Imported) -
         copy(into, &redis, imported).await?;
     }
     topology.check_slots().await?;
+    if let Some(bundled) = imported.bundled.take() {
+        let wanted = bundled.finish().await.map_err(Failure::Spool)?;
+        match imported.replace_bundle(&wanted, into).await {
+            Err(KeyError::Cluster(error)) if is_refusal(&error) => return Err(not_imported(error)),
+            ended => ended.map_err(|error| error.into_failure(Failure::of_registers))?,
+        }
+    }
     imported.seconds = begun.elapsed().as_secs_f64();
     Ok(())
 }
@@ -100,13 +122,17 @@ async fn copy(into: Destination<'_>, redis: &Redis, imported: &mut Imported) -> 
         for batch in imported.batches(measure(redis, keys, keyspace).await?, keyspace) {
             let entries = read(redis, &batch, keyspace, &mut imported.left_out).await?;
             imported.write(entries, into).await?;
-            progress.update(seen, || format!("{} keys", grouped(imported.written + imported.known)));
+            progress.update(seen, || format!("{} keys", grouped(seen)));
         }
         if next == 0 {
             return Ok(());
         }
         cursor = next;
     }
+}
+
+fn not_imported(reason: impl std::fmt::Display) -> Failure {
+    Failure::NotChanged(format!("nothing was imported: {reason}"))
 }
 
 impl Imported {
@@ -132,6 +158,12 @@ impl Imported {
     }
 
     async fn write(&mut self, entries: Vec<ImportedKey>, into: Destination<'_>) -> Result<(), Failure> {
+        if let Some(bundled) = &mut self.bundled {
+            for entry in entries {
+                bundled.push(entry).await.map_err(|error| error.into_failure(not_imported))?;
+            }
+            return Ok(());
+        }
         let stopped = |error| Failure::Stopped { error: Box::new(error), keys: self.written + self.known };
         let written = stream::iter(entries).map(|entry| into.write(entry)).buffer_unordered(WRITES_MAX);
         let written: Vec<bool> = written.try_collect().await.map_err(|error| error.into_failure(stopped))?;
@@ -141,6 +173,37 @@ impl Imported {
         Ok(())
     }
 
+    async fn replace_bundle(
+        &mut self,
+        wanted: &IncomingBundle,
+        into: Destination<'_>,
+    ) -> Result<(), KeyError> {
+        let found = OutgoingBundle::download(into.cluster, wanted.db).await?;
+        let mut extra = None;
+        let count = |key, difference| match difference {
+            Difference::Same => self.known += 1,
+            Difference::Changed | Difference::Missing => self.written += 1,
+            Difference::Extra => {
+                self.deleted += 1;
+                extra = Some(key);
+            }
+        };
+        bundle::compare(wanted, &found, is_same_time, count).await?;
+        if let Some(extra) = extra.filter(|_| !into.may_delete) {
+            return Err(KeyError::Cluster(dkvs::Error::Usage(format!(
+                "database {} is a bundle, which an import replaces as a whole. That would delete {}, such as \"{}\". \
+                 Add --yes if you are sure",
+                wanted.db,
+                counted(self.deleted, "key"),
+                key_text(&extra)
+            ))));
+        }
+        if self.written + self.deleted == 0 {
+            return Ok(());
+        }
+        wanted.store(into.cluster, (!into.may_delete).then_some(&found)).await
+    }
+
     fn in_words(&self) -> String {
         let Self { written, known, seconds, .. } = self;
         let known = match known {
@@ -148,6 +211,8 @@ impl Imported {
             1 => "; 1 was there already".into(),
             _ => format!("; {} were there already", grouped(*known)),
         };
-        format!("{} keys in {seconds:.1} s{known}", grouped(*written))
+        let deleted =
+            if self.deleted == 0 { String::new() } else { format!("; {} deleted", keys_were(self.deleted)) };
+        format!("{} keys in {seconds:.1} s{known}{deleted}", grouped(*written))
     }
 }

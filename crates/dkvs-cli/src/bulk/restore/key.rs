@@ -17,7 +17,7 @@ use super::compare::{self, Effect};
 use super::merge::Pair;
 use crate::bulk::add::{create_collection, put, set, store_collection};
 use crate::bulk::contents::Name;
-use crate::bulk::large::find;
+use crate::bulk::large::{Keep, find};
 use crate::bulk::line::{Content, Holds, RegisterLine, Value};
 use crate::bulk::verify::value_len;
 use crate::bulk::{KeyError, now_ms, persist, plain};
@@ -31,6 +31,12 @@ pub(super) enum Pass {
     /// Only adds. The cluster was empty, so nobody has agreed to lose what was written since.
     Fill,
     Overwrite,
+}
+
+impl Pass {
+    pub(super) fn keep(self) -> Keep {
+        if self == Self::Plan { Keep::Fingerprint } else { Keep::Elements }
+    }
 }
 
 pub(super) struct Visited {

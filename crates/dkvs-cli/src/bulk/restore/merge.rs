@@ -46,7 +46,7 @@ impl<'a> Merge<'a> {
         Self { contents, listing, saved: None, listed: None, is_file_read: false }
     }
 
-    /// Cancel safe: a key that was read stays in `self` until it is returned.
+    /// Ends before the bundles. Cancel safe: a key that was read stays in `self` until it is returned.
     pub(super) async fn next(&mut self) -> Result<Option<Pair>, Failure> {
         if self.saved.is_none() && !self.is_file_read {
             self.saved = self.contents.next().await?;
@@ -57,6 +57,7 @@ impl<'a> Merge<'a> {
         }
         let order = match (&self.saved, &self.listed) {
             (Some((saved, _)), Some(listed)) => saved.cmp(listed),
+            (Some((saved, _)), None) if saved.section().is_bundle() => return Ok(None),
             (Some(_), None) => Ordering::Less,
             (None, _) => Ordering::Greater,
         };
@@ -66,6 +67,14 @@ impl<'a> Merge<'a> {
             Some((name, holds)) => Some(Pair { name, saved: Some(holds), is_listed: listed.is_some() }),
             None => listed.map(|name| Pair { name, saved: None, is_listed: true }),
         })
+    }
+
+    /// The rest of the file, once [`next`](Self::next) has ended.
+    pub(super) async fn next_bundled(&mut self) -> Result<Option<(Name, Holds)>, Failure> {
+        match self.saved.take() {
+            None if !self.is_file_read => self.contents.next().await,
+            saved => Ok(saved),
+        }
     }
 
     /// Bytes of the file that were read so far.

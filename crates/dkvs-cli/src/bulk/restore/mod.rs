@@ -12,12 +12,14 @@ mod compare;
 
 mod key;
 
+mod bundle;
+
 mod tally;
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Instant;
 
-use dkvs::register::Db0;
+use dkvs::register::{DATABASES, Db0};
 use dkvs::{Bytes, Partition, Role};
 use dkvs_core::item::ItemName;
 use futures::StreamExt;
@@ -30,17 +32,17 @@ use self::key::Pass;
 use self::merge::{Merge, Pair};
 use self::tally::Tally;
 use super::export::databases_in_use;
-use super::large::Keep;
 use super::section::Section;
 use super::verify::{MAY_LACK_KEYS, Summary, value_len};
 use super::window::Window;
-use super::{has_items, has_keys, open_strict, persist};
+use super::{DB0_IS_QUORUM, has_items, has_keys, open_strict, persist};
 use crate::args::Common;
 use crate::args::backup::RestoreOp;
 use crate::connect::{Cluster, key_page, role};
 use crate::failure::Failure;
 use crate::interrupt::until_ctrl_c;
 use crate::output::{Format, Output, note};
+use crate::printable::one_line;
 use crate::progress::{Progress, grouped};
 
 /// A verified file, and the cluster that it goes to.
@@ -113,6 +115,11 @@ impl<'a> Restore<'a> {
         if op.prefix.as_ref().is_some_and(Bytes::is_empty) {
             return Err(Failure::Usage("--prefix is empty: to restore all keys, leave it out".into()));
         }
+        if let Some(db) = op.db.filter(|db| op.prefix.is_some() && Section::Registers(*db).is_bundle()) {
+            return Err(Failure::Usage(format!(
+                "database {db} is a bundle, which is restored only as a whole: leave out --prefix"
+            )));
+        }
         if !op.dry_run && role(common)? < Role::Write {
             return Err(Failure::NotChanged(
                 "a restore needs a credential with the role write: make one with 'dkvs-server keygen --client NAME \
@@ -128,13 +135,15 @@ impl<'a> Restore<'a> {
         let restore = Self { op, archive, summary, cluster: open_strict(common).await? };
         restore.await_registers().await?;
         restore.await_items().await?;
+        restore.await_bundles().await?;
         restore.remark();
         Ok(restore)
     }
 
     /// Fails before the first write if the file has registers, and the cluster cannot take them.
     async fn await_registers(&self) -> Result<(), Failure> {
-        let Some(&db) = self.summary.databases.keys().find(|db| self.has_db(Some(**db))) else {
+        let Some(&db) = self.summary.databases.keys().find(|db| **db < DATABASES && self.has_db(Some(**db)))
+        else {
             return Ok(());
         };
         let list = || key_page(&self.cluster.client, Some(db), Partition::new(u16::MAX));
@@ -163,15 +172,16 @@ impl<'a> Restore<'a> {
         if origin.may_lack_keys {
             note(&format!("{MAY_LACK_KEYS}, so quorum keys that it lacks stay as they are"));
         }
-        let other = if mode == Db0::Quorum { Db0::Atomic } else { Db0::Quorum }.name();
-        if origin.redis_db0.as_deref() == Some(other) {
+        if let Some(other) = origin.redis_db0.as_deref().filter(|other| *other != mode.name()).map(one_line) {
             note(&format!(
                 "Redis database 0 was {other} in the backup, and is {} here. A restore does not change that: Redis \
                  clients find their keys once all servers run with --redis-db0 {other}",
                 mode.name()
             ));
         } else if self.op.db == Some(0) && mode == Db0::Quorum {
-            note("--db 0 means registers, but in this cluster Redis database 0 has the keys of put and get");
+            note(DB0_IS_QUORUM);
+        } else if self.op.db == Some(0) && mode == Db0::Bundle {
+            note("--db 0 means registers, but in this cluster Redis database 0 is a bundle: use --db 16");
         }
     }
 
@@ -194,7 +204,7 @@ impl<'a> Restore<'a> {
             && (saved.is_some() || !may_be_missed)
     }
 
-    /// The sections that may have keys in the cluster and that the restore covers, in the order of the file.
+    /// The sections to list: those that may have keys and that the restore covers, in the order of the file.
     async fn sections(&self) -> Result<Vec<Section>, Failure> {
         let mut sections = vec![Section::Keys];
         if self.cluster.client.has_items() {
@@ -204,7 +214,7 @@ impl<'a> Restore<'a> {
             let in_use = databases_in_use(&self.cluster).await.map_err(Failure::of_registers)?;
             sections.extend(in_use.into_iter().map(Section::Registers));
         }
-        sections.retain(|section| self.has_db(section.db()));
+        sections.retain(|section| self.has_db(section.db()) && !section.is_bundle());
         Ok(sections)
     }
 
@@ -224,8 +234,7 @@ impl<'a> Restore<'a> {
     /// Visits each key of the file or the cluster that the restore covers, many of them concurrently.
     async fn walk(&self, pass: Pass, tally: &mut Tally) -> Result<(), Failure> {
         let sections = if pass == Pass::Fill { Vec::new() } else { self.sections().await? };
-        let keep = if pass == Pass::Plan { Keep::Fingerprint } else { Keep::Elements };
-        let mut merge = Merge::new(self.archive.contents(keep)?, &self.cluster, sections);
+        let mut merge = Merge::new(self.archive.contents(pass.keep())?, &self.cluster, sections);
         let mut progress = Progress::new(Some(self.archive.len()));
         let mut window = Window::new();
         let mut under_way = FuturesUnordered::new();
@@ -247,10 +256,11 @@ impl<'a> Restore<'a> {
                     Some(_) => {}
                     None => is_merged = true,
                 },
-                else => return Ok(()),
+                else => break,
             }
             progress.update(merge.file_bytes(), || format!("{doing}: {} keys", grouped(tally.keys())));
         }
+        Box::pin(self.walk_bundles(merge, pass, tally, &mut progress)).await
     }
 
     fn in_words(&self, plan: &Tally) -> String {

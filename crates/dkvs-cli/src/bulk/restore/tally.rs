@@ -41,6 +41,10 @@ struct Group {
 }
 
 impl Tally {
+    pub(super) fn of_expired(keys: u64) -> Self {
+        Self { gone: keys, ..Self::default() }
+    }
+
     /// Counts a key. A refused one does not end the pass, so that the others are restored.
     pub(super) fn add(
         &mut self,
@@ -49,12 +53,7 @@ impl Tally {
         progress: &Progress,
     ) -> Result<(), Failure> {
         match outcome {
-            Ok(Effect::Add) => self.added.add(name),
-            Ok(Effect::Replace) => self.replaced.add(name),
-            Ok(Effect::Delete) => self.deleted.add(name),
-            Ok(Effect::Same) => self.same += 1,
-            Ok(Effect::Gone) => self.gone += 1,
-            Ok(Effect::Kept) => self.kept += 1,
+            Ok(effect) => self.count(name, effect),
             Err(KeyError::Cluster(error)) if is_refusal(&error) => {
                 self.refused += 1;
                 if self.refused <= REFUSED_SHOWN {
@@ -66,6 +65,27 @@ impl Tally {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn count(&mut self, name: Name, effect: Effect) {
+        match effect {
+            Effect::Add => self.added.add(name),
+            Effect::Replace => self.replaced.add(name),
+            Effect::Delete => self.deleted.add(name),
+            Effect::Same => self.same += 1,
+            Effect::Gone => self.gone += 1,
+            Effect::Kept => self.kept += 1,
+        }
+    }
+
+    pub(super) fn absorb(&mut self, Self { added, replaced, deleted, same, gone, kept, refused }: Self) {
+        self.added.absorb(added);
+        self.replaced.absorb(replaced);
+        self.deleted.absorb(deleted);
+        self.same += same;
+        self.gone += gone;
+        self.kept += kept;
+        self.refused += refused;
     }
 
     pub(super) fn check_none_refused(&self) -> Result<(), Failure> {
@@ -149,6 +169,14 @@ impl Group {
         // The first in the file's order, so that a dry run and the restore show the same.
         let index = self.names.partition_point(|other| *other < name);
         self.names.insert(index, name);
+        self.names.truncate(NAMES_MAX);
+    }
+
+    fn absorb(&mut self, other: Self) {
+        self.keys += other.keys;
+        self.registers += other.registers;
+        self.names.extend(other.names);
+        self.names.sort();
         self.names.truncate(NAMES_MAX);
     }
 

@@ -4,6 +4,8 @@
 
 mod commands;
 
+mod bundles;
+
 mod verdict;
 
 mod report;
@@ -49,6 +51,8 @@ struct Database {
     left_out: LeftOut,
     /// Whether it has a key that quorum keys cannot hold.
     needs_registers: bool,
+    /// About the bytes that it would have as a bundle.
+    bundled_len: u64,
 }
 
 #[derive(Default, Serialize)]
@@ -134,8 +138,9 @@ impl Database {
         let amount = self.types.entry(found.type_name.clone()).or_default();
         amount.keys += 1;
         amount.bytes = amount.bytes.saturating_add(found.len as u64);
-        if let Err(reason) = found.fit(Keyspace::REGISTERS) {
-            self.left_out.add(&reason, &found.key);
+        match found.fit(Keyspace::REGISTERS) {
+            Ok(_) => self.bundled_len = self.bundled_len.saturating_add(bundles::len_of(found)),
+            Err(reason) => self.left_out.add(&reason, &found.key),
         }
         self.needs_registers |= found.fit(quorum).is_err();
     }

@@ -6,7 +6,7 @@ use std::io::Write;
 use serde::Serialize;
 
 use super::commands::{Classes, Used};
-use super::verdict::{ATOMIC, Verdict};
+use super::verdict::Verdict;
 use super::{Amount, Survey};
 use crate::bulk::redis::left_out::LeftOut;
 use crate::failure::Failure;
@@ -92,7 +92,7 @@ fn command_lines(Classes { work, atomic, one_key, refused }: &Classes<'_>) -> Ve
     let classes = [
         ("work", work),
         ("need registers: database 1 to 15, or 0 with --redis-db0 atomic", atomic),
-        ("work only on one register", one_key),
+        ("need a bundle for several keys: database 16 to 31, or 0 with --redis-db0 bundle", one_key),
     ];
     let classes = classes.into_iter().map(|(title, class)| (title.to_owned(), class.iter().collect()));
     let refused = by_reason.into_iter().map(|(reason, class)| (format!("do not work ({reason})"), class));
@@ -125,7 +125,8 @@ fn conclusion(verdict: &Verdict) -> Vec<String> {
 }
 
 fn next_steps(verdict: &Verdict) -> Vec<String> {
-    let mode = if verdict.redis_db0 == Some(ATOMIC) { " with --redis-db0 atomic" } else { "" };
+    let mode = verdict.redis_db0.filter(|_| !verdict.is_quorum(0));
+    let mode = mode.map(|mode| format!(" with --redis-db0 {mode}")).unwrap_or_default();
     let title = match (verdict.fits(), verdict.next.is_empty()) {
         (true, true) => {
             return vec![format!("Next, start the DKVS servers{mode}. There is nothing to import.")];

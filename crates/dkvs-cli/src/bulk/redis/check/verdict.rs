@@ -1,12 +1,13 @@
 //! Decides from a survey whether a Redis fits, and how to import it.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use dkvs::register::DATABASES;
 use serde::Serialize;
 
 use super::commands::{Classes, Used};
-use super::{Database, Survey};
+use super::{Database, Survey, bundles};
 use crate::args::bulk::TlsFiles;
 use crate::args::redis_url::RedisUrl;
 use crate::printable::{counted, one_line};
@@ -18,29 +19,40 @@ pub(super) struct Verdict {
     pub(super) obstacles: Vec<String>,
     /// What the check cannot see, so that the user must.
     pub(super) caveats: Vec<String>,
-    /// The mode that database 0 needs: `quorum` or `atomic`. `None` if nothing seems to use that database.
+    /// The mode that database 0 needs: `quorum`, `atomic` or `bundle`. `None` if nothing seems to use it.
     pub(super) redis_db0: Option<&'static str>,
+    /// The databases that become bundles, with their numbers in DKVS.
+    bundles: BTreeMap<i64, u8>,
     /// The commands that import what fits.
     pub(super) next: Vec<String>,
 }
 
 const QUORUM: &str = "quorum";
 
-pub(super) const ATOMIC: &str = "atomic";
+const ATOMIC: &str = "atomic";
+
+const BUNDLE: &str = "bundle";
+
+/// Commands that have no use on a single key.
+const ONLY_IN_BUNDLES: [&str; 3] = ["bitop", "blmove", "brpoplpush"];
 
 impl Verdict {
     pub(super) fn of(survey: &Survey, url: &RedisUrl, files: &TlsFiles) -> Self {
         let classes = survey.calls.classes();
         let redis_db0 = db0_mode(survey, &classes, url);
-        let mut verdict = Self { obstacles: Vec::new(), caveats: Vec::new(), redis_db0, next: Vec::new() };
+        let bundles = bundles::choose(&survey.databases, !classes.one_key.is_empty());
+        let mut verdict =
+            Self { obstacles: Vec::new(), caveats: Vec::new(), redis_db0, bundles, next: Vec::new() };
         verdict.add_obstacles(survey, &classes);
-        verdict.add_caveats(survey, &classes);
-        for (&number, database) in survey.databases.iter().filter(|(number, _)| exists(**number)) {
+        verdict.add_bundle_caveats(survey, &classes);
+        verdict.add_caveats(survey);
+        for (&number, database) in &survey.databases {
+            let Some(target) = verdict.target(number) else { continue };
             let keys: u64 = database.types.values().map(|amount| amount.keys).sum();
             if keys == database.left_out.keys() && !verdict.is_quorum(number) {
                 continue;
             }
-            let db = if verdict.is_quorum(number) { String::new() } else { format!(" --db {number}") };
+            let db = if verdict.is_quorum(number) { String::new() } else { format!(" --db {target}") };
             let url = quoted(&one_line(&url.example(number)));
             verdict.next.push(format!("dkvs-client import {url}{db}{}", options(files)));
         }
@@ -56,18 +68,33 @@ impl Verdict {
         number == 0 && self.redis_db0 == Some(QUORUM)
     }
 
+    /// The number by which applications will find a database, if it has a place.
+    fn target(&self, number: i64) -> Option<i64> {
+        match self.bundles.get(&number) {
+            Some(&bundle) if number != 0 => Some(bundle.into()),
+            _ => (number < DATABASES.into()).then_some(number),
+        }
+    }
+
     fn add_obstacles(&mut self, survey: &Survey, classes: &Classes<'_>) {
         let atomic = survey.databases.iter().filter(|(number, _)| !self.is_quorum(**number));
         let keys: u64 = atomic.map(|(_, database)| database.left_out.keys()).sum();
         if keys > 0 {
             self.obstacles.push(format!("{} cannot be copied", counted(keys, "key")));
         }
-        for number in survey.databases.keys().filter(|number| !exists(**number)) {
-            self.obstacles.push(format!(
-                "database {number} has keys, and DKVS has only 0 to {}: import it with the --db of a free one, \
-                 and change the application's setting",
-                DATABASES - 1
-            ));
+        for number in survey.databases.keys() {
+            if self.target(*number).is_none() {
+                self.obstacles.push(format!(
+                    "database {number} has keys, and DKVS has only 0 to 15, and 16 to 31 for up to 1 GiB each: import \
+                     it with the --db of a free one, and change the application's setting"
+                ));
+            }
+        }
+        if self.bundles.is_empty() && !survey.databases.is_empty() {
+            for used in classes.one_key.iter().filter(|used| ONLY_IN_BUNDLES.contains(&used.name)) {
+                self.obstacles
+                    .push(format!("{} needs a bundle, and no database fits into one", used.spelled()));
+            }
         }
         if !classes.refused.is_empty() {
             self.obstacles.push(format!(
@@ -78,19 +105,38 @@ impl Verdict {
         }
     }
 
-    fn add_caveats(&mut self, survey: &Survey, classes: &Classes<'_>) {
+    fn add_bundle_caveats(&mut self, survey: &Survey, classes: &Classes<'_>) {
+        if classes.one_key.is_empty() {
+            return;
+        }
+        let commands = names(&classes.one_key);
+        if !self.bundles.is_empty() || survey.databases.is_empty() {
+            self.caveats.push(format!(
+                "{commands} may use several keys in one step, which needs a bundle: a database of up to 1 GiB that \
+                 more servers do not make faster. If each use stays on one key, registers do too"
+            ));
+        }
+        for (&number, database) in &survey.databases {
+            match self.target(number) {
+                Some(target) if target != number => self.caveats.push(format!(
+                    "database {number} becomes the bundle {target}: change the application's setting"
+                )),
+                Some(_) if !self.bundles.contains_key(&number) => self.caveats.push(format!(
+                    "no bundle has space for database {number}, with about {} MiB. There each use of {commands} must \
+                     stay on one key: on several keys MULTI is not atomic, and the others are refused",
+                    grouped(database.bundled_len >> 20)
+                )),
+                Some(_) | None => {}
+            }
+        }
+    }
+
+    fn add_caveats(&mut self, survey: &Survey) {
         let mut add = |applies: bool, caveat: String| {
             if applies {
                 self.caveats.push(caveat);
             }
         };
-        add(
-            !classes.one_key.is_empty(),
-            format!(
-                "each use of {} must stay on one key. On several keys MULTI is not atomic, and the others are refused",
-                names(&classes.one_key)
-            ),
-        );
         add(
             self.redis_db0 == Some(QUORUM),
             "SET with NX, XX, GET or KEEPTTL, as in locks, needs --redis-db0 atomic and an import with --db 0".into(),
@@ -119,13 +165,12 @@ fn db0_mode(survey: &Survey, classes: &Classes<'_>, url: &RedisUrl) -> Option<&'
     // A Redis without keys still needs a mode, which then follows from its commands alone.
     let db0 =
         if survey.databases.is_empty() && url.database == 0 { &empty } else { survey.databases.get(&0)? };
+    if !classes.one_key.is_empty() && db0.bundled_len <= bundles::LEN_MAX {
+        return Some(BUNDLE);
+    }
     let needs_registers = db0.needs_registers || !classes.atomic.is_empty() || !classes.one_key.is_empty();
     let may_need_registers = survey.lacks_calls && db0.left_out.keys() == 0;
     Some(if needs_registers || may_need_registers { ATOMIC } else { QUORUM })
-}
-
-fn exists(database: i64) -> bool {
-    database < DATABASES.into()
 }
 
 fn names(commands: &[Used<'_>]) -> String {
