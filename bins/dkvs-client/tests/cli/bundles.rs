@@ -173,6 +173,7 @@ fn a_cluster_without_bundles_is_saved_and_takes_no_key_of_a_backup_with_them() {
     cluster.run_all(&["register set k v", "backup saved", "restore saved"]);
     assert!(!cluster.run("export -").text().contains("with_bundles"));
     cluster.file("newer", file(&[string(16, "a", "1")]).as_bytes());
-    cluster.run("restore --yes newer").says(3, "cannot reach the databases 16 to 31");
+    // The client waits for the protocol until its timeout.
+    cluster.run("--timeout 1s restore --yes newer").says(3, "cannot reach the databases 16 to 31");
     cluster.run("register get k").is(0, "OK v\n", "");
 }
