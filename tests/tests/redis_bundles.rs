@@ -30,6 +30,7 @@ async fn one_step_reaches_all_keys_of_its_database_and_no_others() {
         ("SET b 1; MULTI; FLUSHDB; SET z 1; RANDOMKEY; EXEC", "[OK, OK, z]"),
         ("SELECT 16; DBSIZE", "2"),
         ("FLUSHALL; DBSIZE", "0"),
+        ("WATCH x; FLUSHALL; MULTI; PING; EXEC", "[PONG]"),
     ];
     front_end.select(16).await.check(&table).await;
 }

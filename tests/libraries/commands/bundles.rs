@@ -180,7 +180,7 @@ proptest! {
                 replies
             });
             prop_assert_eq!(replies, expected);
-            prop_assert_eq!(database.batch(|bundle| bundle.count()), Ok(model.len() as u64));
+            prop_assert_eq!(database.batch(|bundle| bundle.count().unwrap()), model.len() as u64);
         }
     }
 }

@@ -224,7 +224,7 @@ impl Connection {
                     CallJob::of(&self.session, db, spec, arguments.clone()),
                     None,
                 ),
-                Job::Command { .. } | Job::Script(_) | Job::Watch { .. } | Job::Pop(..) => {
+                Job::Command { .. } | Job::Script(_) | Job::Watch { .. } | Job::Pop(..) | Job::Flush => {
                     ExecStep::Job(RegisterName { db, key }, job, finish)
                 }
             },

@@ -20,8 +20,9 @@ use crate::commands::execute::run_step;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, each, start};
 use crate::failure::Failure;
+use crate::keyspace::atomic::Job;
 use crate::keyspace::databases::Keyspace;
-use crate::requests::{Change, refresh};
+use crate::requests::{Change, RegisterName, refresh};
 use crate::session::Caller;
 
 /// How long a delete is retried after its first failure.
@@ -81,7 +82,7 @@ pub(super) fn check_flush(is_allowed: bool, arguments: &[Bytes]) -> Result<(), F
 async fn flush(caller: &Caller, keyspace: Keyspace) -> Result<(), Failure> {
     if let Some(db) = keyspace.bundle() {
         caller.note_register_change();
-        caller.front_end.cluster.bundle(db).run(&Command::DELETE).await?;
+        caller.front_end.registers.run_job(RegisterName::of_bundle(db), Job::Flush).await?;
         return Ok(());
     }
     let flush = Flush { caller, keyspace, may_have_deleted: false.into(), has_failed: false.into() };

@@ -44,6 +44,8 @@ pub(crate) enum Job {
     },
     /// Pops from the first of these keys of a bundle that has more than so many elements.
     Pop(Box<BlockingPop>, Vec<(Bytes, usize)>),
+    /// Deletes all keys of a bundle.
+    Flush,
 }
 
 /// A script with its arguments, or a command of several steps.
@@ -135,7 +137,7 @@ impl Job {
         match self {
             Self::Command { command, .. } => command.carried_len(),
             Self::Script(invocation) => invocation.carried_len(),
-            Self::Watch { .. } | Self::Pop(..) => 0,
+            Self::Watch { .. } | Self::Pop(..) | Self::Flush => 0,
         }
     }
 
@@ -158,6 +160,10 @@ impl Job {
                 Ok((Done::Marks(keys.iter().map(marked).collect::<Result<_, _>>()?), 0))
             }
             Self::Pop(pop, claims) => pop_first(bundle_of(copy), pop, claims),
+            Self::Flush => {
+                bundle_of(copy).flush();
+                Ok((Done::Command(Reply::Ok), 0))
+            }
         }
     }
 }
