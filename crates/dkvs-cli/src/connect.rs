@@ -77,19 +77,26 @@ impl Cluster {
     /// Opens the cluster for the registers of a database, or without one for quorum keys.
     pub(crate) async fn open_for(common: &Common, db: Option<u8>) -> Result<Self, Failure> {
         let Some(db) = db else { return Self::open(common).await };
-        // Registers have no N, R or W to choose.
-        let cluster = Self::open(&Common { n: None, r: None, w: None, ..common.clone() }).await?;
+        let cluster = Self::open_for_registers(common).await?;
         if db == 0 && cluster.client.refresh().await.is_ok() {
-            let keys = match cluster.client.redis_db0() {
-                Db0::Quorum => "put and get",
-                Db0::Bundle => "database 16",
-                Db0::Atomic => return Ok(cluster),
-            };
-            note(&format!(
-                "--db 0 means registers, but in this cluster Redis database 0 has the keys of {keys}"
-            ));
+            cluster.note_other_db0();
         }
         Ok(cluster)
+    }
+
+    /// Registers have no N, R or W to choose.
+    pub(crate) async fn open_for_registers(common: &Common) -> Result<Self, Failure> {
+        Self::open(&Common { n: None, r: None, w: None, ..common.clone() }).await
+    }
+
+    /// Says so if Redis database 0 is not what `--db 0` means.
+    pub(crate) fn note_other_db0(&self) {
+        let keys = match self.client.redis_db0() {
+            Db0::Quorum => "put and get",
+            Db0::Bundle => "database 16",
+            Db0::Atomic => return,
+        };
+        note(&format!("--db 0 means registers, but in this cluster Redis database 0 has the keys of {keys}"));
     }
 
     pub(crate) fn put(&self, key: &Bytes, value: Bytes) -> Put {

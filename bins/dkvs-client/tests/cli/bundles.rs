@@ -137,13 +137,17 @@ fn a_faulty_file_stores_no_part_of_a_bundle() {
     ] {
         cluster.file("faulty", text.as_bytes());
         cluster.run("verify faulty").says(4, reason);
-        cluster.run("import faulty").says(4, reason);
+        let refused = cluster.run("import faulty");
+        refused.says(4, reason);
+        if reason == "cut off" {
+            refused.says(4, "no line of the databases 16 to 31 was imported");
+        }
     }
     cluster.check_redis(&[("SELECT 16", "OK"), ("DBSIZE", "0")]);
 }
 
 #[test]
-fn an_import_from_redis_copies_deletions_only_with_consent() {
+fn an_import_from_redis_overwrites_and_deletes_only_with_consent() {
     // Its threads run the front end while this one waits for the client.
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let source = runtime.block_on(dkvs_tests::Cluster::start(Plan::of(1)));
@@ -155,6 +159,13 @@ fn an_import_from_redis_copies_deletions_only_with_consent() {
     cluster.redis(&["SELECT 16", "WATCH absent"]);
     let import = format!("import --db 0 redis://{}/1", front_end.address());
     assert_eq!(cluster.run(&format!("{import} --json")).json()["written"], 3);
+    assert_eq!(cluster.run("explain --json --db 0 waiting").json()["db"], 16);
+
+    cluster.check_redis(&[("SELECT 16", "OK"), ("RPUSH waiting 2", "2")]);
+    cluster.run(&import).says(4, "That would overwrite 1 key, such as \"waiting\". Add --yes");
+    cluster.check_redis(&[("SELECT 16", "OK"), ("LLEN waiting", "2")]);
+    assert_eq!(cluster.run(&format!("{import} --json --yes")).json()["written"], 1);
+
     send("LPOP waiting; RPUSH done 1");
     cluster.run(&import).says(4, "That would delete 1 key, such as \"waiting\". Add --yes");
     cluster.check_redis(&[("SELECT 16", "OK"), ("LLEN waiting", "1"), ("LLEN done", "0")]);
@@ -165,6 +176,33 @@ fn an_import_from_redis_copies_deletions_only_with_consent() {
         ("LLEN done", "1"),
         ("PERSIST lock", "1"),
     ]);
+}
+
+#[test]
+fn a_bundle_stays_if_redis_is_empty_or_a_key_would_be_left_out() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let source = runtime.block_on(dkvs_tests::Cluster::start(Plan::of(1)));
+    let front_end = runtime.block_on(RedisFrontEnd::open(&source));
+    let cluster = lone_server();
+    let import = format!("import --db 16 redis://{}", front_end.address());
+    let forced = format!("{import} --yes");
+    cluster.run_all(&[&import]);
+    cluster.file("lines", file(&[string(16, "long", "old")]).as_bytes());
+    cluster.run("import lines").says(0, "with SELECT 16");
+    cluster.run(&forced).says(4, "the database in Redis is empty, and database 16 here has 1 key");
+
+    runtime.block_on(async {
+        let mut redis = front_end.select(0).await;
+        let long = "x".repeat((1 << 20) + 1);
+        redis.send(format!("*3\r\n$3\r\nSET\r\n$4\r\nlong\r\n${}\r\n{long}\r\n", long.len())).await;
+        assert_eq!(redis.reply().await, redis.last("SET short 1").await);
+    });
+    for command in [import, forced] {
+        let refused = cluster.run(&command);
+        refused.says(4, "nothing was imported: database 16 is a bundle, which takes all keys or none");
+        refused.says(4, ": long\n");
+    }
+    cluster.check_redis(&[("SELECT 16", "OK"), ("MGET long short", "[old, nil]")]);
 }
 
 #[test]

@@ -63,7 +63,8 @@ From a running Redis or Valkey:
   The value in Redis replaces the one in the cluster. A second run does not delete keys that Redis
   has lost since. Any node of a Redis Cluster stands for all its masters; the import fails if slots
   move meanwhile.
-  A bundle is replaced in one step. If that would delete keys, the import needs --yes.
+  A bundle is replaced in one step. If that would overwrite or delete keys, the import needs --yes.
+  The bundle stays as it is if any key would be left out, or if the database in Redis is empty.
 
 After an interruption, run the same command again. Importing a line twice changes nothing: the
 import reads the keys that the cluster has already, and goes on with the others.
@@ -113,8 +114,8 @@ pub(crate) enum BulkOp {
         /// Copy from Redis into this database: registers in 0 to 15, or a bundle in 16 to 31
         #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
         db: Option<u8>,
-        /// Let an import from Redis into a bundle delete the keys that Redis lacks
-        #[arg(long, requires = "db")]
+        /// Let an import from Redis into a bundle overwrite keys, and delete those that Redis lacks
+        #[arg(long, conflicts_with = "check")]
         yes: bool,
         /// Copy nothing, but tell whether the Redis would fit; exit status 4 if not
         #[arg(long, conflicts_with = "db")]
@@ -157,11 +158,17 @@ pub(crate) struct TlsFiles {
 impl BulkOp {
     /// Refuses options that do not apply to the source of an import.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        let Self::Import { source, db, check, tls, .. } = self else { return Ok(()) };
+        let Self::Import { source, db, yes, check, tls, .. } = self else { return Ok(()) };
         let usage = |text: &str| Err(Failure::Usage(text.into()));
         let url = if let Source::Redis(url) = source { Some(url) } else { None };
         if url.is_none() && db.is_some() {
             usage("--db applies only to an import from Redis: in a file, each register names its database")
+        } else if url.is_none() && *yes {
+            usage(
+                "--yes applies only to an import from Redis: to replace keys from a file, use 'dkvs-client restore'",
+            )
+        } else if db.is_none() && *yes {
+            usage("--yes applies only to an import into a bundle: name it, as with --db 16")
         } else if url.is_none() && *check {
             usage("--check needs the URL of a Redis, such as redis://127.0.0.1:6379")
         } else if !url.is_some_and(|url| url.is_tls) && (tls.cacert.is_some() || tls.cert.is_some()) {

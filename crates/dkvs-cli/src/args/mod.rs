@@ -591,6 +591,7 @@ mod tests {
             ("register set --if-absent --if-version 7 k v", "cannot be used with"),
             ("register delete --if-version x k", "as 'register get --with-version' prints it"),
             ("register delete --id x k", "invalid value 'x' for '--id <HEX>'"),
+            ("import --yes all.jsonl", "use 'dkvs-client restore'"),
             ("import --db 1 all.jsonl", "--db applies only to an import from Redis"),
             ("import --check all.jsonl", "--check needs the URL of a Redis"),
             ("import --cacert ca.pem redis://h", "begins with rediss://"),

@@ -154,7 +154,7 @@ impl Export {
         };
         note(
             "this export has the latest value of each key on one server: no other siblings, expiries or registers, \
-             and no collections that merge",
+             no bundles, and no collections that merge",
         );
         let cluster = Cluster::of_server(common, server).await?;
         let mut sections = vec![Section::Keys];
@@ -171,13 +171,16 @@ impl Export {
         let databases = match databases_in_use(&cluster).await {
             Ok(databases) => Some(databases),
             Err(error) if accepts_minority && may_pass(&error) => {
-                note(&format!("this {op} leaves out all registers, because they need a majority: {error}"));
+                note(&format!(
+                    "this {op} leaves out all registers and bundles, because they need a majority: {error}"
+                ));
                 None
             }
             Err(error) => {
                 if cluster.client.has_registers() && may_pass(&error) {
                     note(&format!(
-                        "registers need a majority of their servers; '{op} -r 1' saves the other keys without them",
+                        "bundles and registers need a majority of their servers; '{op} -r 1' saves the other keys \
+                         without them",
                     ));
                 }
                 return Err(error.into());

@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::time::Instant;
 
-use dkvs::register::Db0;
+use dkvs::register::{BUNDLES, Db0};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde::Serialize;
@@ -150,6 +150,11 @@ async fn import(
     }
     let file = name.to_owned();
     let keys = imported.keys - imported.refused;
+    if (bad_line.is_some() || starts != ends) && !bundles.is_empty() {
+        progress.note(
+            "no line of the databases 16 to 31 was imported: bundles are written only from a whole file",
+        );
+    }
     if let Some((number, reason)) = bad_line {
         return Err(Failure::BadLine { file, number, reason: one_line(&reason), keys });
     }
@@ -218,11 +223,13 @@ async fn note_hidden(cluster: &Cluster, modes: &[Db0]) {
     }
     let present = cluster.client.redis_db0().name();
     for &mode in modes.iter().filter(|mode| mode.name() != present) {
-        let keys = if mode == Db0::Quorum { "quorum keys" } else { "registers of database 0" };
+        let effect = match mode {
+            Db0::Quorum => "will not see the file's quorum keys",
+            Db0::Atomic => "will not see the file's registers of database 0",
+            Db0::Bundle => "find the file's keys of database 16 with SELECT 16, and not in database 0",
+        };
         let needed = mode.name();
-        note(&format!(
-            "Redis clients will not see the file's {keys}: this cluster has --redis-db0 {present}, not {needed}"
-        ));
+        note(&format!("Redis clients {effect}: this cluster has --redis-db0 {present}, not {needed}"));
     }
 }
 
@@ -231,6 +238,7 @@ impl Imported {
         let mode = match section {
             Section::Keys => Some(Db0::Quorum),
             Section::Registers(0) => Some(Db0::Atomic),
+            Section::Registers(db) if db == BUNDLES.start => Some(Db0::Bundle),
             Section::Items | Section::Registers(_) => None,
         };
         self.db0_modes.extend(mode.filter(|mode| !self.db0_modes.contains(mode)));
@@ -281,6 +289,7 @@ impl Imported {
     ) -> Result<(), Failure> {
         match added {
             Ok(added) => {
+                self.saw(Section::Registers(bundle.db));
                 self.written += added;
                 self.registers += added;
                 self.known += bundle.key_count - added;

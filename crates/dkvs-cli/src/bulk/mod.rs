@@ -158,7 +158,7 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
         BulkOp::Import { source: Source::Redis(url), db, yes, tls, .. } => {
             let seed = Server::new(url, tls)?;
             let (cluster, db) = open_for_redis(common, *db).await?;
-            let into = Destination { cluster: &cluster, db, may_delete: *yes };
+            let into = Destination { cluster: &cluster, db, may_replace: *yes };
             Box::pin(redis::import::run(into, &seed, out)).await
         }
         BulkOp::Import { source: source @ (Source::File(_) | Source::Stdin), .. } => {
@@ -208,14 +208,16 @@ async fn open_for_redis(common: &Common, db: Option<u8>) -> Result<(Cluster, Opt
         }
         return Ok((cluster, None));
     }
-    // Registers have no N, R or W to choose.
-    let cluster = Cluster::open(&Common { n: None, r: None, w: None, ..common.clone() }).await?;
+    let cluster = Cluster::open_for_registers(common).await?;
     // A list of servers from a file tells neither the mode of database 0 nor how large a collection may be.
     persist(cluster.timeout(), || cluster.client.refresh()).await?;
     if db == Some(0) {
         match cluster.client.redis_db0() {
             Db0::Bundle => return Ok((cluster, Some(BUNDLES.start))),
-            Db0::Quorum => note(DB0_IS_QUORUM),
+            Db0::Quorum => note(&format!(
+                "{DB0_IS_QUORUM}. Redis clients will see these keys only if all servers run with --redis-db0 atomic. \
+                 For --redis-db0 bundle, import with --db 16"
+            )),
             Db0::Atomic => {}
         }
     }

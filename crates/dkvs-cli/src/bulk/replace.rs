@@ -33,8 +33,8 @@ pub(super) enum Keyspace {
 pub(super) struct Destination<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) db: Option<u8>,
-    /// Whether a bundle may lose the keys that Redis lacks.
-    pub(super) may_delete: bool,
+    /// Whether keys of a bundle may be overwritten and deleted.
+    pub(super) may_replace: bool,
 }
 
 impl Keyspace {

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use bytes::Bytes;
-use dkvs::register::{BUNDLES, Ballot, RegisterReport, StateReport, Voting};
+use dkvs::register::{BUNDLES, Ballot, Db0, RegisterReport, StateReport, Voting};
 use dkvs::{Client, Partition, Position, Ring, ServerName};
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::utc;
@@ -12,6 +12,7 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use super::datacenters::with_datacenter;
+use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Format, OutcomeJson, Output, note};
 use crate::printable::one_line;
@@ -28,6 +29,21 @@ struct ExplainedJson {
     /// `null` if the answers do not tell.
     decided: Option<bool>,
     acceptors: Vec<AcceptorJson<u64>>,
+}
+
+/// Like [`run`], but shows the bundle if Redis database 0 is one.
+pub(super) async fn run_in_db0(
+    cluster: &Cluster,
+    key: &Bytes,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let client = &cluster.client;
+    let is_fresh = client.refresh().await.is_ok();
+    let db = if client.redis_db0() == Db0::Bundle { BUNDLES.start } else { 0 };
+    if is_fresh && db == 0 {
+        cluster.note_other_db0();
+    }
+    run(client, db, key, out).await
 }
 
 pub(super) async fn run(

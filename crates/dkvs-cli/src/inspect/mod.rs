@@ -57,6 +57,9 @@ pub(crate) async fn run(
     } else {
         false
     };
+    if let InspectOp::Explain { key, db: Some(0) } = op {
+        return acceptors::run_in_db0(&Cluster::open_for_registers(common).await?, key, out).await;
+    }
     let db = if let InspectOp::Explain { db, .. } = op { *db } else { None };
     let cluster = Cluster::open_for(common, db).await?;
     let is_about_file = matches!(op, InspectOp::Ring { .. }) && common.servers.is_some();

@@ -28,7 +28,7 @@ const KEY_OVERHEAD_MIN: usize = 15;
 
 /// Takes the keys of a bundle in any order.
 pub(in crate::bulk) struct BundleCollector {
-    pub(super) db: u8,
+    pub(in crate::bulk) db: u8,
     keep: Keep,
     keys: Sorter,
     /// A run for each large collection.

@@ -33,6 +33,10 @@ impl BundleLines {
         present.push(ImportedKey { key, kind, value, expires }).await
     }
 
+    pub(in crate::bulk) fn is_empty(&self) -> bool {
+        self.sorted.is_empty() && self.present.is_none()
+    }
+
     pub(in crate::bulk) async fn finish(mut self) -> Result<Vec<IncomingBundle>, LineError> {
         self.end_bundle().await?;
         Ok(self.sorted)

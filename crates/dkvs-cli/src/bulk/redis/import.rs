@@ -4,7 +4,7 @@ use std::io::Write;
 use std::time::Instant;
 
 use dkvs::Bytes;
-use dkvs::register::Kind;
+use dkvs::register::{Db0, Kind};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 
@@ -46,6 +46,13 @@ struct Imported {
     bundled: Option<BundleCollector>,
 }
 
+/// The keys of a bundle that an import would overwrite, or those that it would delete.
+#[derive(Default)]
+struct Affected {
+    keys: u64,
+    example: Option<Bytes>,
+}
+
 pub(in crate::bulk) async fn run(
     into: Destination<'_>,
     seed: &Server,
@@ -64,9 +71,12 @@ pub(in crate::bulk) async fn run(
         }
         (ended, _) => ended?,
     }
-    imported.left_out.lines().for_each(|line| note(&format!("left out {line}")));
+    imported.note_left_out();
     if imported.needs_registers {
-        note("hashes, lists, sets and sorted sets need registers: to copy all five types, add --db 1");
+        let db = if into.cluster.client.redis_db0() == Db0::Quorum { 1 } else { 0 };
+        note(&format!(
+            "hashes, lists, sets and sorted sets need registers: to copy all five types, add --db {db}"
+        ));
     }
     if into.bundle().is_none() {
         note("an import deletes nothing: a key that is deleted in Redis stays here, also after a second run");
@@ -99,6 +109,15 @@ async fn import(into: Destination<'_>, seed: &Server, imported: &mut Imported) -
     }
     topology.check_slots().await?;
     if let Some(bundled) = imported.bundled.take() {
+        if imported.left_out.keys() > 0 {
+            imported.note_left_out();
+            return Err(not_imported(format!(
+                "database {} is a bundle, which takes all keys or none, and it would lack {}. Delete or shorten such \
+                 keys in Redis, or MOVE them to another database, and run the import again",
+                bundled.db,
+                counted(imported.left_out.keys(), "key")
+            )));
+        }
         let wanted = bundled.finish().await.map_err(Failure::Spool)?;
         match imported.replace_bundle(&wanted, into).await {
             Err(KeyError::Cluster(error)) if is_refusal(&error) => return Err(not_imported(error)),
@@ -133,6 +152,18 @@ async fn copy(into: Destination<'_>, redis: &Redis, imported: &mut Imported) -> 
 
 fn not_imported(reason: impl std::fmt::Display) -> Failure {
     Failure::NotChanged(format!("nothing was imported: {reason}"))
+}
+
+impl Affected {
+    fn add(&mut self, key: Bytes) {
+        self.keys += 1;
+        self.example = Some(key);
+    }
+
+    fn in_words(&self, verb: &str) -> Option<String> {
+        let example = key_text(self.example.as_ref()?);
+        Some(format!("{verb} {}, such as \"{example}\"", counted(self.keys, "key")))
+    }
 }
 
 impl Imported {
@@ -179,29 +210,44 @@ impl Imported {
         into: Destination<'_>,
     ) -> Result<(), KeyError> {
         let found = OutgoingBundle::download(into.cluster, wanted.db).await?;
-        let mut extra = None;
+        let mut changed = Affected::default();
+        let mut extra = Affected::default();
         let count = |key, difference| match difference {
             Difference::Same => self.known += 1,
-            Difference::Changed | Difference::Missing => self.written += 1,
-            Difference::Extra => {
-                self.deleted += 1;
-                extra = Some(key);
-            }
+            Difference::Missing => self.written += 1,
+            Difference::Changed => changed.add(key),
+            Difference::Extra => extra.add(key),
         };
         bundle::compare(wanted, &found, is_same_time, count).await?;
-        if let Some(extra) = extra.filter(|_| !into.may_delete) {
-            return Err(KeyError::Cluster(dkvs::Error::Usage(format!(
-                "database {} is a bundle, which an import replaces as a whole. That would delete {}, such as \"{}\". \
-                 Add --yes if you are sure",
-                wanted.db,
-                counted(self.deleted, "key"),
-                key_text(&extra)
-            ))));
+        self.written += changed.keys;
+        self.deleted += extra.keys;
+        let db = wanted.db;
+        let refuse = |reason| Err(KeyError::Cluster(dkvs::Error::Usage(reason)));
+        // More likely than a wish to delete all keys are a wrong URL, and a Redis that has restarted empty.
+        if wanted.key_count == 0 && extra.keys > 0 {
+            return refuse(format!(
+                "the database in Redis is empty, and database {db} here has {}. Check the URL and its database \
+                 number. To empty the bundle, run FLUSHDB in it",
+                counted(extra.keys, "key")
+            ));
+        }
+        let losses =
+            Vec::from_iter(changed.in_words("overwrite").into_iter().chain(extra.in_words("delete")));
+        if !losses.is_empty() && !into.may_replace {
+            return refuse(format!(
+                "database {db} is a bundle, which an import replaces as a whole. That would {}. Add --yes if you \
+                 are sure",
+                losses.join(", and ")
+            ));
         }
         if self.written + self.deleted == 0 {
             return Ok(());
         }
-        wanted.store(into.cluster, (!into.may_delete).then_some(&found)).await
+        wanted.store(into.cluster, (!into.may_replace).then_some(&found)).await
+    }
+
+    fn note_left_out(&self) {
+        self.left_out.lines().for_each(|line| note(&format!("left out {line}")));
     }
 
     fn in_words(&self) -> String {

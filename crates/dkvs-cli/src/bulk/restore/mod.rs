@@ -167,7 +167,7 @@ impl<'a> Restore<'a> {
         let origin = &self.summary.origin;
         let mode = self.cluster.client.redis_db0();
         if origin.registers_left_out {
-            note("the file was made without registers, so those of the cluster stay as they are");
+            note("the file was made without registers and bundles, so those of the cluster stay as they are");
         }
         if origin.may_lack_keys {
             note(&format!("{MAY_LACK_KEYS}, so quorum keys that it lacks stay as they are"));
