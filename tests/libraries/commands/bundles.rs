@@ -32,7 +32,8 @@ impl Database {
         let clock = Reading { now: self.now, earliest: self.now, timekeeper: self.timekeeper + 1 };
         *fetched = FetchedPages::default();
         loop {
-            let pages = RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits);
+            let pages =
+                RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits);
             let mut bundle = Bundle::new(owner.value.clone(), clock, &pages);
             bundle.purge()?;
             bundle.savepoint();
@@ -263,4 +264,21 @@ fn a_long_transaction_keeps_the_pages_that_its_rollback_needs() {
         bundle.roll_back();
     });
     assert_eq!(database.ask("h", "HGET 7"), Reply::Bulk("kept".into()));
+}
+
+#[test]
+fn an_intersection_or_difference_reads_little_of_a_much_larger_set() {
+    let mut database = Database::default();
+    let members = String::from_iter((0..5_000).map(|number| format!(" {number} m{number}")));
+    database.ask("large", &format!("ZADD{members}"));
+    database.ask("small", "SADD m7 m4000 other");
+    for (command, keys, member, score) in
+        [("zinterstore", "large small", "m4000", 4_001.0), ("zdiffstore", "small large", "other", 1.0)]
+    {
+        let arguments = Vec::from_iter(format!("result 2 {keys}").split(' ').map(name));
+        let count = database.batch(|bundle| bundle.run_across(command.as_bytes(), &arguments).unwrap().0);
+        assert_eq!(count, Reply::Integer(if member == "other" { 1 } else { 2 }));
+        assert!(database.fetched.len < 100 << 10, "{}", database.fetched.len);
+        assert_eq!(database.ask("result", &format!("ZSCORE {member}")), Reply::Double(f64::into(score)));
+    }
 }

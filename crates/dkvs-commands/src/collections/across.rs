@@ -4,14 +4,11 @@
 
 use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};
-use dkvs_proto::page::Descriptor;
 
-use super::combine::SOURCES_LEN_MAX;
 use super::command::Operation;
 use super::draft::Draft;
 use super::flat::Flat;
 use super::lists::{End, ListCommand};
-use super::paged::Paged;
 use super::ranges::Selection;
 use super::sets::SetCommand;
 use super::several_keys::KeysCommand;
@@ -35,7 +32,7 @@ impl Bundle<'_> {
         let (key, others, operation) = match KeysCommand::parse(name, arguments)? {
             KeysCommand::Change { key, others, operation } => (key, others, operation),
             KeysCommand::Read(keys, combination) => {
-                let values = self.flat_values(keys)?;
+                let values = self.sources(&combination, keys)?;
                 return Ok((combination.reply(values.iter().map(Option::as_ref), LONG_REPLY_LEN_MAX), None));
             }
         };
@@ -48,7 +45,7 @@ impl Bundle<'_> {
                 self.store_range(key, &others[0], &range)?
             }
             Operation::Store(combination, _) => {
-                let values = self.flat_values(others)?;
+                let values = self.sources(&combination, others)?;
                 let combined = combination.value(values.iter().map(Option::as_ref), CHANGE_LEN_MAX);
                 let (value, count) = combined.map_err(beyond_change)?;
                 self.store(key, value)?;
@@ -84,24 +81,6 @@ impl Bundle<'_> {
             self.step(target, Operation::List(ListCommand::Push { end: to, elements, needs_list: false }))?;
         }
         Ok(popped)
-    }
-
-    /// The values of keys without their pages.
-    pub(super) fn flat_values(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Value>>, CommandError> {
-        let mut len = 0;
-        let flat = |key| {
-            self.inspect(key, |value, pager| {
-                len += Descriptor::flat_len_of(&value);
-                if len > SOURCES_LEN_MAX {
-                    return Err(CommandError::TooMuchWork);
-                }
-                match Paged::of(Some(&value), Some(pager)) {
-                    Some(paged) => Ok(Value { bytes: paged.to_flat()?, ..value }),
-                    None => Ok(value),
-                }
-            })
-        };
-        keys.iter().map(flat).collect()
     }
 
     fn move_member(&mut self, source: &Bytes, target: &Bytes, member: &[u8]) -> Result<Reply, ParseError> {

@@ -83,6 +83,15 @@ impl Combination {
         reply.unwrap_or_else(Reply::Error)
     }
 
+    /// Among sources of these lengths, a short one that has all members of the result. A union has none.
+    pub(super) fn pivot(&self, lens: &[usize]) -> Option<usize> {
+        match self.operator {
+            Operator::Union => None,
+            Operator::Intersection => (0..lens.len()).min_by_key(|index| lens[*index]),
+            Operator::Difference => Some(0),
+        }
+    }
+
     pub(super) fn error(&self) -> Option<CommandError> {
         self.options.as_ref().err().copied()
     }
@@ -113,7 +122,7 @@ impl Combination {
     }
 
     /// The kinds of sources. The first is that of the result.
-    fn kinds(&self) -> &'static [Kind] {
+    pub(super) fn kinds(&self) -> &'static [Kind] {
         if self.has_scores { &[Kind::SORTED_SET, Kind::SET] } else { &[Kind::SET] }
     }
 

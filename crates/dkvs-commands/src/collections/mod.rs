@@ -9,6 +9,7 @@ mod several_keys;
 
 mod across;
 mod sort_across;
+mod sources;
 
 mod hashes;
 mod lists;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};
 
 use super::across::beyond_change;
+use super::combine::SOURCES_LEN_MAX;
 use super::flat::{Element, Flat};
 use super::sort::{OtherKeys, Sort, score};
 use super::table::Table;
@@ -54,7 +55,7 @@ impl<'a> SortAcross<'a> {
     /// # Errors
     /// Those of Redis, and at a limit.
     pub fn run(mut self, bundle: &mut Bundle<'_>) -> Result<Reply, ParseError> {
-        let value = bundle.flat_values(std::slice::from_ref(self.key))?.remove(0);
+        let value = bundle.flat_value(self.key, SOURCES_LEN_MAX)?;
         let table = Table::of(value.as_ref(), &[Kind::LIST, Kind::SET, Kind::SORTED_SET])?.checked()?;
         let sorted = self.sorted(bundle, table)?;
         let own = Bytes::from_static(b"#");
@@ -127,7 +128,7 @@ impl<'a> SortAcross<'a> {
                 self.looked_up_len += BULK_OVERHEAD + found.len();
                 Ok(Some(found))
             }
-            Ok(_) | Err(CommandError::WrongType) => Ok(None),
+            Ok(_) | Err(CommandError::WrongType | CommandError::KeyTooLong) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }

@@ -1,0 +1,75 @@
+//! Reads the keys of a bundle as flat values, for the commands that combine them.
+//!
+//! An intersection or a difference has only members of one source, its *pivot*. So much larger sources are not read:
+//! the pivot's members are looked up in them.
+
+use bytes::Bytes;
+use dkvs_core::register::{Kind, Value};
+use dkvs_proto::page::Descriptor;
+
+use super::combine::{Combination, SOURCES_LEN_MAX};
+use super::flat::{Element, Flat, set_order};
+use super::paged::Paged;
+use super::table::Table;
+use crate::error::CommandError;
+use crate::pages::Bundle;
+use crate::pages::pager::Pager;
+
+/// Lookups pay in a source that is this many times as long as the pivot.
+const LOOKUP_RATIO_MIN: usize = 8;
+
+impl Bundle<'_> {
+    /// The values of `keys`, as far as they matter to the combination.
+    pub(super) fn sources(
+        &mut self,
+        combination: &Combination,
+        keys: &[Bytes],
+    ) -> Result<Vec<Option<Value>>, CommandError> {
+        let mut lens = Vec::with_capacity(keys.len());
+        for key in keys {
+            let value = self.value(key)?;
+            if value.as_ref().is_some_and(|value| !combination.kinds().contains(&value.kind)) {
+                return Err(CommandError::WrongType);
+            }
+            lens.push(value.as_ref().map_or(0, Descriptor::flat_len_of));
+        }
+        let pivot = combination.pivot(&lens);
+        let pivot_value = pivot.map_or(Ok(None), |index| self.flat_value(&keys[index], SOURCES_LEN_MAX))?;
+        let members = Table::of(pivot_value.as_ref(), combination.kinds())?.checked()?;
+        let read_len_max = pivot.map_or(usize::MAX, |index| LOOKUP_RATIO_MIN * lens[index]);
+
+        let mut len_left = SOURCES_LEN_MAX;
+        let mut values = Vec::with_capacity(keys.len());
+        for (key, len) in keys.iter().zip(lens) {
+            let (value, work) = if len <= read_len_max {
+                (self.flat_value(key, len_left)?, len)
+            } else {
+                (self.inspect(key, |value, pager| only(members, value, pager))?.flatten(), members.flat_len())
+            };
+            len_left = len_left.checked_sub(work).ok_or(CommandError::TooMuchWork)?;
+            values.push(value);
+        }
+        Ok(values)
+    }
+
+    /// A key's value without pages.
+    pub(super) fn flat_value(&mut self, key: &Bytes, len_max: usize) -> Result<Option<Value>, CommandError> {
+        self.inspect(key, |value, pager| match Paged::of(Some(&value), Some(pager)) {
+            _ if Descriptor::flat_len_of(&value) > len_max => Err(CommandError::TooMuchWork),
+            Some(paged) => Ok(Value { bytes: paged.to_flat()?, ..value }),
+            None => Ok(value),
+        })
+    }
+}
+
+/// Cuts a large set down to those of `members` that it has.
+fn only(members: Table<'_>, value: Value, pager: &Pager<'_>) -> Result<Option<Value>, CommandError> {
+    let Some(paged) = Paged::of(Some(&value), Some(pager)) else { return Ok(Some(value)) };
+    let mut found: Vec<_> = members.all()?.filter_map(|member| paged.find(member.name)).collect();
+    if value.kind == Kind::SET {
+        found.sort_by_cached_key(|member| set_order(member.name));
+    } else {
+        found.sort_unstable_by(Element::by_score);
+    }
+    Ok(Flat::encode(value.kind, found, SOURCES_LEN_MAX)?.map(|bytes| Value { bytes, ..value }))
+}
