@@ -19,17 +19,24 @@ const REPLY_LEN_MAX: usize = 1 << 16;
 
 pub(crate) struct Redis(DuplexStream);
 
-struct StoryMachine;
+struct StoryMachine {
+    work_time: Duration,
+}
 
 impl Redis {
     pub(crate) async fn start(client: &Client<Port>) -> Self {
+        Self::with_work_time(client, Duration::ZERO).await
+    }
+
+    /// Each script takes so long.
+    pub(crate) async fn with_work_time(client: &Client<Port>, work_time: Duration) -> Self {
         client.refresh().await.unwrap();
         let (ours, theirs) = duplex(REPLY_LEN_MAX);
         let connection = Ok((Box::new(theirs) as Box<dyn ByteStream>, address(CALLER)));
         let connections = stream::iter([connection]).chain(stream::pending()).boxed();
         let (config, stop) = (Config { flush: true, ..Config::default() }, CancellationToken::new());
         spawn_local(serve(
-            Arc::new(StoryMachine),
+            Arc::new(StoryMachine { work_time }),
             address(CLIENT),
             connections,
             client.clone(),
@@ -69,6 +76,6 @@ impl Machine for StoryMachine {
     }
 
     fn work_time(&self) -> Duration {
-        Duration::ZERO
+        self.work_time
     }
 }

@@ -22,7 +22,7 @@ use dkvs_commands::pages::{Changes, RunPages};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::key_queue::KeyQueue;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::batch::{Batch, JOBS_MAX, Ran};
 use super::jobs::{Done, Job, Outcome, Results, Transaction, Watched};
@@ -42,6 +42,15 @@ const JOB_LEN: usize = 4 << 10;
 
 /// Some failures return at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// No reservation covers a longer run, so beside another writer it never commits. In a bundle all other keys would
+/// wait behind it, so it fails after a few tries.
+const RESERVED_RUN_MAX: Duration = Duration::from_secs(2);
+const OVERRUNS_MAX: usize = 2;
+
+const OUTPACED: Failure = Failure::fixed(
+    "TRYAGAIN nothing was done: the step takes over 2 s, and other servers change its database meanwhile. Split it",
+);
 
 const BEHIND_UNDECIDED: Failure =
     Failure::fixed("TRYAGAIN an earlier command on this key or bundle still waits for its owners");
@@ -152,6 +161,7 @@ impl Registers {
         let forecast = lock(&self.forecasts).take(name);
         let timeout = turn.as_ref().map(|turn| turn.timeout);
         let mut transaction = name.register(&self.cluster, timeout).transaction(forecast).with_pages();
+        let mut overruns = 0;
         loop {
             self.take_arrivals(name, queue);
             // Only these have arrived before the read begins.
@@ -162,7 +172,9 @@ impl Registers {
             };
             self.take_arrivals(name, queue);
             let older_len = if basis.is_guess { 0 } else { before_read };
+            let mut run_began;
             let ran = loop {
+                run_began = Instant::now();
                 match self.run_batch(name, queue, &basis, || transaction.run_pages(), older_len).await {
                     Ok(ran) => break Some(ran),
                     Err(Unfinished::Refused(error)) => {
@@ -176,6 +188,7 @@ impl Registers {
                 }
             };
             let Some(Ran { slot, changes, outcomes, has_used_time }) = ran else { continue };
+            overruns += usize::from(name.is_bundled() && run_began.elapsed() > RESERVED_RUN_MAX);
             let mut ended = transaction.end_with(slot, changes).await;
             while transaction.is_undecided() && must_be_known(queue, &outcomes) {
                 self.refuse_behind(name, queue, outcomes.len());
@@ -188,6 +201,10 @@ impl Registers {
                     let forecast = if has_used_time { forecast.without_guess() } else { forecast };
                     lock(&self.forecasts).put(name, forecast);
                     return outcomes;
+                }
+                Ok(None) if overruns >= OVERRUNS_MAX && outcomes.len() == 1 => return vec![Err(OUTPACED)],
+                Ok(None) if overruns >= OVERRUNS_MAX => {
+                    return fail_or_separate(name, queue, outcomes.len(), OUTPACED);
                 }
                 // The basis was out of date, so the batch runs again.
                 Ok(None) => {}

@@ -1,0 +1,28 @@
+//! Front ends that take turns at a bundle.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::redis_stage::Redis;
+use crate::register_stage::play;
+use crate::stage::layout;
+
+#[test]
+fn a_step_that_outlasts_each_reservation_fails_and_frees_its_bundle() {
+    play(layout(3, "ABC"), async |_, client| {
+        let mut rival = Redis::start(&client).await;
+        rival.ask("SELECT 16").await;
+        let mut slow = Redis::with_work_time(&client, Duration::from_secs(3)).await;
+        slow.ask("SELECT 16").await;
+        let writes = async {
+            for _ in 0..100 {
+                rival.ask("INCR other").await;
+                sleep(Duration::from_millis(200)).await;
+            }
+        };
+        let (reply, ()) = tokio::join!(slow.ask("EVAL \"return redis.call('incr','n')\" 0"), writes);
+        assert!(reply.starts_with("-TRYAGAIN nothing was done"), "{reply}");
+        assert_eq!(slow.ask("EXISTS n").await, ":0");
+    });
+}
