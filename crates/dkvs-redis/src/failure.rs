@@ -23,9 +23,8 @@ impl Failure {
     pub(crate) const SYNTAX: Self = Self::fixed("ERR syntax error");
     pub(crate) const NO_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
     pub(crate) const STOPPING: Self = Self::fixed("ERR the server is stopping");
-    pub(crate) const ACROSS_DATABASES: Self = Self::fixed(
-        "ERR DKVS reaches several keys in one step only within one database: keep them in the same one",
-    );
+    pub(crate) const ACROSS_DATABASES: Self =
+        Self::fixed("ERR a step across databases is not supported: DKVS needs all its keys in the same one");
 
     pub(crate) const NO_CREDENTIAL: Self = Self::fixed("NOAUTH Authentication required.");
     pub(crate) const WRONG_CREDENTIAL: Self =

@@ -77,7 +77,7 @@ impl<'a, 'p> Host<'a, 'p> {
                 || spec.name == "select" =>
             {
                 if self.copy.bundle().is_some() {
-                    return Err(Failure::ACROSS_DATABASES);
+                    return Err(self.refusal.insert(Failure::ACROSS_DATABASES).clone());
                 }
                 self.refuse(format_args!("{} reaches beyond that key", spec.name.to_uppercase()))
             }
