@@ -225,7 +225,7 @@ impl Command {
             Self::Fetch => whole(value, pager).map(Reply::Whole),
             Self::FetchTimed => whole(value, pager).map(|value| Reply::Timed(value, slot.now)),
             Self::FetchStored => Ok(Reply::Timed(value.cloned(), slot.now)),
-            Self::FetchClocked => Ok(Reply::Clocked(value.cloned(), Reading::anonymous(slot.now).into())),
+            Self::FetchClocked => Ok(Reply::clocked(value.cloned(), Reading::anonymous(slot.now))),
             Self::FetchShort(len_max) => match value.map(Descriptor::flat_len_of) {
                 Some(len) if len > *len_max as usize => Ok(Reply::length(len)),
                 Some(_) | None => whole(value, pager).map(Reply::Whole),

@@ -55,6 +55,8 @@ pub use keys::KeyCommand;
 pub use lock::{LockCommand, LockStanding};
 pub use merging::{MergingRun, merged_value};
 pub use readable::{Readable, ReadableBytes, plain_text};
+#[doc(hidden)]
+pub use reply::ClockedValue;
 pub use reply::{Class, Reply, Shape};
 pub use slot::Slot;
 pub use strings::{Presence, StringCommand};

@@ -50,7 +50,17 @@ pub enum Reply {
     /// The whole value, and the time at which it was read.
     Timed(#[serde(with = "optional_value")] Option<Value>, WallMs),
     /// The stored value, and the clock of the server that has read it.
-    Clocked(#[serde(with = "optional_value")] Option<Value>, Box<Reading>),
+    Clocked(Box<ClockedValue>),
+}
+
+/// Boxed in a [`Reply`], so that all others stay small.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockedValue {
+    /// The value or its descriptor.
+    #[serde(with = "optional_value")]
+    pub value: Option<Value>,
+    /// The time of the read.
+    pub clock: Reading,
 }
 
 /// How the [`Items`] of a reply are grouped.
@@ -71,6 +81,13 @@ pub enum Shape {
 }
 
 impl Reply {
+    /// The reply to `FetchClocked`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clocked(value: Option<Value>, clock: Reading) -> Self {
+        Self::Clocked(Box::new(ClockedValue { value, clock }))
+    }
+
     pub(crate) fn length(len: usize) -> Self {
         Self::Integer(i64::try_from(len).unwrap_or(i64::MAX))
     }
@@ -97,9 +114,8 @@ impl Reply {
     pub fn carried_len(&self) -> usize {
         match self {
             Self::Bulk(bytes) => bytes.len(),
-            Self::Whole(value) | Self::Timed(value, _) | Self::Clocked(value, _) => {
-                value.as_ref().map_or(0, |value| value.bytes.len())
-            }
+            Self::Whole(value) | Self::Timed(value, _) => value.as_ref().map_or(0, |value| value.bytes.len()),
+            Self::Clocked(read) => read.value.as_ref().map_or(0, |value| value.bytes.len()),
             Self::Items(_, items) => items.bytes().len(),
             Self::Ok | Self::Nil | Self::NilArray | Self::Integer(_) | Self::Double(_) => 0,
             Self::Error(_) | Self::Kind(_) => 0,

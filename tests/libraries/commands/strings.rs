@@ -37,7 +37,7 @@ pub(crate) fn shown(reply: Reply) -> String {
         Reply::Kind(kind) => kind.map_or("none".to_owned(), |kind| kind.name().to_string()),
         Reply::Whole(value) => format!("{value:?}"),
         Reply::Timed(value, now) => format!("{value:?} at {now}"),
-        Reply::Clocked(value, clock) => format!("{value:?} at {clock:?}"),
+        Reply::Clocked(read) => format!("{read:?}"),
         Reply::NilArray => "*nil".to_owned(),
         Reply::Double(number) => format!(",{}", double_text(number.into())),
         Reply::Items(shape, items) => {
@@ -246,7 +246,7 @@ fn encodings_stay_as_they_were_released() {
     assert_eq!(Reply::Timed(None, 7).encode(), [10, 0, 7][..]);
     assert_eq!(Command::FetchClocked.encode(), [15][..]);
     let clock = Reading { now: 9, earliest: 8, timekeeper: 3 };
-    assert_eq!(Reply::Clocked(value("v@7"), clock.into()).encode(), [11, 1, 1, 1, b'v', 1, 7, 9, 8, 3][..]);
+    assert_eq!(Reply::clocked(value("v@7"), clock).encode(), [11, 1, 1, 1, b'v', 1, 7, 9, 8, 3][..]);
     assert_eq!(Reply::Error(CommandError::TooLong).encode(), [5, 3][..]);
     assert_eq!(Reply::decode(&[4, 1, 0, 1, b'v', 0]), None, "0 is no kind");
 }

@@ -99,14 +99,11 @@ impl Distinct {
 pub(crate) fn answer(reply: &StepReply) -> Result<Reply, Failure> {
     Ok(match reply {
         StepReply::Ok => Reply::OK,
-        StepReply::Nil | StepReply::Whole(None) | StepReply::Timed(None, _) | StepReply::Clocked(None, _) => {
-            Reply::Null
-        }
+        StepReply::Nil | StepReply::Whole(None) | StepReply::Timed(None, _) => Reply::Null,
         StepReply::Integer(number) => Reply::Integer(*number),
         StepReply::Bulk(bytes) => Reply::Bulk(bytes.clone()),
-        StepReply::Whole(Some(value))
-        | StepReply::Timed(Some(value), _)
-        | StepReply::Clocked(Some(value), _) => Reply::Bulk(value.bytes.clone()),
+        StepReply::Whole(Some(value)) | StepReply::Timed(Some(value), _) => Reply::Bulk(value.bytes.clone()),
+        StepReply::Clocked(read) => read.value.clone().map_or(Reply::Null, |value| Reply::Bulk(value.bytes)),
         StepReply::Kind(kind) => Reply::Status(kind.map_or("none", |kind| kind.name()).into()),
         StepReply::Error(error) => return Err((*error).into()),
         StepReply::NilArray => Reply::NullArray,

@@ -25,8 +25,8 @@ pub struct Basis {
 
 /// The value and the time in an owner's reply.
 pub(super) fn with_clock(reply: Reply) -> Result<(Option<Value>, Reading), Error> {
-    if let Reply::Clocked(value, clock) = reply {
-        return Ok((value, *clock));
+    if let Reply::Clocked(read) = reply {
+        return Ok((read.value, read.clock));
     }
     let Reply::Timed(value, now) = reply else { return Err(unexpected(&reply)) };
     Ok((value, Reading::anonymous(now)))

@@ -202,10 +202,7 @@ impl Registers {
         }
         let mut slot = Slot::new(accepted.and_then(|accepted| accepted.value()), now);
         if matches!(command, Command::FetchClocked) {
-            return Some(Ok(Held {
-                reply: Reply::Clocked(slot.value, self.read_clock().into()).encode(),
-                ..held
-            }));
+            return Some(Ok(Held { reply: Reply::clocked(slot.value, self.read_clock()).encode(), ..held }));
         }
         Some(match self.read_now(name, command, &mut slot) {
             Some(reply) => Ok(Held { reply, ..held }),

@@ -232,7 +232,7 @@ fn apply(
 /// The encoded reply of a command that changes nothing.
 fn read(command: &Command, value: Option<Value>, clock: Reading, runner: Option<&Runner<'_>>) -> Bytes {
     if matches!(command, Command::FetchClocked) {
-        return Reply::Clocked(value, clock.into()).encode();
+        return Reply::clocked(value, clock).encode();
     }
     let mut slot = Slot::new(value, clock.now);
     match runner {
