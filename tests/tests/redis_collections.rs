@@ -19,7 +19,7 @@ async fn commands_on_keys_know_collections_and_refusals_tell_the_reason() {
         ("SCAN 0 COUNT 100000 TYPE string", "[0, []]"),
         ("OBJECT ENCODING h", "listpack"),
         ("LMOVE l other LEFT LEFT", "ERR LMOVE takes one key here"),
-        ("BRPOPLPUSH l l 0", "ERR BRPOPLPUSH is not supported"),
+        ("BRPOPLPUSH l l 0", "ERR BRPOPLPUSH does not work in this database"),
         ("EVAL \"return redis.call('BLPOP', KEYS[1], 0)\" 1 none", "nil"),
         ("XADD s * f v", "ERR XADD is not supported"),
         ("RENAME l h", "OK"),
