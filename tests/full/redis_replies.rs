@@ -49,7 +49,8 @@ async fn replies_are_those_of_redis_byte_for_byte() {
     }
     let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
     // On a busy machine, any command could enter the slow log.
-    let _redis = Process::redis(directory.path(), port, &["--slowlog-log-slower-than", "-1"]);
+    let _redis =
+        Process::redis(directory.path(), port, &["--databases", "32", "--slowlog-log-slower-than", "-1"]);
     let redis = SocketAddr::from(([127, 0, 0, 1], port));
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
