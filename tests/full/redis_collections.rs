@@ -234,7 +234,7 @@ fn round_of(game: &Game, seed: u64, is_old: bool) -> Vec<String> {
         }));
         match random.random_range(0..24) {
             // Without its count, SPOP would take another member than in Redis.
-            0 if line[0] != "SPOP" => _ = line.pop(),
+            0 if line[0] != "SPOP" && line.len() > 1 => _ = line.pop(),
             1 => line.push("x"),
             2 if line.len() > 2 && line[0] != "COPY" => {
                 let place = random.random_range(2..line.len());
