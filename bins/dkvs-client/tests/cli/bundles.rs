@@ -147,7 +147,7 @@ fn a_faulty_file_stores_no_part_of_a_bundle() {
 }
 
 #[test]
-fn an_import_from_redis_overwrites_and_deletes_only_with_consent() {
+fn an_import_from_redis_changes_a_bundle_in_use_only_with_consent() {
     // Its threads run the front end while this one waits for the client.
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let source = runtime.block_on(dkvs_tests::Cluster::start(Plan::of(1)));
@@ -161,13 +161,15 @@ fn an_import_from_redis_overwrites_and_deletes_only_with_consent() {
     assert_eq!(cluster.run(&format!("{import} --json")).json()["written"], 3);
     assert_eq!(cluster.run("explain --json --db 0 waiting").json()["db"], 16);
 
-    cluster.check_redis(&[("SELECT 16", "OK"), ("RPUSH waiting 2", "2")]);
+    cluster.check_redis(&[("SELECT 16", "OK"), ("DEL waiting", "1")]);
+    cluster.run(&import).says(4, "That would add 1 key, such as \"waiting\". Add --yes");
+    cluster.check_redis(&[("SELECT 16", "OK"), ("RPUSH waiting 1 2", "2")]);
     cluster.run(&import).says(4, "That would overwrite 1 key, such as \"waiting\". Add --yes");
     cluster.check_redis(&[("SELECT 16", "OK"), ("LLEN waiting", "2")]);
     assert_eq!(cluster.run(&format!("{import} --json --yes")).json()["written"], 1);
 
     send("LPOP waiting; RPUSH done 1");
-    cluster.run(&import).says(4, "That would delete 1 key, such as \"waiting\". Add --yes");
+    cluster.run(&import).says(4, "That would delete 1 key, such as \"waiting\", and add 1 key");
     cluster.check_redis(&[("SELECT 16", "OK"), ("LLEN waiting", "1"), ("LLEN done", "0")]);
     assert_eq!(cluster.run(&format!("{import} --json --yes")).json()["deleted"], 1);
     cluster.check_redis(&[

@@ -63,7 +63,7 @@ From a running Redis or Valkey:
   The value in Redis replaces the one in the cluster. A second run does not delete keys that Redis
   has lost since. Any node of a Redis Cluster stands for all its masters; the import fails if slots
   move meanwhile.
-  A bundle is replaced in one step. If that would overwrite or delete keys, the import needs --yes.
+  A bundle is replaced in one step. To change a bundle that has keys, the import needs --yes.
   The bundle stays as it is if any key would be left out, or if the database in Redis is empty.
 
 After an interruption, run the same command again. Importing a line twice changes nothing: the
@@ -114,7 +114,7 @@ pub(crate) enum BulkOp {
         /// Copy from Redis into this database: registers in 0 to 15, or a bundle in 16 to 31
         #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
         db: Option<u8>,
-        /// Let an import from Redis into a bundle overwrite keys, and delete those that Redis lacks
+        /// Let an import from Redis replace a bundle that has keys, and delete those that Redis lacks
         #[arg(long, conflicts_with = "check")]
         yes: bool,
         /// Copy nothing, but tell whether the Redis would fit; exit status 4 if not

@@ -33,7 +33,7 @@ pub(super) enum Keyspace {
 pub(super) struct Destination<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) db: Option<u8>,
-    /// Whether keys of a bundle may be overwritten and deleted.
+    /// Whether a bundle that has keys may be replaced.
     pub(super) may_replace: bool,
 }
 

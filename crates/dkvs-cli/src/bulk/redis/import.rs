@@ -46,7 +46,7 @@ struct Imported {
     bundled: Option<BundleCollector>,
 }
 
-/// The keys of a bundle that an import would overwrite, or those that it would delete.
+/// The keys of a bundle that an import would add, overwrite or delete.
 #[derive(Default)]
 struct Affected {
     keys: u64,
@@ -210,16 +210,17 @@ impl Imported {
         into: Destination<'_>,
     ) -> Result<(), KeyError> {
         let found = OutgoingBundle::download(into.cluster, wanted.db).await?;
+        let mut added = Affected::default();
         let mut changed = Affected::default();
         let mut extra = Affected::default();
         let count = |key, difference| match difference {
             Difference::Same => self.known += 1,
-            Difference::Missing => self.written += 1,
+            Difference::Missing => added.add(key),
             Difference::Changed => changed.add(key),
             Difference::Extra => extra.add(key),
         };
         bundle::compare(wanted, &found, is_same_time, count).await?;
-        self.written += changed.keys;
+        self.written += added.keys + changed.keys;
         self.deleted += extra.keys;
         let db = wanted.db;
         let refuse = |reason| Err(KeyError::Cluster(dkvs::Error::Usage(reason)));
@@ -231,13 +232,15 @@ impl Imported {
                 counted(extra.keys, "key")
             ));
         }
-        let losses =
-            Vec::from_iter(changed.in_words("overwrite").into_iter().chain(extra.in_words("delete")));
-        if !losses.is_empty() && !into.may_replace {
+        // Even an added key may undo work: a queue that workers have drained is a key that only Redis has.
+        let effects = [changed.in_words("overwrite"), extra.in_words("delete"), added.in_words("add")];
+        let effects = Vec::from_iter(effects.into_iter().flatten());
+        let is_in_use = self.known + changed.keys + extra.keys > 0;
+        if is_in_use && !effects.is_empty() && !into.may_replace {
             return refuse(format!(
                 "database {db} is a bundle, which an import replaces as a whole. That would {}. Add --yes if you \
                  are sure",
-                losses.join(", and ")
+                effects.join(", and ")
             ));
         }
         if self.written + self.deleted == 0 {
