@@ -59,6 +59,9 @@ pub const BARRIERS_PROTOCOL: u16 = 13;
 /// The protocol with bundles.
 pub const BUNDLES_PROTOCOL: u16 = 14;
 
+/// The protocol with streams.
+pub const STREAMS_PROTOCOL: u16 = 15;
+
 const PROTOCOL: u16 = 0x7f;
 const BUNDLE: u16 = 1 << 7;
 const RECOVERIES_SHIFT: u32 = 8;

@@ -95,14 +95,17 @@ impl Kind {
     pub const SORTED_SET: Self = Self(5);
     /// All keys of a Redis database: see [`bundle`].
     pub const BUNDLE: Self = Self(6);
+    /// Entries in the order of their ids, with consumer groups.
+    pub const STREAM: Self = Self(7);
 
-    const NAMES: [(Self, &'static str); 6] = [
+    const NAMES: [(Self, &'static str); 7] = [
         (Self::STRING, "string"),
         (Self::HASH, "hash"),
         (Self::LIST, "list"),
         (Self::SET, "set"),
         (Self::SORTED_SET, "zset"),
         (Self::BUNDLE, "bundle"),
+        (Self::STREAM, "stream"),
     ];
 
     /// Its name, as Redis has it.

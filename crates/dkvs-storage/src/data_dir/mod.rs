@@ -32,6 +32,7 @@
 //! **Format 6** adds the trees of pages, and changes no other file.
 //! **Format 7** may have records with parts, which earlier releases would take for corrupt.
 //! **Format 8** may have bundles, whose pages they would take for corrupt too.
+//! **Format 9** may have streams, whose trees they would misread.
 //!
 //! **Invariants.** After a crash in `open` or `mark_clean`, the directory opens again. `CLEAN` is durably removed
 //! before `open` returns, unless the store has format 1. A refused directory gains at most an empty `LOCK`.
@@ -55,7 +56,7 @@ use crate::legacy::trees::{self, OldStore};
 use crate::{LegacyStore, StoreError, creation, disk_store};
 
 /// The version of the layout this program reads and writes.
-pub const FORMAT_VERSION: u32 = 8;
+pub const FORMAT_VERSION: u32 = 9;
 
 /// The version that a migration ends with. It has the same files, but any bytes could be a plain key.
 const FORMAT_BEFORE_ITEMS: u32 = 4;
