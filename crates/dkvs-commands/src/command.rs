@@ -55,7 +55,7 @@ pub enum Command {
     FetchShort(u32),
     /// Stores a value of any kind, unless there is one. Replies 1 if it did, and otherwise 0.
     Create(#[serde(with = "optional_value")] Option<Value>),
-    /// A Redis command for hashes, lists, sets or sorted sets.
+    /// A Redis command for hashes, lists, sets, sorted sets or streams.
     Collection(CollectionCommand),
     /// A Redis command for the bits of a string.
     Bits(BitCommand),
@@ -158,15 +158,22 @@ impl Command {
             Self::Store { ttl_ms, .. } | Self::Add { ttl_ms, .. } => ttl_ms.is_some(),
             Self::Key(command) => matches!(command, KeyCommand::Ttl(_) | KeyCommand::Expire(..)),
             Self::String(command) => command.needs_time(),
+            Self::Collection(command) => command.needs_time(),
             Self::Fetch
             | Self::FetchShort(_)
             | Self::FetchState(_)
             | Self::Create(_)
             | Self::Replay { .. }
             | Self::Graft(_)
-            | Self::Collection(_)
             | Self::Bits(_) => false,
         }
+    }
+
+    /// Whether it is a command for streams, which need protocol 15.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_for_streams(&self) -> bool {
+        matches!(self, Self::Collection(command) if command.for_stream().is_some())
     }
 
     /// The length of the value that the command carries.

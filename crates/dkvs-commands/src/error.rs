@@ -2,11 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::collections::StreamError;
+
 /// The limit for a reply that a client makes of the pages of a large collection.
 pub(crate) const LONG_REPLY_LEN_MAX: usize = 64 << 20;
 
 /// The end of each refusal for several keys.
-pub const SEVERAL_KEYS_CURE: &str = "for several keys in one step, use database 16 (any of 16 to 31), or start all servers with --redis-db0 bundle";
+pub const SEVERAL_KEYS_CURE: &str = "for several keys in one step, use database 16 (any of 16 to 31), or start all \
+                                     servers with --redis-db0 bundle";
 
 /// Why a command changed nothing. It holds no text, so that it fits a short reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -118,6 +121,9 @@ pub enum CommandError {
     /// The name of a key in a bundle is too long.
     #[error("ERR key exceeds maximum allowed size (32 KiB)")]
     KeyTooLong,
+    /// A fault that only streams have.
+    #[error(transparent)]
+    Stream(#[from] StreamError),
 }
 
 /// Why words are no command, whatever the key holds.
@@ -156,6 +162,12 @@ pub enum ParseError {
     /// An argument has a fault that a value can have too.
     #[error(transparent)]
     Argument(#[from] CommandError),
+    /// The named command has no such subcommand, or that takes other arguments.
+    #[error("ERR unknown subcommand or wrong number of arguments for '{1}'. Try {0} HELP.")]
+    Subcommand(&'static str, String),
+    /// `XCLAIM` has no such option.
+    #[error("ERR Unrecognized XCLAIM option '{0}'")]
+    ClaimOption(String),
 }
 
 /// A command that takes a time, for its error to name.
@@ -183,6 +195,10 @@ impl CommandError {
 impl ParseError {
     pub(crate) fn arity(name: &str) -> Self {
         Self::Arity(name.to_owned())
+    }
+
+    pub(crate) fn subcommand(command: &'static str, subcommand: &[u8]) -> Self {
+        Self::Subcommand(command, String::from_utf8_lossy(subcommand).into_owned())
     }
 }
 

@@ -1,9 +1,17 @@
 //! Many arguments, or the elements of a reply, in one buffer.
 //!
-//! The buffer travels as it is, so an element costs no allocation, and nothing nests. Each item is a tag and its
-//! payload: 0 for nil, 1 and an `i64`, 2 and an `f64`, or 3, a `u32` length and that many bytes. Numbers are
-//! little-endian.
+//! The buffer travels as it is, so an element costs no allocation. Each item is a tag and its payload:
+//!
+//! | tag | item | payload, little-endian |
+//! |---|---|---|
+//! | 0, 4 | nil, no list | |
+//! | 1, 2 | a number | an `i64`, an `f64` |
+//! | 3 | a string | a `u32` length, and that many bytes |
+//! | 5, 6 | the start of a list, of a map | the `u32` count of the elements or pairs that follow |
+//!
+//! Disks hold the fields of a stream's entries in this form, so it never changes.
 
+use std::fmt::Display;
 use std::ops::Deref;
 
 use bytes::Bytes;
@@ -27,6 +35,9 @@ const NIL: u8 = 0;
 const INTEGER: u8 = 1;
 const DOUBLE: u8 = 2;
 const BULK: u8 = 3;
+const NIL_ARRAY: u8 = 4;
+const ARRAY: u8 = 5;
+const MAP: u8 = 6;
 
 /// A flat sequence of [`Item`]s.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +54,18 @@ pub enum Item<'a> {
     Double(f64),
     /// A string.
     Bulk(&'a [u8]),
+    /// No list. Only streams reply with this item and the next two.
+    NilArray,
+    /// A list of the next so many elements.
+    Array(usize),
+    /// A map of the next so many pairs.
+    Map(usize),
+}
+
+/// Makes [`Items`], and fails as soon as they pass a limit.
+pub(crate) struct ItemWriter {
+    bytes: Vec<u8>,
+    len_max: usize,
 }
 
 /// One argument.
@@ -59,27 +82,8 @@ impl Items {
         items: impl IntoIterator<Item = Item<'a>>,
         len_max: usize,
     ) -> Result<Self, CommandError> {
-        let mut bytes = Vec::new();
-        for item in items {
-            match item {
-                Item::Nil => bytes.push(NIL),
-                Item::Integer(number) => bytes.extend([INTEGER].into_iter().chain(number.to_le_bytes())),
-                Item::Double(number) => bytes.extend([DOUBLE].into_iter().chain(number.to_le_bytes())),
-                Item::Bulk(text) => {
-                    let len = u32::try_from(text.len()).map_err(|_| CommandError::ReplyTooLong)?;
-                    bytes.push(BULK);
-                    bytes.extend_from_slice(&len.to_le_bytes());
-                    bytes.extend_from_slice(text);
-                }
-            }
-            if bytes.len() > len_max {
-                return Err(CommandError::reply_beyond(len_max));
-            }
-            if bytes.len() > DOUBLED_LEN_MAX {
-                bytes.reserve_exact(len_max - bytes.len());
-            }
-        }
-        Ok(Self(bytes.into()))
+        let mut writer = ItemWriter::new(len_max);
+        writer.extend(items).map(|()| writer.finish())
     }
 
     /// Packs the arguments of a command.
@@ -93,12 +97,7 @@ impl Items {
 
     /// The items, up to the first bytes that are none.
     pub fn iter(&self) -> impl Iterator<Item = Item<'_>> + Clone {
-        let mut rest = &self.0[..];
-        std::iter::from_fn(move || {
-            let item;
-            (item, rest) = Item::read(rest)?;
-            Some(item)
-        })
+        Item::all_in(&self.0)
     }
 
     /// The buffer, of which each [`Item::Bulk`] is a part.
@@ -116,9 +115,77 @@ impl Items {
     }
 }
 
+impl ItemWriter {
+    pub(crate) fn new(len_max: usize) -> Self {
+        Self { bytes: Vec::new(), len_max }
+    }
+
+    pub(crate) fn push(&mut self, item: Item<'_>) -> Result<(), CommandError> {
+        let encode =
+            |count| u32::try_from(count).map(u32::to_le_bytes).map_err(|_| CommandError::ReplyTooLong);
+        match item {
+            Item::Nil => self.bytes.push(NIL),
+            Item::NilArray => self.bytes.push(NIL_ARRAY),
+            Item::Integer(number) => self.push_tagged(INTEGER, number.to_le_bytes()),
+            Item::Double(number) => self.push_tagged(DOUBLE, number.to_le_bytes()),
+            Item::Array(count) => self.push_tagged(ARRAY, encode(count)?),
+            Item::Map(count) => self.push_tagged(MAP, encode(count)?),
+            Item::Bulk(text) => {
+                self.push_tagged(BULK, encode(text.len())?);
+                self.bytes.extend_from_slice(text);
+            }
+        }
+        if self.len() > self.len_max {
+            return Err(CommandError::reply_beyond(self.len_max));
+        }
+        if self.len() > DOUBLED_LEN_MAX {
+            self.bytes.reserve_exact(self.len_max - self.len());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn push_text(&mut self, text: impl Display) -> Result<(), CommandError> {
+        self.push(Item::Bulk(text.to_string().as_bytes()))
+    }
+
+    pub(crate) fn extend<'a>(
+        &mut self,
+        items: impl IntoIterator<Item = Item<'a>>,
+    ) -> Result<(), CommandError> {
+        items.into_iter().try_for_each(|item| self.push(item))
+    }
+
+    /// Its bytes so far.
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn finish(self) -> Items {
+        Items(self.bytes.into())
+    }
+
+    fn push_tagged<const N: usize>(&mut self, tag: u8, payload: [u8; N]) {
+        self.bytes.push(tag);
+        self.bytes.extend_from_slice(&payload);
+    }
+}
+
 impl<'a> Item<'a> {
+    /// The items in a buffer, up to the first bytes that are none.
+    pub(crate) fn all_in(mut rest: &'a [u8]) -> impl Iterator<Item = Self> + Clone {
+        std::iter::from_fn(move || {
+            let item;
+            (item, rest) = Item::read(rest)?;
+            Some(item)
+        })
+    }
+
+    pub(crate) fn unsigned(number: u64) -> Self {
+        Self::Integer(i64::try_from(number).unwrap_or(i64::MAX))
+    }
+
     pub(crate) fn count(count: usize) -> Self {
-        Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
+        Self::unsigned(count as u64)
     }
 
     fn read(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
@@ -134,6 +201,12 @@ impl<'a> Item<'a> {
                 let (len, rest) = rest.split_first_chunk()?;
                 let (text, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
                 Some((Self::Bulk(text), rest))
+            }
+            (&NIL_ARRAY, rest) => Some((Self::NilArray, rest)),
+            (tag @ (&ARRAY | &MAP), rest) => {
+                let (count, rest) = rest.split_first_chunk()?;
+                let count = u32::from_le_bytes(*count) as usize;
+                Some((if *tag == ARRAY { Self::Array(count) } else { Self::Map(count) }, rest))
             }
             _ => None,
         }

@@ -41,9 +41,9 @@ mod words;
 mod work;
 
 pub use bits::BitCommand;
-pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys};
+pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys, StreamError};
 #[doc(hidden)]
-pub use collections::{Element, EntryOrder, SortAcross};
+pub use collections::{Element, EntryOrder, SortAcross, StreamRead};
 pub use command::Command;
 pub use double::{Double, double_text};
 #[doc(hidden)]

@@ -44,16 +44,12 @@ impl Support {
 /// The support for a command. `name` is as in `INFO commandstats`: in lower case, and `config|get` for a subcommand.
 #[must_use]
 pub fn support(name: &str) -> Support {
-    // A refused command stands for all its subcommands.
-    let refused = || find(name.split_once('|')?.0).filter(|support| matches!(support, Support::Refused(_)));
-    find(name).or_else(refused).unwrap_or(Support::Unknown)
-}
-
-fn find(name: &str) -> Option<Support> {
     let mut lines = RECORD.lines().chain(LACKING.lines()).filter_map(|line| line.split_once(": "));
-    let (label, _) = lines.find(|(_, names)| names.split(' ').any(|known| known == name))?;
+    let Some((label, _)) = lines.find(|(_, names)| names.split(' ').any(|known| known == name)) else {
+        return Support::Unknown;
+    };
     let mut supported = [Support::Everywhere, Support::Atomic, Support::OneKey].into_iter();
-    Some(supported.find(|support| support.label() == label).unwrap_or(Support::Refused(label)))
+    supported.find(|support| support.label() == label).unwrap_or(Support::Refused(label))
 }
 
 #[cfg(test)]
@@ -61,10 +57,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_refusal_covers_all_subcommands() {
+    fn each_subcommand_has_its_own_support() {
         assert_eq!(support("config|get"), Support::Everywhere);
         assert_eq!(support("function|load"), Support::Unknown);
-        assert_eq!(support("xgroup|create"), support("xadd"));
+        assert_eq!(support("xgroup|create"), Support::Atomic);
         assert_eq!([support(""), support("|"), support("hge")], [Support::Unknown; 3]);
     }
 }

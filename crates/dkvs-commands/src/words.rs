@@ -52,6 +52,12 @@ pub(crate) fn at_least(min: i64, text: &[u8], error: &'static str) -> Result<usi
     Ok(usize::try_from(count).unwrap_or(usize::MAX))
 }
 
+/// Reads a count. Only a negative number gets the text `error`.
+pub(crate) fn not_negative(text: &[u8], error: &'static str) -> Result<usize, ParseError> {
+    number(text)?;
+    at_least(0, text, error)
+}
+
 /// Reads the optional count of a pop.
 pub(crate) fn pop_count(arguments: &[Bytes]) -> Result<Option<usize>, ParseError> {
     match arguments {

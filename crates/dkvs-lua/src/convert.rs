@@ -50,13 +50,13 @@ pub(crate) fn to_value(call: &Call<'_>, reply: &Reply, version: Version) -> Outc
         (Reply::Map(pairs) | Reply::Pairs(pairs), Version::Two) => {
             list(lua, pairs.iter().flat_map(|(a, b)| [a, b]).map(|item| to_value(call, item, version)))
         }
-        (Reply::Pairs(pairs), Version::Three) => {
+        (Reply::Pairs(pairs), Version::Three) | (Reply::NestedMap(pairs), Version::Two) => {
             let pair =
                 |(a, b): &(Reply, Reply)| list(lua, [a, b].iter().map(|item| to_value(call, item, version)));
             list(lua, pairs.iter().map(pair))
         }
         (Reply::Set(members), Version::Three) => tagged("set", set(call, members.iter())?),
-        (Reply::Map(pairs), Version::Three) => {
+        (Reply::Map(pairs) | Reply::NestedMap(pairs), Version::Three) => {
             tagged("map", map(call, pairs.iter().map(|(key, value)| (key, value)))?)
         }
         (Reply::Packed(packed), _) => {

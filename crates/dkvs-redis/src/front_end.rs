@@ -137,6 +137,8 @@ impl FrontEnd {
 
     /// Refuses a command that quorum keys cannot run. Many libraries swallow errors, so it is counted and logged too.
     pub(crate) fn refuse(&self, command: &str) -> Failure {
+        // A subcommand counts as its command.
+        let command = command.split('|').next().unwrap_or(command);
         if self.config.metrics.count_refusals(RefusalReason::QuorumKeys, command, 1) == 1 {
             tracing::warn!(
                 command,

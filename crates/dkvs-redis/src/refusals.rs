@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dkvs_proto::message::refused::RefusalReason::{self, FlushOff, Limit, SeveralKeys, Unsupported};
 
 /// The first phrase that an error contains tells its reason.
-const PHRASES: [(&str, RefusalReason); 22] = [
+const PHRASES: [(&str, RefusalReason); 23] = [
     ("several keys in one step", SeveralKeys),
     ("deleting all keys is switched off", FlushOff),
     (" is not supported: DKVS ", Unsupported),
@@ -17,6 +17,7 @@ const PHRASES: [(&str, RefusalReason); 22] = [
     ("can't set immutable config", Unsupported),
     ("Unknown Redis command called from script", Unsupported),
     (" maximum allowed size", Limit),
+    ("streams need all servers", Limit),
     ("OOM this database is full", Limit),
     ("the command reads more than", Limit),
     ("too large to be read as one value", Limit),

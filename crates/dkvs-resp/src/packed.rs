@@ -2,7 +2,7 @@
 //!
 //! As a [`Reply`](crate::Reply) of its own, a short element would take several times its bytes.
 
-use dkvs_commands::Items;
+use dkvs_commands::{Item, Items};
 
 use crate::version::Version;
 
@@ -31,10 +31,21 @@ pub enum Grouping {
 }
 
 impl Packed {
-    /// Counts the items, so it takes time in proportion to them.
+    /// Counts the elements, so it takes time in proportion to them.
     #[must_use]
     pub fn new(grouping: Grouping, items: Items) -> Self {
-        let count = items.iter().count();
+        let nested = |item| match item {
+            Item::Array(count) => count,
+            Item::Map(count) => count.saturating_mul(2),
+            Item::Nil | Item::NilArray | Item::Integer(_) | Item::Double(_) | Item::Bulk(_) => 0,
+        };
+        let mut count = 0;
+        // The items that still belong to the last element.
+        let mut open: usize = 0;
+        for item in items.iter() {
+            count += usize::from(open == 0);
+            open = open.saturating_sub(1).saturating_add(nested(item));
+        }
         Self { grouping, items, count }
     }
 

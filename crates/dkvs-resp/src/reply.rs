@@ -4,10 +4,13 @@ use std::borrow::Cow;
 use std::iter;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use dkvs_commands::{Item, double_text};
+use dkvs_commands::{Item, Items, double_text};
 
 use crate::packed::Packed;
 use crate::version::Version;
+
+/// No command nests its items deeper.
+const NESTING_MAX: usize = 8;
 
 /// A reply. Types that version 2 lacks become the closest type that it has, as in Redis.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,6 +48,8 @@ pub enum Reply {
     /// A list, a set or pairs with many elements.
     #[doc(hidden)]
     Packed(Box<Packed>),
+    /// A map. In version 2 it is a list of pairs.
+    NestedMap(Vec<(Reply, Reply)>),
 }
 
 impl Reply {
@@ -62,6 +67,13 @@ impl Reply {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
+    /// The elements that a command has packed.
+    #[doc(hidden)]
+    pub fn unpack(items: &Items) -> impl Iterator<Item = Self> {
+        let mut rest = items.iter();
+        iter::from_fn(move || unpack_next(&mut rest, items.bytes(), NESTING_MAX))
+    }
+
     /// Approximate payload size in bytes.
     #[must_use]
     pub fn payload_len(&self) -> usize {
@@ -74,7 +86,7 @@ impl Reply {
             Self::Array(replies) | Self::Set(replies) | Self::Push(replies) => {
                 replies.iter().map(Self::payload_len).sum()
             }
-            Self::Map(pairs) | Self::Pairs(pairs) => {
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
                 pairs.iter().map(|(key, value)| key.payload_len() + value.payload_len()).sum()
             }
         }
@@ -87,7 +99,7 @@ impl Reply {
             for reply in replies {
                 reply.encode(version, out);
             }
-        } else if let Self::Map(pairs) | Self::Pairs(pairs) = self {
+        } else if let Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) = self {
             let is_nested = self.nests_pairs(version);
             for (first, second) in pairs {
                 if is_nested {
@@ -114,7 +126,7 @@ impl Reply {
         let is_nested = self.nests_pairs(version);
         if let Self::Array(replies) | Self::Set(replies) | Self::Push(replies) = self {
             Box::new(replies.drain(..))
-        } else if let Self::Map(pairs) | Self::Pairs(pairs) = self {
+        } else if let Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) = self {
             let pairs = pairs.drain(..).map(<[Self; 2]>::from);
             if is_nested {
                 Box::new(pairs.map(|pair| Self::Array(pair.into())))
@@ -129,7 +141,7 @@ impl Reply {
     }
 
     fn nests_pairs(&self, version: Version) -> bool {
-        matches!((self, version), (Self::Pairs(_), Version::Three))
+        matches!((self, version), (Self::Pairs(_), Version::Three) | (Self::NestedMap(_), Version::Two))
     }
 
     /// Appends the header of a reply that has elements, and all of any other.
@@ -160,8 +172,10 @@ impl Reply {
             (Self::BigNumber(digits), Version::Three) => line(out, b'(', digits),
             (Self::Boolean(is_true), Version::Two) => head(out, b':', (*is_true).into()),
             (Self::Boolean(is_true), Version::Three) => line(out, b'#', if *is_true { "t" } else { "f" }),
-            (Self::Pairs(pairs), Version::Three) => length(out, b'*', pairs.len()),
-            (Self::Map(pairs), Version::Three) => length(out, b'%', pairs.len()),
+            (Self::Pairs(pairs), Version::Three) | (Self::NestedMap(pairs), Version::Two) => {
+                length(out, b'*', pairs.len());
+            }
+            (Self::Map(pairs) | Self::NestedMap(pairs), Version::Three) => length(out, b'%', pairs.len()),
             (Self::Map(pairs) | Self::Pairs(pairs), Version::Two) => length(out, b'*', pairs.len() * 2),
             (Self::Packed(packed), _) => {
                 let (kind, len) = packed.header(version);
@@ -184,18 +198,31 @@ impl Reply {
 impl Packed {
     /// The replies that follow its header. The keys and values of a map alternate.
     pub fn elements(&self, version: Version) -> impl Iterator<Item = Reply> {
-        let mut replies = self.items.iter().map(|item| match item {
-            Item::Nil => Reply::Null,
-            Item::Integer(number) => Reply::Integer(number),
-            Item::Double(score) => Reply::Double(score),
-            Item::Bulk(text) => Reply::Bulk(self.items.bytes().slice_ref(text)),
-        });
+        let mut replies = Reply::unpack(&self.items);
         let is_nested = self.is_nested(version);
         iter::from_fn(move || {
             let first = replies.next()?;
             Some(if is_nested { Reply::Array(vec![first, replies.next()?]) } else { first })
         })
     }
+}
+
+fn unpack_next<'a>(
+    rest: &mut impl Iterator<Item = Item<'a>>,
+    buffer: &Bytes,
+    levels: usize,
+) -> Option<Reply> {
+    let item = rest.next()?;
+    let mut nested = || unpack_next(rest, buffer, levels.checked_sub(1)?);
+    Some(match item {
+        Item::Nil => Reply::Null,
+        Item::NilArray => Reply::NullArray,
+        Item::Integer(number) => Reply::Integer(number),
+        Item::Double(score) => Reply::Double(score),
+        Item::Bulk(text) => Reply::Bulk(buffer.slice_ref(text)),
+        Item::Array(count) => Reply::Array(iter::from_fn(nested).take(count).collect()),
+        Item::Map(count) => Reply::Map(iter::from_fn(|| nested().zip(nested())).take(count).collect()),
+    })
 }
 
 /// Appends a one-line reply. The text may quote client input, so CR and LF become spaces.

@@ -55,6 +55,7 @@ impl Bundle<'_> {
             | Operation::SortedSet(_)
             | Operation::Set(_)
             | Operation::Hash(_)
+            | Operation::Stream(_)
             | Operation::Sort(_)) => return self.pop_first(others, pop),
         };
         Ok((reply, None))

@@ -146,7 +146,7 @@ fn last_first(popped: &Items) -> Vec<Bytes> {
     let word = |item| match item {
         Item::Bulk(text) => popped.bytes().slice_ref(text),
         Item::Double(score) => double_text(score).into(),
-        Item::Nil | Item::Integer(_) => Bytes::new(),
+        Item::Nil | Item::Integer(_) | Item::NilArray | Item::Array(_) | Item::Map(_) => Bytes::new(),
     };
     let mut words: Vec<_> = popped.iter().map(word).collect();
     words.reverse();

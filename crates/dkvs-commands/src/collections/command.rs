@@ -11,6 +11,7 @@ use super::lists::ListCommand;
 use super::sets::SetCommand;
 use super::sort::Sort;
 use super::sorted_sets::SortedSetCommand;
+use super::streams::StreamCommand;
 use super::table::Table;
 use super::whole::whole;
 use crate::command::Command;
@@ -21,7 +22,7 @@ use crate::slot::Slot;
 use crate::words::cursor;
 use crate::work::WorkBudget;
 
-/// A Redis command for a hash, a list, a set or a sorted set.
+/// A Redis command for a hash, a list, a set, a sorted set or a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CollectionCommand {
     /// Boxed, so that the commands for strings stay small.
@@ -39,6 +40,7 @@ pub(super) enum Operation {
     Sort(Sort),
     /// Replaces the value by a combination of so many copies of it.
     Store(Combination, usize),
+    Stream(StreamCommand),
 }
 
 impl CollectionCommand {
@@ -48,6 +50,7 @@ impl CollectionCommand {
             [b'h', ..] => Operation::Hash(HashCommand::parse(name, arguments)?),
             [b'l' | b'r', ..] => Operation::List(ListCommand::parse(name, arguments)?),
             [b's', ..] => Operation::Set(SetCommand::parse(name, arguments)?),
+            [b'x', ..] => Operation::Stream(StreamCommand::parse(name, arguments)?),
             [b'z', ..] => Operation::SortedSet(SortedSetCommand::parse(name, arguments)?),
             _ => return Err(ParseError::Unknown),
         };
@@ -81,6 +84,7 @@ impl CollectionCommand {
             Operation::List(command) => command.reads_many(),
             Operation::Set(command) => command.reads_many(),
             Operation::SortedSet(command) => command.reads_many(),
+            Operation::Stream(command) => command.reads_many(),
             Operation::Sort(_) => true,
             Operation::Store(..) => false,
         }
@@ -101,9 +105,23 @@ impl CollectionCommand {
             | Operation::Set(_)
             | Operation::SortedSet(_)
             | Operation::Sort(_)
+            | Operation::Stream(_)
             | Operation::Store(..) => return None,
         };
         Some(Command::Collection(Self { operation: Box::new(operation), seed: self.seed }))
+    }
+
+    pub(crate) fn for_stream(&self) -> Option<&StreamCommand> {
+        if let Operation::Stream(command) = &*self.operation { Some(command) } else { None }
+    }
+
+    /// Whether it is `XADD`.
+    pub(crate) fn adds_entry(&self) -> bool {
+        matches!(self.for_stream(), Some(StreamCommand::Add(_)))
+    }
+
+    pub(crate) fn needs_time(&self) -> bool {
+        self.for_stream().is_some_and(StreamCommand::needs_time)
     }
 
     pub(crate) fn class(&self) -> Class {
@@ -112,6 +130,7 @@ impl CollectionCommand {
             Operation::List(command) => command.class(),
             Operation::Set(command) => command.class(),
             Operation::SortedSet(command) => command.class(),
+            Operation::Stream(command) => command.class(),
             Operation::Sort(_) => Class::Read,
             // The reply is short, but the work is too much for a server's thread.
             Operation::Store(..) => Class::Long,
@@ -124,6 +143,7 @@ impl CollectionCommand {
             Operation::List(command) => command.carried_len(),
             Operation::Set(command) => command.carried_len(),
             Operation::SortedSet(command) => command.carried_len(),
+            Operation::Stream(command) => command.carried_len(),
             Operation::Sort(_) => 0,
             Operation::Store(combination, _) => combination.carried_len(),
         }
@@ -148,6 +168,10 @@ impl CollectionCommand {
             }
             Operation::SortedSet(command) => {
                 Draft::with(slot, pager, &[Kind::SORTED_SET], |draft| command.run(draft, seed))
+            }
+            Operation::Stream(command) => {
+                let now = slot.now;
+                Draft::with(slot, pager, &[Kind::STREAM], |draft| command.run(draft, now))
             }
             Operation::Sort(sort) => {
                 Draft::with(slot, pager, &[Kind::LIST, Kind::SET, Kind::SORTED_SET], |draft| sort.run(draft))

@@ -10,6 +10,7 @@
 //! |---|---|---|
 //! | hash | length of the field, field, value | as inserted |
 //! | list | element | the list's |
+//! | stream | [record](super::streams) | by their bytes |
 //! | set | member | integers by value, then the others by their bytes |
 //! | sorted set | score (IEEE 754, 64 bits, neither NaN nor -0), member | by score, then by member |
 //!

@@ -53,6 +53,7 @@ impl CollectionCommand {
             | Operation::SortedSet(_)
             | Operation::Sort(_)
             | Operation::List(_)
+            | Operation::Stream(_)
             | Operation::Store(..) => return,
         };
         editor.remove_expired(kind, &names.words().collect());
@@ -105,7 +106,7 @@ impl CollectionCommand {
             Operation::Hash(_) | Operation::Set(_) | Operation::SortedSet(_) | Operation::Sort(_) => {
                 if self.class() == Class::Read { Some(Intent::Read) } else { None }
             }
-            Operation::List(_) | Operation::Store(..) => None,
+            Operation::List(_) | Operation::Stream(_) | Operation::Store(..) => None,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Hashes, lists, sets and sorted sets.
+//! Hashes, lists, sets, sorted sets and streams.
 //!
 //! Commands see a collection as a [`table`] of entries at positions. Reads search the stored bytes, and a change lists
 //! what it removes and adds. A small collection is one [`flat`] value, which [`edit`] writes anew in one pass. A large
@@ -15,6 +15,7 @@ mod hashes;
 mod lists;
 mod sets;
 mod sorted_sets;
+mod streams;
 
 mod blocking;
 mod combine;
@@ -46,4 +47,5 @@ pub use plain::Collection;
 pub use several_keys::SeveralKeys;
 pub use sort_across::SortAcross;
 pub use streamed::EntryOrder;
+pub use streams::{StreamError, StreamRead};
 pub(crate) use whole::whole;

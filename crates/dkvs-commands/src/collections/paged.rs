@@ -5,6 +5,7 @@
 //! | kind | an entry | order |
 //! |---|---|---|
 //! | list | element | the list's |
+//! | stream | [record](super::streams) | by their bytes |
 //! | set | hash of the member, member | by key, then by name |
 //! | hash | hash of the field, u64 number of its insertion, the [flat](super::flat) entry | the same |
 //! | sorted set, first half | score in an encoding that sorts, member | the same |
@@ -66,7 +67,7 @@ impl<'a> Paged<'a> {
         let flat = Flat::open(kind, &value.bytes)?.checked()?;
         WorkBudget(Some(pager)).spend_elements(flat.len())?;
         let mut by_name: Vec<_> = match kind {
-            Kind::LIST => Vec::new(),
+            Kind::LIST | Kind::STREAM => Vec::new(),
             Kind::HASH | Kind::SET | Kind::SORTED_SET => {
                 flat.all().map(|element| hash(element.name)).zip(0..).collect()
             }
@@ -158,7 +159,7 @@ impl<'a> Paged<'a> {
     pub(super) fn check_reply(&self, positions: &Range<usize>) -> Result<(), CommandError> {
         let len_max = self.pager.reply_len_max();
         let (shown, overhead) = match self.kind {
-            Kind::LIST => (Shown::Names, 0),
+            Kind::LIST | Kind::STREAM => (Shown::Names, 0),
             Kind::HASH => (Shown::WithValues, 2 * KEY_LEN + size_of::<Number>()),
             _ => (Shown::Names, KEY_LEN),
         };
@@ -238,12 +239,12 @@ impl<'a> Paged<'a> {
             let by_name: Vec<_> = members.map(|member| self.rank_by_name(member.name)).collect();
             splice.removed.extend(by_name.into_iter().map(|position| position..position + 1));
         }
-        // Only lists and sorted sets have entries at the positions that the command has chosen.
+        // Only lists, streams and sorted sets have entries at the positions that the command has chosen.
         let ordered = |&(position, element)| Some((position, ordered_entry(self.kind, element)?));
         splice.added.extend(added.iter().filter_map(ordered));
 
         let mut insertions = self.descriptor.insertions;
-        if self.kind != Kind::LIST {
+        if !matches!(self.kind, Kind::LIST | Kind::STREAM) {
             let hashed = self.place_by_hash(added, &mut insertions);
             splice.added.extend(hashed.into_iter().map(|placed| (placed.position, placed.entry)));
         }
@@ -281,7 +282,7 @@ impl<'a> Paged<'a> {
     /// The positions of the entries that are ordered by the hashes of their names.
     pub(super) fn hashed(&self) -> Range<usize> {
         match self.kind {
-            Kind::LIST => 0..0,
+            Kind::LIST | Kind::STREAM => 0..0,
             Kind::SORTED_SET => self.len()..2 * self.len(),
             _ => 0..self.len(),
         }
@@ -316,17 +317,17 @@ impl<'a> Paged<'a> {
 pub(super) fn decode_entry(kind: Kind, entry: &[u8], is_hashed: bool) -> Element<'_> {
     let after = |len| entry.get(len..).unwrap_or_default();
     match kind {
-        Kind::LIST => Element::named(entry),
+        Kind::LIST | Kind::STREAM => Element::named(entry),
         Kind::SORTED_SET if !is_hashed => Element::scored(after(KEY_LEN), score_of(key_of(entry))),
         Kind::HASH => Element::read(Kind::HASH, after(2 * KEY_LEN)).unwrap_or_default(),
         kind => Element::read(kind, after(KEY_LEN)).unwrap_or_default(),
     }
 }
 
-/// The entry of a list, or that in the first half of a sorted set.
+/// The entry of a list or a stream, or that in the first half of a sorted set.
 pub(super) fn ordered_entry(kind: Kind, element: Element<'_>) -> Option<Vec<u8>> {
     match kind {
-        Kind::LIST => Some(element.name.to_vec()),
+        Kind::LIST | Kind::STREAM => Some(element.name.to_vec()),
         Kind::SORTED_SET => Some([&score_key(element.score).to_be_bytes(), element.name].concat()),
         _ => None,
     }
@@ -364,7 +365,7 @@ fn score_of(key: u64) -> f64 {
 /// The two forms differ by a fixed number of bytes for each entry.
 pub(crate) fn flat_len(kind: Kind, Child { count, len, .. }: Child) -> usize {
     let elements_len = match kind {
-        Kind::LIST => len + 4 * count,
+        Kind::LIST | Kind::STREAM => len + 4 * count,
         Kind::SET => len.saturating_sub(4 * count),
         Kind::HASH => len.saturating_sub(8 * count),
         _ => (len + 4 * count) / 2,

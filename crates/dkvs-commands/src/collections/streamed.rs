@@ -66,7 +66,7 @@ impl<'a> Element<'a> {
     /// Its entry in a hash, in a set, or in the second half of a sorted set. It has `position` elements before it.
     #[must_use]
     pub fn to_hashed_entry(self, kind: Kind, position: u64) -> Option<Vec<u8>> {
-        (kind != Kind::LIST).then(|| hashed_entry(kind, self, position))
+        (!matches!(kind, Kind::LIST | Kind::STREAM)).then(|| hashed_entry(kind, self, position))
     }
 
     /// The bytes that it adds to a flat collection. Limits count these.

@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use dkvs_core::register::{Kind, Value};
+use dkvs_proto::page::key_of;
 
 use super::flat::{Element, Flat, Number, partition_point};
 use super::paged::Paged;
@@ -178,6 +179,28 @@ impl<'a> Table<'a> {
                 self.partition_point(|entry| entry.score < score || (counts_equal && entry.score == score))
             }
             Self::Paged(paged) => paged.rank_of_score(score, counts_equal),
+        }
+    }
+
+    /// In a stream, the first position whose first eight bytes are at least `key`, and its record if they are equal.
+    pub(super) fn seek(self, key: u64) -> (usize, Option<&'a [u8]>) {
+        if let Self::Paged(paged) = self {
+            return paged.tree.find(&(0..self.len()), key);
+        }
+        let position = self.partition_point(|record| key_of(record.name) < key);
+        (
+            position,
+            Some(self.entry(position).name).filter(|record| position < self.len() && key_of(record) == key),
+        )
+    }
+
+    /// Whether the records of a stream at these positions have more than `len_max` bytes.
+    pub(super) fn is_longer(self, positions: &Range<usize>, len_max: usize) -> bool {
+        match self {
+            Self::Flat(flat) => {
+                flat.start(positions.end).saturating_sub(flat.start(positions.start)) > len_max
+            }
+            Self::Paged(paged) => paged.tree.is_longer(positions, len_max),
         }
     }
 

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::iter;
 
 use bytes::Bytes;
-use dkvs_commands::{Class, Command, Item, Items, Reply as StepReply, Shape, double_text};
+use dkvs_commands::{Class, Command, Items, Reply as StepReply, Shape, double_text};
 use dkvs_resp::{Grouping, Packed, Reply};
 use smallvec::{SmallVec, smallvec};
 
@@ -17,7 +17,7 @@ use crate::failure::Failure;
 const UNPACKED_ITEMS_MAX: usize = 1_024;
 
 pub(crate) struct Plan {
-    /// No two have the same key.
+    /// No two have the same key, unless `XREAD` names a stream twice.
     pub(crate) steps: SmallVec<[Step; 1]>,
     pub(crate) finish: Finish,
 }
@@ -129,13 +129,10 @@ fn shaped(shape: Shape, items: &Items) -> Reply {
 }
 
 fn unpacked(shape: Shape, items: &Items) -> Reply {
-    let mut replies = items.iter().map(|item| match item {
-        Item::Nil => Reply::Null,
-        Item::Integer(cursor) if shape == Shape::Part => Reply::text(cursor.to_string()),
-        Item::Integer(number) => Reply::Integer(number),
-        Item::Double(score) if matches!(shape, Shape::Page | Shape::Part) => Reply::text(double_text(score)),
-        Item::Double(score) => Reply::Double(score),
-        Item::Bulk(text) => Reply::Bulk(items.bytes().slice_ref(text)),
+    let mut replies = Reply::unpack(items).map(|reply| match (reply, shape) {
+        (Reply::Integer(cursor), Shape::Part) => Reply::text(cursor.to_string()),
+        (Reply::Double(score), Shape::Page | Shape::Part) => Reply::text(double_text(score)),
+        (reply, _) => reply,
     });
     let pair = || replies.next().zip(replies.next());
     match shape {

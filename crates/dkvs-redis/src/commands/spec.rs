@@ -40,6 +40,8 @@ pub(crate) struct Spec {
     pub(crate) is_queued: bool,
     /// Whether it is a pop that may wait. Its handler is then only for scripts and transactions.
     pub(crate) is_blocking: bool,
+    /// The same for `XREAD` and `XREADGROUP`.
+    pub(crate) reads_streams: bool,
     pub(crate) while_draining: WhileDraining,
     /// `None` if it follows from the handler.
     pub(crate) support: Option<Support>,
@@ -143,6 +145,7 @@ pub(super) const fn row(
         runs_while_listening: false,
         is_queued: !matches!(run, Execution::Multi | Execution::Exec | Execution::Discard),
         is_blocking: false,
+        reads_streams: false,
         while_draining: WhileDraining::Runs,
         support: None,
     }

@@ -18,12 +18,10 @@ use crate::commands::handlers::values::with_key;
 use crate::commands::plan::answer;
 use crate::commands::spec::Spec;
 use crate::failure::Failure;
+use crate::keyspace::blocked::{KEYS_MAX, Waiter, Wanted};
 use crate::keyspace::databases::Keyspace;
 use crate::keyspace::popped::Popped;
 use crate::requests::RegisterName;
-
-/// Each key that a command waits for has a watch.
-const KEYS_MAX: usize = 1_024;
 
 /// The result of a blocking pop; `None` if it has found no elements.
 type Taken = Result<Option<Popped>, Failure>;
@@ -164,21 +162,12 @@ impl Connection {
     ) -> Result<Taken, End> {
         let front_end = self.session.caller.front_end.clone();
         let _blocked = front_end.config.metrics.blocked.charge(1);
-        let waiter = match front_end.blocked.join(&front_end.registers, pop, db, ticket) {
+        let waiter = match front_end.blocked.join(&front_end.registers, Wanted::elements(pop), db, ticket) {
             Ok(waiter) => waiter,
             Err(failure) => return Ok(Err(failure)),
         };
-        if self.input.is_empty() {
-            self.input = BytesMut::new();
-        }
         let timeout = pop.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
-        loop {
-            let turn = tokio::select! {
-                biased;
-                () = self.until_gone() => return Err(End::Closed),
-                turn = waiter.turn(), if begun.elapsed() < timeout => turn,
-                () = sleep(timeout.saturating_sub(begun.elapsed())) => return Ok(Ok(None)),
-            };
+        while let Some(turn) = self.await_turn(&waiter, timeout.saturating_sub(begun.elapsed())).await? {
             let name = match turn {
                 Ok(name) => name,
                 Err(failure) => return Ok(Err(failure)),
@@ -188,6 +177,24 @@ impl Connection {
                 Ok(popped) if !popped.has_elements() => {}
                 taken => return Ok(taken.map(Some)),
             }
+        }
+        Ok(Ok(None))
+    }
+
+    /// Waits until this client is called. `None` once no time is left.
+    pub(super) async fn await_turn(
+        &mut self,
+        waiter: &Waiter,
+        time_left: Duration,
+    ) -> Result<Option<Result<RegisterName, Failure>>, End> {
+        if self.input.is_empty() {
+            self.input = BytesMut::new();
+        }
+        tokio::select! {
+            biased;
+            () = self.until_gone() => Err(End::Closed),
+            turn = waiter.turn(), if !time_left.is_zero() => Ok(Some(turn)),
+            () = sleep(time_left) => Ok(None),
         }
     }
 }

@@ -53,7 +53,7 @@ fn copied_len(reply: &Reply) -> usize {
         sum_until_long(elements.iter().map(copied_len))
     } else if let Reply::Set(elements) = reply {
         sum_until_long(elements.iter().map(Reply::payload_len))
-    } else if let Reply::Map(pairs) | Reply::Pairs(pairs) = reply {
+    } else if let Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) = reply {
         sum_until_long(pairs.iter().map(|(first, second)| first.payload_len() + second.payload_len()))
     } else if matches!(reply, Reply::Bulk(value) if value.len() > COPY_LEN_MAX) {
         0

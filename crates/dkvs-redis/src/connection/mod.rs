@@ -22,6 +22,8 @@ mod subscribe;
 
 mod blocking;
 
+mod stream_reads;
+
 mod transaction;
 
 mod multi;

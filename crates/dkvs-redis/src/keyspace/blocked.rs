@@ -2,12 +2,15 @@
 //!
 //! A key's queue has one watch, of the number of its elements. It calls as many clients as there are elements for, so a
 //! push wakes one of a thousand. Front ends do not know each other's queues: their first clients race.
+//!
+//! A stream has a queue for each group, and one for each id after which `XREAD` waits. Those count its new entries.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use dkvs_commands::{BlockingPop, Reply};
+use bytes::Bytes;
+use dkvs_commands::{BlockingPop, Command, Reply, StreamRead};
 use dkvs_metrics::{Budget, Permit};
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -18,6 +21,9 @@ use crate::failure::Failure;
 use crate::keyspace::atomic::Registers;
 use crate::lock;
 use crate::requests::RegisterName;
+
+/// Most keys that one command waits for, since each has a watch.
+pub(crate) const KEYS_MAX: usize = 1_024;
 
 /// The memory for all turns in queues, and about what one takes apart from its key.
 const TURN_BYTES_MAX: usize = 64 << 20;
@@ -32,7 +38,18 @@ pub(crate) struct Blocked {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct QueueName {
     register: RegisterName,
-    is_sorted: bool,
+    /// The command that counts, encoded.
+    length: Bytes,
+}
+
+/// What a client waits for.
+pub(crate) struct Wanted {
+    /// Keys, each with the command that counts its elements.
+    lengths: Vec<(Bytes, Command)>,
+    /// How many elements it takes from the others.
+    count: usize,
+    /// Whether it is also called if that command fails. A consumer must learn that its group is gone.
+    wakes_on_error: bool,
 }
 
 struct WaiterQueue {
@@ -59,6 +76,20 @@ pub(crate) struct Waiter {
     _bytes: Permit,
 }
 
+impl Wanted {
+    pub(crate) fn elements(pop: &BlockingPop) -> Self {
+        let lengths = pop.keys.iter().map(|key| (key.clone(), pop.length())).collect();
+        Self { lengths, count: pop.count.unwrap_or(1), wakes_on_error: false }
+    }
+
+    pub(crate) fn entries(read: &StreamRead) -> Result<Self, Failure> {
+        let length = |(index, key): (_, &Bytes)| read.backlog(index).map(|backlog| (key.clone(), backlog));
+        let lengths = read.keys.iter().enumerate().map(length).collect::<Result<_, _>>()?;
+        let is_consumer = read.group.is_some();
+        Ok(Self { lengths, count: if is_consumer { read.count } else { 0 }, wakes_on_error: is_consumer })
+    }
+}
+
 impl Default for Blocked {
     fn default() -> Self {
         Self { queues: Mutex::default(), tickets: AtomicU64::new(0), turn_bytes: Budget::new(TURN_BYTES_MAX) }
@@ -73,35 +104,35 @@ impl Blocked {
 
     /// How many clients wait for such elements of a key.
     pub(crate) fn claimed(&self, register: &RegisterName, pop: &BlockingPop) -> usize {
-        let name = QueueName { register: register.clone(), is_sorted: pop.is_sorted };
+        let name = QueueName { register: register.clone(), length: pop.length().encode() };
         lock(&self.queues).get(&name).map_or(0, |queue| queue.turns.len())
     }
 
     pub(crate) fn join(
         self: &Arc<Self>,
         registers: &Arc<Registers>,
-        pop: &BlockingPop,
+        Wanted { lengths, count, wakes_on_error }: Wanted,
         db: u8,
         ticket: u64,
     ) -> Result<Waiter, Failure> {
-        let _bytes = self.turn_bytes.try_take(pop.keys.iter().map(|key| TURN_LEN + key.len()).sum());
+        let lens = lengths.iter().map(|(key, length)| TURN_LEN + key.len() + length.carried_len());
+        let _bytes = self.turn_bytes.try_take(lens.sum());
         let _bytes =
             _bytes.ok_or(Failure::fixed("TRYAGAIN overloaded: too many are waiting; try again later"))?;
-        let name = |key| QueueName { register: RegisterName { db, key }, is_sorted: pop.is_sorted };
-        let names: Vec<_> = pop.keys.iter().cloned().map(name).collect();
+        let mut names = Vec::with_capacity(lengths.len());
         let bell = Arc::<Notify>::default();
         let mut queues = lock(&self.queues);
-        for name in &names {
+        for (key, length) in lengths {
+            let name = QueueName { register: RegisterName { db, key }, length: length.encode() };
             let queue = queues.entry(name.clone()).or_insert_with(|| {
-                let lengths = registers.watch_reply(name.register.clone(), pop.length());
-                let watch = tokio::spawn(self.clone().follow(name.clone(), lengths)).abort_handle();
+                let lengths = registers.watch_reply(name.register.clone(), length);
+                let watch =
+                    tokio::spawn(self.clone().follow(name.clone(), lengths, wakes_on_error)).abort_handle();
                 WaiterQueue { turns: BTreeMap::new(), len: Ok(0), watch }
             });
-            queue.turns.insert(
-                ticket,
-                WaiterTurn { count: pop.count.unwrap_or(1), is_called: false, bell: bell.clone() },
-            );
+            queue.turns.insert(ticket, WaiterTurn { count, is_called: false, bell: bell.clone() });
             queue.call();
+            names.push(name);
         }
         Ok(Waiter { blocked: self.clone(), names, ticket, bell, _bytes })
     }
@@ -110,6 +141,7 @@ impl Blocked {
         self: Arc<Self>,
         name: QueueName,
         mut lengths: BoxStream<'static, Result<Reply, Failure>>,
+        wakes_on_error: bool,
     ) {
         while let Some(reply) = lengths.next().await {
             let mut queues = lock(&self.queues);
@@ -120,6 +152,7 @@ impl Blocked {
             };
             queue.len = match reply {
                 Ok(Reply::Integer(len)) => Ok(usize::try_from(len).unwrap_or(0)),
+                Ok(_) if wakes_on_error => Ok(usize::MAX),
                 Ok(_) => Ok(0),
                 Err(failure) => Err(failure),
             };

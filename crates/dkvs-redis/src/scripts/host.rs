@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
-use dkvs_commands::SEVERAL_KEYS_CURE;
+use dkvs_commands::{SEVERAL_KEYS_CURE, StreamRead};
 use dkvs_proto::message::front_end::Published;
 use dkvs_resp::Reply;
 
@@ -111,6 +111,9 @@ impl<'a, 'p> Host<'a, 'p> {
             Err(Failure::other(format_args!("{text} '{}' command", spec.name)))
         } else if spec.flags.role == Role::Write && self.invocation.is_read_only {
             Err(Failure::fixed("ERR Write commands are not allowed from read-only scripts."))
+        } else if spec.reads_streams && StreamRead::parse(&words[0], &words[1..])?.block_ms.is_some() {
+            let name = String::from_utf8_lossy(&words[0]);
+            Err(Failure::other(format_args!("{name} command is not allowed with BLOCK option from scripts")))
         } else {
             Ok(spec)
         }

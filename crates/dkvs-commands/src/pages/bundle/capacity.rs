@@ -6,13 +6,14 @@
 //! | beyond | if it | because |
 //! |---|---|---|
 //! | 960 MiB | lengthens a list | most producers do that, and their workers may record a job only after its pop |
-//! | 992 MiB | lengthens a sorted set, or makes a string or hash without an expiry | the other producers do that |
+//! | 992 MiB | lengthens a sorted set, adds to a stream, or makes a string or hash without an expiry | the other producers do that |
 //! | 1 GiB | grows the bundle at all | the proposer has this limit for each register |
 
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::Descriptor;
 
 use super::Bundle;
+use crate::command::Command;
 use crate::error::CommandError;
 use crate::pages::pager::PageLimits;
 
@@ -50,6 +51,12 @@ impl Growth {
             Kind::STRING | Kind::HASH => before.is_none() && after.expires.is_none(),
             _ => false,
         });
+    }
+
+    /// Consumers lengthen a stream too, with pending entries. So only the command tells a producer.
+    pub(super) fn note_change(&mut self, command: &Command) {
+        self.adds_work |=
+            self.reserves_left == 0 && matches!(command, Command::Collection(it) if it.adds_entry());
     }
 
     pub(super) fn note_flush(&mut self) {

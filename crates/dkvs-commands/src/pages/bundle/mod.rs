@@ -209,6 +209,7 @@ impl<'a> Bundle<'a> {
         {
             self.hints.offer_command(name, command);
         } else if slot.is_changed {
+            self.growth.note_change(command);
             self.set(name, slot.value)?;
         }
         if let Reply::Error(error) = reply { Err(error) } else { Ok(reply) }

@@ -9,6 +9,7 @@ use dkvs_resp::Reply;
 use super::copy::CopyRequest;
 use super::flush::check_flush;
 use super::listing::{KEYS_MAX, ScanRequest, too_many_keys};
+use super::streams;
 use super::values::{pairs, with_key};
 use crate::commands::plan::answer;
 use crate::commands::spec::{Answer, Spec};
@@ -36,6 +37,7 @@ pub(crate) fn handler(spec: &Spec) -> Option<BundleHandler> {
         "sunion" | "sinter" | "sdiff" | "sintercard" | "sunionstore" | "sinterstore" | "sdiffstore" => across,
         "zunion" | "zinter" | "zdiff" | "zintercard" | "zunionstore" | "zinterstore" | "zdiffstore" => across,
         "sort" | "sort_ro" => sort,
+        "xreadgroup" => |bundle, words, _| streams::read_in(bundle, words),
         "rename" | "renamenx" => rename,
         "copy" => copy,
         "msetnx" => msetnx,

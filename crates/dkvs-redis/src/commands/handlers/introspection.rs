@@ -3,7 +3,7 @@
 use std::iter;
 
 use bytes::Bytes;
-use dkvs_commands::{glob, is};
+use dkvs_commands::{StreamRead, glob, is};
 use dkvs_resp::Reply;
 
 use super::scripting::split_eval;
@@ -56,6 +56,10 @@ pub(crate) fn getkeys(all: &'static [Spec], arguments: &[Bytes]) -> Answer {
     let spec = find(all, &command[0]).ok_or(Failure::fixed("ERR Invalid command specified"))?;
     if matches!(spec.run, Execution::Script) && spec.takes(command.len()) {
         return Ok(Reply::Array(split_eval(command)?.0.iter().cloned().map(Reply::Bulk).collect()));
+    }
+    if spec.reads_streams {
+        let read = StreamRead::parse(&command[0], &command[1..])?;
+        return Ok(Reply::Array(read.keys.into_iter().map(Reply::Bulk).collect()));
     }
     if spec.keys.first == 0 {
         return Err(Failure::fixed("ERR The command has no key arguments"));

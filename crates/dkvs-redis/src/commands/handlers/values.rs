@@ -93,12 +93,6 @@ pub(crate) fn needs_bundle(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Err(Failure::needs_bundle(&String::from_utf8_lossy(&arguments[0])))
 }
 
-/// `XADD` and its kin.
-pub(crate) fn stream(arguments: &[Bytes]) -> Result<Plan, Failure> {
-    let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();
-    Err(Failure::other(format_args!("{name} is not supported: DKVS has no streams")))
-}
-
 /// `MGET key [key …]`: a value that is no string is nil.
 pub(crate) fn mget(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::each(&arguments[1..], &Command::String(StringCommand::Get), |replies| {

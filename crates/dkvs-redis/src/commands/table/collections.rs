@@ -1,4 +1,4 @@
-//! The rows for hashes, lists, sets, sorted sets and streams.
+//! The rows for hashes, lists, sets and sorted sets.
 
 use super::columns::*;
 use crate::commands::handlers::values;
@@ -147,31 +147,7 @@ pub(super) const SORTED_SET: &[Spec] = &[
         FIRST, CHANGES_SEVERAL, "Stores the result of ZUNION. Several keys need a bundle").one_key(),
 ];
 
-#[rustfmt::skip]
-pub(super) const STREAM: &[Spec] = &[
-    stream("xack", "key group id [id ...]", WRITE),
-    stream("xadd", "key [option ...] id field value [field value ...]", WRITE_NEW),
-    stream("xautoclaim", "key group consumer idle start [option ...]", WRITE),
-    stream("xclaim", "key group consumer idle id [id ...] [option ...]", WRITE),
-    stream("xdel", "key id [id ...]", WRITE),
-    stream("xgroup", "command [argument ...]", READ_ALL),
-    stream("xinfo", "command [argument ...]", READ_ALL),
-    stream("xlen", "key", READ),
-    stream("xpending", "key group [option ...]", READ_ALL),
-    stream("xrange", "key start end [COUNT count]", READ_ALL),
-    stream("xread", "[option ...] STREAMS key [key ...] id [id ...]", READ_ALL),
-    stream("xreadgroup", "GROUP group consumer [option ...] STREAMS key [key ...] id [id ...]", WRITE),
-    stream("xrevrange", "key end start [COUNT count]", READ_ALL),
-    stream("xsetid", "key id [option ...]", WRITE_NEW),
-    stream("xtrim", "key MAXLEN|MINID threshold [option ...]", WRITE),
-];
-
 const fn blocking_move(name: &'static str, usage: &'static str) -> Spec {
     let help = "Moves an element to another list, or waits for one. Needs a bundle";
     row(name, usage, BLOCKING, TWO, Keys(All, Atomic(values::needs_bundle)), help).blocks().one_key()
-}
-
-const fn stream(name: &'static str, usage: &'static str, flags: Flags) -> Spec {
-    let help = "Is refused: DKVS has no streams";
-    row(name, usage, flags, NONE, Keys(All, Atomic(values::stream)), help).refused("DKVS has no streams")
 }

@@ -11,6 +11,7 @@ mod collections;
 mod columns;
 mod keys;
 mod server;
+mod streams;
 
 use std::sync::LazyLock;
 
@@ -27,7 +28,7 @@ const GROUPS: &[(&str, &[Spec])] = &[
     ("list", collections::LIST),
     ("set", collections::SET),
     ("sorted-set", collections::SORTED_SET),
-    ("stream", collections::STREAM),
+    ("stream", streams::STREAM),
     ("transactions", server::TRANSACTIONS),
     ("scripting", server::SCRIPTING),
     ("pubsub", server::PUBSUB),
@@ -49,7 +50,9 @@ pub(crate) static COMMANDS: LazyLock<Vec<Spec>> = LazyLock::new(|| {
 
 /// The commands that plain quorum keys refuse, as the metrics name them.
 pub(crate) fn refused_by_quorum_keys() -> impl Iterator<Item = String> {
-    let commands = COMMANDS.iter().filter(|spec| spec.needs_register()).map(|spec| spec.name);
+    let needs_register =
+        |spec: &&Spec| spec.needs_register() || spec.subcommands.iter().any(Spec::needs_register);
+    let commands = COMMANDS.iter().filter(needs_register).map(|spec| spec.name);
     commands.chain(READING_SETS).chain(["eval"]).map(str::to_uppercase)
 }
 

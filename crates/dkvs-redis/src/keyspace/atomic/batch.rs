@@ -39,6 +39,8 @@ pub(super) struct Batch {
     pub(super) older_len: usize,
     /// Whether it repeats a failed transaction, which must then get only its own error.
     pub(super) is_alone: bool,
+    /// Whether all servers know streams.
+    pub(super) has_streams: bool,
 }
 
 /// The result of a [`Batch`].
@@ -57,6 +59,7 @@ impl Batch {
             Some(pages) if self.name.is_bundled() => WorkingCopy::of_bundle(slot, self.clock, pages),
             Some(_) | None => WorkingCopy::new(slot, pages),
         };
+        copy.has_streams = self.has_streams;
         let mut has_used_time = !self.is_alone && self.purge(&mut copy);
         let start = Instant::now();
         let mut outcomes = Vec::new();
@@ -135,9 +138,17 @@ mod tests {
 
     fn run(transactions: Vec<Arc<Transaction>>, older_len: usize, value: Option<Value>) -> Ran {
         let name = RegisterName { db: 1, key: Bytes::new() };
-        Batch { name, version: 7, clock: Reading::anonymous(0), transactions, older_len, is_alone: false }
-            .run(Slot::new(value, 0), None)
-            .unwrap()
+        Batch {
+            name,
+            version: 7,
+            clock: Reading::anonymous(0),
+            transactions,
+            older_len,
+            is_alone: false,
+            has_streams: true,
+        }
+        .run(Slot::new(value, 0), None)
+        .unwrap()
     }
 
     // With paused time, no batch ends because the machine is slow.

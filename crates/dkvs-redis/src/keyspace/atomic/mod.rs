@@ -27,6 +27,7 @@ use std::time::Duration;
 use dkvs::Client;
 use dkvs::register::{Changed, PageMemory, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
+use dkvs_core::membership::features::STREAMS_PROTOCOL;
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -113,7 +114,9 @@ impl Registers {
         name: RegisterName,
         command: Command,
     ) -> Result<Charged<Reply>, Failure> {
-        if !name.is_bundled() && (command.class() != Class::Long || command.is_too_long()) {
+        // Older owners cannot decode such a command. A transaction waits for a new cluster, and refuses it otherwise.
+        let is_too_new = command.is_for_streams() && !self.has_streams();
+        if !name.is_bundled() && !is_too_new && (command.class() != Class::Long || command.is_too_long()) {
             return self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
         }
         let job = Job::Command { key: name.key.clone(), command, count: 1 };
@@ -124,14 +127,14 @@ impl Registers {
     }
 
     /// The reply to a read: now, and after each change. The keys of a bundle share one watch of its version, and the
-    /// reads that follow it share a batch.
+    /// reads that follow it share a batch. So do the readers of a stream, whose command differs in each wait.
     pub(crate) fn watch_reply(
         self: &Arc<Self>,
         name: RegisterName,
         read: Command,
     ) -> BoxStream<'static, Result<Reply, Failure>> {
         let register = name.register(&self.cluster, None);
-        if !name.is_bundled() {
+        if !name.is_bundled() && !read.is_for_streams() {
             return register.watch_reply(&read).err_into().boxed();
         }
         let registers = self.clone();
@@ -168,6 +171,10 @@ impl Registers {
         let ran = if is_too_long { Box::pin(self.read_long(name, command)).await? } else { ran };
         let charge = reply_budget::charge(&self.budget, ran.result.carried_len());
         Ok((ran, charge))
+    }
+
+    fn has_streams(&self) -> bool {
+        self.cluster.ring().features().speaks(STREAMS_PROTOCOL)
     }
 
     async fn read_value(&self, name: &RegisterName, command: &Command) -> Result<Changed<Reply>, Failure> {

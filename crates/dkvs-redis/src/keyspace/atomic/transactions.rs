@@ -260,6 +260,7 @@ impl Registers {
             transactions,
             older_len,
             is_alone: queue[0].is_alone,
+            has_streams: self.has_streams(),
         };
         let cost = |job: &Job| {
             if matches!(job, Job::Script(script) if !script.is_quick()) {

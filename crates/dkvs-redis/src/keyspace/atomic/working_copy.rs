@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dkvs::WallMs;
 use dkvs_commands::pages::{Bundle, Changes, Journal, Miss, RunPages};
-use dkvs_commands::{Command, CommandError, Reply, Slot};
+use dkvs_commands::{Command, CommandError, Reply, Slot, StreamError};
 use dkvs_core::register::state::Reading;
 
 use crate::failure::Failure;
@@ -13,6 +13,7 @@ pub(crate) struct WorkingCopy<'a> {
     keys: CopiedKeys<'a>,
     now: WallMs,
     uses_time: bool,
+    pub(super) has_streams: bool,
 }
 
 #[expect(clippy::large_enum_variant, reason = "a batch has one, on its stack")]
@@ -33,6 +34,7 @@ impl<'a> WorkingCopy<'a> {
             keys: CopiedKeys::One { slot, journal: Journal::on(pages), saved: None },
             now,
             uses_time: false,
+            has_streams: true,
         }
     }
 
@@ -41,11 +43,15 @@ impl<'a> WorkingCopy<'a> {
             keys: CopiedKeys::Bundle(Bundle::new(slot.value, clock, pages)),
             now: slot.now,
             uses_time: false,
+            has_streams: true,
         }
     }
 
     /// Outside a bundle, the caller has checked that `key` is the register's.
     pub(crate) fn run(&mut self, key: &Bytes, command: &Command) -> Reply {
+        if !self.has_streams && command.is_for_streams() {
+            return Reply::Error(StreamError::NotUpgraded.into());
+        }
         self.uses_time |= command.needs_time();
         match &mut self.keys {
             CopiedKeys::One { slot, journal, .. } => journal.run(command, slot),

@@ -1,0 +1,64 @@
+//! How far a group has read, and how far it lags behind, as `XINFO` tells it.
+//!
+//! Both count all entries that were ever added. `XDEL` leaves holes of unknown size, so a group that has one before it
+//! may not know either number. These are the cases of Redis, since monitoring tools expect them.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use super::id::{IdRange, StreamId};
+use super::layout::{Counters, Group};
+use super::stream::Stream;
+use crate::error::CommandError;
+
+/// What a stream has, and what it has had.
+pub(super) struct Extent {
+    pub(super) entries: Range<usize>,
+    /// 0 without entries.
+    pub(super) first_id: StreamId,
+    pub(super) counters: Counters,
+}
+
+impl Extent {
+    pub(super) fn of(stream: &Stream<'_>) -> Result<Self, CommandError> {
+        let entries = stream.entries(IdRange::ALL)?;
+        let first_id = if entries.is_empty() { StreamId::ZERO } else { stream.id_at(entries.start)? };
+        Ok(Self { entries, first_id, counters: stream.counters()? })
+    }
+
+    /// Moves a group past its next entry.
+    pub(super) fn advance(&self, group: &mut Group<'_>, id: StreamId) {
+        group.last_delivered = id;
+        group.entries_read = match group.entries_read {
+            Some(read) if !self.has_hole_from(id) => Some(read.saturating_add(1)),
+            Some(_) | None => self.added_until(id),
+        };
+    }
+
+    pub(super) fn lag(&self, group: Group<'_>) -> Option<i64> {
+        let read = match group.entries_read {
+            Some(read) if self.counters.added > 0 && !self.has_hole_from(group.last_delivered) => read,
+            Some(_) | None => self.added_until(group.last_delivered)?,
+        };
+        Some(self.counters.added.wrapping_sub(read).cast_signed())
+    }
+
+    fn has_hole_from(&self, id: StreamId) -> bool {
+        !self.entries.is_empty() && self.counters.deleted_max >= id.max(self.first_id)
+    }
+
+    /// How many entries were added up to this id. That is known only at the ends of the stream.
+    fn added_until(&self, id: StreamId) -> Option<u64> {
+        let Counters { last_id, added, .. } = self.counters;
+        if added == 0 || id == last_id || (id < last_id && self.entries.is_empty()) {
+            return Some(added);
+        }
+        let trimmed = added.saturating_sub(self.entries.len() as u64);
+        match id.cmp(&self.first_id) {
+            _ if self.has_hole_from(self.first_id) => None,
+            Ordering::Less => Some(trimmed),
+            Ordering::Equal => Some(trimmed.saturating_add(1)),
+            Ordering::Greater => None,
+        }
+    }
+}

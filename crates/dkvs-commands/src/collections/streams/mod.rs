@@ -1,0 +1,48 @@
+//! Streams and their consumer groups.
+//!
+//! A stream is stored like a list of *records*, which are sorted by their bytes. So it is flat or paged like any other
+//! collection, and a command changes its entries, groups and pending entries with one edit.
+//!
+//! ```text
+//!   XADD ──> entry ──XREADGROUP──> pending for one consumer ──XACK──> no longer pending
+//!                                      └──XCLAIM──> pending for another consumer
+//! ```
+//!
+//! # Invariants
+//! - The last id is stored, so ids grow whatever a clock says.
+//! - The edit that moves a group past an entry also makes it pending, unless the reader has said `NOACK`.
+//! - Each pending entry has one consumer, and is listed under both that consumer and its group.
+
+mod id;
+
+mod layout;
+
+mod records;
+
+mod stream;
+
+mod command;
+
+mod entries;
+
+mod trim;
+
+mod groups;
+
+mod read;
+
+mod delivery;
+
+mod pending;
+
+mod claim;
+
+mod info;
+
+mod lag;
+
+mod error;
+
+pub(super) use self::command::StreamCommand;
+pub use self::error::StreamError;
+pub use self::read::StreamRead;

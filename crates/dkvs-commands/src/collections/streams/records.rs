@@ -1,0 +1,148 @@
+//! Finds the [records](super::layout) of a stream by their addresses, and collects a command's changes into one edit.
+//!
+//! Reads see the stream as it was before the command. In a void run a record seems absent, so that a loop finds all
+//! pages that it lacks. A range fails instead, because its wrong ends would name pages that are not needed.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use dkvs_proto::page::key_of;
+
+use super::id::IdRange;
+use super::layout::{Address, Section, split_id};
+use crate::collections::draft::Draft;
+use crate::collections::edit::{TableEdit, one};
+use crate::collections::flat::{Element, partition_point};
+use crate::collections::table::Table;
+use crate::error::CommandError;
+use crate::pages::CHANGE_LEN_MAX;
+use crate::pages::pager::Pager;
+use crate::work::WorkBudget;
+
+pub(super) struct Records<'a> {
+    pub(super) table: Table<'a>,
+    budget: WorkBudget<'a>,
+    /// Whole records. `None` removes one.
+    changed: BTreeMap<Address, Option<Vec<u8>>>,
+    changed_len: usize,
+    removed: Vec<Range<usize>>,
+}
+
+impl<'a> Records<'a> {
+    pub(super) fn of(draft: &Draft<'a>) -> Result<Self, CommandError> {
+        Ok(Self {
+            table: draft.table.checked()?,
+            budget: draft.budget,
+            changed: BTreeMap::new(),
+            changed_len: 0,
+            removed: Vec::new(),
+        })
+    }
+
+    pub(super) fn at(&self, position: usize) -> &'a [u8] {
+        self.table.entry(position).name
+    }
+
+    pub(super) fn get(&self, address: &[u8]) -> Result<Option<&'a [u8]>, CommandError> {
+        self.budget.spend_elements(1)?;
+        Ok(self.find(address).1)
+    }
+
+    /// The records at these positions, if they fit a reply.
+    pub(super) fn read(&self, positions: Range<usize>) -> Result<Vec<&'a [u8]>, CommandError> {
+        self.budget.spend_elements(positions.len())?;
+        let records = self.table.range(positions, false)?.map(|element| element.name).collect();
+        self.check().map(|()| records)
+    }
+
+    /// The positions of a section's records with these ids.
+    pub(super) fn with_ids(&self, section: Section, ids: IdRange) -> Result<Range<usize>, CommandError> {
+        let start = self.find(&section.by_id(ids.first)).0;
+        let (last, record) = self.find(&section.by_id(ids.last));
+        self.check().map(|()| start..start.max(last + usize::from(record.is_some())))
+    }
+
+    /// The positions of the records whose first eight bytes are among `keys`.
+    pub(super) fn with_keys(&self, keys: Range<u64>) -> Result<Range<usize>, CommandError> {
+        let positions = self.table.seek(keys.start).0..self.table.seek(keys.end).0;
+        self.check().map(|()| positions.start..positions.end.max(positions.start))
+    }
+
+    pub(super) fn put(&mut self, address: Address, payload: &[u8]) -> Result<(), CommandError> {
+        let record = [&address, payload].concat();
+        self.change(address, Some(record))
+    }
+
+    pub(super) fn remove(&mut self, address: Address) -> Result<(), CommandError> {
+        self.change(address, None)
+    }
+
+    /// Removes records without reading them.
+    pub(super) fn cut(&mut self, positions: Range<usize>) {
+        self.removed.push(positions);
+    }
+
+    pub(super) fn apply(mut self, draft: &mut Draft<'_>) -> Result<(), CommandError> {
+        let mut edit = TableEdit { removed: std::mem::take(&mut self.removed), added: Vec::new() };
+        for (address, new) in &self.changed {
+            let (position, old) = self.find(address);
+            if old != new.as_deref() {
+                edit.removed.extend(old.map(|_| one(position)));
+                edit.added.extend(new.as_deref().map(|record| (position, Element::named(record))));
+            }
+        }
+        draft.apply(edit)
+    }
+
+    fn change(&mut self, address: Address, record: Option<Vec<u8>>) -> Result<(), CommandError> {
+        self.budget.spend_elements(1)?;
+        self.changed_len += record.as_ref().unwrap_or(&address).len();
+        if self.changed_len > CHANGE_LEN_MAX {
+            return Err(CommandError::ChangeTooLarge);
+        }
+        self.changed.insert(address, record);
+        Ok(())
+    }
+
+    /// The position where a record is or belongs, and the record if it is there.
+    fn find(&self, address: &[u8]) -> (usize, Option<&'a [u8]>) {
+        let key = key_of(address);
+        let (mut position, mut record) = self.table.seek(key);
+        if let Some(first) = record.filter(|first| *first < address) {
+            let end = self.table.seek(key.saturating_add(1)).0;
+            // The ids of one millisecond mostly have no gaps, so this saves the pages of a binary search.
+            let latest = position.saturating_add(distance(first, address)).min(end).max(position + 1);
+            position = if self.at(latest - 1) < address {
+                latest
+            } else {
+                partition_point(position + 1..latest - 1, |position| self.at(position) < address)
+            };
+            record = if position < end { Some(self.at(position)) } else { None };
+        }
+        (position, record.filter(|record| record.starts_with(address)))
+    }
+
+    fn check(&self) -> Result<(), CommandError> {
+        self.budget.0.map_or(Ok(()), Pager::check)
+    }
+}
+
+/// The first `count` of these positions.
+pub(super) fn first(positions: &Range<usize>, count: usize) -> Range<usize> {
+    positions.start..positions.start + count.min(positions.len())
+}
+
+/// The last `count` of them.
+pub(super) fn last(positions: &Range<usize>, count: usize) -> Range<usize> {
+    positions.end - count.min(positions.len())..positions.end
+}
+
+/// By how many positions an address can lie behind a record of its section.
+fn distance(record: &[u8], address: &[u8]) -> usize {
+    match (split_id(record), split_id(address)) {
+        (Ok((from, _)), Ok((to, _))) if from.ms == to.ms => {
+            usize::try_from(to.sequence.saturating_sub(from.sequence)).unwrap_or(usize::MAX)
+        }
+        _ => usize::MAX,
+    }
+}

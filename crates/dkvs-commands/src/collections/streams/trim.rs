@@ -1,0 +1,147 @@
+//! `XTRIM`, and the same options of `XADD`.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::id::{IdRange, StreamId};
+use super::records::first;
+use super::stream::Stream;
+use crate::error::{CommandError, ParseError};
+use crate::reply::Reply;
+use crate::words::{is, not_negative};
+
+/// With `~`, entries go in blocks of this many, so that most additions leave the first pages alone. Fewer go if they
+/// have more than so many bytes.
+const BLOCK_COUNT: usize = 100;
+const BLOCK_LEN_MAX: usize = 64 << 10;
+
+/// The `LIMIT` of a trim with `~` that names none.
+const USUAL_LIMIT: usize = 100 * BLOCK_COUNT;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Trim {
+    kept: KeptEntries,
+    /// With `~`, the most entries that go.
+    rough_limit: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum KeptEntries {
+    /// `MAXLEN`
+    Last(usize),
+    /// `MINID`
+    From(StreamId),
+}
+
+/// A [`Trim`] while it is parsed.
+#[derive(Default)]
+pub(super) struct TrimOptions {
+    kept: Option<KeptEntries>,
+    is_rough: bool,
+    limit: Option<usize>,
+}
+
+impl Trim {
+    pub(super) fn parse(words: &[Bytes]) -> Result<Self, ParseError> {
+        const NO_STRATEGY: ParseError =
+            ParseError::Other("syntax error, XTRIM must be called with a trimming strategy");
+        let mut options = TrimOptions::default();
+        if !options.read(words)?.is_empty() {
+            return Err(ParseError::Syntax);
+        } else if options.kept.is_none() && options.limit == Some(0) {
+            return Err(NO_STRATEGY);
+        }
+        options.finish()?.ok_or(NO_STRATEGY)
+    }
+
+    pub(super) fn run(self, stream: &mut Stream<'_>) -> Result<Reply, CommandError> {
+        let entries = stream.entries(IdRange::ALL)?;
+        let count = self.count(stream, &entries, None)?;
+        stream.records.cut(first(&entries, count));
+        Ok(Reply::length(count))
+    }
+
+    /// Trims as if the stream had a `new` entry already. Returns whether that one stays.
+    pub(super) fn make_room(self, stream: &mut Stream<'_>, new: StreamId) -> Result<bool, CommandError> {
+        let entries = stream.entries(IdRange::ALL)?;
+        let count = self.count(stream, &entries, Some(new))?;
+        stream.records.cut(first(&entries, count));
+        Ok(count <= entries.len())
+    }
+
+    /// How many entries go.
+    fn count(
+        self,
+        stream: &Stream<'_>,
+        entries: &Range<usize>,
+        new: Option<StreamId>,
+    ) -> Result<usize, CommandError> {
+        let length = entries.len() + usize::from(new.is_some());
+        let excess = match self.kept {
+            KeptEntries::Last(count) => length.saturating_sub(count),
+            KeptEntries::From(id) if new.is_some_and(|new| new < id) => length,
+            KeptEntries::From(id) => stream.entries(IdRange::before(id))?.len(),
+        };
+        let Some(limit) = self.rough_limit else { return Ok(excess) };
+        let allowed = first(entries, excess.min(limit));
+        let rest = allowed.end - allowed.len() % BLOCK_COUNT..allowed.end;
+        if excess.min(limit) == length || stream.records.table.is_longer(&rest, BLOCK_LEN_MAX) {
+            Ok(excess.min(limit))
+        } else {
+            Ok(allowed.len() - rest.len())
+        }
+    }
+}
+
+impl TrimOptions {
+    /// Reads the options at the start of `words`, and returns the other words.
+    pub(super) fn read<'w>(&mut self, mut words: &'w [Bytes]) -> Result<&'w [Bytes], ParseError> {
+        loop {
+            words = match words {
+                [name, limit, rest @ ..] if is(name, "LIMIT") => {
+                    self.limit = Some(not_negative(limit, "The LIMIT argument must be >= 0.")?);
+                    rest
+                }
+                [name, ..] if !is(name, "MAXLEN") && !is(name, "MINID") => return Ok(words),
+                [name, sign, threshold, rest @ ..] if sign == "~" || sign == "=" => {
+                    self.is_rough = sign == "~";
+                    self.read_threshold(name, threshold)?;
+                    rest
+                }
+                [name, threshold, rest @ ..] => {
+                    self.read_threshold(name, threshold)?;
+                    rest
+                }
+                [] | [_] => return Ok(words),
+            };
+        }
+    }
+
+    pub(super) fn finish(self) -> Result<Option<Trim>, ParseError> {
+        const NO_STRATEGY: &str = "syntax error, LIMIT cannot be used without specifying a trimming strategy";
+        const NOT_ROUGH: &str = "syntax error, LIMIT cannot be used without the special ~ option";
+        let rough_limit = match (self.limit, self.is_rough) {
+            (Some(1..), _) if self.kept.is_none() => return Err(ParseError::Other(NO_STRATEGY)),
+            (Some(_), false) => return Err(ParseError::Other(NOT_ROUGH)),
+            (None, false) => None,
+            (None, true) => Some(USUAL_LIMIT),
+            (Some(0), true) => Some(usize::MAX),
+            (Some(limit), true) => Some(limit),
+        };
+        Ok(self.kept.map(|kept| Trim { kept, rough_limit }))
+    }
+
+    fn read_threshold(&mut self, name: &[u8], threshold: &[u8]) -> Result<(), ParseError> {
+        if self.kept.is_some() {
+            return Err(ParseError::Incompatible("syntax error, MAXLEN and MINID"));
+        }
+        self.kept = Some(if is(name, "MAXLEN") {
+            KeptEntries::Last(not_negative(threshold, "The MAXLEN argument must be >= 0.")?)
+        } else {
+            KeptEntries::From(StreamId::parse(threshold)?)
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,94 @@
+//! The [plans](Plan) of the commands on streams that have several keys, or whose errors name a group.
+
+use bytes::Bytes;
+use dkvs_commands::pages::Bundle;
+use dkvs_commands::{Command, CommandError, Reply as StepReply, StreamError, StreamRead};
+use dkvs_resp::Reply;
+
+use crate::commands::plan::{Plan, Step, answer};
+use crate::commands::spec::Answer;
+use crate::failure::Failure;
+use crate::reply_budget::VALUES_LEN_MAX;
+
+const NO_GROUP: StepReply = StepReply::Error(CommandError::Stream(StreamError::NoGroup));
+
+/// `XPENDING`, `XCLAIM` and `XAUTOCLAIM`, which begin with a key and a group.
+pub(crate) fn in_group(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let key = arguments[1].clone();
+    let group = arguments[2].clone();
+    Ok(Plan::one(&arguments[1], Command::parse(&arguments[0], &arguments[2..])?, move |reply| {
+        if *reply == NO_GROUP { Err(no_group(&key, &group, "")) } else { answer(reply) }
+    }))
+}
+
+/// `XGROUP` and `XINFO`, whose key follows a subcommand.
+pub(crate) fn subcommand(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let key = arguments[2].clone();
+    let group = arguments.get(3).cloned().unwrap_or_default();
+    let command = Command::parse(&arguments[0], &[&arguments[1..2], &arguments[3..]].concat())?;
+    Ok(Plan::one(&arguments[2], command, move |reply| {
+        if *reply != NO_GROUP {
+            return answer(reply);
+        }
+        let [group, key] = [&group[..], &key].map(String::from_utf8_lossy);
+        Err(Failure::new(format!("NOGROUP No such consumer group '{group}' for key name '{key}'")))
+    }))
+}
+
+/// `XREAD` and `XREADGROUP` in a script or a transaction, where they do not block.
+pub(crate) fn read(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let read = StreamRead::parse(&arguments[0], &arguments[1..])?;
+    let step = |(key, index): (&Bytes, _)| {
+        read.step(index).map(|command| Step { key: key.clone(), command, count: 1 })
+    };
+    let steps = read.keys.iter().zip(0..).map(step).collect::<Result<_, _>>()?;
+    Ok(Plan { steps, finish: Box::new(move |replies| reply_to(&read, replies)) })
+}
+
+/// The same for `XREADGROUP` in a bundle. It delivers nothing unless all streams have the group.
+pub(super) fn read_in(bundle: &mut Bundle<'_>, words: &[Bytes]) -> Answer {
+    let read = StreamRead::parse(&words[0], &words[1..])?;
+    for (index, key) in read.keys.iter().enumerate() {
+        step_answer(&read, key, &bundle.run(key, &read.backlog(index)?))?;
+    }
+    let mut replies = Vec::new();
+    let mut len = 0;
+    for (index, key) in read.keys.iter().enumerate() {
+        let reply = bundle.run(key, &read.step(index)?);
+        len += reply.carried_len();
+        replies.push(reply);
+        if is_enough(len) {
+            break;
+        }
+    }
+    reply_to(&read, &replies)
+}
+
+/// Whether a read with so many bytes of entries leaves its further streams to the next one.
+pub(crate) fn is_enough(len: usize) -> bool {
+    len > VALUES_LEN_MAX / 2
+}
+
+/// Makes the reply from those of the steps.
+pub(crate) fn reply_to(read: &StreamRead, replies: &[StepReply]) -> Answer {
+    let mut streams = Vec::new();
+    for (key, reply) in read.keys.iter().zip(replies) {
+        let entries = step_answer(read, key, reply)?;
+        if read.shows(reply) {
+            streams.push((Reply::Bulk(key.clone()), entries));
+        }
+    }
+    Ok(if streams.is_empty() { Reply::NullArray } else { Reply::NestedMap(streams) })
+}
+
+fn step_answer(read: &StreamRead, key: &[u8], reply: &StepReply) -> Answer {
+    match &read.group {
+        Some(group) if *reply == NO_GROUP => Err(no_group(key, group, " in XREADGROUP with GROUP option")),
+        Some(_) | None => answer(reply),
+    }
+}
+
+fn no_group(key: &[u8], group: &[u8], place: &str) -> Failure {
+    let [key, group] = [key, group].map(String::from_utf8_lossy);
+    Failure::new(format!("NOGROUP No such key '{key}' or consumer group '{group}'{place}"))
+}

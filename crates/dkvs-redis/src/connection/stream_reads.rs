@@ -1,0 +1,154 @@
+//! `XREAD` and `XREADGROUP`: reads the streams, and then waits in their [queues](crate::keyspace::blocked).
+//!
+//! Unlike a pop, a delivery needs no undo if its client leaves. Its entries stay pending, so others can claim them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_commands::{Command, ParseError, Reply as StepReply, StreamRead};
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::pipeline::outcome;
+use super::{Connection, End};
+use crate::commands::execute::finished;
+use crate::commands::handlers::streams::{is_enough, reply_to};
+use crate::commands::spec::Spec;
+use crate::failure::Failure;
+use crate::keyspace::atomic::Registers;
+use crate::keyspace::blocked::{KEYS_MAX, Wanted};
+use crate::keyspace::databases::Keyspace;
+use crate::requests::RegisterName;
+
+/// Few, because the reply of each may be long.
+const STREAMS_AT_ONCE: usize = 16;
+
+/// The replies of the first streams of a read.
+type Replies = Result<Vec<StepReply>, Failure>;
+
+/// A read in its database.
+struct StreamReader {
+    read: StreamRead,
+    db: u8,
+    registers: Arc<Registers>,
+}
+
+impl Connection {
+    pub(super) async fn read_streams(
+        &mut self,
+        spec: &'static Spec,
+        arguments: Vec<Bytes>,
+    ) -> Result<(), End> {
+        // The steps around the wait are boxed, to keep a waiting client small.
+        Box::pin(self.flush_pipeline()).await?;
+        let begun = Instant::now();
+        let mut reader = match Box::pin(self.parse_read(spec, arguments)).await {
+            Ok(reader) => reader,
+            Err(failure) => return Box::pin(self.answer_to(spec.name, Err(failure))).await,
+        };
+        let ticket = self.session.front_end().blocked.ticket();
+        if reader.read.group.is_some() {
+            self.session.caller.note_register_change();
+        }
+        let mut replies = Box::pin(reader.attempt()).await;
+        // The wait is no latency.
+        let took = begun.elapsed();
+        if let Ok(first) = &replies
+            && reader.read.block_ms.is_some()
+            && !reader.is_answered(first)
+            && !self.session.caller.is_in_exec
+        {
+            reader.read.anchor(first);
+            self.write().await?;
+            replies = self.await_entries(&reader, ticket, begun).await?;
+        }
+        let front_end = self.session.caller.front_end.clone();
+        let finish = Box::new(move |replies: &[StepReply]| reply_to(&reader.read, replies));
+        let answer = Box::pin(async { finished(&front_end, finish, replies?).await }).await;
+        if let Some(operation) = spec.operation() {
+            front_end.config.metrics.answered(operation, outcome(&answer), took);
+        }
+        Box::pin(self.answer_to(spec.name, answer)).await
+    }
+
+    async fn parse_read(&mut self, spec: &Spec, arguments: Vec<Bytes>) -> Result<StreamReader, Failure> {
+        let read = StreamRead::parse(&arguments[0], &arguments[1..])?;
+        if read.keys.len() > KEYS_MAX {
+            return Err(Failure::other(format_args!(
+                "a read of streams cannot have more than {KEYS_MAX} keys"
+            )));
+        }
+        match self.keyspace(self.session.caller.db).await? {
+            Keyspace::Atomic(db) => {
+                Ok(StreamReader { read, db, registers: self.session.front_end().registers.clone() })
+            }
+            Keyspace::Quorum => Err(self.session.front_end().refuse(&spec.name.to_uppercase())),
+        }
+    }
+
+    async fn await_entries(
+        &mut self,
+        reader: &StreamReader,
+        ticket: u64,
+        begun: Instant,
+    ) -> Result<Replies, End> {
+        let front_end = self.session.caller.front_end.clone();
+        let _blocked = front_end.config.metrics.blocked.charge(1);
+        let wanted = Wanted::entries(&reader.read);
+        let waiter = match wanted
+            .and_then(|wanted| front_end.blocked.join(&reader.registers, wanted, reader.db, ticket))
+        {
+            Ok(waiter) => waiter,
+            Err(failure) => return Ok(Err(failure)),
+        };
+        let timeout = reader.read.block_ms.filter(|ms| *ms > 0).map_or(Duration::MAX, Duration::from_millis);
+        while let Some(turn) = self.await_turn(&waiter, timeout.saturating_sub(begun.elapsed())).await? {
+            if let Err(failure) = turn {
+                return Ok(Err(failure));
+            }
+            match Box::pin(reader.attempt()).await {
+                Ok(replies) if !reader.is_answered(&replies) => {}
+                replies => return Ok(replies),
+            }
+        }
+        Ok(Ok(Vec::new()))
+    }
+}
+
+impl StreamReader {
+    async fn attempt(&self) -> Replies {
+        if self.read.group.is_some() && self.read.keys.len() > 1 {
+            // No stream delivers entries if another one lacks the group.
+            reply_to(&self.read, &self.run(StreamRead::backlog).await?)?;
+        }
+        self.run(StreamRead::step).await
+    }
+
+    /// Runs a command on each stream.
+    async fn run(&self, command: fn(&StreamRead, usize) -> Result<Command, ParseError>) -> Replies {
+        let run = |index: usize| async move {
+            let name = RegisterName { db: self.db, key: self.read.keys[index].clone() };
+            self.registers.run(name, command(&self.read, index)?).await.map(|(reply, _)| reply)
+        };
+        let mut results = Vec::new();
+        while results.len() < self.read.keys.len()
+            && !is_enough(results.iter().flatten().map(StepReply::carried_len).sum())
+        {
+            results
+                .extend(join_all((results.len()..self.read.keys.len()).take(STREAMS_AT_ONCE).map(run)).await);
+        }
+        let has_delivered =
+            self.read.group.is_some() && results.iter().flatten().any(|reply| reply.carried_len() > 0);
+        let kept = results.into_iter().map(|result| match result {
+            // The consumer must learn of those entries. A fault that lasts shows in a later read.
+            Ok(StepReply::Error(_)) | Err(_) if has_delivered => Ok(StepReply::Nil),
+            result => result,
+        });
+        kept.collect()
+    }
+
+    fn is_answered(&self, replies: &[StepReply]) -> bool {
+        replies.iter().any(|reply| self.read.shows(reply) || matches!(reply, StepReply::Error(_)))
+    }
+}
