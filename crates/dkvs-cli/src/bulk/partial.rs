@@ -65,8 +65,7 @@ pub(super) fn resume_point(file: &mut File, origin: &Origin) -> io::Result<Resul
         return Ok(Ok(ResumePoint::BEGINNING));
     }
     let started = match Line::read(&first) {
-        // The first line cannot be changed, and its format has no registers, or no items.
-        Ok(Line::Start(theirs)) if theirs.is_same(origin) && theirs.format < origin.format => {
+        Ok(Line::Start(theirs)) if theirs.is_same(origin) && !describes_rest(&theirs, origin) => {
             return Ok(Ok(ResumePoint::BEGINNING));
         }
         Ok(Line::Start(theirs)) if theirs.is_same(origin) => theirs.started,
@@ -96,6 +95,13 @@ pub(super) fn resume_point(file: &mut File, origin: &Origin) -> io::Result<Resul
     }
     // All whole lines are of one partition, or there is none.
     Ok(Ok(ResumePoint::BEGINNING))
+}
+
+/// Whether the first line of a file, which cannot be changed, also holds for the export that would go on with it. A
+/// restore deletes what a file lacks, so the line must not claim keys that this export leaves out.
+fn describes_rest(first: &Origin, rest: &Origin) -> bool {
+    let scope = |it: &Origin| [it.registers_left_out, it.may_lack_keys, it.with_items, it.with_bundles];
+    first.format >= rest.format && scope(first) == scope(rest)
 }
 
 /// Reads the lines of a file from its end back to `start`. A partition may be far larger than the memory.
@@ -191,6 +197,17 @@ mod tests {
         assert!(first < second);
         content.extend(line::end());
         assert_eq!(resume_point_in(&content), at(ends[2], second), "whole, but not renamed");
+    }
+
+    #[test]
+    fn an_export_begins_anew_if_it_would_save_other_kinds_of_keys() {
+        for first in [Origin { with_bundles: true, ..ours() }, Origin { may_lack_keys: true, ..ours() }] {
+            let mut content = line::start(&first);
+            for key in keys().0 {
+                writeln!(content, r#"{{"key":"{key}","value":"v"}}"#).unwrap();
+            }
+            assert_eq!(resume_point_in(&content), Ok(ResumePoint::BEGINNING));
+        }
     }
 
     #[test]
