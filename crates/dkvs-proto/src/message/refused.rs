@@ -47,8 +47,8 @@ impl RefusalReason {
                 "let the program select database 16 (any of 16 to 31), or start all servers with --redis-db0 bundle"
             }
             Self::Limit => {
-                "something was too large, such as a register above 1 MiB or a collection above 1 GiB. That key keeps \
-                 its old value"
+                "something was too large, such as a register above 1 MiB, or a collection or bundle near 1 GiB. That key \
+                 keeps its old value"
             }
             Self::FlushOff => "no key was deleted. To allow that, set redis_flush = true on all servers",
             Self::Unsupported => "DKVS lacks that command or option, so this part of the program needs Redis",
