@@ -31,8 +31,8 @@ impl Bundle<'_> {
     ) -> Result<(Reply, Option<&'k Bytes>), ParseError> {
         let (key, others, operation) = match KeysCommand::parse(name, arguments)? {
             KeysCommand::Change { key, others, operation } => (key, others, operation),
-            KeysCommand::Read(keys, combination) => {
-                let values = self.sources(&combination, keys)?;
+            KeysCommand::Read(keys, mut combination) => {
+                let values = self.sources(&mut combination, keys)?;
                 return Ok((combination.reply(values.iter().map(Option::as_ref), LONG_REPLY_LEN_MAX), None));
             }
         };
@@ -44,8 +44,8 @@ impl Bundle<'_> {
             Operation::SortedSet(SortedSetCommand::KeepRange(range)) => {
                 self.store_range(key, &others[0], &range)?
             }
-            Operation::Store(combination, _) => {
-                let values = self.sources(&combination, others)?;
+            Operation::Store(mut combination, _) => {
+                let values = self.sources(&mut combination, others)?;
                 let combined = combination.value(values.iter().map(Option::as_ref), CHANGE_LEN_MAX);
                 let (value, count) = combined.map_err(beyond_change)?;
                 self.store(key, value)?;

@@ -27,6 +27,9 @@ pub struct Combination {
     has_scores: bool,
     /// Redis reports wrong options only after it has checked the kinds of the values.
     options: Result<Options, CommandError>,
+    /// How many members each source has, if some come cut down.
+    #[serde(skip)]
+    pub(super) full_counts: Vec<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +65,12 @@ impl Combination {
             _ if name.contains("inter") => Operator::Intersection,
             _ => Operator::Difference,
         };
-        Self { operator, has_scores: name.starts_with('z'), options: Options::parse(name, sources, options) }
+        Self {
+            full_counts: Vec::new(),
+            operator,
+            has_scores: name.starts_with('z'),
+            options: Options::parse(name, sources, options),
+        }
     }
 
     /// The reply for the values of the keys, in the order in which the command names them.
@@ -147,7 +155,11 @@ impl Combination {
             tables.into_iter().zip(weights).map(|(table, weight)| Source { table, weight }).collect();
         if self.operator != Operator::Difference {
             // Redis adds the scores in this order, which decides how they are rounded.
-            sources.sort_by_key(|source| source.table.len());
+            let mut numbered = Vec::from_iter(sources.into_iter().enumerate());
+            numbered.sort_by_key(|(index, source)| {
+                self.full_counts.get(*index).copied().unwrap_or(source.table.len())
+            });
+            sources = numbered.into_iter().map(|(_, source)| source).collect();
         }
         let mut members = match (self.operator, &sources[..]) {
             (Operator::Union, _) | (_, []) => union(&sources, options.aggregate),

@@ -15,14 +15,15 @@ use crate::error::CommandError;
 use crate::pages::Bundle;
 use crate::pages::pager::Pager;
 
-/// Lookups pay in a source that is this many times as long as the pivot.
+/// Lookups pay in a source that is this many times as long as the pivot. They also serve where the sources are too
+/// long to be read.
 const LOOKUP_RATIO_MIN: usize = 8;
 
 impl Bundle<'_> {
-    /// The values of `keys`, as far as they matter to the combination.
+    /// The values of `keys`, as far as they matter to the combination. That learns their full counts.
     pub(super) fn sources(
         &mut self,
-        combination: &Combination,
+        combination: &mut Combination,
         keys: &[Bytes],
     ) -> Result<Vec<Option<Value>>, CommandError> {
         let mut lens = Vec::with_capacity(keys.len());
@@ -32,11 +33,15 @@ impl Bundle<'_> {
                 return Err(CommandError::WrongType);
             }
             lens.push(value.as_ref().map_or(0, Descriptor::flat_len_of));
+            combination
+                .full_counts
+                .push(self.inspect(key, |value, pager| count_members(&value, pager))?.unwrap_or(0));
         }
         let pivot = combination.pivot(&lens);
         let pivot_value = pivot.map_or(Ok(None), |index| self.flat_value(&keys[index], SOURCES_LEN_MAX))?;
         let members = Table::of(pivot_value.as_ref(), combination.kinds())?.checked()?;
-        let read_len_max = pivot.map_or(usize::MAX, |index| LOOKUP_RATIO_MIN * lens[index]);
+        let ratio_max = if lens.iter().sum::<usize>() < SOURCES_LEN_MAX { LOOKUP_RATIO_MIN } else { 1 };
+        let read_len_max = pivot.map_or(usize::MAX, |index| ratio_max * lens[index]);
 
         let mut len_left = SOURCES_LEN_MAX;
         let mut values = Vec::with_capacity(keys.len());
@@ -59,6 +64,13 @@ impl Bundle<'_> {
             Some(paged) => Ok(Value { bytes: paged.to_flat()?, ..value }),
             None => Ok(value),
         })
+    }
+}
+
+fn count_members(value: &Value, pager: &Pager<'_>) -> Result<usize, CommandError> {
+    match Paged::of(Some(value), Some(pager)) {
+        Some(paged) => Ok(paged.len()),
+        None => Table::of(Some(value), &[value.kind]).map(Table::len),
     }
 }
 
