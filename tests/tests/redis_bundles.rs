@@ -25,6 +25,7 @@ async fn one_step_reaches_all_keys_of_its_database_and_no_others() {
         ("WATCH b; MULTI; DEL b; SELECT 17; SET x 1; EXEC", "EXECABORT…"),
         ("EVAL_RO \"return redis.call('sort','l','store','b')\" 0", "NOPERM…"),
         ("COPY b d DB 1", "ERR DKVS does not copy…"),
+        ("MULTI; DEL b; COPY c d DB 17; EXEC", "EXECABORT…"),
         ("SCAN 0 MATCH b TYPE string", "[0, [b]]"),
         ("SELECT 17; GET b", "nil"),
         ("SET b 1; MULTI; FLUSHDB; SET z 1; RANDOMKEY; EXEC", "[OK, OK, z]"),

@@ -8,10 +8,11 @@ use bytes::Bytes;
 use dkvs_proto::message::refused::RefusalReason::{self, FlushOff, Limit, SeveralKeys, Unsupported};
 
 /// The first phrase that an error contains tells its reason.
-const PHRASES: [(&str, RefusalReason); 23] = [
+const PHRASES: [(&str, RefusalReason); 24] = [
     ("several keys in one step", SeveralKeys),
     ("deleting all keys is switched off", FlushOff),
     (" is not supported: DKVS ", Unsupported),
+    ("ERR DKVS does not copy a key into", Limit),
     ("ERR DKVS does not ", Unsupported),
     ("Unknown option or number of arguments for CONFIG SET", Unsupported),
     ("can't set immutable config", Unsupported),
