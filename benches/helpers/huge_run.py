@@ -118,17 +118,7 @@ class Run:
         if reply and reply.startswith(b"-") and reply[1:2].isupper():
             self.errors.setdefault(command, reply[1:].decode())
             return None
-        return self.first_item(reply)
-
-    def first_item(self, reply: bytes | None) -> bytes | None:
-        """Reads the rest of an array without keeping it. No element of the workload begins with an asterisk."""
-        if not reply or not reply.startswith(b"*"):
-            return reply
-        first = None
-        for _ in range(int(reply[1:])):
-            item = self.first_item(self.redis.reply())
-            first = first or item
-        return first
+        return self.redis.first_item(reply)
 
     def client(self, name: str, *words: str) -> None:
         command = [str(self.programs / "dkvs-client"), "--connect", f"127.0.0.1:{self.servers[0].port}", *words]

@@ -13,9 +13,10 @@ START_SECONDS_MAX = 60
 
 
 @contextlib.contextmanager
-def real_redis(directory: Path) -> Iterator[Server]:
+def real_redis(directory: Path, port: int | None = None) -> Iterator[Server]:
     server = Server(directory)
-    options = f"--port {server.redis} --bind 127.0.0.1 --appendonly yes --appendfsync always".split()
+    server.redis = port or server.redis
+    options = f"--port {server.redis} --bind 127.0.0.1 --databases 32 --appendonly yes --appendfsync always".split()
     with running(server, ["redis-server", *options, "--save", ""], b"role:master"):
         yield server
 

@@ -38,16 +38,17 @@ def free_port() -> int:
 class Server:
     """A dkvs-server with both front ends."""
 
-    def __init__(self, directory: Path, host: str = "127.0.0.1") -> None:
+    def __init__(self, directory: Path, host: str = "127.0.0.1", front_host: str = "127.0.0.1") -> None:
         self.host = host
+        self.front_host = front_host
         self.port, self.redis, self.http = free_port(), free_port(), free_port()
         self.directory, self.data = directory, directory / f"data-{self.port}"
 
     def start(self, programs: Path, settings: str) -> None:
         config = self.directory / f"{self.port}.toml"
         config.write_text(
-            f'listen = "{self.host}:{self.port}"\nredis = "127.0.0.1:{self.redis}"\nhttp = "127.0.0.1:{self.http}"\n'
-            f'data_dir = "{self.data}"\n{settings}'
+            f'listen = "{self.host}:{self.port}"\nredis = "{self.front_host}:{self.redis}"\n'
+            f'http = "{self.front_host}:{self.http}"\ndata_dir = "{self.data}"\n{settings}'
         )
         command = [str(programs / "dkvs-server"), "--config", str(config)]
         self.process = subprocess.Popen(command, cwd=self.directory, stdout=subprocess.DEVNULL)
@@ -62,13 +63,13 @@ class Server:
 
     def wait_until_ready(self) -> None:
         while self.process.poll() is None:
-            with contextlib.suppress(OSError), urllib.request.urlopen(f"http://127.0.0.1:{self.http}/ready"):
+            with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{self.front_host}:{self.http}/ready"):
                 return
             time.sleep(0.1)
         sys.exit("a server did not start")
 
     def metric(self, name: str) -> float:
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.http}/metrics") as answer:
+        with urllib.request.urlopen(f"http://{self.front_host}:{self.http}/metrics") as answer:
             lines = answer.read().decode().splitlines()
         return sum(float(line.split()[-1]) for line in lines if line.startswith(f"dkvs_{name}{{"))
 
@@ -98,9 +99,10 @@ class Server:
 
 
 @contextlib.contextmanager
-def cluster(count: int, programs: Path, settings: str) -> Iterator[list[Server]]:
+def cluster(count: int, programs: Path, settings: str, first_redis_port: int | None = None) -> Iterator[list[Server]]:
     with tempfile.TemporaryDirectory(prefix="dkvs-bench-") as name, contextlib.ExitStack() as stack:
         servers = [Server(Path(name)) for _ in range(count)]
+        servers[0].redis = first_redis_port or servers[0].redis
         Path(name, "servers.txt").write_text("".join(f"127.0.0.1 {server.port} 64\n" for server in servers))
         for server in servers:
             server.start(programs, settings)
@@ -120,7 +122,7 @@ class Redis:
     """A connection to a Redis front end."""
 
     def __init__(self, server: Server) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", server.redis), timeout=60)
+        self.socket = socket.create_connection((server.front_host, server.redis), timeout=60)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.replies = self.socket.makefile("rb")
 
@@ -136,6 +138,16 @@ class Redis:
         if not line.startswith(b"$"):
             return line
         return None if line == b"$-1" else self.replies.read(int(line[1:]) + 2)[:-2]
+
+    def first_item(self, reply: bytes | None) -> bytes | None:
+        """Reads the rest of an array without keeping it. No element may begin with an asterisk."""
+        if not reply or not reply.startswith(b"*"):
+            return reply
+        first = None
+        for _ in range(int(reply[1:])):
+            item = self.first_item(self.reply())
+            first = first or item
+        return first
 
 
 def row(*cells: object) -> None:

@@ -5,61 +5,29 @@ meet the same delay, and a cut loses packets as a real one does.
 """
 
 import collections
-import contextlib
 import ctypes
 import fcntl
 import multiprocessing
 import os
 import select
 import struct
-import subprocess
 import time
-from collections.abc import Iterator
 
-CLONE_NEWNET = 0x4000_0000
+from .namespaces import Namespace
+
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x4004_54CA, 0x0001, 0x1000
-LIBC = ctypes.CDLL(None, use_errno=True)
 
 
-def check(result: int) -> None:
-    if result != 0:
-        raise OSError(ctypes.get_errno(), "network namespaces need root")
-
-
-def current_namespace() -> int:
-    return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-
-
-@contextlib.contextmanager
-def coming_back() -> Iterator[None]:
-    """Returns this thread to its namespace in the end."""
-    before = current_namespace()
-    try:
-        yield
-    finally:
-        check(LIBC.setns(before, CLONE_NEWNET))
-        os.close(before)
-
-
-class Site:
+class Site(Namespace):
     """One end of the link."""
 
     def __init__(self, address: str, peer: str) -> None:
+        super().__init__()
         self.address = address
-        with coming_back():
-            check(LIBC.unshare(CLONE_NEWNET))
-            self.namespace = current_namespace()
+        with self.inside():
             self.device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
             fcntl.ioctl(self.device, TUNSETIFF, struct.pack("16sH", b"far", IFF_TUN | IFF_NO_PI))
-            steps = f"link set lo up\naddress add {address} peer {peer} dev far\nlink set far up txqueuelen 20000\n"
-            subprocess.run(["ip", "-batch", "-"], input=steps, text=True, check=True)
-
-    @contextlib.contextmanager
-    def inside(self) -> Iterator[None]:
-        """Sockets and processes that this thread makes meanwhile belong to the site."""
-        with coming_back():
-            check(LIBC.setns(self.namespace, CLONE_NEWNET))
-            yield
+        self.ip(f"address add {address} peer {peer} dev far", "link set far up txqueuelen 20000")
 
 
 class Link:
