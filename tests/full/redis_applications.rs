@@ -1,4 +1,4 @@
-//! Libraries that need scripts, collections or pub/sub run unchanged, through the front ends of three real servers.
+//! Libraries that need scripts, collections, streams or pub/sub run unchanged on three real servers.
 //!
 //! `clients/` has the programs, which also pass against a Redis with 32 databases. Without a library its test prints
 //! `SKIPPED`.
@@ -107,6 +107,21 @@ async fn celery_runs_its_broker_and_chords_with_default_settings() {
 #[tokio::test]
 async fn bull_orders_delays_and_retries_jobs_with_default_settings() {
     passes_with(BUNDLE_IN_DB0, "bull_jobs.js", &["bull"]).await;
+}
+
+#[tokio::test]
+async fn bullmq_runs_flows_delays_and_retries_and_reports_their_events() {
+    passes_with(BUNDLE_IN_DB0, "bullmq_jobs.js", &["bullmq", "ioredis"]).await;
+}
+
+#[tokio::test]
+async fn rq_keeps_the_result_of_each_attempt() {
+    passes("rq_jobs.py", &["rq"]).await;
+}
+
+#[tokio::test]
+async fn a_consumer_claims_the_entries_of_one_that_died() {
+    passes("redis_py_group.py", &["redis"]).await;
 }
 
 #[tokio::test]
