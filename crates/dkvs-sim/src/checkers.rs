@@ -7,6 +7,7 @@
 //! - [`registers`]: does some order of the operations on a register explain all answers?
 //! - [`redis`]: which calls of Redis clients count for a key?
 //! - `bank`: which steps on several keys has a snapshot seen, and which may have written a key?
+//! - `stream`: which entries had been added, or delivered to a group, before a call?
 //! - [`causality`]: do the siblings fit the contexts?
 //! - [`ranges`]: what does a page prove by leaving an item out?
 //! - `merging`: what must an edit or a read of a counter, set or hash have seen?
@@ -34,3 +35,4 @@ pub(crate) mod merging;
 pub mod ranges;
 pub mod redis;
 pub mod registers;
+pub(crate) mod stream;

@@ -10,6 +10,7 @@ pub mod redis;
 mod register_name;
 pub mod register_operation;
 pub mod registers;
+pub mod stream;
 pub mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -55,6 +55,13 @@ mod bundle_watches_abort_only_for_writes;
 mod bundle_watches_miss_no_write;
 mod expired_bundle_keys_never_return;
 
+mod blocked_stream_readers_are_woken;
+mod stream_entries_are_delivered_once;
+mod stream_groups_skip_nothing;
+mod stream_ids_grow;
+mod stream_pending_lists_agree;
+mod stream_readers_miss_nothing;
+
 mod gets_are_no_older_than_their_context;
 mod locks_have_one_holder;
 mod watchers_end_on_the_final_state;
@@ -71,7 +78,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 44] = [
+const ALL: [Invariant; 50] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -110,6 +117,12 @@ const ALL: [Invariant; 44] = [
     ("bundle_keys_never_expire_early", bundle_keys_never_expire_early::check),
     ("expired_bundle_keys_never_return", expired_bundle_keys_never_return::check),
     ("blocked_moves_are_woken", blocked_moves_are_woken::check),
+    ("stream_ids_grow", stream_ids_grow::check),
+    ("stream_readers_miss_nothing", stream_readers_miss_nothing::check),
+    ("stream_entries_are_delivered_once", stream_entries_are_delivered_once::check),
+    ("stream_groups_skip_nothing", stream_groups_skip_nothing::check),
+    ("stream_pending_lists_agree", stream_pending_lists_agree::check),
+    ("blocked_stream_readers_are_woken", blocked_stream_readers_are_woken::check),
     ("trees_are_whole", trees_are_whole::check),
     ("pages_never_change", pages_never_change::check),
     ("watchers_never_go_back", watchers_never_go_back::check),

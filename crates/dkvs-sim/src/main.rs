@@ -28,7 +28,7 @@ struct Arguments {
     #[arg(long)]
     seeds: Option<u64>,
     /// Runs the seeds listed in a file. After a seed may stand --changes, --registers, --datacenters,
-    /// --watches, --items, --collections, --bundles, --merging and --cache. Text after # is a comment.
+    /// --watches, --items, --collections, --bundles, --streams, --merging and --cache. Text after # is a comment.
     #[arg(long)]
     regressions: Option<PathBuf>,
     /// Starts no new seeds after this many minutes.
@@ -67,6 +67,9 @@ struct Arguments {
     /// Lets Redis clients move amounts and elements between the keys of a bundle, with pages as small.
     #[arg(long, conflicts_with_all = ["items", "collections", "merging"])]
     bundles: bool,
+    /// Lets Redis clients produce, consume and tail a stream, with pages as small. Half of the runs put it in a bundle.
+    #[arg(long, conflicts_with_all = ["items", "collections", "bundles", "merging"])]
+    streams: bool,
     /// Makes all keys counters, sets and hashes that merge. Some runs evict them.
     #[arg(long, conflicts_with_all = ["registers", "watches", "items", "collections"])]
     merging: bool,
@@ -90,6 +93,7 @@ impl Arguments {
             items: self.items,
             collections: self.collections,
             bundles: self.bundles,
+            streams: self.streams,
             merging: self.merging,
             cache: self.cache,
         }
@@ -121,6 +125,9 @@ impl Arguments {
         }
         if wishes.bundles {
             command += " --bundles";
+        }
+        if wishes.streams {
+            command += " --streams";
         }
         if wishes.merging {
             command += " --merging";
@@ -186,10 +193,11 @@ fn read_seeds(path: &Path, wishes: Wishes) -> Result<Vec<(u64, Wishes)>> {
             "--items",
             "--collections",
             "--bundles",
+            "--streams",
             "--merging",
             "--cache",
         ];
-        let [changes, registers, datacenters, watches, items, collections, bundles, merging, cache] =
+        let [changes, registers, datacenters, watches, items, collections, bundles, streams, merging, cache] =
             flags.map(|flag| line.contains(flag));
         let wishes = Wishes {
             changes,
@@ -199,6 +207,7 @@ fn read_seeds(path: &Path, wishes: Wishes) -> Result<Vec<(u64, Wishes)>> {
             items,
             collections,
             bundles,
+            streams,
             merging,
             cache,
             ..wishes

@@ -107,6 +107,8 @@ pub struct Wishes {
     pub collections: bool,
     /// Whether only Redis clients work, on the keys of a bundle with tiny pages.
     pub bundles: bool,
+    /// Whether only Redis clients work, on a stream with consumer groups and tiny pages.
+    pub streams: bool,
     /// Whether clients use only counters, sets and hashes that merge.
     pub merging: bool,
     /// Whether all clients cache their reads, and readers make hits frequent.
@@ -412,7 +414,7 @@ impl Plan {
             plan.let_servers_change(&mut seed::random(seed, "members", 0));
         }
         datacenters.into_iter().for_each(|datacenters| plan.spread_over(datacenters));
-        plan.add_registers(wishes.registers || wishes.collections || wishes.bundles);
+        plan.add_registers(wishes.registers || wishes.collections || wishes.bundles || wishes.streams);
         if wishes.items {
             keys::make_items(&mut plan.keys, &mut seed::random(seed, "items", 0));
             plan.given.clear();
@@ -421,6 +423,9 @@ impl Plan {
             plan.merging = Some(MergingPlan::of(&mut plan));
             plan.keys.iter_mut().for_each(|key| key.sloppy = 0.0);
             plan.given.clear();
+            plan.registers.workers_per_host = 0;
+        } else if wishes.streams {
+            plan.redis = RedisPlan::of(&plan).with_stream(&plan);
             plan.registers.workers_per_host = 0;
         } else if wishes.bundles {
             plan.redis = RedisPlan::of(&plan).with_bundle(&plan);

@@ -12,6 +12,8 @@ mod requests;
 
 mod bank;
 
+mod stream;
+
 mod connection;
 
 /// The port of all front ends.

@@ -16,7 +16,7 @@ pub const INBOX: usize = 0;
 /// See [`INBOX`].
 pub const OUTBOX: usize = 1;
 
-/// The timeout of [`Step::Await`]. It outlasts most faults.
+/// The timeout of [`Step::Await`], and of long waits for a stream. It outlasts most faults.
 pub const AWAIT_TIMEOUT: Micros = 20_000_000;
 
 /// A key that clients watch.

@@ -9,6 +9,7 @@ use super::Micros;
 pub use super::bank::Token;
 use super::bank::{Snapshot, Step};
 use super::register_name::Name;
+use super::stream::{Consumer, EntryId, GroupStep, StreamEntry, StreamSnapshot, StreamStep};
 
 /// In the reply to a change that has left its register's list of changes.
 const FORGOTTEN: &str = "too many changes have followed";
@@ -24,6 +25,8 @@ pub enum KeyUse {
     Lock,
     /// All keys of the [bank](super::bank), under the name of their bundle. Its tokens are the receipts.
     Bank,
+    /// A [stream](super::stream) with consumer groups.
+    Stream,
 }
 
 /// One command, script or transaction on one key.
@@ -64,6 +67,8 @@ pub enum Request {
     Unlock(Token),
     /// Changes or watches the bank.
     Step(Step),
+    /// Adds, reads or consumes the entries of a stream.
+    Stream(StreamStep),
 }
 
 /// The reply as the client sees it.
@@ -71,7 +76,7 @@ pub enum Request {
 pub enum Outcome {
     /// The call has run.
     Done(Answer),
-    /// `EXEC` has run nothing, because the watched key had changed.
+    /// `EXEC` has run nothing, because the watched key had changed. Or a consumer has not found its group.
     Aborted,
     /// The call has no effect, now or later. The text is the error.
     NothingDone(String),
@@ -88,7 +93,7 @@ pub struct Answer {
     pub tokens: Option<Vec<Token>>,
     /// The number of tokens in a journal after an append.
     pub len: Option<usize>,
-    /// Whether a lock was taken or freed, or a step has changed the bank.
+    /// Whether a lock was taken or freed, a step has changed the bank, or `XACK` has found its entry pending.
     pub is_granted: bool,
     /// The `TIME` of a script.
     pub time_ms: Option<WallMs>,
@@ -96,6 +101,25 @@ pub struct Answer {
     pub expires: Option<WallMs>,
     /// What a read of the bank has found.
     pub snapshot: Option<Box<Snapshot>>,
+    /// The entries of a stream that the call has added, read or claimed.
+    pub entries: Vec<StreamEntry>,
+    /// The groups that a read of a stream has found.
+    pub groups: StreamSnapshot,
+}
+
+impl Request {
+    pub(crate) fn stream_step(self) -> Option<StreamStep> {
+        if let Self::Stream(step) = self { Some(step) } else { None }
+    }
+
+    /// Whether it may block for [`AWAIT_TIMEOUT`](super::bank::AWAIT_TIMEOUT).
+    pub(crate) fn waits_long(self) -> bool {
+        matches!(
+            self,
+            Self::Step(Step::Await)
+                | Self::Stream(StreamStep::Tail(_) | StreamStep::InGroup(_, GroupStep::Await))
+        )
+    }
 }
 
 impl Outcome {
@@ -127,6 +151,23 @@ impl Call {
 
     pub(crate) fn step(&self) -> Option<Step> {
         if let Request::Step(step) = self.request { Some(step) } else { None }
+    }
+
+    pub(crate) fn group_step(&self) -> Option<(Consumer, GroupStep)> {
+        let StreamStep::InGroup(consumer, step) = self.request.stream_step()? else { return None };
+        Some((consumer, step))
+    }
+
+    pub(crate) fn entries(&self) -> &[StreamEntry] {
+        self.answer().map_or(&[], |answer| &answer.entries)
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = EntryId> {
+        self.entries().iter().map(|entry| entry.id)
+    }
+
+    pub(crate) fn has_entry(&self, id: EntryId) -> bool {
+        self.ids().any(|shown| shown == id)
     }
 
     pub(crate) fn is_granted(&self) -> bool {

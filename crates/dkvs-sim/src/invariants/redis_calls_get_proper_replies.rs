@@ -7,7 +7,6 @@ use super::Findings;
 use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
 use crate::history::SETTLE;
-use crate::history::bank::Step;
 use crate::history::redis::Outcome;
 use crate::trace::micros;
 
@@ -17,7 +16,7 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let healed = if registers.is_scarce { None } else { history.healed };
     let settled = healed.map_or(u64::MAX, |healed| {
         let during_faults =
-            registers.redis.iter().filter(|call| call.called <= healed && call.step() != Some(Step::Await));
+            registers.redis.iter().filter(|call| call.called <= healed && !call.request.waits_long());
         during_faults.map(|call| call.returned).fold(healed, u64::max) + micros(SETTLE)
     });
     let was_ahead = cluster_time::was_far_ahead(history);

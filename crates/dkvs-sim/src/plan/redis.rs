@@ -36,7 +36,7 @@ const CONNECTIONS: u16 = 12;
 pub enum Form {
     /// One command.
     Plain,
-    /// `BLPOP`, which takes the place of a plain pop in runs with watches, or `BLMOVE`.
+    /// `BLPOP`, which takes the place of a plain pop in runs with watches, `BLMOVE`, or a read with `BLOCK`.
     Blocking,
     /// A script.
     Script,
@@ -95,9 +95,9 @@ pub struct RedisPlan {
     pub slow_timekeeper: Option<Host>,
     /// The type of journals.
     pub shape: Shape,
-    /// Set in runs with collections or a bundle.
+    /// Set in runs with collections, a bundle or a stream.
     pub page_limits: Option<PageLimits>,
-    /// The register that holds the keys and the [bank](crate::history::bank), in runs with a bundle.
+    /// The register that holds all keys, in runs with a bundle.
     pub bundle: Option<Name>,
 }
 
@@ -188,6 +188,29 @@ impl RedisPlan {
             rush: redis.rush * 2,
             ..redis
         }
+    }
+
+    /// The only key becomes a stream of tiny pages. In half of the runs it lies in a bundle.
+    pub(super) fn with_stream(self, plan: &Plan) -> Self {
+        let random = &mut seed::random(plan.seed, "stream", 0);
+        let bundle = random.random_bool(0.5).then(|| random.random_range(BUNDLES));
+        let mut redis = self.with_collections(plan);
+        redis.forms.retain(|form| *form != Form::Copy);
+        Self {
+            keys: vec![(Name { db: bundle.unwrap_or(DB), ..name(0) }, KeyUse::Stream)],
+            bundle: bundle.map(Name::of_bundle),
+            ..redis
+        }
+    }
+
+    /// The key of the [stream](crate::history::stream), if the run has one.
+    pub(crate) fn stream(&self) -> Option<&Name> {
+        self.keys.iter().find(|(_, kind)| *kind == KeyUse::Stream).map(|(name, _)| name)
+    }
+
+    /// The bundle of the [bank](crate::history::bank), if the run has one.
+    pub(crate) fn bank(&self) -> Option<&Name> {
+        self.bundle.as_ref().filter(|_| self.stream().is_none())
     }
 
     /// All keys become locks that scripts take, and that outlast a failover.

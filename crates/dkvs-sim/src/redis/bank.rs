@@ -4,7 +4,7 @@
 
 use dkvs_resp::Reply;
 
-use super::connection::Words;
+use super::connection::{Words, text, words};
 use crate::history::bank::{AWAIT_TIMEOUT, BankKey, INBOX, OUTBOX, Route, Snapshot, Step, Token, WIDTH};
 use crate::history::redis::{Answer, Outcome, Request};
 use crate::plan::Form;
@@ -106,10 +106,6 @@ fn eval(script: &str, arguments: Words) -> Vec<Words> {
     vec![[vec!["EVAL".into(), script.into(), "0".into()], arguments].concat()]
 }
 
-fn words(line: &str) -> Words {
-    line.split(' ').map(str::to_owned).collect()
-}
-
 fn step_answer(step: Step, reply: &Reply) -> Option<Answer> {
     let changed = Answer { is_granted: true, ..Answer::default() };
     match (step, reply) {
@@ -150,8 +146,4 @@ fn tokens(reply: &Reply) -> Option<Vec<Token>> {
 
 fn token(reply: &Reply) -> Option<Token> {
     text(reply)?.trim_start_matches("lease:").parse().ok()
-}
-
-fn text(reply: &Reply) -> Option<&str> {
-    if let Reply::Bulk(bytes) = reply { str::from_utf8(bytes).ok() } else { None }
 }

@@ -65,3 +65,11 @@ impl Connection {
         })
     }
 }
+
+pub(super) fn words(line: &str) -> Words {
+    line.split(' ').map(str::to_owned).collect()
+}
+
+pub(super) fn text(reply: &Reply) -> Option<&str> {
+    if let Reply::Bulk(bytes) = reply { str::from_utf8(bytes).ok() } else { None }
+}

@@ -4,8 +4,8 @@
 
 use dkvs_resp::Reply;
 
-use super::bank;
 use super::connection::Words;
+use super::{bank, stream};
 use crate::history::redis::{Answer, KeyUse, Outcome, Request, Token};
 use crate::history::registers::Name;
 use crate::plan::{Form, Shape};
@@ -40,6 +40,9 @@ impl Order {
     pub(super) fn commands(&self) -> Vec<Words> {
         if self.kind == KeyUse::Bank {
             return bank::commands(self.request, self.form);
+        }
+        if self.kind == KeyUse::Stream {
+            return stream::commands(&self.name.key, self.request, self.form);
         }
         let (name, arguments) = self.main();
         let (probe, probe_arguments) = self.probe();
@@ -83,7 +86,9 @@ impl Order {
                 ("SET", vec![text(token), "NX".into(), "PX".into(), ttl_ms.to_string()])
             }
             Request::Unlock(token) => ("DEL", vec![text(token)]),
-            Request::Step(_) => unreachable!("the bank has its own commands"),
+            Request::Step(_) | Request::Stream(_) => {
+                unreachable!("banks and streams have their own commands")
+            }
         }
     }
 
@@ -94,13 +99,13 @@ impl Order {
             (KeyUse::Lock, _) | (KeyUse::Journal, Shape::String) => ("GET", vec![]),
             (KeyUse::Journal, Shape::Hash) => ("HVALS", vec![]),
             (KeyUse::Journal, Shape::SortedSet) => ("ZRANGE", all),
-            (KeyUse::Bank, _) => unreachable!("the bank has its own commands"),
+            (KeyUse::Bank | KeyUse::Stream, _) => unreachable!("banks and streams have their own commands"),
         }
     }
 
     fn probe(&self) -> (&'static str, Words) {
         match self.kind {
-            KeyUse::Journal | KeyUse::Bank => self.read(),
+            KeyUse::Journal | KeyUse::Bank | KeyUse::Stream => self.read(),
             KeyUse::Queue => ("LLEN", vec![]),
             KeyUse::Lock => ("PEXPIRETIME", vec![]),
         }
@@ -117,7 +122,8 @@ impl Order {
             | Request::Append(_)
             | Request::Pop
             | Request::Lock(..)
-            | Request::Step(_) => {
+            | Request::Step(_)
+            | Request::Stream(_) => {
                 format!("redis.call('{name}', KEYS[1], unpack(ARGV))")
             }
         };
@@ -139,6 +145,9 @@ impl Order {
         let Some(reply) = failed_watch.or(replies.last()) else { unreachable!("an order has a command") };
         if self.kind == KeyUse::Bank {
             return bank::outcome(self.request, self.form, reply);
+        }
+        if self.kind == KeyUse::Stream {
+            return stream::outcome(self.request, self.form, reply);
         }
         if let Reply::Error(text) = reply {
             return Outcome::of_error(text);

@@ -1,6 +1,7 @@
 //! The work of Redis clients. Each has one connection, and turns to any front end when that fails.
 
 mod bank;
+mod stream;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::connection::{Connection, Words};
 use super::requests::Order;
 use crate::history::SETTLE;
-use crate::history::bank::{AWAIT_TIMEOUT, Step};
+use crate::history::bank::AWAIT_TIMEOUT;
 use crate::history::redis::{Call, KeyUse, Outcome, Request, Token};
 use crate::history::registers::Name;
 use crate::host::Host;
@@ -65,12 +66,17 @@ pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
             worker.connection = None;
             has_settled = now() >= healed + micros(SETTLE);
         }
-        match &shared.plan.redis.bundle {
-            Some(bundle) => worker.step_in_bundle(bundle, index).await,
-            None => worker.step().await,
+        if let Some(stream) = shared.plan.redis.stream() {
+            worker.step_in_stream(stream, index).await;
+        } else if let Some(bundle) = shared.plan.redis.bank() {
+            worker.step_in_bundle(bundle, index).await;
+        } else {
+            worker.step().await;
         }
     }
-    if let Some(bundle) = &shared.plan.redis.bundle {
+    if let Some(stream) = shared.plan.redis.stream() {
+        worker.wake_readers(stream, index).await;
+    } else if let Some(bundle) = shared.plan.redis.bank() {
         worker.wake_sleeper(bundle, index).await;
     }
     if shared.redis_finished.fetch_add(1, Ordering::Relaxed) + 1 == shared.plan.redis_workers() {
@@ -128,7 +134,7 @@ impl Worker {
             shape: self.shared.plan.redis.shape,
             token: 0,
         };
-        let bank = self.shared.plan.redis.bundle.clone().map(|bundle| (bundle, KeyUse::Bank));
+        let bank = self.shared.plan.redis.bank().map(|bundle| (bundle.clone(), KeyUse::Bank));
         let orders: Vec<_> = self.shared.plan.redis.keys.iter().chain(&bank).map(read).collect();
         for _ in 0..LAST_READS {
             self.connection = None;
@@ -146,9 +152,10 @@ impl Worker {
         let token = self.shared.recorder.new_register_write();
         let is_consumer = plan.has_consumers && self.front_end == plan.front_ends[0];
         let request = match (kind, random.random_range(0..10)) {
-            (KeyUse::Journal, 0..5) | (KeyUse::Queue, 0..1) | (KeyUse::Lock, 0..2) | (KeyUse::Bank, _) => {
-                Request::Read
-            }
+            (KeyUse::Journal, 0..5)
+            | (KeyUse::Queue, 0..1)
+            | (KeyUse::Lock, 0..2)
+            | (KeyUse::Bank | KeyUse::Stream, _) => Request::Read,
             (KeyUse::Journal, _) if is_consumer => Request::Read,
             (KeyUse::Journal, _) => Request::Append(token),
             // More pops than pushes keep a queue short, and often empty.
@@ -252,7 +259,7 @@ impl Worker {
 fn reply_timeout(front_end_timeout: Duration, request: Request, connection: u32) -> Duration {
     // Half of the connections wait out an outage for a pop. The others leave.
     let is_patient = request == Request::Pop && connection.is_multiple_of(2);
-    let blocked = if request == Request::Step(Step::Await) { AWAIT_TIMEOUT } else { 0 };
+    let blocked = if request.waits_long() { AWAIT_TIMEOUT } else { 0 };
     Duration::from_micros(blocked) + front_end_timeout * if is_patient { POP_TIMEOUTS } else { TIMEOUTS }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dkvs_sim::invariants::examine;
 use dkvs_sim::plan::Wishes;
 use dkvs_sim::run::run;
 
@@ -47,6 +48,17 @@ fn the_seed_decides_the_marks_and_pages_of_a_bundle() {
     assert!(
         first.history.registers.redis.iter().filter_map(|call| call.answer()).any(|it| it.snapshot.is_some())
     );
+    assert_eq!(first.history.registers.pages, second.history.registers.pages);
+    assert_eq!(first.hash, second.hash);
+}
+
+#[test]
+fn the_seed_decides_the_ids_and_deliveries_of_a_stream() {
+    let [first, second] = [1, 1].map(|seed| run(seed, Wishes { streams: true, ..Wishes::default() }, false));
+    assert_eq!(first.violations, []);
+    for findings in examine(&first.history).iter().filter(|findings| findings.invariant.contains("stream")) {
+        assert!(findings.tested > 0, "{} has checked nothing", findings.invariant);
+    }
     assert_eq!(first.history.registers.pages, second.history.registers.pages);
     assert_eq!(first.hash, second.hash);
 }

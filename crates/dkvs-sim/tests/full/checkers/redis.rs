@@ -1,6 +1,7 @@
 //! Each invariant of Redis clients catches its wrong histories, and accepts their right neighbours.
 
 mod bank;
+mod stream;
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_sim::history::redis::Request::{Append, Lock, Pop, Push, Read, Unlock};
