@@ -74,7 +74,7 @@ impl Default for PageLimits {
 
 pub(crate) struct Pager<'a> {
     source: &'a dyn PageSource,
-    pub(super) limits: PageLimits,
+    pub(crate) limits: PageLimits,
     pub(super) ids: Cell<PageIds>,
     pub(super) made: RefCell<PageMap>,
     pub(super) made_len: Cell<usize>,

@@ -41,4 +41,7 @@ pub enum StreamError {
         "ERR stream exceeds maximum allowed size (about 900,000 groups and consumers): delete unused ones with XGROUP"
     )]
     TooManyNames,
+    /// The stream has space only for pending entries.
+    #[error("ERR stream exceeds maximum allowed size (992 MiB): remove finished entries with XTRIM or XDEL")]
+    Full,
 }

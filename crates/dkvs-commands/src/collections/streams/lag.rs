@@ -36,8 +36,12 @@ impl Extent {
     }
 
     pub(super) fn lag(&self, group: Group<'_>) -> Option<i64> {
+        // A trim may have removed entries that the group has not read.
+        if self.entries.is_empty() || group.last_delivered.max(self.counters.deleted_max) < self.first_id {
+            return i64::try_from(self.entries.len()).ok();
+        }
         let read = match group.entries_read {
-            Some(read) if self.counters.added > 0 && !self.has_hole_from(group.last_delivered) => read,
+            Some(read) if !self.has_hole_from(group.last_delivered) => read,
             Some(_) | None => self.added_until(group.last_delivered)?,
         };
         Some(self.counters.added.wrapping_sub(read).cast_signed())

@@ -12,12 +12,15 @@ use super::id::IdRange;
 use super::layout::{Address, Section, split_id};
 use crate::collections::draft::Draft;
 use crate::collections::edit::{TableEdit, one};
-use crate::collections::flat::{Element, partition_point};
+use crate::collections::flat::Element;
 use crate::collections::table::Table;
 use crate::error::CommandError;
 use crate::pages::CHANGE_LEN_MAX;
 use crate::pages::pager::Pager;
 use crate::work::WorkBudget;
+
+/// A delivery lengthens a stream. So this part of its limit is kept for the consumers that empty it.
+const RESERVE_DIVISOR: usize = 32;
 
 pub(super) struct Records<'a> {
     pub(super) table: Table<'a>,
@@ -82,6 +85,13 @@ impl<'a> Records<'a> {
         self.removed.push(positions);
     }
 
+    /// Whether the stream has reached the space that is kept for pending entries, and the command cuts nothing.
+    pub(super) fn is_full(&self) -> bool {
+        let len_max = self.budget.0.map_or(usize::MAX, |pager| pager.limits.collection_len_max);
+        self.table.flat_len() > len_max - len_max / RESERVE_DIVISOR
+            && self.removed.iter().all(Range::is_empty)
+    }
+
     pub(super) fn apply(mut self, draft: &mut Draft<'_>) -> Result<(), CommandError> {
         let mut edit = TableEdit { removed: std::mem::take(&mut self.removed), added: Vec::new() };
         for (address, new) in &self.changed {
@@ -115,11 +125,24 @@ impl<'a> Records<'a> {
             position = if self.at(latest - 1) < address {
                 latest
             } else {
-                partition_point(position + 1..latest - 1, |position| self.at(position) < address)
+                self.search(position + 1..latest - 1, address)
             };
             record = if position < end { Some(self.at(position)) } else { None };
         }
         (position, record.filter(|record| record.starts_with(address)))
+    }
+
+    /// A binary search that ends at a missing page, since its further steps would name pages that are not needed.
+    fn search(&self, mut positions: Range<usize>, address: &[u8]) -> usize {
+        while !positions.is_empty() {
+            let middle = positions.start.midpoint(positions.end);
+            match self.at(middle) {
+                [] => return middle,
+                record if record < address => positions.start = middle + 1,
+                _ => positions.end = middle,
+            }
+        }
+        positions.start
     }
 
     fn check(&self) -> Result<(), CommandError> {
