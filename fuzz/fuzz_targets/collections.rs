@@ -8,14 +8,22 @@
 mod checked;
 
 use bytes::Bytes;
-use dkvs_commands::{Collection, Command, Reply, SeveralKeys, integer};
+use dkvs_commands::{Collection, Command, Reply, SeveralKeys, Slot, StreamRead, integer};
 use dkvs_core::register::{Kind, Value};
 use libfuzzer_sys::fuzz_target;
 
 fn is_sound(value: Option<&Value>) -> bool {
-    value.is_none_or(|value| {
-        value.kind == Kind::STRING || Collection::decode(value.kind, &value.bytes).is_some()
+    value.is_none_or(|value| match value.kind {
+        Kind::STRING => true,
+        Kind::STREAM => is_readable_stream(value),
+        kind => Collection::decode(kind, &value.bytes).is_some(),
     })
+}
+
+/// `XINFO` reads all records, and finds each pending entry of a consumer in its group.
+fn is_readable_stream(value: &Value) -> bool {
+    let describe = Command::parse(b"xinfo", &["stream", "full", "count", "0"].map(Bytes::from)).unwrap();
+    matches!(describe.run(&mut Slot::new(Some(value.clone()), checked::NOW)), Reply::Items(..))
 }
 
 fn corrupt(value: Value, arguments: &[Bytes]) -> Value {
@@ -37,7 +45,10 @@ fn run(name: &[u8], arguments: &[Bytes], seed: u64, value: Option<Value>) -> Opt
             assert_eq!(Reply::decode(&reply.encode()), Some(reply));
             return value;
         }
-        (Err(_), Err(_)) => return value,
+        (Err(_), Err(_)) => match StreamRead::parse(name, arguments).and_then(|read| read.step(0)) {
+            Ok(command) => command,
+            Err(_) => return value,
+        },
     };
     assert_eq!(Command::decode(&command.encode()).as_ref(), Some(&command));
     checked::run(&command, value)
@@ -45,13 +56,16 @@ fn run(name: &[u8], arguments: &[Bytes], seed: u64, value: Option<Value>) -> Opt
 
 fuzz_target!(|bytes: &[u8]| {
     let mut value = None;
+    // A corrupt stream may still be readable.
+    let mut has_corrupted_stream = false;
     for (seed, line) in (0..).zip(bytes.split(|byte| *byte == b'\n')) {
         let words: Vec<_> = line.split(|byte| *byte == b' ').map(Bytes::copy_from_slice).collect();
         if words[0] == "!" {
             value = value.map(|value| corrupt(value, &words[1..]));
+            has_corrupted_stream |= value.as_ref().is_some_and(|value| value.kind == Kind::STREAM);
             continue;
         }
-        let was_sound = is_sound(value.as_ref());
+        let was_sound = !has_corrupted_stream && is_sound(value.as_ref());
         value = run(&words[0], &words[1..], seed, value);
         assert!(!was_sound || is_sound(value.as_ref()), "a collection stays well-formed");
     }

@@ -1,4 +1,4 @@
-//! Random commands on collections and bits get the replies of a real Redis.
+//! Random commands on collections, streams and bits get the replies of a real Redis.
 //!
 //! Each round plays one game on the keys `a` and `b`. Some commands get a key of another kind, or a wrong argument.
 
@@ -14,6 +14,7 @@ use rand::{RngExt, SeedableRng};
 
 /// Rounds of each game in each protocol.
 const ROUNDS: u64 = 2;
+const STREAM_ROUNDS: u64 = 12;
 const ROUND_LEN: usize = 100;
 
 /// A key of each kind, which is named after it.
@@ -114,6 +115,24 @@ const BUNDLE_GAMES: [Game; 4] = [
     },
 ];
 
+/// Its ids do not come from a clock.
+const STREAM_GAME: Game = Game {
+    kind: "stream",
+    fill: "XADD $K 3-* $M $V",
+    show: "XINFO STREAM $K",
+    commands: "XADD $K $D $M $V $M $V|XADD $K NOMKSTREAM $Q 3-* f v|XTRIM $K $Q|XDEL $K $D $D|XLEN $K|\
+        XRANGE $K $J $J|XREVRANGE $K $J $J COUNT $N|XSETID $K $D ENTRIESADDED $N MAXDELETEDID $D|\
+        XREAD COUNT $N STREAMS $K $L $D $D|XREAD BLOCK 1 STREAMS $K $|XGROUP CREATE $K $H $D MKSTREAM|\
+        XGROUP CREATE $K g 0 MKSTREAM|XGROUP CREATE a g 0|XGROUP CREATE $K $H $ ENTRIESREAD $N|XGROUP SETID $K $H $D|\
+        XGROUP DESTROY $K h|XGROUP CREATECONSUMER $K $H $Y|XGROUP DELCONSUMER $K $H $Y|\
+        XREADGROUP GROUP g $Y STREAMS $K >|XREADGROUP GROUP $H $Y COUNT $N STREAMS $K >|\
+        XREADGROUP GROUP $H $Y NOACK BLOCK 1 STREAMS $K >|XREADGROUP GROUP $H $Y STREAMS a b $D >|\
+        XREADGROUP GROUP $H $Y COUNT $N STREAMS $K 0|XACK $K $H $D $D|XPENDING $K $H|XPENDING $K $H $J $J $N|\
+        XPENDING $K $H IDLE $Z - + 9 $Y|XCLAIM $K $H $Y $Z $D $D|XCLAIM $K $H $Y 0 $D FORCE JUSTID TIME 5|\
+        XCLAIM $K $H $Y $Z $D RETRYCOUNT $N LASTID $D|XAUTOCLAIM $K $H $Y $Z $J COUNT $I|\
+        XAUTOCLAIM $K $H $Y 0 0 JUSTID|XINFO GROUPS $K|XINFO CONSUMERS $K $H|XINFO STREAM $K FULL COUNT $N",
+};
+
 /// Commands that every game has.
 const ANY_KIND: &str = "TYPE $K|EXISTS $K|PEXPIREAT $K 33177117420000|PEXPIRETIME $K|MGET $K $L|STRLEN $K|DEL a|\
     COPY a b|COPY b a REPLACE";
@@ -142,18 +161,24 @@ fn words(placeholder: char, is_old: bool) -> &'static str {
         'U' => "|BIT|bit|BYTE",
         'T' => "u1|u4|u8|u63|i1|i5|i8|i64|u64",
         'W' => "WRAP|SAT|FAIL",
+        'D' => "0|1|2-5|3|3|3-1|3-1|3-2|3-3|3-5",
+        'J' => "-|-|+|+|3|(3|3-2|(3-2|(0-0|18446744073709551615",
+        'Q' => "MAXLEN 0|MAXLEN 3|MAXLEN = 5|MAXLEN ~ 1|MINID 3-1|MINID ~ 0 LIMIT 0|MAXLEN 1 LIMIT 1|LIMIT 1",
+        'H' => "g|g|g|h",
+        'Y' => "ada|bob",
+        'Z' => "0|0|-1|99999999",
         _ => panic!("${placeholder} is no placeholder"),
     }
 }
 
 #[tokio::test]
 async fn random_commands_on_collections_get_the_replies_of_redis() {
-    compare_with_redis(Plan::of(3), 1, &GAMES).await;
+    compare_with_redis(Plan::of(3), 1, &GAMES, ROUNDS).await;
 }
 
 #[tokio::test]
 async fn they_also_do_in_a_bundle_and_across_its_keys() {
-    compare_with_redis(Plan::of(3), 16, &Vec::from_iter(GAMES.into_iter().chain(BUNDLE_GAMES))).await;
+    compare_with_redis(Plan::of(3), 16, &Vec::from_iter(GAMES.into_iter().chain(BUNDLE_GAMES)), ROUNDS).await;
 }
 
 #[tokio::test]
@@ -163,10 +188,17 @@ async fn they_also_do_while_collections_go_from_flat_to_paged_and_back() {
         config.page_limits.flat_len_max = 20;
         config.page_limits.entries_max = 2;
     };
-    compare_with_redis(plan, 1, &GAMES).await;
+    compare_with_redis(plan, 1, &GAMES, ROUNDS).await;
 }
 
-async fn compare_with_redis(plan: Plan, db: u8, games: &[Game]) {
+#[tokio::test]
+async fn random_commands_on_streams_get_the_replies_of_redis() {
+    for db in [1, 16] {
+        compare_with_redis(Plan::of(3), db, &[STREAM_GAME], STREAM_ROUNDS).await;
+    }
+}
+
+async fn compare_with_redis(plan: Plan, db: u8, games: &[Game], rounds: u64) {
     let output = Command::new("redis-server").arg("--version").output();
     let version =
         output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
@@ -186,13 +218,16 @@ async fn compare_with_redis(plan: Plan, db: u8, games: &[Game]) {
             reply(client, &format!("HELLO {protocol}")).await;
         }
         let [theirs, ours] = &mut clients;
-        for (game, round) in games.iter().flat_map(|game| (0..ROUNDS).map(move |round| (game, round))) {
-            let lines = round_of(game, protocol * ROUNDS + round, version.contains(" v=7.0."));
+        for (game, round) in games.iter().flat_map(|game| (0..rounds).map(move |round| (game, round))) {
+            let lines = round_of(game, protocol * rounds + round, version.contains(" v=7.0."));
             for (number, line) in lines.iter().enumerate().filter(|(_, line)| is_comparable(line, &version)) {
                 let got = reply(ours, line).await;
                 // A wrong argument may name a second key. The refusal has changed nothing.
                 if db == 16 || !got.contains("several keys in one step") {
                     let expected = reply(theirs, line).await;
+                    if blames_argument_before_key(line, &got, &expected) {
+                        continue;
+                    }
                     let (got, expected) = (essence(line, &got), essence(line, &expected));
                     assert_eq!(got, expected, "{line} in RESP{protocol}, after {:?}", &lines[..number]);
                 }
@@ -260,7 +295,36 @@ fn is_comparable(line: &str, version: &str) -> bool {
         "ZRANK" | "ZREVRANK" if line.split(' ').count() > 3 => !version.contains(" v=7.0."),
         // Redis 7.4 checks the arguments before the key.
         "BITCOUNT" | "BITPOS" => [" v=7.0.", " v=7.2."].iter().any(|old| version.contains(old)),
+        // Redis 7.0 makes a consumer only once that gets entries.
+        "XINFO" | "XGROUP"
+            if ["CONSUMERS", "GROUPS", "FULL", "CREATECONSUMER"].iter().any(|word| line.contains(word)) =>
+        {
+            !version.contains(" v=7.0.")
+        }
+        // It also lets the last id go back behind a deleted one.
+        "XSETID" => !version.contains(" v=7.0."),
         _ => true,
+    }
+}
+
+/// Whether a command on a stream has two faults, of which Redis has noticed that of the key.
+fn blames_argument_before_key(line: &str, got: &str, expected: &str) -> bool {
+    let of_argument = ["-ERR Invalid", "-ERR Unrecognized", "-ERR unknown subcommand", "-ERR value is not"];
+    let of_key = ["-WRONGTYPE", "-NOGROUP", "-ERR no such key", "-ERR The XGROUP", ":0"];
+    line.starts_with('X')
+        && of_argument.iter().any(|start| got.starts_with(start))
+        && of_key.iter().any(|start| expected.starts_with(start))
+}
+
+/// Blanks the times in a reply about a stream, and the size of Redis's radix tree.
+fn blank_times(lines: &mut [&str]) {
+    let fields = ["radix-tree-keys", "radix-tree-nodes", "idle", "inactive", "seen-time", "active-time"];
+    for index in 1..lines.len() - 1 {
+        // The time of a pending entry comes right before the number of its deliveries.
+        let is_delivery = lines[index].starts_with(':') && lines[index + 1].starts_with(':');
+        if (is_delivery || fields.contains(&lines[index - 1])) && lines[index] != ":-1" {
+            lines[index] = "";
+        }
     }
 }
 
@@ -274,6 +338,9 @@ fn essence<'a>(line: &str, reply: &'a str) -> Vec<&'a str> {
             lines = vec!["an element"];
         }
         "HRANDFIELD" | "SRANDMEMBER" | "ZRANDMEMBER" => lines.truncate(1),
+        "XINFO" | "XPENDING" => blank_times(&mut lines),
+        // Its wording differs between the releases of Redis.
+        "XREAD" | "XREADGROUP" if reply.starts_with("-ERR Unbalanced") => lines = vec!["unbalanced"],
         _ => {}
     }
     lines

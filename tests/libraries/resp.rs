@@ -137,6 +137,7 @@ fn replies() -> impl Strategy<Value = Reply> {
         prop_oneof![
             vec(inner.clone(), 0..4).prop_map(Reply::Array),
             vec((inner.clone(), inner.clone()), 0..3).prop_map(Reply::Pairs),
+            inner.clone().prop_map(|value| Reply::NestedMap(vec![(Reply::text("key"), value)])),
             // The other implementation decodes into a hash map, which merges equal keys.
             inner.prop_map(|value| Reply::Map(vec![(Reply::text("key"), value)])),
         ]
@@ -157,6 +158,9 @@ fn in_resp2(reply: &Reply) -> resp2::types::OwnedFrame {
         Reply::Null | Reply::NullArray => OwnedFrame::Null,
         Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
             OwnedFrame::Array(replies.iter().map(in_resp2).collect())
+        }
+        Reply::NestedMap(pairs) => {
+            OwnedFrame::Array(pairs.iter().map(|pair| in_resp2(&Reply::Map(vec![pair.clone()]))).collect())
         }
         Reply::Map(pairs) | Reply::Pairs(pairs) => {
             let parts = pairs.iter().flat_map(|(key, value)| [in_resp2(key), in_resp2(value)]);
@@ -190,7 +194,7 @@ fn in_resp3(reply: &Reply) -> resp3::types::OwnedFrame {
             let pair = |(first, second): &(Reply, Reply)| Reply::Array(vec![first.clone(), second.clone()]);
             in_resp3(&Reply::Array(pairs.iter().map(pair).collect()))
         }
-        Reply::Map(pairs) => {
+        Reply::Map(pairs) | Reply::NestedMap(pairs) => {
             let data = pairs.iter().map(|(key, value)| (in_resp3(key), in_resp3(value))).collect();
             OwnedFrame::Map { data, attributes }
         }

@@ -32,7 +32,8 @@ const WRITES: &str = "\
     hsetnx incr incrby incrbyfloat linsert lmove lmpop lpop lpush lpushx lrem lset ltrim mset msetnx persist \
     pexpire pexpireat psetex publish rename renamenx rpop rpoplpush rpush rpushx sadd script|flush sdiffstore \
     set setbit setex setnx setrange sinterstore smove spop spublish srem sunionstore unlink xack xadd xautoclaim \
-    xclaim xdel xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore zmpop zpopmax zpopmin zrangestore \
+    xclaim xdel xgroup|create xgroup|createconsumer xgroup|delconsumer xgroup|destroy xgroup|setid \
+    xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore zmpop zpopmax zpopmin zrangestore \
     zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore";
 
 /// Commands that need the role `admin`.
@@ -57,9 +58,9 @@ const FOR_ADMINS: [&str; 17] = [
 ];
 
 /// Commands that do nothing without a subcommand.
-const CONTAINERS: [&str; 12] = [
+const CONTAINERS: [&str; 14] = [
     "acl", "client", "config", "function", "latency", "memory", "module", "object", "pubsub", "script",
-    "sentinel", "slowlog",
+    "sentinel", "slowlog", "xgroup", "xinfo",
 ];
 
 /// The names of all commands that do something, and the fewest arguments that they take.

@@ -33,6 +33,7 @@ mod redis_replies;
 mod redis_rs;
 mod redis_scripts;
 mod redis_slow_clients;
+mod redis_streams;
 mod releases;
 
 mod credentials;

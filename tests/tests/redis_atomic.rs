@@ -251,7 +251,6 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         (format!("SET l {text}; LCS l l"), "LCS/limit"),
         ("EVAL ::a 0; EVAL repeat\tuntil(false) 0".into(), "EVAL/limit"),
         ("SELECT 0; MULTI; BRPOPLPUSH a b 0".into(), "BRPOPLPUSH/several_keys"),
-        ("XADD a * b 1".into(), "XADD/unsupported"),
         ("pfadd a 1".into(), "PFADD/unsupported"),
         ("FUNCTION LOAD x".into(), "FUNCTION LOAD/unsupported"),
         ("EVAL redis.call('PFADD',KEYS[1]) 1 a".into(), "EVAL/unsupported"),

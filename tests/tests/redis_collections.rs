@@ -21,7 +21,6 @@ async fn commands_on_keys_know_collections_and_refusals_tell_the_reason() {
         ("LMOVE l other LEFT LEFT", "ERR LMOVE takes one key here"),
         ("BRPOPLPUSH l l 0", "ERR BRPOPLPUSH does not work in this database"),
         ("EVAL \"return redis.call('BLPOP', KEYS[1], 0)\" 1 none", "nil"),
-        ("XADD s * f v", "ERR XADD is not supported"),
         ("RENAME l h", "OK"),
         ("COPY h h", "ERR source and destination objects are the same"),
         ("COPY h h DB 0", "ERR COPY needs a consistent key"),

@@ -282,3 +282,27 @@ fn an_intersection_or_difference_reads_little_of_a_much_larger_set() {
         assert_eq!(database.ask("result", &format!("ZSCORE {member}")), Reply::Double(f64::into(score)));
     }
 }
+
+#[test]
+fn scores_are_added_in_the_order_of_the_full_sets() {
+    let mut database = Database::default();
+    let members = String::from_iter((0..500).map(|number| format!(" {number} m{number}")));
+    database.ask("large", &format!("ZADD{members}"));
+    database.ask("one", "ZADD inf m5");
+    database.ask("two", "ZADD -inf m5 1 other");
+    let arguments = ["result", "3", "one", "large", "two"].map(name);
+    database.batch(|bundle| bundle.run_across(b"zinterstore", &arguments).unwrap().0);
+    assert_eq!(database.ask("result", "ZSCORE m5"), Reply::Double(5.0.into()));
+}
+
+#[test]
+fn a_full_bundle_refuses_the_producers_of_a_stream_but_not_its_consumers() {
+    let mut database = Database::default();
+    database.owner.limits.collection_len_max = 20_000;
+    database.ask("other", &format!("SET {}", "x".repeat(10_000)));
+    database.ask("s", "XGROUP CREATE g 0 MKSTREAM");
+    let mut attempt = |line| database.try_batch(|bundle| _ = run(bundle, "s", line));
+    assert_eq!((0..999).try_for_each(|_| attempt("XADD * f v")), Err(CommandError::BundleFull));
+    assert_eq!(attempt("XREADGROUP GROUP g c COUNT 2 STREAMS s >"), Ok(()));
+    assert_eq!(attempt("XADD MAXLEN 9 * f v"), Ok(()));
+}

@@ -9,13 +9,16 @@ use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 
 use super::strings::{NOT_INTEGER, WRONG_TYPE, shown};
-use dkvs_commands::{Class, Collection, Command, ParseError, Reply, SeveralKeys, Slot};
+use dkvs_commands::{Class, Collection, Command, ParseError, Reply, SeveralKeys, Slot, StreamRead};
 
 const TOO_LONG: &str = "ERR collection exceeds maximum allowed size (1 MiB)";
 
 /// Only commands with several keys name them.
 pub(crate) fn parse(line: &str) -> Result<Command, ParseError> {
     let words: Vec<Bytes> = line.split(' ').map(|word| word.replace("''", "").into()).collect();
+    if line.starts_with("XREAD") {
+        return StreamRead::parse(&words[0], &words[1..])?.step(0);
+    }
     match SeveralKeys::parse(&words[0], &words[1..]) {
         Ok(SeveralKeys::Same(_, command)) => Ok(command),
         Ok(SeveralKeys::Combined(..)) | Err(ParseError::Unknown) => Command::parse(&words[0], &words[1..]),

@@ -8,6 +8,7 @@ mod costs;
 mod grafts;
 mod merging;
 mod pages;
+mod streams;
 mod strings;
 mod tree_builder;
 

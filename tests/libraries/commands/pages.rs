@@ -22,7 +22,7 @@ pub(super) struct Owner {
     pub(super) limits: PageLimits,
     pub(super) proposals: u64,
     /// The bytes of the last proposal's pages.
-    written: usize,
+    pub(super) written: usize,
 }
 
 impl Owner {
@@ -120,7 +120,7 @@ pub(super) fn names(count: u32) -> impl Iterator<Item = bytes::Bytes> {
 }
 
 /// For each kind, commands in which `_` is a number and `$` a name.
-const PATTERNS: [&str; 4] = [
+const PATTERNS: [&str; 5] = [
     "HSET $ _ $ _ $ _ $ $|HSET $ _|HSETNX $ _|HDEL $ $ $|HINCRBY $ _|HMGET $ $|HGETALL|HVALS|HRANDFIELD 99|\
      HSCAN 5 MATCH *1*",
     "LPUSH $ $ $ $|RPUSH $ $ $ $ $|LINSERT AFTER $ $|LSET _ $|LREM _ $|LTRIM _ -2|RPOP _|LPOP|RPOPLPUSH k k|LRANGE _ _|\
@@ -128,6 +128,10 @@ const PATTERNS: [&str; 4] = [
     "SADD $ $ $ $ $|SADD $ $|SREM $ $ $|SMISMEMBER $ $|SINTERSTORE k k k|SMEMBERS|SORT BY nosort|SCARD|GET|LLEN",
     "ZADD _ $ _ $ _ $ 0 $ -0 $|ZADD GT _ $ inf $|ZINCRBY _ $|ZREM $ $|ZPOPMAX|ZREVRANK $|ZREMRANGEBYSCORE _ (0|\
      ZSCORE $|ZRANGE _ _ BYSCORE REV WITHSCORES|ZRANGESTORE k k 1 -1|ZCOUNT (_ inf|ZRANGEBYLEX [$ +|ZSCAN 0",
+    "XADD * $ $|XADD * f _|XADD _-* f v|XADD MAXLEN 12 * f v|XDEL _-_ _|XREVRANGE _ _ COUNT 3|XGROUP CREATE g _|\
+     XGROUP CREATE h_ 0|XGROUP DESTROY h_|XGROUP SETID g _|XGROUP DELCONSUMER g c_|XACK g _-_ 6-_|XTRIM MINID _|\
+     XREADGROUP GROUP g c_ COUNT _ STREAMS k >|XREADGROUP GROUP g c_ STREAMS k _|XAUTOCLAIM g c_ 0 _ COUNT 2|\
+     XCLAIM g $ 0 _-_ FORCE|XPENDING g|XPENDING g - + 9 c_|XINFO STREAM FULL",
 ];
 
 fn commands() -> impl Strategy<Value = Vec<Command>> {
@@ -180,7 +184,7 @@ proptest! {
     #[test]
     fn a_descriptor_that_does_not_fit_its_pages_causes_no_panic(
         commands in commands(),
-        kind in 2..6_u8,
+        kind in select(vec![2, 3, 4, 5, 7]),
         count in 0..99_usize,
     ) {
         let mut owner = Owner::with(&Collection::SortedSet(names(40).zip((0..).map(f64::from)).collect()));

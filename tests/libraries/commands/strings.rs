@@ -43,6 +43,9 @@ pub(crate) fn shown(reply: Reply) -> String {
         Reply::Items(shape, items) => {
             let item = |item| match item {
                 Item::Nil => Reply::Nil,
+                Item::NilArray => Reply::NilArray,
+                Item::Array(count) => Reply::Bulk(format!("*{count}").into()),
+                Item::Map(count) => Reply::Bulk(format!("%{count}").into()),
                 Item::Integer(number) => Reply::Integer(number),
                 Item::Double(number) => Reply::Double(number.into()),
                 Item::Bulk(text) => Reply::Bulk(Bytes::copy_from_slice(text)),
@@ -249,6 +252,20 @@ fn encodings_stay_as_they_were_released() {
     assert_eq!(Reply::clocked(value("v@7"), clock).encode(), [11, 1, 1, 1, b'v', 1, 7, 9, 8, 3][..]);
     assert_eq!(Reply::Error(CommandError::TooLong).encode(), [5, 3][..]);
     assert_eq!(Reply::decode(&[4, 1, 0, 1, b'v', 0]), None, "0 is no kind");
+}
+
+/// Only reads of streams travel between servers. Their changes travel as values or pages.
+#[test]
+fn encodings_of_stream_reads_stay_as_they_were_released() {
+    let table: [(&str, &[u8]); 4] = [
+        ("XLEN", &[7, 6, 0, 0, 0, 0]),
+        ("XREVRANGE 3-4 1-2 COUNT 5", &[7, 6, 3, 1, 2, 3, 4, 5, 1, 0]),
+        ("XINFO CONSUMERS g", &[7, 6, 4, 3, 1, b'g', 0]),
+        ("XPENDING g IDLE 9 1-2 3-4 5 c", &[7, 6, 5, 1, b'g', 1, 1, 2, 3, 4, 5, 9, 1, 1, b'c', 0]),
+    ];
+    for (line, bytes) in table {
+        assert_eq!(parse(line).unwrap().encode(), bytes, "{line}");
+    }
 }
 
 /// Commands from plausible words, and from bytes that are mostly small enough to be variants.

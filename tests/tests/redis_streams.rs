@@ -1,0 +1,96 @@
+//! Streams in the Redis front end: waiting readers, several streams, and clusters that are not upgraded yet.
+
+use dkvs_core::membership::features::STREAMS_PROTOCOL;
+use dkvs_tests::redis::{RawClient, RedisFrontEnd};
+use dkvs_tests::{Cluster, Plan, eventually};
+
+/// Has each command wait, in this order.
+async fn block(front_end: &RedisFrontEnd, db: u8, commands: &[&str]) -> Vec<RawClient> {
+    let mut clients = Vec::new();
+    for command in commands {
+        let mut client = front_end.select(db).await;
+        client.send(format!("{command}\r\n")).await;
+        clients.push(client);
+        let line = format!("blocked_clients:{}", clients.len());
+        eventually("the client waits", async || {
+            front_end.connect().await.ask("INFO clients").await.contains(&line).then_some(())
+        })
+        .await;
+    }
+    clients
+}
+
+#[tokio::test]
+async fn an_entry_wakes_all_readers_but_only_one_consumer_of_a_group() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_ends = [RedisFrontEnd::open(&cluster).await, RedisFrontEnd::open(&cluster).await];
+    for db in [1, 16] {
+        let mut producer = front_ends[1].select(db).await;
+        producer.check(&[("XADD s 1 f old; XGROUP CREATE s g $", "OK")]).await;
+        let commands = [
+            "XREAD BLOCK 0 STREAMS other s $ $",
+            "XREAD BLOCK 0 STREAMS s 1",
+            "XREADGROUP GROUP g ada BLOCK 0 STREAMS s >",
+            "XREADGROUP GROUP g bob BLOCK 0 STREAMS s >",
+        ];
+        let mut clients = block(&front_ends[0], db, &commands).await;
+        producer.ask("XADD s 2 f new").await;
+        for client in &mut clients[..3] {
+            assert_eq!(client.reply().await, "[[s, [[2-0, [f, new]]]]]");
+        }
+        producer.check(&[("XPENDING s g", "[1, 2-0, 2-0, [[ada, 1]]]"), ("DEL s", "1")]).await;
+        assert!(clients[3].reply().await.starts_with("NOGROUP No such key 's'"));
+    }
+}
+
+#[tokio::test]
+async fn a_read_of_several_streams_delivers_nothing_if_one_lacks_the_group() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let table = [
+        ("XADD a 1 f v; XADD b 2 f v; XGROUP CREATE a g 0", "OK"),
+        ("XREADGROUP GROUP g c STREAMS a b > >", "NOGROUP No such key 'b'…"),
+        ("MULTI; XREADGROUP GROUP g c STREAMS a b > >; PING; EXEC", "[NOGROUP No such key 'b'…"),
+        (
+            "XGROUP CREATE b g 0; XREADGROUP GROUP g c STREAMS a b > >",
+            "[[a, [[1-0, [f, v]]]], [b, [[2-0, [f, v]]]]]",
+        ),
+        (
+            "MULTI; XREADGROUP GROUP g c BLOCK 0 STREAMS a >; XREAD BLOCK 0 STREAMS a b $ $; EXEC",
+            "[nil, nil]",
+        ),
+        ("EVAL \"return redis.call('xread','streams','a',0)\" 1 a", "[[a, [[1-0, [f, v]]]]]"),
+    ];
+    for db in [1, 16] {
+        front_end.select(db).await.check(&table).await;
+    }
+    front_end.select(0).await.check(&[("XGROUP CREATE a g 0", "ERR XGROUP needs a consistent key…")]).await;
+}
+
+#[tokio::test]
+async fn a_long_list_of_entries_stays_nested() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let entries = Vec::from_iter((1..=300).map(|ms| format!("[{ms}-0, [f, v]]"))).join(", ");
+    let table = [
+        ("EVAL \"for ms = 1, 300 do redis.call('xadd','s',ms,'f','v') end\" 1 s", "nil"),
+        ("XREAD STREAMS s 0", &format!("[[s, [{entries}]]]")),
+        ("EVAL \"return redis.call('xrange','s','-','+')[300]\" 1 s", "[300-0, [f, v]]"),
+    ];
+    front_end.select(1).await.check(&table).await;
+}
+
+#[tokio::test]
+async fn before_the_upgrade_a_command_on_a_stream_undoes_its_transaction() {
+    let plan = Plan { configure: |config| config.protocol = STREAMS_PROTOCOL - 1, ..Plan::of(3) };
+    let cluster = Cluster::start(plan).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let table = [
+        ("XLEN s", "ERR streams need all servers to speak protocol 15…"),
+        ("SET s kept; MULTI; DEL s; XADD s * f v; EXEC", "EXECABORT…"),
+        ("GET s", "kept"),
+    ];
+    for db in [1, 16] {
+        front_end.select(db).await.check(&table).await;
+    }
+}
