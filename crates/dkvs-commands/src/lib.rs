@@ -43,7 +43,10 @@ mod work;
 pub use bits::BitCommand;
 pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys, StreamError};
 #[doc(hidden)]
-pub use collections::{Element, EntryOrder, SortAcross, StreamRead};
+pub use collections::{
+    Element, EntryId, EntryOrder, InvalidStream, SortAcross, StreamDecoder, StreamElement, StreamEncoder,
+    StreamRead,
+};
 pub use command::Command;
 pub use double::{Double, double_text};
 #[doc(hidden)]
@@ -54,6 +57,8 @@ pub use items::{Item, Items};
 pub use keys::KeyCommand;
 pub use lock::{LockCommand, LockStanding};
 pub use merging::{MergingRun, merged_value};
+#[doc(hidden)]
+pub use readable::ReadableBuf;
 pub use readable::{Readable, ReadableBytes, plain_text};
 #[doc(hidden)]
 pub use reply::ClockedValue;

@@ -9,7 +9,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{Collection, double_text};
 
@@ -55,6 +55,43 @@ impl Serialize for ReadableBytes<'_> {
         match plain_text(self.0) {
             Some(text) => to.serialize_str(text),
             None => to.collect_map([("base64", BASE64_STANDARD.encode(self.0))]),
+        }
+    }
+}
+
+/// Like [`ReadableBytes`], but it owns the bytes, and can be deserialized.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
+#[serde(try_from = "TextOrBase64")]
+pub struct ReadableBuf(pub Vec<u8>);
+
+#[derive(Deserialize)]
+#[serde(untagged, deny_unknown_fields, expecting = r#"bytes must be a string, or {"base64":"..."}"#)]
+enum TextOrBase64 {
+    Text(String),
+    Base64 { base64: String },
+}
+
+impl Serialize for ReadableBuf {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        ReadableBytes(&self.0).serialize(to)
+    }
+}
+
+impl From<&[u8]> for ReadableBuf {
+    fn from(bytes: &[u8]) -> Self {
+        Self(bytes.to_vec())
+    }
+}
+
+impl TryFrom<TextOrBase64> for ReadableBuf {
+    type Error = String;
+
+    fn try_from(written: TextOrBase64) -> Result<Self, String> {
+        match written {
+            TextOrBase64::Text(text) => Ok(Self(text.into())),
+            TextOrBase64::Base64 { base64 } => {
+                BASE64_STANDARD.decode(base64).map(Self).map_err(|error| format!("\"base64\": {error}"))
+            }
         }
     }
 }

@@ -47,5 +47,7 @@ pub use plain::Collection;
 pub use several_keys::SeveralKeys;
 pub use sort_across::SortAcross;
 pub use streamed::EntryOrder;
-pub use streams::{StreamError, StreamRead};
+pub use streams::{
+    EntryId, InvalidStream, StreamDecoder, StreamElement, StreamEncoder, StreamError, StreamRead,
+};
 pub(crate) use whole::whole;

@@ -20,6 +20,8 @@ pub enum EntryOrder {
     Insertion,
     /// That of the keys and expiries of a bundle.
     Directory,
+    /// That of the records of a stream.
+    Record,
 }
 
 impl EntryOrder {
@@ -27,7 +29,7 @@ impl EntryOrder {
     #[must_use]
     pub fn key(self, entry: &[u8]) -> u64 {
         match self {
-            Self::Score | Self::Name(_) | Self::Directory => key_of(entry),
+            Self::Score | Self::Name(_) | Self::Directory | Self::Record => key_of(entry),
             Self::Insertion => insertion(entry),
         }
     }
@@ -40,6 +42,7 @@ impl EntryOrder {
             Self::Name(kind) => decode_entry(kind, entry, true).name,
             Self::Insertion => decode_entry(Kind::HASH, entry, true).name,
             Self::Directory => KeyRecord::name_in(entry),
+            Self::Record => entry,
         }
     }
 }
