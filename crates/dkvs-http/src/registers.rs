@@ -145,6 +145,7 @@ impl Event for Option<Versioned> {
         let Some(found) = self else { return json!({ "ok": true, "found": false }) };
         let mut data = match found.collection() {
             Some(collection) => json!({ "elements": Readable(&collection), "expires_ms": found.expires }),
+            None if found.kind == Kind::STREAM => json!({ "expires_ms": found.expires }),
             None => api.value(&found.value, found.expires),
         };
         data["ok"] = true.into();
@@ -161,7 +162,11 @@ impl Event for Option<Versioned> {
 
 /// The body for a collection.
 fn elements(found: &Versioned) -> Result<Bytes, Early> {
-    let reason = "this server cannot read the type of the value: ask a newer one";
+    let reason = if found.kind == Kind::STREAM {
+        "the value is a stream: read it with a Redis client, as with XRANGE"
+    } else {
+        "this server cannot read the type of the value: ask a newer one"
+    };
     let collection = found.collection().ok_or_else(|| refused(StatusCode::CONFLICT, "rejected", reason))?;
     let body = CollectionJson { ok: true, kind: found.kind.name(), elements: Readable(&collection) };
     Ok(serde_json::to_vec(&body).expect("elements are always JSON").into())

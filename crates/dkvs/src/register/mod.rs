@@ -127,7 +127,7 @@ pub(crate) struct RegisterCore {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Versioned {
-    /// The value, if it is a string. [`Versioned::collection`] decodes the other types.
+    /// The value, if it is a string. [`Versioned::collection`] decodes the other types, except streams.
     pub value: Bytes,
     /// Its type.
     pub kind: Kind,
@@ -144,7 +144,7 @@ impl Versioned {
         Ok(value.map(|Value { kind, bytes, expires }| Self { value: bytes, kind, version, expires }))
     }
 
-    /// The elements of a hash, list, set or sorted set. `None` for any other type.
+    /// The elements of a hash, list, set or sorted set. `None` for any other type. Read a stream with a Redis client.
     #[must_use]
     pub fn collection(&self) -> Option<Collection> {
         Collection::decode(self.kind, &self.value)

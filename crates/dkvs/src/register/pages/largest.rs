@@ -26,7 +26,7 @@ pub struct LargestCollections {
     pub unanswered: Vec<ServerName>,
 }
 
-/// A hash, list, set or sorted set with its size.
+/// A hash, list, set, sorted set or stream with its size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LargeCollection {
