@@ -205,6 +205,9 @@ pub(crate) enum Failure {
     /// A register has a type or an encoding that this release does not know.
     #[error("cannot read the value of the register {}: use a newer dkvs-client", escaped(.0))]
     UnknownType(Bytes),
+    /// A register has a stream, which only Redis clients show.
+    #[error("the register {} is a stream: read it with a Redis client, as with XRANGE", escaped(.0))]
+    IsStream(Bytes),
     /// The runtime did not start. Nothing was sent.
     #[error("cannot start: {0}")]
     Runtime(io::Error),
@@ -356,7 +359,7 @@ impl Failure {
                 ("io", Exit::Program(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }))
             }
             Self::Exited(status) => ("program", Exit::Program(*status)),
-            Self::Rejected(_) => ("rejected", Exit::Other),
+            Self::Rejected(_) | Self::IsStream(_) => ("rejected", Exit::Other),
             Self::UnknownOutcome { .. } => ("unknown", Exit::Unknown),
             Self::WrongValues(_) => ("wrong_value", Exit::Other),
             Self::NoRing { .. } | Self::NoMajority(_) | Self::NobodyAnswered | Self::NothingMeasured => {

@@ -11,7 +11,10 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use dkvs::register::{Change, Changed, Collection, Kind, RegisterError, VALUE_LEN_MAX, Versioned, Voting};
+use dkvs::register::{
+    Change, Changed, Collection, CommandError, Kind, Register, RegisterError, VALUE_LEN_MAX, Versioned,
+    Voting,
+};
 use dkvs::{Bytes, Client, Socket};
 use dkvs_commands::{Readable, double_text};
 use serde::Serialize;
@@ -98,7 +101,7 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
     match &op.command {
         RegisterCommand::Get { key, with_version } => {
             let (register, client) = open().await?;
-            let Some(got) = register.get_large().await? else {
+            let Some(got) = get_to_show(&register, key).await? else {
                 return Err(elsewhere::with_hint(Failure::NoRegister, &client, key, common).await);
             };
             let collection = collection_of(key, &got)?;
@@ -136,10 +139,26 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
     }
 }
 
+/// Reads a value of any size, but refuses a large stream before its download.
+async fn get_to_show(register: &Register, key: &Bytes) -> Result<Option<Versioned>, Failure> {
+    match register.get().await {
+        Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
+        got => return Ok(got?),
+    }
+    let opened = register.open().await.map_err(RegisterError::from)?;
+    if opened.slot.value.is_some_and(|value| value.kind == Kind::STREAM) {
+        return Err(Failure::IsStream(key.clone()));
+    }
+    Ok(register.get_large().await?)
+}
+
 /// The collection in a register. `None` if it holds a string.
 pub(crate) fn collection_of(key: &[u8], got: &Versioned) -> Result<Option<Collection>, Failure> {
     if got.kind == Kind::STRING {
         return Ok(None);
+    }
+    if got.kind == Kind::STREAM {
+        return Err(Failure::IsStream(Bytes::copy_from_slice(key)));
     }
     got.collection().map(Some).ok_or_else(|| Failure::UnknownType(Bytes::copy_from_slice(key)))
 }

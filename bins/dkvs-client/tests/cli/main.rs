@@ -37,6 +37,8 @@ mod large_collections;
 
 mod bundles;
 
+mod streams;
+
 mod waiting;
 
 mod help;

@@ -65,7 +65,7 @@ fn strings_come_with_their_expiries_and_other_types_are_named() {
     assert!(first.code == 0 && first.text().starts_with("OK 3,002 keys in "), "{first:?}");
     assert!(first.stderr.contains("left out 2 keys, which have the type hash: "), "{first:?}");
     assert!(first.stderr.contains("left out 1 keys, which have the type list: jobs\n"), "{first:?}");
-    assert!(first.stderr.contains("to copy all five types, add --db 1\n"), "{first:?}");
+    assert!(first.stderr.contains("to copy them too, add --db 1\n"), "{first:?}");
     cluster.run("keys --count").is(0, "3002\n", "");
     cluster.run("get color").is(0, "OK green\n", "");
 
@@ -88,17 +88,14 @@ fn with_a_database_strings_become_registers() {
     let Some(redis) = Redis::start(&[]) else { return };
     let cluster = Cluster::start();
     // Two spaces make an empty key.
-    for command in
-        ["SET visits 41", "SET lock me EX 3600", "SET  blank", "SETRANGE long 1048576 x", "XADD log * a 3"]
-    {
+    for command in ["SET visits 41", "SET lock me EX 3600", "SET  blank", "SETRANGE long 1048576 x"] {
         redis.ask(command);
     }
     let import = format!("import --db 4 {}", redis.url(0));
     let first = cluster.run(&import);
     assert!(first.code == 4 && first.text().starts_with("FAIL 3 keys in "), "{first:?}");
     assert!(first.stderr.contains("whose values have more than 1048576 bytes: long\n"), "{first:?}");
-    assert!(first.stderr.contains("which have the type stream: log\n"), "{first:?}");
-    assert!(first.stderr.ends_with("\n2 keys were not imported\n"), "{first:?}");
+    assert!(first.stderr.ends_with("\n1 key was not imported\n"), "{first:?}");
     cluster.run("keys --count").is(0, "0\n", "");
     cluster.run("register add --db 4 visits").is(0, "OK 42\n", "");
 
@@ -181,6 +178,49 @@ fn large_collections_are_copied_and_giant_elements_are_named_without_being_downl
         .iter()
         .map(|size| format!("{} {}", size["key"], size["bytes"]));
     assert_eq!(Vec::from_iter(sizes), ["\"packed\" 20008004", "\"full\" 1048584"]);
+}
+
+#[test]
+fn streams_come_with_their_groups_and_a_long_entry_is_named() {
+    let Some(redis) = Redis::start(&[]) else { return };
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    redis.eval("for i=1,300 do redis.call('XADD','log',i,'a',string.rep('x',4000)) end");
+    for command in [
+        "XGROUP CREATE log g 0",
+        "XREADGROUP GROUP g ann COUNT 20 STREAMS log >",
+        "XCLAIM log g bob 0 2 TIME 7 RETRYCOUNT 5",
+        "XDEL log 2 300",
+        "EXPIRE log 3600",
+        "XGROUP CREATE empty g $ MKSTREAM",
+    ] {
+        redis.ask(command);
+    }
+    let import = |options: &str| cluster.run(&format!("import --json {options} {}", redis.url(0)));
+    for db in [1, 16] {
+        assert_eq!(import(&format!("--db {db}")).json()["written"], 2);
+        assert_eq!(import(&format!("--db {db}")).json()["known"], 2);
+        cluster.check_redis(&[
+            (&format!("SELECT {db}"), "OK"),
+            ("XLEN log", "298"),
+            ("PERSIST log", "1"),
+            ("XGROUP DELCONSUMER log g ann", "19"),
+            ("XGROUP DESTROY empty g", "1"),
+        ]);
+    }
+    let export = cluster.run("export -");
+    for element in [
+        r#"{"consumer":"bob","delivered":7,"deliveries":5,"id":"2-0"}"#,
+        r#"{"entries_added":300,"last_id":"300-0","max_deleted_id":"300-0"}"#,
+    ] {
+        assert_eq!(export.text().matches(element).count(), 2, "{element}");
+    }
+    assert_eq!(import("--check").code, 0);
+
+    redis.eval("redis.call('XADD','log','*','a',string.rep('x',2^20))");
+    for options in ["--check", "--db 2"] {
+        let ran = import(options);
+        assert!(ran.code == 4 && ran.text().contains("an element of more than"), "{ran:?}");
+    }
 }
 
 #[test]

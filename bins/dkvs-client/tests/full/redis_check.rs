@@ -64,23 +64,22 @@ fn each_obstacle_is_named_and_fails_the_check() {
     redis.ask("PFADD visitors ada");
     let all = check(&redis, ":secret", "");
     for part in [
-        "in database 1, 1 keys, which have the type stream: log\n",
         "in database 2, 1 keys, whose values have more than 1048576 bytes: long\n",
-        "do not work (DKVS has no streams):\n    XADD (1)\n",
         "do not work (unknown to DKVS):\n    PFADD (1)\n",
-        "This Redis does not fit:\n  - 2 keys cannot be copied\n  - database 40 has keys",
+        "This Redis does not fit:\n  - 1 key cannot be copied\n  - database 40 has keys",
     ] {
         assert!(all.code == 4 && all.text().contains(part), "{part}: {all:?}");
     }
-    assert!(all.text().contains("/3 --db 3\n") && !all.text().contains("--db 1"), "{all:?}");
+    assert!(all.text().contains("/3 --db 3\n") && !all.text().contains("--db 2"), "{all:?}");
     let json = check(&redis, ":secret", "/3 --json").json();
     assert_eq!((&json["ok"], &json["kind"]), (&json!(false), &json!("does_not_fit")), "{json}");
-    assert_eq!(names(&json["commands"]["refused"]), ["pfadd", "xadd"]);
+    assert_eq!(names(&json["commands"]["refused"]), ["pfadd"]);
+    assert!(names(&json["commands"]["atomic"]).contains(&"xadd"), "{json}");
 
     redis.ask("CONFIG RESETSTAT");
     assert_eq!(
         ["/1", "/2", "/3", "/40"].map(|database| check(&redis, ":secret", database).code),
-        [4, 4, 0, 4]
+        [0, 4, 0, 4]
     );
 }
 

@@ -57,7 +57,8 @@ From a file of 'dkvs-client export':
 From a running Redis or Valkey:
   --check tells whether its keys and commands would fit, and how to import them. It needs no
   cluster, and looks at all databases unless the URL names one.
-  With --db, strings, hashes, lists, sets and sorted sets become registers, with their expiries.
+  With --db, strings, hashes, lists, sets, sorted sets and streams become registers, with their
+  expiries. A stream keeps its groups, consumers and pending entries.
   Other types, strings over 1 MiB and collections over 1 GiB are named, and the exit status is then 4.
   Without --db, strings become the keys of put and get, and all other keys are only named.
   The value in Redis replaces the one in the cluster. A second run does not delete keys that Redis

@@ -247,7 +247,7 @@ pub(crate) enum InspectOp {
     /// equal to theirs, DIFFERING the partitions that are not, and COPIED the records that it has repaired. TICK is
     /// the longest step of its event loop, during which requests wait.
     Top,
-    /// List the largest hashes, lists, sets, sorted sets and bundles
+    /// List the largest hashes, lists, sets, sorted sets, streams and bundles
     ///
     /// FULL is the share of their limit, 1 GiB. Servers keep an index, so this scans nothing.
     Largest {

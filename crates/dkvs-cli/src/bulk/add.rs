@@ -18,7 +18,7 @@ use dkvs_core::register::state::time_at;
 use super::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
 use super::large::{Payload, fetch};
 use super::line::{Content, RegisterLine, Value};
-use super::{KeyError, persist, plain};
+use super::{KeyError, persist, plain, stream};
 use crate::connect::Cluster;
 
 /// The outcome for a key.
@@ -138,6 +138,9 @@ pub(super) async fn restore_register(
 ) -> Result<Restored, KeyError> {
     if expires.is_some_and(|expires| expires <= now_ms) {
         return Ok(Restored::Expired);
+    }
+    if kind == Kind::STREAM {
+        stream::check_support(cluster).await?;
     }
     let register = cluster.client.register(db, key.clone());
     // The condition would fail only after the upload.

@@ -149,7 +149,7 @@ impl Contents {
         if line.is_empty() {
             return Ok(None);
         }
-        // `None` is a part of a collection before its last, and may stand only where a key may.
+        // `None` is a part before the last, or raises the format. It may stand only where a key may.
         let line = self.joiner.read(line)?;
         match (line, self.origin.is_some(), self.has_ended) {
             (Some(Line::Start(origin)), false, _) => self.origin = Some(origin),

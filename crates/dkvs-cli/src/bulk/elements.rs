@@ -6,14 +6,15 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use dkvs::register::{Collection, Kind, VALUE_LEN_MAX};
+use dkvs_commands::StreamElement;
+use serde::Deserialize;
 use serde_json::Value as Json;
 
 use crate::printable::escaped;
 
 /// Checks the elements of a collection, and encodes them.
 pub(super) fn encode(kind: Kind, elements: &Json) -> Result<Bytes, String> {
-    let elements = elements.as_array().filter(|elements| !elements.is_empty());
-    let elements = elements.ok_or("\"elements\" must be an array with at least one element")?;
+    let elements = array(elements)?;
     let collection = match kind {
         Kind::HASH => {
             let fields = each(elements, |element| pair(element, "[FIELD, VALUE]", text))?;
@@ -35,6 +36,16 @@ pub(super) fn encode(kind: Kind, elements: &Json) -> Result<Bytes, String> {
     };
     let too_long = |_| format!("the {} has more than {VALUE_LEN_MAX} bytes in one element", kind.name());
     collection.encode_large().map_err(too_long)
+}
+
+/// Reads the elements of a stream. Only all its parts together can be checked and encoded.
+pub(super) fn of_stream(elements: &Json) -> Result<Vec<StreamElement>, String> {
+    each(array(elements)?, |element| StreamElement::deserialize(element).map_err(|error| error.to_string()))
+}
+
+fn array(elements: &Json) -> Result<&[Json], String> {
+    let elements = elements.as_array().filter(|elements| !elements.is_empty());
+    Ok(elements.ok_or("\"elements\" must be an array with at least one element")?)
 }
 
 fn each<T>(elements: &[Json], read: impl Fn(&Json) -> Result<T, String>) -> Result<Vec<T>, String> {

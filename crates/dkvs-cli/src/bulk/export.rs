@@ -9,17 +9,19 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use dkvs::register::{Collection, CommandError, DATABASES, RegisterError, VALUE_LEN_MAX};
+use dkvs::register::{Collection, CommandError, DATABASES, Kind, RegisterError, VALUE_LEN_MAX, Versioned};
 use dkvs::{Bytes, Entry, Partition, ServerIndex, ServerName};
+use dkvs_commands::Readable;
 use futures::future::try_join_all;
 use futures::stream::{self, FuturesOrdered};
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
+use serde_json::json;
 
 use super::bundle::{self, OutgoingBundle};
-use super::large::{Fetched, Outgoing, fetch};
+use super::large::{Fetched, Outgoing, StreamParts, fetch};
 use super::line::Part;
-use super::origin::{FORMAT_PARTS, Origin};
+use super::origin::{FORMAT_PARTS, FORMAT_STREAMS, Origin};
 use super::partial::Cursor;
 use super::section::Section;
 use super::target::Target;
@@ -51,6 +53,7 @@ struct Read {
     has_siblings: bool,
     /// Whether it is a part of a collection, and more follow.
     has_more: bool,
+    is_stream: bool,
 }
 
 /// What the first read of a key has found.
@@ -233,9 +236,14 @@ impl Export {
         if from == Cursor::FIRST {
             write(&line::start(origin))?;
         }
+        let mut has_streams = false;
         for (before, &section) in (0..).zip(&self.sections).filter(|(_, section)| **section >= from.section) {
             let start = from.max(Cursor { section, ..Cursor::FIRST });
-            let take = |Read { line, has_siblings, has_more }, done| {
+            let take = |Read { line, has_siblings, has_more, is_stream }, done| {
+                if is_stream && !has_streams {
+                    has_streams = true;
+                    write(&line::start(&origin.raised_to(FORMAT_STREAMS)))?;
+                }
                 if has_more {
                     return write(&line);
                 }
@@ -377,8 +385,7 @@ async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Found, Fa
     let got =
         persist(cluster.timeout(), get).await.map_err(|error| Failure::of_key(Some(db), &key, error))?;
     let Some(got) = got else { return Ok(Found::Large(db, key)) };
-    let line = got.map(|got| line::of_register(db, &key, &got)).transpose()?;
-    Ok(Found::Whole(line.map(Read::single)))
+    got.map(|got| Read::of_register(db, &key, &got)).transpose().map(Found::Whole)
 }
 
 /// Passes the lines of a register that was found to be large to `take`.
@@ -426,19 +433,31 @@ async fn lines_of(
 ) -> Result<(), Failure> {
     let large = match value {
         Fetched::Large(large) => large,
-        Fetched::Flat(got) => return take(Read::single(line::of_register(db, key, &got)?)),
+        Fetched::Flat(got) => return take(Read::of_register(db, key, &got)?),
     };
-    let count = large.count_parts().await.map_err(Failure::Spool)?;
-    let mut parts = large.parts().map_err(Failure::Spool)?;
+    let is_stream = large.stored.kind == Kind::STREAM;
     let mut number = 0;
-    while let Some(elements) = parts.next().await.map_err(Failure::Spool)? {
+    let mut take_part = |elements, count: usize| {
         number += 1;
-        let elements = Collection::of_elements(large.stored.kind, elements)
-            .ok_or_else(|| Failure::UnknownType(key.clone()))?;
         // In a bundle, short collections come this way too.
         let part = (count > 1 || !Section::Registers(db).is_bundle()).then_some(Part(number, count));
-        let line = line::of_part(db, key, &large.stored, Some(&elements), part);
-        take(Read { has_more: number < count, ..Read::single(line) })?;
+        let line = line::of_part(db, key, &large.stored, Some(elements), part);
+        take(Read { has_more: number < count, is_stream, ..Read::single(line) })
+    };
+    if is_stream {
+        let count = StreamParts::of(key, &large)?.count().await?;
+        let mut parts = StreamParts::of(key, &large)?;
+        while let Some(elements) = parts.next().await? {
+            take_part(json!(elements), count)?;
+        }
+        return Ok(());
+    }
+    let count = large.count_parts().await.map_err(Failure::Spool)?;
+    let mut parts = large.parts().map_err(Failure::Spool)?;
+    while let Some(elements) = parts.next().await.map_err(Failure::Spool)? {
+        let elements = Collection::of_elements(large.stored.kind, elements)
+            .ok_or_else(|| Failure::UnknownType(key.clone()))?;
+        take_part(json!(Readable(&elements)), count)?;
     }
     Ok(())
 }
@@ -446,7 +465,11 @@ async fn lines_of(
 impl Read {
     /// The only line of a key with one value.
     fn single(line: Vec<u8>) -> Self {
-        Self { line, has_siblings: false, has_more: false }
+        Self { line, has_siblings: false, has_more: false, is_stream: false }
+    }
+
+    fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Self, Failure> {
+        Ok(Self { is_stream: got.kind == Kind::STREAM, ..Self::single(line::of_register(db, key, got)?) })
     }
 }
 

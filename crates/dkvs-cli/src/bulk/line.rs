@@ -9,6 +9,8 @@
 //!   {"db":1,"key":"n","type":"string","value":"7","version":N}              a register, in format 2
 //!   {"db":1,"key":"l","type":"list","elements":["a","b"],"version":N}       a register with a collection
 //!   {"db":16,"key":"n","type":"string","value":"7","version":N}             a key of a bundle, in format 5
+//!   {"dkvs_export":6,"ring":"…","continues":true}                           before the first stream
+//!   {"db":1,"key":"s","type":"stream","elements":[{"entry":…},…],…}         a stream, in format 6
 //!   {"dkvs_export_end":true}                                                the last line
 //! ```
 //!
@@ -22,7 +24,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use dkvs::register::{BUNDLES, Collection, Kind, Versioned};
 use dkvs::{EXPIRES_MAX, Got, Hlc, Version, WallMs};
-use dkvs_commands::{Readable, plain_text};
+use dkvs_commands::{Readable, StreamDecoder, StreamElement, plain_text};
 use dkvs_core::item::ItemName;
 use dkvs_core::limits::{KEY_LEN_MAX, SIBLINGS_LEN_MAX};
 use serde::de::IgnoredAny;
@@ -31,7 +33,7 @@ use serde_json::json;
 
 use super::large::Payload;
 use super::mistakes::{mistake, other_format};
-use super::origin::{FORMAT_BUNDLES, FORMAT_KEYS, Origin};
+use super::origin::{FORMAT_KEYS, FORMAT_STREAMS, Origin};
 use super::section::Section;
 use super::{elements, line_limits};
 use crate::args::register;
@@ -93,6 +95,8 @@ pub(super) struct RegisterLine {
     pub(super) expires: Option<WallMs>,
     /// Set if the value has only some of the elements.
     pub(super) part: Option<Part>,
+    /// The elements of a stream. Its value is empty until a [`Joiner`](super::parts::Joiner) has taken them.
+    pub(super) stream: Vec<StreamElement>,
 }
 
 impl RegisterLine {
@@ -214,7 +218,14 @@ pub(super) fn of_value(key: &[u8], value: &[u8]) -> Vec<u8> {
 
 /// The line of a register.
 pub(super) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Vec<u8>, Failure> {
-    Ok(of_part(db, key, got, collection_of(key, got)?.as_ref(), None))
+    let elements = if got.kind == Kind::STREAM {
+        let elements = StreamDecoder::decode_flat(&got.value)
+            .ok_or_else(|| Failure::UnknownType(Bytes::copy_from_slice(key)))?;
+        Some(json!(elements))
+    } else {
+        collection_of(key, got)?.map(|collection| json!(Readable(&collection)))
+    };
+    Ok(of_part(db, key, got, elements, None))
 }
 
 /// The line of a register with these of its elements.
@@ -222,10 +233,9 @@ pub(super) fn of_part(
     db: u8,
     key: &[u8],
     got: &Versioned,
-    elements: Option<&Collection>,
+    elements: Option<serde_json::Value>,
     part: Option<Part>,
 ) -> Vec<u8> {
-    let elements = elements.map(|elements| json!(Readable(elements)));
     let (value, value_base64) = if elements.is_some() { (None, None) } else { text_or_base64(&got.value) };
     let (key, key_base64) = text_or_base64(key);
     line(&FieldsJson {
@@ -281,9 +291,9 @@ impl Line {
                 return Ok(Self::End);
             }
             let origin: Origin = serde_json::from_slice(line).map_err(|error| error.to_string())?;
-            if !(FORMAT_KEYS..=FORMAT_BUNDLES).contains(&origin.format) {
+            if !(FORMAT_KEYS..=FORMAT_STREAMS).contains(&origin.format) {
                 return Err(format!(
-                    "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} to {FORMAT_BUNDLES}: use a \
+                    "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} to {FORMAT_STREAMS}: use a \
                      newer one",
                     origin.format
                 ));
@@ -394,11 +404,15 @@ impl<'a> FieldsJson<'a> {
         let db = known.ok_or_else(|| format!("\"db\" is {db}, and must be from 0 to {}", BUNDLES.end - 1))?;
         let version = self.version.unwrap_or(0);
         let part = self.part;
+        let stream = match (self.known_kind()?, &self.elements) {
+            (Kind::STREAM, Some(elements)) => elements::of_stream(elements)?,
+            _ => Vec::new(),
+        };
         let dkvs::register::Value { kind, bytes, expires } = self.typed_value()?;
         if part.is_some_and(|Part(number, count)| !(1..=count).contains(&number)) {
             return Err("\"part\" must be [NUMBER, COUNT], with a number from 1 to the count".into());
         }
-        Ok(RegisterLine { db, kind, value: Payload::Flat(bytes), version, expires, part })
+        Ok(RegisterLine { db, kind, value: Payload::Flat(bytes), version, expires, part, stream })
     }
 
     /// The value of a register, or of a collection that merges.
@@ -412,8 +426,9 @@ impl<'a> FieldsJson<'a> {
             match (kind == Kind::STRING, bytes(self.value, self.value_base64, "value")?, self.elements) {
                 (true, value, None) => value.ok_or(NO_VALUE)?,
                 (true, _, Some(_)) => {
-                    return Err("\"elements\" need the \"type\" hash, list, set or zset".into());
+                    return Err("\"elements\" need the \"type\" hash, list, set, zset or stream".into());
                 }
+                (false, None, Some(_)) if kind == Kind::STREAM => Bytes::new(),
                 (false, None, Some(elements)) => elements::encode(kind, &elements)?,
                 (false, ..) => return Err(format!("a {name} must have \"elements\", and no \"value\"")),
             };
@@ -423,9 +438,9 @@ impl<'a> FieldsJson<'a> {
 
     fn known_kind(&self) -> Result<Kind, String> {
         let Some(name) = &self.kind else { return Ok(Kind::STRING) };
-        Kind::named(name)
-            .filter(|kind| *kind != Kind::BUNDLE)
-            .ok_or_else(|| format!("\"type\" is {name:?}, and must be string, hash, list, set or zset"))
+        Kind::named(name).filter(|kind| *kind != Kind::BUNDLE).ok_or_else(|| {
+            format!("\"type\" is {name:?}, and must be string, hash, list, set, zset or stream")
+        })
     }
 
     /// It has the fields of a register, but no database.
@@ -549,7 +564,7 @@ mod tests {
             (r#"{"key":"k","value":"v","deleted":true}"#, "\"deleted\" does not go"),
             (r#"{"key":"k","value":"v","expire":1}"#, "unknown field `expire`"),
             (r#"{"key":"k","siblings":[{"key":"k","value":"v"}]}"#, "a sibling has"),
-            (r#"{"dkvs_export":6,"ring":""}"#, "the file has format 6"),
+            (r#"{"dkvs_export":7,"ring":""}"#, "the file has format 7"),
             (r#"{"partition":"p","value":"v"}"#, "an item needs"),
             (r#"{"db":1,"partition":"p","sort":"s","value":"v"}"#, "an item needs"),
             (r#"{"partition":"p","sort":7,"value":"v"}"#, "\"sort\" is a number"),

@@ -28,6 +28,8 @@ mod elements;
 
 mod large;
 
+mod stream;
+
 mod bundle;
 
 mod window;

@@ -18,7 +18,10 @@ const FORMAT_ITEMS: u32 = 3;
 pub(super) const FORMAT_PARTS: u32 = 4;
 
 /// The format that adds the databases 16 to 31.
-pub(super) const FORMAT_BUNDLES: u32 = 5;
+const FORMAT_BUNDLES: u32 = 5;
+
+/// The format that adds streams. An export [raises](Origin::raised_to) its format when it meets the first.
+pub(super) const FORMAT_STREAMS: u32 = 6;
 
 /// The format, the cluster and the time of an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +49,9 @@ pub(super) struct Origin {
     /// The mode of Redis database 0, in a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) redis_db0: Option<String>,
+    /// Whether the line stands within an export, and only raises its format.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) continues: bool,
 }
 
 impl Origin {
@@ -60,6 +66,13 @@ impl Origin {
         let format = sections.iter().map(format).fold(FORMAT_KEYS, u32::max);
         let servers = ring.servers().iter().map(|entry| entry.name.to_string()).collect();
         Self { format, ring: ring.id().to_string(), servers, started: Some(started), ..Self::default() }
+    }
+
+    /// A line for the middle of the export, at which clients stop that do not know `format`.
+    ///
+    /// Listings do not tell types. So the first line could name streams only after a read of all registers.
+    pub(super) fn raised_to(&self, format: u32) -> Self {
+        Self { format, ring: self.ring.clone(), continues: true, ..Self::default() }
     }
 
     /// Whether both are the same cluster. Membership may have changed, as long as one server remains.

@@ -10,10 +10,11 @@ use std::io;
 
 use dkvs::Bytes;
 use dkvs::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
-use dkvs_commands::Element;
+use dkvs_commands::{Element, StreamElement};
 
 use super::large::{Collector, Keep, Payload};
 use super::line::{Holds, Line, Part, RegisterLine};
+use super::stream::{CollectError, StreamCollector};
 use crate::failure::Failure;
 use crate::printable::key_text;
 
@@ -27,7 +28,13 @@ struct Unfinished {
     key: Bytes,
     /// The line that must follow, without its elements.
     next: RegisterLine,
-    elements: Collector,
+    elements: Joined,
+}
+
+/// The elements of the parts so far.
+enum Joined {
+    Collection(Kind, Box<Collector>),
+    Stream(Box<StreamCollector>),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -68,17 +75,28 @@ fn repeated_name(key: &[u8]) -> LineError {
     format!("two parts of {} have the same field or member", key_text(key)).into()
 }
 
+fn stream_error(key: &[u8], error: CollectError) -> LineError {
+    match error {
+        CollectError::Invalid(reason) => format!("{} is no valid stream: {reason}", key_text(key)).into(),
+        CollectError::Spool(error) => error.into(),
+    }
+}
+
 impl Joiner {
     pub(super) fn new(keep: Keep) -> Self {
         Self { keep, unfinished: None }
     }
 
-    /// `None` for a part that is not the last.
+    /// `None` for a part that is not the last, and for a line that raises the format.
     pub(super) fn read(&mut self, line: &[u8]) -> Result<Option<Line>, LineError> {
         match Line::read(line)? {
             Line::Key { key, holds: Holds::Register(register @ RegisterLine { part: Some(part), .. }) } => {
                 self.add(key, register, part)
             }
+            Line::Key { key, holds: Holds::Register(register) } if register.kind == Kind::STREAM => {
+                self.add(key, register, Part(1, 1))
+            }
+            Line::Start(origin) if origin.continues => Ok(None),
             // Other programs may write a large collection in one line.
             Line::Key { key, holds: Holds::Register(register) }
                 if register.kind != Kind::STRING && register.value.len() > VALUE_LEN_MAX =>
@@ -110,17 +128,13 @@ impl Joiner {
         Part(number, count): Part,
     ) -> Result<Option<Line>, LineError> {
         let value = std::mem::replace(&mut line.value, Payload::Flat(Bytes::new()));
-        let part = match &value {
-            Payload::Flat(bytes) if line.kind != Kind::STRING => Element::all_of(line.kind, bytes),
-            Payload::Flat(_) | Payload::Large(_) => None,
-        };
-        let part = part.ok_or_else(|| "only a collection has a \"part\"".to_owned())?;
+        let stream = std::mem::take(&mut line.stream);
         let continued =
             self.unfinished.take_if(|unfinished| unfinished.key == key && unfinished.next == line);
         self.check_end()?;
         let mut elements = match continued {
             Some(unfinished) => unfinished.elements,
-            None if number == 1 => Collector::new(line.kind, self.keep),
+            None if number == 1 => Joined::new(line.kind, self.keep),
             None => {
                 return Err(format!(
                     "it is part {number} of {}, and the one before is missing",
@@ -129,9 +143,7 @@ impl Joiner {
                 .into());
             }
         };
-        for element in part {
-            elements.push(element)?;
-        }
+        elements.add(&key, &value, &stream)?;
         if elements.flat_len() > COLLECTION_LEN_MAX {
             return Err(format!(
                 "{} has more than a collection's {COLLECTION_LEN_MAX} bytes",
@@ -144,8 +156,53 @@ impl Joiner {
             self.unfinished = Some(Unfinished { key, next, elements });
             return Ok(None);
         }
-        let value = elements.finish()?.ok_or_else(|| repeated_name(&key))?;
+        let value = elements.finish(&key)?;
         Ok(Some(Line::Key { key, holds: Holds::Register(RegisterLine { value, part: None, ..line }) }))
+    }
+}
+
+impl Joined {
+    fn new(kind: Kind, keep: Keep) -> Self {
+        if kind == Kind::STREAM {
+            Self::Stream(StreamCollector::new(keep).into())
+        } else {
+            Self::Collection(kind, Collector::new(kind, keep).into())
+        }
+    }
+
+    /// Adds a part, which has either a `value` or the elements of a `stream`.
+    fn add(&mut self, key: &[u8], value: &Payload, stream: &[StreamElement]) -> Result<(), LineError> {
+        match self {
+            Self::Collection(kind, collector) => {
+                let part = match value {
+                    Payload::Flat(bytes) if *kind != Kind::STRING => Element::all_of(*kind, bytes),
+                    Payload::Flat(_) | Payload::Large(_) => None,
+                };
+                for element in part.ok_or_else(|| "only a collection has a \"part\"".to_owned())? {
+                    collector.push(element)?;
+                }
+            }
+            Self::Stream(collector) => {
+                for element in stream {
+                    collector.push(element).map_err(|error| stream_error(key, error))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn flat_len(&self) -> usize {
+        match self {
+            Self::Collection(_, collector) => collector.flat_len(),
+            Self::Stream(collector) => collector.flat_len(),
+        }
+    }
+
+    fn finish(self, key: &[u8]) -> Result<Payload, LineError> {
+        match self {
+            Self::Collection(_, collector) => collector.finish()?.ok_or_else(|| repeated_name(key)),
+            Self::Stream(collector) => collector.finish().map_err(|error| stream_error(key, error)),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use dkvs::{Bytes, WallMs};
 use super::add::{put, set};
 use super::large::{Payload, find};
 use super::line::{Content, Value};
-use super::{KeyError, persist, plain};
+use super::{KeyError, persist, plain, stream};
 use crate::args::register;
 use crate::connect::Cluster;
 
@@ -25,7 +25,7 @@ pub(super) struct ImportedKey {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keyspace {
     Quorum { value_len_max: usize },
-    Registers { collection_len_max: usize },
+    Registers { collection_len_max: usize, has_streams: bool },
 }
 
 /// The quorum keys of a cluster, or one of its databases.
@@ -39,7 +39,8 @@ pub(super) struct Destination<'a> {
 
 impl Keyspace {
     /// Those of this release.
-    pub(super) const REGISTERS: Self = Self::Registers { collection_len_max: COLLECTION_LEN_MAX };
+    pub(super) const REGISTERS: Self =
+        Self::Registers { collection_len_max: COLLECTION_LEN_MAX, has_streams: true };
 
     pub(super) fn takes(self, kind: Kind) -> bool {
         self.is_registers() || kind == Kind::STRING
@@ -53,7 +54,7 @@ impl Keyspace {
         match self {
             Self::Quorum { value_len_max } => value_len_max,
             Self::Registers { .. } if kind == Kind::STRING => VALUE_LEN_MAX,
-            Self::Registers { collection_len_max } => collection_len_max,
+            Self::Registers { collection_len_max, .. } => collection_len_max,
         }
     }
 
@@ -84,8 +85,11 @@ impl Destination<'_> {
     pub(super) fn keyspace(self) -> Keyspace {
         match self.db {
             None => Keyspace::Quorum { value_len_max: self.cluster.value_len_max() },
-            Some(_) if self.cluster.client.has_large_collections() => Keyspace::REGISTERS,
-            Some(_) => Keyspace::Registers { collection_len_max: VALUE_LEN_MAX },
+            Some(_) if self.cluster.client.has_large_collections() => Keyspace::Registers {
+                collection_len_max: COLLECTION_LEN_MAX,
+                has_streams: stream::are_supported(self.cluster),
+            },
+            Some(_) => Keyspace::Registers { collection_len_max: VALUE_LEN_MAX, has_streams: false },
         }
     }
 

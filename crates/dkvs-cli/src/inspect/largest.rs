@@ -28,7 +28,7 @@ pub(super) async fn run(client: &Client, count: u8, out: &mut Output<impl Write>
         return out.json(&json!({"ok": true, "bytes_max": COLLECTION_LEN_MAX, "collections": collections}));
     }
     if largest.collections.is_empty() {
-        note("no hash, list, set or sorted set has grown beyond 4 KiB");
+        note("no hash, list, set, sorted set or stream has grown beyond 4 KiB");
         return Ok(());
     }
     let row = |LargeCollection { db, key, kind, len, .. }: &LargeCollection| {

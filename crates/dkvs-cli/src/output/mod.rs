@@ -231,6 +231,7 @@ impl<W: Write> Output<W> {
             | Failure::PartlyDeleted { .. }
             | Failure::Redis { .. }
             | Failure::UnknownType(_)
+            | Failure::IsStream(_)
             | Failure::NotChanged(_)
             | Failure::UnknownChange(_)
             | Failure::Spool(_)

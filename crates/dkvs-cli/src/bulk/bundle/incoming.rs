@@ -16,7 +16,7 @@ use super::{OutgoingBundle, Pacer, unreadable_spool};
 use crate::bulk::large::{Incoming, Keep, Payload, Sorted, SortedReader, Sorter};
 use crate::bulk::parts::LineError;
 use crate::bulk::replace::ImportedKey;
-use crate::bulk::{KeyError, now_ms, persist, plain};
+use crate::bulk::{KeyError, now_ms, persist, plain, stream};
 use crate::connect::Cluster;
 use crate::printable::key_text;
 
@@ -34,6 +34,7 @@ pub(in crate::bulk) struct BundleCollector {
     /// A run for each large collection.
     collections: Sorter,
     expired: u64,
+    has_streams: bool,
     /// A lower bound of the bundle's bytes. The proposer checks the exact number.
     len_min: usize,
 }
@@ -50,6 +51,7 @@ pub(in crate::bulk) struct IncomingBundle {
     keys: Sorted,
     expiries: Sorted,
     collections: Sorted,
+    has_streams: bool,
 }
 
 /// Reads each key once, in the order of the directory.
@@ -70,7 +72,7 @@ pub(super) struct IncomingKey {
 impl BundleCollector {
     pub(in crate::bulk) fn new(db: u8, keep: Keep) -> Self {
         let keys = Sorter::new(Some(EntryOrder::Directory));
-        Self { db, keep, keys, collections: Sorter::new(None), expired: 0, len_min: 0 }
+        Self { db, keep, keys, collections: Sorter::new(None), expired: 0, has_streams: false, len_min: 0 }
     }
 
     /// Servers do not look into an upload, so this checks what they would check in a command.
@@ -83,9 +85,15 @@ impl BundleCollector {
             self.expired += 1;
             return Ok(());
         }
+        self.has_streams |= kind == Kind::STREAM;
         let fingerprint = value.fingerprint(kind);
-        // The tree of a list does not count the lengths of its elements.
-        let lengths = if kind == Kind::LIST { usize::try_from(fingerprint.count).unwrap_or(0) } else { 0 };
+        // The tree of a list does not count the lengths of its elements. A stream has up to two for each.
+        let count = usize::try_from(fingerprint.count).unwrap_or(0);
+        let lengths = match kind {
+            Kind::LIST => count,
+            Kind::STREAM => 2 * count,
+            _ => 0,
+        };
         self.len_min += KEY_OVERHEAD_MIN + key.len() + value.len().saturating_sub(lengths * size_of::<u32>());
         if self.len_min > COLLECTION_LEN_MAX {
             return Err(LineError::Mistake(format!(
@@ -107,7 +115,7 @@ impl BundleCollector {
     }
 
     pub(in crate::bulk) async fn finish(self) -> io::Result<IncomingBundle> {
-        let Self { db, keep, expired, .. } = self;
+        let Self { db, keep, expired, has_streams, .. } = self;
         let keys = self.keys.finish()?;
         let mut expiries = Sorter::new(Some(EntryOrder::Directory));
         let mut key_count = 0;
@@ -123,7 +131,17 @@ impl BundleCollector {
         let repeated = reader.repeated;
         let expiries = expiries.finish()?;
         let collections = self.collections.finish()?;
-        Ok(IncomingBundle { db, key_count, expired, repeated, keep, keys, expiries, collections })
+        Ok(IncomingBundle {
+            db,
+            key_count,
+            expired,
+            repeated,
+            keep,
+            keys,
+            expiries,
+            collections,
+            has_streams,
+        })
     }
 
     /// Returns the number of its run.
@@ -144,12 +162,18 @@ impl BundleCollector {
 }
 
 impl IncomingBundle {
+    /// Fails if the cluster is too old for one of its values.
+    pub(in crate::bulk) async fn check_types(&self, cluster: &Cluster) -> Result<(), dkvs::Error> {
+        if self.has_streams { stream::check_support(cluster).await } else { Ok(()) }
+    }
+
     /// Replaces all keys of the bundle. With a `basis`, it fails if the bundle has changed since that was read.
     pub(in crate::bulk) async fn store(
         &self,
         cluster: &Cluster,
         basis: Option<&OutgoingBundle>,
     ) -> Result<(), KeyError> {
+        self.check_types(cluster).await?;
         let register = cluster.client.bundle(self.db);
         let version = basis.map(|basis| basis.version);
         // An id has its time, and an upload may take longer than servers remember ids.

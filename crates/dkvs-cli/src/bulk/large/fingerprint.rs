@@ -1,10 +1,10 @@
 //! Tells whether two collections are equal, without holding either.
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::LazyLock;
 
 use dkvs::register::Kind;
-use dkvs_commands::Element;
+use dkvs_commands::{Element, StreamDecoder, StreamElement};
 
 /// Its key is random, so nobody can write a collection that a restore would take for that of its backup.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
@@ -17,6 +17,14 @@ pub(in crate::bulk) struct Fingerprint {
     sum: u64,
 }
 
+/// Makes the fingerprint of a stream from its elements, so that neither sections nor the order of groups count.
+pub(in crate::bulk) struct StreamHasher {
+    fingerprint: Fingerprint,
+    decoder: StreamDecoder,
+    /// The hash of the last group's name.
+    group: u64,
+}
+
 impl Fingerprint {
     pub(super) fn new(kind: Kind) -> Self {
         Self { kind, count: 0, sum: 0 }
@@ -27,6 +35,11 @@ impl Fingerprint {
         let mut fingerprint = Self::new(kind);
         let elements = if kind == Kind::STRING { None } else { Element::all_of(kind, bytes) };
         match elements {
+            Some(records) if kind == Kind::STREAM => {
+                let mut hasher = StreamHasher::new();
+                hasher.add_records(records);
+                return hasher.finish();
+            }
             Some(elements) => elements.for_each(|element| fingerprint.add(element)),
             None => fingerprint.add(Element { name: bytes, value: &[], score: 0.0 }),
         }
@@ -42,7 +55,40 @@ impl Fingerprint {
         let position = if matches!(self.kind, Kind::LIST | Kind::HASH) { self.count } else { 0 };
         // A register stores -0 as 0.
         let score = (score + 0.0).to_bits();
-        self.sum = self.sum.wrapping_add(HASHER.hash_one((position, name, value, score)));
+        self.add_hash_of((position, name, value, score));
+    }
+
+    fn add_hash_of(&mut self, element: impl Hash) {
+        self.sum = self.sum.wrapping_add(HASHER.hash_one(element));
         self.count += 1;
+    }
+}
+
+impl StreamHasher {
+    pub(in crate::bulk) fn new() -> Self {
+        Self { fingerprint: Fingerprint::new(Kind::STREAM), decoder: StreamDecoder::default(), group: 0 }
+    }
+
+    pub(in crate::bulk) fn add(&mut self, element: &StreamElement) {
+        if let StreamElement::Group { name, .. } = element {
+            self.group = HASHER.hash_one(name);
+        }
+        let is_of_group = matches!(element, StreamElement::Consumer { .. } | StreamElement::Pending { .. });
+        self.fingerprint.add_hash_of((is_of_group.then_some(self.group), element));
+    }
+
+    pub(super) fn add_records<'a>(&mut self, records: impl Iterator<Item = Element<'a>>) {
+        for record in records {
+            match self.decoder.decode(record.name) {
+                Ok(Some(element)) => self.add(&element),
+                Ok(None) => {}
+                // A malformed stream equals no saved one, so a restore replaces it.
+                Err(_) => self.fingerprint.add(record),
+            }
+        }
+    }
+
+    pub(in crate::bulk) fn finish(self) -> Fingerprint {
+        self.fingerprint
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 
 use dkvs::register::{Collection, Kind, Register, VALUE_LEN_MAX};
 use dkvs::{Bytes, Socket};
-use dkvs_commands::{Element, EntryOrder};
+use dkvs_commands::{Element, EntryOrder, StreamEncoder};
 use tokio::task::yield_now;
 
 use super::fingerprint::Fingerprint;
@@ -62,7 +62,7 @@ struct Sorting {
 pub(in crate::bulk) struct Incoming {
     keep: Keep,
     pub(super) flat_len: usize,
-    pub(super) fingerprint: Fingerprint,
+    pub(in crate::bulk) fingerprint: Fingerprint,
     ordered: Sorted,
     hashed: Sorted,
 }
@@ -138,9 +138,12 @@ impl Collector {
     pub(in crate::bulk) fn finish(self) -> io::Result<Option<Payload>> {
         let flat_len = self.flat_len;
         let Some(Sorting { keep, fingerprint, ordered, hashed }) = self.large else {
-            let collection =
-                Collection::of_elements(self.kind, self.first.iter().map(OwnedElement::borrowed));
-            let bytes = collection.and_then(|collection| collection.encode().ok());
+            let elements = self.first.iter().map(OwnedElement::borrowed);
+            let bytes = if self.kind == Kind::STREAM {
+                StreamEncoder::flatten(elements.map(|record| record.name).collect())
+            } else {
+                Collection::of_elements(self.kind, elements).and_then(|collection| collection.encode().ok())
+            };
             return Ok(bytes.filter(|bytes| bytes.len() == flat_len).map(Payload::Flat));
         };
         let large =
@@ -157,10 +160,15 @@ impl OwnedElement {
 
 impl Sorting {
     fn new(kind: Kind, keep: Keep) -> Self {
+        let order = match kind {
+            Kind::SORTED_SET => Some(EntryOrder::Score),
+            Kind::STREAM => Some(EntryOrder::Record),
+            _ => None,
+        };
         Self {
             keep,
             fingerprint: Fingerprint::new(kind),
-            ordered: Sorter::new((kind == Kind::SORTED_SET).then_some(EntryOrder::Score)),
+            ordered: Sorter::new(order),
             hashed: Sorter::new(Some(EntryOrder::Name(kind))),
         }
     }

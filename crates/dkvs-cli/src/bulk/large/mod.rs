@@ -13,11 +13,14 @@ mod incoming;
 
 mod outgoing;
 
+mod stream_parts;
+
 mod fingerprint;
 
 mod sort;
 
-pub(super) use self::fingerprint::Fingerprint;
+pub(super) use self::fingerprint::{Fingerprint, StreamHasher};
 pub(super) use self::incoming::{Collector, Incoming, Keep, Payload};
 pub(super) use self::outgoing::{Fetched, Found, Outgoing, fetch, find};
 pub(super) use self::sort::{Sorted, SortedReader, Sorter};
+pub(super) use self::stream_parts::StreamParts;

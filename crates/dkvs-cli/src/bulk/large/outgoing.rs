@@ -6,13 +6,13 @@ use dkvs::register::{CommandError, Download, Kind, Register, RegisterError, VALU
 use dkvs_commands::{Element, EntryOrder};
 use tokio::task::yield_now;
 
-use super::fingerprint::Fingerprint;
+use super::fingerprint::{Fingerprint, StreamHasher};
 use super::incoming::Payload;
 use super::sort::{Sorted, SortedReader, Sorter};
 use crate::bulk::{KeyError, plain};
 
 /// A part ends after this many bytes.
-const PART_LEN: usize = 512 << 10;
+pub(super) const PART_LEN: usize = 512 << 10;
 
 /// What an element counts as, beside its bytes.
 const ELEMENT_LEN: usize = 16;
@@ -35,7 +35,7 @@ pub(in crate::bulk) struct Found {
 pub(in crate::bulk) struct Outgoing {
     /// Its value is the descriptor.
     pub(in crate::bulk) stored: Versioned,
-    entries: Sorted,
+    pub(super) entries: Sorted,
 }
 
 /// Divides a collection into the parts that the lines of an export have.
@@ -68,6 +68,11 @@ pub(in crate::bulk) async fn find(
 ) -> Result<Option<Found>, KeyError> {
     let Some(fetched) = fetch(register).await? else { return Ok(None) };
     Ok(Some(match (fetched, wanted) {
+        // Equal streams may have different bytes.
+        (Fetched::Flat(stored), Some((Kind::STREAM, wanted))) => {
+            let found = Fingerprint::of_flat(stored.kind, &stored.value);
+            Found { is_equal: found == wanted.fingerprint(Kind::STREAM), stored }
+        }
         (Fetched::Flat(stored), Some((kind, Payload::Flat(bytes)))) => {
             Found { is_equal: stored.kind == kind && stored.value == bytes, stored }
         }
@@ -93,7 +98,7 @@ impl Outgoing {
 
     /// Takes the entries of a collection for [`new`](Self::new).
     pub(in crate::bulk) fn sorter(kind: Kind) -> Sorter {
-        // Lists and sorted sets come in their order, and a set has none.
+        // Lists, streams and sorted sets come in their order, and a set has none.
         Sorter::new((kind == Kind::HASH).then_some(EntryOrder::Insertion))
     }
 
@@ -116,6 +121,13 @@ impl Outgoing {
 
     pub(in crate::bulk) async fn fingerprint(&self) -> io::Result<Fingerprint> {
         let mut parts = self.parts()?;
+        if self.stored.kind == Kind::STREAM {
+            let mut hasher = StreamHasher::new();
+            while let Some(records) = parts.next().await? {
+                hasher.add_records(records);
+            }
+            return Ok(hasher.finish());
+        }
         let mut fingerprint = Fingerprint::new(self.stored.kind);
         while let Some(elements) = parts.next().await? {
             elements.for_each(|element| fingerprint.add(element));

@@ -1,4 +1,4 @@
-//! Copies the keys of a Redis: all five types into registers or a bundle, or only strings into quorum keys.
+//! Copies the keys of a Redis: all six types into registers or a bundle, or only strings into quorum keys.
 
 use std::io::Write;
 use std::time::Instant;
@@ -75,7 +75,7 @@ pub(in crate::bulk) async fn run(
     if imported.needs_registers {
         let db = if into.cluster.client.redis_db0() == Db0::Quorum { 1 } else { 0 };
         note(&format!(
-            "hashes, lists, sets and sorted sets need registers: to copy all five types, add --db {db}"
+            "hashes, lists, sets, sorted sets and streams need registers: to copy them too, add --db {db}"
         ));
     }
     if into.bundle().is_none() {

@@ -16,6 +16,9 @@ pub(super) const CHANGED: &str = "whose type changed during the import";
 /// The reason for a collection that no command could have made.
 pub(super) const LONG_ELEMENT: &str = "which have an element of more than 1048576 bytes";
 
+/// The reason for a stream in a cluster of an older release.
+pub(super) const NO_STREAMS: &str = "which are streams, and need an upgrade of all servers";
+
 /// A reason is the end of "3 keys, …".
 #[derive(Default, Serialize)]
 pub(super) struct LeftOut(BTreeMap<String, Keys>);
@@ -39,7 +42,7 @@ impl LeftOut {
         self.0.values().map(|reason| reason.keys).sum()
     }
 
-    /// A line for each reason: `4 keys, which have the type stream: a, b, c, ...`.
+    /// A line for each reason: `4 keys, which have the type hash: a, b, c, ...`.
     pub(super) fn lines(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|(reason, Keys { keys, first })| {
             let more = if *keys > first.len() as u64 { ", ..." } else { "" };

@@ -6,12 +6,13 @@
 
 use dkvs::Bytes;
 use dkvs::register::{Kind, VALUE_LEN_MAX};
-use dkvs_commands::Element;
+use dkvs_commands::{Element, EntryId, StreamElement};
 use redis::Value as Reply;
 
 use super::connection::Redis;
-use super::left_out::LONG_ELEMENT;
+use super::left_out::{LONG_ELEMENT, NO_STREAMS};
 use super::replies::Replies;
+use super::stream::read_entry;
 use crate::bulk::replace::Keyspace;
 use crate::failure::Failure;
 use crate::printable::one_line;
@@ -59,13 +60,15 @@ struct Probe<'a> {
     found: &'a mut Measured,
     kind: Kind,
     cursor: usize,
+    /// The cursor of a stream.
+    next_id: EntryId,
     /// About how many elements the next piece has.
     count: usize,
     len: usize,
 }
 
 impl Measured {
-    /// `None` for streams and the types of modules.
+    /// `None` for the types of modules.
     pub(super) fn kind(&self) -> Option<Kind> {
         Kind::named(&self.type_name)
     }
@@ -75,6 +78,9 @@ impl Measured {
         let Some(kind) = self.kind().filter(|kind| into.takes(*kind)) else {
             return Err(format!("which have the type {}", self.type_name));
         };
+        if kind == Kind::STREAM && matches!(into, Keyspace::Registers { has_streams: false, .. }) {
+            return Err(NO_STREAMS.into());
+        }
         let is_too_long =
             if kind == Kind::STRING { self.len > into.value_len_max(kind) } else { self.is_too_long };
         match into.misfit_of_name(&self.key) {
@@ -137,6 +143,7 @@ async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Fai
             Kind::LIST => Some(b"LLEN"),
             Kind::SET => Some(b"SCARD"),
             Kind::SORTED_SET => Some(b"ZCARD"),
+            Kind::STREAM => Some(b"XLEN"),
             _ => None,
         }
     };
@@ -172,7 +179,9 @@ async fn settle_by_memory<'a>(
         let len_max = into.value_len_max(kind);
         found.is_too_long =
             count > len_max / ELEMENT_LEN_MIN || found.len > LONG_MEMORY * len_max + count * BOOKKEEPING_MAX;
-        found.has_long_element = found.len > count.max(1).saturating_mul(LONG_MEMORY * VALUE_LEN_MAX);
+        // The memory of a stream also has its pending entries, which its count lacks.
+        found.has_long_element =
+            kind != Kind::STREAM && found.len > count.max(1).saturating_mul(LONG_MEMORY * VALUE_LEN_MAX);
         if !found.is_too_long && !found.has_long_element && memory.is_none_or(|memory| memory > short) {
             unsure.push((found, kind));
         }
@@ -182,7 +191,14 @@ async fn settle_by_memory<'a>(
 
 /// Reads collections piece by piece, until each ends or is too long.
 async fn probe_all(redis: &Redis, keys: Vec<(&mut Measured, Kind)>, into: Keyspace) -> Result<(), Failure> {
-    let begin = |(found, kind)| Probe { found, kind, cursor: 0, count: PIECE_FIRST, len: ELEMENT_LEN_MIN };
+    let begin = |(found, kind)| Probe {
+        found,
+        kind,
+        cursor: 0,
+        next_id: EntryId::default(),
+        count: PIECE_FIRST,
+        len: ELEMENT_LEN_MIN,
+    };
     let mut waiting = keys.into_iter().map(begin);
     let mut probes = Vec::new();
     loop {
@@ -214,6 +230,10 @@ impl Probe<'_> {
             Kind::HASH => "HSCAN",
             Kind::SET => "SSCAN",
             Kind::SORTED_SET => "ZSCAN",
+            Kind::STREAM => {
+                let first = String::from(self.next_id).into();
+                return vec!["XRANGE".into(), key, first, "+".into(), "COUNT".into(), number(self.count)];
+            }
             _ => {
                 return vec!["LRANGE".into(), key, number(self.cursor), number(self.cursor + self.count - 1)];
             }
@@ -232,6 +252,7 @@ impl Probe<'_> {
         let (next, words) = match (self.kind, replies.array_of(&found.key).await?) {
             // Its type has changed, and the read of its value will tell.
             (_, None) => return Ok(false),
+            (Kind::STREAM, Some(count)) => return self.read_entries(replies, count, into).await,
             (Kind::LIST, Some(words)) => (if words < self.count { 0 } else { self.cursor + words }, words),
             (_, Some(2)) => {
                 let next = redis.peer.of_key(&found.key, replies.whole().await?)?;
@@ -252,6 +273,31 @@ impl Probe<'_> {
             return Ok(false);
         }
         self.cursor = next;
+        self.count = PIECE_MAX.min(2 * self.count);
+        Ok(true)
+    }
+
+    /// Like [`read_piece`](Self::read_piece), for so many entries of a stream.
+    async fn read_entries(
+        &mut self,
+        replies: &mut Replies<'_>,
+        count: usize,
+        into: Keyspace,
+    ) -> Result<bool, Failure> {
+        let found = &mut *self.found;
+        let mut next_id = None;
+        for _ in 0..count {
+            let entry = read_entry(replies).await?;
+            self.len = self.len.saturating_add(entry.len).saturating_add(StreamElement::ENTRY_OVERHEAD);
+            found.has_long_element |= entry.is_too_long();
+            next_id = entry.id.successor();
+        }
+        found.is_too_long = self.len > into.value_len_max(self.kind);
+        // Only the memory has the groups.
+        found.len = found.len.max(self.len);
+        let goes_on = count >= self.count && !found.is_too_long && !found.has_long_element;
+        let Some(next_id) = next_id.filter(|_| goes_on) else { return Ok(false) };
+        self.next_id = next_id;
         self.count = PIECE_MAX.min(2 * self.count);
         Ok(true)
     }

@@ -23,6 +23,8 @@ mod measure;
 
 mod read;
 
+mod stream;
+
 mod left_out;
 
 pub(super) mod import;

@@ -12,6 +12,7 @@ use super::connection::Redis;
 use super::left_out::{CHANGED, LONG_ELEMENT, LeftOut};
 use super::peer::error_in;
 use super::replies::{Replies, ReplyStart};
+use super::stream::read_stream;
 use crate::bulk::large::{Collector, Keep, Payload};
 use crate::bulk::now_ms;
 use crate::bulk::replace::{ImportedKey, Keyspace};
@@ -21,7 +22,7 @@ use crate::failure::Failure;
 const GONE: i64 = -2;
 
 /// What the transaction of a key has found.
-enum Content {
+pub(super) enum Content {
     Value(Payload, Option<WallMs>),
     Gone,
     /// The reason why it is left out. It may have changed since it was measured.
@@ -41,10 +42,10 @@ pub(super) async fn read(
     let read_all = async |replies: &mut Replies<'_>| {
         let mut entries = Vec::with_capacity(keys.len());
         for (key, kind) in keys {
-            let content = if *kind == Kind::STRING {
-                string(redis, replies, key, into).await?
-            } else {
-                collection(redis, replies, key, *kind, into).await?
+            let content = match *kind {
+                Kind::STRING => string(redis, replies, key, into).await?,
+                Kind::STREAM => Box::pin(stream(redis, replies, key, into)).await?,
+                kind => collection(redis, replies, key, kind, into).await?,
             };
             match content {
                 Content::Value(value, expires) => {
@@ -95,8 +96,7 @@ async fn collection(
     };
     let words = replies.array_of(key).await?;
     let has_long_element = replies.elements(kind, words.unwrap_or(0), take).await? > 0;
-    let ttl = replies.whole().await?;
-    let Reply::Int(ttl_ms) = ttl else { return Err(redis.peer.unreadable(key, &[ttl])) };
+    let ttl_ms = read_ttl_ms(replies, key).await?;
     Ok(match words {
         _ if ttl_ms == GONE => Content::Gone,
         Some(0) => Content::Gone,
@@ -108,6 +108,27 @@ async fn collection(
             Content::Value(value, expiry(ran_at, ttl_ms))
         }
     })
+}
+
+async fn stream(
+    redis: &Redis,
+    replies: &mut Replies<'_>,
+    key: &[u8],
+    into: Keyspace,
+) -> Result<Content, Failure> {
+    begin_results(redis, replies, key).await?;
+    let ran_at = now_ms();
+    let content = read_stream(replies, key, into).await?;
+    Ok(match (content, read_ttl_ms(replies, key).await?) {
+        (_, GONE) => Content::Gone,
+        (Content::Value(value, _), ttl_ms) => Content::Value(value, expiry(ran_at, ttl_ms)),
+        (content, _) => content,
+    })
+}
+
+async fn read_ttl_ms(replies: &mut Replies<'_>, key: &[u8]) -> Result<i64, Failure> {
+    let ttl = replies.whole().await?;
+    if let Reply::Int(ttl_ms) = ttl { Ok(ttl_ms) } else { Err(replies.peer.unreadable(key, &[ttl])) }
 }
 
 /// Reads the replies to a transaction, up to the first of its two results.
@@ -141,6 +162,7 @@ fn whole_value(key: &[u8], kind: Kind) -> Vec<&[u8]> {
         Kind::LIST => vec![b"LRANGE", key, b"0", b"-1"],
         Kind::SET => vec![b"SMEMBERS", key],
         Kind::SORTED_SET => vec![b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"],
+        Kind::STREAM => vec![b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"],
         _ => vec![b"GET", key],
     }
 }

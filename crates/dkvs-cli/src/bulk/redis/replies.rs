@@ -22,7 +22,7 @@ const WHOLE_LEN_MAX: usize = 1 << 30;
 const DEPTH_MAX: usize = 16;
 
 pub(super) struct Replies<'a> {
-    peer: &'a Peer,
+    pub(super) peer: &'a Peer,
     reader: &'a mut (dyn AsyncBufRead + Unpin),
     line: Vec<u8>,
     /// The memory that the present whole reply has announced so far.
@@ -165,7 +165,7 @@ impl<'a> Replies<'a> {
     }
 
     /// Reads a string, and returns its length. One that no element can have is skipped.
-    async fn word(&mut self, into: &mut Vec<u8>) -> Result<usize, Failure> {
+    pub(super) async fn word(&mut self, into: &mut Vec<u8>) -> Result<usize, Failure> {
         let ReplyStart::Bulk(len) = self.start().await? else { return Err(self.peer.nonsense()) };
         into.clear();
         let read = if len > VALUE_LEN_MAX {

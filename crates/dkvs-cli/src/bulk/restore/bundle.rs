@@ -93,6 +93,7 @@ impl Restore<'_> {
     }
 
     async fn visit_bundle(&self, saved: &IncomingBundle, pass: Pass) -> Result<Tally, KeyError> {
+        saved.check_types(&self.cluster).await?;
         let found = OutgoingBundle::download(&self.cluster, saved.db).await?;
         let mut tally = Tally::of_expired(saved.expired);
         let count = |key, difference| {

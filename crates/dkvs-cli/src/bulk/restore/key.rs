@@ -9,7 +9,7 @@
 use std::cell::LazyCell;
 use std::cmp::Reverse;
 
-use dkvs::register::{self, Register, RegisterError};
+use dkvs::register::{self, Kind, Register, RegisterError};
 use dkvs::{Bytes, Context};
 use dkvs_core::register::state::time_at;
 
@@ -20,7 +20,7 @@ use crate::bulk::contents::Name;
 use crate::bulk::large::{Keep, find};
 use crate::bulk::line::{Content, Holds, RegisterLine, Value};
 use crate::bulk::verify::value_len;
-use crate::bulk::{KeyError, now_ms, persist, plain};
+use crate::bulk::{KeyError, now_ms, persist, plain, stream};
 use crate::connect::Cluster;
 
 /// What a pass over the keys may do.
@@ -129,6 +129,10 @@ impl Visit<'_> {
         let cluster = self.cluster;
         let timeout = self.cluster.timeout();
         let register = cluster.client.register(db, self.key.clone());
+        // This fails in the plan, and so before the first write.
+        if saved.as_ref().is_some_and(|saved| saved.kind == Kind::STREAM) {
+            stream::check_support(cluster).await?;
+        }
         let wanted = saved.as_ref().map(|saved| (saved.kind, &saved.value));
         let found = if self.is_listed { persist(timeout, || find(&register, wanted)).await? } else { None };
         self.len += found.as_ref().map_or(0, |found| found.stored.value.len());
