@@ -189,7 +189,8 @@ fn an_old_unfinished_export_begins_anew() {
     for (started, pause) in
         [(Some(now), 2 * hour), (Some(now - 86_400_000), Duration::ZERO), (None, Duration::ZERO)]
     {
-        let first = serde_json::json!({"dkvs_export": 1, "ring": first["ring"], "started": started});
+        let mut first = first.clone();
+        first["started"] = started.into();
         cluster.file("night.partial", &[first.to_string().as_bytes(), after_first_line(&whole)].concat());
         let file = std::fs::File::options().write(true).open(cluster.directory.path().join("night.partial"));
         file.and_then(|file| file.set_modified(std::time::SystemTime::now() - pause)).expect("the file");
