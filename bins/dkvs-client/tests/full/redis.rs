@@ -190,7 +190,6 @@ fn streams_come_with_their_groups_and_a_long_entry_is_named() {
         "XREADGROUP GROUP g ann COUNT 20 STREAMS log >",
         "XCLAIM log g bob 0 2 TIME 7 RETRYCOUNT 5",
         "XDEL log 2 300",
-        "EXPIRE log 3600",
         "XGROUP CREATE empty g $ MKSTREAM",
     ] {
         redis.ask(command);
@@ -202,7 +201,6 @@ fn streams_come_with_their_groups_and_a_long_entry_is_named() {
         cluster.check_redis(&[
             (&format!("SELECT {db}"), "OK"),
             ("XLEN log", "298"),
-            ("PERSIST log", "1"),
             ("XGROUP DELCONSUMER log g ann", "19"),
             ("XGROUP DESTROY empty g", "1"),
         ]);
@@ -214,6 +212,12 @@ fn streams_come_with_their_groups_and_a_long_entry_is_named() {
     ] {
         assert_eq!(export.text().matches(element).count(), 2, "{element}");
     }
+
+    redis.ask("PEXPIREAT empty 4102444800000");
+    assert_eq!(import("--db 3").code, 0);
+    cluster.redis(&["SELECT 3", "PERSIST empty"]);
+
+    redis.ask("CONFIG RESETSTAT");
     assert_eq!(import("--check").code, 0);
 
     redis.eval("redis.call('XADD','log','*','a',string.rep('x',2^20))");
