@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
@@ -87,7 +88,7 @@ async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     }
     if golden >= "store-6" {
         has_paged_collections(&client).await;
-        let trees = if golden >= "store-8" { 5 } else { 4 };
+        let trees = 4 + usize::from(golden >= "store-8") + 2 * usize::from(golden >= "store-9");
         assert_eq!(client.largest_collections().await.unwrap().collections.len(), trees);
     }
     if golden >= "store-7" {
@@ -98,10 +99,20 @@ async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     starts
 }
 
-/// Starts the server, checks database 16, and stops it. A lookup by name also pins the order of the directory.
-async fn has_bundle(fleet: &mut Fleet) {
+/// Starts the server, checks and changes what only Redis clients reach, and stops it.
+async fn has_redis_keys(fleet: &mut Fleet, golden: &str) {
     let redis = fleet.configure_redis()[0];
     fleet.start(&[0]);
+    has_bundle(redis).await;
+    if golden >= "store-9" {
+        has_streams(redis, 1).await;
+        has_streams(redis, 17).await;
+    }
+    assert!(fleet.terminate(0).success());
+}
+
+/// A lookup by name also pins the order of the directory.
+async fn has_bundle(redis: SocketAddr) {
     let size = async || RawClient::connect(redis).await.last("SELECT 16; DBSIZE").await.parse::<u64>().ok();
     assert_eq!(eventually("the bundle's size", size).await, 111);
     let table = [
@@ -119,7 +130,39 @@ async fn has_bundle(fleet: &mut Fleet) {
         ("PERSIST session; DBSIZE", "112"),
     ];
     RawClient::connect(redis).await.check(&table).await;
-    assert!(fleet.terminate(0).success());
+}
+
+/// Lookups of groups, consumers and ids also pin their addresses.
+async fn has_streams(redis: SocketAddr, db: u8) {
+    let mut client = RawClient::connect(redis).await;
+    assert_eq!(client.last(&format!("SELECT {db}; XADD empty-stream 7-* n 1")).await, "7-8");
+    for (key, length) in [("flat-stream", 8), ("stream", 300)] {
+        let info = client.ask(&format!("XINFO STREAM {key} FULL")).await;
+        let parts = [
+            &format!("[length, {length}, "),
+            &format!("max-deleted-entry-id, 2-1, entries-added, {}, ", length + 1),
+            "[name, idle, last-delivered-id, 0-0, entries-read, nil, ",
+            "[name, workers, last-delivered-id, 5-1, entries-read, 5, ",
+            "[4-1, bob, 1700000000000, 7]",
+            "active-time, -1, pel-count, 0, ",
+        ];
+        for part in parts {
+            assert!(info.contains(part), "{key} in {db} lacks {part}: {info}");
+        }
+        let table = [
+            ("XRANGE KEY 9000000000000000 +", "[[9000000000000000-5, [far, ahead, far, again]]]"),
+            ("XPENDING KEY workers", "[4, 2-1, 5-1, [[ada, 3], [bob, 1]]]"),
+            ("XREADGROUP GROUP workers ada COUNT 2 STREAMS KEY 0", "[[KEY, [[2-1, nil], [3-1, [n, 3]]]]]"),
+            ("XGROUP CREATECONSUMER KEY workers eve", "0"),
+            ("XREADGROUP GROUP workers eve COUNT 1 STREAMS KEY >", "[[KEY, [[6-1, [n, 6]]]]]"),
+            ("XACK KEY workers 1-1 4-1", "1"),
+            ("XPENDING KEY workers", "[4, 2-1, 6-1, [[ada, 3], [eve, 1]]]"),
+            ("XADD KEY * n 0", "9000000000000000-6"),
+        ];
+        for (command, reply) in table {
+            client.check(&[(&command.replace("KEY", key), &reply.replace("KEY", key))]).await;
+        }
+    }
 }
 
 async fn items(client: &Client) -> Vec<String> {
@@ -194,6 +237,7 @@ fn data_of_every_format_opens_whole() {
         "store-6",
         "store-7",
         "store-8",
+        "store-9",
     ];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
@@ -208,10 +252,10 @@ fn data_of_every_format_opens_whole() {
             assert_eq!(has_all(&mut fleet, &golden).await, start, "{golden}");
         }
         if golden.as_str() >= "store-8" {
-            has_bundle(&mut fleet).await;
+            has_redis_keys(&mut fleet, &golden).await;
         }
         check(&fleet);
-        assert_eq!(format_of(&fleet), "8\n");
+        assert_eq!(format_of(&fleet), "9\n");
         if before == "1\n" {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }
@@ -298,7 +342,7 @@ fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
             fs::remove_dir_all(store.join("trees/meta")).unwrap();
         }
         has_all(&mut fleet, GOLDEN).await;
-        assert!(!store.join("trees").exists() && format_of(&fleet) == "8\n", "step {step}");
+        assert!(!store.join("trees").exists() && format_of(&fleet) == "9\n", "step {step}");
     };
     side_by_side(0..3, opens);
 }
