@@ -112,4 +112,6 @@ fn trimmed_entries_do_not_count_as_lag() {
     owner.ask("XREADGROUP GROUP g ada COUNT 1 STREAMS k >");
     owner.ask("XTRIM MAXLEN 2");
     assert!(shown(owner.ask("XINFO GROUPS")).ends_with("lag :2]"));
+    owner.ask("XREADGROUP GROUP g ada STREAMS k >");
+    assert!(shown(owner.ask("XINFO GROUPS")).ends_with("entries-read :9 lag :0]"));
 }

@@ -28,9 +28,10 @@ impl Extent {
 
     /// Moves a group past its next entry.
     pub(super) fn advance(&self, group: &mut Group<'_>, id: StreamId) {
+        let may_skip_trimmed = group.last_delivered < self.first_id;
         group.last_delivered = id;
         group.entries_read = match group.entries_read {
-            Some(read) if !self.has_hole_from(id) => Some(read.saturating_add(1)),
+            Some(read) if !may_skip_trimmed && !self.has_hole_from(id) => Some(read.saturating_add(1)),
             Some(_) | None => self.added_until(id),
         };
     }

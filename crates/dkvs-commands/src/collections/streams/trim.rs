@@ -15,7 +15,7 @@ use crate::words::{is, not_negative};
 /// With `~`, entries go in blocks of this many, so that most additions leave the first pages alone. Fewer go if they
 /// have more than so many bytes.
 const BLOCK_COUNT: usize = 100;
-const BLOCK_LEN_MAX: usize = 64 << 10;
+const BLOCK_LEN_MAX: usize = 4 << 10;
 
 /// The `LIMIT` of a trim with `~` that names none.
 const USUAL_LIMIT: usize = 100 * BLOCK_COUNT;
