@@ -80,6 +80,8 @@ pub(in crate::bulk) async fn run(
     }
     if into.bundle().is_none() {
         note("an import deletes nothing: a key that is deleted in Redis stays here, also after a second run");
+    } else {
+        note("this is no snapshot: if clients still write to Redis, stop them and import again with --yes");
     }
     // Without a database only strings were asked for, and scripts rely on status 0 then.
     let refused = if into.db.is_some() { imported.left_out.keys() } else { 0 };

@@ -132,6 +132,10 @@ fn next_steps(verdict: &Verdict) -> Vec<String> {
             return vec![format!("Next, start the DKVS servers{mode}. There is nothing to import.")];
         }
         (true, false) => format!("Next, start the DKVS servers{mode}, and run:"),
+        // A bundle takes all keys or none.
+        (false, _) if !verdict.bundles.is_empty() => {
+            format!("Remove the keys that do not fit, start the DKVS servers{mode}, and run:")
+        }
         (false, _) => format!("To copy the keys that fit anyway, start the DKVS servers{mode}, and run:"),
     };
     titled(&title, verdict.next.iter().map(|command| format!("  {command}")))

@@ -22,7 +22,7 @@ pub(super) struct Verdict {
     /// The mode that database 0 needs: `quorum`, `atomic` or `bundle`. `None` if nothing seems to use it.
     pub(super) redis_db0: Option<&'static str>,
     /// The databases that become bundles, with their numbers in DKVS.
-    bundles: BTreeMap<i64, u8>,
+    pub(super) bundles: BTreeMap<i64, u8>,
     /// The commands that import what fits.
     pub(super) next: Vec<String>,
 }
