@@ -19,12 +19,10 @@
 
 use std::borrow::Cow;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use dkvs::register::{BUNDLES, Collection, Kind, Versioned};
 use dkvs::{EXPIRES_MAX, Got, Hlc, Version, WallMs};
-use dkvs_commands::{Readable, StreamDecoder, StreamElement, plain_text};
+use dkvs_commands::{Readable, StreamDecoder, StreamElement};
 use dkvs_core::item::ItemName;
 use dkvs_core::limits::{KEY_LEN_MAX, SIBLINGS_LEN_MAX};
 use serde::de::IgnoredAny;
@@ -35,6 +33,7 @@ use super::large::Payload;
 use super::mistakes::{mistake, other_format};
 use super::origin::{FORMAT_KEYS, FORMAT_STREAMS, Origin};
 use super::section::Section;
+use super::text_fields::{bytes, text_or_base64};
 use super::{elements, line_limits};
 use crate::args::register;
 use crate::failure::Failure;
@@ -487,25 +486,6 @@ fn check_expiry(expires: WallMs) -> Result<(), String> {
         "\"expires\" is {expires}, which looks like {unit}: it must be in milliseconds since 1970, or absent for a \
          value that does not expire"
     ))
-}
-
-fn bytes(text: Option<Cow<'_, str>>, base64: Option<String>, name: &str) -> Result<Option<Bytes>, String> {
-    match (text, base64) {
-        (Some(text), None) => Ok(Some(text.into_owned().into())),
-        (None, Some(base64)) => {
-            let bytes = BASE64_STANDARD.decode(base64);
-            bytes.map(|bytes| Some(bytes.into())).map_err(|error| format!("\"{name}_base64\": {error}"))
-        }
-        (None, None) => Ok(None),
-        (Some(_), Some(_)) => Err(format!("it has both \"{name}\" and \"{name}_base64\"")),
-    }
-}
-
-fn text_or_base64(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
-    match plain_text(bytes) {
-        Some(text) => (Some(text.into()), None),
-        None => (None, Some(BASE64_STANDARD.encode(bytes))),
-    }
 }
 
 #[cfg(test)]

@@ -21,6 +21,8 @@ mod origin;
 
 mod line;
 
+mod text_fields;
+
 mod line_limits;
 mod mistakes;
 

@@ -25,6 +25,8 @@ mod read;
 
 mod stream;
 
+mod content;
+
 mod left_out;
 
 pub(super) mod import;

@@ -9,6 +9,7 @@ use dkvs_commands::Element;
 use redis::Value as Reply;
 
 use super::connection::Redis;
+use super::content::Content;
 use super::left_out::{CHANGED, LONG_ELEMENT, LeftOut};
 use super::peer::error_in;
 use super::replies::{Replies, ReplyStart};
@@ -20,14 +21,6 @@ use crate::failure::Failure;
 
 /// What `PTTL` replies for a key that does not exist.
 const GONE: i64 = -2;
-
-/// What the transaction of a key has found.
-pub(super) enum Content {
-    Value(Payload, Option<WallMs>),
-    Gone,
-    /// The reason why it is left out. It may have changed since it was measured.
-    Misfit(String),
-}
 
 /// Reads keys that had these types when they were measured. Those that were deleted since are skipped.
 pub(super) async fn read(

@@ -7,9 +7,9 @@ use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_commands::{EntryId, ReadableBuf, StreamElement};
 use redis::FromRedisValue;
 
+use super::content::Content;
 use super::left_out::{CHANGED, LONG_ELEMENT};
 use super::peer::error_in;
-use super::read::Content;
 use super::replies::{Replies, ReplyStart};
 use crate::bulk::large::Keep;
 use crate::bulk::replace::Keyspace;
