@@ -1,10 +1,23 @@
 //! What no comparison with Redis shows of streams: clocks, rough trims, limits and costs.
 
+use std::cell::Cell;
+
+use dkvs_commands::pages::{PageMap, PageSource, Runner};
 use dkvs_commands::{Item, Reply, Slot, StreamError};
+use dkvs_proto::page::{Page, PageId, PageIds};
 
 use super::collections::parse;
-use super::pages::{Owner, prepare};
+use super::pages::Owner;
 use super::strings::shown;
+
+/// Counts the bytes of the pages that are read.
+struct CountedPages<'a>(&'a PageMap, Cell<usize>);
+
+impl PageSource for CountedPages<'_> {
+    fn page(&self, id: PageId) -> Option<Page> {
+        self.0.page(id).inspect(|page| self.1.update(|len| len + page.bytes().len()))
+    }
+}
 
 /// Rows of a time, a command and its reply.
 fn story(rows: &[(u64, &str, &str)]) {
@@ -88,10 +101,11 @@ fn a_long_backlog_is_delivered_in_parts_and_commands_touch_little_of_it() {
         XTRIM MAXLEN 999|XGROUP DESTROY g";
     for line in lines.split('|') {
         let command = parse(line).unwrap();
-        let prepared = prepare(&owner, |journal, slot| journal.run(&command, slot));
-        assert!(!matches!(prepared.result, Reply::Error(_)), "{line}");
-        owner.run(&prepared.commit);
-        assert!(prepared.fetched.len < 64 << 10, "{line} reads {}", prepared.fetched.len);
+        let pages = CountedPages(&owner.pages, Cell::new(0));
+        Runner::new(&pages, owner.limits, PageIds::new(0, 7), owner.value.as_ref())
+            .change(&command, &mut Slot::new(owner.value.clone(), 0));
+        assert!(pages.1.get() < 32 << 10, "{line} reads {}", pages.1.get());
+        assert!(!matches!(owner.run(&command), Reply::Error(_)), "{line}");
         assert!(owner.written < 20 << 10, "{line} writes {}", owner.written);
     }
 }
