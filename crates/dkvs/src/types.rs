@@ -1,7 +1,7 @@
 //! Types that occur in this crate's signatures, and that few programs have to name.
 
 pub use dkvs_auth::{Changes, CredentialError, KeyFileError, LineProblem, Secrets};
-pub use dkvs_commands::TimedCommand;
+pub use dkvs_commands::{StreamError, TimedCommand};
 pub use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
 pub use dkvs_core::causal::version::{Actor, VersionVector};
 pub use dkvs_core::item::ItemError;
