@@ -279,6 +279,12 @@ fn a_scan_gives_count_elements_in_either_form() {
     assert_eq!(BTreeSet::from_iter(parts.concat()), names(300, 20).collect());
     assert_eq!(Stored::flat(&set).scan("SSCAN", 70), parts);
 
+    for (name_len, part_count) in [(64, 1), (65, 2)] {
+        let few = Collection::Set(names(72, name_len).collect());
+        assert_eq!(Stored::flat(&few).scan("SSCAN", 50).len(), part_count);
+        assert_eq!(Stored::paged(&few).scan("SSCAN", 50).len(), part_count);
+    }
+
     let fat_parts = fat_hash().scan("HSCAN", 1_000_000);
     assert_eq!(Vec::from_iter(fat_parts.iter().map(Vec::len)), [40; 5], "a part ends at 1 MiB");
 }

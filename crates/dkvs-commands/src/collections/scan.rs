@@ -33,6 +33,7 @@ const PART_LEN: usize = 128 << 10;
 /// Redis ignores `COUNT` up to 128 short elements, and so does DKVS.
 const SMALL_COUNT_MAX: usize = 128;
 const SMALL_LEN_MAX: usize = 32 << 10;
+const SHORT_LEN_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Scan {
@@ -88,7 +89,9 @@ impl Scan {
     /// The elements from a cursor on, and the next cursor, which is 0 at the end.
     fn part<'a>(&self, draft: &Draft<'a>, cursor: u64) -> Result<(Vec<Element<'a>>, u64), CommandError> {
         let table = draft.table;
-        let is_small = table.len() <= SMALL_COUNT_MAX && table.flat_len() <= SMALL_LEN_MAX;
+        let is_short = |element: Element<'_>| element.name.len().max(element.value.len()) <= SHORT_LEN_MAX;
+        let is_small =
+            table.len() <= SMALL_COUNT_MAX && table.flat_len() <= SMALL_LEN_MAX && table.all()?.all(is_short);
         match (self, table) {
             (Self::Counted(_, count), Table::Paged(paged)) if !is_small => {
                 paged.scan(cursor, *count, VALUE_LEN_MAX)
