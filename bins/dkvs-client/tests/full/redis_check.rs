@@ -94,3 +94,13 @@ fn a_long_string_fits_only_while_quorum_keys_do() {
     let atomic = check(&redis, ":secret", " --json");
     assert_eq!((atomic.code, &atomic.json()["redis_db0"]), (4, &json!("atomic")), "{atomic:?}");
 }
+
+#[test]
+fn pending_entries_count_with_their_length_in_dkvs() {
+    let Some(redis) = Redis::start(&[]) else { return };
+    redis.eval("for id=1,5000 do redis.call('XADD','log',id,'f','v') end");
+    redis.ask("XGROUP CREATE log g 0");
+    redis.ask("XREADGROUP GROUP g sixteen-bytes-ok STREAMS log >");
+    let json = check(&redis, ":secret", " --json").json();
+    assert_eq!(json["databases"][0]["types"]["stream"]["bytes"], 4 + 5_000 * (40 + 88), "{json}");
+}

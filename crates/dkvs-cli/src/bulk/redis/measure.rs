@@ -4,6 +4,8 @@
 //! may be far more or less than their length. That settles most collections. The others are read piece by piece, until
 //! they end or have become too long.
 
+use std::collections::HashMap;
+
 use dkvs::Bytes;
 use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_commands::{Element, EntryId, StreamElement};
@@ -34,6 +36,9 @@ const LONG_MEMORY: usize = 4;
 
 /// More than Redis needs to keep track of an element.
 const BOOKKEEPING_MAX: usize = 256;
+
+/// What a pending entry adds to a stream, if its consumer's name has 16 bytes.
+const PENDING_LEN: usize = 88;
 
 /// Elements in the first piece of a collection. The number doubles with each piece.
 const PIECE_FIRST: usize = 8;
@@ -112,6 +117,9 @@ pub(super) async fn measure(
     }
     let unsure = settle_by_memory(redis, others, into).await?;
     probe_all(redis, unsure, into).await?;
+    if into.is_registers() {
+        add_pending(redis, &mut measured, into).await?;
+    }
     Ok(measured)
 }
 
@@ -177,11 +185,12 @@ async fn settle_by_memory<'a>(
         let Some(kind) = found.kind() else { continue };
         let short = if kind == Kind::LIST { SHORT_LIST_MEMORY } else { SHORT_MEMORY };
         let len_max = into.value_len_max(kind);
-        found.is_too_long =
-            count > len_max / ELEMENT_LEN_MIN || found.len > LONG_MEMORY * len_max + count * BOOKKEEPING_MAX;
-        // The memory of a stream also has its pending entries, which its count lacks.
-        found.has_long_element =
-            kind != Kind::STREAM && found.len > count.max(1).saturating_mul(LONG_MEMORY * VALUE_LEN_MAX);
+        found.is_too_long = count > len_max / ELEMENT_LEN_MIN;
+        // The memory of a stream is no sign of its length: Redis reports about 1 kB for each pending entry.
+        if kind != Kind::STREAM {
+            found.is_too_long |= found.len > LONG_MEMORY * len_max + count * BOOKKEEPING_MAX;
+            found.has_long_element = found.len > count.max(1).saturating_mul(LONG_MEMORY * VALUE_LEN_MAX);
+        }
         if !found.is_too_long && !found.has_long_element && memory.is_none_or(|memory| memory > short) {
             unsure.push((found, kind));
         }
@@ -219,6 +228,22 @@ async fn probe_all(redis: &Redis, keys: Vec<(&mut Measured, Kind)>, into: Keyspa
         };
         redis.exchange(&commands, read_pieces).await?;
     }
+}
+
+/// Adds the pending entries of each stream to its length.
+async fn add_pending(redis: &Redis, measured: &mut [Measured], into: Keyspace) -> Result<(), Failure> {
+    let streams: Vec<_> = measured.iter_mut().filter(|found| found.kind() == Some(Kind::STREAM)).collect();
+    let commands: Vec<_> = streams.iter().map(|found| vec![&b"XINFO"[..], b"GROUPS", &found.key]).collect();
+    let replies = redis.ask_all(&commands).await?;
+    for (found, reply) in streams.into_iter().zip(replies) {
+        // If the key has changed or may not be read, the read of its value will tell.
+        let groups: Vec<HashMap<String, Reply>> = redis.peer.parse(reply).unwrap_or_default();
+        for count in groups.into_iter().filter_map(|mut group| group.remove("pending")) {
+            found.len = found.len.saturating_add(PENDING_LEN.saturating_mul(redis.peer.parse(count)?));
+        }
+        found.is_too_long |= found.len > into.value_len_max(Kind::STREAM);
+    }
+    Ok(())
 }
 
 impl Probe<'_> {
@@ -293,8 +318,7 @@ impl Probe<'_> {
             next_id = entry.id.successor();
         }
         found.is_too_long = self.len > into.value_len_max(self.kind);
-        // Only the memory has the groups.
-        found.len = found.len.max(self.len);
+        found.len = self.len;
         let goes_on = count >= self.count && !found.is_too_long && !found.has_long_element;
         let Some(next_id) = next_id.filter(|_| goes_on) else { return Ok(false) };
         self.next_id = next_id;
