@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::id::{IdRange, StreamId};
-use super::records::first;
+use super::records::{first, last};
 use super::stream::Stream;
 use crate::error::{CommandError, ParseError};
 use crate::reply::Reply;
@@ -86,7 +86,10 @@ impl Trim {
         };
         let Some(limit) = self.rough_limit else { return Ok(excess) };
         let allowed = first(entries, excess.min(limit));
-        let rest = allowed.end - allowed.len() % BLOCK_COUNT..allowed.end;
+        // As in Redis, blocks count from the first entry that the stream ever had.
+        let added = usize::try_from(stream.counters()?.added).unwrap_or(usize::MAX);
+        let kept = entries.len() - allowed.len();
+        let rest = last(&allowed, added.saturating_sub(kept) % BLOCK_COUNT);
         if excess.min(limit) == length || stream.records.table.is_longer(&rest, BLOCK_LEN_MAX) {
             Ok(excess.min(limit))
         } else {
