@@ -87,11 +87,12 @@ impl Addition {
         let id = self.id.after(counters.last_id, stream.now)?;
         stream.put_counters(Counters { last_id: id, added: counters.added.saturating_add(1), ..counters })?;
         let is_kept = self.trim.map_or(Ok(true), |trim| trim.make_room(stream, id))?;
-        if stream.records.is_full() {
+        let address = Section::STREAM.by_id(id);
+        if stream.records.is_full(address.len() + self.fields.bytes().len()) {
             return Err(StreamError::Full.into());
         }
         if is_kept {
-            stream.records.put(Section::STREAM.by_id(id), self.fields.bytes())?;
+            stream.records.put(address, self.fields.bytes())?;
         }
         Ok(Reply::Bulk(id.to_string().into()))
     }

@@ -85,11 +85,12 @@ impl<'a> Records<'a> {
         self.removed.push(positions);
     }
 
-    /// Whether the stream has reached the space that is kept for pending entries, and the command cuts nothing.
-    pub(super) fn is_full(&self) -> bool {
+    /// Whether the stream has reached the space that is kept for pending entries, and the command cuts less than it
+    /// adds.
+    pub(super) fn is_full(&self, added_len: usize) -> bool {
         let len_max = self.budget.0.map_or(usize::MAX, |pager| pager.limits.collection_len_max);
         self.table.flat_len() > len_max - len_max / RESERVE_DIVISOR
-            && self.removed.iter().all(Range::is_empty)
+            && !self.removed.iter().any(|cut| self.table.is_longer(cut, added_len.saturating_sub(1)))
     }
 
     pub(super) fn apply(mut self, draft: &mut Draft<'_>) -> Result<(), CommandError> {
