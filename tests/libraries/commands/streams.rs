@@ -73,7 +73,8 @@ fn only_entries_that_have_been_idle_long_enough_are_claimed() {
 #[test]
 fn a_rough_trim_removes_whole_hundreds_unless_entries_are_long() {
     let mut owner = filled(450, "v");
-    for (options, count) in [("~ 351", 0), ("~ 10 LIMIT 199", 100), ("~ 10", 300), ("~ 0", 50)] {
+    for (options, count) in [("~ 351", 0), ("~ 10 LIMIT 199", 100), ("= 330", 20), ("~ 10", 280), ("~ 0", 50)]
+    {
         assert_eq!(owner.ask(&format!("XTRIM MAXLEN {options}")), Reply::Integer(count), "{options}");
     }
     assert_eq!(filled(9, &"v".repeat(20_000)).ask("XTRIM MAXLEN ~ 2"), Reply::Integer(7));
@@ -117,6 +118,9 @@ fn a_full_stream_still_delivers_its_entries() {
     let refusal = (0..999).map(|_| owner.ask("XADD * f v")).find(|reply| matches!(reply, Reply::Error(_)));
     assert_eq!(refusal, Some(Reply::Error(StreamError::Full.into())));
     assert_eq!(entries_in(&owner.ask("XREADGROUP GROUP g ada COUNT 2 STREAMS k >")), 2);
+    let replacement = |id, value| format!("XADD MINID 1-{id} 6-{id} f {value}");
+    assert_eq!(shown(owner.ask(&replacement(1, "v"))), "6-1");
+    assert_eq!(Some(owner.ask(&replacement(2, "a-longer-value"))), refusal);
     assert_eq!(shown(owner.ask("XADD MAXLEN 9 7 f v")), "7-0");
 }
 
@@ -128,4 +132,36 @@ fn trimmed_entries_do_not_count_as_lag() {
     assert!(shown(owner.ask("XINFO GROUPS")).ends_with("lag :2]"));
     owner.ask("XREADGROUP GROUP g ada STREAMS k >");
     assert!(shown(owner.ask("XINFO GROUPS")).ends_with("entries-read :9 lag :0]"));
+}
+
+#[test]
+fn a_consumer_with_a_long_name_gets_fewer_entries_at_once() {
+    let mut owner = filled(400, "v");
+    let name = "n".repeat(64 << 10);
+    assert_eq!(entries_in(&owner.ask(&format!("XREADGROUP GROUP g {name} STREAMS k >"))), 32);
+    owner.ask("XREADGROUP GROUP g ada STREAMS k >");
+    assert_eq!(entries_in(&owner.ask(&format!("XAUTOCLAIM g {name} 0 1-32 COUNT 400"))), 32);
+    assert_eq!(entries_in(&owner.ask(&format!("XREADGROUP GROUP g {name} STREAMS k 0"))), 32);
+}
+
+#[test]
+fn long_pending_entries_are_read_in_parts() {
+    let mut owner = filled(110, &"v".repeat(500_000));
+    while owner.ask("XREADGROUP GROUP g ada STREAMS k >") != Reply::Nil {}
+    assert_eq!(shown(owner.ask("XAUTOCLAIM g bob 9000 0")), "[1-100 *0 *0]");
+    assert_eq!(shown(owner.ask("XAUTOCLAIM g bob 9000 1-100")), "[0-0 *0 *0]");
+    assert_eq!(entries_in(&owner.ask("XREADGROUP GROUP g ada STREAMS k 0")), 17);
+}
+
+#[test]
+fn a_delivery_by_a_clock_that_was_ahead_is_idle_from_the_first_claim_on() {
+    story(&[
+        (1, "XADD * f v", "1-0"),
+        (2, "XADD * f v", "2-0"),
+        (2, "XGROUP CREATE g 0", "OK"),
+        (3_600_000, "XREADGROUP GROUP g ada STREAMS k >", "[*2 1-0 *2 f v *2 2-0 *2 f v]"),
+        (100, "XCLAIM g bob 50 1-0", "[]"),
+        (120, "XAUTOCLAIM g bob 50 0", "[0-0 *0 *0]"),
+        (150, "XPENDING g - + 9", "[*4 1-0 ada :50 :1 *4 2-0 ada :30 :1]"),
+    ]);
 }

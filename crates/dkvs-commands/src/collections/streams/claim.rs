@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::entries::write_entry;
 use super::id::{IdRange, StreamId};
 use super::layout::{Group, Pending, split_id};
+use super::pending::{affordable, taken_count_max};
 use super::records::first;
 use super::stream::Stream;
 use crate::collections::table::size;
@@ -25,9 +26,11 @@ const LOOKS_PER_CLAIM: usize = 10;
 const USUAL_COUNT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
-/// It stops after so many entries or bytes. Its cursor then leads to the others.
-const CLAIMED_COUNT_MAX: usize = 10_000;
+/// It stops after so many bytes. Its cursor then leads to the other entries.
 const CLAIMED_LEN_MAX: usize = 8 << 20;
+
+/// A delivery that lies further in the future was stamped by a wrong clock.
+const AHEAD_MS_MAX: u64 = 1_000;
 
 /// `XCLAIM`
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,8 +125,12 @@ impl Claim {
             };
             let deliveries = match claimed.get(&id).copied().or(stream.pending(group, id)?) {
                 Some(pending) if pending.idle_ms(now) >= claimant.idle_ms_min => pending.deliveries,
+                Some(pending) => {
+                    correct_time(stream, group, pending)?;
+                    continue;
+                }
                 None if self.is_forced => 1,
-                Some(_) | None => continue,
+                None => continue,
             };
             let pending = claimant.pending(id, self.delivered.resolve(now), deliveries);
             claimed
@@ -163,19 +170,22 @@ impl AutoClaim {
     /// Replies with the next cursor, the claimed entries, and the ids of pending entries that the stream no longer has.
     pub(super) fn run(&self, stream: &mut Stream<'_>, group: Group<'_>) -> Result<Reply, CommandError> {
         let Self { claimant, .. } = self;
-        let count = self.count.min(CLAIMED_COUNT_MAX);
+        let count = self.count.min(taken_count_max(&claimant.name));
         let mut rest = stream.records.with_ids(group.section, self.ids)?;
         let mut claimed = Vec::new();
         let mut shown = stream.new_reply();
         let mut deleted = Vec::new();
-        for pending in stream.read_pending(group, first(&rest, count * LOOKS_PER_CLAIM))? {
+        let looked_at = affordable(stream, first(&rest, count * LOOKS_PER_CLAIM))?;
+        for pending in stream.read_pending(group, looked_at)? {
             if claimed.len() + deleted.len() == count || shown.len() > CLAIMED_LEN_MAX {
                 break;
             }
             rest.start += 1;
             match stream.entry(pending.id)? {
                 None => deleted.push(pending.id),
-                Some(_) if pending.idle_ms(stream.now) < claimant.idle_ms_min => {}
+                Some(_) if pending.idle_ms(stream.now) < claimant.idle_ms_min => {
+                    correct_time(stream, group, pending)?;
+                }
                 Some(record) => {
                     claimed.push(claimant.pending(pending.id, stream.now, pending.deliveries));
                     claimant.show(record, &mut shown)?;
@@ -234,6 +244,15 @@ impl DeliveryTime {
         };
         time.map_or(now, |time| time.min(now))
     }
+}
+
+/// Lets a delivery by a clock that was ahead count from now. Otherwise nobody could claim it until that time has come.
+fn correct_time(stream: &mut Stream<'_>, group: Group<'_>, pending: Pending<'_>) -> Result<(), CommandError> {
+    if pending.delivered.saturating_sub(stream.now) <= AHEAD_MS_MAX {
+        return Ok(());
+    }
+    let corrected = Pending { delivered: stream.now, ..pending };
+    stream.records.put(group.section.by_id(pending.id), &corrected.payload())
 }
 
 fn number_or(text: &[u8], error: &'static str) -> Result<i64, ParseError> {

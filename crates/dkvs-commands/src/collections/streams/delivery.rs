@@ -6,16 +6,16 @@ use super::entries::{list_entries, write_entry};
 use super::id::{IdRange, StreamId};
 use super::lag::Extent;
 use super::layout::{Consumer, Group, Pending, split_id};
+use super::pending::{affordable, taken_count_max};
 use super::records::first;
 use super::stream::Stream;
 use crate::error::CommandError;
 use crate::items::{Item, Word};
 use crate::reply::{Reply, Shape};
 
-/// Limits for the new entries of one delivery. Otherwise a consumer without `COUNT` would meet the limits of a change or
+/// Limits the entries of one delivery. Otherwise a consumer without `COUNT` would meet the limits of a change or
 /// a reply, and could never work off a long backlog.
-const NEW_COUNT_MAX: usize = 10_000;
-const NEW_LEN_MAX: usize = 8 << 20;
+const DELIVERY_LEN_MAX: usize = 8 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Delivery {
@@ -48,8 +48,8 @@ impl Delivery {
             return Ok(Reply::Nil);
         }
         let extent = Extent::of(stream)?;
-        let mut positions = first(&backlog, self.count.min(NEW_COUNT_MAX));
-        while positions.len() > 1 && stream.records.table.is_longer(&positions, NEW_LEN_MAX) {
+        let mut positions = first(&backlog, self.count.min(taken_count_max(consumer.name)));
+        while positions.len() > 1 && stream.records.table.is_longer(&positions, DELIVERY_LEN_MAX) {
             positions = first(&positions, positions.len() / 2);
         }
         let records = stream.records.read(positions)?;
@@ -77,7 +77,11 @@ impl Delivery {
     ) -> Result<Reply, CommandError> {
         let held = stream.records.with_ids(consumer.section, IdRange::after(after))?;
         let mut reply = stream.new_reply();
-        for pending in stream.read_pending(group, first(&held, self.count))? {
+        let wanted = first(&held, self.count.min(taken_count_max(consumer.name)));
+        for pending in stream.read_pending(group, affordable(stream, wanted)?)? {
+            if reply.len() > DELIVERY_LEN_MAX {
+                break;
+            }
             if let Some(record) = stream.entry(pending.id)? {
                 write_entry(record, &mut reply)?;
                 let deliveries = pending.deliveries.saturating_add(1);

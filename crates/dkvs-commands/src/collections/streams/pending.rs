@@ -1,6 +1,7 @@
-//! `XACK` and `XPENDING`.
+//! `XACK` and `XPENDING`, and the limits of commands on many pending entries.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,14 @@ use crate::words::{is, number};
 
 /// Most pending entries that a query looks at in one step.
 const WINDOW_MAX: usize = 1 << 16;
+
+/// Limits for what becomes pending in one step. Each pending entry repeats the name of its consumer.
+const TAKEN_COUNT_MAX: usize = 10_000;
+const TAKEN_NAMES_LEN_MAX: usize = 2 << 20;
+
+/// A command reads the entries of so many pending ids, and of more while those should have no more than so many bytes.
+const READ_COUNT_MIN: usize = 100;
+const READ_LEN_MAX: usize = 32 << 20;
 
 /// `XPENDING` with a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +103,29 @@ pub(super) fn summarize(stream: &Stream<'_>, group: Group<'_>) -> Result<Reply, 
         reply.push_text(count)?;
     }
     Ok(Reply::Items(Shape::Array, reply.finish()))
+}
+
+/// How many entries a consumer can take in one step.
+pub(super) fn taken_count_max(consumer: &[u8]) -> usize {
+    (TAKEN_NAMES_LEN_MAX / consumer.len().max(1)).clamp(1, TAKEN_COUNT_MAX)
+}
+
+/// The first of these positions of pending ids, as many as a command can read the entries of. It judges by the mean
+/// length of all entries between them, which the tree tells without reading them.
+pub(super) fn affordable(
+    stream: &Stream<'_>,
+    mut pending: Range<usize>,
+) -> Result<Range<usize>, CommandError> {
+    while pending.len() > READ_COUNT_MIN {
+        let ids = IdRange { first: stream.id_at(pending.start)?, last: stream.id_at(pending.end - 1)? };
+        let entries = stream.entries(ids)?;
+        let len_max = READ_LEN_MAX.saturating_mul(entries.len().div_ceil(pending.len()));
+        if !stream.records.table.is_longer(&entries, len_max) {
+            break;
+        }
+        pending = first(&pending, READ_COUNT_MIN.max(pending.len() / 2));
+    }
+    Ok(pending)
 }
 
 /// `XACK`
