@@ -114,9 +114,7 @@ impl StreamRead {
     fn read_option<'w>(&mut self, words: &'w [Bytes], has_group: bool) -> Result<&'w [Bytes], ParseError> {
         match words {
             [option, ms, rest @ ..] if is(option, "BLOCK") => {
-                let ms = integer(ms).ok_or(ParseError::Other("timeout is not an integer or out of range"))?;
-                self.block_ms =
-                    Some(u64::try_from(ms).map_err(|_| ParseError::Other("timeout is negative"))?);
+                self.block_ms = Some(parse_timeout(ms)?);
                 Ok(rest)
             }
             [option, count, rest @ ..] if is(option, "COUNT") => {
@@ -135,6 +133,15 @@ impl StreamRead {
             }
             _ => Err(ParseError::Syntax),
         }
+    }
+}
+
+fn parse_timeout(ms: &[u8]) -> Result<u64, ParseError> {
+    match integer(ms) {
+        None => Err(ParseError::Other("timeout is not an integer or out of range")),
+        Some(..0) => Err(ParseError::Other("timeout is negative")),
+        Some(i64::MAX) => Err(ParseError::Other("timeout is out of range")),
+        Some(ms) => Ok(ms.unsigned_abs()),
     }
 }
 

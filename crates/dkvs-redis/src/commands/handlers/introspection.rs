@@ -53,7 +53,9 @@ pub(crate) fn info(all: &'static [Spec], arguments: &[Bytes]) -> Answer {
 /// `COMMAND GETKEYS command [argument …]`
 pub(crate) fn getkeys(all: &'static [Spec], arguments: &[Bytes]) -> Answer {
     let command = &arguments[2..];
-    let spec = find(all, &command[0]).ok_or(Failure::fixed("ERR Invalid command specified"))?;
+    let subcommand = command.get(1).and_then(|name| find(all, &[&command[0][..], name].join(&b'|')));
+    let spec = subcommand.or_else(|| find(all, &command[0]));
+    let spec = spec.ok_or(Failure::fixed("ERR Invalid command specified"))?;
     if matches!(spec.run, Execution::Script) && spec.takes(command.len()) {
         return Ok(Reply::Array(split_eval(command)?.0.iter().cloned().map(Reply::Bulk).collect()));
     }

@@ -152,7 +152,11 @@ pub(crate) fn msetnx(arguments: &[Bytes]) -> Result<Plan, Failure> {
 pub(crate) fn encoding(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::one(&arguments[2], Command::Key(KeyCommand::Type), |kind| {
         let StepReply::Kind(Some(kind)) = kind else { return Ok(Reply::Null) };
-        Ok(Reply::text(if *kind == Kind::STRING { "raw" } else { "listpack" }))
+        Ok(Reply::text(match *kind {
+            Kind::STRING => "raw",
+            Kind::STREAM => "stream",
+            _ => "listpack",
+        }))
     }))
 }
 
