@@ -94,3 +94,29 @@ async fn before_the_upgrade_a_command_on_a_stream_undoes_its_transaction() {
         front_end.select(db).await.check(&table).await;
     }
 }
+
+#[tokio::test]
+async fn tools_get_the_answers_of_redis_about_streams() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let table = [
+        ("XADD s 1 f v; OBJECT ENCODING s", "stream"),
+        ("COMMAND GETKEYS XGROUP CREATE s g 0", "[s]"),
+        ("COMMAND GETKEYS OBJECT ENCODING s", "[s]"),
+        ("XREAD BLOCK 9223372036854775807 STREAMS s 0", "ERR timeout is out of range"),
+    ];
+    RedisFrontEnd::open(&cluster).await.select(1).await.check(&table).await;
+}
+
+#[tokio::test]
+async fn a_reader_gets_fewer_entries_if_its_count_does_not_fit_a_reply() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(1).await;
+    for id in 1..=84 {
+        let len = if id <= 16 { 1 } else { 1_000_000 };
+        let add = format!("EVAL \"return redis.call('xadd','s',{id},'f',string.rep('v',{len}))\" 1 s");
+        assert_eq!(client.ask(&add).await, format!("{id}-0"));
+    }
+    let reply = client.ask("XREAD COUNT 100 STREAMS s 0").await;
+    assert!(reply.ends_with("[16-0, [f, v]]]]]"), "{reply}");
+}

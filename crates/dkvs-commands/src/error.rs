@@ -96,7 +96,9 @@ pub enum CommandError {
     #[error("ERR the command reads more than 256 MiB of the collection: work on a smaller range")]
     ReadTooLarge,
     /// A reply with elements of a large collection would be too long.
-    #[error("ERR reply exceeds maximum allowed size (64 MiB): ask for a range, or use HSCAN, SSCAN or ZSCAN")]
+    #[error(
+        "ERR reply exceeds maximum allowed size (64 MiB): ask for a range or a smaller COUNT, or use HSCAN, SSCAN or ZSCAN"
+    )]
     LongReplyTooLong,
     /// The command needs a large collection as one value.
     #[error(

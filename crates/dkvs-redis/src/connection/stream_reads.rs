@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::{Command, ParseError, Reply as StepReply, StreamRead};
+use dkvs_commands::{Command, CommandError, ParseError, Reply as StepReply, StreamRead};
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -23,6 +23,12 @@ use crate::requests::RegisterName;
 
 /// Few, because the reply of each may be long.
 const STREAMS_AT_ONCE: usize = 16;
+
+/// A stream whose entries do not fit a reply is read again with these counts. No entry has over 1 MiB, so the last fits.
+const SMALLER_COUNTS: [usize; 3] = [10_000, 500, 16];
+
+/// Makes the command for the stream with an index.
+type StreamStep = fn(&StreamRead, usize) -> Result<Command, ParseError>;
 
 /// The replies of the first streams of a read.
 type Replies = Result<Vec<StepReply>, Failure>;
@@ -126,11 +132,8 @@ impl StreamReader {
     }
 
     /// Runs a command on each stream.
-    async fn run(&self, command: fn(&StreamRead, usize) -> Result<Command, ParseError>) -> Replies {
-        let run = |index: usize| async move {
-            let name = RegisterName { db: self.db, key: self.read.keys[index].clone() };
-            self.registers.run(name, command(&self.read, index)?).await.map(|(reply, _)| reply)
-        };
+    async fn run(&self, command: StreamStep) -> Replies {
+        let run = |index| self.run_one(command, index);
         let mut results = Vec::new();
         while results.len() < self.read.keys.len()
             && !is_enough(results.iter().flatten().map(StepReply::carried_len).sum())
@@ -146,6 +149,19 @@ impl StreamReader {
             result => result,
         });
         kept.collect()
+    }
+
+    async fn run_one(&self, command: StreamStep, index: usize) -> Result<StepReply, Failure> {
+        let name = || RegisterName { db: self.db, key: self.read.keys[index].clone() };
+        let (mut reply, _) = self.registers.run(name(), command(&self.read, index)?).await?;
+        for count in SMALLER_COUNTS {
+            if count < self.read.count && reply == StepReply::Error(CommandError::LongReplyTooLong) {
+                let mut smaller = self.read.clone();
+                smaller.count = count;
+                (reply, _) = self.registers.run(name(), command(&smaller, index)?).await?;
+            }
+        }
+        Ok(reply)
     }
 
     fn is_answered(&self, replies: &[StepReply]) -> bool {
