@@ -152,19 +152,30 @@ impl StreamReader {
     }
 
     async fn run_one(&self, command: StreamStep, index: usize) -> Result<StepReply, Failure> {
-        let name = || RegisterName { db: self.db, key: self.read.keys[index].clone() };
-        let (mut reply, _) = self.registers.run(name(), command(&self.read, index)?).await?;
+        let run = |command| async move {
+            let name = RegisterName { db: self.db, key: self.read.keys[index].clone() };
+            self.registers.run(name, command).await.map(|(reply, _)| reply)
+        };
+        let mut result = run(command(&self.read, index)?).await;
         for count in SMALLER_COUNTS {
-            if count < self.read.count && reply == StepReply::Error(CommandError::LongReplyTooLong) {
+            if count < self.read.count && is_too_long(&result) {
                 let mut smaller = self.read.clone();
                 smaller.count = count;
-                (reply, _) = self.registers.run(name(), command(&smaller, index)?).await?;
+                result = run(command(&smaller, index)?).await;
             }
         }
-        Ok(reply)
+        result
     }
 
     fn is_answered(&self, replies: &[StepReply]) -> bool {
         replies.iter().any(|reply| self.read.shows(reply) || matches!(reply, StepReply::Error(_)))
+    }
+}
+
+/// A bundle reports a limit as a failure, and other registers as a reply.
+fn is_too_long(result: &Result<StepReply, Failure>) -> bool {
+    match result {
+        Ok(reply) => *reply == StepReply::Error(CommandError::LongReplyTooLong),
+        Err(failure) => *failure == CommandError::LongReplyTooLong.into(),
     }
 }
