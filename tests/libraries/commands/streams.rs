@@ -148,7 +148,7 @@ fn a_consumer_with_a_long_name_gets_fewer_entries_at_once() {
 fn long_pending_entries_are_read_in_parts() {
     let mut owner = filled(110, &"v".repeat(500_000));
     while owner.ask("XREADGROUP GROUP g ada STREAMS k >") != Reply::Nil {}
-    assert_eq!(shown(owner.ask("XAUTOCLAIM g bob 9000 0")), "[1-100 *0 *0]");
+    assert_eq!(shown(owner.ask("XAUTOCLAIM g bob 9000 0")), "[1-17 *0 *0]");
     assert_eq!(shown(owner.ask("XAUTOCLAIM g bob 9000 1-100")), "[0-0 *0 *0]");
     assert_eq!(entries_in(&owner.ask("XREADGROUP GROUP g ada STREAMS k 0")), 17);
 }

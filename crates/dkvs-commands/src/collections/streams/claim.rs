@@ -26,8 +26,8 @@ const LOOKS_PER_CLAIM: usize = 10;
 const USUAL_COUNT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
-/// It stops after so many bytes. Its cursor then leads to the other entries.
-const CLAIMED_LEN_MAX: usize = 8 << 20;
+/// It stops when it has looked at so many bytes of entries. Its cursor then leads to the others.
+const LOOKED_LEN_MAX: usize = 8 << 20;
 
 /// A delivery that lies further in the future was stamped by a wrong clock.
 const AHEAD_MS_MAX: u64 = 1_000;
@@ -175,13 +175,16 @@ impl AutoClaim {
         let mut claimed = Vec::new();
         let mut shown = stream.new_reply();
         let mut deleted = Vec::new();
+        let mut looked_len = 0;
         let looked_at = affordable(stream, first(&rest, count * LOOKS_PER_CLAIM))?;
         for pending in stream.read_pending(group, looked_at)? {
-            if claimed.len() + deleted.len() == count || shown.len() > CLAIMED_LEN_MAX {
+            if claimed.len() + deleted.len() == count || looked_len > LOOKED_LEN_MAX {
                 break;
             }
             rest.start += 1;
-            match stream.entry(pending.id)? {
+            let entry = stream.entry(pending.id)?;
+            looked_len += entry.map_or(0, <[u8]>::len);
+            match entry {
                 None => deleted.push(pending.id),
                 Some(_) if pending.idle_ms(stream.now) < claimant.idle_ms_min => {
                     correct_time(stream, group, pending)?;
