@@ -191,10 +191,13 @@ async fn clients_that_stop_reading_or_sending_cost_only_themselves() {
 
     let mut awake = server.events("/v1/keys/long", "");
     awake.next();
+    // It must also read while the requests below take their time. Otherwise the server takes it for a sleeper.
+    let (sender, events) = std::sync::mpsc::channel();
+    std::thread::spawn(move || awake.take(2).try_for_each(|event| sender.send(event)));
     for _ in 0..2 {
         server.client.put("long", vec![b'x'; EVENT_LEN]).await.unwrap();
         assert_eq!(get(server.http, KEY, ("dkvs-timeout", "60")).text(), "short");
-        assert!(awake.next().is_some_and(|(_, data)| data.len() > EVENT_LEN));
+        assert!(events.recv().is_ok_and(|(_, data)| data.len() > EVENT_LEN));
     }
     let mut answer = String::new();
     BufReader::new(&mut stalled[0]).read_line(&mut answer).unwrap();
