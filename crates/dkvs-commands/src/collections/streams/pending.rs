@@ -23,7 +23,7 @@ const WINDOW_MAX: usize = 1 << 16;
 const TAKEN_COUNT_MAX: usize = 10_000;
 const TAKEN_NAMES_LEN_MAX: usize = 2 << 20;
 
-/// A command reads the entries of so many pending ids, and of more while those should have no more than so many bytes.
+/// A command may always read this many pending entries. It reads more only if their estimated bytes are within the limit.
 const READ_COUNT_MIN: usize = 100;
 const READ_LEN_MAX: usize = 32 << 20;
 
@@ -110,7 +110,7 @@ pub(super) fn taken_count_max(consumer: &[u8]) -> usize {
     (TAKEN_NAMES_LEN_MAX / consumer.len().max(1)).clamp(1, TAKEN_COUNT_MAX)
 }
 
-/// The first of these positions of pending ids, as many as a command can read the entries of. It judges by the mean
+/// Shortens a range of pending ids until one command can read their entries. It estimates their bytes from the mean
 /// length of all entries between them, which the tree tells without reading them.
 pub(super) fn affordable(
     stream: &Stream<'_>,
