@@ -12,7 +12,7 @@ def check(host: Host) -> None:
     run("tar", "-xf", host.package("*.tar.gz"), "-C", unpacked, "--strip-components=1")
     version = host.image.name.rsplit(":", 1)[1]
     for program in ("dkvs-server", "dkvs-client"):
-        expect(run(unpacked / "bin" / program, "--version").split() == [program, version], f"{program} {version}")
+        expect(run(unpacked / "bin" / program, "--version").split()[:2] == [program, version], f"{program} {version}")
 
     deb, rpm = host.package("*.deb"), host.package("*.rpm")
     expect(run("dpkg-deb", "--info", deb, "conffiles") == "/etc/dkvs/dkvs.toml\n", "the .deb has a conffile")

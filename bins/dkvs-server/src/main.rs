@@ -5,5 +5,6 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
+    dkvs_metrics::build_info::set_commit(env!("DKVS_COMMIT"));
     dkvs_daemon::main()
 }

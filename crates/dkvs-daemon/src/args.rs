@@ -78,7 +78,8 @@ Exit status:
 
 /// The command line as written.
 #[derive(Parser, Debug)]
-#[command(name = "dkvs-server", version, about = ABOUT, override_usage = USAGE, after_help = EXAMPLES)]
+#[command(name = "dkvs-server", version = dkvs_metrics::build_info::description())]
+#[command(about = ABOUT, override_usage = USAGE, after_help = EXAMPLES)]
 #[command(max_term_width = 100, args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
     /// Run the server with this address or host name, exactly as in servers.txt

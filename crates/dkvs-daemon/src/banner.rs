@@ -47,7 +47,8 @@ impl Banner {
             let listen = row.listen;
             let start = row.start;
             let data_dir = row.data_dir.as_ref().map(|path| path.display().to_string());
-            tracing::info!(%name, %listen, data_dir, ?start, "serving");
+            let version = dkvs_metrics::build_info::semantic_version();
+            tracing::info!(%name, %listen, data_dir, ?start, %version, "serving");
         }
         print(self);
     }
@@ -95,7 +96,7 @@ pub(crate) fn print(text: impl Display) {
 
 impl Display for Banner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "DKVS {}: {}\n", env!("CARGO_PKG_VERSION"), self.what)?;
+        writeln!(f, "DKVS {}: {}\n", dkvs_metrics::build_info::description(), self.what)?;
         let width = self.servers.iter().map(|row| row.to_string().len()).max().unwrap_or(0);
         for row in &self.servers {
             writeln!(f, "  {:width$}  {}", row.to_string(), row.data())?;

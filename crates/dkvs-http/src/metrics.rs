@@ -75,7 +75,8 @@ impl Families {
         families
             .add(gauge("waiters", "Clients that wait for a key to change.", waiters).label("door", "http"));
         let build = gauge("build_info", "The version of this process.", 1.0);
-        families.add(build.label("version", env!("CARGO_PKG_VERSION")));
+        let commit = dkvs_metrics::build_info::commit().unwrap_or_default();
+        families.add(build.label("version", env!("CARGO_PKG_VERSION")).label("commit", commit));
         let front_ends = front_end.front_ends.iter().flat_map(|source| source.metrics());
         for metric in front_ends.chain(front_end.requests.metrics()) {
             families.add(metric);

@@ -15,6 +15,10 @@
 
 mod backoff;
 mod budget;
+#[doc(hidden)]
+pub mod build_info;
+#[doc(hidden)]
+pub mod busy_keys;
 mod estimate;
 mod gauge;
 

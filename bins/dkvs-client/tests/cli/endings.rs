@@ -255,7 +255,10 @@ fn help_and_version_are_answers() {
         assert_eq!((help.code, &*help.stderr), (0, ""), "{command}");
         assert!(help.text().contains("Usage: dkvs-client"), "{command}");
     }
-    let version = concat!("dkvs-client ", env!("CARGO_PKG_VERSION"), "\n");
+    let version = match env!("DKVS_COMMIT") {
+        "" => concat!("dkvs-client ", env!("CARGO_PKG_VERSION"), "\n"),
+        _ => concat!("dkvs-client ", env!("CARGO_PKG_VERSION"), " (", env!("DKVS_COMMIT"), ")\n"),
+    };
     ran(client(cluster.directory.path()).arg("--version")).is(0, version, "");
     let nothing = ran(&mut client(cluster.directory.path()));
     assert_eq!((nothing.code, nothing.text()), (2, ""));

@@ -59,10 +59,12 @@ The client finds the cluster through the first of these that is given:
   3. servers.txt in the working directory
   4. a server at 127.0.0.1:1234
 
-If the cluster has a key, the client needs a credential in the environment variable DKVS_CREDENTIAL, or in the \
-file that --credential-file or DKVS_CREDENTIAL_FILE names.
+If the cluster has a key, the client needs a credential in the environment
+variable DKVS_CREDENTIAL, or in the file that --credential-file or
+DKVS_CREDENTIAL_FILE names.
 
-Success prints OK, OK VALUE or OK INDEX. Failure prints FAIL, and the reason on stderr.
+Success prints OK, OK VALUE or OK INDEX. Failure prints FAIL, and the reason on
+stderr.
 
 Exit status:
   0    success
@@ -89,7 +91,7 @@ Examples:
 
 /// The command line client of DKVS, a leaderless, replicated, durable key-value store
 #[derive(Debug, Parser)]
-#[command(name = "dkvs-client", version, after_help = AFTER_HELP)]
+#[command(name = "dkvs-client", version = dkvs_metrics::build_info::description(), after_help = AFTER_HELP)]
 #[command(
     subcommand_value_name = "OP",
     subcommand_help_heading = "Operations",

@@ -28,6 +28,7 @@ use tokio::time::Instant;
 use crate::background::anti_entropy;
 use crate::config::ServerConfig;
 use crate::membership::Membership;
+use crate::observation::activity::Activity;
 use crate::observation::health::Monitor;
 use crate::observation::metrics::Metrics;
 use crate::requests::register::{Registers, check_name};
@@ -45,6 +46,7 @@ pub(crate) struct Status {
     pub(crate) scrubs: Rc<Cell<u64>>,
     pub(crate) start: Instant,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) activity: Activity,
 }
 
 impl Status {
@@ -65,6 +67,8 @@ impl Status {
             }
             AdminRequest::Aware(_) => unreachable!("a request about the view holds no other"),
             AdminRequest::Lag => AdminAnswer::Lag(self.owners.lag()),
+            AdminRequest::Activity => self.activity.answer(&self.config).await,
+            AdminRequest::DiskCapacity => AdminAnswer::DiskCapacity(self.owners.replica.disk_capacity()),
             AdminRequest::Ring => match self.owners.peers.exclusion.get() {
                 Some(why) if self.has_wrong_ring(why) => AdminAnswer::Refused(why.refusal()),
                 Some(_) | None if is_aware => AdminAnswer::ScopedRing(self.ring(), self.defaults()),
@@ -164,7 +168,7 @@ impl Status {
         let health = self.monitor().check();
         let is_poisoned = !health.state.takes_writes() && health.state != HealthState::DiskFull;
         StatusReport {
-            version: env!("CARGO_PKG_VERSION").into(),
+            version: dkvs_metrics::build_info::semantic_version(),
             ring: peers.ring.id(),
             uptime_ms: ms(self.start.elapsed()),
             keys: totals.keys,

@@ -65,9 +65,10 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
         (
             "Server",
             format!(
-                "redis_version:{REDIS_VERSION} dkvs_version:{} redis_mode:standalone os:{} arch_bits:{} \
-                 process_id:{} uptime_in_seconds:{uptime} uptime_in_days:{}",
+                "redis_version:{REDIS_VERSION} dkvs_version:{} dkvs_commit:{} redis_mode:standalone os:{} \
+                 arch_bits:{} process_id:{} uptime_in_seconds:{uptime} uptime_in_days:{}",
                 env!("CARGO_PKG_VERSION"),
+                dkvs_metrics::build_info::commit().unwrap_or_default(),
                 std::env::consts::OS,
                 usize::BITS,
                 std::process::id(),
