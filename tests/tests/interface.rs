@@ -64,12 +64,14 @@ fn run(directory: &Path, line: &str) -> (String, String) {
 /// Adds the flags, subcommands and aliases in the help of a command and of its subcommands.
 fn add_flags(command: &str, names: &mut Names) {
     let mut is_command_list = false;
+    let mut is_before_options = true;
     for line in run(Path::new("."), &format!("{command} --help")).0.lines() {
         let mut words = line.split([' ', ',', '[', ']']).filter(|word| !word.is_empty());
         let indent = line.len() - line.trim_start().len();
         let mut found = Vec::new();
         if indent == 0 {
-            is_command_list = matches!(line, "Operations:" | "Commands:");
+            is_before_options &= !matches!(line, "Arguments:" | "Options:");
+            is_command_list = is_before_options && line.ends_with(':');
         } else if is_command_list && indent == 2 {
             found.extend(words.next().filter(|name| *name != "help"));
             found.iter().for_each(|name| add_flags(&format!("{command} {name}"), names));

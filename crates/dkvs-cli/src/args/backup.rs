@@ -9,36 +9,40 @@ use super::bytes;
 use super::numbers::any_database;
 
 pub(super) const BACKUP_HELP: &str = "\
-The cluster keeps running. The backup has every write that was acknowledged before it began. A key
-that changes meanwhile is in it with its old or its new value. If too few servers answer to find
-every key, the backup fails. Each bundle, which is a database from 16 to 31, is saved as it was at
-one moment.
+The cluster keeps running. The backup has every write that was acknowledged
+before it began. A key that changes meanwhile is in it with its old or its new
+value. If too few servers answer to find every key, the backup fails. Each
+bundle, which is a database from 16 to 31, is saved as it was at one moment.
 
-The backup grows in FILE.partial, which becomes FILE at the end. So a failure leaves an older FILE
-as it was. Only its owner may read the file. It is gzip, and zcat shows the lines of an export.
+The backup grows in FILE.partial, which becomes FILE at the end. So a failure
+leaves an older FILE as it was. Only its owner may read the file. It is gzip,
+and zcat shows the lines of an export.
 
 Examples:
   dkvs-client backup monday.gz
   dkvs-client backup - | ssh vault 'cat > monday.gz'";
 
 pub(super) const VERIFY_HELP: &str = "\
-Reads the whole file. The exit status is 4 if it is cut off, or if any byte of a backup has changed.
-A plain export has no checksum, so a changed byte is found only if it spoils its line.
+Reads the whole file. The exit status is 4 if it is cut off, or if any byte of
+a backup has changed. A plain export has no checksum, so a changed byte is
+found only if it spoils its line.
 
 Example:
   dkvs-client verify monday.gz";
 
 const RESTORE_HELP: &str = "\
-Afterwards each key is as in the backup: newer values and siblings are replaced, keys made since are
-deleted, and deleted keys come back. Keys that have expired since stay gone. Registers get higher
-versions than they ever had.
+Afterwards each key is as in the backup: newer values and siblings are
+replaced, keys made since are deleted, and deleted keys come back. Keys that
+have expired since stay gone. Registers get higher versions than they ever had.
 
-The restore verifies the whole file, says what it will add, replace and delete, and asks. Without a
-terminal it needs --yes, unless the cluster is empty. After an interruption, run it again with --yes.
+The restore verifies the whole file, says what it will add, replace and delete,
+and asks. Without a terminal it needs --yes, unless the cluster is empty. After
+an interruption, run it again with --yes.
 
-Stop the programs that write these keys first. The restore goes key by key: it undoes a write that
-comes before the key's turn, and keeps a later one. A bundle, which is a database from 16 to 31, is
-replaced in one step. --prefix leaves bundles out.
+Stop the programs that write these keys first. The restore goes key by key: it
+undoes a write that comes before the key's turn, and keeps a later one. A
+bundle, which is a database from 16 to 31, is replaced in one step. --prefix
+leaves bundles out.
 
 Examples:
   dkvs-client restore monday.gz --dry-run

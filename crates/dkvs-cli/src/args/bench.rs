@@ -22,29 +22,33 @@ const DURATION_DEFAULT: Duration = Duration::from_secs(10);
 const CLIENTS_MAX: usize = 1_024;
 
 const AFTER_HELP: &str = "\
-The keys are bench00000000000 and up. A benchmark replaces their values, and leaves them in the cluster.
-Workloads with gets first write the missing keys, which does not count. Every value read is checked.
+The keys are bench00000000000 and up. A benchmark replaces their values, and
+leaves them in the cluster. Workloads with gets first write the missing keys,
+which does not count. Every value read is checked.
 
-With --json, all latencies are in microseconds. \"get\" or \"put\" is null if there were no such operations:
-  {\"ok\":true,\"workload\":\"mixed\",\"distribution\":\"uniform\",\"keys\":10000,\"value_size\":100,\"clients\":1,
-   \"outstanding\":64,\"rate\":null,\"seconds\":10.0,
-   \"all\":{\"ops\":100000,\"ops_per_s\":10000.0,\"mean_us\":90.1,\"p50_us\":85.0,\"p95_us\":120.0,\"p99_us\":150.0,
-          \"p999_us\":400.0,\"max_us\":900.0},
+With --json, all latencies are in microseconds. \"get\" or \"put\" is null if
+there were no such operations:
+  {\"ok\":true,\"workload\":\"mixed\",\"distribution\":\"uniform\",\"keys\":10000,
+   \"value_size\":100,\"clients\":1,\"outstanding\":64,\"rate\":null,\"seconds\":10.0,
+   \"all\":{\"ops\":100000,\"ops_per_s\":10000.0,\"mean_us\":90.1,\"p50_us\":85.0,
+          \"p95_us\":120.0,\"p99_us\":150.0,\"p999_us\":400.0,\"max_us\":900.0},
    \"get\":{...},\"put\":{...},
-   \"errors\":1,\"error_kinds\":[{\"kind\":\"unavailable\",\"count\":1,\"p50_us\":900.0,\
+   \"errors\":1,\"error_kinds\":[{\"kind\":\"unavailable\",\"count\":1,\"p50_us\":900.0,
    \"first\":\"no server answered\"}]}
 
 Errors have the same kinds as in other operations with --json, and three more:
   not_found    a get did not find a key that was written before
-  wrong_value  a get found a value that no benchmark wrote for the key; the exit status is 4
-  not_started  with --rate: an operation had to wait for others (--outstanding) until --timeout or the end
+  wrong_value  a get found a value that no benchmark wrote for the key; the exit
+               status is 4
+  not_started  with --rate: an operation had to wait for others (--outstanding)
+               until --timeout or the end
 
 Ctrl-C ends early and shows what was measured.
 
 Examples:
   dkvs-client bench --workload b --keys 1000000 --clients 2
   dkvs-client bench --workload put --rate 5000 --duration 1m --durability fsync
-  dkvs-client bench --workload load --keys 1000000 --outstanding 256 --timeout 20s";
+  dkvs-client bench --workload load --keys 1000000 --timeout 20s";
 
 /// Each operation in flight has its own task, which takes memory.
 const OUTSTANDING_MAX: u64 = 1_000_000;

@@ -14,9 +14,9 @@ use super::redis_url::RedisUrl;
 use crate::failure::Failure;
 
 const KEYS_HELP: &str = "\
-Prints one key a line, in no order, as soon as the servers send it. Control characters and bytes
-that are not text appear as \\x0a, and a backslash as \\\\. --raw prints the bytes of each key, and
---json an object.
+Prints one key a line, in no order, as soon as the servers send it. Control
+characters and bytes that are not text appear as \\x0a, and a backslash as
+\\\\. --raw prints the bytes of each key, and --json an object.
 
 Examples:
   dkvs-client keys user:
@@ -25,20 +25,23 @@ Examples:
 
 const EXPORT_HELP: &str = "\
 The file has a line of JSON for each key:
-  {\"key\":\"color\",\"value\":\"green\",\"written\":[1766076778123,0],\"expires\":1766080000000}
+  {\"key\":\"color\",\"value\":\"green\",\"written\":[1766076778123,0],\"expires\":...}
   {\"key\":\"cart\",\"siblings\":[{\"value\":\"apples\",...},{\"value\":\"pears\",...}]}
   {\"partition\":\"room:7\",\"sort\":\"0001\",\"value\":\"hello\",...}
   {\"db\":1,\"key\":\"visits\",\"type\":\"string\",\"value\":\"7\",\"version\":1766076778123001}
-  {\"db\":1,\"key\":\"jobs\",\"type\":\"list\",\"elements\":[\"a\",\"b\"],\"version\":1766076778123002}
-docs/reference/export.md explains the fields. The last two examples are registers. They need a majority of their
-servers; if there is none, an export with -r 1 leaves them out, and says so.
+  {\"db\":1,\"key\":\"jobs\",\"type\":\"list\",\"elements\":[\"a\",\"b\"],\"version\":...}
+docs/reference/export.md explains the fields. The last two examples are
+registers. They need a majority of their servers; if there is none, an export
+with -r 1 leaves them out, and says so.
 
-The export grows in FILE.partial, which becomes FILE at the end. After an interruption, run the
-same command again: within an hour it goes on with FILE.partial, and later it begins anew.
-A FILE that ends in .gz is compressed, and always begins anew.
+The export grows in FILE.partial, which becomes FILE at the end. After an
+interruption, run the same command again: within an hour it goes on with
+FILE.partial, and later it begins anew. A FILE that ends in .gz is compressed,
+and always begins anew.
 
-An export does not show a single moment. A key that changes meanwhile is in the file with its old or
-its new value. But each bundle, which is a database from 16 to 31, is saved as it was at one moment.
+An export does not show a single moment. A key that changes meanwhile is in the
+file with its old or its new value. But each bundle, which is a database from
+16 to 31, is saved as it was at one moment.
 
 Examples:
   dkvs-client export all.jsonl
@@ -46,29 +49,40 @@ Examples:
 
 const IMPORT_HELP: &str = "\
 From a file of 'dkvs-client export':
-  Values keep their times, expiries and siblings. Nothing is replaced: if the cluster has another
-  value of a key, both stay as siblings. A key that was deleted gets its value back.
+  Values keep their times, expiries and siblings. Nothing is replaced: if the
+  cluster has another value of a key, both stay as siblings. A key that was
+  deleted gets its value back.
   To replace and delete keys, use 'dkvs-client restore'.
-  A register is written only if it has no value, and gets a higher version than in the file.
-  A bundle, which is a database from 16 to 31, is written in one step, unless it has other keys.
-  A line needs only \"key\" and \"value\", so other programs can write such files too.
+  A register is written only if it has no value, and gets a higher version than
+  in the file.
+  A bundle, which is a database from 16 to 31, is written in one step, unless
+  it has other keys.
+  A line needs only \"key\" and \"value\", so other programs can write such
+  files too.
   An item has \"partition\" and \"sort\" in place of \"key\".
 
 From a running Redis or Valkey:
-  --check tells whether its keys and commands would fit, and how to import them. It needs no
-  cluster, and looks at all databases unless the URL names one.
-  With --db, strings, hashes, lists, sets, sorted sets and streams become registers, with their
-  expiries. A stream keeps its groups, consumers and pending entries.
-  Other types, strings over 1 MiB and collections over 1 GiB are named, and the exit status is then 4.
-  Without --db, strings become the keys of put and get, and all other keys are only named.
-  The value in Redis replaces the one in the cluster. A second run does not delete keys that Redis
-  has lost since. Any node of a Redis Cluster stands for all its masters; the import fails if slots
-  move meanwhile.
-  A bundle is replaced in one step. To change a bundle that has keys, the import needs --yes.
-  The bundle stays as it is if any key would be left out, or if the database in Redis is empty.
+  --check tells whether its keys and commands would fit, and how to import
+  them. It needs no cluster, and looks at all databases unless the URL names
+  one.
+  With --db, strings, hashes, lists, sets, sorted sets and streams become
+  registers, with their expiries. A stream keeps its groups, consumers and
+  pending entries.
+  Other types, strings over 1 MiB and collections over 1 GiB are named, and the
+  exit status is then 4.
+  Without --db, strings become the keys of put and get, and all other keys are
+  only named.
+  The value in Redis replaces the one in the cluster. A second run does not
+  delete keys that Redis has lost since. Any node of a Redis Cluster stands for
+  all its masters; the import fails if slots move meanwhile.
+  A bundle is replaced in one step. To change a bundle that has keys, the
+  import needs --yes.
+  The bundle stays as it is if any key would be left out, or if the database in
+  Redis is empty.
 
-After an interruption, run the same command again. Importing a line twice changes nothing: the
-import reads the keys that the cluster has already, and goes on with the others.
+After an interruption, run the same command again. Importing a line twice
+changes nothing: the import reads the keys that the cluster has already, and
+goes on with the others.
 
 Examples:
   dkvs-client import all.jsonl
@@ -94,7 +108,7 @@ pub(crate) enum BulkOp {
         #[arg(long, value_name = "DB", value_parser = database, allow_negative_numbers = true)]
         db: Option<u8>,
     },
-    /// Write all keys, items and registers, with their values, to a file
+    /// Write all keys, items and registers to a file of JSON lines
     #[command(after_help = EXPORT_HELP)]
     Export {
         /// The file to write, or - for stdout
@@ -124,21 +138,21 @@ pub(crate) enum BulkOp {
         #[command(flatten)]
         tls: TlsFiles,
     },
-    /// Save all keys, items and registers in a compressed file with a checksum
+    /// Save all data in a compressed file with a checksum
     #[command(after_help = BACKUP_HELP)]
     Backup {
         /// The file to write, or - for stdout
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
     },
-    /// Check a backup or an export, and tell what it holds; needs no cluster
+    /// Check a backup or an export without a cluster, and sum it up
     #[command(after_help = VERIFY_HELP)]
     Verify {
         /// The file to read, or - for stdin
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
     },
-    /// Fill an empty cluster from a backup, or roll a cluster back to it
+    /// Fill an empty cluster from a backup, or roll a cluster back
     Restore(RestoreOp),
 }
 

@@ -14,8 +14,9 @@ use super::numbers::count;
 use crate::failure::Failure;
 
 const CLUSTER_HELP: &str = "\
-Clients read and write meanwhile. A change begins at once, and takes as long as the servers need to copy keys to \
-their new owners: 'dkvs-client cluster status --wait' shows how far it is.
+Clients read and write meanwhile. A change begins at once, and takes as long as
+the servers need to copy keys to their new owners. To see how far it is, run
+'dkvs-client cluster status --wait'.
 
 Another command may come before the change has ended. It changes the goal.
 
@@ -26,9 +27,10 @@ Examples:
   dkvs-client cluster remove 10.0.0.2 4000
   dkvs-client cluster replace --lost 10.0.0.3 4000 10.0.0.5 4000
   dkvs-client cluster set servers.txt --dry-run
-  dkvs-client cluster add-datacenter us 10.1.0.1:4000 10.1.0.2:4000 10.1.0.3:4000
+  dkvs-client cluster add-datacenter us us1:4000 us2:4000 us3:4000
 
-docs/guides/operations.md and docs/guides/datacenters.md have an example for each.";
+docs/guides/operations.md and docs/guides/datacenters.md have an example for
+each.";
 
 const LOST_HELP: &str = "\
 The disk of the server is lost, or the server will never return. The change does not wait for it then. Writes that \
@@ -41,12 +43,15 @@ are lost. A cut link looks the same from here: if its servers still run, they go
 never see";
 
 const RECOVER_HELP: &str = "\
-Use it only if half of the servers or more will never return. Other commands need the votes of more than half of the \
-servers, and this one needs none. So if a lost server still runs, there will be two clusters, and each takes writes \
-that the other never sees. Writes that only lost servers had are lost, and registers may go back to older values.
+Use it only if half of the servers or more will never return. Other commands
+need the votes of more than half of the servers, and this one needs none. So if
+a lost server still runs, there will be two clusters, and each takes writes
+that the other never sees. Writes that only lost servers had are lost, and
+registers may go back to older values.
 
-Use --registers if the servers run, but half of them or more no longer vote on registers, because their disks were \
-put back or are corrupt. All then vote with what they hold, so registers may go back to older values.
+Use --registers if the servers run, but half of them or more no longer vote on
+registers, because their disks were put back or are corrupt. All then vote with
+what they hold, so registers may go back to older values.
 
 Examples:
   dkvs-client cluster recover --lost 10.0.0.1 4000 --lost 10.0.0.2 4000 --yes

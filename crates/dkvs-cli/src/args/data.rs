@@ -78,7 +78,9 @@ pub(crate) enum DataOp {
         #[arg(value_parser = bytes())]
         dest: Bytes,
     },
-    /// Find the value of the key NEEDLE in the value of the key HAYSTACK: its first index from 0, or -1
+    /// Find the value of one key in the value of another
+    ///
+    /// Prints the first index, from 0, of the value of NEEDLE in the value of HAYSTACK, or -1.
     Find {
         /// The key whose value is searched
         #[arg(value_parser = bytes())]

@@ -14,8 +14,9 @@ use super::numbers::{count, ttl};
 use crate::input::ValueArg;
 
 const ITEM_HELP: &str = "\
-An item is a key of put and get that has two parts. All items of a PARTITION key lie on the same
-servers, in the order of their SORT keys, which compare byte by byte. 'keys' does not list them.
+An item is a key of put and get that has two parts. All items of a PARTITION
+key lie on the same servers, in the order of their SORT keys, which compare
+byte by byte. 'keys' does not list them.
 
 Examples:
   dkvs-client item put room:7 2026-03-01T09:30:00Z 'good morning'
@@ -23,9 +24,10 @@ Examples:
   dkvs-client item delete-range room:7 --below 2026";
 
 const RANGE_HELP: &str = "\
-Prints a line for each item: its sort key, a tab, and its latest value. Control characters and bytes
-that are not text appear as \\x0a, unless --raw is given. --json prints an object for each item, with
-its siblings and context. If --limit has cut the range, a last object has the cursor in \"next\".
+Prints a line for each item: its sort key, a tab, and its latest value. Control
+characters and bytes that are not text appear as \\x0a, unless --raw is given.
+--json prints an object for each item, with its siblings and context. If
+--limit has cut the range, a last object has the cursor in \"next\".
 
 A range is no snapshot: an item that is written meanwhile may be in it or not.
 

@@ -9,9 +9,10 @@ use super::bytes;
 use super::numbers::{amount, ttl};
 
 const MERGING_HELP: &str = "\
-These are keys of put and get whose concurrent changes merge, even across a cut between datacenters.
-A change counts at most once. 'delete KEY' removes the whole key. A set or a hash has up to 1,024
-elements. For numbers that no other client gets, use 'register add'.
+These are keys of put and get whose concurrent changes merge, even across a cut
+between datacenters. A change counts at most once. 'delete KEY' removes the
+whole key. A set or a hash has up to 1,024 elements. For numbers that no other
+client gets, use 'register add'.
 
 Examples:
   dkvs-client counter add --ttl 1m rate:ada

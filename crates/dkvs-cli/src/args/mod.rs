@@ -24,6 +24,8 @@ pub(crate) mod redis_url;
 
 mod numbers;
 
+mod help;
+
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -38,6 +40,7 @@ use self::bench::BenchOp;
 use self::bulk::BulkOp;
 use self::cluster::ClusterOp;
 pub(crate) use self::data::DataOp;
+use self::help::AFTER_HELP;
 use self::item::{ItemCommand, ItemOp};
 use self::merging::MergingOp;
 use self::numbers::{any_database, count, timeout};
@@ -47,49 +50,7 @@ use crate::failure::Failure;
 use crate::input;
 use crate::printable::escape_arguments;
 
-const AFTER_HELP: &str = "\
-Values:
-  TEXT     the text itself           -      all bytes from stdin
-  @FILE    the bytes of the file     @@x    the text @x
-  Write -- before arguments that start with a dash: dkvs-client put -- KEY -5
-
-The client finds the cluster through the first of these that is given:
-  1. --servers FILE or --connect HOST:PORT,...
-  2. the environment variable DKVS_SERVERS or DKVS_CONNECT, with the same meaning
-  3. servers.txt in the working directory
-  4. a server at 127.0.0.1:1234
-
-If the cluster has a key, the client needs a credential in the environment
-variable DKVS_CREDENTIAL, or in the file that --credential-file or
-DKVS_CREDENTIAL_FILE names.
-
-Success prints OK, OK VALUE or OK INDEX. Failure prints FAIL, and the reason on
-stderr.
-
-Exit status:
-  0    success
-  1    not found
-  2    wrong command line; nothing was sent
-  3    too few servers answered; a write may have taken effect, and stderr says so.
-       After status: the cluster has a problem, and the last line on stderr names it
-  4    any other failure
-  5    the condition of a register command does not hold; nothing was changed
-  6    the outcome of a register command is unknown; stderr tells how to repeat it
-  7    lock has lost its lock. Otherwise it exits with the status of its program
-  130  interrupted by Ctrl-C
-
-Without OP, dkvs-client opens a prompt on a terminal.
-
-Examples:
-  dkvs-client put color green
-  dkvs-client get -r 1 color
-  dkvs-client put --sloppy cart '3 apples'
-  dkvs-client put -n 3 -w 3 photo @photo.jpg && dkvs-client get --raw photo > copy.jpg
-  dkvs-client substr color -3 2 middle
-  dkvs-client item range room:7 --reverse --limit 50
-  dkvs-client register add visits";
-
-/// The command line client of DKVS, a leaderless, replicated, durable key-value store
+/// The client of DKVS, a leaderless, replicated, durable key-value store
 #[derive(Debug, Parser)]
 #[command(name = "dkvs-client", version = dkvs_metrics::build_info::description(), after_help = AFTER_HELP)]
 #[command(
@@ -198,7 +159,7 @@ impl From<DurabilityLevel> for Durability {
 pub(crate) enum Op {
     #[command(flatten)]
     Data(DataOp),
-    /// Write and read items: keys that are kept in order under a partition key, and read in ranges
+    /// Write and read items, which a partition key keeps in order
     Item(ItemOp),
     #[command(flatten)]
     Merging(MergingOp),
@@ -206,13 +167,13 @@ pub(crate) enum Op {
     Watch(WatchOp),
     /// Run a program under a lock
     Lock(LockOp),
-    /// Count, or compare and set: read and change a register, a key that is atomic
+    /// Read and change an atomic key: count, or compare and set
     Register(RegisterOp),
     #[command(flatten)]
     Bulk(BulkOp),
     #[command(flatten)]
     Inspect(InspectOp),
-    /// Show or change the servers of the cluster, while clients read and write
+    /// Show or change the servers, while clients read and write
     Cluster(ClusterOp),
     /// Measure throughput and latencies under load
     Bench(BenchOp),
@@ -233,7 +194,7 @@ pub(crate) enum InspectOp {
         #[arg(value_parser = bytes())]
         key: Option<Bytes>,
     },
-    /// Show the health of each server; exit status 3 if there is a problem
+    /// Show the health of each server; exit status 3 for a problem
     ///
     /// EQUAL is the time since anti-entropy last found the server's copies equal to those of all its peers. VOTES
     /// says whether it takes part in the commands on registers.
@@ -249,7 +210,7 @@ pub(crate) enum InspectOp {
     /// equal to theirs, DIFFERING the partitions that are not, and COPIED the records that it has repaired. TICK is
     /// the longest step of its event loop, during which requests wait.
     Top,
-    /// List the largest hashes, lists, sets, sorted sets, streams and bundles
+    /// List the largest collections, streams and bundles
     ///
     /// FULL is the share of their limit, 1 GiB. Servers keep an index, so this scans nothing.
     Largest {
@@ -257,7 +218,10 @@ pub(crate) enum InspectOp {
         #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=100))]
         limit: u8,
     },
-    /// Compare the copies of a key on all servers: versions, times and sizes, but not the values
+    /// Tell what a key is, and compare its copies on all servers
+    ///
+    /// It shows versions, times and sizes, but not the values. Then stderr names each key that has this name, of any
+    /// kind and in any database, and the command that reads it.
     Explain {
         /// The key to look at
         #[arg(value_parser = bytes())]
@@ -272,12 +236,14 @@ pub(crate) enum InspectOp {
 /// Files for an installation.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ManualOp {
-    /// Print completions for a shell, for example: source <(dkvs-client completions bash)
+    /// Print completions for a shell
+    ///
+    /// For example: source <(dkvs-client completions bash)
     Completions {
         /// The shell
         shell: Shell,
     },
-    /// Print the manual, or write a page for each operation to a directory
+    /// Print the manual, or write all its pages to a directory
     Man {
         /// The directory, for example /usr/local/share/man/man1
         #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
@@ -287,7 +253,7 @@ pub(crate) enum ManualOp {
 
 /// The command line. The help of an operation leaves out common options that have no effect on it.
 pub(crate) fn command() -> Command {
-    let command = Args::command();
+    let command = help::with_layout(Args::command());
     let common: Vec<Arg> = command.get_arguments().filter(|option| option.is_global_set()).cloned().collect();
     command.mut_subcommands(|op| {
         let name = op.get_name().to_owned();

@@ -12,14 +12,15 @@ use super::numbers::{amount, database, ttl, version};
 use crate::input::ValueArg;
 
 const REGISTER_HELP: &str = "\
-A register is a key without siblings: a majority of its servers decides each change. Each change
-gets a higher version, which serves as a fencing token. Registers and the keys of put and get do
-not share their names. 'dkvs-client keys --db 1' lists registers.
+A register is a key without siblings: a majority of its servers decides each
+change. Each change gets a higher version, which serves as a fencing token.
+Registers and the keys of put and get do not share their names.
+'dkvs-client keys --db 1' lists registers.
 
 Exit status, besides those of 'dkvs-client --help':
   3    too few servers answered; nothing was changed
   5    --if-absent or --if-version does not hold; nothing was changed
-  6    the outcome is unknown; repeat the command with the --id that stderr names
+  6    the outcome is unknown; repeat it with the --id that stderr names
 
 Examples:
   dkvs-client register add visits

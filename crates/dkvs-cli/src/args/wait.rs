@@ -10,12 +10,14 @@ use super::bytes;
 use super::numbers::{count, database, timeout};
 
 const WATCH_HELP: &str = "\
-It prints the present state and then each later one, as OK VALUE or NONE. It may skip states,
-but never misses the last one. With --json each line has a cursor for --after.
+It prints the present state and then each later one, as OK VALUE or NONE. It
+may skip states, but never misses the last one. With --json each line has a
+cursor for --after.
 
-The command of --exec gets the value on stdin, and DKVS_FOUND (1 or 0) and DKVS_CURSOR in its
-environment. The watch waits for it, and then goes on with the latest state. A signal goes to
-the command and its processes, and ends the watch when they have ended.
+The command of --exec gets the value on stdin, and DKVS_FOUND (1 or 0) and
+DKVS_CURSOR in its environment. The watch waits for it, and then goes on with
+the latest state. A signal goes to the command and its processes, and ends the
+watch when they have ended.
 
 Examples:
   dkvs-client watch color
@@ -23,16 +25,17 @@ Examples:
   dkvs-client watch config --exec 'cat > app.conf && systemctl reload app'";
 
 const LOCK_HELP: &str = "\
-Contenders get the lock in the order of their arrival. As with flock, it stays held until the
-program and the processes that it has started have ended, also while the job is suspended.
-They get the signals that dkvs-client gets. If the lease cannot be renewed, they get TERM and
-then KILL, before the lease ends.
+Contenders get the lock in the order of their arrival. As with flock, it stays
+held until the program and the processes that it has started have ended, also
+while the job is suspended. They get the signals that dkvs-client gets. If the
+lease cannot be renewed, they get TERM and then KILL, before the lease ends.
 
-If the machine is frozen, the program may outlast the lock. Only the fencing token in
-DKVS_LOCK_TOKEN protects against that: send it with each write, and let the receiver refuse
-older ones.
+If the machine is frozen, the program may outlast the lock. Only the fencing
+token in DKVS_LOCK_TOKEN protects against that: send it with each write, and
+let the receiver refuse older ones.
 
-Exit status: that of the program, or 128 plus its signal. Besides those of 'dkvs-client --help':
+Exit status: that of the program, or 128 plus its signal. Besides those of
+'dkvs-client --help':
   5    the lock was not free in time; the program has not run
   7    the lock was lost, and the program was ended
   126  the program cannot be run
