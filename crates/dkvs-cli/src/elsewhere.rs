@@ -1,49 +1,180 @@
-//! Helps a person whose key is not found: its name may be that of the other kind of key, or be in another database.
+//! Tells a person what a name really is, when a read has missed it or has met another kind.
+//!
+//! Quorum keys, partition keys and each database are separate [spaces](Space) of names. Searching them all takes a read
+//! in each, so only `explain` and people at terminals pay for it. A hint changes neither stdout nor the exit status.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::Client;
-use dkvs::register::DATABASES;
-use dkvs::register::RegisterError;
+use dkvs::browse::{KeyKind, Space, Summary};
+use dkvs::register::BUNDLES;
+use dkvs::{Client, ErrorKind, Got};
+use dkvs_core::item::ItemName;
+use dkvs_json::SummaryJson;
+use futures::StreamExt;
 use futures::future::join_all;
+use serde_json::{Value as Json, json};
 use tokio::time::timeout;
 
 use crate::args::Common;
+use crate::describe::{description, list_command, read_command};
 use crate::failure::Failure;
+use crate::output::note;
 
-/// The answer is known already, so the search may delay it only briefly.
-const SEARCH_TIME_MAX: Duration = Duration::from_secs(1);
+/// The answer is known already, so even with a long `--timeout` the search may delay it only briefly.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Adds to a "not found" where else the name has a value. Scripts get no hint, and do not pay for the search.
-pub(crate) async fn with_hint(failure: Failure, client: &Client, key: &Bytes, common: &Common) -> Failure {
-    if common.json || !io::stderr().is_terminal() {
+/// The keys that have one name.
+#[derive(Default)]
+pub(crate) struct Namesakes {
+    found: Vec<(Space, Summary)>,
+    /// Whether each space that was searched has answered.
+    pub(crate) is_complete: bool,
+}
+
+impl Namesakes {
+    /// Looks in all spaces but one. An item stands for its partition key.
+    pub(crate) async fn everywhere(client: &Client, key: &Bytes, except: Option<Space>) -> Self {
+        let spaces: Vec<_> = all_spaces().filter(|space| Some(*space) != except).collect();
+        let name =
+            ItemName::of(key).map_or_else(|| key.clone(), |item| Bytes::copy_from_slice(item.partition_key));
+        Self::within(client, &name, &spaces).await
+    }
+
+    pub(crate) async fn within(client: &Client, key: &Bytes, spaces: &[Space]) -> Self {
+        let ask = async |space: &Space| {
+            timeout(search_time(client), client.browse(*space).summary(key.clone())).await
+        };
+        let answers = join_all(spaces.iter().map(ask)).await;
+        let mut namesakes = Self { found: Vec::new(), is_complete: true };
+        for (space, answer) in spaces.iter().zip(answers) {
+            match answer {
+                Ok(Ok(summary)) => namesakes.found.extend(summary.map(|summary| (*space, summary))),
+                // The space cannot have such a name, or the cluster has no such space.
+                Ok(Err(error)) if error.kind() == ErrorKind::Invalid => {}
+                Ok(Err(_)) | Err(_) => namesakes.is_complete = false,
+            }
+        }
+        namesakes
+    }
+
+    pub(crate) fn kind_in(&self, space: Space) -> Option<KeyKind> {
+        self.found.iter().find(|(found_in, _)| *found_in == space).map(|(_, summary)| summary.kind)
+    }
+
+    /// Says on stderr what each one is, and how to read it.
+    pub(crate) fn note(&self, common: &Common) {
+        if !self.found.is_empty() {
+            note(&self.hint(common));
+        }
+    }
+
+    /// As [`Self::note`], but after the message of a failure.
+    pub(crate) fn added_to(&self, failure: Failure, common: &Common) -> Failure {
+        if self.found.is_empty() {
+            return failure;
+        }
+        Failure::WithHint { cause: Box::new(failure), hint: self.hint(common) }
+    }
+
+    pub(crate) fn json(&self, common: &Common) -> Vec<Json> {
+        let object = |(space, summary): &(Space, Summary)| {
+            let mut object = json!(SummaryJson::of(summary));
+            object["space"] = match space {
+                Space::Keys => "keys".into(),
+                Space::Items => "items".into(),
+                Space::Database(db) => db.to_string().into(),
+            };
+            object["command"] = read_command(*space, summary, common).into();
+            object
+        };
+        self.found.iter().map(object).collect()
+    }
+
+    fn hint(&self, common: &Common) -> String {
+        let hints: Vec<_> =
+            self.found.iter().map(|(space, summary)| description(*space, summary, common)).collect();
+        hints.join("\n")
+    }
+}
+
+/// Whether a person reads stderr.
+pub(crate) fn is_for_person(common: &Common) -> bool {
+    !common.json && io::stderr().is_terminal()
+}
+
+/// The failure of a `get` or `item get` that has found no value.
+pub(crate) async fn missing_key(got: Box<Got>, client: &Client, key: &Bytes, common: &Common) -> Failure {
+    let is_item = ItemName::of(key).is_some();
+    // If owners are down, the search would only wait for them.
+    let namesakes = if common.json || !got.stand_ins().is_empty() {
+        Namesakes::default()
+    } else if is_for_person(common) {
+        Namesakes::everywhere(client, key, (!is_item).then_some(Space::Keys)).await
+    } else if is_item {
+        Namesakes::default()
+    } else {
+        Namesakes::within(client, key, &[Space::Items]).await
+    };
+    namesakes.added_to(Failure::NotFound(got), common)
+}
+
+/// The failure of a `register get` that has found no value.
+pub(crate) async fn missing_register(client: &Client, db: u8, key: &Bytes, common: &Common) -> Failure {
+    if !is_for_person(common) {
+        return Failure::NoRegister;
+    }
+    Namesakes::everywhere(client, key, Some(Space::Database(db))).await.added_to(Failure::NoRegister, common)
+}
+
+/// If a read has failed because its key is of another kind, adds which one that is.
+pub(crate) async fn with_kind(
+    failure: Failure,
+    client: &Client,
+    space: Space,
+    key: &Bytes,
+    common: &Common,
+) -> Failure {
+    if common.json || !matches!(failure, Failure::Unsuitable(_) | Failure::IsStream(_)) {
         return failure;
     }
-    let has_asked_for_register = matches!(failure, Failure::NoRegister);
-    let search = async {
-        if has_asked_for_register && has_quorum_key(client, key).await {
-            return Some("a quorum key has this name: read it with 'dkvs-client get'".into());
+    Namesakes::within(client, key, &[space]).await.added_to(failure, common)
+}
+
+/// After a read that shows a missing key as empty or as 0, says where else the name is.
+pub(crate) async fn note_if_missing(client: &Client, space: Space, key: &Bytes, common: &Common) {
+    if is_for_person(common) {
+        let namesakes = Namesakes::everywhere(client, key, None).await;
+        if namesakes.kind_in(space).is_none() {
+            namesakes.note(common);
         }
-        let db = database_with(client, key).await?;
-        Some(format!("a register has this name: read it with 'dkvs-client register get --db {db}'"))
-    };
-    match timeout(SEARCH_TIME_MAX, search).await {
-        Ok(Some(hint)) => Failure::Elsewhere { not_found: Box::new(failure), hint },
-        Ok(None) | Err(_) => failure,
     }
 }
 
-async fn has_quorum_key(client: &Client, key: &Bytes) -> bool {
-    client.get(key.clone()).await.is_ok_and(|got| got.latest().is_some())
+/// After an empty listing, names the commands that list the other spaces with keys.
+pub(crate) async fn note_other_spaces(client: &Client, listed: Space, prefix: &[u8], common: &Common) {
+    if !is_for_person(common) {
+        return;
+    }
+    let command_if_used = async |space| {
+        let first = timeout(search_time(client), client.browse(space).names().next()).await;
+        matches!(first, Ok(Some(Ok(_)))).then(|| list_command(space, prefix, common))
+    };
+    let commands = join_all(all_spaces().filter(|space| *space != listed).map(command_if_used)).await;
+    let commands: Vec<_> = commands.into_iter().flatten().collect();
+    if !commands.is_empty() {
+        note(&format!(
+            "no such keys, but the cluster has other kinds or databases. Try:\n  {}",
+            commands.join("\n  ")
+        ));
+    }
 }
 
-/// The first database in which a register of this name has a value.
-async fn database_with(client: &Client, key: &Bytes) -> Option<u8> {
-    let ask = async |db| match client.register(db, key.clone()).get().await {
-        Ok(Some(_)) | Err(RegisterError::Rejected(_)) => Some(db),
-        Ok(None) | Err(_) => None,
-    };
-    join_all((0..DATABASES).map(ask)).await.into_iter().flatten().next()
+fn all_spaces() -> impl Iterator<Item = Space> {
+    [Space::Keys, Space::Items].into_iter().chain((0..BUNDLES.end).map(Space::Database))
+}
+
+fn search_time(client: &Client) -> Duration {
+    client.timeout().min(SEARCH_TIME_MAX)
 }

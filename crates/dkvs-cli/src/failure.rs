@@ -73,9 +73,9 @@ pub(crate) enum Failure {
     /// The register has no value.
     #[error("not found")]
     NoRegister,
-    /// A key or a register was not found, and its name has a value elsewhere.
-    #[error("{not_found}")]
-    Elsewhere { not_found: Box<Failure>, hint: String },
+    /// A read has failed, and the hint tells what its name really is.
+    #[error("{cause}")]
+    WithHint { cause: Box<Failure>, hint: String },
     /// The condition of a change does not hold. `version` is that of the register's value, if it has one.
     #[error("conflict: the register has {}; nothing was changed", present(*version))]
     Conflict { version: Option<u64> },
@@ -348,7 +348,7 @@ impl Failure {
             }
             Self::PartlyRestored { cause, .. }
             | Self::PartlyDeleted { cause, .. }
-            | Self::Elsewhere { not_found: cause, .. } => cause.class(),
+            | Self::WithHint { cause, .. } => cause.class(),
             Self::Usage(_) | Self::Unsuitable(_) => ("usage", Exit::Usage),
             Self::NotFound(_) | Self::SourceNotFound { .. } | Self::NoRegister => {
                 ("not_found", Exit::NotFound)

@@ -8,8 +8,9 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use dkvs::Bytes;
+use dkvs::browse::Space;
 use dkvs::items::{DeletedPage, Item, ItemPage, Range, RangeCursor};
+use dkvs::{Bytes, Client};
 use serde_json::json;
 
 use crate::args::item::{ItemCommand, RangeArgs};
@@ -20,7 +21,7 @@ use crate::failure::Failure;
 use crate::output::{Format, Output, item_json, note};
 use crate::printable::{counted, escaped};
 use crate::progress::{Progress, grouped};
-use crate::{inspect, ops, watch};
+use crate::{elsewhere, inspect, ops, watch};
 
 pub(crate) async fn run(
     command: &ItemCommand,
@@ -56,11 +57,12 @@ pub(crate) async fn run(
     ops::run(&op, common, out).await
 }
 
-async fn open(args: &RangeArgs, common: &Common) -> Result<Range, Failure> {
+async fn open(args: &RangeArgs, common: &Common) -> Result<(Range, Client), Failure> {
     if common.sloppy {
         return Err(Failure::Usage("a range is never sloppy: stand-ins do not keep items in order".into()));
     }
-    let mut range = Cluster::open(common).await?.client.items(args.partition.clone()).range();
+    let client = Cluster::open(common).await?.client;
+    let mut range = client.items(args.partition.clone()).range();
     let bounds: [(_, fn(_, _) -> _); 5] = [
         (&args.sort_prefix, Range::prefix),
         (&args.min, Range::min),
@@ -82,7 +84,7 @@ async fn open(args: &RangeArgs, common: &Common) -> Result<Range, Failure> {
     if let Some(level) = common.durability {
         range = range.durability(level.into());
     }
-    Ok(range.limit(left(args, 0)))
+    Ok((range.limit(left(args, 0)), client))
 }
 
 /// The items that the limit allows after so many.
@@ -96,7 +98,7 @@ async fn list(
     common: &Common,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    let mut range = open(args, common).await?;
+    let (mut range, client) = open(args, common).await?;
     let mut progress = Progress::new(None).hidden_if(out.is_terminal() && !only_count);
     let mut found = 0;
     let mut with_siblings = 0;
@@ -116,6 +118,9 @@ async fn list(
         }
     };
     drop(progress);
+    if found == 0 {
+        elsewhere::note_if_missing(&client, Space::Items, &args.partition, common).await;
+    }
     if with_siblings > 0 && out.format() != Format::Json {
         note(&format!("{} with siblings; --json shows all values", counted(with_siblings as u64, "item")));
     }
@@ -153,7 +158,7 @@ async fn delete(args: &RangeArgs, common: &Common, out: &mut Output<impl Write>)
     if [&args.sort_prefix, &args.min, &args.above].into_iter().flatten().any(Bytes::is_empty) {
         return Err(Failure::Usage("a bound or the prefix is empty: to delete all items, say --all".into()));
     }
-    let mut range = open(args, common).await?;
+    let (mut range, _) = open(args, common).await?;
     let mut progress = Progress::new(None);
     let mut all = 0;
     loop {

@@ -25,6 +25,8 @@ mod register;
 
 mod elsewhere;
 
+mod describe;
+
 mod watch;
 
 mod lock;

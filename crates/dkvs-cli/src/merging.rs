@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use dkvs::browse::Space;
 use dkvs::register::{Collection, Kind};
 use dkvs::{Bytes, Got, MergingKey};
 use dkvs_commands::Readable;
@@ -13,6 +14,8 @@ use crate::args::merging::{
     ChangedKey, CounterCommand, HashCommand, MembersCommand, MergingOp, Names, ReadKey,
 };
 use crate::connect::Cluster;
+use crate::describe::key_command;
+use crate::elsewhere;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::printable::key_text;
@@ -37,6 +40,18 @@ struct NumberAnswer {
 enum Outcome {
     Number(Number),
     Elements(Collection),
+}
+
+impl Outcome {
+    /// Whether a missing key reads the same.
+    fn is_empty(&self) -> bool {
+        match self {
+            Self::Number(number) => matches!(number, Number::Sum(0)),
+            Self::Elements(Collection::Hash(fields)) => fields.is_empty(),
+            Self::Elements(Collection::Set(members) | Collection::List(members)) => members.is_empty(),
+            Self::Elements(Collection::SortedSet(members)) => members.is_empty(),
+        }
+    }
 }
 
 pub(crate) async fn run(
@@ -69,28 +84,49 @@ pub(crate) async fn run(
 }
 
 /// Refuses a collection where a plain value is needed, and says how to read it.
-pub(crate) fn check_plain(key: &[u8], got: &Got) -> Result<(), Failure> {
+pub(crate) fn check_plain(key: &[u8], got: &Got, common: &Common) -> Result<(), Failure> {
     let reader = match got.kind() {
         Kind::STRING => return Ok(()),
-        Kind::SET => "'dkvs-client members get'",
-        Kind::HASH => "'dkvs-client hash get'",
-        _ => "a Redis client",
+        Kind::SET => key_command("members get", key, common),
+        Kind::HASH => key_command("hash get", key, common),
+        _ => "a Redis client".into(),
     };
     let key = key_text(key);
     let kind = got.kind().name();
-    Err(Failure::Unsuitable(format!("the key \"{key}\" holds a {kind}: read it with {reader}")))
+    Err(Failure::Unsuitable(format!("\"{key}\" is a {kind} that merges. Read it with:\n  {reader}")))
+}
+
+/// Reads a key, and tells what its name really is if the key is missing or of another type.
+async fn read(
+    key: &Bytes,
+    common: &Common,
+    get: impl AsyncFnOnce(MergingKey) -> Result<Outcome, dkvs::Error>,
+) -> Result<Outcome, Failure> {
+    dkvs::check_key(key)?;
+    let cluster = Cluster::open(common).await?;
+    match get(cluster.merging(key)).await {
+        Ok(outcome) => {
+            if outcome.is_empty() {
+                elsewhere::note_if_missing(&cluster.client, Space::Keys, key, common).await;
+            }
+            Ok(outcome)
+        }
+        Err(error) => {
+            Err(elsewhere::with_kind(failed(error), &cluster.client, Space::Keys, key, common).await)
+        }
+    }
 }
 
 async fn counter(command: &CounterCommand, common: &Common) -> Result<Outcome, Failure> {
-    let sum = match command {
+    Ok(match command {
         CounterCommand::Add { key, by } => {
-            to_change(key, common).await?.add(by.amount).await.map_err(failed)?.into()
+            let sum = to_change(key, common).await?.add(by.amount).await.map_err(failed)?;
+            Outcome::Number(Number::Sum(sum.into()))
         }
         CounterCommand::Get(ReadKey { key }) => {
-            open(key, common).await?.wide_count().await.map_err(failed)?
+            read(key, common, async |key| Ok(Outcome::Number(Number::Sum(key.wide_count().await?)))).await?
         }
-    };
-    Ok(Outcome::Number(Number::Sum(sum)))
+    })
 }
 
 async fn members(command: &MembersCommand, common: &Common) -> Result<Outcome, Failure> {
@@ -102,7 +138,8 @@ async fn members(command: &MembersCommand, common: &Common) -> Result<Outcome, F
             count(to_change(key, common).await?.remove_members(names.clone()).await.map_err(failed)?)
         }
         MembersCommand::Get(ReadKey { key }) => {
-            Outcome::Elements(Collection::Set(open(key, common).await?.members().await.map_err(failed)?))
+            read(key, common, async |key| Ok(Outcome::Elements(Collection::Set(key.members().await?))))
+                .await?
         }
     })
 }
@@ -125,8 +162,10 @@ async fn hash(command: &HashCommand, common: &Common) -> Result<Outcome, Failure
             count(to_change(key, common).await?.remove_fields(names.clone()).await.map_err(failed)?)
         }
         HashCommand::Get(ReadKey { key }) => {
-            let fields = open(key, common).await?.fields().await.map_err(failed)?;
-            Outcome::Elements(Collection::Hash(fields.into_iter().collect()))
+            let get = async |key: MergingKey| {
+                Ok(Outcome::Elements(Collection::Hash(key.fields().await?.into_iter().collect())))
+            };
+            read(key, common, get).await?
         }
     })
 }
@@ -141,10 +180,6 @@ fn count(elements: u64) -> Outcome {
 }
 
 async fn to_change(ChangedKey { key, ttl }: &ChangedKey, common: &Common) -> Result<MergingKey, Failure> {
-    Ok(open(key, common).await?.ttl(*ttl))
-}
-
-async fn open(key: &Bytes, common: &Common) -> Result<MergingKey, Failure> {
     dkvs::check_key(key)?;
-    Ok(Cluster::open(common).await?.merging(key))
+    Ok(Cluster::open(common).await?.merging(key).ttl(*ttl))
 }

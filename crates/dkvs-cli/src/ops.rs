@@ -44,10 +44,10 @@ pub(crate) async fn run(op: &DataOp, common: &Common, out: &mut Output<impl Writ
                 Some(context) => cluster.get_any(key).after(context).await?,
                 None => cluster.get_any(key).await?,
             };
-            check_plain(key, &got)?;
+            check_plain(key, &got, common)?;
             match if *siblings { show_siblings(key, got, out) } else { show_latest(got, out) } {
-                Err(failure @ Failure::NotFound(_)) => {
-                    Err(elsewhere::with_hint(failure, &cluster.client, key, common).await)
+                Err(Failure::NotFound(got)) => {
+                    Err(elsewhere::missing_key(got, &cluster.client, key, common).await)
                 }
                 shown => shown,
             }
@@ -57,18 +57,18 @@ pub(crate) async fn run(op: &DataOp, common: &Common, out: &mut Output<impl Writ
                 unreachable!("clap takes no fewer than 2 keys")
             };
             let cluster = Cluster::open(common).await?;
-            let whole = cat(&cluster, keys, len_max).await?;
+            let whole = cat(&cluster, keys, len_max, common).await?;
             out.written(&cluster.put(dest, whole).await?)
         }
         DataOp::Substr { key, pos, len, dest } => {
             let cluster = Cluster::open(common).await?;
-            let part = part(&read(&cluster, key, "").await?, *pos, *len)?;
+            let part = part(&read(&cluster, key, "", common).await?, *pos, *len)?;
             out.written(&cluster.put(dest, part).await?)
         }
         DataOp::Find { haystack, needle } => {
             let cluster = Cluster::open(common).await?;
-            let haystack = read(&cluster, haystack, FIND_HINT).await?;
-            let needle = read(&cluster, needle, FIND_HINT).await?;
+            let haystack = read(&cluster, haystack, FIND_HINT, common).await?;
+            let needle = read(&cluster, needle, FIND_HINT, common).await?;
             out.index(leftmost(&haystack, &needle))
         }
     }
@@ -90,18 +90,18 @@ fn show_siblings(key: &[u8], got: Got, out: &mut Output<impl Write>) -> Result<(
 }
 
 /// Reads the value of a key that the operation needs. Of several siblings it takes the latest.
-async fn read(cluster: &Cluster, key: &Bytes, hint: &'static str) -> Result<Bytes, Failure> {
+async fn read(cluster: &Cluster, key: &Bytes, hint: &'static str, common: &Common) -> Result<Bytes, Failure> {
     let got = cluster.get_any(key).await?;
-    check_plain(key, &got)?;
+    check_plain(key, &got, common)?;
     note_siblings(&format!("{}: ", escaped(key)), &got);
     got.latest().cloned().ok_or_else(|| Failure::SourceNotFound { key: key.clone(), hint })
 }
 
 /// Joins the values of the keys.
-async fn cat(cluster: &Cluster, keys: &[Bytes], len_max: usize) -> Result<Bytes, Failure> {
+async fn cat(cluster: &Cluster, keys: &[Bytes], len_max: usize, common: &Common) -> Result<Bytes, Failure> {
     let mut whole = BytesMut::new();
     for key in keys {
-        let value = read(cluster, key, "").await?;
+        let value = read(cluster, key, "", common).await?;
         // Check after each value, so that a thousand long values do not fill the memory.
         if whole.len() + value.len() > len_max {
             return Err(Failure::TooLong { len_max });

@@ -32,6 +32,16 @@ pub(crate) fn one_line(text: &str) -> String {
     escape(text.as_bytes(), char::is_control)
 }
 
+/// Quotes bytes as one word of a shell. Those that cannot be shown need `$'…'`, which bash and zsh have.
+pub(crate) fn shell_word(bytes: &[u8]) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/@+".contains(c);
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.is_empty() && text.chars().all(is_plain) => text.into(),
+        Ok(text) if !text.contains(char::is_control) => format!("'{}'", text.replace('\'', r"'\''")),
+        Ok(_) | Err(_) => format!("$'{}'", escape(bytes, |c| !is_plain(c))),
+    }
+}
+
 /// Escapes the arguments that an error of clap quotes.
 pub(crate) fn escape_arguments(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {

@@ -11,6 +11,7 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
+use dkvs::browse::{KeyKind, Space};
 use dkvs::register::{
     Change, Changed, Collection, CommandError, Kind, Register, RegisterError, VALUE_LEN_MAX, Versioned,
     Voting,
@@ -24,8 +25,9 @@ use tokio::time::{sleep, timeout};
 use crate::args::Common;
 use crate::args::register::{ChangeOptions, RegisterCommand, RegisterOp};
 use crate::connect::Cluster;
+use crate::elsewhere::Namesakes;
 use crate::failure::{Exit, Failure};
-use crate::output::{Format, Output, ValueJson};
+use crate::output::{Format, Output, ValueJson, note};
 use crate::printable::{counted, escaped};
 use crate::{elsewhere, input};
 
@@ -100,16 +102,12 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
     };
     match &op.command {
         RegisterCommand::Get { key, with_version } => {
-            let (register, client) = open().await?;
-            let Some(got) = get_to_show(&register, key).await? else {
-                return Err(elsewhere::with_hint(Failure::NoRegister, &client, key, common).await);
-            };
-            let collection = collection_of(key, &got)?;
-            let json = GotJson::of(&got, collection.as_ref());
-            let version = with_version.then_some(got.version);
-            match &collection {
-                Some(collection) => show_collection(out, version, collection, &json),
-                None => show(out, version, &got.value, &json),
+            let (_, client) = open().await?;
+            match get(&client, op.db, key, *with_version, common, out).await {
+                Err(failure) => {
+                    Err(elsewhere::with_kind(failure, &client, Space::Database(op.db), key, common).await)
+                }
+                Ok(()) => Ok(()),
             }
         }
         RegisterCommand::Set { value, ttl, if_absent, options, .. } => {
@@ -137,6 +135,33 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
             }
         }
     }
+}
+
+async fn get(
+    client: &Client,
+    db: u8,
+    key: &Bytes,
+    with_version: bool,
+    common: &Common,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let Some(got) = get_to_show(&client.register(db, key.clone()), key).await? else {
+        return Err(elsewhere::missing_register(client, db, key, common).await);
+    };
+    let collection = collection_of(key, &got)?;
+    let json = GotJson::of(&got, collection.as_ref());
+    let version = with_version.then_some(got.version);
+    if let Some(collection) = &collection {
+        return show_collection(out, version, collection, &json);
+    }
+    // A lock is a string, and its lease is the expiry.
+    if got.expires.is_some() && elsewhere::is_for_person(common) {
+        let space = Space::Database(db);
+        if Namesakes::within(client, key, &[space]).await.kind_in(space) == Some(KeyKind::Lock) {
+            note("this is a lock, with a line ID TTL_MS SINCE LABEL for its holder and each waiter");
+        }
+    }
+    show(out, version, &got.value, &json)
 }
 
 /// Reads a value of any size, but refuses a large stream before its download.

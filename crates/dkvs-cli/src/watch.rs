@@ -106,7 +106,7 @@ async fn follow<T: Send + 'static>(
 }
 
 fn of_key(key: &[u8], got: &Got, common: &Common) -> Result<State, Failure> {
-    check_plain(key, got)?;
+    check_plain(key, got, common)?;
     if !common.json {
         note_siblings("", got);
     }

@@ -39,6 +39,8 @@ mod bundles;
 
 mod streams;
 
+mod kinds;
+
 mod waiting;
 
 mod help;

@@ -26,13 +26,13 @@ fn each_type_is_changed_and_read_and_refuses_the_commands_of_others() {
     cluster.run("hash add stock tea").is(0, "OK 6\n", "");
     cluster.run("hash remove stock note").is(0, "OK 1\n", "");
     cluster.run("hash set stock tea").is_usage_error("has no value");
-    let set = "error: the key \"cart\" holds a set: read it with 'dkvs-client members get'\n";
+    let set = "error: \"cart\" is a set that merges. Read it with:\n  dkvs-client members get cart\n";
     for line in ["get cart", "get --siblings cart", "watch --count 1 cart", "cat visits cart both"] {
         cluster.run(line).is(2, "", set);
     }
-    cluster.run("get stock").says(2, "'dkvs-client hash get'");
+    cluster.run("get stock").says(2, "  dkvs-client hash get stock\n");
     let other = "error: the key holds a value of another type: use another key, or delete this one\n";
-    for line in ["counter add cart", "hash get cart", "members add stock tea"] {
+    for line in ["counter add cart", "hash get --json cart", "members add stock tea"] {
         cluster.run(line).is(2, "", other);
     }
     assert_eq!(cluster.run("members get cart --json").json()["elements"].to_string(), r#"["milk"]"#);

@@ -107,10 +107,10 @@ fn the_prompt_runs_operations_until_ctrl_d() {
         ("nonsense", "error: unrecognized subcommand 'nonsense'"),
         ("get 'open", "a quotation mark is not closed: '\r\n"),
         ("keys", "my key\r\n"),
-        ("register get 'my key'", "a quorum key has this name"),
+        ("register get 'my key'", "is a quorum key. Read it with:\r\n  dkvs-client get 'my key'\r\n"),
         ("register add --db 3 visits", "OK 1\r\n"),
-        ("get visits", "read it with 'dkvs-client register get --db 3'"),
-        ("register get visits", "read it with 'dkvs-client register get --db 3'"),
+        ("get visits", "  dkvs-client register get --db 3 visits\r\n"),
+        ("register get visits", "  dkvs-client register get --db 3 visits\r\n"),
     ] {
         terminal.types(&format!("{line}\r"));
         terminal.until(answer);
@@ -153,6 +153,34 @@ fn the_prompt_completes_operations_options_keys_and_files() {
     }
     terminal.until("dkvs> ");
     terminal.types("quit\r");
+    assert_eq!(terminal.ends(), Some(0));
+}
+
+#[test]
+fn a_person_who_finds_nothing_learns_where_to_look() {
+    let cluster = Cluster::start();
+    cluster.run_all(&["item put room 1 hello", "register add --db 3 visits"]);
+    cluster.redis(&["SELECT 16", "RPUSH jobs a"]);
+    let Some(mut terminal) = Terminal::start(&cluster, "") else { return };
+    for (line, answer) in [
+        ("keys", "keys --partitions\r\n  dkvs-client keys --db 3\r\n  dkvs-client keys --db 16\r\n"),
+        ("keys --partitions --long", "TTL  KEY\r\nitems "),
+        ("get jobs", "redis-cli -n 16 LRANGE jobs 0 99\r\n"),
+        ("item get room 2", "dkvs-client item range room\r\n"),
+        ("item range visits", "is a register in database 3"),
+        ("counter get visits", "is a register in database 3"),
+        ("members get jobs", "is a list in the bundle of database 16"),
+        ("hash get room", "is a partition key"),
+        ("help", "Common operations:"),
+    ] {
+        terminal.until("dkvs> ");
+        terminal.types(&format!("{line}\r"));
+        terminal.until(answer);
+    }
+    let client = env!("CARGO_BIN_EXE_dkvs-client");
+    let under_lock = format!("lock nightly -- '{client}' --timeout 30s register get nightly");
+    let Some(mut terminal) = Terminal::start(&cluster, &under_lock) else { return };
+    terminal.until("this is a lock");
     assert_eq!(terminal.ends(), Some(0));
 }
 

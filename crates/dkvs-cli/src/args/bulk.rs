@@ -9,7 +9,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser, ValueHint};
 
 use super::backup::{BACKUP_HELP, RestoreOp, VERIFY_HELP};
 use super::bytes;
-use super::numbers::{any_database, database};
+use super::numbers::any_database;
 use super::redis_url::RedisUrl;
 use crate::failure::Failure;
 
@@ -18,10 +18,14 @@ Prints one key a line, in no order, as soon as the servers send it. Control
 characters and bytes that are not text appear as \\x0a, and a backslash as
 \\\\. --raw prints the bytes of each key, and --json an object.
 
+With --long the columns are KIND, BYTES, COUNT, TTL and KEY. COUNT is the number
+of siblings, elements, items or contenders. 100+ means at least 100.
+
 Examples:
   dkvs-client keys user:
   dkvs-client keys --count
-  dkvs-client keys --db 1";
+  dkvs-client keys --partitions room:
+  dkvs-client keys --db 1 --long";
 
 const EXPORT_HELP: &str = "\
 The file has a line of JSON for each key:
@@ -95,19 +99,9 @@ Examples:
 /// Operations on all keys.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BulkOp {
-    /// List all keys, or those that start with PREFIX
+    /// List keys, partition keys or the keys of a database
     #[command(after_help = KEYS_HELP)]
-    Keys {
-        /// The first bytes of the keys
-        #[arg(value_parser = bytes())]
-        prefix: Option<Bytes>,
-        /// Print only the number of keys
-        #[arg(long)]
-        count: bool,
-        /// List the registers of this database, 0 to 15, instead of the keys of put and get
-        #[arg(long, value_name = "DB", value_parser = database, allow_negative_numbers = true)]
-        db: Option<u8>,
-    },
+    Keys(KeysOp),
     /// Write all keys, items and registers to a file of JSON lines
     #[command(after_help = EXPORT_HELP)]
     Export {
@@ -154,6 +148,25 @@ pub(crate) enum BulkOp {
     },
     /// Fill an empty cluster from a backup, or roll a cluster back
     Restore(RestoreOp),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct KeysOp {
+    /// List only the keys that start with these bytes
+    #[arg(value_parser = bytes())]
+    pub(crate) prefix: Option<Bytes>,
+    /// List the partition keys of items, instead of the keys of put and get
+    #[arg(long, conflicts_with = "db")]
+    pub(crate) partitions: bool,
+    /// List the keys of this database instead: registers in 0 to 15, or a bundle in 16 to 31
+    #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
+    pub(crate) db: Option<u8>,
+    /// Show the kind, size and time to live of each key. This reads the keys
+    #[arg(short, long, conflicts_with = "count")]
+    pub(crate) long: bool,
+    /// Print only the number of keys
+    #[arg(long)]
+    pub(crate) count: bool,
 }
 
 /// The files for `rediss://`. The options have the names that redis-cli gives them.

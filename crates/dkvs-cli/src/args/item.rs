@@ -16,7 +16,7 @@ use crate::input::ValueArg;
 const ITEM_HELP: &str = "\
 An item is a key of put and get that has two parts. All items of a PARTITION
 key lie on the same servers, in the order of their SORT keys, which compare
-byte by byte. 'keys' does not list them.
+byte by byte. 'dkvs-client keys --partitions' lists the partition keys.
 
 Examples:
   dkvs-client item put room:7 2026-03-01T09:30:00Z 'good morning'

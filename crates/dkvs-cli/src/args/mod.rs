@@ -209,6 +209,9 @@ pub(crate) enum InspectOp {
     /// HINTS are writes that a server keeps for others. EQUAL is the time since anti-entropy last found its copies
     /// equal to theirs, DIFFERING the partitions that are not, and COPIED the records that it has repaired. TICK is
     /// the longest step of its event loop, during which requests wait.
+    ///
+    /// Below the servers are the slowest Redis commands of the last ten minutes, and the busiest keys of the last
+    /// seconds. With --json, it prints these two lists once.
     Top,
     /// List the largest collections, streams and bundles
     ///
@@ -278,7 +281,7 @@ fn has_effect(op: &str, option: &str) -> bool {
         "import" | "bench" => option != "raw",
         "ring" | "explain" => option == "n" || !is_about_quorums && option != "raw",
         "dump-ring" | "status" | "cluster" => !is_about_quorums && option != "raw",
-        "top" => is_among(&["servers", "connect", "credential_file", "timeout"]),
+        "top" => is_among(&["json", "servers", "connect", "credential_file", "timeout"]),
         "verify" => is_among(&["credential_file", "json"]),
         "completions" | "man" => option == "credential_file",
         _ => true,
@@ -325,7 +328,7 @@ impl Args {
                 | Op::Merging(_)
                 | Op::Register(_)
                 | Op::Watch(_)
-                | Op::Bulk(BulkOp::Keys { .. })
+                | Op::Bulk(BulkOp::Keys(_))
         );
         if raw && !has_raw {
             return usage(format!("--raw does not apply to {}", self.op.name()));
@@ -400,7 +403,7 @@ impl Op {
             Self::Inspect(InspectOp::Top) => "top",
             Self::Inspect(InspectOp::Largest { .. }) => "largest",
             Self::Inspect(InspectOp::Explain { .. }) => "explain",
-            Self::Bulk(BulkOp::Keys { .. }) => "keys",
+            Self::Bulk(BulkOp::Keys(_)) => "keys",
             Self::Bulk(BulkOp::Export { .. }) => "export",
             Self::Bulk(BulkOp::Import { .. }) => "import",
             Self::Bulk(BulkOp::Backup { .. }) => "backup",
@@ -554,7 +557,9 @@ mod tests {
             ("register", "Usage:"),
             ("register get --db 32 k", "it must be a whole number from 0 to 15"),
             ("register get --db 16 k", "try redis-cli -n 16"),
-            ("keys --db -1", "it must be a whole number from 0 to 15"),
+            ("keys --db -1", "it must be a whole number from 0 to 31"),
+            ("keys --db 1 --partitions", "cannot be used with"),
+            ("keys --long --count", "cannot be used with"),
             ("register add k 1.5", "invalid value '1.5' for '[AMOUNT]'"),
             ("register set --if-absent --if-version 7 k v", "cannot be used with"),
             ("register delete --if-version x k", "as 'register get --with-version' prints it"),

@@ -1,55 +1,165 @@
-//! `keys`: lists the quorum keys or the registers of a database: all, or those with a prefix.
+//! `keys`: lists the quorum keys, the partition keys or the keys of a database: all, or those with a prefix.
 //!
 //! Keys are placed by hash, so keys with a common prefix are spread over the ring. The client always scans all keys,
 //! and prints each page as it arrives.
 
 use std::io::Write;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
-use dkvs::Partition;
+use dkvs::browse::{Space, Summary};
+use dkvs::register::BUNDLES;
+use dkvs::{Bytes, Partition};
+use dkvs_json::SummaryJson;
+use futures::StreamExt;
 
 use super::line::name_json;
 use super::section::Section;
-use super::{PARTITIONS, pages};
+use super::{PARTITIONS, now_ms, pages, persist};
+use crate::args::Common;
+use crate::args::bulk::KeysOp;
 use crate::connect::Cluster;
+use crate::elsewhere;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
-use crate::printable::escaped;
-use crate::progress::{Progress, grouped};
+use crate::printable::{escaped, one_line};
+use crate::progress::{Progress, grouped, uptime};
 
 /// Ranges that are scanned concurrently, to keep several servers busy and hide network latency.
 const RANGES: u16 = 4;
 
-pub(super) async fn run(
-    cluster: &Cluster,
-    section: Section,
-    prefix: &[u8],
+/// Keys in a page of `--long`, and names between two flushes of stdout.
+const PAGE_KEYS: usize = 200;
+
+/// A listing under way.
+struct Lister<'a, W: Write> {
+    cluster: &'a Cluster,
+    space: Space,
+    prefix: Bytes,
     only_count: bool,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
-    let is_on_terminal = out.is_terminal() && !only_count;
-    let mut progress = Progress::new(Some(PARTITIONS)).hidden_if(is_on_terminal);
-    let mut found = 0;
-    let mut done = 0;
-    let mut pages = pages(cluster, section, ranges());
-    while let Some(page) = pages.recv().await {
-        let page = page?;
-        for key in page.keys.iter().filter(|key| key.starts_with(prefix)) {
-            found += 1;
-            if !only_count {
-                write_key(key, out)?;
-            }
-        }
-        out.finish()?;
-        done += page.partitions;
-        progress.update(done, || format!("{} keys", grouped(found)));
+    found: u64,
+    out: &'a mut Output<W>,
+}
+
+pub(super) async fn run(op: &KeysOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+    out.begin_list();
+    let cluster = Cluster::open_for(common, op.db).await?;
+    let space = if op.partitions { Space::Items } else { op.db.map_or(Space::Keys, Space::Database) };
+    let prefix = op.prefix.clone().unwrap_or_default();
+    let mut lister = Lister { cluster: &cluster, space, prefix, only_count: op.count, found: 0, out };
+    match space {
+        _ if op.long => lister.list_summaries().await?,
+        Space::Keys => lister.list_ranges(Section::Keys).await?,
+        Space::Database(db) if !BUNDLES.contains(&db) => lister.list_ranges(Section::Registers(db)).await?,
+        Space::Items | Space::Database(_) => lister.list_names().await?,
     }
-    drop(progress);
-    match (only_count, out.format()) {
+    let Lister { found, prefix, .. } = lister;
+    if found == 0 {
+        elsewhere::note_other_spaces(&cluster.client, space, &prefix, common).await;
+    }
+    match (op.count, out.format()) {
         (false, _) => Ok(()),
         (true, Format::Json) => out.text(format_args!("{{\"ok\":true,\"keys\":{found}}}\n")),
         (true, Format::Text | Format::Raw) => out.text(format_args!("{found}\n")),
     }
+}
+
+impl<W: Write> Lister<'_, W> {
+    /// Scans several ranges of the ring at once.
+    async fn list_ranges(&mut self, section: Section) -> Result<(), Failure> {
+        let mut progress = self.progress(Some(PARTITIONS));
+        let mut done = 0;
+        let mut pages = pages(self.cluster, section, ranges());
+        while let Some(page) = pages.recv().await {
+            let page = page?;
+            page.keys.iter().try_for_each(|key| self.add_name(key))?;
+            done += page.partitions;
+            self.end_page(&mut progress, done)?;
+        }
+        Ok(())
+    }
+
+    /// Lists partition keys or a bundle, whose names come as one stream.
+    async fn list_names(&mut self) -> Result<(), Failure> {
+        let mut progress = self.progress(None);
+        let mut pages = self.cluster.client.browse(self.space).names().ready_chunks(PAGE_KEYS);
+        while let Some(page) = pages.next().await {
+            for name in page {
+                let name = name.map_err(|error| self.failure(error))?;
+                self.add_name(&name)?;
+            }
+            self.end_page(&mut progress, 0)?;
+        }
+        Ok(())
+    }
+
+    async fn list_summaries(&mut self) -> Result<(), Failure> {
+        let mut progress = self.progress(None);
+        let browser = self.cluster.client.browse(self.space);
+        let mut cursor: Option<String> = None;
+        loop {
+            let list = || browser.list(&self.prefix, cursor.as_deref(), PAGE_KEYS);
+            let page = persist(self.cluster.timeout(), list).await.map_err(|error| self.failure(error))?;
+            page.keys.iter().try_for_each(|summary| self.add_summary(summary, &progress))?;
+            self.end_page(&mut progress, 0)?;
+            cursor = page.next;
+            if cursor.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn add_name(&mut self, key: &[u8]) -> Result<(), Failure> {
+        if !key.starts_with(&self.prefix) {
+            return Ok(());
+        }
+        self.found += 1;
+        if self.only_count { Ok(()) } else { write_key(key, self.out) }
+    }
+
+    fn add_summary(&mut self, summary: &Summary, progress: &Progress) -> Result<(), Failure> {
+        self.found += 1;
+        if self.out.format() == Format::Json {
+            return self.out.json(&SummaryJson::of(summary));
+        }
+        if self.found == 1 && self.out.is_terminal() {
+            self.out.text(format_args!("{}KEY\n", columns("KIND", "BYTES", "COUNT", "TTL")))?;
+        }
+        if let Some(error) = &summary.error {
+            progress.note(&format!("cannot read \"{}\": {}", escaped(&summary.key), one_line(error)));
+        }
+        self.out.bytes(columns_of(summary).as_bytes())?;
+        write_key(&summary.key, self.out)
+    }
+
+    fn progress(&self, size: Option<u64>) -> Progress {
+        Progress::new(size).hidden_if(self.out.is_terminal() && !self.only_count)
+    }
+
+    fn end_page(&mut self, progress: &mut Progress, done: u64) -> Result<(), Failure> {
+        progress.update(done, || format!("{} keys", grouped(self.found)));
+        self.out.finish()
+    }
+
+    fn failure(&self, error: dkvs::Error) -> Failure {
+        if let Space::Database(_) = self.space { Failure::of_registers(error) } else { error.into() }
+    }
+}
+
+/// The columns before the key. Each is one word, so that `sort` and `awk` can read them.
+fn columns_of(summary: &Summary) -> String {
+    let more = if summary.has_more { "+" } else { "" };
+    let number = |number: Option<u64>| number.map_or_else(|| "-".into(), |number| format!("{number}{more}"));
+    let ttl = match summary.expires {
+        Some(at) => uptime(Duration::from_millis(at.saturating_sub(now_ms()))).replace(' ', ""),
+        None => "-".into(),
+    };
+    columns(summary.kind.name(), &number(summary.bytes), &number(summary.count), &ttl)
+}
+
+/// The widths are fixed, because lines are printed before the later keys are known.
+fn columns(kind: &str, bytes: &str, count: &str, ttl: &str) -> String {
+    format!("{kind:<10} {bytes:>10} {count:>8} {ttl:>8}  ")
 }
 
 /// All partitions, in ranges of equal length.

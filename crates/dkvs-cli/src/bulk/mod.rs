@@ -143,12 +143,7 @@ impl RequestError for dkvs::Error {
 
 pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     match op {
-        BulkOp::Keys { prefix, count, db } => {
-            out.begin_list();
-            let cluster = Cluster::open_for(common, *db).await?;
-            let section = db.map_or(Section::Keys, Section::Registers);
-            keys::run(&cluster, section, prefix.as_deref().unwrap_or_default(), *count, out).await
-        }
+        BulkOp::Keys(op) => keys::run(op, common, out).await,
         BulkOp::Export { file, from } if is_stdout(file) => {
             out.begin_list();
             export::to_stdout(&Export::open(common, from.as_ref()).await?, out).await

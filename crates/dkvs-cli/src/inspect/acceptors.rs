@@ -1,8 +1,10 @@
 //! `explain --db`: the votes of a register's acceptors side by side. Looking changes none of them.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 
 use bytes::Bytes;
+use dkvs::browse::Space;
 use dkvs::register::{BUNDLES, Ballot, Db0, RegisterReport, StateReport, Voting};
 use dkvs::{Client, Partition, Position, Ring, ServerName};
 use dkvs_core::register::bundle::bundle_key;
@@ -12,6 +14,8 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use super::datacenters::with_datacenter;
+use super::kinds::{Kinds, KindsJson};
+use crate::args::Common;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Format, OutcomeJson, Output, note};
@@ -29,12 +33,15 @@ struct ExplainedJson {
     /// `null` if the answers do not tell.
     decided: Option<bool>,
     acceptors: Vec<AcceptorJson<u64>>,
+    #[serde(flatten)]
+    kinds: KindsJson,
 }
 
 /// Like [`run`], but shows the bundle if Redis database 0 is one.
 pub(super) async fn run_in_db0(
     cluster: &Cluster,
     key: &Bytes,
+    common: &Common,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     let client = &cluster.client;
@@ -43,21 +50,22 @@ pub(super) async fn run_in_db0(
     if is_fresh && db == 0 {
         cluster.note_other_db0();
     }
-    run(client, db, key, out).await
+    run(client, db, key, common, out).await
 }
 
 pub(super) async fn run(
     client: &Client,
     db: u8,
     key: &Bytes,
+    common: &Common,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     let is_bundle = BUNDLES.contains(&db);
-    let key = if is_bundle { &Bytes::copy_from_slice(&bundle_key(db)) } else { key };
+    let register = if is_bundle { &Bytes::copy_from_slice(&bundle_key(db)) } else { key };
     let ring = client.ring();
-    let asked = client.register_owners(key).into_iter().filter_map(|server| {
+    let asked = client.register_owners(register).into_iter().filter_map(|server| {
         let name = ring.servers().get(server)?.name.clone();
-        Some(async move { (name, client.explain_register(server, db, key.clone()).await) })
+        Some(async move { (name, client.explain_register(server, db, register.clone()).await) })
     });
     let acceptors: Vec<Acceptor> = join_all(asked).await;
     let errors = || acceptors.iter().filter_map(|(_, report)| report.as_ref().err());
@@ -71,8 +79,13 @@ pub(super) async fn run(
     let failure = if has_answer { None } else { Some(Failure::NobodyAnswered) };
     let votes: Vec<_> = acceptors.iter().map(vote).collect();
     let decided = is_decided(&votes, ring.is_changing());
-    let position = Position::of_key(key).to_string();
-    let partition = Partition::of_key(key).to_string();
+    let position = Position::of_key(register).to_string();
+    let partition = Partition::of_key(register).to_string();
+    let kinds = if has_answer {
+        Kinds::ask(client, Space::Database(db), key, are_equal(&acceptors)).await
+    } else {
+        Kinds::default()
+    };
     match out.format() {
         Format::Text | Format::Raw => {
             out.text(format_args!("database {db}, position {position}, partition {partition}\n"))?;
@@ -88,6 +101,7 @@ pub(super) async fn run(
             for error in errors() {
                 note(&one_line(&error.to_string()));
             }
+            kinds.note(common);
         }
         Format::Json => {
             let outcome = OutcomeJson::of(failure.as_ref());
@@ -95,11 +109,19 @@ pub(super) async fn run(
                 .iter()
                 .map(|(name, report)| AcceptorJson::of(name, report, |version| version))
                 .collect();
-            out.json(&ExplainedJson { outcome, db, position, partition, decided, acceptors })?;
+            let kinds = kinds.json(common);
+            out.json(&ExplainedJson { outcome, db, position, partition, decided, acceptors, kinds })?;
             out.finish()?;
         }
     }
     failure.map_or(Ok(()), Err)
+}
+
+/// Whether the acceptors that have answered hold the same state.
+fn are_equal(acceptors: &[Acceptor]) -> bool {
+    let reports = acceptors.iter().filter_map(|(_, report)| report.as_ref().ok());
+    let states = reports.map(|report| (report.is_damaged, report.state.as_ref().map(|state| state.ballot)));
+    states.collect::<BTreeSet<_>>().len() == 1
 }
 
 /// The ballot of the acceptor's state, if it has one. The outer `None` is an answer that does not count.

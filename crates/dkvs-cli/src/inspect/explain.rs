@@ -5,15 +5,21 @@
 //! The other servers are asked too, because they may have stood in for an owner. They are shown if they keep
 //! hints of the key, or if they do not answer.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 
 use bytes::Bytes;
+use dkvs::browse::Space;
 use dkvs::{Dot, HintReport, KeyReport, Partition, Position, Ring, SiblingReport, SiblingState};
+use dkvs_core::item::has_mark;
 use dkvs_json::{Copies, CopiesJson};
 use serde::Serialize;
 
 use super::datacenters::with_datacenter;
+use super::kinds::{Kinds, KindsJson};
+use crate::args::Common;
 use crate::connect::Cluster;
+use crate::describe::merges;
 use crate::failure::Failure;
 use crate::output::{Format, OutcomeJson, Output, note};
 
@@ -23,22 +29,60 @@ struct ExplainedJson {
     outcome: OutcomeJson,
     #[serde(flatten)]
     copies: CopiesJson,
+    #[serde(flatten)]
+    kinds: KindsJson,
 }
 
-pub(crate) async fn run(cluster: &Cluster, key: &Bytes, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(crate) async fn run(
+    cluster: &Cluster,
+    key: &Bytes,
+    common: &Common,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
     let copies = Copies::ask(&cluster.client, key, cluster.n()).await;
     let failure = if copies.has_answer() { None } else { Some(Failure::NobodyAnswered) };
+    let space = if has_mark(key) { Space::Items } else { Space::Keys };
+    let kinds = if copies.has_answer() {
+        Kinds::ask(&cluster.client, space, key, are_equal(&copies)).await
+    } else {
+        Kinds::default()
+    };
     match out.format() {
-        Format::Text | Format::Raw => write_owners(key, &copies, out)?,
+        Format::Text | Format::Raw => {
+            // The siblings of a key that merges are its parts.
+            let merging = kinds.of_quorum_key().filter(|kind| space == Space::Keys && merges(*kind));
+            let noun = merging.map_or_else(|| "value".into(), |kind| format!("{} part", kind.name()));
+            write_owners(key, &copies, &noun, out)?;
+            out.text(format_args!(
+                "{}\n",
+                verdict(&copies, if merging.is_some() { "parts" } else { "siblings" })
+            ))?;
+            out.finish()?;
+            note_errors(&copies);
+            kinds.note(common);
+        }
         Format::Json => {
-            out.json(&ExplainedJson { outcome: OutcomeJson::of(failure.as_ref()), copies: copies.json() })?;
+            let outcome = OutcomeJson::of(failure.as_ref());
+            out.json(&ExplainedJson { outcome, copies: copies.json(), kinds: kinds.json(common) })?;
         }
     }
     out.finish()?;
     failure.map_or(Ok(()), Err)
 }
 
-fn write_owners(key: &Bytes, copies: &Copies, out: &mut Output<impl Write>) -> Result<(), Failure> {
+/// Whether the owners that have answered hold the same record.
+fn are_equal(copies: &Copies) -> bool {
+    let reports = copies.owners.iter().filter_map(|(_, report)| report.as_ref().ok());
+    reports.map(|report| (report.is_damaged, report.hash)).collect::<BTreeSet<_>>().len() == 1
+}
+
+/// `noun` is the word for a sibling that has bytes.
+fn write_owners(
+    key: &Bytes,
+    copies: &Copies,
+    noun: &str,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
     let Copies { ring, owners, others, .. } = copies;
     let position = Position::of_key(key);
     let partition = Partition::of_key(key);
@@ -57,8 +101,8 @@ fn write_owners(key: &Bytes, copies: &Copies, out: &mut Output<impl Write>) -> R
             Err(_) => out.text(format_args!("{name}: down\n"))?,
         }
         if let Ok(report) = report {
-            write_record("  ", &report.vv, &report.siblings, report.clock_ms, out)?;
-            write_hints(ring, report, out)?;
+            write_record("  ", &report.vv, &report.siblings, report.clock_ms, noun, out)?;
+            write_hints(ring, report, noun, out)?;
         }
     }
     for (name, report) in others {
@@ -66,38 +110,44 @@ fn write_owners(key: &Bytes, copies: &Copies, out: &mut Output<impl Write>) -> R
         match report {
             Ok(report) => {
                 out.text(format_args!("{name}: does not own the key\n"))?;
-                write_hints(ring, report, out)?;
+                write_hints(ring, report, noun, out)?;
             }
             Err(_) => {
                 out.text(format_args!("{name}: down; does not own the key, but may keep hints for it\n"))?;
             }
         }
     }
-    out.text(format_args!("{}\n", verdict(copies)))?;
-    out.finish()?;
-    let asked = owners.iter().chain(others);
-    for error in asked.filter_map(|(_, report)| report.as_ref().err()) {
-        note(&error.to_string());
-    }
     Ok(())
 }
 
-fn verdict(copies: &Copies) -> String {
+fn note_errors(copies: &Copies) {
+    let asked = copies.owners.iter().chain(&copies.others);
+    for error in asked.filter_map(|(_, report)| report.as_ref().err()) {
+        note(&error.to_string());
+    }
+}
+
+fn verdict(copies: &Copies, plural: &str) -> String {
     let first = copies.owners.first().and_then(|(_, report)| report.as_ref().ok());
     match (copies.agree(), first.map_or(0, |report| report.siblings.len())) {
         (Some(true), 0) => "no owner has the key".into(),
         (Some(true), 1) => "all owners hold the same record".into(),
-        (Some(true), siblings) => format!("all owners hold the same record, with {siblings} siblings"),
+        (Some(true), siblings) => format!("all owners hold the same record, with {siblings} {plural}"),
         (Some(false), _) => "owners hold different records".into(),
         (None, _) => "some owners did not answer, or have a corrupt record".into(),
     }
 }
 
-fn write_hints(ring: &Ring, report: &KeyReport, out: &mut Output<impl Write>) -> Result<(), Failure> {
+fn write_hints(
+    ring: &Ring,
+    report: &KeyReport,
+    noun: &str,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
     for hint in &report.hints {
         let Some(target) = ring.servers().get(hint.target).map(|entry| &entry.name) else { continue };
         out.text(format_args!("  hint for {target}: {}, {} bytes\n", hint_hash(hint), hint.bytes))?;
-        write_record("    ", &hint.vv, &hint.siblings, report.clock_ms, out)?;
+        write_record("    ", &hint.vv, &hint.siblings, report.clock_ms, noun, out)?;
     }
     Ok(())
 }
@@ -108,6 +158,7 @@ fn write_record(
     vv: &[Dot],
     siblings: &[SiblingReport],
     clock_ms: u64,
+    noun: &str,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     let mut rows = Vec::new();
@@ -115,7 +166,7 @@ fn write_record(
         rows.extend(vv.iter().map(|dot| vec![format!("{indent}knows"), format!("{dot:?}")]));
     }
     for sibling in siblings {
-        let mut row = sibling_row(indent, sibling, clock_ms);
+        let mut row = sibling_row(indent, sibling, clock_ms, noun);
         if out.is_verbose() {
             row.insert(1, format!("{:?}", sibling.dot));
         }
@@ -124,9 +175,9 @@ fn write_record(
     out.rows(&rows)
 }
 
-fn sibling_row(indent: &str, sibling: &SiblingReport, clock_ms: u64) -> Vec<String> {
+fn sibling_row(indent: &str, sibling: &SiblingReport, clock_ms: u64, noun: &str) -> Vec<String> {
     let (kind, size) = match sibling.state {
-        SiblingState::Value => ("value", format!("{} B", sibling.len)),
+        SiblingState::Value => (noun, format!("{} B", sibling.len)),
         SiblingState::Tombstone => ("deletion", "-".into()),
         SiblingState::Dropped => ("dropped", "-".into()),
     };

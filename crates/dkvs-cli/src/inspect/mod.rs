@@ -23,9 +23,13 @@ mod explain;
 
 mod acceptors;
 
+mod kinds;
+
 mod largest;
 
 mod top;
+
+mod top_activity;
 
 use std::io::Write;
 use std::time::Duration;
@@ -35,7 +39,7 @@ use tokio::time::timeout;
 use crate::args::{Common, InspectOp};
 use crate::connect::{Cluster, require_admin};
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Format, Output};
 
 /// Longest wait for a newer list of servers.
 const REFRESH_TIME_MAX: Duration = Duration::from_secs(1);
@@ -48,7 +52,7 @@ pub(crate) async fn run(
     if let InspectOp::Status { .. } | InspectOp::Top | InspectOp::Explain { .. } = op {
         require_admin(common)?;
     }
-    if let InspectOp::Top = op {
+    if let (InspectOp::Top, Format::Text | Format::Raw) = (op, out.format()) {
         let timeout = common.timeout.min(top::ANSWER_TIME);
         return top::run(&Cluster::open(&Common { timeout, ..common.clone() }).await?.client).await;
     }
@@ -58,7 +62,7 @@ pub(crate) async fn run(
         false
     };
     if let InspectOp::Explain { key, db: Some(0) } = op {
-        return acceptors::run_in_db0(&Cluster::open_for_registers(common).await?, key, out).await;
+        return acceptors::run_in_db0(&Cluster::open_for_registers(common).await?, key, common, out).await;
     }
     let db = if let InspectOp::Explain { db, .. } = op { *db } else { None };
     let cluster = Cluster::open_for(common, db).await?;
@@ -73,8 +77,10 @@ pub(crate) async fn run(
         InspectOp::Ring { key: Some(key) } => ring::preference_list(&cluster, key, out),
         InspectOp::Status { .. } => status::run(&cluster.client, has_waited_in_vain, out).await,
         InspectOp::Largest { limit } => largest::run(&cluster.client, *limit, out).await,
-        InspectOp::Top => top::run(&cluster.client).await,
-        InspectOp::Explain { key, db: None } => explain::run(&cluster, key, out).await,
-        InspectOp::Explain { key, db: Some(db) } => acceptors::run(&cluster.client, *db, key, out).await,
+        InspectOp::Top => top_activity::write_json(&cluster.client, out).await,
+        InspectOp::Explain { key, db: None } => explain::run(&cluster, key, common, out).await,
+        InspectOp::Explain { key, db: Some(db) } => {
+            acceptors::run(&cluster.client, *db, key, common, out).await
+        }
     }
 }

@@ -200,8 +200,8 @@ impl<W: Write> Output<W> {
                     note_siblings("", got);
                 }
             }
-            Failure::Elsewhere { not_found, hint } => {
-                self.failed(not_found, op);
+            Failure::WithHint { cause, hint } => {
+                self.failed(cause, op);
                 note(hint);
             }
             Failure::SourceNotFound { .. }

@@ -1,0 +1,57 @@
+//! The part of `explain` that tells what a name is, in each space that has it.
+//!
+//! That takes reads, and a read repairs copies. `explain` must leave differences as they are, so it reads its own key
+//! only if the copies that it has seen are equal.
+
+use bytes::Bytes;
+use dkvs::Client;
+use dkvs::browse::{KeyKind, Space};
+use serde::Serialize;
+
+use crate::args::Common;
+use crate::elsewhere::Namesakes;
+use crate::output::note;
+
+/// The default stands for no search, as when no server answers.
+#[derive(Default)]
+pub(super) struct Kinds {
+    namesakes: Namesakes,
+    has_skipped_own: bool,
+}
+
+#[derive(Serialize)]
+pub(super) struct KindsJson {
+    found: Vec<serde_json::Value>,
+    found_all: bool,
+}
+
+impl Kinds {
+    pub(super) async fn ask(client: &Client, space: Space, key: &Bytes, are_copies_equal: bool) -> Self {
+        let has_skipped_own = !are_copies_equal;
+        Self {
+            namesakes: Namesakes::everywhere(client, key, has_skipped_own.then_some(space)).await,
+            has_skipped_own,
+        }
+    }
+
+    pub(super) fn of_quorum_key(&self) -> Option<KeyKind> {
+        self.namesakes.kind_in(Space::Keys)
+    }
+
+    pub(super) fn note(&self, common: &Common) {
+        self.namesakes.note(common);
+        if self.has_skipped_own {
+            note("the key was not read for its kind, because that would repair its copies");
+        }
+        if !self.namesakes.is_complete {
+            note("too few servers answered in time to find every key with this name");
+        }
+    }
+
+    pub(super) fn json(&self, common: &Common) -> KindsJson {
+        KindsJson {
+            found: self.namesakes.json(common),
+            found_all: self.namesakes.is_complete && !self.has_skipped_own,
+        }
+    }
+}
