@@ -13,8 +13,9 @@ const CLIENT: &str = env!("CARGO_BIN_EXE_dkvs-client");
 /// On one server, so that the copies of a key never differ.
 fn with_each_kind() -> Cluster {
     let cluster = Cluster::start_with(1, 1, Vec::new());
+    cluster.redis(&["SELECT 1", "XGROUP CREATE log g $ MKSTREAM", "SELECT 16", "HSET job:1 state new"]);
     cluster.run_all(&[
-        "put --ttl 150m color green",
+        "put color green",
         "counter add visits 7",
         "members add cart tea milk",
         "item put room:7 1 hello",
@@ -31,7 +32,6 @@ fn with_each_kind() -> Cluster {
         format!("{{\"dkvs_export\":5,\"ring\":\"0\"}}\n{lines}{{\"dkvs_export_end\":true}}\n").as_bytes(),
     );
     cluster.run_all(&["import lines"]);
-    cluster.redis(&["SELECT 1", "XGROUP CREATE log g $ MKSTREAM", "SELECT 16", "HSET job:1 state new"]);
     cluster
 }
 
@@ -51,13 +51,19 @@ fn keys_lists_partition_keys_and_bundles() {
 }
 
 #[test]
-fn a_long_listing_has_kind_size_and_ttl_and_each_key_once() {
-    let cluster = with_each_kind();
+fn a_long_listing_has_kind_size_and_ttl() {
+    let cluster = Cluster::start();
+    cluster.run_all(&["put --ttl 150m color green"]);
     let color = cluster.run("keys --long color");
     assert!(
         matches!(words(&color)[..], ["string", "5", "1", ttl, "color"] if ttl.starts_with("2h")),
         "{color:?}"
     );
+}
+
+#[test]
+fn a_long_listing_counts_elements_and_has_each_key_once() {
+    let cluster = with_each_kind();
     assert!(matches!(words(&cluster.run("keys -l --partitions r"))[..], ["items", _, "2", "-", "room:7"]));
     assert!(words(&cluster.run("keys -l --partitions s"))[2].ends_with('+'));
     let seen = cluster.run("keys --long --json --db 1 se").json();
@@ -85,7 +91,7 @@ fn explain_tells_what_a_name_is_and_how_to_read_it() {
         assert_eq!([&json["found"][0]["command"], &json["found_all"]], [&json!(command), &json!(true)]);
     }
     let cart = cluster.run("explain cart");
-    assert!(cart.text().contains("  set part ") && !cart.text().contains("value"), "{cart:?}");
+    assert!(cart.text().contains("\n  set  ") && !cart.text().contains("value"), "{cart:?}");
     cluster
         .run_args(["lock", "nightly", "--", CLIENT, "--timeout", "30s", "explain", "nightly"])
         .says(0, "is a lock in database 1, with a holder and 0 waiters");

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use bytes::Bytes;
-use dkvs::browse::Space;
+use dkvs::browse::{KeyKind, Space};
 use dkvs::{Dot, HintReport, KeyReport, Partition, Position, Ring, SiblingReport, SiblingState};
 use dkvs_core::item::has_mark;
 use dkvs_json::{Copies, CopiesJson};
@@ -49,16 +49,9 @@ pub(crate) async fn run(
     };
     match out.format() {
         Format::Text | Format::Raw => {
-            // The siblings of a key that merges are its parts.
+            // Servers report a key that merges as one sibling, without its kind.
             let merging = kinds.of_quorum_key().filter(|kind| space == Space::Keys && merges(*kind));
-            let noun = merging.map_or_else(|| "value".into(), |kind| format!("{} part", kind.name()));
-            write_owners(key, &copies, &noun, out)?;
-            out.text(format_args!(
-                "{}\n",
-                verdict(&copies, if merging.is_some() { "parts" } else { "siblings" })
-            ))?;
-            out.finish()?;
-            note_errors(&copies);
+            write_owners(key, &copies, merging.map_or("value", KeyKind::name), out)?;
             kinds.note(common);
         }
         Format::Json => {
@@ -117,22 +110,21 @@ fn write_owners(
             }
         }
     }
-    Ok(())
-}
-
-fn note_errors(copies: &Copies) {
-    let asked = copies.owners.iter().chain(&copies.others);
+    out.text(format_args!("{}\n", verdict(copies)))?;
+    out.finish()?;
+    let asked = owners.iter().chain(others);
     for error in asked.filter_map(|(_, report)| report.as_ref().err()) {
         note(&error.to_string());
     }
+    Ok(())
 }
 
-fn verdict(copies: &Copies, plural: &str) -> String {
+fn verdict(copies: &Copies) -> String {
     let first = copies.owners.first().and_then(|(_, report)| report.as_ref().ok());
     match (copies.agree(), first.map_or(0, |report| report.siblings.len())) {
         (Some(true), 0) => "no owner has the key".into(),
         (Some(true), 1) => "all owners hold the same record".into(),
-        (Some(true), siblings) => format!("all owners hold the same record, with {siblings} {plural}"),
+        (Some(true), siblings) => format!("all owners hold the same record, with {siblings} siblings"),
         (Some(false), _) => "owners hold different records".into(),
         (None, _) => "some owners did not answer, or have a corrupt record".into(),
     }
