@@ -8,6 +8,7 @@ awaited first. A line that starts with an exclamation mark is a command:
     !errors                         prints all errors that the page has reported, as a list
     !look WIDTH HEIGHT SCHEME FILE  takes a screenshot of the whole page; SCHEME is light or dark
     !open URL                       opens another page
+    !press KEY                      presses a key, such as Enter, ArrowDown or a letter
 
 The browser is driven through two pipes (--remote-debugging-pipe), so no port is needed.
 """
@@ -91,6 +92,11 @@ class Browser:
             raise RuntimeError(json.dumps(result["exceptionDetails"]))
         return result["result"].get("value")
 
+    def press(self, key):
+        text = key if len(key) == 1 else {"Enter": "\r"}.get(key, "")
+        self.call("Input.dispatchKeyEvent", type="keyDown", key=key, text=text)
+        self.call("Input.dispatchKeyEvent", type="keyUp", key=key)
+
     def errors(self):
         found = []
         for event in self.events:
@@ -134,6 +140,8 @@ def main():
                     answer = browser.look(*arguments)
                 elif command == "!open":
                     answer = browser.open(*arguments)
+                elif command == "!press":
+                    answer = browser.press(*arguments)
                 else:
                     answer = browser.evaluate(line)
                 print(json.dumps(answer), flush=True)

@@ -1,4 +1,7 @@
 //! `/`: the live page, a single file that fetches only this front end's JSON.
+//!
+//! Its parts are in `page/`, and are joined at compile time, so no JavaScript tool is needed to build it. The scripts
+//! share one scope. `clients/check` lints them and checks their types.
 
 use std::sync::Arc;
 
@@ -11,7 +14,42 @@ use sha2::{Digest, Sha256};
 
 use crate::FrontEnd;
 
-const HTML: &str = include_str!("page.html");
+const HTML: &str = concat!(
+    include_str!("page/head.html"),
+    "<style>\n",
+    include_str!("page/base.css"),
+    include_str!("page/cluster.css"),
+    include_str!("page/data.css"),
+    "</style>\n",
+    include_str!("page/body.html"),
+    "<script>\n'use strict';\n",
+    // What all parts use.
+    include_str!("page/dom.js"),
+    include_str!("page/format.js"),
+    include_str!("page/clock.js"),
+    include_str!("page/bytes.js"),
+    include_str!("page/excerpts.js"),
+    include_str!("page/requests.js"),
+    include_str!("page/access.js"),
+    // The cluster.
+    include_str!("page/ring.js"),
+    include_str!("page/servers.js"),
+    include_str!("page/chart.js"),
+    include_str!("page/cluster.js"),
+    include_str!("page/activity.js"),
+    // The data.
+    include_str!("page/spaces.js"),
+    include_str!("page/navigation.js"),
+    include_str!("page/summary.js"),
+    include_str!("page/listing.js"),
+    include_str!("page/json.js"),
+    include_str!("page/values.js"),
+    include_str!("page/opened.js"),
+    include_str!("page/owners.js"),
+    // Last, because it starts the page.
+    include_str!("page/main.js"),
+    "</script>\n",
+);
 
 /// The page's Content Security Policy.
 pub(crate) fn policy() -> String {
@@ -53,5 +91,12 @@ mod tests {
         let names = ["http://www.w3.org/2000/svg"];
         let rest = names.iter().fold(HTML.to_owned(), |html, name| html.replace(name, ""));
         assert!(!rest.contains("http://") && !rest.contains("https://"), "the page must not load anything");
+    }
+
+    #[test]
+    fn the_page_never_parses_text_as_html() {
+        for parser in ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "DOMParser"] {
+            assert!(!HTML.contains(parser), "{parser} would let users' data become markup");
+        }
     }
 }

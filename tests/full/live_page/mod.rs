@@ -1,20 +1,20 @@
 //! The live page in a real browser, headless.
 
-use std::io::{BufRead, BufReader, Lines, Write};
+mod browser;
+mod data;
+
 use std::net::TcpStream;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use dkvs::ClientConfig;
-use dkvs_auth::Role;
 use dkvs_tests::http::{fleet_with_front_ends, http};
-use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::Process;
 use dkvs_tests::tls::write_certificate;
 use dkvs_tests::tools::has_tool;
 use dkvs_tests::{eventually, free_ports};
 
-const BROWSER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../browser/browser.py");
+use self::browser::{Page, has_browser};
 
 /// A killed server must be red within this time.
 const RED_MAX: Duration = Duration::from_secs(3);
@@ -22,56 +22,9 @@ const RED_MAX: Duration = Duration::from_secs(3);
 /// Another program may take the processors just then. So this many kills may be looked at.
 const TRIES: usize = 5;
 
-/// A page in a browser, which ends when this is dropped.
-struct Page {
-    browser: Child,
-    input: Option<ChildStdin>,
-    output: Lines<BufReader<ChildStdout>>,
-}
-
-impl Page {
-    fn open(url: &str) -> Self {
-        let mut command = Command::new("python3");
-        command.args([BROWSER, "chromium", url]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut browser = command.spawn().unwrap();
-        let output = BufReader::new(browser.stdout.take().unwrap()).lines();
-        let mut page = Self { input: browser.stdin.take(), browser, output };
-        assert_eq!(page.line(), "ready");
-        page
-    }
-
-    fn line(&mut self) -> String {
-        self.output.next().expect("the browser runs").unwrap()
-    }
-
-    /// The value of a JavaScript expression.
-    fn value(&mut self, expression: &str) -> serde_json::Value {
-        writeln!(self.input.as_mut().unwrap(), "{expression}").unwrap();
-        serde_json::from_str(&self.line()).unwrap()
-    }
-
-    /// Waits until an expression is true.
-    fn wait_for(&mut self, expression: &str) {
-        let look = format!(
-            "new Promise(done => {{ const start = performance.now(); const look = () => {{ \
-             if ({expression}) done(true); else if (performance.now() - start > 50000) done(document.body.innerText); \
-             else setTimeout(look, 10); }}; look(); }})"
-        );
-        assert_eq!(self.value(&look), true, "waited in vain for {expression}");
-    }
-}
-
-impl Drop for Page {
-    fn drop(&mut self) {
-        // At the end of its input, the script ends the browser.
-        self.input = None;
-        let _ = self.browser.wait();
-    }
-}
-
 #[tokio::test]
 async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
-    if !has_tool("chromium", &["--version"]) || !has_tool("python3", &["--version"]) {
+    if !has_browser() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
@@ -81,9 +34,10 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
 
     let mut page = Page::open(&format!("http://{}/", front_ends[0]));
     page.wait_for("document.querySelector('h1').textContent === 'All 3 servers are up'");
+    page.wait_for_text("#servers", "free on disk");
+    page.wait_for_text("#servers", concat!("release ", env!("CARGO_PKG_VERSION")));
 
-    page.value("document.getElementById('key').value = 'color'");
-    page.value("document.getElementById('form').requestSubmit()");
+    page.find("keys", "color");
     page.wait_for("document.querySelectorAll('#owners li').length === 3");
     let ring = client.ring();
     let owners = ring.owners_of_key(b"color", 3).iter().map(|owner| ring.servers()[*owner].name.to_string());
@@ -94,8 +48,7 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
     );
 
     client.register(3, "color").timeout(dkvs_tests::PATIENCE).set("blue").await.unwrap();
-    page.value("document.getElementById('db').value = '3'");
-    page.value("document.getElementById('form').requestSubmit()");
+    page.find("3", "color");
     page.wait_for("document.getElementById('owners').textContent.includes('string of 4')");
     assert_eq!(page.value("location.search + location.hash"), "?db=3#color");
     page.wait_for("/3 of 3 servers.*[23] values/.test(document.getElementById('registers').textContent)");
@@ -107,7 +60,8 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
     );
     page.wait_for("window.resume");
     client.register(3, "color").timeout(dkvs_tests::PATIENCE).set("magenta").await.unwrap();
-    page.wait_for("document.getElementById('owners').textContent.includes('string of 7')");
+    page.wait_for_text("#value", "magenta");
+    page.wait_for_text("#owners", "string of 7");
     page.value("resume()");
 
     let killed = fleet.address(2);
@@ -131,7 +85,7 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
     }
     assert_eq!(page.value("document.querySelector('h1').textContent"), "1 of 3 servers is down");
     page.wait_for("document.querySelector('#registers .busy')?.textContent.includes('2 of 3 servers')");
-    assert_eq!(page.value("!errors"), serde_json::json!([]));
+    page.assert_no_script_errors();
 
     // The page outlives the server that it came from.
     fleet.kill(&[0]);
@@ -143,7 +97,7 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
 /// With the lines for nginx in docs/guides/http.md, and the script in docs/guides/watches.md.
 #[tokio::test]
 async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() {
-    if !has_tool("chromium", &["--version"]) || !has_tool("nginx", &["-v"]) {
+    if !has_browser() || !has_tool("nginx", &["-v"]) {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
@@ -153,7 +107,10 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
     let paths =
         ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path t;"));
     // The browser trusts no certificate of a test, so it gets a port without TLS.
-    let mut config = block(include_str!("../../docs/guides/http.md"), "nginx")
+    let guide = include_str!("../../../docs/guides/http.md");
+    let below_a_path = block(guide.split_once("```nginx").unwrap().1, "nginx");
+    let mut config = block(guide, "nginx")
+        .replace("location / {", &format!("{below_a_path} location / {{"))
         .replace("listen 443 ssl;", &format!("listen 127.0.0.1:{} ssl; listen {proxy};", ports[1]))
         .replace(
             "http {",
@@ -172,7 +129,7 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
     eventually("nginx to listen", async || TcpStream::connect(&proxy).ok()).await;
 
     let mut page = Page::open(&format!("http://{proxy}/"));
-    let script = block(include_str!("../../docs/guides/watches.md"), "js").replace('\n', " ");
+    let script = block(include_str!("../../../docs/guides/watches.md"), "js").replace('\n', " ");
     page.value(&format!("{{ window.show = state => window.shown = state.values[0]?.value; {script} 0 }}"));
     let put =
         "fetch('/v2/keys/color?overwrite', { method: 'PUT', body: 'red' }).then(answer => answer.status)";
@@ -193,6 +150,12 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
     page.wait_for("window.shown === 'green'");
     client.put("color", "blue").await.unwrap();
     page.wait_for("window.shown === 'blue'");
+
+    page.value(&format!("!open http://{proxy}/dkvs/#color"));
+    page.wait_for_text("#value", "blue");
+    page.wait_for_text("#owners", "Owner 3");
+    let stays_below = "performance.getEntriesByType('resource').every(({ name }) => name.includes('/dkvs/'))";
+    assert_eq!(page.value(stays_below), true);
 }
 
 /// The first block of a page in this language.
@@ -202,7 +165,7 @@ fn block<'p>(page: &'p str, language: &str) -> &'p str {
 
 #[test]
 fn the_live_page_shows_a_health_state_with_its_cure() {
-    if !has_tool("chromium", &["--version"]) || !has_tool("python3", &["--version"]) {
+    if !has_browser() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
@@ -213,36 +176,12 @@ fn the_live_page_shows_a_health_state_with_its_cure() {
     let mut page = Page::open(&format!("http://{}/", front_ends[0]));
     page.wait_for(&format!("document.querySelector('h1').textContent === '{}: disk full'", fleet.address(2)));
     page.wait_for("document.getElementById('sub').textContent.endsWith('Make space on the disk.')");
-    assert_eq!(page.value("!errors"), serde_json::json!([]));
-}
-
-#[test]
-fn the_live_page_of_a_cluster_with_a_key_asks_for_a_credential() {
-    if !has_tool("chromium", &["--version"]) || !has_tool("python3", &["--version"]) {
-        return;
-    }
-    let directory = tempfile::tempdir().unwrap();
-    write_key(directory.path(), &secrets());
-    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "cluster_key = \"cluster.key\"");
-    let url = format!("http://{}/", front_ends[0]);
-    let mut page = Page::open(&url);
-    page.wait_for("document.querySelector('h1').textContent === 'This cluster has a key'");
-    let is_up = "document.querySelector('h1').textContent === 'All 3 servers are up'";
-    let is_refused = "document.getElementById('sub').textContent.includes('the role admin, not write')";
-    for (role, outcome) in [(Role::Write, is_refused), (Role::Admin, is_up)] {
-        page.value(&format!("document.getElementById('credential').value = '{}'", credential(role)));
-        page.value("document.getElementById('unlock').requestSubmit()");
-        page.wait_for(outcome);
-    }
-    assert_eq!(page.value("document.getElementById('unlock').hidden"), true);
-    // The tab remembers it.
-    page.value(&format!("!open {url}"));
-    page.wait_for(is_up);
+    page.assert_no_script_errors();
 }
 
 #[test]
 fn the_live_page_tells_of_siblings_and_of_stopped_registers() {
-    if !has_tool("chromium", &["--version"]) || !has_tool("python3", &["--version"]) {
+    if !has_browser() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
@@ -261,5 +200,5 @@ fn the_live_page_tells_of_siblings_and_of_stopped_registers() {
     page.wait_for(
         "document.querySelector('h1').textContent === 'us cannot be reached, and registers have stopped'",
     );
-    assert_eq!(page.value("!errors"), serde_json::json!([]));
+    page.assert_no_script_errors();
 }

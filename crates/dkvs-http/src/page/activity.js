@@ -1,0 +1,70 @@
+// The slowest commands and the busiest keys, from /v2/activity.
+
+const ACTIVITY_ROWS = 6;
+
+const activityRequests = new Latest();
+let isAskingActivity = false;
+
+function clearActivity() {
+  activityRequests.cancel();
+  isAskingActivity = false;
+  empty('slowest', 'busiest', 'activity-note');
+}
+
+async function refreshActivity() {
+  if (isAskingActivity) return;
+  const signal = activityRequests.begin();
+  isAskingActivity = true;
+  try {
+    /** @type {Activity} */
+    const { slowest, busiest, missing } = await ask('v2/activity', signal);
+    drawRanking($('slowest'), slowest.slice(0, ACTIVITY_ROWS).map(slowRow), 'No Redis command has been slow lately.');
+    drawRanking($('busiest'), busiest.slice(0, ACTIVITY_ROWS).map(busyRow), 'No key is busy.');
+    write($('activity-note'), missing.length ? `These lists lack ${missing.join(', ')}.` : '');
+  } catch (error) {
+    if (signal.aborted) return;
+    $('activity-note').replaceChildren(errorText(error));
+  }
+  isAskingActivity = false;
+}
+
+/**
+ * @param {Element} list
+ * @param {Element[]} rows
+ * @param {string} ifNone
+ */
+function drawRanking(list, rows, ifNone) {
+  // Rows must not move under a click, or while their text is being copied.
+  const selection = getSelection();
+  const isSelected = selection?.type === 'Range' && list.contains(selection.anchorNode);
+  const isPointedAt = matchMedia('(hover: hover)').matches && list.querySelector('button:hover');
+  if (!isSelected && !isPointedAt) redraw(list, rows.length ? rows : [make('li', { class: 'soft' }, ifNone)]);
+}
+
+/** @param {SlowCommand} command */
+function slowRow({ words, duration_us: micros, db, server, client, client_name: name, time_ms: at }) {
+  // Only the spaces between words stay spaces.
+  const line = words.map(word => spell(word).replaceAll(' ', '\\x20') || '""').join(' ');
+  const facts = dotted(`db ${db}`, `on ${label(server)}`, `from ${spell(name) || client}`);
+  return make('li', {},
+    make('p', { class: 'clipped', title: line }, nameView(line)),
+    make('p', { class: 'number' }, millis(micros / 1000)),
+    make('p', { class: 'note clipped', title: client }, moment('age', at), ` · ${facts}`));
+}
+
+/** @param {BusyKey} busy */
+function busyRow({ space, key, per_second: rate, is_cut: isCut }) {
+  const name = spell(key);
+  const button = make('button', { class: 'link clipped', 'data-id': `${space}/${name}`, title: name }, nameView(name));
+  if (isCut) button.append(remark('…'));
+  button.onclick = () => {
+    if (!isCut) return visitKey(space, name);
+    // Only the start of the key is known.
+    field('prefix').value = name;
+    visitSpace(space);
+    $('prefix').focus();
+  };
+  return make('li', {}, button,
+    make('p', { class: 'number' }, short(rate), make('small', {}, ' /s')),
+    make('p', { class: 'note' }, spaceName(space)));
+}

@@ -1,0 +1,71 @@
+// Converts between bytes and their spelling: text in which all that cannot be seen, or is no UTF-8, is an escape.
+// Different bytes have different spellings. So the page holds each key as its spelling, which a user can also type.
+//
+// On the way, bytes are a binary string, with one character for each byte, as `atob` returns.
+
+const SHORT_ESCAPES = new Map([['\\', '\\\\'], ['\n', '\\n'], ['\r', '\\r'], ['\t', '\\t']]);
+const ESCAPE = /(\\[\\nrt]|\\x[\da-fA-F]{2}|\\u\{[\da-fA-F]{1,6}\})/;
+const INVISIBLE = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/u;
+/** What has the shape of a UTF-8 sequence, or else one byte. */
+const SEQUENCE = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|./gs;
+
+/** @param {string} byte */
+const hex = byte => byte.charCodeAt(0).toString(16).padStart(2, '0');
+
+/** @param {string} digits */
+const byteOfHex = digits => String.fromCharCode(parseInt(digits, 16));
+
+/** @param {string} text */
+const utf8 = text => Array.from(new TextEncoder().encode(text), byte => String.fromCharCode(byte)).join('');
+
+/** @param {string} binary */
+const percentEncoded = binary => binary.replace(/[^\w.:-]/g, byte => `%${hex(byte)}`);
+
+/** @param {string} binary */
+const hexEscapes = binary => binary.replace(/./gs, byte => `\\x${hex(byte)}`);
+
+/** @param {string} sequence A match of SEQUENCE. */
+function spellSequence(sequence) {
+  if (sequence.length === 1) return SHORT_ESCAPES.get(sequence) ?? (/[ -~]/.test(sequence) ? sequence : hexEscapes(sequence));
+  try {
+    const character = decodeURIComponent(percentEncoded(sequence));
+    return INVISIBLE.test(character) ? `\\u{${character.codePointAt(0)?.toString(16)}}` : character;
+  } catch {
+    return hexEscapes(sequence); // An overlong form, a surrogate, or beyond Unicode.
+  }
+}
+
+/** @param {string} binary */
+const spellBinary = binary => binary.replace(SEQUENCE, spellSequence).replace(/^ | $/g, hexEscapes);
+
+/** @param {Bytes} json */
+const spell = json => spellBinary(typeof json === 'string' ? utf8(json) : atob(json.base64));
+
+/** @param {string} escape A match of ESCAPE. */
+function parseEscape(escape) {
+  for (const [character, spelling] of SHORT_ESCAPES) {
+    if (escape === spelling) return character;
+  }
+  if (escape[1] === 'x') return byteOfHex(escape.slice(2));
+  const code = parseInt(escape.slice(3), 16);
+  if (code > 0x10ffff || (code >= 0xd800 && code <= 0xdfff)) throw new Error(`${escape} is no character`);
+  return utf8(String.fromCodePoint(code));
+}
+
+/**
+ * Returns a binary string, or throws if an escape is malformed.
+ * @param {string} spelling
+ */
+function parseSpelling(spelling) {
+  return spelling.split(ESCAPE).map((part, place) => {
+    if (place % 2) return parseEscape(part);
+    if (part.includes('\\')) throw new Error('write a backslash as \\\\, and other bytes as \\xff, \\n or \\u{202e}');
+    return utf8(part);
+  }).join('');
+}
+
+/** @param {string} spelling */
+const toUrl = spelling => percentEncoded(parseSpelling(spelling));
+
+/** @param {string} encoded */
+const fromUrl = encoded => spellBinary(utf8(encoded).replace(/%([\da-f]{2})/gi, (_, digits) => byteOfHex(digits)));

@@ -1,0 +1,28 @@
+// Numbers, sizes and times as people read them.
+
+const sum = (list, of) => list.reduce((total, item) => total + of(item), 0);
+const whole = number => Math.round(number).toLocaleString('en');
+const plural = (count, one, many = `${one}s`) => `${whole(count)} ${count === 1 ? one : many}`;
+const sentence = text => `${text.replace(/^./, first => first.toUpperCase())}.`;
+const dotted = (...facts) => facts.filter(Boolean).join(' · ');
+
+function short(number) {
+  if (number >= 999_500) return `${(number / 1e6).toFixed(1).replace('.0', '')}M`;
+  if (number >= 9_995) return `${(number / 1000).toFixed(number < 99_950 ? 1 : 0).replace('.0', '')}k`;
+  return number > 0 && number < 9.95 ? number.toFixed(1).replace('.0', '') : whole(number);
+}
+
+function bytes(count) {
+  const step = Object.entries({ TB: 1e12, GB: 1e9, MB: 1e6, kB: 1e3 }).find(([, size]) => count >= size);
+  return step ? `${(count / step[1]).toFixed(count / step[1] < 10 ? 1 : 0)}\u00a0${step[0]}` : `${count}\u00a0B`;
+}
+
+function time(ms) {
+  const s = Math.max(0, Math.round(ms / 1000));
+  if (s < 60) return `${s} s`;
+  if (s < 3600) return `${Math.round(s / 60)} min`;
+  if (s < 48 * 3600) return `${Math.round(s / 3600)} h`;
+  return `${Math.round(s / 86400)} days`;
+}
+
+const millis = ms => ms < 1 ? `${ms.toFixed(2)} ms` : ms < 10 ? `${ms.toFixed(1)} ms` : ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1).replace('.0', '')} s`;

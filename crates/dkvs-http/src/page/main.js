@@ -1,0 +1,64 @@
+// Polls the status once a second. Its answer also tells what the credential may see.
+
+const POLL_PAUSE_MS = 1000;
+const STATUS_PATIENCE_MS = 5000;
+/** The activity and the owners of the opened key are polled in one of this many rounds. */
+const DETAIL_ROUNDS = 3;
+
+const statusRequests = new Latest();
+let lastHeardMs = 0;
+
+/** @param {AbortSignal} signal */
+async function loadStatus(signal) {
+  const status = await ask('v2/status', signal, STATUS_PATIENCE_MS);
+  if (ring?.ring !== status.ring) {
+    ring = await ask('v2/ring', signal, STATUS_PATIENCE_MS);
+    addServers(status.servers);
+    drawRing();
+    loadOwners();
+  }
+  setAccess('admin');
+  showCluster(status);
+}
+
+/** @param {boolean} isConnected */
+function showConnection(isConnected) {
+  $('page').classList.toggle('lost', !isConnected || access === 'none');
+  write($('live'), !isConnected ? 'no connection' : access === 'none' ? 'locked' : 'live');
+  if (isConnected) {
+    lastHeardMs = Date.now();
+    return;
+  }
+  const age = lastHeardMs ? `What you see is ${time(Date.now() - lastHeardMs)} old.` : 'Is it running?';
+  setHeadline('The server of this page does not answer', 'warn', `${age} Trying again.`);
+}
+
+/** Runs until it is called again. */
+async function pollStatus() {
+  const signal = statusRequests.begin();
+  for (let round = 0; !signal.aborted; round++) {
+    const began = performance.now();
+    let isUnsure = false;
+    try {
+      await loadStatus(signal);
+      showConnection(true);
+      if (round % DETAIL_ROUNDS === 0 && !document.hidden) {
+        refreshOwners();
+        refreshActivity();
+      }
+      // A server that has missed one question is asked again at once.
+      isUnsure = [...servers.values()].some(server => server.how === 'warn' && (server.missed || server.strayed));
+    } catch (error) {
+      if (signal.aborted) return;
+      if (!(error instanceof Failure)) console.error(error);
+      // The credential is valid, and every role may read.
+      if (error.status === 403) setAccess('read');
+      showConnection(error.status === 401 || error.status === 403);
+    }
+    updateMoments();
+    const pause = (document.hidden ? 5 : 1) * POLL_PAUSE_MS - (performance.now() - began);
+    await sleep(isUnsure ? 50 : Math.max(100, pause));
+  }
+}
+
+pollStatus();

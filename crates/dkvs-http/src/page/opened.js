@@ -1,0 +1,191 @@
+// The opened key: reads it a page at a time, and again when it changes.
+
+const EVENT_PAUSE_MS = 1000;
+const RECONNECT_PAUSE_MS = 3000;
+/** An event carries the whole value, so a larger key is read only on demand. */
+const FOLLOWED_BYTES_MAX = 64_000;
+/** An absent key is looked up in at most this many other spaces. */
+const OTHER_SPACES_MAX = 6;
+
+const valueRequests = new Latest();
+const eventRequests = new Latest();
+
+/**
+ * @typedef {object} OpenedKey
+ * @property {Space} space
+ * @property {string} key
+ * @property {ValuePage | null} first The first page, if it is shown.
+ * @property {string | null} cursor
+ * @property {boolean} isPaged The user has asked for more pages, which an event must not take away.
+ * @property {string | null} sortKey The item whose owners are shown.
+ */
+
+/** @type {OpenedKey | null} */
+let opened = null;
+
+function closeKey() {
+  valueRequests.cancel();
+  eventRequests.cancel();
+  opened = null;
+  empty('name', 'summary', 'value', 'shown');
+  clearOwners();
+  $('opened').hidden = true;
+  $('more-value').hidden = true;
+  $('unopened').hidden = false;
+}
+
+/**
+ * @param {Space} space
+ * @param {string} key
+ */
+async function openKey(space, key) {
+  closeKey();
+  const view = { space, key, first: null, cursor: null, isPaged: false, sortKey: null };
+  opened = view;
+  $('name').append(spellingView(key));
+  $('opened').hidden = false;
+  $('unopened').hidden = true;
+  write($('shown'), 'Reading…');
+  await readFirstPage(view);
+  if (opened === view) followEvents();
+}
+
+/**
+ * @param {Space} space
+ * @param {Record<string, string | null>} query
+ * @param {AbortSignal} signal
+ * @returns {Promise<ValuePage>}
+ */
+const askValue = (space, query, signal) => ask(withQuery(`v2/browse/${space}/value`, query), signal);
+
+/** @param {OpenedKey} view */
+async function readFirstPage(view) {
+  const signal = valueRequests.begin();
+  try {
+    drawFirstPage(view, await askValue(view.space, { key: view.key }, signal));
+  } catch (error) {
+    if (signal.aborted) return;
+    if (error.status === 404) await drawAbsence(view, signal);
+    else $('shown').replaceChildren(errorText(error));
+  }
+  if (!signal.aborted) refreshOwners();
+}
+
+/** @param {ValuePage | null} page */
+const contentOf = page => JSON.stringify({ ...page, now_ms: null });
+
+/**
+ * @param {OpenedKey} view
+ * @param {ValuePage} page
+ */
+function drawFirstPage(view, page) {
+  // Drawing the same again would drop the user's selection.
+  if (view.isPaged || contentOf(page) !== contentOf(view.first)) redraw($('value'), valueView(page));
+  view.first = page;
+  view.isPaged = false;
+  if (page.items?.length) view.sortKey ??= spell(page.items[0].sort);
+  $('summary').replaceChildren(...summaryLine(view.space, page));
+  updateListedKey(view.key, page);
+  finishPage(view, page);
+}
+
+const pagedRows = () => $('value').querySelector('table:last-child tbody');
+
+/** @param {OpenedKey} view */
+async function readNextPage(view) {
+  const signal = valueRequests.begin();
+  view.isPaged = true;
+  write($('shown'), 'Reading…');
+  try {
+    const page = await askValue(view.space, { key: view.key, cursor: view.cursor }, signal);
+    if (page.kind !== view.first?.kind) return readFirstPage(view);
+    const rows = valueRows(page);
+    pagedRows()?.append(...rows);
+    rows[0]?.scrollIntoView({ block: 'nearest' });
+    finishPage(view, page);
+  } catch (error) {
+    if (!signal.aborted) $('shown').replaceChildren(errorText(error));
+  }
+}
+
+/**
+ * @param {OpenedKey} view
+ * @param {ValuePage} page
+ */
+function finishPage(view, page) {
+  view.cursor = page.next;
+  const unit = UNITS[page.kind];
+  const rows = unit && `${plural(pagedRows()?.childElementCount ?? 0, ...unit)}${page.next ? ' so far' : ''}`;
+  write($('shown'), dotted(rows, hasEvents(view) && !view.isPaged ? 'Follows changes' : `Read at ${new Date().toLocaleTimeString()}`));
+  $('more-value').hidden = !page.next;
+  markChosenItem();
+}
+
+/**
+ * Says that there is no such key, and which other spaces have one of this name.
+ * @param {OpenedKey} view
+ * @param {AbortSignal} signal
+ */
+async function drawAbsence(view, signal) {
+  const { space, key } = view;
+  const wasAbsent = view.first === null && $('value').hasChildNodes();
+  view.first = null;
+  view.isPaged = false;
+  empty('summary', 'shown');
+  $('more-value').hidden = true;
+  updateListedKey(key, null);
+  if (wasAbsent) return;
+  $('value').replaceChildren(make('p', {}, `There is no such key under “${spaceName(space)}”.`));
+  const others = ['keys', 'items', ...usedDatabases()].filter(other => other !== space).slice(0, OTHER_SPACES_MAX);
+  await Promise.allSettled(others.map(async other => {
+    const found = await askValue(other, { key, limit: '1' }, signal);
+    $('value').append(make('p', {}, kindBadge(found), ' ', link(`Open it under “${spaceName(other)}”`, () => visitKey(other, key))));
+  }));
+}
+
+/** @param {string} sortKey */
+function chooseItem(sortKey) {
+  if (opened) opened.sortKey = sortKey;
+  markChosenItem();
+  loadOwners();
+}
+
+function markChosenItem() {
+  for (const button of $('value').querySelectorAll('button[data-id]')) {
+    button.setAttribute('aria-current', String(button.getAttribute('data-id') === opened?.sortKey));
+  }
+}
+
+/** @param {OpenedKey} view */
+function hasEvents({ space, key, first }) {
+  const isMergingCollection = isMerging(space, first?.kind) && first?.kind !== 'counter';
+  const hasRoute = space !== 'items' && !isBundle(space) && key !== '' && !isMergingCollection;
+  return hasRoute && (first?.bytes ?? 0) <= FOLLOWED_BYTES_MAX;
+}
+
+/** Reads the key again after its events. A hidden tab leaves its connection to others. */
+async function followEvents() {
+  const signal = eventRequests.begin();
+  const view = opened;
+  if (!view || document.hidden) return;
+  // Browsers and proxies leave tildes alone, but would drop the key `..` from a path.
+  const name = toUrl(view.key).replaceAll('%', '~').replaceAll('.', '~2e');
+  const path = `v2/${isDatabase(view.space) ? `registers/${view.space}` : 'keys'}/${name}?escape=tilde`;
+  while (!signal.aborted && hasEvents(view)) {
+    // An EventSource cannot send a credential. Failures are left to the headline.
+    const answer = await fetch(path, { headers: { accept: 'text/event-stream', ...authorization() }, signal }).catch(() => null);
+    // The key has become one of a kind without events.
+    if (answer?.status === 400 && !signal.aborted) return readFirstPage(view);
+    const events = answer?.ok ? answer.body?.getReader() : null;
+    while (await events?.read().then(({ done }) => !done, () => false) && !signal.aborted) {
+      if (!hasEvents(view)) return eventRequests.cancel();
+      if (!view.isPaged) await readFirstPage(view);
+      await sleep(EVENT_PAUSE_MS);
+    }
+    await sleep(RECONNECT_PAUSE_MS);
+  }
+}
+
+document.onvisibilitychange = followEvents;
+$('refresh').onclick = () => opened && openKey(opened.space, opened.key);
+$('more-value').onclick = () => opened && readNextPage(opened);

@@ -1,0 +1,59 @@
+// Asks the front end. All addresses are relative, because a proxy may serve it below a path.
+
+const PATIENCE_MS = 15_000;
+
+/** A request without a good answer. */
+class Failure extends Error {
+  /**
+   * @param {string} message
+   * @param {number} status 0 unless DKVS itself has answered.
+   */
+  constructor(message, status = 0) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/** The requests of one view. A new one cancels the one before, so a late answer never replaces a newer one. */
+class Latest {
+  #controller = new AbortController();
+
+  begin() {
+    this.cancel();
+    this.#controller = new AbortController();
+    return this.#controller.signal;
+  }
+
+  cancel() {
+    this.#controller.abort();
+  }
+}
+
+/** @param {number} ms */
+const sleep = ms => new Promise(done => setTimeout(done, ms));
+
+/**
+ * @param {string} path
+ * @param {Record<string, string | null>} parameters Spellings. Those that are null are left out.
+ */
+function withQuery(path, parameters) {
+  const pairs = Object.entries(parameters).flatMap(([name, value]) => value === null ? [] : `${name}=${toUrl(value)}`);
+  return `${path}?${pairs.join('&')}`;
+}
+
+/**
+ * Returns the answer's JSON, or throws a Failure. It always throws if `signal` has been aborted.
+ * @param {string} path
+ * @param {AbortSignal} signal
+ */
+async function ask(path, signal, patienceMs = PATIENCE_MS) {
+  const options = { headers: authorization(), signal: AbortSignal.any([signal, AbortSignal.timeout(patienceMs)]) };
+  const answer = await fetch(path, options).catch(() => null);
+  const json = await answer?.json().catch(() => null);
+  if (!answer || signal.aborted) throw new Failure('the server of this page does not answer');
+  if (!json || (!answer.ok && !json.error)) throw new Failure(`the answer, with status ${answer.status}, cannot be read`);
+  if (answer.status === 401) setAccess('none');
+  if (!answer.ok) throw new Failure(json.error, answer.status);
+  if (json.now_ms) serverAheadMs = json.now_ms - Date.now();
+  return json;
+}

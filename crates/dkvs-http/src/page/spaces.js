@@ -1,0 +1,78 @@
+// The choice of a space: the quorum keys, the partition keys of items, or a database. Each has its own names.
+
+const FIRST_BUNDLE = 16;
+const DATABASES = Array.from({ length: 32 }, (_, db) => String(db));
+const SPACES = ['keys', 'items', ...DATABASES];
+
+const overviewRequests = new Latest();
+
+/** @type {Overview | null} */
+let overview = null;
+
+/** @type {Space | null} */
+let chosenSpace = null;
+
+/** @param {Space} space */
+const isDatabase = space => DATABASES.includes(space);
+
+/** @param {Space} space */
+const isBundle = space => Number(space) >= FIRST_BUNDLE;
+
+/** @param {Space} space */
+const spaceName = space => ({ keys: 'Quorum keys', items: 'Items' })[space] ?? `Database ${space}`;
+
+/** @returns {Space} What a Redis client sees in its database 0. */
+const redisDefault = () => ({ atomic: '0', bundle: String(FIRST_BUNDLE) })[overview?.redis_db0 ?? ''] ?? 'keys';
+
+const usedDatabases = () => (overview?.databases ?? []).map(({ db }) => String(db));
+
+/** @param {Space} space */
+function spaceNote(space) {
+  if (space === 'items') return 'Partition keys, each with its items in order. Redis clients do not see them.';
+  const what = space === 'keys' ? 'Values, and counters, sets and hashes that merge.'
+    : isBundle(space) ? 'The keys of one bundle, which live and change together.'
+    : 'Registers, collections and locks.';
+  const numbers = [space === redisDefault() && '0', Number(space) > 0 && space].filter(Boolean);
+  return numbers.length ? `${what} Redis clients see them in database ${numbers.join(' and ')}.`
+    : `${what} Redis clients do not see them: their database 0 is under “${spaceName(redisDefault())}”.`;
+}
+
+/** @param {Space} space */
+function spaceButton(space) {
+  const count = overview?.databases?.find(({ db }) => String(db) === space)?.keys;
+  const facts = dotted(count && `~${short(count)}`, overview && space === redisDefault() && 'Redis db 0');
+  const button = make('button', { 'data-id': space, 'aria-pressed': space === chosenSpace }, spaceName(space));
+  if (facts) button.append(' ', make('small', count ? { title: `About ${plural(count, 'key')}` } : {}, facts));
+  button.onclick = () => visitSpace(space);
+  return button;
+}
+
+function drawSpaces() {
+  const offered = ['keys', 'items', redisDefault(), chosenSpace, ...usedDatabases()];
+  redraw($('spaces'), SPACES.filter(space => offered.includes(space)).map(spaceButton));
+  write($('space-note'), chosenSpace === null ? '' : spaceNote(chosenSpace));
+}
+
+async function loadSpaces() {
+  const signal = overviewRequests.begin();
+  // Every database can be chosen without it, and the listing reports an outage.
+  overview = await ask('v2/browse', signal).catch(() => overview);
+  if (!signal.aborted) drawSpaces();
+}
+
+function clearSpaces() {
+  overviewRequests.cancel();
+  overview = null;
+  chosenSpace = null;
+  empty('spaces', 'space-note');
+}
+
+/** @param {Space} space */
+const spaceOption = space => make('option', { value: space }, spaceName(space));
+
+$('db').append(
+  make('optgroup', { label: 'Registers' }, ...DATABASES.slice(0, FIRST_BUNDLE).map(spaceOption)),
+  make('optgroup', { label: 'Bundles' }, ...DATABASES.slice(FIRST_BUNDLE).map(spaceOption)));
+$('db').onchange = () => visitSpace(field('db').value);
+// Not at each change, because the arrow keys go on from the chosen option.
+$('db').onblur = () => { field('db').value = ''; };

@@ -1,0 +1,47 @@
+// The kind and size of a key in words, for the list and for the opened key.
+
+/** @type {Partial<Record<Kind, [one: string, many?: string]>>} What the count of each kind counts. */
+const UNITS = {
+  hash: ['field'],
+  list: ['element'],
+  set: ['member'],
+  zset: ['member'],
+  stream: ['entry', 'entries'],
+  lock: ['client'],
+  items: ['item'],
+};
+
+/** @param {Summary} summary */
+function kindBadge({ kind, count }) {
+  if (kind === 'string' && count !== null && count > 1) return make('span', { class: 'kind siblings' }, `${count} siblings`);
+  return make('span', { class: `kind ${kind}` }, kind === 'zset' ? 'sorted set' : kind);
+}
+
+/** @param {Summary} summary */
+function countText({ kind, count, has_more: hasMore }) {
+  const unit = UNITS[kind];
+  if (!unit || count === null) return '';
+  return hasMore ? `${whole(count)}+ items` : plural(count, ...unit);
+}
+
+/** @param {Summary} summary */
+const sizeText = ({ bytes: size, has_more: hasMore }) => size === null ? '' : `${hasMore ? 'over ' : ''}${bytes(size)}`;
+
+/**
+ * @param {Space} space
+ * @param {Kind | undefined} kind
+ */
+const isMerging = (space, kind) => space === 'keys' && (kind === 'counter' || kind === 'set' || kind === 'hash');
+
+/**
+ * @param {Space} space
+ * @param {Summary} summary
+ * @returns {Child[]}
+ */
+function summaryLine(space, summary) {
+  const facts = dotted(isMerging(space, summary.kind) && 'merges', countText(summary), sizeText(summary));
+  return [kindBadge(summary), ` ${facts}`, ...expiryAfterFacts(summary.expires_ms)];
+}
+
+/** @param {number | null} ms */
+const expiryAfterFacts = ms => ms ? [' · ', moment('expiry', ms)] : [];

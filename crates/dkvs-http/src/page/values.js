@@ -1,0 +1,110 @@
+// Draws what a key holds, in the form that suits its kind.
+
+/** @type {Partial<Record<Kind, string[]>>} */
+const COLUMNS = {
+  hash: ['Field', 'Value'],
+  list: ['Index', 'Element'],
+  set: ['Member'],
+  zset: ['Member', 'Score'],
+  stream: ['ID', 'Fields'],
+  items: ['Sort key', 'Value'],
+  lock: ['Place', 'Client', 'Lease'],
+};
+
+/**
+ * The first page of a key. The rows of later pages go to the end of its last table.
+ * @param {ValuePage} page
+ * @returns {Child[]}
+ */
+function valueView(page) {
+  const { kind, values = [], groups = [] } = page;
+  if (kind === 'unreadable') return [make('p', { class: 'error' }, sentence(page.error ?? 'the key cannot be read'))];
+  const columns = COLUMNS[kind];
+  if (columns) return [...groupsView(groups), table(columns, valueRows(page))];
+  const cards = valueCards(values, LONG_PORTION);
+  cards.classList.toggle('sum', kind === 'counter');
+  if (values.length < 2) return [cards];
+  return [make('p', { class: 'note' }, 'These writes did not see each other. All stay until a client merges them.'), cards];
+}
+
+/** @param {ValuePage} page */
+function valueRows({ items, entries, contenders, elements = [] }) {
+  return items?.map(itemRow) ?? entries?.map(entryRow) ?? contenders?.map(contenderRow)
+    ?? elements.map(cells => tableRow(...cells.map(cell => excerptView(cell))));
+}
+
+/**
+ * @param {string[]} columns
+ * @param {Element[]} rows
+ */
+function table(columns, rows) {
+  const head = make('tr', {}, ...columns.map(column => make('th', {}, column)));
+  return make('table', {}, make('thead', {}, head), make('tbody', {}, ...rows));
+}
+
+/** @param {Value['value']} value */
+const valueOrDeletion = (value, length = SHORT_PORTION) => value === null ? remark('deleted') : excerptView(value, length);
+
+/** @param {Value[]} values Siblings, the latest first. */
+function valueCards(values, length = SHORT_PORTION) {
+  return make('ol', { class: 'cards' }, ...values.map(({ value, written_ms: written, expires_ms: expires }, place) => {
+    const caption = make('p', { class: 'note' }, values.length === 1 ? 'Value' : place ? 'Sibling' : 'Latest');
+    if (written) caption.append(' · ', moment('age', written));
+    if (values.length > 1) caption.append(...expiryAfterFacts(expires));
+    const json = jsonText(value);
+    const content = make('div', {}, json === null ? valueOrDeletion(value, length) : indentedView(json, length));
+    if (json !== null) caption.prepend(indentSwitch(content, json));
+    return make('li', { class: 'card' }, caption, content);
+  }));
+}
+
+/**
+ * @param {Element} content
+ * @param {string} json
+ */
+function indentSwitch(content, json) {
+  let isIndented = true;
+  const button = link('Raw', () => {
+    isIndented = !isIndented;
+    content.replaceChildren(isIndented ? indentedView(json, LONG_PORTION) : excerptView(json, LONG_PORTION));
+    write(button, isIndented ? 'Raw' : 'Indent');
+  });
+  return button;
+}
+
+/** @param {NonNullable<ValuePage['items']>[number]} item */
+function itemRow({ sort, values }) {
+  const sortKey = spell(sort);
+  const name = access === 'admin' ? link(nameView(sortKey), () => chooseItem(sortKey)) : spellingView(sortKey);
+  name.dataset.id = sortKey;
+  if (values.length !== 1) return tableRow(name, valueCards(values));
+  const [{ value, expires_ms: expires }] = values;
+  const row = tableRow(name, valueOrDeletion(value));
+  if (expires) row.lastElementChild?.append(make('p', { class: 'note' }, moment('expiry', expires)));
+  return row;
+}
+
+/** @param {NonNullable<ValuePage['entries']>[number]} entry */
+function entryRow({ id, fields, fields_left_out: leftOut }) {
+  const pairs = fields.flatMap(([name, value]) => [make('dt', {}, excerptView(name)), make('dd', {}, excerptView(value))]);
+  const rest = leftOut ? remark(`and ${plural(leftOut, 'more field')}`) : '';
+  return tableRow(excerptView(id), make('div', {}, make('dl', { class: 'fields' }, ...pairs), rest));
+}
+
+/** @param {NonNullable<ValuePage['groups']>} groups */
+function groupsView(groups) {
+  if (!groups.length) return [];
+  const rows = groups.map(({ name, consumers, pending, lag, last_delivered: last }) =>
+    tableRow(excerptView(name), whole(consumers), whole(pending), lag === null ? '–' : whole(lag), excerptView(last)));
+  return [table(['Group', 'Consumers', 'Pending', 'Lag', 'Last delivered'], rows), make('h3', {}, 'Entries')];
+}
+
+/**
+ * @param {NonNullable<ValuePage['contenders']>[number]} contender
+ * @param {number} place
+ */
+function contenderRow({ id, label: name, ttl_ms: ttl }, place) {
+  const role = place ? make('span', {}, `Waiter ${place}`) : make('b', {}, 'Holder');
+  const client = make('div', {}, name ? excerptView(name) : remark('no label'), make('p', { class: 'note' }, excerptView(id)));
+  return tableRow(role, client, time(ttl).replace(' ', '\u00a0'));
+}
