@@ -54,6 +54,7 @@ async fn replies_are_those_of_redis_byte_for_byte() {
     let redis = SocketAddr::from(([127, 0, 0, 1], port));
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
+    assert_eq!(front_end.connect().await.ask("CONFIG SET slowlog-log-slower-than -1").await, "OK");
 
     let mut differences = String::new();
     let mut compare = |request: &str, theirs: Vec<u8>, ours: Vec<u8>, are_equal: bool| {

@@ -6,6 +6,7 @@
 mod client;
 mod commands;
 mod core;
+mod metrics;
 mod net;
 mod proto;
 mod resp;

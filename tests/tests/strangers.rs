@@ -247,6 +247,8 @@ fn requests() -> Vec<(Role, Request)> {
         AdminRequest::Registers,
         AdminRequest::RegisterCounts,
         AdminRequest::Lag,
+        AdminRequest::Activity,
+        AdminRequest::DiskCapacity,
         AdminRequest::Cluster.aware(),
         AdminRequest::Change(Change { epoch, goal: None, lost: Vec::new() }).aware(),
         AdminRequest::Recover { epoch, lost: Vec::new() }.aware(),
@@ -288,6 +290,7 @@ fn requests() -> Vec<(Role, Request)> {
     requests.push((Role::Write, Request::Client(ClientRequest::OutcomesSoFar(op))));
     let barrier = Barrier { ring, owner, since: None, stands_for: CachedGets::default() };
     requests.push((Role::Admin, Request::Client(ClientRequest::Barrier(barrier))));
+    requests.push((Role::Admin, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Activity))));
     let edit = Edit {
         ring,
         key: key.into(),
@@ -322,6 +325,7 @@ fn place(request: &Request) -> usize {
             ClientRequest::ListRegisters { .. } => 29,
             ClientRequest::FrontEnd(FrontEndAsk::Publish(_)) => 39,
             ClientRequest::FrontEnd(FrontEndAsk::Spread(_)) => 44,
+            ClientRequest::FrontEnd(FrontEndAsk::Activity) => 69,
             ClientRequest::FrontEnd(_) => 40,
             ClientRequest::ScopedPut(..) => 45,
             ClientRequest::ScopedGet(..) => 46,
@@ -362,6 +366,8 @@ fn place(request: &Request) -> usize {
             AdminRequest::Aware(AboutView::Change(_)) => 49,
             AdminRequest::Aware(AboutView::Recover { .. }) => 50,
             AdminRequest::Lag => 51,
+            AdminRequest::Activity => 67,
+            AdminRequest::DiskCapacity => 68,
         },
         Request::Replica(request) => match request.ask {
             Ask::Merge { .. } => 12,
@@ -428,7 +434,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=66), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=69), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

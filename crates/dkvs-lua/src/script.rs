@@ -33,6 +33,12 @@ impl Script {
         &self.sha
     }
 
+    /// The source, with its shebang.
+    #[doc(hidden)]
+    pub fn source(&self) -> &[u8] {
+        &self.source
+    }
+
     /// The length of the source in bytes.
     pub fn source_len(&self) -> usize {
         self.source.len()

@@ -156,6 +156,12 @@ pub trait Source: Debug + Send + Sync {
     fn health(&self) -> Option<Health> {
         None
     }
+
+    /// A server's summary of busy keys, to which the HTTP front end of its process adds.
+    #[doc(hidden)]
+    fn busy_keys(&self) -> Option<&busy_keys::BusyKeys> {
+        None
+    }
 }
 
 /// The outcome of a request, as the client sees it.

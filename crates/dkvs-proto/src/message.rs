@@ -3,6 +3,8 @@
 //! Processes on different rings place keys differently. So each request that depends on placement carries a ring id,
 //! and servers refuse requests for another ring.
 
+#[doc(hidden)]
+pub mod activity;
 pub mod admin;
 pub mod barrier;
 pub mod client;
@@ -183,12 +185,14 @@ impl Request {
                 | AdminRequest::Registers
                 | AdminRequest::RegisterCounts
                 | AdminRequest::Aware(AboutView::Ring)
+                | AdminRequest::DiskCapacity
                 | AdminRequest::Lag,
             ) => false,
             Self::Admin(
                 AdminRequest::Scan { .. }
                 | AdminRequest::Explain { .. }
                 | AdminRequest::Cluster
+                | AdminRequest::Activity
                 | AdminRequest::Aware(_)
                 | AdminRequest::Change(_)
                 | AdminRequest::Recover { .. }

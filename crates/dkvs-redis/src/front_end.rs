@@ -12,6 +12,8 @@ use dkvs::{Client, ReadCacheConfig};
 use dkvs_commands::glob;
 use dkvs_lua::ScriptCache;
 use dkvs_metrics::Budget;
+use dkvs_metrics::busy_keys::BusyKeys;
+use dkvs_proto::message::activity::FrontEndActivity;
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
 use tokio::time::Instant;
@@ -30,6 +32,7 @@ use crate::peers::Peers;
 use crate::peers::drain::Drain;
 use crate::pubsub::Subscriptions;
 use crate::refusals;
+use crate::slow_log::SlowLog;
 
 /// How long an operation may take at servers that are slow, but not silent.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
@@ -49,6 +52,8 @@ pub(crate) struct FrontEnd {
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) drain: Arc<Drain>,
+    pub(crate) slow_log: Arc<SlowLog>,
+    pub(crate) busy_keys: Arc<BusyKeys>,
     /// The registers of each database, as `INFO` has last estimated them.
     pub(crate) register_counts: Arc<[AtomicU64; BUNDLES.end as usize]>,
     /// Held while they are sampled.
@@ -97,6 +102,8 @@ impl FrontEnd {
             subscriptions,
             peers,
             drain: Arc::default(),
+            slow_log: Arc::new(SlowLog::new()),
+            busy_keys: Arc::default(),
             register_counts: Default::default(),
             counting: Arc::default(),
             budget,
@@ -181,6 +188,14 @@ impl FrontEnd {
         let elsewhere = self.peers.publish(&message)?;
         let here = self.subscriptions.deliver(message);
         Ok(async move { here + elsewhere.await })
+    }
+
+    pub(crate) fn activity(&self) -> FrontEndActivity {
+        FrontEndActivity {
+            server: self.cluster.own_servers().first().map(ToString::to_string).unwrap_or_default(),
+            slowest: self.slow_log.slowest(),
+            busiest: self.busy_keys.report(),
+        }
     }
 
     pub(crate) fn count_commands(&self, commands: u64) {

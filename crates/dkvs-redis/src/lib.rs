@@ -33,6 +33,7 @@ mod reply_budget;
 mod requests;
 mod scripts;
 mod session;
+mod slow_log;
 #[doc(hidden)]
 pub mod testing;
 

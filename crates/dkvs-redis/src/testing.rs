@@ -57,6 +57,7 @@ pub fn run_script(
     slot: &mut Slot,
 ) -> Result<Reply, Reply> {
     let invocation = Invocation {
+        run_time: Default::default(),
         may_flush: false,
         script: Arc::new(Script::new(source)),
         keys: vec![key.clone()],

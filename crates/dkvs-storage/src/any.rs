@@ -53,6 +53,10 @@ impl Store for AnyStore {
         on_either!(self, store => store.free_bytes())
     }
 
+    fn capacity_bytes(&self) -> Option<u64> {
+        on_either!(self, store => store.capacity_bytes())
+    }
+
     fn gets_per_disk_read(&self) -> usize {
         on_either!(self, store => store.gets_per_disk_read())
     }

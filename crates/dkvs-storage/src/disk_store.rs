@@ -228,6 +228,10 @@ impl Store for DiskStore {
         self.dir.free_bytes()
     }
 
+    fn capacity_bytes(&self) -> Option<u64> {
+        self.dir.capacity_bytes()
+    }
+
     fn gets_per_disk_read(&self) -> usize {
         self.engine.upgrade().map_or(usize::MAX, |engine| engine.hit_rate.gets_per_miss())
     }

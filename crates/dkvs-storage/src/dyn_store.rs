@@ -27,6 +27,7 @@ trait BoxedStore: Send + Sync {
     fn poisoned(&self) -> Option<Arc<str>>;
     fn stalled_by(&self) -> Option<StoreError>;
     fn free_bytes(&self) -> Option<u64>;
+    fn capacity_bytes(&self) -> Option<u64>;
     fn gets_per_disk_read(&self) -> usize;
     fn usage(&self) -> Option<&Arc<Usage>>;
     fn close(&self) -> Pending<'_, ()>;
@@ -80,6 +81,10 @@ impl Store for DynStore {
         self.0.free_bytes()
     }
 
+    fn capacity_bytes(&self) -> Option<u64> {
+        self.0.capacity_bytes()
+    }
+
     fn gets_per_disk_read(&self) -> usize {
         self.0.gets_per_disk_read()
     }
@@ -116,6 +121,10 @@ impl<T: Store> BoxedStore for T {
 
     fn free_bytes(&self) -> Option<u64> {
         Store::free_bytes(self)
+    }
+
+    fn capacity_bytes(&self) -> Option<u64> {
+        Store::capacity_bytes(self)
     }
 
     fn gets_per_disk_read(&self) -> usize {

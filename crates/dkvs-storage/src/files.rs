@@ -60,6 +60,10 @@ impl Dir {
         self.fs.free_bytes(&self.path).ok()
     }
 
+    pub(crate) fn capacity_bytes(&self) -> Option<u64> {
+        self.fs.capacity_bytes(&self.path)
+    }
+
     /// The names in it, in order. It must exist.
     pub(crate) fn names(&self) -> Result<Vec<String>, StoreError> {
         let mut names = self.fs.names(&self.path).map_err(unreadable(&self.path))?;

@@ -334,6 +334,11 @@ pub trait Store: Send + Sync + 'static {
     /// Free bytes on the store's file system; `None` if unlimited or unknown. Each call is a system call.
     fn free_bytes(&self) -> Option<u64>;
 
+    /// The size of the store's file system; `None` if unlimited or unknown. Each call is a system call.
+    fn capacity_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// One of about this many recent gets has waited for the disk. So a read should make no more of them in a row.
     fn gets_per_disk_read(&self) -> usize {
         usize::MAX
@@ -381,6 +386,10 @@ impl<S: Store> Store for Arc<S> {
 
     fn free_bytes(&self) -> Option<u64> {
         S::free_bytes(self)
+    }
+
+    fn capacity_bytes(&self) -> Option<u64> {
+        S::capacity_bytes(self)
     }
 
     fn gets_per_disk_read(&self) -> usize {

@@ -105,11 +105,13 @@ fn asks_for_own_data(request: &AdminRequest) -> bool {
         AdminRequest::Explain { .. }
         | AdminRequest::ExplainRegister { .. }
         | AdminRequest::Registers
-        | AdminRequest::Lag => true,
+        | AdminRequest::Lag
+        | AdminRequest::Activity => true,
         AdminRequest::Ring
         | AdminRequest::Status
         | AdminRequest::Cluster
         | AdminRequest::Aware(_)
+        | AdminRequest::DiskCapacity
         | AdminRequest::RegisterCounts
         | AdminRequest::Change(_)
         | AdminRequest::Recover { .. }

@@ -12,7 +12,7 @@ use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 pub use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::{Answer, Refusal, Request};
-use futures::future::{join_all, join3};
+use futures::future::{join_all, join4};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::has_met_another;
@@ -39,6 +39,10 @@ pub struct ServerHealth {
     pub status: Result<Status, Error>,
     /// How far the other datacenters may be behind it. Empty if it does not tell.
     pub lags: Vec<Lag>,
+    /// The first digits of the commit that it was built from, if it tells them.
+    pub commit: Option<String>,
+    /// The size in bytes of the file system with its data. `None` if the data is in memory, or it does not tell.
+    pub disk_capacity: Option<u64>,
 }
 
 impl<S: Socket> Client<S> {
@@ -77,13 +81,25 @@ impl ClientCore {
         let answers = join_all(snapshot.ring.servers().indices().map(ask));
         let lags = async |server| timeout_at(deadline, self.lags_on(snapshot, server)).await.ok()?.ok();
         let lags = join_all(snapshot.ring.servers().indices().map(&lags));
-        let (answers, statuses, lags) = join3(answers, self.statuses_on(snapshot, timeout), lags).await;
-        let server = |((answer, status), lags): (_, Option<_>)| ServerHealth {
-            health: judge(&snapshot.ring, answer, &status),
-            status,
-            lags: lags.unwrap_or_default(),
-        };
-        answers.into_iter().zip(statuses).zip(lags).map(server).collect()
+        let capacity = |server| timeout_at(deadline, self.disk_capacity_on(snapshot, server));
+        let capacities = join_all(snapshot.ring.servers().indices().map(capacity));
+        let statuses = self.statuses_with_commits(snapshot, timeout);
+        let (answers, statuses, lags, capacities) = join4(answers, statuses, lags, capacities).await;
+        let mut servers = Vec::new();
+        for (((answer, status), lags), capacity) in
+            answers.into_iter().zip(statuses).zip(lags).zip(capacities)
+        {
+            let commit = status.as_ref().ok().and_then(|(_, commit)| commit.clone());
+            let status = status.map(|(status, _)| status);
+            servers.push(ServerHealth {
+                health: judge(&snapshot.ring, answer, &status),
+                status,
+                lags: lags.unwrap_or_default(),
+                commit,
+                disk_capacity: capacity.ok().flatten(),
+            });
+        }
+        servers
     }
 
     async fn ask_for_health(

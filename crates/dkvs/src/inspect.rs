@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::membership::features::ACTIVITY_PROTOCOL;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Socket;
@@ -25,6 +26,9 @@ use crate::snapshot::Snapshot;
 
 /// The maximum bytes of keys and values in one page.
 const PAGE_LEN: u32 = 256 * 1024;
+
+/// A server's status, and the commit that it was built from if it tells that.
+type StatusWithCommit = (Status, Option<String>);
 
 /// The server to inspect, by name or by index in the current [ring](Client::ring). A membership change may change the
 /// index.
@@ -174,7 +178,7 @@ impl<S: Socket> Client<S> {
     /// [`Error::Connect`] when it does not answer, or is not in the cluster.
     pub async fn status(&self, server: impl Into<ServerRef>) -> Result<Status, Error> {
         let (snapshot, server) = self.core.find(server.into()).await?;
-        let status = self.core.status_on(&snapshot, server).await?;
+        let (status, _) = self.core.status_on(&snapshot, server).await?;
         if status.ring != snapshot.ring.id().to_string() {
             let deadline = Instant::now() + self.core.config().silence_max;
             let _ = timeout_at(deadline, self.core.outcome(&snapshot, server, deadline)).await;
@@ -252,11 +256,16 @@ impl ClientCore {
         Some(self.snapshot()).filter(|newer| newer.ring.id() != snapshot.ring.id())
     }
 
-    pub(crate) async fn statuses_on(
+    async fn statuses_on(&self, snapshot: &Snapshot, time_max: Duration) -> Vec<Result<Status, Error>> {
+        let answers = self.statuses_with_commits(snapshot, time_max).await;
+        answers.into_iter().map(|answer| answer.map(|(status, _)| status)).collect()
+    }
+
+    pub(crate) async fn statuses_with_commits(
         &self,
         snapshot: &Snapshot,
         time_max: Duration,
-    ) -> Vec<Result<Status, Error>> {
+    ) -> Vec<Result<StatusWithCommit, Error>> {
         let ask = |server| async move {
             timeout(time_max, self.status_on(snapshot, server)).await.unwrap_or_else(|_| {
                 let reason = format!("it did not answer in {} ms", time_max.as_millis());
@@ -266,10 +275,22 @@ impl ClientCore {
         join_all(snapshot.ring.servers().indices().map(ask)).await
     }
 
-    async fn status_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<Status, Error> {
+    async fn status_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<StatusWithCommit, Error> {
         let answer = self.ask_admin(snapshot, server, AdminRequest::Status).await?;
         let AdminAnswer::Status(report) = answer else { return Err(nonsense(snapshot, server)) };
-        Ok(status(*report))
+        let (version, commit) = match report.version.split_once('+') {
+            Some((version, commit)) => (version.to_owned(), Some(commit.to_owned())),
+            None => (report.version.clone(), None),
+        };
+        Ok((Status { version, ..status(*report) }, commit))
+    }
+
+    pub(crate) async fn disk_capacity_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Option<u64> {
+        if !snapshot.ring.features().speaks(ACTIVITY_PROTOCOL) {
+            return None;
+        }
+        let answer = self.ask_admin(snapshot, server, AdminRequest::DiskCapacity).await;
+        if let Ok(AdminAnswer::DiskCapacity(capacity)) = answer { capacity } else { None }
     }
 
     pub(crate) async fn lags_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<Vec<Lag>, Error> {

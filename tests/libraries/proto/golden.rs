@@ -1,5 +1,6 @@
 //! All messages and formats must match `vectors.txt`, so that no library upgrade changes them unnoticed.
 
+mod activity;
 mod barriers;
 mod datacenters;
 mod front_ends;
@@ -704,6 +705,7 @@ fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
         merging::messages(),
         merging::layouts(),
         barriers::messages(),
+        activity::messages(),
     ]
     .into_iter()
     .flatten()
@@ -732,6 +734,7 @@ fn the_vectors_read_back() {
         .chain(pages::messages())
         .chain(merging::messages())
         .chain(barriers::messages())
+        .chain(activity::messages())
     {
         match golden {
             Golden::Request(name, request) => {
@@ -781,8 +784,8 @@ fn every_message_has_a_vector() {
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 22),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 8),
         ("replica_answer", Kind::ReplicaAnswer, "", 17),
-        ("admin_request", Kind::AdminRequest, "", 13),
-        ("admin_answer", Kind::AdminAnswer, "", 14),
+        ("admin_request", Kind::AdminRequest, "", 15),
+        ("admin_answer", Kind::AdminAnswer, "", 16),
     ] {
         let head = from_hex(head);
         assert_eq!(variants(prefix, head.len()), (0..count).collect(), "{prefix}");

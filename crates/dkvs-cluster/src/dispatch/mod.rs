@@ -140,6 +140,7 @@ impl Dispatcher {
         if let Err(refusal) = self.for_datacenters(&request, self.check_client(&request)) {
             return reply.refuse(refusal);
         }
+        self.status.activity.count(&request);
         match request {
             ClientRequest::Read(Read { owner, .. })
             | ClientRequest::List(List { owner, .. })

@@ -3,6 +3,7 @@
 use dkvs_auth::Role;
 use dkvs_proto::message::admin::{AboutView, AdminRequest};
 use dkvs_proto::message::client::ClientRequest;
+use dkvs_proto::message::front_end::FrontEndAsk;
 use dkvs_proto::message::register::{Action, Order};
 use dkvs_proto::message::{Refusal, Request};
 
@@ -34,6 +35,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | ClientRequest::WritePages(_),
         ) => Role::Write,
         Request::Client(ClientRequest::FrontEnd(ask)) if ask.is_publish() => Role::Write,
+        Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Activity)) => Role::Admin,
         Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,
         // Only front ends send barriers, and this is their role.
         Request::Client(ClientRequest::Barrier(_)) => Role::Admin,
@@ -53,6 +55,8 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             AdminRequest::Status
             | AdminRequest::Aware(_)
             | AdminRequest::Lag
+            | AdminRequest::Activity
+            | AdminRequest::DiskCapacity
             | AdminRequest::Explain { .. }
             | AdminRequest::Cluster
             | AdminRequest::Change(_)

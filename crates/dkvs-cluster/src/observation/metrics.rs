@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use dkvs_metrics::busy_keys::BusyKeys;
 use dkvs_metrics::{Metric, Requests, Source, US, Value, to_f64};
 use dkvs_net::Counters;
 use dkvs_proto::message::admin::Operation;
@@ -24,6 +25,7 @@ const FRONT_END: &str = "dkvs";
 #[derive(Debug)]
 pub struct Metrics {
     pub(crate) requests: Arc<Requests>,
+    pub(crate) busy_keys: Arc<BusyKeys>,
     pub(crate) health: Arc<Published>,
     pub(crate) registers: Arc<RegisterMetrics>,
     pub(crate) clock: Arc<ClusterClock>,
@@ -48,6 +50,7 @@ impl Metrics {
     ) -> Self {
         Self {
             requests: Arc::new(Requests::new(FRONT_END, &Operation::ALL)),
+            busy_keys: Arc::default(),
             health: Arc::default(),
             registers: Arc::new(RegisterMetrics::new()),
             clock,
@@ -135,6 +138,10 @@ impl Source for Metrics {
             gauge("certificate_expiry_timestamp_seconds", help, time / 1_000)
         }));
         metrics
+    }
+
+    fn busy_keys(&self) -> Option<&BusyKeys> {
+        Some(&self.busy_keys)
     }
 
     fn health(&self) -> Option<Health> {

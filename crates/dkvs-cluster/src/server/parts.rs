@@ -27,6 +27,7 @@ use crate::dispatch::Dispatcher;
 use crate::dispatch::current::CurrentDispatcher;
 use crate::membership::Membership;
 use crate::membership::rollback_detection;
+use crate::observation::activity::Activity;
 use crate::observation::metrics::Metrics;
 use crate::observation::status::Status;
 use crate::requests::coordinator::Coordinator;
@@ -127,6 +128,7 @@ impl ServerParts {
             scrubs: scrubs.clone(),
             start: *start,
             metrics: metrics.clone(),
+            activity: Activity::new(metrics.busy_keys.clone()),
         };
         let coordinator = Rc::new(coordinator);
         let metrics = metrics.clone();

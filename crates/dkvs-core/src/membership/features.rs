@@ -62,6 +62,9 @@ pub const BUNDLES_PROTOCOL: u16 = 14;
 /// The protocol with streams.
 pub const STREAMS_PROTOCOL: u16 = 15;
 
+/// The protocol in which servers report their slowest commands, their busiest keys and the capacity of their disks.
+pub const ACTIVITY_PROTOCOL: u16 = 16;
+
 const PROTOCOL: u16 = 0x7f;
 const BUNDLE: u16 = 1 << 7;
 const RECOVERIES_SHIFT: u32 = 8;

@@ -8,6 +8,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
 use super::Refusal;
+use super::activity::ActivityReport;
 use super::client::Token;
 pub use super::explain::{HintReport, KeyReport, SiblingReport, SiblingState};
 use super::health::Health;
@@ -71,6 +72,10 @@ pub enum AdminRequest {
     Aware(AboutView),
     /// How far the other datacenters may be behind this server. Needs protocol 5.
     Lag,
+    /// The server's slowest commands and busiest keys. Needs protocol 16.
+    Activity,
+    /// The size of the file system that has the server's data. Needs protocol 16.
+    DiskCapacity,
 }
 
 /// The requests that a cluster with datacenters refuses with [`NEEDS_DATACENTERS`] in their plain form. An older client
@@ -125,7 +130,9 @@ impl AdminRequest {
             | Self::RecoverRegisters { .. }
             | Self::RegisterCounts
             | Self::Aware(_)
-            | Self::Lag => self,
+            | Self::Lag
+            | Self::Activity
+            | Self::DiskCapacity => self,
         }
     }
 
@@ -178,6 +185,10 @@ pub enum AdminAnswer {
     ScopedRing(RingReport, ScopedDefaults),
     /// For each other datacenter, how far it may be behind.
     Lag(#[serde(with = "wire::list")] Vec<LagReport>),
+    /// Its slowest commands and busiest keys.
+    Activity(Box<ActivityReport>),
+    /// The size of its file system in bytes; `None` when the data is in memory or the kernel does not report it.
+    DiskCapacity(Option<u64>),
 }
 
 /// What a server's settings say about requests that choose nothing.
@@ -261,7 +272,7 @@ pub enum MemberState {
 /// The state of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusReport {
-    /// The release it runs.
+    /// The release it runs, followed by `+` and the commit if that is known.
     #[serde(with = "wire::text")]
     pub version: String,
     /// The ring it is on.

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::activity::FrontEndActivity;
 use crate::wire;
 
 /// A request to the front end of a server.
@@ -25,6 +26,8 @@ pub enum FrontEndAsk {
     Subscribed(#[serde(with = "wire::text")] String),
     /// [`FrontEndAsk::Publish`] for all front ends of the receiver's datacenter.
     Spread(#[serde(with = "wire::list")] Vec<Published>),
+    /// Asks for its slowest commands and busiest keys. Its own server asks this. Needs protocol 16.
+    Activity,
 }
 
 impl FrontEndAsk {
@@ -52,6 +55,8 @@ pub enum FrontEndAnswer {
     Counts(#[serde(with = "wire::list")] Vec<u32>),
     /// To [`FrontEndAsk::Topics`] and [`FrontEndAsk::Interest`].
     Topics(#[serde(with = "wire::list")] Vec<Topic>),
+    /// To [`FrontEndAsk::Activity`].
+    Activity(Box<FrontEndActivity>),
 }
 
 /// A message.

@@ -56,17 +56,17 @@ impl CallJob {
         session: &Session,
         db: u8,
         spec: &'static Spec,
-        words: Vec<Bytes>,
+        words: &[Bytes],
     ) -> Result<(Job, Option<Finish>), Failure> {
         if bundled::handler(spec).is_none()
             && let Some(planner) = spec.planner()
-            && let Plan { steps, finish } = planner(&words)?
+            && let Plan { steps, finish } = planner(words)?
             && let Ok([Step { key, command, count }]) = steps.into_inner()
             && command != Command::Fetch
         {
             return Ok((Job::Command { key, command, count }, Some(finish)));
         }
-        Ok((Self::of(session, db, spec, words), None))
+        Ok((Self::of(session, db, spec, words.to_vec()), None))
     }
 }
 

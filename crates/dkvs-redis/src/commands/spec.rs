@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dkvs::Operation;
 use dkvs_auth::Role;
-use dkvs_commands::Support;
+use dkvs_commands::{Support, integer, is};
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
 use futures::future::BoxFuture;
@@ -288,6 +288,19 @@ impl Spec {
     /// The operation that it counts as in the metrics. `None` if it neither reads nor writes keys.
     pub(crate) fn operation(&self) -> Option<Operation> {
         if matches!(self.run, Execution::Keys(..) | Execution::Script) { self.flags.operation } else { None }
+    }
+
+    /// The keys of a command whose row has no positions for them: they follow `numkeys` or `STREAMS`.
+    pub(crate) fn movable_keys<'a>(&self, arguments: &'a [Bytes]) -> Option<&'a [Bytes]> {
+        if self.reads_streams {
+            // A group or a consumer may be called `streams` too.
+            let options = arguments.get(if self.name == "xreadgroup" { 4 } else { 1 }..)?;
+            let keys_and_ids = &options[options.iter().position(|word| is(word, "STREAMS"))? + 1..];
+            return Some(&keys_and_ids[..keys_and_ids.len() / 2]);
+        }
+        let at = self.usage.split(' ').position(|word| word == "numkeys")? + 1;
+        let (count, rest) = arguments.get(at..)?.split_first()?;
+        rest.get(..usize::try_from(integer(count)?).ok()?)
     }
 
     #[cfg(test)]

@@ -35,7 +35,7 @@ impl Connection {
         // The steps around the wait are boxed, to keep a waiting client small.
         Box::pin(self.flush_pipeline()).await?;
         let begun = Instant::now();
-        let (pop, db) = match Box::pin(self.parse_pop(spec, arguments)).await {
+        let (pop, db) = match Box::pin(self.parse_pop(spec, &arguments)).await {
             Ok(parsed) => parsed,
             Err(failure) => return Box::pin(self.answer_to(spec.name, Err(failure))).await,
         };
@@ -45,9 +45,15 @@ impl Connection {
         let mut taken = Box::pin(self.take_first(&pop, db)).await?;
         // The wait is no latency.
         let took = begun.elapsed();
+        let slow = self.if_slow(spec, &arguments, took);
+        // They would keep the input buffer alive during the wait.
+        drop(arguments);
         if matches!(taken, Ok(None)) && !self.session.caller.is_in_exec {
             self.write().await?;
             taken = self.await_elements(&pop, db, ticket, begun).await?;
+        }
+        if let Some(command) = slow {
+            self.log_slow(*command);
         }
         Box::pin(self.deliver_popped(spec, &pop, taken, took)).await
     }
@@ -82,7 +88,7 @@ impl Connection {
         Ok(())
     }
 
-    async fn parse_pop(&mut self, spec: &Spec, arguments: Vec<Bytes>) -> Result<(BlockingPop, u8), Failure> {
+    async fn parse_pop(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<(BlockingPop, u8), Failure> {
         let pop = BlockingPop::parse(&arguments[0], &arguments[1..])?;
         if pop.keys.len() > KEYS_MAX {
             return Err(Failure::other(format_args!("a blocking pop cannot have more than {KEYS_MAX} keys")));

@@ -1,5 +1,7 @@
 //! Checks a command, and then starts it, answers it, or queues it for `EXEC`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use dkvs_commands::Support;
 use dkvs_proto::message::refused::RefusalReason;
@@ -8,7 +10,7 @@ use tokio::time::Instant;
 
 use super::io::WRITE_LEN;
 use super::pacing::pace_commands;
-use super::under_way::{CachedRead, Held, Stage, UnderWay};
+use super::under_way::{CachedRead, Held, Stage, Trace, UnderWay};
 use super::{Connection, End};
 use crate::commands::call::CallJob;
 use crate::commands::execute::enqueue;
@@ -64,6 +66,7 @@ impl Connection {
             return self.reject(Some(spec), failure).await;
         }
         self.session.client.about().command = spec.name;
+        self.count_keys(spec, &arguments);
         match &self.queue {
             Some(_) if matches!(spec.run, Execution::Watch) => {
                 self.answer(Err(Failure::fixed("ERR WATCH inside MULTI is not allowed"))).await
@@ -165,15 +168,23 @@ impl Connection {
             Execution::Keys(..) if spec.reads_streams => Box::pin(self.read_streams(spec, arguments)).await,
             Execution::Keys(access, handler) => self.start(spec, access, handler, arguments).await,
             // Boxed, to keep the future of other commands small.
-            Execution::Script => Box::pin(self.start_script(spec, &arguments)).await,
-            Execution::Subscribe(kind) => Box::pin(self.subscribe(spec, kind, &arguments[1..])).await,
-            Execution::Unsubscribe(kind) => Box::pin(self.unsubscribe(spec, kind, &arguments[1..])).await,
+            Execution::Script => Box::pin(self.start_script(spec, arguments)).await,
+            Execution::Subscribe(kind) => Box::pin(self.subscribe(spec, kind, &arguments)).await,
+            Execution::Unsubscribe(kind) => Box::pin(self.unsubscribe(spec, kind, &arguments)).await,
             Execution::Session(run) => {
                 self.flush_pipeline().await?;
+                let begun = Instant::now();
                 let answer = run(&mut self.session, &arguments);
+                self.log_if_slow(spec, &arguments, begun.elapsed());
                 self.answer_to(spec.name, answer).await
             }
-            Execution::Commands(run) => self.answer(run(&COMMANDS, &arguments)).await,
+            Execution::Commands(run) => {
+                self.flush_pipeline().await?;
+                let begun = Instant::now();
+                let answer = run(&COMMANDS, &arguments);
+                self.log_if_slow(spec, &arguments, begun.elapsed());
+                self.answer(answer).await
+            }
             Execution::Subcommand => self.answer(Err(Failure::arity(spec.name))).await,
             Execution::Multi if self.queue.is_some() => {
                 self.answer(Err(Failure::fixed("ERR MULTI calls can not be nested"))).await
@@ -181,22 +192,31 @@ impl Connection {
             Execution::Multi => {
                 self.queue = Some(Queue::new(self.session.caller.db));
                 self.session.client.about().queued = Some(0);
-                self.answer(Ok(Reply::OK)).await
+                self.acknowledge(spec, &arguments).await
             }
             Execution::Discard if self.queue.is_none() => {
                 self.answer(Err(Failure::fixed("ERR DISCARD without MULTI"))).await
             }
             Execution::Discard => {
                 self.end_multi();
-                self.answer(Ok(Reply::OK)).await
+                self.acknowledge(spec, &arguments).await
             }
             Execution::Watch => {
                 self.flush_pipeline().await?;
+                let begun = Instant::now();
                 let answer = Box::pin(self.watch(&arguments[1..])).await;
+                self.log_if_slow(spec, &arguments, begun.elapsed());
                 self.answer_to(spec.name, answer).await
             }
             Execution::Exec => Box::pin(self.exec()).await,
         }
+    }
+
+    /// Answers a command that takes no time.
+    async fn acknowledge(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<(), End> {
+        self.answer(Ok(Reply::OK)).await?;
+        self.log_if_slow(spec, arguments, Duration::ZERO);
+        Ok(())
     }
 
     async fn start(
@@ -213,8 +233,8 @@ impl Connection {
         };
         let mut keyspace = self.keyspace_of(spec, self.session.caller.db).await;
         if let Some(db) = keyspace.as_ref().ok().and_then(|keyspace| keyspace.bundle()) {
-            let job = CallJob::in_bundle(&self.session, self.session.caller.db, spec, arguments);
-            return Box::pin(self.start_in_bundle(spec, db, job, begun)).await;
+            let job = CallJob::in_bundle(&self.session, self.session.caller.db, spec, &arguments);
+            return Box::pin(self.start_in_bundle(spec, db, job, begun, Trace::of(arguments))).await;
         }
         if access == Access::Publish
             && let Err(failure) = Box::pin(self.session.front_end().peers.check_protocol()).await
@@ -244,6 +264,7 @@ impl Connection {
                 footprint,
                 Stage::Cached(Box::new(CachedRead { hit: Some(hit), done, held })),
                 begun,
+                Trace::default(),
             );
             return Ok(());
         }
@@ -258,12 +279,12 @@ impl Connection {
                 footprint.join();
             }
         }
-        let stage = if self.make_way(&mut footprint, true).await? {
-            Stage::Held(Box::new(held))
+        if self.make_way(&mut footprint, true).await? {
+            self.push(spec, footprint, Stage::Held(Box::new(held)), begun, Trace::default());
         } else {
-            Stage::Running(held.start(&self.session.caller, spec, &footprint))
-        };
-        self.push(spec, footprint, stage, begun);
+            let running = held.start(&self.session.caller, spec, &footprint);
+            self.push(spec, footprint, Stage::Running(running), begun, Trace::of(held.arguments));
+        }
         Ok(())
     }
 
@@ -274,28 +295,34 @@ impl Connection {
         db: u8,
         job: Result<(Job, Option<Finish>), Failure>,
         begun: Instant,
+        trace: Trace,
     ) -> Result<(), End> {
         let mut footprint = Footprint::of(Access::Replace, None);
         self.make_way(&mut footprint, false).await?;
         let name = RegisterName::of_bundle(db);
         let running = job.and_then(|(job, finish)| enqueue(&self.session.caller, name, job, finish));
         let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
-        self.push(spec, footprint, Stage::Running(running), begun);
+        self.push(spec, footprint, Stage::Running(running), begun, trace);
         Ok(())
     }
 
-    async fn start_script(&mut self, spec: &'static Spec, arguments: &[Bytes]) -> Result<(), End> {
+    async fn start_script(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) -> Result<(), End> {
         let begun = Instant::now();
         let db = self.session.caller.db;
         // A `SCRIPT LOAD` may be under way.
         self.make_way(&mut Footprint::of(Access::Read, None), false).await?;
-        let invocation = match parse_eval(&self.session, db, spec, arguments).await {
+        let invocation = match parse_eval(&self.session, db, spec, &arguments).await {
             Ok(invocation) => invocation,
-            Err(failure) => return self.answer_to(spec.name, Err(failure)).await,
+            Err(failure) => {
+                let took = self.stopwatch.lap(begun, Instant::now());
+                self.log_if_slow(spec, &arguments, took);
+                return self.answer_to(spec.name, Err(failure)).await;
+            }
         };
+        let trace = Trace { script: Some(invocation.clone()), ..Trace::of(arguments) };
         let keyspace = self.script_keyspace(&invocation).await;
         if let Some(db) = keyspace.as_ref().ok().and_then(|keyspace| keyspace.bundle()) {
-            return self.start_in_bundle(spec, db, Ok((Job::Script(invocation), None)), begun).await;
+            return self.start_in_bundle(spec, db, Ok((Job::Script(invocation), None)), begun, trace).await;
         }
         // A register's queue keeps its scripts in order. Any other script waits for the whole pipeline.
         let key = if matches!(keyspace, Ok(Keyspace::Atomic(_))) { invocation.only_key() } else { None };
@@ -303,14 +330,21 @@ impl Connection {
         self.make_way(&mut footprint, false).await?;
         let running = keyspace.and_then(|keyspace| eval(&self.session.caller, keyspace, invocation));
         let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
-        self.push(spec, footprint, Stage::Running(running), begun);
+        self.push(spec, footprint, Stage::Running(running), begun, trace);
         Ok(())
     }
 
-    fn push(&mut self, spec: &'static Spec, footprint: Footprint, stage: Stage, begun: Instant) {
+    fn push(
+        &mut self,
+        spec: &'static Spec,
+        footprint: Footprint,
+        stage: Stage,
+        begun: Instant,
+        trace: Trace,
+    ) {
         let wants_reply = self.advance_reply_mode();
         let version = if wants_reply { Some(self.session.version) } else { None };
-        self.under_way.push_back(UnderWay { spec, footprint, stage, begun, version });
+        self.under_way.push_back(UnderWay { spec, footprint, stage, begun, version, trace });
     }
 
     /// Like [`Self::answer`], for a reply that may be a refusal.

@@ -5,6 +5,8 @@
 //! ```
 //! The next wave starts when the oldest command of the pipeline is a held one. Its commands share their requests.
 
+use tokio::time::Instant;
+
 use super::Connection;
 use super::pipeline::VALUES_LEN;
 use super::under_way::Stage;
@@ -25,7 +27,7 @@ impl Connection {
         let caller = &self.session.caller;
         for index in 0..commands.len() {
             let (earlier, [command, later @ ..]) = commands.split_at_mut(index) else { continue };
-            let Stage::Held(held) = &command.stage else { continue };
+            let Stage::Held(held) = &mut command.stage else { continue };
             let footprint = &mut command.footprint;
             if held.may_join(command.spec) {
                 // A transaction costs a round trip more, and saves a sync for each further change of the key.
@@ -37,7 +39,9 @@ impl Connection {
             }
             footprint.begin_in(caller.front_end.reads.generation());
             if !earlier.iter().any(|other| other.excludes(footprint)) {
-                command.stage = Stage::Running(held.start(caller, command.spec, footprint));
+                let running = held.start(caller, command.spec, footprint);
+                command.trace.arguments = std::mem::take(&mut held.arguments);
+                command.stage = Stage::Running(running);
             }
         }
     }
@@ -49,6 +53,7 @@ impl Connection {
         for command in self.under_way.iter_mut().take(last.unwrap_or(0)) {
             if let Stage::Running(running) = &mut command.stage {
                 let answer = running.await;
+                command.trace.waited = self.stopwatch.lap(command.begun, Instant::now());
                 let len = answer.as_ref().map_or(0, dkvs_resp::Reply::payload_len);
                 command.stage =
                     Stage::Done(Box::new((answer, charge(&self.session.front_end().budget, len))));

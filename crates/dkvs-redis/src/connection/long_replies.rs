@@ -7,6 +7,7 @@ use std::io;
 use dkvs_resp::{Reply, Version};
 
 use super::Connection;
+use super::activity::Stopwatch;
 use super::io::WRITE_LEN;
 use super::pacing::pace_elements;
 use crate::reply_budget::COPY_LEN_MAX;
@@ -23,7 +24,9 @@ impl Connection {
         }
         let _charge = self.session.front_end().budget.charge(reply.payload_len());
         // Boxed, to keep the future of other replies small.
-        Box::pin(self.send_in_parts(reply, version)).await
+        Box::pin(self.send_in_parts(reply, version)).await?;
+        self.stopwatch = Stopwatch::start();
+        Ok(())
     }
 
     async fn send_in_parts(&mut self, mut reply: Reply, version: Version) -> io::Result<()> {

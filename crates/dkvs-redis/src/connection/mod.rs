@@ -30,6 +30,8 @@ mod multi;
 
 mod watch;
 
+mod activity;
+
 mod footprint;
 
 mod long_replies;
@@ -46,6 +48,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use dkvs_metrics::Permit;
+use dkvs_metrics::busy_keys::Sampler;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::{Decoder, ProtocolError};
 use dkvs_tls::Stream;
@@ -53,6 +56,7 @@ use tokio::io::AsyncWriteExt;
 use tokio_util::codec::Decoder as _;
 use tokio_util::sync::CancellationToken;
 
+use self::activity::Stopwatch;
 use self::under_way::UnderWay;
 use crate::clients::Activity;
 use crate::connection::buffers::{Backlog, Output};
@@ -78,6 +82,8 @@ pub(crate) struct Connection {
     /// The keys of database 0. The requests that arrive together see one mode, and wait for it only once.
     db0: Option<Result<Keyspace, Failure>>,
     under_way: VecDeque<UnderWay>,
+    stopwatch: Stopwatch,
+    sampler: Sampler,
     /// Decaying maximum of recent reply lengths, which limits the pipeline's depth.
     value_len: usize,
     /// Covers a long request, and the commands queued for `EXEC`.
@@ -114,6 +120,8 @@ impl Connection {
             backlog: Backlog::default(),
             output: Output::default(),
             request_bytes: session.front_end().request_bytes.empty_permit(),
+            stopwatch: Stopwatch::start(),
+            sampler: Sampler::new(session.client.id),
             session,
             stop,
             queue: None,

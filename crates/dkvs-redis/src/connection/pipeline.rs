@@ -10,6 +10,7 @@ use dkvs_metrics::Outcome;
 use dkvs_resp::Reply;
 use tokio::time::{Instant, timeout};
 
+use super::activity::Stopwatch;
 use super::io::WRITE_LEN;
 use super::transport::{GONE_CHECK_INTERVAL, is_read_closed};
 use super::under_way::{Stage, UnderWay};
@@ -54,6 +55,8 @@ impl Connection {
         }
         if self.output.len() >= WRITE_LEN {
             self.write().await?;
+            // A client that reads slowly does not make its next command slow.
+            self.stopwatch = Stopwatch::start();
         }
         Ok(())
     }
@@ -87,7 +90,7 @@ impl Connection {
 
     /// Waits for the oldest command, and appends its reply.
     async fn reply(&mut self) -> std::io::Result<()> {
-        let Some(UnderWay { spec, stage, begun, version, .. }) = self.under_way.pop_front() else {
+        let Some(UnderWay { spec, stage, begun, version, trace, .. }) = self.under_way.pop_front() else {
             return Ok(());
         };
         let answer = match stage {
@@ -96,7 +99,12 @@ impl Connection {
             Stage::Done(done) => done.0,
             Stage::Held(_) | Stage::Cached(_) => unreachable!("the oldest command has started"),
         };
-        let reply = self.conclude(spec, answer, begun.elapsed());
+        let now = Instant::now();
+        let took = trace.time(self.stopwatch.lap(begun, now));
+        // `WAIT` only blocks.
+        self.log_if_slow(spec, &trace.arguments, if spec.name == "wait" { Duration::ZERO } else { took });
+        drop(trace);
+        let reply = self.conclude(spec, answer, now - begun);
         if let Some(version) = version {
             self.append(reply, version).await?;
         }
@@ -110,6 +118,8 @@ impl Connection {
             && let Some(UnderWay { spec, stage: Stage::Cached(read), begun, version, .. }) =
                 self.under_way.pop_front()
         {
+            let took = self.stopwatch.lap(begun, now);
+            self.log_if_slow(spec, &read.held.arguments, took);
             let reply = self.conclude(spec, read.done.0, now - begun);
             if let Some(version) = version {
                 self.output.push(&reply, version);

@@ -49,7 +49,7 @@ impl Connection {
         // The steps around the wait are boxed, to keep a waiting client small.
         Box::pin(self.flush_pipeline()).await?;
         let begun = Instant::now();
-        let mut reader = match Box::pin(self.parse_read(spec, arguments)).await {
+        let mut reader = match Box::pin(self.parse_read(spec, &arguments)).await {
             Ok(reader) => reader,
             Err(failure) => return Box::pin(self.answer_to(spec.name, Err(failure))).await,
         };
@@ -60,6 +60,9 @@ impl Connection {
         let mut replies = Box::pin(reader.attempt()).await;
         // The wait is no latency.
         let took = begun.elapsed();
+        let slow = self.if_slow(spec, &arguments, took);
+        // They would keep the input buffer alive during the wait.
+        drop(arguments);
         if let Ok(first) = &replies
             && reader.read.block_ms.is_some()
             && !reader.is_answered(first)
@@ -68,6 +71,9 @@ impl Connection {
             reader.read.anchor(first);
             self.write().await?;
             replies = self.await_entries(&reader, ticket, begun).await?;
+        }
+        if let Some(command) = slow {
+            self.log_slow(*command);
         }
         let front_end = self.session.caller.front_end.clone();
         let finish = Box::new(move |replies: &[StepReply]| reply_to(&reader.read, replies));
@@ -78,7 +84,7 @@ impl Connection {
         Box::pin(self.answer_to(spec.name, answer)).await
     }
 
-    async fn parse_read(&mut self, spec: &Spec, arguments: Vec<Bytes>) -> Result<StreamReader, Failure> {
+    async fn parse_read(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<StreamReader, Failure> {
         let read = StreamRead::parse(&arguments[0], &arguments[1..])?;
         if read.keys.len() > KEYS_MAX {
             return Err(Failure::other(format_args!(

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
+use tokio::time::Instant;
 
 use super::io::WRITE_LEN;
 use super::{Connection, End};
@@ -15,15 +16,17 @@ impl Connection {
         &mut self,
         spec: &Spec,
         kind: TopicKind,
-        names: &[Bytes],
+        arguments: &[Bytes],
     ) -> Result<(), End> {
         self.flush_pipeline().await?;
-        let subscribed = names.iter().try_for_each(|name| {
+        let begun = Instant::now();
+        let subscribed = arguments[1..].iter().try_for_each(|name| {
             self.session.subscriber().subscribe(kind, name)?;
             self.confirm(spec, kind, Reply::Bulk(name.clone()));
             Ok(())
         });
         self.session.front_end().peers.announce().await;
+        self.log_if_slow(spec, arguments, begun.elapsed());
         if let Err(failure) = subscribed {
             return self.answer(Err(failure)).await;
         }
@@ -37,10 +40,11 @@ impl Connection {
         &mut self,
         spec: &Spec,
         kind: TopicKind,
-        names: &[Bytes],
+        arguments: &[Bytes],
     ) -> Result<(), End> {
         self.flush_pipeline().await?;
-        let mut names = names.to_vec();
+        let begun = Instant::now();
+        let mut names = arguments[1..].to_vec();
         if names.is_empty()
             && let Some(subscriber) = &self.session.subscriber
         {
@@ -61,6 +65,7 @@ impl Connection {
         }
         self.session.subscriber.take_if(|subscriber| subscriber.is_empty());
         self.advance_reply_mode();
+        self.log_if_slow(spec, arguments, begun.elapsed());
         Ok(())
     }
 

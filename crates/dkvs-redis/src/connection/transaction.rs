@@ -170,7 +170,7 @@ impl Connection {
             && let Some(bundle) = self.keyspace(*db).await.ok().and_then(Keyspace::bundle)
         {
             let job = if spec.uses_database() {
-                CallJob::in_bundle(&self.session, *db, spec, arguments.clone())
+                CallJob::in_bundle(&self.session, *db, spec, arguments)
             } else {
                 parse_eval(&self.session, *db, spec, arguments)
                     .await
@@ -275,11 +275,13 @@ impl Connection {
         for (part, queued) in parts.drain(..commands_on(&key, parts).count()) {
             if let ExecStep::Edit(_, command, finish) = part {
                 commands.push(command);
-                finishes.push((finish, queued.spec));
+                finishes.push((finish, queued));
             }
         }
         let replies = self.session.caller.edit(key, commands).await;
-        for (index, (finish, spec)) in finishes.into_iter().enumerate() {
+        let took = begun.elapsed();
+        for (index, (finish, Queued { spec, arguments, .. })) in finishes.into_iter().enumerate() {
+            self.log_if_slow(spec, &arguments, took);
             let answer =
                 replies.as_ref().map_err(Failure::clone).and_then(|replies| finish(&replies[index..=index]));
             if let Some(operation) = spec.operation() {
@@ -311,7 +313,10 @@ impl Connection {
         };
         let (jobs, parts) = take_jobs(parts).await;
         self.session.caller.note_register_change();
-        let (results, _charge) = match front_end.registers.transact(name, jobs, watched).await {
+        let transacted = front_end.registers.transact(name, jobs, watched).await;
+        // The commands run as one step, so each has the time of all.
+        let took = begun.elapsed();
+        let (results, _charge) = match transacted {
             Ok((Some(results), charge)) => (results, charge),
             Ok((None, _)) => return self.answer(Ok(Reply::NullArray)).await,
             Err(failure) => {
@@ -320,6 +325,7 @@ impl Connection {
                 let replies_len = if is_whole { 1 } else { parts.len() };
                 for (index, (_, queued)) in parts.into_iter().enumerate() {
                     count(&queued, &answer);
+                    self.log_if_slow(queued.spec, &queued.arguments, took);
                     pace_commands(index).await;
                 }
                 for index in 0..replies_len {
@@ -348,6 +354,7 @@ impl Connection {
                 }
             };
             count(&queued, &answer);
+            self.log_if_slow(queued.spec, &queued.arguments, took);
             self.answer_to(queued.spec.name, answer).await?;
         }
         self.flush_pipeline().await

@@ -1,6 +1,8 @@
 //! One command of a pipeline, from its arrival to its reply.
 
 use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::Hit;
@@ -13,6 +15,7 @@ use crate::commands::execute::{begin, begin_in_line};
 use crate::commands::spec::{Answer, Handler, Running, Spec};
 use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
+use crate::scripts::Invocation;
 use crate::session::Caller;
 
 /// A command whose reply is not written yet.
@@ -24,6 +27,17 @@ pub(super) struct UnderWay {
     pub(super) begun: Instant,
     /// `None` if the client wants no reply.
     pub(super) version: Option<Version>,
+    pub(super) trace: Trace,
+}
+
+/// What the slow log needs to know of a command that has started.
+#[derive(Default)]
+pub(super) struct Trace {
+    /// Empty while a [`Held`] has them.
+    pub(super) arguments: Vec<Bytes>,
+    pub(super) script: Option<Arc<Invocation>>,
+    /// How long the connection has waited for it before its turn.
+    pub(super) waited: Duration,
 }
 
 pub(super) enum Stage {
@@ -41,6 +55,18 @@ pub(super) struct CachedRead {
     pub(super) done: (Answer, Option<Permit>),
     /// Its next stage if they do not.
     pub(super) held: Held,
+}
+
+impl Trace {
+    pub(super) fn of(arguments: Vec<Bytes>) -> Self {
+        Self { arguments, ..Self::default() }
+    }
+
+    /// The command's time, given the wait at its turn. A slow script may end together with an earlier command that
+    /// shares its transaction, so its own run counts in any case.
+    pub(super) fn time(&self, wait: Duration) -> Duration {
+        (self.waited + wait).max(self.script.as_ref().map_or(Duration::ZERO, |script| script.run_time()))
+    }
 }
 
 impl UnderWay {

@@ -333,7 +333,15 @@ impl Outbox {
         };
         let (host, port) = match join(ask, has_stopped).await {
             (Some(FrontEndAnswer::Address { host, port }), _) => (host, port),
-            (Some(FrontEndAnswer::Absent | FrontEndAnswer::Counts(_) | FrontEndAnswer::Topics(_)), _) => {
+            (
+                Some(
+                    FrontEndAnswer::Absent
+                    | FrontEndAnswer::Counts(_)
+                    | FrontEndAnswer::Topics(_)
+                    | FrontEndAnswer::Activity(_),
+                ),
+                _,
+            ) => {
                 return Reach::Unfit;
             }
             (None, true) => return Reach::Stopped,
@@ -378,7 +386,7 @@ impl Outbox {
         match cluster.ask_front_end(&self.server, FrontEndAsk::Interest(own)).await? {
             FrontEndAnswer::Topics(topics) => Some(topics),
             FrontEndAnswer::Absent => Some(Vec::new()),
-            FrontEndAnswer::Address { .. } | FrontEndAnswer::Counts(_) => None,
+            FrontEndAnswer::Address { .. } | FrontEndAnswer::Counts(_) | FrontEndAnswer::Activity(_) => None,
         }
     }
 

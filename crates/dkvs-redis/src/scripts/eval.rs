@@ -1,6 +1,6 @@
 //! `EVAL` and its kin: finds the script and its key, and starts it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs_lua::SHA_LEN;
@@ -49,6 +49,7 @@ pub(crate) async fn parse_eval(
         db,
         may_flush: front_end.config.flush,
         seed: machine::random(),
+        run_time: Mutex::default(),
         subscriptions: front_end.subscriptions.clone(),
     }))
 }

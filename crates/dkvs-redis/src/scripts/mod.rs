@@ -10,17 +10,20 @@
 pub(crate) mod eval;
 mod host;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_commands::Slot;
 use dkvs_lua::{Sandbox, Script};
 use dkvs_resp::Version;
+use tokio::time::Instant;
 
 use self::host::Host;
 use crate::failure::Failure;
 use crate::keyspace::atomic::{Returned, ScriptRun, WorkingCopy};
+use crate::lock;
 use crate::machine::time;
 use crate::pubsub::Subscriptions;
 
@@ -37,6 +40,8 @@ pub(crate) struct Invocation {
     /// Each run draws the same numbers, so that it needs the pages that were fetched for the one before.
     pub(crate) seed: u64,
     pub(crate) subscriptions: Arc<Subscriptions>,
+    /// The time of all its runs so far.
+    pub(crate) run_time: Mutex<Duration>,
 }
 
 /// How a run without a key has ended.
@@ -49,6 +54,10 @@ pub(crate) enum Keyless {
 impl Invocation {
     pub(crate) fn has_keys(&self) -> bool {
         !self.keys.is_empty()
+    }
+
+    pub(crate) fn run_time(&self) -> Duration {
+        *lock(&self.run_time)
     }
 
     /// The key, if the script declares exactly one.
@@ -68,7 +77,10 @@ impl Invocation {
         let run = |sandbox: &mut Sandbox| {
             sandbox.run(&self.script, &self.keys, &self.arguments, self.version, host)
         };
-        let reply = Sandbox::of_this_thread(run).map_err(Failure::new)?;
+        let begun = Instant::now();
+        let ran = Sandbox::of_this_thread(run);
+        *lock(&self.run_time) += begun.elapsed();
+        let reply = ran.map_err(Failure::new)?;
         Ok(Returned { reply, messages: std::mem::take(&mut host.messages) })
     }
 }

@@ -100,6 +100,11 @@ impl<T: Store> Replica<T> {
         self.store.usage().cloned()
     }
 
+    /// The size of the disk, if there is one.
+    pub fn disk_capacity(&self) -> Option<u64> {
+        self.store.capacity_bytes()
+    }
+
     /// The free disk space. The measurement is cached.
     pub fn free_space(&self) -> Option<u64> {
         let space = self.space();

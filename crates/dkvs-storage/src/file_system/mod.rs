@@ -45,6 +45,11 @@ pub(crate) trait FileSystem: Debug + Send + Sync {
 
     /// The bytes that a process without privileges may still write below `dir`.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
+
+    /// The size of the file system that has `dir`, if it has a known one.
+    fn capacity_bytes(&self, _dir: &Path) -> Option<u64> {
+        None
+    }
 }
 
 /// An open file or directory. After a failed write, part of the bytes may be in the file.

@@ -1,13 +1,43 @@
 //! `CONFIG`: the settings, under the names that they have in Redis.
 
+use std::sync::atomic::{AtomicI64, Ordering};
+
 use bytes::Bytes;
 use dkvs::register::BUNDLES;
-use dkvs_commands::{glob, is};
+use dkvs_commands::{glob, integer, is};
 use dkvs_resp::{BULK_LEN_MAX, Reply};
 
 use crate::commands::spec::Answer;
 use crate::failure::Failure;
 use crate::session::{Caller, Session};
+use crate::slow_log::SlowLog;
+
+const SLOW_LOG_THRESHOLD: &str = "slowlog-log-slower-than";
+const SLOW_LOG_LEN: &str = "slowlog-max-len";
+
+/// A parameter that `CONFIG SET` can change.
+struct Adjustable<'a> {
+    value: &'a AtomicI64,
+    min: i64,
+}
+
+impl<'a> Adjustable<'a> {
+    fn find(slow_log: &'a SlowLog, name: &str) -> Option<Self> {
+        match name {
+            SLOW_LOG_THRESHOLD => Some(Self { value: &slow_log.threshold_us, min: -1 }),
+            SLOW_LOG_LEN => Some(Self { value: &slow_log.len_max, min: 0 }),
+            _ => None,
+        }
+    }
+
+    fn parse(&self, text: &[u8]) -> Result<i64, String> {
+        let number = integer(text).ok_or("argument couldn't be parsed into an integer")?;
+        if number < self.min {
+            return Err(format!("argument must be between {} and {} inclusive", self.min, i64::MAX));
+        }
+        Ok(number)
+    }
+}
 
 /// The parameters of Redis that have a meaning here, or that clients ask for.
 fn parameters(caller: &Caller) -> Vec<(&'static str, String)> {
@@ -26,7 +56,8 @@ fn parameters(caller: &Caller) -> Vec<(&'static str, String)> {
         ("notify-keyspace-events", String::new()),
         ("proto-max-bulk-len", BULK_LEN_MAX.to_string()),
         ("save", String::new()),
-        ("slowlog-log-slower-than", "-1".into()),
+        (SLOW_LOG_THRESHOLD, front_end.slow_log.threshold_us.load(Ordering::Relaxed).to_string()),
+        (SLOW_LOG_LEN, front_end.slow_log.len_max.load(Ordering::Relaxed).to_string()),
         ("timeout", idle.to_string()),
     ]
 }
@@ -45,34 +76,46 @@ pub(crate) fn get(session: &mut Session, arguments: &[Bytes]) -> Answer {
     Ok(Reply::Map(found.filter_map(|(name, value)| Some((shown(name)?, Reply::text(value)))).collect()))
 }
 
-/// `CONFIG SET parameter value [parameter value …]`: succeeds only if it changes nothing, because settings come from
-/// the server's configuration file.
+/// `CONFIG SET parameter value [parameter value …]`: sets all or none. Only the slow log can be changed, because
+/// the other settings come from the server's configuration file.
 pub(crate) fn set(session: &mut Session, arguments: &[Bytes]) -> Answer {
     if !arguments.len().is_multiple_of(2) {
         return Err(Failure::SYNTAX);
     }
     let known = parameters(&session.caller);
     let pairs = arguments[2..].chunks_exact(2);
-    let failed = |name: &[u8], reason| {
+    let failed = |name: &[u8], reason: &str| {
         let name = String::from_utf8_lossy(name);
         let text = format_args!("CONFIG SET failed (possibly related to argument '{name}') - {reason}");
-        Err(Failure::other(text))
+        Failure::other(text)
     };
-    let mut changed = None;
+    let slow_log = &session.front_end().slow_log;
+    let mut adjusted = Vec::new();
+    let mut immutable = None;
     for (index, pair) in pairs.clone().enumerate() {
-        let Some((_, present)) = known.iter().find(|(known, _)| is(&pair[0], known)) else {
+        let Some((name, present)) = known.iter().find(|(known, _)| is(&pair[0], known)) else {
             let name = String::from_utf8_lossy(&pair[0]);
             let text = format_args!("Unknown option or number of arguments for CONFIG SET - '{name}'");
             return Err(Failure::other(text));
         };
         if pairs.clone().take(index).any(|other| other[0].eq_ignore_ascii_case(&pair[0])) {
-            return failed(&pair[0], "duplicate parameter");
+            return Err(failed(&pair[0], "duplicate parameter"));
         }
-        if pair[1] != *present {
-            changed = changed.or(Some(&pair[0]));
+        if let Some(parameter) = Adjustable::find(slow_log, name) {
+            let number = parameter.parse(&pair[1]).map_err(|reason| failed(name.as_bytes(), &reason))?;
+            adjusted.push((parameter, number));
+        } else if pair[1] != *present {
+            immutable = immutable.or(Some(&pair[0]));
         }
     }
-    changed.map_or(Ok(Reply::OK), |name| failed(name, "can't set immutable config"))
+    if let Some(name) = immutable {
+        return Err(failed(name, "can't set immutable config"));
+    }
+    for (parameter, number) in adjusted {
+        parameter.value.store(number, Ordering::Relaxed);
+    }
+    slow_log.trim();
+    Ok(Reply::OK)
 }
 
 /// `CONFIG RESETSTAT`: the counters go on, because monitors compute rates from them.

@@ -18,6 +18,7 @@ pub(crate) mod rename;
 pub(crate) mod scripting;
 pub(crate) mod sentinel;
 pub(crate) mod server;
+pub(crate) mod slow_log;
 pub(crate) mod streams;
 pub(crate) mod values;
 pub(crate) mod wait;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::{integer, is};
+use dkvs_commands::is;
 use dkvs_resp::Reply;
 
 use crate::commands::spec::Answer;
@@ -80,26 +80,6 @@ pub(crate) fn nothing(_: &mut Session, _: &[Bytes]) -> Answer {
 /// `LATENCY RESET [event …]`
 pub(crate) fn latency_reset(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Integer(0))
-}
-
-/// `SLOWLOG GET [count]`: the parameter `slowlog-log-slower-than` says that there is no such log.
-pub(crate) fn slowlog_get(_: &mut Session, arguments: &[Bytes]) -> Answer {
-    match &arguments[2..] {
-        [] => Ok(Reply::Array(Vec::new())),
-        [count] if integer(count).is_some_and(|count| count >= -1) => Ok(Reply::Array(Vec::new())),
-        [_] => Err(Failure::fixed("ERR count should be greater than or equal to -1")),
-        _ => Err(too_many("SLOWLOG", &arguments[1])),
-    }
-}
-
-/// `SLOWLOG LEN`
-pub(crate) fn slowlog_len(_: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::Integer(0))
-}
-
-/// `SLOWLOG RESET`
-pub(crate) fn slowlog_reset(_: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::OK)
 }
 
 /// `CLUSTER …`

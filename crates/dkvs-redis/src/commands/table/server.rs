@@ -2,7 +2,8 @@
 
 use super::columns::*;
 use crate::commands::handlers::{
-    config, connection, counts, flush, info, introspection, pubsub, scripting, sentinel, server, values,
+    config, connection, counts, flush, info, introspection, pubsub, scripting, sentinel, server, slow_log,
+    values,
 };
 
 #[rustfmt::skip]
@@ -158,8 +159,7 @@ pub(super) const SERVER: &[Spec] = &[
     family("module", MODULE_SUBCOMMANDS, Subcommand, "Has commands about modules"),
     row("role", "", TALK, NONE, Session(server::role),
         "Tells that this server takes writes, as all others do").draining(Closes),
-    family("slowlog", SLOWLOG_SUBCOMMANDS, Subcommand,
-        "Has commands about slow commands. /metrics of the HTTP front end has their times"),
+    family("slowlog", SLOWLOG_SUBCOMMANDS, Subcommand, "Has commands about this server's log of slow commands"),
     row("time", "", TALK, NONE, Session(server::now), "Tells the time of the server"),
 ];
 
@@ -191,7 +191,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
     row("config|rewrite", "", ADMIN, NONE, Session(config::rewrite),
         "Is refused: the settings are in a file of the server").refused("servers do not write their settings"),
     row("config|set", "setting value [setting value ...]", ADMIN, NONE, Session(config::set),
-        "Accepts only the present value of a setting"),
+        "Changes the settings of the slow log. Of any other setting, it accepts only the present value"),
 ];
 
 #[rustfmt::skip]
@@ -225,8 +225,8 @@ const MODULE_SUBCOMMANDS: &[Spec] = &[
 
 #[rustfmt::skip]
 const SLOWLOG_SUBCOMMANDS: &[Spec] = &[
-    row("slowlog|get", "[count]", ADMIN, NONE, Session(server::slowlog_get), "Lists slow commands: none are recorded"),
+    row("slowlog|get", "[count]", ADMIN, NONE, Session(slow_log::get), "Lists the latest slow commands"),
     row("slowlog|help", "", TALK, NONE, Commands(introspection::help), "Lists the commands about slow commands"),
-    row("slowlog|len", "", ADMIN, NONE, Session(server::slowlog_len), "Counts slow commands: none are recorded"),
-    row("slowlog|reset", "", ADMIN, NONE, Session(server::slowlog_reset), "Does nothing"),
+    row("slowlog|len", "", ADMIN, NONE, Session(slow_log::len), "Counts the entries of the slow log"),
+    row("slowlog|reset", "", ADMIN, NONE, Session(slow_log::reset), "Empties the slow log"),
 ];

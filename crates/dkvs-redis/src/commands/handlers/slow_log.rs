@@ -1,0 +1,50 @@
+//! `SLOWLOG`
+
+use bytes::Bytes;
+use dkvs_commands::integer;
+use dkvs_resp::Reply;
+
+use super::server::too_many;
+use crate::commands::spec::Answer;
+use crate::failure::Failure;
+use crate::session::Session;
+use crate::slow_log::SlowEntry;
+
+const COUNT_DEFAULT: usize = 10;
+
+/// `SLOWLOG GET [count]`: -1 stands for all.
+pub(crate) fn get(session: &mut Session, arguments: &[Bytes]) -> Answer {
+    let count = match &arguments[2..] {
+        [] => COUNT_DEFAULT,
+        [count] => match integer(count) {
+            Some(count @ -1..) => usize::try_from(count).unwrap_or(usize::MAX),
+            Some(_) | None => return Err(Failure::fixed("ERR count should be greater than or equal to -1")),
+        },
+        _ => return Err(too_many("SLOWLOG", &arguments[1])),
+    };
+    let entries = session.front_end().slow_log.latest(count);
+    Ok(Reply::Array(entries.iter().map(|entry| describe(entry)).collect()))
+}
+
+/// `SLOWLOG LEN`
+pub(crate) fn len(session: &mut Session, _: &[Bytes]) -> Answer {
+    Ok(Reply::count(session.front_end().slow_log.len()))
+}
+
+/// `SLOWLOG RESET`
+pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
+    session.front_end().slow_log.clear();
+    Ok(Reply::OK)
+}
+
+fn describe(SlowEntry { id, command, .. }: &SlowEntry) -> Reply {
+    let number = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
+    Reply::Array(vec![
+        Reply::Integer(*id),
+        number(command.time_ms / 1_000),
+        number(command.duration_us),
+        Reply::Array(command.words.iter().cloned().map(Reply::Bulk).collect()),
+        Reply::text(command.client.clone()),
+        Reply::Bulk(command.client_name.clone()),
+    ])
+}

@@ -1,0 +1,108 @@
+//! Tells the front end which keys a connection's commands name, and which commands were slow.
+//!
+//! The commands of a pipeline overlap, and their ends are seen only in order. So each is charged with the time for which
+//! it held up its connection: from its start, or from the end of the connection's previous wait if that was later.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_metrics::busy_keys::KeyUse;
+use dkvs_proto::message::activity::{KeySpace, SlowCommand};
+use tokio::time::Instant;
+
+use super::Connection;
+use crate::commands::spec::{Execution, Spec};
+use crate::keyspace::databases::Keyspace;
+use crate::machine::time;
+use crate::slow_log::words;
+
+/// Divides a connection's time among its commands.
+pub(super) struct Stopwatch {
+    last_lap: Instant,
+}
+
+impl Stopwatch {
+    pub(super) fn start() -> Self {
+        Self { last_lap: Instant::now() }
+    }
+
+    /// The time from `begun` to `now` that no other command was charged with.
+    pub(super) fn lap(&mut self, begun: Instant, now: Instant) -> Duration {
+        now - begun.max(std::mem::replace(&mut self.last_lap, now))
+    }
+}
+
+impl Connection {
+    pub(super) fn count_keys(&mut self, spec: &Spec, arguments: &[Bytes]) {
+        let Some(space) = self.space_of(spec) else { return };
+        let busy_keys = &self.session.caller.front_end.busy_keys;
+        let count = |key: &Bytes| busy_keys.count(&mut self.sampler, space, key, KeyUse::Command);
+        if spec.keys.first > 0 {
+            spec.keys.of(arguments).for_each(count);
+        } else if let Some(keys) = spec.movable_keys(arguments) {
+            // Libraries fill the places of a script's unused keys with empty ones.
+            keys.iter().filter(|key| !key.is_empty()).for_each(count);
+        }
+    }
+
+    /// Adds a command to the slow log if it took long enough.
+    pub(super) fn log_if_slow(&self, spec: &Spec, arguments: &[Bytes], took: Duration) {
+        if let Some(command) = self.if_slow(spec, arguments, took) {
+            self.log_slow(*command);
+        }
+    }
+
+    /// Describes a command for the slow log if it took long enough. The box keeps a client small that waits with it.
+    pub(super) fn if_slow(
+        &self,
+        spec: &Spec,
+        arguments: &[Bytes],
+        took: Duration,
+    ) -> Option<Box<SlowCommand>> {
+        let front_end = self.session.front_end();
+        if !front_end.slow_log.is_slow(took) {
+            return None;
+        }
+        let script = match spec.name {
+            "eval" | "eval_ro" => Some(words::title(&arguments[1])),
+            "evalsha" | "evalsha_ro" => {
+                front_end.scripts.get(&arguments[1]).map(|script| words::title(script.source()))
+            }
+            _ => None,
+        };
+        let client_name = words::shortened(&self.session.client.about().name);
+        Some(Box::new(SlowCommand {
+            time_ms: 0,
+            duration_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
+            db: self.session.caller.db,
+            words: words::shown(spec.name, arguments),
+            script: script.unwrap_or_default(),
+            client: self.session.client.address.to_string(),
+            client_name,
+        }))
+    }
+
+    /// Logs a command that ends now.
+    pub(super) fn log_slow(&self, command: SlowCommand) {
+        self.session.front_end().slow_log.push(SlowCommand { time_ms: time::wall(time::now()), ..command });
+    }
+
+    /// Where a command's keys are. `None` if it works on none, or the mode of database 0 is not known yet.
+    fn space_of(&mut self, spec: &Spec) -> Option<KeySpace> {
+        spec.operation()?;
+        if !spec.uses_database() && !matches!(spec.run, Execution::Script) {
+            return Some(KeySpace::Keys);
+        }
+        let db = self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db);
+        if db != 0 {
+            return Some(KeySpace::Database(db));
+        }
+        if self.db0.is_none() {
+            self.db0 = self.session.front_end().databases.db0().map(Ok);
+        }
+        match self.db0.as_ref()?.as_ref().ok()? {
+            Keyspace::Quorum => Some(KeySpace::Keys),
+            Keyspace::Atomic(db) => Some(KeySpace::Database(*db)),
+        }
+    }
+}

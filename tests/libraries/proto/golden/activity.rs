@@ -1,0 +1,41 @@
+//! The messages about activity and disks that have test vectors.
+
+use dkvs_proto::message::activity::{ActivityReport, FrontEndActivity, KeySpace, KeyTraffic, SlowCommand};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
+use dkvs_proto::message::{Answer, Request};
+
+use super::{Golden, answer, request};
+
+pub(super) fn messages() -> Vec<Golden> {
+    let traffic =
+        |space, cut_hash| KeyTraffic { space, key: "k".into(), cut_hash, commands: 1, reads: 2, writes: 3 };
+    let command = SlowCommand {
+        time_ms: 4,
+        duration_us: 5,
+        db: 6,
+        words: vec!["w".into()],
+        script: "s".into(),
+        client: "c".into(),
+        client_name: "n".into(),
+    };
+    let front_end = FrontEndActivity {
+        server: "a".into(),
+        slowest: vec![command],
+        busiest: vec![traffic(KeySpace::Database(16), None)],
+    };
+    let front_end = FrontEndAnswer::Activity(Box::new(front_end));
+    let report = ActivityReport {
+        busiest: vec![traffic(KeySpace::Keys, None), traffic(KeySpace::Items, Some(7))],
+        front_end: None,
+    };
+    vec![
+        request("admin_request/activity", Request::Admin(AdminRequest::Activity)),
+        request("admin_request/disk_capacity", Request::Admin(AdminRequest::DiskCapacity)),
+        request("front_end_ask/activity", Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Activity))),
+        answer("admin_answer/activity", Answer::Admin(AdminAnswer::Activity(Box::new(report)))),
+        answer("admin_answer/disk_capacity", Answer::Admin(AdminAnswer::DiskCapacity(Some(1_000)))),
+        answer("front_end_answer/activity", Answer::Client(ClientAnswer::FrontEnd(front_end))),
+    ]
+}
