@@ -106,6 +106,7 @@ pub(crate) async fn get(
     let waits = wants_events || query.as_ref().is_ok_and(|query| query.wait.is_some());
     let answer = async {
         let key = quorum_key_in(&head.uri)?;
+        front_end.count_quorum_key(&key);
         let settings = settings(query)?;
         let preconditions = preconditions(&head)?;
         let after =
@@ -233,6 +234,7 @@ pub(crate) async fn put(
     let answer = async {
         let (head, body) = request.into_parts();
         let key = quorum_key_in(&head.uri)?;
+        front_end.count_quorum_key(&key);
         let settings = settings(query)?;
         check_unconditional(&head.headers)?;
         let context = context(&front_end, &head, &key, settings.overwrite)?;
@@ -250,6 +252,7 @@ pub(crate) async fn delete(
 ) -> Response {
     let answer = async {
         let key = quorum_key_in(&head.uri)?;
+        front_end.count_quorum_key(&key);
         let settings = settings(query)?;
         if settings.ttl.is_some() {
             return Err(usage("a deletion does not expire: leave out ttl"));

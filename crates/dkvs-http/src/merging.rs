@@ -150,7 +150,9 @@ impl Options {
         let found =
             routes.into_iter().find_map(|(route, kind)| Some((kind, Api::rest_of(head.uri.path(), route)?)));
         let (kind, escaped) = found.expect("only these routes lead here");
-        let mut key = front_end.client.merging(request::key(escaped)?).n(self.n).r(self.r).w(self.w);
+        let name = request::key(escaped)?;
+        front_end.count_quorum_key(&name);
+        let mut key = front_end.client.merging(name).n(self.n).r(self.r).w(self.w);
         key = timeout::apply(head, key, MergingKey::timeout);
         if let Some(name) = &self.scope {
             key = key.scope(scope(name)?);

@@ -201,7 +201,10 @@ fn cursor(text: &str) -> Result<Partition, Early> {
 pub(crate) fn register_in(front_end: &FrontEnd, head: &Parts, route: &str) -> Result<Register, Early> {
     let (db, key) =
         Api::rest_of(head.uri.path(), route).and_then(|rest| rest.split_once('/')).unwrap_or_default();
-    let register = front_end.client.register(database(db)?, request::key(key)?);
+    let db = database(db)?;
+    let key = request::key(key)?;
+    front_end.count_register(db, &key);
+    let register = front_end.client.register(db, key);
     Ok(timeout::apply(head, register, Register::timeout))
 }
 

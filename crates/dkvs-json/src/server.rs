@@ -23,6 +23,7 @@ pub struct ServerJson {
 #[derive(Serialize)]
 struct StatusJson {
     version: String,
+    commit: Option<String>,
     ring: String,
     uptime_ms: u64,
     keys: u64,
@@ -32,6 +33,7 @@ struct StatusJson {
     clock_skew_ms: u64,
     junk_datagrams: u64,
     poisoned: Option<String>,
+    disk_capacity: Option<u64>,
     disk_free: Option<u64>,
     disk_free_min: u64,
     damaged_found: u64,
@@ -110,7 +112,7 @@ impl ServerJson {
         let health = report.health.as_ref().ok();
         let state = health.map(|health| health.state);
         Self {
-            status: Answered::of(name, &report.status, |status| status_json(ring, status.clone())),
+            status: Answered::of(name, &report.status, |status| status_json(ring, status.clone(), report)),
             datacenter: ring
                 .servers()
                 .position(name)
@@ -135,9 +137,10 @@ pub fn liveness(liveness: Liveness) -> &'static str {
     }
 }
 
-fn status_json(ring: &Ring, status: Status) -> StatusJson {
+fn status_json(ring: &Ring, status: Status, report: &ServerHealth) -> StatusJson {
     StatusJson {
         version: status.version,
+        commit: report.commit.clone(),
         ring: status.ring,
         uptime_ms: ms(status.uptime),
         keys: status.keys,
@@ -147,6 +150,7 @@ fn status_json(ring: &Ring, status: Status) -> StatusJson {
         clock_skew_ms: ms(status.clock_skew),
         junk_datagrams: status.junk_datagrams,
         poisoned: status.poisoned,
+        disk_capacity: report.disk_capacity,
         disk_free: status.disk_free,
         disk_free_min: status.disk_free_min,
         damaged_found: status.damaged_found,

@@ -10,6 +10,7 @@ use futures::future::join_all;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::printable::one_line;
+use crate::progress::grouped;
 use crate::table::AT_A_GLANCE;
 
 const HEADING: [&str; 7] = ["SERVER", "VOTES", "REGISTERS", "TOMBSTONES", "DONE", "NOT DONE", "UNKNOWN"];
@@ -62,14 +63,14 @@ pub(super) fn write_table(
                 continue;
             }
             row.push(status.voting.name().into());
-            row.extend(counts.iter().map(u64::to_string));
+            row.extend(counts.map(grouped));
         }
         row.resize(HEADING.len(), "-".into());
         table.push(row);
     }
     if voters > 0 {
         let start = [format!("{voters} servers"), Voting::Yes.name().into()];
-        table.push(start.into_iter().chain(sums.iter().map(u64::to_string)).collect());
+        table.push(start.into_iter().chain(sums.map(grouped)).collect());
     }
     out.bytes(b"\n")?;
     out.table(&table, &Vec::from_iter(2..HEADING.len()))?;

@@ -1,6 +1,6 @@
 //! `status`: the health of each server.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ const LOOK_PAUSE: Duration = Duration::from_millis(200);
 /// After this time, `--wait` says what it waits for.
 const QUIET_TIME: Duration = Duration::from_secs(5);
 
-const HEADING: [&str; 9] =
-    ["SERVER", "STATE", "DATACENTER", "VERSION", "UPTIME", "EQUAL", "KEYS", "BYTES", "SECRET"];
+const HEADING: [&str; 10] =
+    ["SERVER", "STATE", "DATACENTER", "VERSION", "UPTIME", "EQUAL", "KEYS", "BYTES", "SECRET", "DISK FREE"];
 
 pub(super) fn names(ring: &Ring) -> impl Iterator<Item = &ServerName> {
     ring.servers().iter().map(|entry| &entry.name)
@@ -194,8 +194,11 @@ fn write_servers(
     if !rows.iter().any(|(_, report)| report.status.as_ref().is_ok_and(|status| status.secret.is_some())) {
         remove_column(&mut table, "SECRET");
     }
+    if !rows.iter().any(|(_, report)| report.status.as_ref().is_ok_and(|status| status.disk_free.is_some())) {
+        remove_column(&mut table, "DISK FREE");
+    }
     let numbers: Vec<_> =
-        (0..table[0].len()).filter(|&at| ["KEYS", "BYTES"].contains(&&*table[0][at])).collect();
+        (0..table[0].len()).filter(|&at| ["KEYS", "BYTES", "DISK FREE"].contains(&&*table[0][at])).collect();
     out.table(&table, &numbers)
 }
 
@@ -250,22 +253,43 @@ pub(super) async fn ask_all(client: &Client) -> Answers {
 }
 
 fn status_row(entry: &ServerEntry, report: &ServerHealth) -> Vec<String> {
-    // Scripts get plain digits.
-    let number = if io::stdout().is_terminal() { grouped } else { |number: u64| number.to_string() };
     let datacenter = entry.datacenter().unwrap_or("-").to_owned();
     let mut row = vec![entry.name.to_string(), state(report.health.as_ref().ok()), datacenter];
     if let Ok(status) = &report.status {
         row.extend([
-            status.version.clone(),
+            version(status, report.commit.as_deref()),
             uptime(status.uptime),
             agreed(status),
-            number(status.keys),
-            number(status.bytes),
+            grouped(status.keys),
+            grouped(status.bytes),
             secret(status),
+            status.disk_free.map_or_else(|| "-".into(), |free| disk(free, report.disk_capacity)),
         ]);
     }
     row.resize(HEADING.len(), "-".into());
     row
+}
+
+fn version(status: &Status, commit: Option<&str>) -> String {
+    match commit {
+        Some(commit) => one_line(&format!("{}+{commit}", status.version)),
+        None => one_line(&status.version),
+    }
+}
+
+/// The free space and the capacity in one unit, as in `12/98 GiB`. Older servers tell no capacity.
+fn disk(free: u64, capacity: Option<u64>) -> String {
+    const UNITS: [(&str, u64); 3] = [("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
+    let fitting = UNITS.into_iter().rfind(|(_, size)| capacity.unwrap_or(free) >= 10 * size);
+    let (unit, size) = fitting.unwrap_or(UNITS[0]);
+    let number = |bytes: u64| match bytes / size {
+        0..10 => format!("{:.1}", bytes as f64 / size as f64),
+        whole => grouped(whole),
+    };
+    match capacity {
+        Some(capacity) => format!("{}/{} {unit}", number(free), number(capacity)),
+        None => format!("{} {unit}", number(free)),
+    }
 }
 
 /// The number of the secret in use, and of other secrets whose credentials callers still present.
@@ -329,6 +353,13 @@ fn remarks_on_peers(ring: &Ring, rows: &[(&ServerName, ServerHealth)]) -> Vec<St
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn free_space_and_capacity_share_a_unit() {
+        assert_eq!(disk(12 << 30, Some(2 << 40)), "12/2,048 GiB");
+        assert_eq!(disk(200 << 20, Some(98 << 30)), "0.2/98 GiB");
+        assert_eq!(disk(200 << 20, None), "200 MiB");
+    }
 
     #[test]
     fn a_ring_that_is_only_in_the_file_has_not_settled() {

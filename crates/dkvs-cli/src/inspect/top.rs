@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::io::{self, IsTerminal, Write};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use crossterm::event::{Event, EventStream, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use crossterm::style::{Attribute, Color, Print, ResetColor, SetAttribute, SetForegroundColor};
@@ -10,15 +10,18 @@ use crossterm::terminal::{
     Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode,
 };
 use crossterm::{cursor, queue, terminal};
+use dkvs::activity::Activity;
 use dkvs::register::RegisterStatus;
 use dkvs::servers::ServerEntry;
 use dkvs::{Client, Health, RequestsReport, ServerHealth, Status};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use super::registers;
 use super::status::{Answers, agreed, ask_all, problems, state};
+use super::{registers, top_activity};
 use crate::failure::Failure;
+use crate::printable::counted;
 use crate::progress::{grouped, uptime};
 use crate::table::{AT_A_GLANCE, remove_column};
 
@@ -71,6 +74,7 @@ struct View {
     rows: Vec<Row>,
     problems: Vec<String>,
     change: Option<String>,
+    activity: Activity,
     order: SortColumn,
     is_reversed: bool,
 }
@@ -85,12 +89,13 @@ enum Look {
 
 pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
-        return Err(Failure::Usage("it needs a terminal; 'dkvs-client status' works without one".into()));
+        return Err(Failure::Usage("it needs a terminal; 'status' and 'top --json' work without one".into()));
     }
     let screen = Screen::open().map_err(Failure::Stdout)?;
     let mut keys = EventStream::new();
     let mut view = View::new();
-    let mut answers = ask_again_and_again(client.clone());
+    let mut answers = ask_again_and_again(client.clone(), |client| Box::pin(ask_all(client)));
+    let mut activities = ask_again_and_again(client.clone(), |client| Box::pin(client.activity(ANSWER_TIME)));
     loop {
         tokio::select! {
             event = keys.next() => match event {
@@ -104,19 +109,23 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
                 Some(Err(_)) | None => return Ok(()),
             },
             Some(answers) = answers.recv() => view.update(answers),
+            Some(activity) = activities.recv() => view.activity = activity,
         }
         screen.show(&view).map_err(Failure::Stdout)?;
     }
 }
 
-fn ask_again_and_again(client: Client) -> mpsc::Receiver<Answers> {
+fn ask_again_and_again<A: Send + 'static>(
+    client: Client,
+    ask: fn(&Client) -> BoxFuture<'_, A>,
+) -> mpsc::Receiver<A> {
     let (sender, answers) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut ticks = tokio::time::interval(REFRESH);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            if sender.send(ask_all(&client).await).await.is_err() {
+            if sender.send(ask(&client).await).await.is_err() {
                 return;
             }
         }
@@ -128,7 +137,14 @@ impl View {
     fn new() -> Self {
         let rows = Vec::new();
         let problems = Vec::new();
-        Self { rows, problems, change: None, order: SortColumn::Server, is_reversed: false }
+        Self {
+            rows,
+            problems,
+            change: None,
+            activity: Activity::default(),
+            order: SortColumn::Server,
+            is_reversed: false,
+        }
     }
 
     fn update(&mut self, Answers { ring, reports, registers, change }: Answers) {
@@ -234,8 +250,10 @@ impl View {
         let looks = std::iter::once(Look::Heading).chain(looks);
         let problems: Vec<String> =
             self.problems.iter().flat_map(|problem| wrapped(problem, width)).collect();
-        // The legend, the help, a line above them, and the problems.
-        let capacity = height.saturating_sub(lines.len() + 3 + problems.len().min(height / 3)).max(2);
+        let activity_len = self.activity_lines(width, height / 3).len();
+        // The legend, the help, a line above them, the problems and the activity.
+        let capacity =
+            height.saturating_sub(lines.len() + 3 + problems.len().min(height / 3) + activity_len).max(2);
         let table = fitted(table, width);
         let shown = LEGEND.iter().filter(|(column, _)| table[0].contains(column));
         let legend =
@@ -244,8 +262,28 @@ impl View {
         let hidden = (rows.len() + 1).saturating_sub(capacity);
         lines.push((Look::Plain, if hidden == 0 { String::new() } else { format!("and {hidden} more") }));
         lines.extend(problems.into_iter().map(|line| (Look::Bad, line)));
+        lines.extend(self.activity_lines(width, height.saturating_sub(lines.len() + 2)));
         lines.truncate(height.saturating_sub(2));
         lines.extend([legend, HELP.to_owned()].map(|line| (Look::Plain, line)));
+        lines
+    }
+
+    fn activity_lines(&self, width: usize, height: usize) -> Vec<(Look, String)> {
+        let mut lines = Vec::new();
+        let is_missing = |row: &&Row| self.activity.missing.iter().any(|name| name.to_string() == row.name);
+        let untold = self.rows.iter().filter(|row| row.status.is_some()).filter(is_missing).count();
+        if untold > 0 {
+            let servers = counted(untold as u64, "server");
+            lines.push((
+                Look::Plain,
+                format!("No commands or keys from {servers}: too busy, or not all are upgraded"),
+            ));
+        }
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        for table in top_activity::tables(&self.activity, now, width, height.saturating_sub(lines.len())) {
+            let looks = std::iter::once(Look::Heading).chain(std::iter::repeat(Look::Plain));
+            lines.extend(looks.zip(table));
+        }
         lines
     }
 }
