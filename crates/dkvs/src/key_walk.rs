@@ -23,7 +23,7 @@ const PAGE_RECORDS: usize = 1_000;
 /// How long a page is retried after its first failure, in the client's timeouts.
 const RETRY_TIMEOUTS: u32 = 10;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A listing from some partition to the last.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +60,13 @@ impl<S: Socket> Client<S> {
         self.stream(Listing::Registers(db))
     }
 
-    fn stream(&self, listing: Listing) -> BoxStream<'static, Result<Bytes, Error>> {
+    /// [`Client::key_stream`] for the partition keys that have [items](crate::items). It skips most items of a large
+    /// partition.
+    pub fn partition_key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
+        self.stream(Listing::PartitionKeys)
+    }
+
+    pub(crate) fn stream(&self, listing: Listing) -> BoxStream<'static, Result<Bytes, Error>> {
         let pages = self.core.walk_keys(KeyWalk { records: PAGE_RECORDS, ..KeyWalk::of(listing) });
         pages.map_ok(|page| stream::iter(page.keys).map(Ok)).try_flatten().boxed()
     }
@@ -80,7 +86,7 @@ impl ClientCore {
             let rest = page.next.map(|from| KeyWalk { from, awaits_quorum: true, ..walk });
             Ok(Some((page, (client, rest, after, pace))))
         };
-        let pace = Pace::new(walk.records, RECORDS_MAX, self.timeout());
+        let pace = Pace::new(walk.records, walk.listing.records_max(), self.timeout());
         stream::try_unfold((self.clone(), Some(walk), Bytes::new(), pace), step).boxed()
     }
 
@@ -92,17 +98,7 @@ impl ClientCore {
                 Err(error) => error,
             };
             let is_late = Instant::now() >= pace.deadline();
-            let may_pass = match error {
-                Error::Unavailable(_) | Error::Unknown(_) => is_late || walk.awaits_quorum,
-                Error::Connect { .. } => walk.awaits_quorum,
-                Error::Refused { .. } => error.kind() == ErrorKind::Overloaded,
-                Error::Usage(_)
-                | Error::WrongRing { .. }
-                | Error::Siblings(_)
-                | Error::TooManySiblings { .. } => false,
-            };
-            let failing_for = first_failure.get_or_insert_with(Instant::now).elapsed();
-            if !may_pass || failing_for >= self.timeout().saturating_mul(RETRY_TIMEOUTS) {
+            if !self.may_retry(&error, is_late, walk.awaits_quorum, &mut first_failure) {
                 return Err(error);
             }
             if is_late {
@@ -110,5 +106,26 @@ impl ClientCore {
             }
             sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Whether a page that has failed is asked for again.
+    pub(crate) fn may_retry(
+        &self,
+        error: &Error,
+        is_late: bool,
+        awaits_quorum: bool,
+        first_failure: &mut Option<Instant>,
+    ) -> bool {
+        let may_pass = match error {
+            Error::Unavailable(_) | Error::Unknown(_) => is_late || awaits_quorum,
+            Error::Connect { .. } => awaits_quorum,
+            Error::Refused { .. } => error.kind() == ErrorKind::Overloaded,
+            Error::Usage(_)
+            | Error::WrongRing { .. }
+            | Error::Siblings(_)
+            | Error::TooManySiblings { .. } => false,
+        };
+        let failing_for = first_failure.get_or_insert_with(Instant::now).elapsed();
+        may_pass && failing_for < self.timeout().saturating_mul(RETRY_TIMEOUTS)
     }
 }

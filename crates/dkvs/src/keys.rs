@@ -6,7 +6,8 @@
 //!
 //! Registers are listed likewise: by a majority of their owners, with digests of their ballots.
 //!
-//! Items have a listing of their own, for backups.
+//! Items have a listing of their own, for backups. A listing of partition keys uses it too, and seeks past the other
+//! items of each partition key that it has found.
 //!
 //! During a membership change the client asks the owners in the old layout, because they have all keys.
 //!
@@ -16,10 +17,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dkvs_commands::{Command, Reply};
+use dkvs_core::item::{ItemName, SORT_KEY_LEN_MAX};
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::scope::Count;
-use dkvs_core::register::partition_of;
+use dkvs_core::register::{name_of, partition_of};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
@@ -32,7 +34,7 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::client_core::{ClientCore, NONSENSE};
 use crate::error::{Error, OwnerReport};
-use crate::page_pace::Pace;
+use crate::page_pace::{Pace, RECORDS_MAX};
 use crate::read::order::Owners;
 use crate::read::scan::{OwnerReplacement, QuorumScan};
 use crate::register::check_db;
@@ -40,6 +42,9 @@ use crate::snapshot::{Chosen, Snapshot};
 
 /// The maximum of concurrent gets for keys on which the owners differ.
 const GETS_MAX: usize = 32;
+
+/// All items of a request may have the same partition key, so long requests would be wasted.
+const PARTITION_KEYS_RECORDS_MAX: usize = 256;
 
 /// One page of keys, with the cursor of the next page.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +66,35 @@ pub enum Listing {
     Registers(u8),
     /// The names of the items that have any value. A page may end within a partition, and the next one goes on there.
     Items,
+    /// The partition keys of those items. Its pages may end within a partition too.
+    PartitionKeys,
+}
+
+impl Listing {
+    /// The most records that one request should scan.
+    pub(crate) fn records_max(self) -> usize {
+        if let Self::PartitionKeys = self { PARTITION_KEYS_RECORDS_MAX } else { RECORDS_MAX }
+    }
+
+    /// The partition of a name that servers have listed.
+    pub(crate) fn partition_of(self, name: &[u8]) -> Partition {
+        if let Self::Registers(_) = self { partition_of(name) } else { Partition::of_key(name) }
+    }
+
+    /// The last name that servers can list for a key of a page.
+    pub(crate) fn last_name_of(self, key: &Bytes) -> Bytes {
+        match self {
+            Self::Keys | Self::LastWrites | Self::Items => key.clone(),
+            Self::Registers(db) => name_of(db, key),
+            Self::PartitionKeys => {
+                ItemName { partition_key: key, sort_key: &[u8::MAX; SORT_KEY_LEN_MAX] }.encode()
+            }
+        }
+    }
+
+    fn scans_items(self) -> bool {
+        matches!(self, Self::Items | Self::PartitionKeys)
+    }
 }
 
 type ListCursor = (Partition, Bytes);
@@ -123,7 +157,7 @@ impl ClientCore {
             if let Listing::Registers(db) = listing {
                 check_db(db)?;
                 self.with_registers(pace.deadline()).await?;
-            } else if let Listing::Items = listing {
+            } else if listing.scans_items() {
                 self.with_items(pace.deadline()).await?;
             }
             loop {
@@ -161,7 +195,7 @@ impl ClientCore {
             let request = |owner| match listing {
                 Listing::Registers(db) => ClientRequest::ListRegisters { list: list(owner), db },
                 Listing::Keys | Listing::LastWrites => ClientRequest::List(list(owner)),
-                Listing::Items => ClientRequest::ListItems(list(owner)),
+                Listing::Items | Listing::PartitionKeys => ClientRequest::ListItems(list(owner)),
             };
             let lists =
                 counts.iter().map(|&count| self.lists(snapshot, from, count, &request, pace.deadline()));
@@ -183,8 +217,14 @@ impl ClientCore {
                 Some((_, key)) if !is_whole => key,
                 Some(_) | None => Bytes::new(),
             };
+            if let Listing::PartitionKeys = listing {
+                keys = partition_keys_of(&keys);
+                if !is_whole && let Some(last) = keys.last() {
+                    after = after.max(listing.last_name_of(last));
+                }
+            }
             // One partition may have more items than fit the memory.
-            if is_whole || matches!(listing, Listing::Items) {
+            if is_whole || listing.scans_items() {
                 *page_after = after;
                 return Ok(KeyPage { keys, next });
             }
@@ -265,7 +305,7 @@ impl ClientCore {
 
     async fn exists(&self, key: &Bytes, listing: Listing) -> Result<bool, Error> {
         Ok(match listing {
-            Listing::Keys | Listing::Items => self
+            Listing::Keys | Listing::Items | Listing::PartitionKeys => self
                 .with_item_names()
                 .get_as(key.clone(), Chosen::default(), None)
                 .await?
@@ -284,6 +324,14 @@ impl ClientCore {
             }
         })
     }
+}
+
+/// The items are in the order of their names.
+fn partition_keys_of(items: &[Bytes]) -> Vec<Bytes> {
+    let partition_key = |name: &Bytes| Some(name.slice_ref(ItemName::of(name)?.partition_key));
+    let mut keys = Vec::from_iter(items.iter().filter_map(partition_key));
+    keys.dedup();
+    keys
 }
 
 fn list_in(answer: ClientAnswer) -> Result<Listed, OwnerReport> {
@@ -324,14 +372,12 @@ impl MergedLists {
     }
 
     fn add(&mut self, Listed { keys, reached }: Listed, listing: Listing) {
-        let partition =
-            if matches!(listing, Listing::Registers(_)) { partition_of } else { Partition::of_key };
         for listed in keys {
-            let position = (partition(&listed.key), listed.key);
+            let position = (listing.partition_of(&listed.key), listed.key);
             self.keys.entry(position).or_default().push(listed.fingerprint);
         }
         if let Some(Token(key)) = reached {
-            let position = (partition(&key), key);
+            let position = (listing.partition_of(&key), key);
             self.reached =
                 Some(self.reached.take().map_or(position.clone(), |reached| reached.min(position)));
         }
