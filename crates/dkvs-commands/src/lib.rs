@@ -55,6 +55,8 @@ pub use error::{CommandError, ParseError, TimedCommand};
 pub use expiry::{Conditions, Lifetime, Time, Unit};
 pub use items::{Item, Items};
 pub use keys::KeyCommand;
+#[doc(hidden)]
+pub use lock::Contender;
 pub use lock::{LockCommand, LockStanding};
 pub use merging::{MergingRun, merged_value};
 #[doc(hidden)]

@@ -56,6 +56,38 @@ pub enum LockStanding {
     Holding = 2,
 }
 
+/// One line of a lock, for those who look at it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Contender {
+    /// Unique among the contenders.
+    pub id: u64,
+    /// The lease that it has asked for.
+    pub ttl_ms: u64,
+    /// Tells observers who it is.
+    pub label: String,
+}
+
+impl Contender {
+    /// The holder, and then those who wait. `None` if the string is no lock.
+    #[must_use]
+    pub fn all_in(value: &[u8]) -> Option<Vec<Self>> {
+        let lines = str::from_utf8(value.strip_prefix(HEADER.as_bytes())?).ok()?.lines();
+        if !(1..=LockCommand::CONTENDERS_MAX).contains(&lines.clone().count()) {
+            return None;
+        }
+        lines.map(Self::parse).collect()
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let [id, ttl_ms, _since, label] = Vec::from_iter(line.splitn(4, ' '))[..] else { return None };
+        Some(Self {
+            id: u64::from_str_radix(id, 16).ok()?,
+            ttl_ms: ttl_ms.parse().ok()?,
+            label: label.into(),
+        })
+    }
+}
+
 impl LockStanding {
     /// The standing that a reply tells.
     #[must_use]

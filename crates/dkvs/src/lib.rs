@@ -108,7 +108,11 @@
 //! Servers may join and leave while clients read and write. The client notices, fetches the new ring and retries the
 //! operation. At least one server that it knows must remain. [`cluster`] has the commands that change membership.
 
+#[doc(hidden)]
+pub mod activity;
 mod admin;
+#[doc(hidden)]
+pub mod browse;
 mod client;
 mod client_core;
 pub mod cluster;

@@ -11,6 +11,7 @@
 mod anti_entropy;
 mod bad_disks;
 mod barriers;
+mod browsing;
 mod bundle_contention;
 mod bundle_owners;
 mod causality;

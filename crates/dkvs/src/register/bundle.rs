@@ -1,4 +1,4 @@
-//! The registers that hold [bundles](dkvs_core::register::bundle). Only Redis front ends work on their keys.
+//! The registers that hold [bundles](dkvs_core::register::bundle). Only Redis front ends change their keys.
 
 use std::marker::PhantomData;
 

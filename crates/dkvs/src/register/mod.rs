@@ -76,6 +76,8 @@ use dkvs_core::item::{ItemError, has_mark};
 use dkvs_core::limits::KEY_LEN_MAX;
 pub use dkvs_core::membership::view::{Db0, Features};
 pub use dkvs_core::register::bundle::BUNDLES;
+#[doc(hidden)]
+pub use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::name_of;
 use dkvs_core::register::state::Condition;
@@ -347,7 +349,7 @@ fn unexpected(reply: &Reply) -> Error {
     if let Reply::Error(error) = reply { rejected(*error) } else { nonsense() }
 }
 
-fn rejected(error: CommandError) -> Error {
+pub(crate) fn rejected(error: CommandError) -> Error {
     Error::Usage(error.to_string().trim_start_matches("ERR ").into())
 }
 

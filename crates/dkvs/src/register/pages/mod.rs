@@ -43,7 +43,7 @@ pub struct Opened {
     /// Fetches its pages.
     pub reader: PageReader,
     /// The time of the read by a server's clock, or 0 if it has told none.
-    read_at: WallMs,
+    pub(crate) read_at: WallMs,
 }
 
 impl Opened {

@@ -56,6 +56,7 @@ pub struct PageReader {
     began: Instant,
     /// The owner that has answered last, and so has the pin.
     source: Option<ServerName>,
+    bypasses_cache: bool,
 }
 
 impl PageReader {
@@ -68,6 +69,7 @@ impl PageReader {
             beside_turn: Vec::new(),
             began: Instant::now(),
             source: None,
+            bypasses_cache: false,
         }
     }
 
@@ -99,6 +101,15 @@ impl PageReader {
         self.fetched.len > 0
     }
 
+    /// For a caller that bounds its reads by [`fetched_len`](Self::fetched_len), and whose pages nobody else needs.
+    pub(crate) fn bypass_cache(&mut self) {
+        self.bypasses_cache = true;
+    }
+
+    pub(crate) fn fetched_len(&self) -> usize {
+        self.fetched.len
+    }
+
     /// Frees the fetched pages, but keeps its share of memory.
     pub(in crate::register) fn forget(&mut self) {
         self.fetched = FetchedPages::default();
@@ -118,15 +129,21 @@ impl PageReader {
                     if lacking.is_empty() {
                         break;
                     }
-                    let mut pages = self.ask(&lacking, std::mem::take(&mut prefetch)).await?;
-                    pages.retain(|page| !self.fetched.pages.contains_key(&page.id()));
-                    let added_len = total_len(&pages);
-                    self.keep(pages)?;
-                    self.await_turn_if_large(added_len).await?;
+                    self.fetch_first(Miss { ids: lacking, prefetch: std::mem::take(&mut prefetch) }).await?;
                 }
             }
             Ok(())
         })
+    }
+
+    /// Fetches as many of the missed pages as one answer has.
+    pub(crate) async fn fetch_first(&mut self, Miss { mut ids, prefetch }: Miss) -> Result<(), Error> {
+        ids.truncate(IDS_MAX);
+        let mut pages = self.ask(&ids, prefetch).await?;
+        pages.retain(|page| !self.fetched.pages.contains_key(&page.id()));
+        let added_len = total_len(&pages);
+        self.keep(pages)?;
+        self.await_turn_if_large(added_len).await
     }
 
     /// If this is a busy bundle, fetches the pages that other front ends have just written. The run will probably need
@@ -235,7 +252,7 @@ impl PageReader {
     }
 
     fn memory(&self) -> Option<&PageMemory> {
-        self.register.client.registers().page_memory.get()
+        self.register.client.registers().page_memory.get().filter(|_| !self.bypasses_cache)
     }
 
     /// The best one first.

@@ -1,0 +1,79 @@
+//! One page of what a key holds.
+
+use bytes::Bytes;
+use dkvs_commands::Contender;
+use dkvs_core::causal::hlc::WallMs;
+
+use super::summary::Summary;
+
+/// An opened key.
+#[derive(Debug)]
+pub struct ContentsPage {
+    /// About the whole key.
+    pub summary: Summary,
+    /// What is on this page.
+    pub contents: Contents,
+    /// The cursor of the next page; `None` at the end.
+    pub next: Option<String>,
+}
+
+/// The values or elements of a key.
+#[derive(Debug)]
+pub enum Contents {
+    /// Of a string or a counter, the latest first.
+    Values(Vec<Sibling>),
+    /// Sort keys in their order, each with its siblings.
+    Items(Vec<(Bytes, Vec<Sibling>)>),
+    /// A row for each element: field and value, member, index and element, or member and score.
+    Elements(Vec<Vec<Bytes>>),
+    /// Of a stream.
+    Stream(StreamPage),
+    /// The holder, and then those who wait.
+    Lock(Vec<Contender>),
+}
+
+/// One of the values of a key.
+#[derive(Debug)]
+pub struct Sibling {
+    /// `None` is a deletion.
+    pub value: Option<Bytes>,
+    /// A register does not keep this time.
+    pub written: Option<WallMs>,
+    /// When it expires.
+    pub expires: Option<WallMs>,
+}
+
+/// Some entries of a stream, and its groups.
+#[derive(Debug)]
+pub struct StreamPage {
+    /// The oldest first.
+    pub entries: Vec<StreamEntry>,
+    /// Empty if they are too many to read.
+    pub groups: Vec<ConsumerGroup>,
+    /// Their number in that case.
+    pub groups_left_out: i64,
+}
+
+/// An entry of a stream.
+#[derive(Debug)]
+pub struct StreamEntry {
+    /// Such as `1700000000000-0`.
+    pub id: String,
+    /// Names and values.
+    pub fields: Vec<[Bytes; 2]>,
+}
+
+/// A group, as in `XINFO GROUPS`.
+#[derive(Debug)]
+pub struct ConsumerGroup {
+    /// Any bytes.
+    pub name: Bytes,
+    /// The number of its consumers.
+    pub consumers: i64,
+    /// The entries that were delivered and not acknowledged.
+    pub pending: i64,
+    /// The id of the last entry that was delivered.
+    pub last_delivered: String,
+    /// The entries that are not delivered yet, if that is known.
+    pub lag: Option<i64>,
+}

@@ -1,0 +1,149 @@
+//! Shows people their data: lists keys with their kind, size and expiry, and reads one page of any key.
+//!
+//! It is built on ordinary listings and reads, so it needs only the role read, and servers know nothing of it.
+//!
+//! # Invariants
+//! - It changes no value.
+//! - The work of a call depends neither on the number of keys nor on the size of a collection. A call that reaches a
+//!   limit returns a shorter page, and a cursor that lies beyond the one that it was given.
+//!
+//! Keys lie in the order of their hashes, and there is no index. So a prefix is a filter on a scan.
+
+mod summary;
+
+mod contents;
+
+mod listing;
+
+mod ring_cursor;
+
+mod quorum_keys;
+
+mod registers;
+
+mod version;
+
+mod streams;
+
+use std::str::FromStr;
+
+use bytes::Bytes;
+use dkvs_core::register::bundle::BUNDLES;
+use dkvs_net::Socket;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+pub use self::contents::{ConsumerGroup, Contents, ContentsPage, Sibling, StreamEntry, StreamPage};
+pub use self::listing::SummaryPage;
+pub use self::summary::{KeyKind, Summary};
+use self::version::RegisterVersion;
+use crate::client::Client;
+use crate::error::Error;
+
+/// The most keys or elements on a page.
+pub const LIMIT_MAX: usize = 200;
+
+/// A page ends once it has read this many bytes of values.
+const READ_LEN_MAX: usize = 4 << 20;
+
+/// A namespace of keys. The same name may be in several.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Space {
+    /// Quorum keys.
+    Keys,
+    /// The partition keys of items.
+    Items,
+    /// The registers of a database from 0 to 15, or the keys of a bundle from 16 to 31.
+    Database(u8),
+}
+
+/// Reads the keys of one [`Space`].
+#[derive(Clone, Debug)]
+pub struct Browser {
+    client: Client,
+    space: Space,
+}
+
+/// Which page of a key is wanted.
+#[derive(Clone, Copy)]
+struct Paging<'a> {
+    cursor: Option<&'a str>,
+    limit: usize,
+}
+
+impl<S: Socket> Client<S> {
+    /// Makes a browser, without a request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn browse(&self, space: Space) -> Browser {
+        Browser { client: self.clone().without_socket_type(), space }
+    }
+}
+
+impl Browser {
+    /// Says what a key is. `None` if it has no value.
+    pub fn summary(&self, key: Bytes) -> BoxFuture<'_, Result<Option<Summary>, Error>> {
+        let client = &self.client;
+        match self.space {
+            Space::Keys => {
+                async move { Ok(quorum_keys::open(client, key).await?.map(|page| page.summary)) }.boxed()
+            }
+            Space::Items => quorum_keys::partition_summary(client, key).boxed(),
+            Space::Database(db) => {
+                async move { RegisterVersion::read(client, db, &key).await?.summary(key).await }.boxed()
+            }
+        }
+    }
+
+    /// Reads up to `limit` elements of a key. `cursor` is the `next` of the page before. `None` if it has no value.
+    pub fn open<'a>(
+        &'a self,
+        key: Bytes,
+        cursor: Option<&'a str>,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Option<ContentsPage>, Error>> {
+        Box::pin(async move {
+            check_limit(limit)?;
+            let client = &self.client;
+            let paging = Paging { cursor, limit };
+            match self.space {
+                Space::Keys => quorum_keys::open(client, key).await,
+                Space::Items => quorum_keys::open_partition(client, key, paging).await,
+                Space::Database(db) => RegisterVersion::read(client, db, &key).await?.open(key, paging).await,
+            }
+        })
+    }
+}
+
+impl FromStr for Space {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        match (text, text.parse::<u8>()) {
+            ("keys", _) => Ok(Self::Keys),
+            ("items", _) => Ok(Self::Items),
+            (_, Ok(db)) if db < BUNDLES.end && db.to_string() == text => Ok(Self::Database(db)),
+            _ => Err(Error::Usage(format!(
+                "there is no such space: browse keys, items, or a database from 0 to {}",
+                BUNDLES.end - 1
+            ))),
+        }
+    }
+}
+
+fn check_limit(limit: usize) -> Result<(), Error> {
+    if (1..=LIMIT_MAX).contains(&limit) {
+        Ok(())
+    } else {
+        Err(Error::Usage(format!("the limit is {limit}; it must be from 1 to {LIMIT_MAX}")))
+    }
+}
+
+/// Without a cursor, a listing begins at the default.
+fn parse_cursor<T: FromStr + Default>(cursor: Option<&str>) -> Result<T, Error> {
+    cursor.map_or(Ok(T::default()), str::parse).map_err(|_| wrong_cursor())
+}
+
+fn wrong_cursor() -> Error {
+    Error::Usage("the cursor does not fit: give the `next` of the page before, or begin without one".into())
+}

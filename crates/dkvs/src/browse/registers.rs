@@ -1,0 +1,127 @@
+//! Opens registers and the keys of bundles, with the commands that a Redis client would send.
+
+use bytes::Bytes;
+use dkvs_commands::{Command, Contender, Item, Items, Reply, Shape, double_text};
+use dkvs_core::register::{Kind, Value};
+use dkvs_proto::page::Descriptor;
+
+use super::contents::{Contents, ContentsPage, Sibling};
+use super::summary::{KeyKind, Summary, unreadable};
+use super::version::{RegisterVersion, command};
+use super::{Paging, parse_cursor};
+use crate::error::Error;
+
+impl RegisterVersion {
+    pub(super) async fn summary(&mut self, key: Bytes) -> Result<Option<Summary>, Error> {
+        let Some(value) = self.stored(&key).await? else { return Ok(None) };
+        self.summary_of(key, &value).await.map(Some)
+    }
+
+    pub(super) async fn open(
+        &mut self,
+        key: Bytes,
+        paging: Paging<'_>,
+    ) -> Result<Option<ContentsPage>, Error> {
+        let Some(value) = self.stored(&key).await? else { return Ok(None) };
+        let summary = self.summary_of(key, &value).await?;
+        Ok(Some(match value.kind {
+            Kind::HASH | Kind::SET => self.open_by_scan(summary, paging).await?,
+            Kind::LIST | Kind::SORTED_SET => self.open_by_rank(summary, paging).await?,
+            Kind::STREAM => self.open_stream(summary, paging).await?,
+            _ => ContentsPage { summary, contents: string_or_lock(value), next: None },
+        }))
+    }
+
+    /// The value, or the descriptor of a large collection.
+    async fn stored(&mut self, key: &Bytes) -> Result<Option<Value>, Error> {
+        let Reply::Timed(value, _) = self.ask(key, Command::FetchStored).await? else {
+            return Err(unreadable());
+        };
+        Ok(value)
+    }
+
+    async fn summary_of(&mut self, key: Bytes, value: &Value) -> Result<Summary, Error> {
+        let mut summary = Summary::new(key, KeyKind::of(value.kind)?);
+        summary.bytes = Some(Descriptor::flat_len_of(value) as u64);
+        summary.expires = value.expires;
+        if let Some(name) = counting_command(value.kind) {
+            let reply = self.ask(&summary.key, command(name, &[])?).await?;
+            let Reply::Integer(count) = reply else { return Err(unreadable()) };
+            summary.count = Some(count.unsigned_abs());
+        } else if let Some(contenders) = Contender::all_in(&value.bytes) {
+            summary.kind = KeyKind::Lock;
+            summary.count = Some(contenders.len() as u64);
+        }
+        Ok(summary)
+    }
+
+    /// A hash or a set. As with `HSCAN`, a small one comes whole.
+    async fn open_by_scan(&mut self, summary: Summary, paging: Paging<'_>) -> Result<ContentsPage, Error> {
+        let cursor: u64 = parse_cursor(paging.cursor)?;
+        let (name, columns) = if summary.kind == KeyKind::Hash { ("hscan", 2) } else { ("sscan", 1) };
+        let scan = |count: usize| command(name, &[&cursor, &"COUNT", &count]);
+        let reply = self.ask_some(&summary.key, paging.limit, &scan).await?;
+        let Reply::Items(shape, items) = reply else { return Err(unreadable()) };
+        let next = match (shape, items.iter().next()) {
+            (Shape::Part, Some(Item::Integer(next))) => Some(next.cast_unsigned().to_string()),
+            _ => None,
+        };
+        let rows = cells(&items).chunks(columns).map(<[Bytes]>::to_vec).collect();
+        Ok(ContentsPage { summary, contents: Contents::Elements(rows), next })
+    }
+
+    /// A list or a sorted set. The cursor is an index.
+    async fn open_by_rank(&mut self, summary: Summary, paging: Paging<'_>) -> Result<ContentsPage, Error> {
+        let first = u64::from(parse_cursor::<u32>(paging.cursor)?);
+        let is_list = summary.kind == KeyKind::List;
+        let range = |count: usize| {
+            let last = first + count as u64 - 1;
+            if is_list {
+                command("lrange", &[&first, &last])
+            } else {
+                command("zrange", &[&first, &last, &"WITHSCORES"])
+            }
+        };
+        let reply = self.ask_some(&summary.key, paging.limit, &range).await?;
+        let Reply::Items(_, items) = reply else { return Err(unreadable()) };
+        let rows: Vec<_> = if is_list {
+            (first..)
+                .zip(cells(&items))
+                .map(|(index, element)| vec![index.to_string().into(), element])
+                .collect()
+        } else {
+            cells(&items).chunks(2).map(<[Bytes]>::to_vec).collect()
+        };
+        let end = first + rows.len() as u64;
+        let next = if Some(end) < summary.count { Some(end.to_string()) } else { None };
+        Ok(ContentsPage { summary, contents: Contents::Elements(rows), next })
+    }
+}
+
+fn counting_command(kind: Kind) -> Option<&'static str> {
+    match kind {
+        Kind::HASH => Some("hlen"),
+        Kind::LIST => Some("llen"),
+        Kind::SET => Some("scard"),
+        Kind::SORTED_SET => Some("zcard"),
+        Kind::STREAM => Some("xlen"),
+        _ => None,
+    }
+}
+
+fn string_or_lock(Value { bytes, expires, .. }: Value) -> Contents {
+    match Contender::all_in(&bytes) {
+        Some(contenders) => Contents::Lock(contenders),
+        None => Contents::Values(vec![Sibling { value: Some(bytes), written: None, expires }]),
+    }
+}
+
+/// The strings and scores of a reply.
+fn cells(items: &Items) -> Vec<Bytes> {
+    let cell = |item| match item {
+        Item::Bulk(bytes) => Some(items.bytes().slice_ref(bytes)),
+        Item::Double(score) => Some(double_text(score).into()),
+        Item::Nil | Item::NilArray | Item::Integer(_) | Item::Array(_) | Item::Map(_) => None,
+    };
+    items.iter().filter_map(cell).collect()
+}

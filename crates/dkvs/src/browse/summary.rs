@@ -1,0 +1,92 @@
+//! What a list of keys tells about each.
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::Kind;
+
+use crate::error::Error;
+
+/// A key without its contents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Summary {
+    /// Its name.
+    pub key: Bytes,
+    /// What it holds.
+    pub kind: KeyKind,
+    /// The length of its values, as limits count it.
+    pub bytes: Option<u64>,
+    /// Its siblings, elements, entries, items or contenders.
+    pub count: Option<u64>,
+    /// Whether `bytes` and `count` cover only the first items of a partition key.
+    pub has_more: bool,
+    /// When the last of its values expires.
+    pub expires: Option<WallMs>,
+    /// Why it is [unreadable](KeyKind::Unreadable).
+    pub error: Option<String>,
+}
+
+/// What a key holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyKind {
+    /// Bytes. A quorum key may have several siblings.
+    String,
+    /// A counter that merges. That of a register is a string, as in Redis.
+    Counter,
+    /// Fields with values.
+    Hash,
+    /// Elements in order.
+    List,
+    /// Members.
+    Set,
+    /// Members with scores.
+    SortedSet,
+    /// Entries and consumer groups.
+    Stream,
+    /// A holder, and those who wait.
+    Lock,
+    /// It is a partition key.
+    Items,
+    /// It is corrupt, or of a newer release.
+    Unreadable,
+}
+
+impl Summary {
+    pub(super) fn new(key: Bytes, kind: KeyKind) -> Self {
+        Self { key, kind, bytes: None, count: None, has_more: false, expires: None, error: None }
+    }
+}
+
+impl KeyKind {
+    /// Its name in JSON. Those that Redis has too are as in `TYPE`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::String => "string",
+            Self::Counter => "counter",
+            Self::Hash => "hash",
+            Self::List => "list",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::Stream => "stream",
+            Self::Lock => "lock",
+            Self::Items => "items",
+            Self::Unreadable => "unreadable",
+        }
+    }
+
+    pub(super) fn of(kind: Kind) -> Result<Self, Error> {
+        Ok(match kind {
+            Kind::STRING => Self::String,
+            Kind::HASH => Self::Hash,
+            Kind::LIST => Self::List,
+            Kind::SET => Self::Set,
+            Kind::SORTED_SET => Self::SortedSet,
+            Kind::STREAM => Self::Stream,
+            _ => return Err(unreadable()),
+        })
+    }
+}
+
+pub(super) fn unreadable() -> Error {
+    Error::Usage("the value has a form that this release cannot read: try a newer one".into())
+}
