@@ -210,7 +210,7 @@ pub(crate) enum InspectOp {
     /// equal to theirs, DIFFERING the partitions that are not, and COPIED the records that it has repaired. TICK is
     /// the longest step of its event loop, during which requests wait.
     ///
-    /// Below the servers are the slowest Redis commands of the last ten minutes, and the busiest keys of the last
+    /// Below the servers are the slowest Redis commands of the last two minutes, and the busiest keys of the last
     /// seconds. With --json, it prints these two lists once.
     Top,
     /// List the largest collections, streams and bundles
