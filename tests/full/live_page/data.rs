@@ -217,6 +217,8 @@ async fn slow_commands_are_shown_and_a_busy_key_opens() {
     site.run("SELECT 1; CONFIG SET slowlog-log-slower-than 0; SET ODD hot").await;
     let mut page = site.page();
     page.wait_for_text("#slowest", &format!("SET {} hot", ODD_SHOWN.replace(' ', r"\x20")));
+    site.run(r#"SLOWLOG RESET; EVAL "-- Takes a <b>job\nreturn 1" 1 jobs"#).await;
+    page.wait_for_text("#slowest", "jobs · Takes a <b>job");
     let start = Instant::now();
     while page.texts("#busiest button") != [ODD_SHOWN] {
         assert!(start.elapsed() < PATIENCE, "the key is not shown as busy");

@@ -19,7 +19,7 @@ async function refreshActivity() {
     /** @type {Activity} */
     const { slowest, busiest, missing } = await ask('v2/activity', signal);
     drawRanking($('slowest'), slowest.slice(0, ACTIVITY_ROWS).map(slowRow), 'No Redis command has been slow lately.');
-    drawRanking($('busiest'), busiest.slice(0, ACTIVITY_ROWS).map(busyRow), 'No key is busy.');
+    drawRanking($('busiest'), busiest.filter(isBusy).slice(0, ACTIVITY_ROWS).map(busyRow), 'No key is busy.');
     write($('activity-note'), missing.length ? `These lists lack ${missing.join(', ')}.` : '');
   } catch (error) {
     if (signal.aborted) return;
@@ -42,14 +42,24 @@ function drawRanking(list, rows, ifNone) {
 }
 
 /** @param {SlowCommand} command */
-function slowRow({ words, duration_us: micros, db, server, client, client_name: name, time_ms: at }) {
+function slowRow({ words, script, duration_us: micros, db, server, client, client_name: name, time_ms: at }) {
   // Only the spaces between words stay spaces.
   const line = words.map(word => spell(word).replaceAll(' ', '\\x20') || '""').join(' ');
+  // A script's hash tells nothing, but its title and its first key do.
+  const shown = script ? dotted(words[2] === '0' ? '' : spell(words[3] ?? ''), spell(script)) : line;
   const facts = dotted(`db ${db}`, `on ${label(server)}`, `from ${spell(name) || client}`);
   return make('li', {},
-    make('p', { class: 'clipped', title: line }, nameView(line)),
+    make('p', { class: 'clipped', title: line }, nameView(shown)),
     make('p', { class: 'number' }, millis(micros / 1000)),
     make('p', { class: 'note clipped', title: client }, moment('age', at), ` · ${facts}`));
+}
+
+/**
+ * Browsing reads each listed key once, which does not make it busy.
+ * @param {BusyKey} key
+ */
+function isBusy(key) {
+  return key.per_second >= 1;
 }
 
 /** @param {BusyKey} busy */

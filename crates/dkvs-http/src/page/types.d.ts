@@ -43,6 +43,7 @@ interface ValuePage extends Summary {
   elements?: Excerpt[][];
   entries?: { id: string; fields: Excerpt[][]; fields_left_out: number }[];
   groups?: { name: Excerpt; consumers: number; pending: number; last_delivered: string; lag: number | null }[];
+  groups_left_out?: number;
   contenders?: { id: string; label: Bytes; ttl_ms: number }[];
 }
 
@@ -52,6 +53,7 @@ interface SlowCommand {
   duration_us: number;
   db: number;
   words: Bytes[];
+  script?: string;
   client: string;
   client_name: Bytes;
 }

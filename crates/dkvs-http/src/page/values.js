@@ -17,10 +17,10 @@ const COLUMNS = {
  * @returns {Child[]}
  */
 function valueView(page) {
-  const { kind, values = [], groups = [] } = page;
+  const { kind, values = [] } = page;
   if (kind === 'unreadable') return [make('p', { class: 'error' }, sentence(page.error ?? 'the key cannot be read'))];
   const columns = COLUMNS[kind];
-  if (columns) return [...groupsView(groups), table(columns, valueRows(page))];
+  if (columns) return [...groupsView(page), table(columns, valueRows(page))];
   const cards = valueCards(values, LONG_PORTION);
   cards.classList.toggle('sum', kind === 'counter');
   if (values.length < 2) return [cards];
@@ -91,8 +91,9 @@ function entryRow({ id, fields, fields_left_out: leftOut }) {
   return tableRow(excerptView(id), make('div', {}, make('dl', { class: 'fields' }, ...pairs), rest));
 }
 
-/** @param {NonNullable<ValuePage['groups']>} groups */
-function groupsView(groups) {
+/** @param {ValuePage} page */
+function groupsView({ groups = [], groups_left_out: leftOut }) {
+  if (leftOut) return [make('p', { class: 'note' }, `Its ${whole(leftOut)} groups are too many to show. XINFO GROUPS lists them.`)];
   if (!groups.length) return [];
   const rows = groups.map(({ name, consumers, pending, lag, last_delivered: last }) =>
     tableRow(excerptView(name), whole(consumers), whole(pending), lag === null ? '–' : whole(lag), excerptView(last)));
