@@ -11,6 +11,7 @@
 mod common;
 mod load;
 
+mod activity;
 mod basics;
 mod bundle_tools;
 mod causality;
@@ -33,6 +34,7 @@ mod redis_replies;
 mod redis_rs;
 mod redis_scripts;
 mod redis_slow_clients;
+mod redis_slow_log;
 mod redis_streams;
 mod releases;
 
@@ -45,6 +47,7 @@ mod eviction;
 mod frozen;
 mod health;
 mod http;
+mod http_browse;
 mod http_items;
 mod http_merging;
 mod http_range_json;
@@ -60,3 +63,4 @@ mod real_disks;
 mod register_processes;
 mod restarts;
 mod strangers;
+mod versions;

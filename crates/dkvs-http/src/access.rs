@@ -22,9 +22,9 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
         // The live page and the OpenAPI document are static, and probes must work without a credential.
         "/" | "/openapi.json" | "/health" | "/ready" => None,
         "/metrics" if is_on_this_machine => None,
-        "/metrics" => Some(Role::Read),
+        "/metrics" | "/v2/browse" => Some(Role::Read),
         path if Api::rest_of(path, "/ring") == Some("") => Some(Role::Read),
-        path if ["/keys/", "/items/", "/counters/", "/sets/", "/hashes/", "/registers/"]
+        path if ["/keys/", "/items/", "/counters/", "/sets/", "/hashes/", "/registers/", "/browse/"]
             .iter()
             .any(|route| Api::rest_of(path, route).is_some()) =>
         {
@@ -101,6 +101,10 @@ mod tests {
             (&get, "/v1/registers/1", Some(Role::Read)),
             (&get, "/v1/registers/1/k", Some(Role::Read)),
             (&Method::POST, "/v1/registers/1/k", Some(Role::Write)),
+            (&get, "/v2/browse", Some(Role::Read)),
+            (&get, "/v2/browse/16/value", Some(Role::Read)),
+            (&get, "/v2/explain", Some(Role::Admin)),
+            (&get, "/v2/activity", Some(Role::Admin)),
             (&put, "/v2/locks/1/k", Some(Role::Write)),
             (&get, "/v1/status", Some(Role::Admin)),
             (&get, "/v1/explain/k", Some(Role::Admin)),

@@ -17,6 +17,8 @@ pub(crate) fn text() -> &'static str {
             let collection = for_collection(&paths["/v2/counters/{key}"], name);
             paths.insert(format!("/v2/{route}/{{key}}"), collection);
         }
+        let explain = with_key_in_query(&paths["/v2/explain/{key}"]);
+        paths.insert("/v2/explain".into(), explain);
         for (path, route) in paths.iter_mut() {
             add_common_parameters(path, route);
         }
@@ -53,6 +55,13 @@ fn for_item(key_route: &Value) -> Value {
     route
 }
 
+fn with_key_in_query(explain_route: &Value) -> Value {
+    let mut route = explain_route.clone();
+    route["parameters"] = json!([{ "$ref": "#/components/parameters/keyInQuery" }]);
+    route["get"]["operationId"] = "explainByQuery".into();
+    route
+}
+
 /// A set or a hash has the operations of a counter, with its own schemas.
 fn for_collection(counter_route: &Value, name: &str) -> Value {
     let text = counter_route.to_string().replace("Counter", name).replace("counter", &name.to_lowercase());
@@ -61,10 +70,10 @@ fn for_collection(counter_route: &Value, name: &str) -> Value {
 
 /// The path and the description of a route's counterpart below `/v1`, if it has one.
 fn in_v1(path: &str, route: &Value) -> Option<(String, Value)> {
-    let is_newer = |rest: &&str| {
-        ["locks/", "items/", "counters/", "sets/", "hashes/"].iter().any(|route| rest.starts_with(route))
+    let is_in_v1 = |rest: &&str| {
+        ["keys/", "registers/", "explain/", "status", "ring"].iter().any(|route| rest.starts_with(route))
     };
-    let rest = path.strip_prefix("/v2/").filter(|rest| !is_newer(rest))?;
+    let rest = path.strip_prefix("/v2/").filter(is_in_v1)?;
     let mut route = route.clone();
     for operation in route.as_object_mut()?.values_mut() {
         let Some(id) = operation["operationId"].as_str() else { continue };

@@ -9,15 +9,17 @@ use axum::extract::{Query, State};
 use axum::http::Uri;
 use axum::response::Response;
 use bytes::Bytes;
-use dkvs::{Client, Partition};
+use dkvs::register::BUNDLES;
+use dkvs::{Client, Partition, check_key};
 use dkvs_json::{Copies, DatacenterJson, ServerJson};
 use futures::future::join;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::answer::{Early, usage};
-use crate::request::{bytes_in_query, database, item_name, key_in, settings};
+use crate::answer::{Early, error, usage};
+use crate::api::Api;
+use crate::request::{self, bytes_in_query, item_name, settings};
 use crate::{FrontEnd, inspect_registers, json};
 
 /// `/v2/ring` omits the virtual nodes if there are more than this, which no screen could show.
@@ -141,15 +143,27 @@ pub(crate) async fn explain(
     query: Result<Query<Explaining>, QueryRejection>,
 ) -> Result<Json<Value>, Response> {
     let answer = |(_, answer): Early| answer;
-    let key = key_in(&uri, "/explain/").map_err(answer)?;
     let client = &front_end.client;
     let Explaining { db, sort } = settings(query).map_err(answer)?;
+    let key = match Api::rest_of(uri.path(), "/explain/") {
+        Some(escaped) => request::key(escaped).map_err(answer)?,
+        None => bytes_in_query(&uri, "key").ok_or_else(|| answer(usage("the parameter `key` is missing")))?,
+    };
     Ok(Json(match (db, sort.and(bytes_in_query(&uri, "sort"))) {
         (Some(_), Some(_)) => return Err(answer(usage("a register has no sort key: leave out db or sort"))),
-        (Some(db), None) => inspect_registers::explain(client, database(&db).map_err(answer)?, key).await,
+        (Some(db), None) => inspect_registers::explain(client, any_database(&db).map_err(answer)?, key).await,
         (None, Some(sort_key)) => explain_key(client, item_name(&key, &sort_key).map_err(answer)?).await,
-        (None, None) => explain_key(client, key).await,
+        (None, None) => {
+            check_key(&key).map_err(|wrong| answer(error(&wrong)))?;
+            explain_key(client, key).await
+        }
     }))
+}
+
+/// A database of registers, or a bundle.
+fn any_database(text: &str) -> Result<u8, Early> {
+    let db = text.parse().ok().filter(|db| *db < BUNDLES.end);
+    db.ok_or_else(|| usage(&format!("the database must be a number from 0 to {}", BUNDLES.end - 1)))
 }
 
 async fn explain_key(client: &Client, key: Bytes) -> Value {

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{RegisterReport, RegisterStatus};
+use dkvs::register::{BUNDLES, RegisterReport, RegisterStatus, bundle_key};
 use dkvs::{Client, Partition, Position, ServerIndex, ServerName};
 use dkvs_json::AcceptorJson;
 use futures::future::join_all;
@@ -25,9 +25,11 @@ pub(crate) async fn statuses(client: &Client, time_max: Duration) -> HashMap<Ser
     statuses.into_iter().flatten().collect()
 }
 
-/// Shows each acceptor's promise and state, the proposer's first. Settles no difference.
+/// Shows each acceptor's promise and state, the proposer's first. Settles no difference. The keys of a bundle
+/// share one register.
 pub(crate) async fn explain(client: &Client, db: u8, key: Bytes) -> Value {
     let ring = client.ring();
+    let key = if BUNDLES.contains(&db) { Bytes::copy_from_slice(&bundle_key(db)) } else { key };
     let owners = client.register_owners(&key);
     let reports = join_all(owners.iter().map(|owner| client.explain_register(*owner, db, key.clone()))).await;
     let owner = |(server, report): (&ServerIndex, &Result<RegisterReport, dkvs::Error>)| {

@@ -6,6 +6,7 @@
 //!                          ├─> merging    counters, sets and hashes that merge
 //!                          ├─> registers  keys with ETags and preconditions, and counters
 //!                          ├─> locks      take, renew and free
+//!                          ├─> browse     lists and pages of all kinds of keys, for people
 //!                          ├─> inspect    the ring, the servers, one key's copies
 //!                          ├─> health     probes
 //!                          ├─> metrics    Prometheus
@@ -71,9 +72,13 @@ mod locks;
 
 mod watch;
 
+mod browse;
+
 mod inspect;
 
 mod inspect_registers;
+
+mod activity;
 
 mod health;
 
@@ -145,6 +150,8 @@ struct FrontEnd {
     connections: Budget,
     /// The connections that wait for a key.
     waiters: Budget,
+    /// The requests that browse.
+    browsers: Budget,
     stop: CancellationToken,
     /// Cancelled when a stop waits no longer for requests.
     cutoff: CancellationToken,
@@ -218,6 +225,7 @@ fn start(
         memory: ValueMemory::new(value_len_max),
         connections: Budget::new(connections_max),
         waiters: Budget::new(connections_max - connections_max.div_ceil(8)),
+        browsers: Budget::new(browse::AT_ONCE_MAX),
         stop: stop.clone(),
         cutoff: CancellationToken::new(),
         requests: Arc::new(Requests::new(
@@ -256,12 +264,17 @@ fn router(front_end: Arc<FrontEnd>) -> Router {
         .route("/health", get(health::health))
         .route("/ready", get(health::ready))
         .route("/metrics", get(metrics::metrics))
+        .route("/v2/activity", get(activity::activity))
         .route("/v2/items/{partition}", get(items::range).post(items::put_many).delete(items::delete_range))
         .route("/v2/items/{partition}/{*sort}", get(keys::get).put(keys::put).delete(keys::delete))
         .route("/v2/counters/{*key}", get(merging::get).post(merging::change).delete(merging::delete))
         .route("/v2/sets/{*key}", get(merging::get).post(merging::change).delete(merging::delete))
         .route("/v2/hashes/{*key}", get(merging::get).post(merging::change).delete(merging::delete))
         .route("/v2/locks/{db}/{*key}", put(locks::take).post(locks::renew).delete(locks::free))
+        .route("/v2/browse", get(browse::databases))
+        .route("/v2/browse/{space}", get(browse::list))
+        .route("/v2/browse/{space}/value", get(browse::open))
+        .route("/v2/explain", get(inspect::explain))
         .route("/openapi.json", get(|| async { json(description::text()) }));
     for api in Api::ALL {
         let path = |route: &str| format!("{}{route}", api.prefix());

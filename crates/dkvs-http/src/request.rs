@@ -56,7 +56,7 @@ pub(crate) fn database(text: &str) -> Result<u8, Early> {
     if let Some(db) = text.parse().ok().filter(|db: &u8| BUNDLES.contains(db)) {
         return Err(usage(&format!(
             "the database must be a number from 0 to {}. Database {db} is a bundle, whose keys only Redis clients \
-             reach: try redis-cli -n {db}",
+             reach: try redis-cli -n {db}, or look at them in /v2/browse/{db}",
             DATABASES - 1
         )));
     }

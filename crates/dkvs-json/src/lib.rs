@@ -2,6 +2,8 @@
 //!
 //! The names of the fields are a promise to scripts.
 
+mod activity;
+mod browse;
 mod datacenter;
 mod key;
 mod register;
@@ -9,6 +11,10 @@ mod server;
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use activity::activity_json;
+#[doc(hidden)]
+pub use browse::{SummaryJson, contents_json};
 pub use datacenter::DatacenterJson;
 pub use key::{Copies, CopiesJson, KeyCopy};
 pub use register::AcceptorJson;

@@ -1,0 +1,113 @@
+//! Keys and their contents, for people to look at. Long values are cut.
+
+use dkvs::Bytes;
+use dkvs::browse::{ConsumerGroup, Contents, ContentsPage, Sibling, StreamEntry, Summary};
+use dkvs_commands::{Contender, ReadableBytes};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// The bytes that are shown of a string, over all its siblings.
+const STRING_LEN_MAX: usize = 64 << 10;
+
+/// The same for an item, an element, or a field of a stream's entry.
+const ELEMENT_LEN_MAX: usize = 4 << 10;
+
+/// The fields that are shown of an entry.
+const FIELDS_MAX: usize = 64;
+
+/// A key with its kind, size and expiry.
+#[derive(Serialize)]
+pub struct SummaryJson<'a> {
+    key: ReadableBytes<'a>,
+    kind: &'static str,
+    bytes: Option<u64>,
+    count: Option<u64>,
+    has_more: bool,
+    expires_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
+}
+
+impl<'a> SummaryJson<'a> {
+    /// Borrows the key.
+    #[must_use]
+    pub fn of(summary: &'a Summary) -> Self {
+        Self {
+            key: ReadableBytes(&summary.key),
+            kind: summary.kind.name(),
+            bytes: summary.bytes,
+            count: summary.count,
+            has_more: summary.has_more,
+            expires_ms: summary.expires,
+            error: summary.error.as_deref(),
+        }
+    }
+}
+
+/// The fields of a key's summary, with those of its contents.
+#[must_use]
+pub fn contents_json(ContentsPage { summary, contents, next }: &ContentsPage) -> Value {
+    let mut page = json!(SummaryJson::of(summary));
+    page["next"] = next.as_deref().into();
+    match contents {
+        Contents::Values(all) => page["values"] = siblings(all, STRING_LEN_MAX),
+        Contents::Items(items) => {
+            page["items"] = items.iter().map(|(sort_key, all)| item(sort_key, all)).collect();
+        }
+        Contents::Elements(rows) => page["elements"] = rows.iter().map(|cells| row(cells)).collect(),
+        Contents::Lock(contenders) => page["contenders"] = contenders.iter().map(contender).collect(),
+        Contents::Stream(stream) => {
+            page["entries"] = stream.entries.iter().map(entry).collect();
+            page["groups"] = stream.groups.iter().map(group).collect();
+            page["groups_left_out"] = stream.groups_left_out.into();
+        }
+    }
+    page
+}
+
+fn siblings(all: &[Sibling], len_max: usize) -> Value {
+    let sibling = |sibling: &Sibling| {
+        let value = sibling.value.as_ref().map(|value| excerpt(value, len_max / all.len()));
+        json!({ "value": value, "written_ms": sibling.written, "expires_ms": sibling.expires })
+    };
+    all.iter().map(sibling).collect()
+}
+
+fn item(sort_key: &[u8], all: &[Sibling]) -> Value {
+    json!({ "sort": ReadableBytes(sort_key), "values": siblings(all, ELEMENT_LEN_MAX) })
+}
+
+fn row(cells: &[Bytes]) -> Value {
+    cells.iter().map(|cell| excerpt(cell, ELEMENT_LEN_MAX)).collect()
+}
+
+fn contender(Contender { id, ttl_ms, label }: &Contender) -> Value {
+    json!({ "id": format!("{id:016x}"), "label": label, "ttl_ms": ttl_ms })
+}
+
+fn entry(StreamEntry { id, fields }: &StreamEntry) -> Value {
+    let shown: Value = fields.iter().take(FIELDS_MAX).map(|pair| row(pair)).collect();
+    json!({ "id": id, "fields": shown, "fields_left_out": fields.len().saturating_sub(FIELDS_MAX) })
+}
+
+fn group(group: &ConsumerGroup) -> Value {
+    json!({
+        "name": excerpt(&group.name, ELEMENT_LEN_MAX),
+        "consumers": group.consumers,
+        "pending": group.pending,
+        "last_delivered": group.last_delivered,
+        "lag": group.lag,
+    })
+}
+
+fn excerpt(bytes: &[u8], len_max: usize) -> Value {
+    if bytes.len() <= len_max {
+        return json!(ReadableBytes(bytes));
+    }
+    let len = match str::from_utf8(&bytes[..len_max]) {
+        // A cut within a character would turn text into base64.
+        Err(error) if error.error_len().is_none() => error.valid_up_to(),
+        Ok(_) | Err(_) => len_max,
+    };
+    json!({ "start": ReadableBytes(&bytes[..len]), "bytes": bytes.len() })
+}
