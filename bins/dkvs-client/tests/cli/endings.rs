@@ -262,7 +262,7 @@ fn help_and_version_are_answers() {
     ran(client(cluster.directory.path()).arg("--version")).is(0, version, "");
     let nothing = ran(&mut client(cluster.directory.path()));
     assert_eq!((nothing.code, nothing.text()), (2, ""));
-    assert!(nothing.stderr.contains("Common operations:"), "{nothing:?}");
+    assert!(nothing.stderr.contains("Operations:"), "{nothing:?}");
 }
 
 /// A server rejects a request that expires hours from now.

@@ -15,7 +15,7 @@ fn without_a_terminal_there_is_help_and_no_prompt() {
 fn help_begins_with_the_common_operations_and_fits_80_columns() {
     for word in ["help", "--help", "-h"] {
         let help = ran(client(&std::env::temp_dir()).env_remove("COLUMNS").arg(word));
-        let start = "[ARGS]\n\nCommon operations:\n  put          Write a value [alias: set]\n  get ";
+        let start = "[ARGS]\n\nOperations:\n Most common\n  put          Write a value [alias: set]\n  get ";
         assert!(help.text().contains(start), "{help:?}");
         assert_eq!(help.text().lines().find(|line| line.len() > 80), None);
     }

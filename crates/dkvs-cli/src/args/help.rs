@@ -7,7 +7,7 @@ const COLUMNS: usize = 80;
 
 /// The headings and their operations, in the order of the help.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Common operations", &["put", "get", "delete", "keys", "status"]),
+    ("Most common", &["put", "get", "delete", "keys", "status"]),
     ("Use other kinds of keys", &["item", "register", "counter", "members", "hash"]),
     ("Wait for others", &["watch", "lock"]),
     ("Back up and move data", &["backup", "verify", "restore", "export", "import"]),
@@ -70,7 +70,7 @@ pub(super) fn with_layout(command: Command) -> Command {
     let heading = command.get_styles().get_header();
     let groups = group_lines(&command).join("\n");
     let template = format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}\n{heading}Options:{heading:#}\n{{options}}{{after-help}}"
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}\n\n{heading}Options:{heading:#}\n{{options}}{{after-help}}"
     );
     let asked = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
     command.help_template(template).max_term_width(asked.unwrap_or(COLUMNS))
@@ -80,14 +80,14 @@ fn group_lines(command: &Command) -> Vec<String> {
     let heading = command.get_styles().get_header();
     let literal = command.get_styles().get_literal();
     let width = command.get_subcommands().map(|op| op.get_name().len()).max().unwrap_or(0);
-    let mut lines = Vec::new();
+    // Tools find the operations below this heading, up to the first empty line.
+    let mut lines = vec![format!("{heading}Operations:{heading:#}")];
     for (task, names) in GROUPS {
-        lines.push(format!("{heading}{task}:{heading:#}"));
+        lines.push(format!(" {heading}{task}{heading:#}"));
         for name in names {
             let about = command.find_subcommand(name).map_or_else(|| ABOUT_HELP.into(), about_with_aliases);
             lines.push(format!("  {literal}{name:width$}{literal:#}  {about}"));
         }
-        lines.push(String::new());
     }
     lines
 }
