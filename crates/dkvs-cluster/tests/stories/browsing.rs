@@ -178,3 +178,17 @@ fn long_values_make_short_pages() {
         assert_eq!(pages.concat(), numbers(12));
     });
 }
+
+#[test]
+fn a_search_in_a_bundle_uses_most_of_what_it_fetches() {
+    play(layout(3, "ABC"), async |_, client| {
+        let mut redis = Redis::start(&client).await;
+        redis.ask("SELECT 16").await;
+        // The ages of the pages are not in the order of their keys.
+        for round in 'a'..='j' {
+            repeat(&mut redis, "k", 60, &format!("'SET', i .. '{round}', ('v'):rep(20000)")).await;
+        }
+        let page = client.browse(Space::Database(16)).list(&"none".into(), None, 50).await.unwrap();
+        assert!((100..300).contains(&page.scanned), "{}", page.scanned);
+    });
+}

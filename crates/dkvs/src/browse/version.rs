@@ -1,7 +1,7 @@
 //! Runs reads on one version of a register or a bundle, and fetches the pages that they need.
 //!
-//! An element may have a megabyte, so a count alone bounds little. Once [`READ_LEN_MAX`] bytes are fetched, a read
-//! halves its count until it needs no further page, or asks for a single element.
+//! An element may have a megabyte, so a count alone bounds little. A read therefore begins with one element, and
+//! doubles its count until [`READ_LEN_MAX`] bytes are fetched. At most about half of those are then of no use.
 
 use bytes::Bytes;
 use dkvs_commands::pages::{Bundle, Journal, Miss};
@@ -80,16 +80,22 @@ impl RegisterVersion {
         self.run(count, &|version, count| version.try_in_bundle(|bundle| scan(bundle, count))).await
     }
 
-    async fn run<T>(&mut self, mut count: usize, run: Run<'_, T>) -> Result<T, Error> {
+    async fn run<T>(&mut self, count_max: usize, run: Run<'_, T>) -> Result<T, Error> {
+        let mut count = 1;
+        let mut shorter = None;
         loop {
             match run(self, count) {
-                Ok(result) => return Ok(result),
-                Err(Setback::Missed(miss)) if count == 1 || self.fetched_len() < READ_LEN_MAX => {
-                    self.opened.reader.fetch_first(miss).await?;
+                Ok(result) if count >= count_max => return Ok(result),
+                Ok(result) => {
+                    shorter = Some(result);
+                    count = count_max.min(2 * count);
                 }
-                Err(Setback::Failed(error)) if count == 1 => return Err(error),
+                Err(Setback::Missed(miss)) => match shorter {
+                    Some(result) if self.fetched_len() >= READ_LEN_MAX => return Ok(result),
+                    Some(_) | None => self.opened.reader.fetch_first(miss).await?,
+                },
                 // A command also fails if it can tell that its reply would be too long.
-                Err(Setback::Missed(_) | Setback::Failed(_)) => count /= 2,
+                Err(Setback::Failed(error)) => return shorter.ok_or(error),
             }
         }
     }
