@@ -13,12 +13,16 @@ use dkvs_proto::message::Refusal;
 use dkvs_replica::membership::Seat;
 use dkvs_replica::{Replica, ReplicaConfig, ReplicaError, Target, Totals, WriteOptions};
 use dkvs_storage::Start;
+use futures::future::try_join_all;
 
 use super::parts::{CALL_MIN, ServerParts};
 use crate::config::ServerConfig;
 use crate::dispatch::Dispatcher;
 use crate::shared::exclusion::Exclusion;
 use crate::shared::peers::Peers;
+
+/// So many keys of the command line share a commit.
+const INITIAL_KEYS_AT_ONCE: usize = 128;
 
 pub(super) fn invalid(reason: impl ToString) -> ReplicaError {
     ReplicaError::Refused(Refusal::Invalid(reason.to_string()))
@@ -82,11 +86,14 @@ pub(super) async fn store_initial_keys(
     replica: &Rc<Replica>,
     initial: Vec<(Bytes, Bytes)>,
 ) -> Result<(), ReplicaError> {
-    for (key, value) in initial {
-        replica.load(&key).await?;
-        let record = Record::initial(&key, value);
-        let merged = replica.merge(&key, &record, WriteOptions::BACKGROUND, &Lease::unlimited())?;
-        replica.done(merged.commit).await?;
+    let store = async |(key, value): &(Bytes, Bytes)| {
+        replica.load(key).await?;
+        let record = Record::initial(key, value.clone());
+        let merged = replica.merge(key, &record, WriteOptions::BACKGROUND, &Lease::unlimited())?;
+        Ok::<_, ReplicaError>(replica.done(merged.commit).await?)
+    };
+    for pairs in initial.chunks(INITIAL_KEYS_AT_ONCE) {
+        try_join_all(pairs.iter().map(&store)).await?;
     }
     Ok(())
 }
