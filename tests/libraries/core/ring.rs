@@ -280,8 +280,9 @@ proptest! {
 
     #[test]
     fn a_preference_list_names_every_server_once(ring in any_ring()) {
-        for partition in Partition::all() {
-            let list = ring.preference_list(partition);
+        let mut lists = Vec::from_iter(Partition::all().map(|partition| ring.preference_list(partition)));
+        lists.dedup();
+        for list in lists {
             prop_assert_eq!(list.len(), ring.servers().len());
             prop_assert!(list.iter().copied().collect::<BTreeSet<_>>().into_iter().eq(ring.servers().indices()));
         }
