@@ -15,7 +15,13 @@ const ELEMENTS_MAX: u64 = 100;
 /// A sentence about the key, and the command on a line of its own.
 pub(crate) fn description(space: Space, summary: &Summary, common: &Common) -> String {
     let sentence = format!("\"{}\" is {}", escaped(&summary.key), identity(space, summary));
+    let names_cluster = common.connect.is_some() || common.servers.is_some();
     match read_command(space, summary, common) {
+        Some(command) if names_cluster && command.starts_with("redis-cli") => {
+            format!(
+                "{sentence}. Add the cluster's Redis address as -h HOST -p PORT, and read it with:\n  {command}"
+            )
+        }
         Some(command) => format!("{sentence}. Read it with:\n  {command}"),
         None => sentence,
     }

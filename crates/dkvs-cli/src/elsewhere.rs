@@ -50,6 +50,10 @@ impl Namesakes {
         let mut namesakes = Self { found: Vec::new(), is_complete: true };
         for (space, answer) in spaces.iter().zip(answers) {
             match answer {
+                // The read has met only deleted items, and has not reached the end.
+                Ok(Ok(Some(Summary { kind: KeyKind::Items, count: Some(0), .. }))) => {
+                    namesakes.is_complete = false;
+                }
                 Ok(Ok(summary)) => namesakes.found.extend(summary.map(|summary| (*space, summary))),
                 // The space cannot have such a name, or the cluster has no such space.
                 Ok(Err(error)) if error.kind() == ErrorKind::Invalid => {}
@@ -115,7 +119,9 @@ pub(crate) async fn missing_key(got: Box<Got>, client: &Client, key: &Bytes, com
     } else if is_item {
         Namesakes::default()
     } else {
-        Namesakes::within(client, key, &[Space::Items]).await
+        timeout(brief_search_time(client), Namesakes::within(client, key, &[Space::Items]))
+            .await
+            .unwrap_or_default()
     };
     namesakes.added_to(Failure::NotFound(got), common)
 }
@@ -152,22 +158,30 @@ pub(crate) async fn note_if_missing(client: &Client, space: Space, key: &Bytes, 
     }
 }
 
-/// After an empty listing, names the commands that list the other spaces with keys.
-pub(crate) async fn note_other_spaces(client: &Client, listed: Space, prefix: &[u8], common: &Common) {
+/// After a listing, names the commands that list the other spaces with keys.
+pub(crate) async fn note_other_spaces(
+    client: &Client,
+    listed: Space,
+    prefix: &[u8],
+    is_empty: bool,
+    common: &Common,
+) {
     if !is_for_person(common) {
         return;
     }
+    let (time, opening) = if is_empty {
+        (search_time(client), "no such keys, but the cluster has")
+    } else {
+        (brief_search_time(client), "the cluster also has")
+    };
     let command_if_used = async |space| {
-        let first = timeout(search_time(client), client.browse(space).names().next()).await;
+        let first = timeout(time, client.browse(space).names().next()).await;
         matches!(first, Ok(Some(Ok(_)))).then(|| list_command(space, prefix, common))
     };
     let commands = join_all(all_spaces().filter(|space| *space != listed).map(command_if_used)).await;
     let commands: Vec<_> = commands.into_iter().flatten().collect();
     if !commands.is_empty() {
-        note(&format!(
-            "no such keys, but the cluster has other kinds or databases. Try:\n  {}",
-            commands.join("\n  ")
-        ));
+        note(&format!("{opening} other kinds or databases. Try:\n  {}", commands.join("\n  ")));
     }
 }
 
@@ -177,4 +191,9 @@ fn all_spaces() -> impl Iterator<Item = Space> {
 
 fn search_time(client: &Client) -> Duration {
     client.timeout().min(SEARCH_TIME_MAX)
+}
+
+/// For a hint that the caller probably does not need.
+fn brief_search_time(client: &Client) -> Duration {
+    (client.timeout() / 10).min(SEARCH_TIME_MAX)
 }

@@ -8,10 +8,16 @@ use dkvs_core::item::ItemName;
 use serde::Serialize;
 use serde_json::ser::{Formatter, Serializer};
 
+/// Also covers Unicode's bidi controls, which reorder the text around them.
+pub(crate) fn is_control(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 /// Fits bytes on one line. Control characters become `\n` or `\x..`, backslashes `\\`, and bytes that are not
 /// UTF-8 `\x..`.
 pub(crate) fn escaped(bytes: &[u8]) -> String {
-    escape(bytes, |c| c == '\\' || c.is_control())
+    escape(bytes, |c| c == '\\' || is_control(c))
 }
 
 /// A key on one line. An item is `PARTITION / SORT`.
@@ -24,12 +30,12 @@ pub(crate) fn key_text(key: &[u8]) -> String {
 
 /// Makes bytes safe for a terminal. Newlines and tabs stay, so that a text keeps its shape.
 pub(crate) fn for_terminal(bytes: &[u8]) -> String {
-    escape(bytes, |c| c.is_control() && !matches!(c, '\n' | '\t'))
+    escape(bytes, |c| is_control(c) && !matches!(c, '\n' | '\t'))
 }
 
 /// Escapes a message that quotes a file or another program. It stays on one line, so it cannot forge a second one.
 pub(crate) fn one_line(text: &str) -> String {
-    escape(text.as_bytes(), char::is_control)
+    escape(text.as_bytes(), is_control)
 }
 
 /// Quotes bytes as one word of a shell. Those that cannot be shown need `$'…'`, which bash and zsh have.
@@ -37,7 +43,7 @@ pub(crate) fn shell_word(bytes: &[u8]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/@+".contains(c);
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.is_empty() && text.chars().all(is_plain) => text.into(),
-        Ok(text) if !text.contains(char::is_control) => format!("'{}'", text.replace('\'', r"'\''")),
+        Ok(text) if !text.contains(is_control) => format!("'{}'", text.replace('\'', r"'\''")),
         Ok(_) | Err(_) => format!("$'{}'", escape(bytes, |c| !is_plain(c))),
     }
 }
@@ -46,7 +52,7 @@ pub(crate) fn shell_word(bytes: &[u8]) -> String {
 pub(crate) fn escape_arguments(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
         if let Some(ContextValue::String(argument)) = error.get(kind)
-            && argument.contains(char::is_control)
+            && argument.contains(is_control)
         {
             let escaped = one_line(argument);
             error.insert(kind, ContextValue::String(escaped));

@@ -171,8 +171,9 @@ impl Setup {
                     Some(Db0::Atomic | Db0::Bundle) => ("", ""),
                     Some(Db0::Quorum) | None => ("/1", " -n 1"),
                 };
+                let queues = if self.redis.db0 == Some(Db0::Bundle) { "" } else { " (/16 for job queues)" };
                 format!(
-                    "redis   {scheme}://{address}{path}  or  redis-cli -h {ip} -p {port}{flag}{tls}{password}"
+                    "redis   {scheme}://{address}{path}{queues}  or  redis-cli -h {ip} -p {port}{flag}{tls}{password}"
                 )
             }
             Protocol::Http => format!("http    http{}://{address}", if is_encrypted { "s" } else { "" }),

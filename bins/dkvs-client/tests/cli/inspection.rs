@@ -154,6 +154,12 @@ fn the_status_of_a_healthy_cluster_is_0_without_problems() {
 }
 
 #[test]
+fn status_waits_for_no_peer_of_a_lone_server() {
+    let status = Cluster::start_with(1, 1, Vec::new()).run("status --wait 60s");
+    assert_eq!(status.code, 0, "{status:?}");
+}
+
+#[test]
 fn status_waits_for_health_only_as_long_as_it_is_told() {
     assert_eq!(Cluster::start().run("status --wait").code, 0);
     let one_down = Cluster::start_with(2, 1, Vec::new());
@@ -261,7 +267,7 @@ fn explain_shows_what_each_owner_holds_of_a_key_and_not_the_values() {
 
     let nothing = cluster.run("explain nothing");
     assert!(nothing.code == 0 && nothing.text().matches(": nothing\n").count() == 3, "{nothing:?}");
-    assert!(nothing.text().ends_with("\nno owner has the key\n"), "{nothing:?}");
+    assert!(nothing.text().ends_with("\nno owner has a quorum key of this name\n"), "{nothing:?}");
     cluster.run("explain").is_usage_error("<KEY>");
 }
 

@@ -51,6 +51,13 @@ fn keys_lists_partition_keys_and_bundles() {
 }
 
 #[test]
+fn a_listed_key_cannot_reverse_its_line() {
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    cluster.run_all(&["put a\u{202e}b v"]);
+    cluster.run("keys").is(0, "a\\xe2\\x80\\xaeb\n", "");
+}
+
+#[test]
 fn a_long_listing_has_kind_size_and_ttl() {
     let cluster = Cluster::start();
     cluster.run_all(&["put --ttl 150m color green"]);
@@ -90,6 +97,7 @@ fn explain_tells_what_a_name_is_and_how_to_read_it() {
         let json = cluster.run(&format!("explain --json --db 16 {key}")).json();
         assert_eq!([&json["found"][0]["command"], &json["found_all"]], [&json!(command), &json!(true)]);
     }
+    cluster.run(&format!("--connect {} explain log", cluster.names[0])).says(0, "-h HOST -p PORT");
     let cart = cluster.run("explain cart");
     assert!(cart.text().contains("\n  set  ") && !cart.text().contains("value"), "{cart:?}");
     cluster

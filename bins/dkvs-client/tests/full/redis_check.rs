@@ -36,6 +36,7 @@ fn a_redis_that_fits_is_told_the_next_command() {
     ));
     redis.eval("redis.call('GET','color')");
     says("EVAL may use several keys in one step, which needs a bundle");
+    says("import it with --db 16, and select database 16 in the application");
     says(&format!(
         "database 3 becomes the bundle 19: change the application's setting\n\nNext, start the DKVS servers with \
          --redis-db0 bundle, and run:\n  {import}/0 --db 0\n  {import}/3 --db 19\n"

@@ -54,8 +54,8 @@ pub(super) async fn run(op: &KeysOp, common: &Common, out: &mut Output<impl Writ
         Space::Items | Space::Database(_) => lister.list_names().await?,
     }
     let Lister { found, prefix, .. } = lister;
-    if found == 0 {
-        elsewhere::note_other_spaces(&cluster.client, space, &prefix, common).await;
+    if found == 0 || (out.is_terminal() && !op.count) {
+        elsewhere::note_other_spaces(&cluster.client, space, &prefix, found == 0, common).await;
     }
     match (op.count, out.format()) {
         (false, _) => Ok(()),

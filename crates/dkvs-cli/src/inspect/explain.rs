@@ -110,7 +110,7 @@ fn write_owners(
             }
         }
     }
-    out.text(format_args!("{}\n", verdict(copies)))?;
+    out.text(format_args!("{}\n", verdict(key, copies)))?;
     out.finish()?;
     let asked = owners.iter().chain(others);
     for error in asked.filter_map(|(_, report)| report.as_ref().err()) {
@@ -119,10 +119,11 @@ fn write_owners(
     Ok(())
 }
 
-fn verdict(copies: &Copies) -> String {
+fn verdict(key: &Bytes, copies: &Copies) -> String {
     let first = copies.owners.first().and_then(|(_, report)| report.as_ref().ok());
     match (copies.agree(), first.map_or(0, |report| report.siblings.len())) {
-        (Some(true), 0) => "no owner has the key".into(),
+        (Some(true), 0) if has_mark(key) => "no owner has the item".into(),
+        (Some(true), 0) => "no owner has a quorum key of this name".into(),
         (Some(true), 1) => "all owners hold the same record".into(),
         (Some(true), siblings) => format!("all owners hold the same record, with {siblings} siblings"),
         (Some(false), _) => "owners hold different records".into(),

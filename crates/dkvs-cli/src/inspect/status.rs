@@ -161,7 +161,10 @@ pub(super) async fn await_health(common: &Common) {
 fn unsettled(Answers { ring, reports, registers, change }: &Answers) -> Option<String> {
     // Registers, items and keys that merge begin with the first view. A cluster of old releases may never decide one.
     let is_this_release = |status: &Status| status.version == env!("CARGO_PKG_VERSION");
-    let lacks_view = ring.epoch() == 0 && reports.iter().filter_map(member).all(is_this_release);
+    // A lone server needs none.
+    let lacks_view = ring.epoch() == 0
+        && ring.servers().len() > 1
+        && reports.iter().filter_map(member).all(is_this_release);
     let is_checking = registers.iter().flatten().any(|status| status.voting == Voting::Checking);
     let mut peers = reports.iter().filter_map(member).flat_map(|status| &status.peers);
     if lacks_view || is_checking || peers.any(|peer| peer.liveness != Liveness::Up) {
@@ -363,7 +366,7 @@ mod tests {
 
     #[test]
     fn a_ring_that_is_only_in_the_file_has_not_settled() {
-        let ring = Arc::new(Ring::new(dkvs::servers::parse("a 1 64", "test").unwrap()));
+        let ring = Arc::new(Ring::new(dkvs::servers::parse("a 1 64\nb 1 64", "test").unwrap()));
         let answers = Answers { ring, reports: Vec::new(), registers: Vec::new(), change: None };
         assert_eq!(unsettled(&answers).unwrap(), "not all servers have heard from each other yet");
     }

@@ -251,9 +251,10 @@ impl View {
         let problems: Vec<String> =
             self.problems.iter().flat_map(|problem| wrapped(problem, width)).collect();
         let activity_len = self.activity_lines(width, height / 3).len();
-        // The legend, the help, a line above them, the problems and the activity.
-        let capacity =
-            height.saturating_sub(lines.len() + 3 + problems.len().min(height / 3) + activity_len).max(2);
+        // The legend, the help, a line above them, and the problems.
+        let free = height.saturating_sub(lines.len() + 3 + problems.len().min(height / 3));
+        // The activity takes no line from the heading and the first servers.
+        let capacity = free.saturating_sub(activity_len).max(free.min(1 + AT_A_GLANCE)).max(2);
         let table = fitted(table, width);
         let shown = LEGEND.iter().filter(|(column, _)| table[0].contains(column));
         let legend =

@@ -164,7 +164,7 @@ pub(super) fn lower_operation(mut command: &Command, mut words: &mut [String]) {
 
 /// A terminal would obey control characters, and the line editor prints candidates as they are.
 fn can_be_typed(text: &str) -> bool {
-    !text.contains(char::is_control)
+    !text.contains(crate::printable::is_control)
 }
 
 /// The option with this name, if a value follows it as the next word.

@@ -116,6 +116,13 @@ impl Verdict {
                  more servers do not make faster. If each use stays on one key, registers do too"
             ));
         }
+        if self.redis_db0 == Some(BUNDLE) {
+            self.caveats.push(
+                "database 0 needs a bundle. If you can, import it with --db 16, and select database 16 in the \
+                 application. Then leave out the --redis-db0 bundle below, which hides quorum keys from Redis clients"
+                    .into(),
+            );
+        }
         for (&number, database) in &survey.databases {
             match self.target(number) {
                 Some(target) if target != number => self.caveats.push(format!(
