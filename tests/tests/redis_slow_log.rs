@@ -2,6 +2,7 @@
 
 use std::time::{Instant, UNIX_EPOCH};
 
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::{Cluster, Plan, eventually};
 
@@ -125,4 +126,32 @@ async fn a_command_is_not_charged_with_the_time_of_others_or_with_blocking() {
     assert_eq!(waiter.reply().await, "[l, x]");
     let pop = log(&mut client).await.into_iter().find(|entry| entry.command == "BLPOP l 0").unwrap();
     assert!(pop.duration_us <= until_blocked_us, "{} of {until_blocked_us}", pop.duration_us);
+}
+
+#[tokio::test]
+async fn the_slowest_commands_have_one_row_for_a_step_and_for_a_command_on_a_key() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(16).await;
+    let sets = String::from_iter((0..30).map(|key| format!("SET {key} a-rather-long-value; ")));
+    for (commands, expected) in [
+        (&*format!("MULTI; EVAL return(1) 0; {sets}EXEC"), "eval return(1) 0"),
+        ("MULTI; SET a 1; SET b long; SET c 1; EXEC", "set b long"),
+        ("get a; GET a; GET b", "get a; get b"),
+        ("ZUNION 1 y; ZUNION 1 z", "zunion 1 y; zunion 1 z"),
+        ("XREAD STREAMS s 0; XREAD STREAMS t 0", "xread streams s 0; xread streams t 0"),
+        ("XGROUP DESTROY s g; XGROUP DESTROY t g", "xgroup destroy s g; xgroup destroy t g"),
+        ("EVAL return(1) 1 a; EVAL return(2) 1 a", "eval return(1) 1 a; eval return(2) 1 a"),
+    ] {
+        client.last(&format!("{LOG_ALL}; SLOWLOG RESET; {commands}")).await;
+        let Some(FrontEndAnswer::Activity(activity)) = front_end.inbox().ask(FrontEndAsk::Activity).await
+        else {
+            panic!("no activity after {commands}")
+        };
+        let lines = activity.slowest.iter().map(|command| command.words.join(&b' ').to_ascii_lowercase());
+        let mut rows = Vec::from_iter(lines.map(|line| String::from_utf8(line).unwrap()));
+        rows.retain(|row| row != "slowlog reset" && row != "multi");
+        rows.sort();
+        assert_eq!(rows.join("; "), expected);
+    }
 }

@@ -66,7 +66,8 @@ impl Failure {
     pub(crate) fn needs_register(command: &str) -> Self {
         Self::other(format_args!(
             "{command} needs a consistent key: use database 1 (any of 1 to 15), or start all servers with \
-             --redis-db0 atomic. Database 0 keeps siblings, and cannot read and change a key in one step"
+             --redis-db0 atomic. For job queues and scripts with several keys, use database 16. \
+             Database 0 keeps siblings, and cannot read and change a key in one step"
         ))
     }
 

@@ -150,7 +150,8 @@ impl FrontEnd {
             tracing::warn!(
                 command,
                 "Redis database 0 refuses a command that needs registers: let the client use one of the databases 1 \
-                 to 15, or start all servers with --redis-db0 atomic"
+                 to 15, or start all servers with --redis-db0 atomic. For job queues and scripts with several \
+                 keys, use database 16"
             );
         }
         Failure::needs_register(command)

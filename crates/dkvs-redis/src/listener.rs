@@ -144,7 +144,9 @@ async fn run(
     let mut probe_count = 0;
     if let Some(bound) = bound {
         let address = front_end.config.announce.clone().unwrap_or_else(|| Address::of(bound));
-        background.spawn(front_end.config.inbox.clone().serve(front_end.clone(), address));
+        let reporting = front_end.clone();
+        let activity = move || reporting.activity();
+        background.spawn(front_end.config.inbox.clone().serve(front_end.peers.clone(), address, activity));
     }
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);

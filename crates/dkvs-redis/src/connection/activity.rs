@@ -12,8 +12,10 @@ use tokio::time::Instant;
 
 use super::Connection;
 use crate::commands::spec::{Execution, Spec};
+use crate::keyspace::atomic::ScriptRun;
 use crate::keyspace::databases::Keyspace;
 use crate::machine::time;
+use crate::slow_log::ranking::{Blame, Candidate};
 use crate::slow_log::words;
 
 /// Divides a connection's time among its commands.
@@ -32,33 +34,46 @@ impl Stopwatch {
     }
 }
 
+/// The keys at fixed places, and then those that the arguments announce.
+fn keys_of<'a>(spec: &Spec, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
+    // Only `ZUNIONSTORE` and its kin have both kinds. All other commands with a fixed key are spared the search.
+    let may_move = spec.keys.first == 0 || spec.name.ends_with("store");
+    let movable = if may_move { spec.movable_keys(arguments) } else { None };
+    // Libraries fill the places of a script's unused keys with empty ones.
+    spec.keys.of(arguments).chain(movable.into_iter().flatten().filter(|key| !key.is_empty()))
+}
+
 impl Connection {
     pub(super) fn count_keys(&mut self, spec: &Spec, arguments: &[Bytes]) {
         let Some(space) = self.space_of(spec) else { return };
         let busy_keys = &self.session.caller.front_end.busy_keys;
-        let count = |key: &Bytes| busy_keys.count(&mut self.sampler, space, key, KeyUse::Command);
-        if spec.keys.first > 0 {
-            spec.keys.of(arguments).for_each(count);
-        } else if let Some(keys) = spec.movable_keys(arguments) {
-            // Libraries fill the places of a script's unused keys with empty ones.
-            keys.iter().filter(|key| !key.is_empty()).for_each(count);
+        for key in keys_of(spec, arguments) {
+            busy_keys.count(&mut self.sampler, space, key, KeyUse::Command);
         }
     }
 
     /// Adds a command to the slow log if it took long enough.
     pub(super) fn log_if_slow(&self, spec: &Spec, arguments: &[Bytes], took: Duration) {
-        if let Some(command) = self.if_slow(spec, arguments, took) {
-            self.log_slow(*command);
+        self.blame_if_slow(spec, arguments, took, Blame::Unknown);
+    }
+
+    /// The same for a command whose part in that time is known.
+    pub(super) fn blame_if_slow(&self, spec: &Spec, arguments: &[Bytes], took: Duration, blame: Blame) {
+        if let Some(candidate) = self.if_slow(spec, arguments, took) {
+            self.log_slow(Candidate { blame, ..*candidate });
+        }
+    }
+
+    pub(super) fn blame_script(&self, script: &dyn ScriptRun) -> Blame {
+        if self.session.front_end().slow_log.is_slow(script.run_time()) {
+            Blame::Cause
+        } else {
+            Blame::Unknown
         }
     }
 
     /// Describes a command for the slow log if it took long enough. The box keeps a client small that waits with it.
-    pub(super) fn if_slow(
-        &self,
-        spec: &Spec,
-        arguments: &[Bytes],
-        took: Duration,
-    ) -> Option<Box<SlowCommand>> {
+    pub(super) fn if_slow(&self, spec: &Spec, arguments: &[Bytes], took: Duration) -> Option<Box<Candidate>> {
         let front_end = self.session.front_end();
         if !front_end.slow_log.is_slow(took) {
             return None;
@@ -71,20 +86,31 @@ impl Connection {
             _ => None,
         };
         let client_name = words::shortened(&self.session.client.about().name);
-        Some(Box::new(SlowCommand {
+        let db = self.session.caller.db;
+        let keyspace = if db == 0 { front_end.databases.db0() } else { Some(Keyspace::Atomic(db)) };
+        let command = SlowCommand {
             time_ms: 0,
             duration_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
-            db: self.session.caller.db,
+            db,
             words: words::shown(spec.name, arguments),
             script: script.unwrap_or_default(),
             client: self.session.client.address.to_string(),
             client_name,
+        };
+        Some(Box::new(Candidate {
+            command,
+            name: spec.name,
+            first_key: keys_of(spec, arguments).next().map(|key| words::shortened(key)),
+            bundle: keyspace.and_then(Keyspace::bundle),
+            end: Instant::now(),
+            blame: Blame::Unknown,
         }))
     }
 
     /// Logs a command that ends now.
-    pub(super) fn log_slow(&self, command: SlowCommand) {
-        self.session.front_end().slow_log.push(SlowCommand { time_ms: time::wall(time::now()), ..command });
+    pub(super) fn log_slow(&self, mut candidate: Candidate) {
+        candidate.command.time_ms = time::wall(time::now());
+        self.session.front_end().slow_log.push(candidate);
     }
 
     /// Where a command's keys are. `None` if it works on none, or the mode of database 0 is not known yet.

@@ -17,6 +17,7 @@ use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::spec::{Answer, Running, Spec};
 use crate::connection::footprint::Footprint;
+use crate::slow_log::ranking::Blame;
 
 /// Limit on a connection's commands in flight.
 const COMMANDS_MAX: usize = 256;
@@ -102,7 +103,9 @@ impl Connection {
         let now = Instant::now();
         let took = trace.time(self.stopwatch.lap(begun, now));
         // `WAIT` only blocks.
-        self.log_if_slow(spec, &trace.arguments, if spec.name == "wait" { Duration::ZERO } else { took });
+        let took = if spec.name == "wait" { Duration::ZERO } else { took };
+        let blame = trace.script.as_deref().map_or(Blame::Unknown, |script| self.blame_script(script));
+        self.blame_if_slow(spec, &trace.arguments, took, blame);
         drop(trace);
         let reply = self.conclude(spec, answer, now - begun);
         if let Some(version) = version {

@@ -9,6 +9,7 @@
 
 use std::collections::VecDeque;
 use std::iter;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Class, Command, CommandError, SEVERAL_KEYS_CURE};
@@ -27,11 +28,12 @@ use crate::commands::plan::{Finish, Plan, Step};
 use crate::commands::spec::{Answer, Execution};
 use crate::connection::multi::Queued;
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Job, Watched};
+use crate::keyspace::atomic::{Job, ScriptRun, Watched};
 use crate::keyspace::databases::Keyspace;
 use crate::requests::RegisterName;
 use crate::scripts::eval::parse_eval;
 use crate::session::Watch;
+use crate::slow_log::ranking::Blame;
 
 /// What a queued command does.
 enum ExecStep {
@@ -107,6 +109,27 @@ async fn take_jobs(parts: Vec<(ExecStep, Queued)>) -> (Vec<Job>, Vec<(ReplySourc
         pace_commands(sources.len()).await;
     }
     (jobs, sources)
+}
+
+/// The Lua scripts of a step, with their places in it.
+fn scripts_in(parts: &[(ExecStep, Queued)]) -> Vec<(usize, Arc<dyn ScriptRun>)> {
+    let mut scripts = Vec::new();
+    for (index, (part, queued)) in parts.iter().enumerate() {
+        if let ExecStep::Job(_, Job::Script(script), _) = part
+            && matches!(queued.spec.run, Execution::Script)
+        {
+            scripts.push((index, script.clone()));
+        }
+    }
+    scripts
+}
+
+/// The place of the command on a key whose arguments are the longest.
+fn largest<'a>(parts: impl Iterator<Item = &'a (ExecStep, Queued)>) -> usize {
+    let on_keys =
+        parts.enumerate().filter(|(_, (part, _))| matches!(part, ExecStep::Job(..) | ExecStep::Edit(..)));
+    let len = |queued: &Queued| queued.arguments.iter().map(Bytes::len).sum::<usize>();
+    on_keys.max_by_key(|(_, (_, queued))| len(queued)).map_or(0, |(index, _)| index)
 }
 
 impl Connection {
@@ -272,7 +295,9 @@ impl Connection {
         let begun = Instant::now();
         let mut commands = Vec::new();
         let mut finishes = Vec::new();
-        for (part, queued) in parts.drain(..commands_on(&key, parts).count()) {
+        let len = commands_on(&key, parts).count();
+        let ranked = largest(parts.range(..len));
+        for (part, queued) in parts.drain(..len) {
             if let ExecStep::Edit(_, command, finish) = part {
                 commands.push(command);
                 finishes.push((finish, queued));
@@ -281,7 +306,8 @@ impl Connection {
         let replies = self.session.caller.edit(key, commands).await;
         let took = begun.elapsed();
         for (index, (finish, Queued { spec, arguments, .. })) in finishes.into_iter().enumerate() {
-            self.log_if_slow(spec, &arguments, took);
+            let blame = if index == ranked { Blame::Unknown } else { Blame::Companion };
+            self.blame_if_slow(spec, &arguments, took, blame);
             let answer =
                 replies.as_ref().map_err(Failure::clone).and_then(|replies| finish(&replies[index..=index]));
             if let Some(operation) = spec.operation() {
@@ -311,11 +337,19 @@ impl Connection {
                 front_end.config.metrics.answered(operation, outcome(answer), begun.elapsed());
             }
         };
+        let scripts = scripts_in(&parts);
+        let largest = largest(parts.iter());
         let (jobs, parts) = take_jobs(parts).await;
         self.session.caller.note_register_change();
         let transacted = front_end.registers.transact(name, jobs, watched).await;
         // The commands run as one step, so each has the time of all.
         let took = begun.elapsed();
+        // One of them stands for the step among the slowest commands.
+        let (ranked, blame) = match scripts.into_iter().max_by_key(|(_, script)| script.run_time()) {
+            Some((index, script)) => (index, self.blame_script(&*script)),
+            None => (largest, Blame::Unknown),
+        };
+        let blame_at = |index| if index == ranked { blame } else { Blame::Companion };
         let (results, _charge) = match transacted {
             Ok((Some(results), charge)) => (results, charge),
             Ok((None, _)) => return self.answer(Ok(Reply::NullArray)).await,
@@ -325,7 +359,7 @@ impl Connection {
                 let replies_len = if is_whole { 1 } else { parts.len() };
                 for (index, (_, queued)) in parts.into_iter().enumerate() {
                     count(&queued, &answer);
-                    self.log_if_slow(queued.spec, &queued.arguments, took);
+                    self.blame_if_slow(queued.spec, &queued.arguments, took, blame_at(index));
                     pace_commands(index).await;
                 }
                 for index in 0..replies_len {
@@ -354,7 +388,7 @@ impl Connection {
                 }
             };
             count(&queued, &answer);
-            self.log_if_slow(queued.spec, &queued.arguments, took);
+            self.blame_if_slow(queued.spec, &queued.arguments, took, blame_at(index));
             self.answer_to(queued.spec.name, answer).await?;
         }
         self.flush_pipeline().await

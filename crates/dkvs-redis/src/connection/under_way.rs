@@ -14,6 +14,7 @@ use super::footprint::Footprint;
 use crate::commands::execute::{begin, begin_in_line};
 use crate::commands::spec::{Answer, Handler, Running, Spec};
 use crate::failure::Failure;
+use crate::keyspace::atomic::ScriptRun;
 use crate::keyspace::databases::Keyspace;
 use crate::scripts::Invocation;
 use crate::session::Caller;

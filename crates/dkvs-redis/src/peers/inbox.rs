@@ -4,14 +4,14 @@ use std::sync::{Arc, OnceLock};
 
 use dkvs::HealthState;
 use dkvs_metrics::Source;
+use dkvs_proto::message::activity::FrontEndActivity;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use futures::future::{BoxFuture, Either};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::Address;
-use crate::front_end::FrontEnd;
 use crate::peers::drain::is_unfit;
-use crate::peers::{carrier, number};
+use crate::peers::{Peers, carrier, number};
 
 /// Most requests that wait. Each other front end has one with messages under way.
 const WAITING_MAX: usize = 1_024;
@@ -55,14 +55,19 @@ impl Inbox {
     }
 
     /// Answers requests until it is dropped. An empty host in `address` stands for that of the server.
-    pub(crate) async fn serve(self, front_end: Arc<FrontEnd>, address: Address) {
+    pub(crate) async fn serve(
+        self,
+        peers: Arc<Peers>,
+        address: Address,
+        activity: impl Fn() -> FrontEndActivity,
+    ) {
         let (sender, mut requests) = mpsc::channel(WAITING_MAX);
         if self.requests.set(sender).is_err() {
             return;
         }
         while let Some((ask, caller)) = requests.recv().await {
             // The server may have stopped.
-            match self.answer(&front_end, &address, ask) {
+            match self.answer(&peers, &address, &activity, ask) {
                 Either::Left(answer) => drop(caller.send(answer)),
                 Either::Right(counts) => {
                     drop(tokio::spawn(async { caller.send(FrontEndAnswer::Counts(counts.await)) }));
@@ -73,15 +78,15 @@ impl Inbox {
 
     fn answer(
         &self,
-        front_end: &FrontEnd,
+        peers: &Arc<Peers>,
         address: &Address,
+        activity: &dyn Fn() -> FrontEndActivity,
         ask: FrontEndAsk,
     ) -> Either<FrontEndAnswer, impl Future<Output = Vec<u32>> + use<>> {
-        let peers = &front_end.peers;
         let subscriptions = &peers.subscriptions;
         Either::Left(match ask {
             FrontEndAsk::Spread(messages) => return Either::Right(carrier::spread(peers, messages)),
-            FrontEndAsk::Activity => FrontEndAnswer::Activity(Box::new(front_end.activity())),
+            FrontEndAsk::Activity => FrontEndAnswer::Activity(Box::new(activity())),
             FrontEndAsk::Address if is_unfit(self.health()) => FrontEndAnswer::Absent,
             FrontEndAsk::Address => {
                 FrontEndAnswer::Address { host: address.host.clone(), port: address.port }

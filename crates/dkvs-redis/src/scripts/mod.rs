@@ -56,10 +56,6 @@ impl Invocation {
         !self.keys.is_empty()
     }
 
-    pub(crate) fn run_time(&self) -> Duration {
-        *lock(&self.run_time)
-    }
-
     /// The key, if the script declares exactly one.
     pub(crate) fn only_key(&self) -> Option<&Bytes> {
         self.keys.first().filter(|first| self.keys.iter().all(|key| key == *first))
@@ -88,6 +84,10 @@ impl Invocation {
 impl ScriptRun for Invocation {
     fn carried_len(&self) -> usize {
         self.arguments.iter().map(Bytes::len).max().unwrap_or(0)
+    }
+
+    fn run_time(&self) -> Duration {
+        *lock(&self.run_time)
     }
 
     fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {

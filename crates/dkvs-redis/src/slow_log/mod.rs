@@ -5,7 +5,7 @@
 
 pub(crate) mod words;
 
-mod ranking;
+pub(crate) mod ranking;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use dkvs_proto::message::activity::SlowCommand;
 use tokio::time::Instant;
 
-use self::ranking::Ranking;
+use self::ranking::{Candidate, Ranking};
 use crate::lock;
 
 /// The defaults of Redis.
@@ -60,12 +60,12 @@ impl SlowLog {
         u128::try_from(threshold_us).is_ok_and(|threshold_us| time.as_micros() >= threshold_us)
     }
 
-    pub(crate) fn push(&self, command: SlowCommand) {
+    pub(crate) fn push(&self, candidate: Candidate) {
         let mut entries = lock(&self.entries);
-        entries.ranking.offer(&command, Instant::now());
+        entries.ranking.offer(&candidate, Instant::now());
         let id = entries.next_id;
         entries.next_id += 1;
-        entries.kept.push_front(Arc::new(SlowEntry { id, command }));
+        entries.kept.push_front(Arc::new(SlowEntry { id, command: candidate.command }));
         entries.kept.truncate(self.capacity());
     }
 

@@ -1,6 +1,7 @@
 //! The slowest commands of the last minutes, for `top` and the live page.
 //!
 //! The log cannot tell them: while one command holds up a bundle, all that wait for it are slow too, and push it out.
+//! They may even take longer than it does. So those that have mostly waited for a slow script are left out here.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -17,34 +18,73 @@ const COMMANDS_MAX: usize = 20;
 const PERIOD: Duration = Duration::from_secs(15);
 const AGE_MAX: Duration = Duration::from_secs(120);
 
+/// So many slow scripts are remembered for the commands that end after them.
+const CAUSES_MAX: usize = 16;
+
+/// A slow command, with what the ranking needs to know of it.
+#[derive(Clone)]
+pub(crate) struct Candidate {
+    pub(crate) command: SlowCommand,
+    /// Its name in the table.
+    pub(crate) name: &'static str,
+    pub(crate) first_key: Option<Bytes>,
+    pub(crate) bundle: Option<u8>,
+    pub(crate) end: Instant,
+    pub(crate) blame: Blame,
+}
+
+/// What a command has to do with the time that it took.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Blame {
+    /// It is a script whose own run was slow.
+    Cause,
+    /// It may have worked or waited.
+    Unknown,
+    /// Another command of its step stands for it.
+    Companion,
+}
+
 #[derive(Default)]
 pub(super) struct Ranking {
     /// The oldest first.
     periods: VecDeque<Period>,
+    /// The latest first.
+    causes: VecDeque<Candidate>,
 }
 
 struct Period {
     start: Instant,
     /// The slowest first.
-    commands: Vec<SlowCommand>,
+    ranked: Vec<Candidate>,
 }
 
 impl Ranking {
-    pub(super) fn offer(&mut self, command: &SlowCommand, now: Instant) {
+    pub(super) fn offer(&mut self, candidate: &Candidate, now: Instant) {
+        if candidate.blame == Blame::Companion || candidate.has_waited_for(&self.causes) {
+            return;
+        }
         self.expire(now);
+        if candidate.blame == Blame::Cause {
+            self.causes.push_front(candidate.clone());
+            self.causes.truncate(CAUSES_MAX);
+            for period in &mut self.periods {
+                period.ranked.retain(|other| !other.has_waited_for(&self.causes));
+            }
+        }
         match self.periods.back_mut() {
-            Some(period) if now - period.start < PERIOD => period.offer(command),
-            Some(_) | None => self.periods.push_back(Period { start: now, commands: vec![command.clone()] }),
+            Some(period) if now - period.start < PERIOD => period.offer(candidate),
+            Some(_) | None => self.periods.push_back(Period { start: now, ranked: vec![candidate.clone()] }),
         }
     }
 
     /// A command that was repeated appears once, so that it does not hide all others.
     pub(super) fn slowest(&mut self, now: Instant) -> Vec<SlowCommand> {
         self.expire(now);
-        let mut all = Vec::from_iter(self.periods.iter().flat_map(|period| &period.commands));
-        all.sort_by_key(|command| Reverse(command.duration_us));
+        let mut all = Vec::from_iter(self.periods.iter().flat_map(|period| &period.ranked));
+        all.sort_by_key(|candidate| Reverse(candidate.time()));
         let mut seen = BTreeSet::new();
-        all.into_iter().filter(|command| seen.insert(identity(command))).take(COMMANDS_MAX).cloned().collect()
+        let distinct = all.into_iter().filter(|candidate| seen.insert(candidate.identity()));
+        distinct.take(COMMANDS_MAX).map(|candidate| candidate.command.clone()).collect()
     }
 
     fn expire(&mut self, now: Instant) {
@@ -53,21 +93,47 @@ impl Ranking {
 }
 
 impl Period {
-    fn offer(&mut self, command: &SlowCommand) {
-        let is_same = |other: &SlowCommand| identity(other) == identity(command);
-        let rank = self.commands.partition_point(|other| other.duration_us >= command.duration_us);
-        if rank < COMMANDS_MAX && !self.commands[..rank].iter().any(is_same) {
-            self.commands.retain(|other| !is_same(other));
-            self.commands.insert(rank, command.clone());
-            self.commands.truncate(COMMANDS_MAX);
+    fn offer(&mut self, candidate: &Candidate) {
+        let is_same = |other: &Candidate| other.identity() == candidate.identity();
+        let rank = self.ranked.partition_point(|other| other.time() >= candidate.time());
+        if rank < COMMANDS_MAX && !self.ranked[..rank].iter().any(is_same) {
+            self.ranked.retain(|other| !is_same(other));
+            self.ranked.insert(rank, candidate.clone());
+            self.ranked.truncate(COMMANDS_MAX);
         }
     }
 }
 
-/// The database, and the words of a command up to where most have their first key.
-fn identity(SlowCommand { db, words, .. }: &SlowCommand) -> (u8, &[Bytes]) {
-    let is_script = words[0].get(..4).is_some_and(|start| start.eq_ignore_ascii_case(b"eval"));
-    (*db, &words[..words.len().min(if is_script { 4 } else { 2 })])
+impl Candidate {
+    fn time(&self) -> Duration {
+        Duration::from_micros(self.command.duration_us)
+    }
+
+    /// What its repeats have in common: the database, the name, the script and the first key.
+    fn identity(&self) -> (u8, &str, Option<&Bytes>, Option<&Bytes>) {
+        let script = self.command.words.get(1).filter(|_| self.name.starts_with("eval"));
+        (self.command.db, self.name, script, self.first_key.as_ref())
+    }
+
+    /// Whether these scripts were under way on its bundle or key for most of its time.
+    fn has_waited_for(&self, causes: &VecDeque<Self>) -> bool {
+        let waits =
+            causes.iter().filter(|cause| self.shares_register(cause)).map(|cause| self.overlap(cause));
+        self.blame != Blame::Cause && waits.sum::<Duration>() > self.time() / 2
+    }
+
+    fn shares_register(&self, other: &Self) -> bool {
+        if self.bundle.is_some() {
+            return self.bundle == other.bundle;
+        }
+        self.command.db == other.command.db && self.first_key.is_some() && self.first_key == other.first_key
+    }
+
+    fn overlap(&self, other: &Self) -> Duration {
+        let first_end = self.end.min(other.end);
+        let time_until_then = |candidate: &Self| candidate.time().saturating_sub(candidate.end - first_end);
+        time_until_then(self).min(time_until_then(other))
+    }
 }
 
 #[cfg(test)]
@@ -86,15 +152,39 @@ mod tests {
         }
     }
 
+    fn candidate(command: SlowCommand, end: Instant) -> Candidate {
+        let first_key = command.words.last().cloned();
+        Candidate { command, name: "get", first_key, bundle: None, end, blame: Blame::Unknown }
+    }
+
+    #[test]
+    fn commands_that_wait_for_a_slow_script_are_left_out() {
+        let end = Instant::now();
+        let later = end + Duration::from_millis(8);
+        let in_bundle = |db, command, end| Candidate { bundle: Some(db), ..candidate(command, end) };
+        let script = SlowCommand { words: vec!["EVAL".into()], ..get(0, 9_000) };
+        let mut ranking = Ranking::default();
+        (1..=40).for_each(|key| ranking.offer(&in_bundle(16, get(key, 10_000), end), end));
+        ranking.offer(
+            &Candidate { name: "eval", blame: Blame::Cause, ..in_bundle(16, script.clone(), end) },
+            end,
+        );
+        ranking.offer(&in_bundle(16, get(41, 10_000), end), end);
+        // These two were slow for other reasons.
+        ranking.offer(&in_bundle(17, get(42, 8_000), end), end);
+        ranking.offer(&in_bundle(16, get(43, 8_500), later), later);
+        assert_eq!(ranking.slowest(later), [script, get(43, 8_500), get(42, 8_000)]);
+    }
+
     #[test]
     fn the_slowest_command_outlasts_many_others_until_it_is_old() {
         let start = Instant::now();
         let mut ranking = Ranking::default();
         for duration_us in [8_000, 9_000, 7_000] {
-            ranking.offer(&get(0, duration_us), start);
+            ranking.offer(&candidate(get(0, duration_us), start), start);
         }
         for now in [start, start + PERIOD] {
-            (1..=1_000).for_each(|key| ranking.offer(&get(key, key), now));
+            (1..=1_000).for_each(|key| ranking.offer(&candidate(get(key, key), now), now));
         }
         assert_eq!(ranking.slowest(start + PERIOD)[..3], [get(0, 9_000), get(1_000, 1_000), get(999, 999)]);
         assert_eq!(ranking.slowest(start + AGE_MAX)[0], get(1_000, 1_000));

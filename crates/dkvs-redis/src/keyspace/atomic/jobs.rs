@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::pages::Bundle;
@@ -56,6 +57,11 @@ pub(crate) trait ScriptRun: Send + Sync {
     /// Whether it may run without a worker, because the pages that it touches show all of its work.
     fn is_quick(&self) -> bool {
         false
+    }
+
+    /// How long its Lua code has run so far, in all attempts.
+    fn run_time(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// Runs the script on the register with this `key`. After an error, the caller must undo its changes.
