@@ -41,14 +41,15 @@ impl RefusalReason {
     pub fn advice(self) -> &'static str {
         match self {
             Self::QuorumKeys => {
-                "let the program select one of the databases 1 to 15, or start all servers with --redis-db0 atomic"
+                "let the program select one of the databases 1 to 15 (16 for job queues), or start all servers \
+                 with --redis-db0 atomic"
             }
             Self::SeveralKeys => {
                 "let the program select database 16 (any of 16 to 31), or start all servers with --redis-db0 bundle"
             }
             Self::Limit => {
-                "something was too large, such as a register above 1 MiB, or a collection or bundle near 1 GiB. That key \
-                 keeps its old value"
+                "a script ran too long, or something was too large, such as a register above 1 MiB, or a collection \
+                 or bundle near 1 GiB. That key keeps its old value"
             }
             Self::FlushOff => "no key was deleted. To allow that, set redis_flush = true on all servers",
             Self::Unsupported => "DKVS lacks that command or option, so this part of the program needs Redis",
