@@ -126,6 +126,14 @@ async fn quorum_keys_and_items_open_with_any_bytes_as_text() {
     page.value("history.back()");
     page.wait_for_text("#value", "Open it under “Items”");
 
+    site.put("keys/quote", br#"["say \"hi\"\n\\"]"#);
+    check_key(page, "keys", "quote", "string", &[concat!("[\n  ", r#""say \"hi\"\n\\""#, "\n]")]);
+
+    // A binary value in a table does not take an element for each byte.
+    site.put("items/photos/a", &[0xff; 50]);
+    check_key(page, "items", "photos", "items", &["a", &r"\xff".repeat(50)]);
+    assert_eq!(page.texts("#value .escape, #value .dense").len(), 1);
+
     page.submit("prefix", r"C:\dir");
     page.wait_for_text("#listed", r"Write a backslash as \\");
     page.assert_no_script_errors();

@@ -20,12 +20,19 @@ async function refreshActivity() {
     const { slowest, busiest, missing } = await ask('v2/activity', signal);
     drawRanking($('slowest'), slowest.slice(0, ACTIVITY_ROWS).map(slowRow), 'No Redis command has been slow lately.');
     drawRanking($('busiest'), busiest.filter(isBusy).slice(0, ACTIVITY_ROWS).map(busyRow), 'No key is busy.');
-    write($('activity-note'), missing.length ? `These lists lack ${missing.join(', ')}.` : '');
+    write($('activity-note'), missingText(missing));
   } catch (error) {
     if (signal.aborted) return;
     $('activity-note').replaceChildren(errorText(error));
   }
   isAskingActivity = false;
+}
+
+/** @param {string[]} missing */
+function missingText(missing) {
+  if (!missing.length) return '';
+  const lacksAll = servers.size > 0 && [...servers.keys()].every(name => missing.includes(name));
+  return `These lists lack ${missing.join(', ')}.${lacksAll ? ' They need every server to be upgraded.' : ''}`;
 }
 
 /**

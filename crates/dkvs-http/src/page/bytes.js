@@ -24,9 +24,13 @@ const percentEncoded = binary => binary.replace(/[^\w.:-]/g, byte => `%${hex(byt
 /** @param {string} binary */
 const hexEscapes = binary => binary.replace(/./gs, byte => `\\x${hex(byte)}`);
 
+/** A table, because one page of a collection may have millions of bytes. */
+const BYTE_SPELLINGS = Array.from({ length: 256 }, (_, code) => String.fromCharCode(code))
+  .map(byte => SHORT_ESCAPES.get(byte) ?? (/[ -~]/.test(byte) ? byte : hexEscapes(byte)));
+
 /** @param {string} sequence A match of SEQUENCE. */
 function spellSequence(sequence) {
-  if (sequence.length === 1) return SHORT_ESCAPES.get(sequence) ?? (/[ -~]/.test(sequence) ? sequence : hexEscapes(sequence));
+  if (sequence.length === 1) return BYTE_SPELLINGS[sequence.charCodeAt(0)];
   try {
     const character = decodeURIComponent(percentEncoded(sequence));
     return INVISIBLE.test(character) ? `\\u{${character.codePointAt(0)?.toString(16)}}` : character;

@@ -4,6 +4,11 @@
 /** Characters of a spelling that are shown at first: in a name or a table, and of a value that stands alone. */
 const SHORT_PORTION = 240;
 const LONG_PORTION = 4000;
+/** A table may have thousands of short portions, so one with more escapes than this is marked as a whole. */
+const MARKED_ESCAPES_MAX = 6;
+
+/** @param {string} escape */
+const escapeView = escape => make('span', { class: escape === '\\n' ? 'escape line-end' : 'escape' }, escape);
 
 /**
  * Appends about `length` characters without splitting an escape or a character, and returns the rest.
@@ -12,14 +17,18 @@ const LONG_PORTION = 4000;
  * @param {number} length
  */
 function appendPortion(view, spelling, length) {
+  const parts = []; // Text and escapes take turns.
   let taken = 0;
   for (const [place, part] of spelling.split(ESCAPE, 2 * length).entries()) {
     if (taken >= length) break;
     const isEscape = place % 2 === 1;
     const text = isEscape ? part : [...part].slice(0, length - taken).join('');
-    view.append(isEscape ? make('span', { class: text === '\\n' ? 'escape line-end' : 'escape' }, text) : text);
+    parts.push(text);
     taken += text.length;
   }
+  const isDense = length <= SHORT_PORTION && Math.floor(parts.length / 2) > MARKED_ESCAPES_MAX;
+  if (isDense) view.append(make('span', { class: 'dense' }, parts.join('')));
+  else view.append(...parts.map((part, place) => place % 2 ? escapeView(part) : part));
   return spelling.slice(taken);
 }
 

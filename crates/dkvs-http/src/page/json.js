@@ -36,7 +36,11 @@ function indentedView(json, length) {
       spelling += newLine() + token;
     } else if (token === ',') spelling += token + newLine();
     else if (token === ':') spelling += ': ';
-    else spelling += spell(token);
+    // JSON has escaped its backslashes already.
+    else if (token.startsWith('"')) spelling += spell(token).replaceAll('\\\\', '\\');
+    else spelling += token.replace(/\s/g, '');
   }
-  return spellingView(spelling, length);
+  const view = spellingView(spelling, length);
+  view.classList.add('json');
+  return view;
 }

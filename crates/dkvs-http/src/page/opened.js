@@ -66,7 +66,7 @@ async function readFirstPage(view) {
   } catch (error) {
     if (signal.aborted) return;
     if (error.status === 404) await drawAbsence(view, signal);
-    else $('shown').replaceChildren(errorText(error));
+    else $('shown').replaceChildren(view.first ? 'The value may be stale. ' : '', errorText(error));
   }
   if (!signal.aborted) refreshOwners();
 }
@@ -163,6 +163,15 @@ function hasEvents({ space, key, first }) {
   return hasRoute && (first?.bytes ?? 0) <= FOLLOWED_BYTES_MAX;
 }
 
+/**
+ * The next read that succeeds takes the warning away.
+ * @param {OpenedKey} view
+ */
+function warnOfStaleValue(view) {
+  if (view.isPaged || $('shown').querySelector('.error')) return;
+  $('shown').replaceChildren(make('span', { class: 'error' }, 'Changes do not arrive. The value may be stale.'));
+}
+
 /** Reads the key again after its events. A hidden tab leaves its connection to others. */
 async function followEvents() {
   const signal = eventRequests.begin();
@@ -172,16 +181,20 @@ async function followEvents() {
   const name = toUrl(view.key).replaceAll('%', '~').replaceAll('.', '~2e');
   const path = `v2/${isDatabase(view.space) ? `registers/${view.space}` : 'keys'}/${name}?escape=tilde`;
   while (!signal.aborted && hasEvents(view)) {
-    // An EventSource cannot send a credential. Failures are left to the headline.
+    // An EventSource cannot send a credential.
     const answer = await fetch(path, { headers: { accept: 'text/event-stream', ...authorization() }, signal }).catch(() => null);
     // The key has become one of a kind without events.
     if (answer?.status === 400 && !signal.aborted) return readFirstPage(view);
-    const events = answer?.ok ? answer.body?.getReader() : null;
-    while (await events?.read().then(({ done }) => !done, () => false) && !signal.aborted) {
+    const events = answer?.ok ? answer.body?.pipeThrough(new TextDecoderStream()).getReader() : null;
+    while (events) {
+      const text = await events.read().then(({ value }) => value, () => null);
+      if (!text || signal.aborted) break;
+      if (/^event: failure$/m.test(text)) warnOfStaleValue(view);
       if (!hasEvents(view)) return eventRequests.cancel();
       if (!view.isPaged) await readFirstPage(view);
       await sleep(EVENT_PAUSE_MS);
     }
+    if (!signal.aborted) warnOfStaleValue(view);
     await sleep(RECONNECT_PAUSE_MS);
   }
 }

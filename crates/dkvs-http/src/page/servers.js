@@ -112,7 +112,7 @@ function traffic(server, report) {
 }
 
 function diskAndRelease({ disk_free: free, disk_capacity: capacity, version, commit }) {
-  const disk = free !== null && `${bytes(free)} ${capacity ? `of ${bytes(capacity)} ` : ''}free on disk`;
+  const disk = free !== null && `${gibibytes(free)} ${capacity ? `of ${gibibytes(capacity)} ` : ''}free on disk`;
   return dotted(disk, `release ${version}`, commit && `commit ${commit}`);
 }
 

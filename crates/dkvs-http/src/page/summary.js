@@ -21,11 +21,15 @@ function kindBadge({ kind, count }) {
 function countText({ kind, count, has_more: hasMore }) {
   const unit = UNITS[kind];
   if (!unit || count === null) return '';
+  if (hasMore && count === 0) return 'none so far';
   return hasMore ? `${whole(count)}+ items` : plural(count, ...unit);
 }
 
 /** @param {Summary} summary */
-const sizeText = ({ bytes: size, has_more: hasMore }) => size === null ? '' : `${hasMore ? 'over ' : ''}${bytes(size)}`;
+function sizeText({ bytes: size, count, has_more: hasMore }) {
+  if (hasMore && count === 0) return 'only deleted or expired items have been scanned';
+  return size === null ? '' : `${hasMore ? 'over ' : ''}${bytes(size)}`;
+}
 
 /**
  * @param {Space} space
