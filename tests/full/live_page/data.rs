@@ -217,6 +217,87 @@ async fn the_page_reads_more_only_on_demand_and_drops_late_answers() {
 }
 
 #[tokio::test]
+async fn a_key_that_changes_between_two_pages_is_shown_as_it_is_now() {
+    if !has_browser() {
+        return;
+    }
+    let mut site = Site::start().await;
+    let numbers = Vec::from_iter((0..200).map(|number| number.to_string())).join(" ");
+    let entries = ["XADD k * a b"; 60].join("; ");
+    // The keys of a bundle have no events, so only the click can notice the change.
+    site.run("SELECT 16").await;
+    let mut page = site.page();
+    for (before, change, summary, shown) in [
+        (format!("RPUSH k {numbers}"), "RPUSH k more", "201 elements", "100 elements so far"),
+        (format!("RPUSH k {numbers}"), "LTRIM k 0 9", "10 elements", "10 elements ·"),
+        (entries, "DEL k; RPUSH k a b", "2 elements", "2 elements ·"),
+    ] {
+        site.run(&format!("DEL k; {before}")).await;
+        page.find("16", "k");
+        page.wait_for("/^50 \\w+ so far/.test(document.getElementById('shown').textContent)");
+        site.run(change).await;
+        page.click("#more-value");
+        page.wait_for_text("#shown", shown);
+        assert!(page.texts("#summary")[0].contains(summary), "{change}");
+    }
+
+    site.run(&format!("RPUSH k {numbers}")).await;
+    page.click("#refresh");
+    page.wait_for_text("#shown", "50 elements so far");
+    site.run("DEL k").await;
+    page.click("#more-value");
+    page.wait_for_text("#value", "has exactly this name");
+    page.assert_no_script_errors();
+}
+
+#[tokio::test]
+async fn a_new_ttl_leaves_a_long_value_unfolded() {
+    if !has_browser() {
+        return;
+    }
+    let mut site = Site::start().await;
+    let long = "x".repeat(5_000);
+    site.run(&format!("SELECT 1; SET doc {long}")).await;
+    let mut page = site.page();
+    page.find("1", "doc");
+    page.click("#value .bytes .link");
+    site.run("EXPIRE doc 7200").await;
+    page.wait_for_text("#summary", "expires in 2 h");
+    assert_eq!(page.texts("#value .bytes"), [long]);
+
+    // The page cannot know whether a key that it has not read again was renewed.
+    page.value("serverAheadMs += 7200_000; updateMoments()");
+    assert_eq!(page.texts("#keys time"), ["expired?"]);
+    page.assert_no_script_errors();
+}
+
+#[tokio::test]
+async fn a_whole_name_opens_before_the_scan_ends_and_is_sought_in_all_databases() {
+    if !has_browser() {
+        return;
+    }
+    let mut site = Site::start().await;
+    for db in 1..=8 {
+        site.run(&format!("SELECT {db}; SET color green")).await;
+    }
+    site.run("SELECT 19; SET job new").await;
+    let mut page = site.page();
+    page.wait_for_text("#spaces", "Database 19");
+    page.find("keys", "job");
+    page.wait_for_text("#value", "Open it under “Database 19”");
+
+    // The scan seems to go on after its first page, and the second never arrives.
+    page.value(
+        "{ const real = fetch; fetch = async (path, options) => path.includes('cursor=') ? new Promise(() => {}) \
+         : !path.includes('prefix=color') ? real(path, options) \
+         : Response.json({ ...await (await real(path)).json(), next: '00' }); 0 }",
+    );
+    page.find("1", "color");
+    page.wait_for_text("#value", "green");
+    page.assert_no_script_errors();
+}
+
+#[tokio::test]
 async fn slow_commands_are_shown_and_a_busy_key_opens() {
     if !has_browser() {
         return;
@@ -225,7 +306,7 @@ async fn slow_commands_are_shown_and_a_busy_key_opens() {
     site.run("SELECT 1; CONFIG SET slowlog-log-slower-than 0; SET ODD hot").await;
     let mut page = site.page();
     page.wait_for_text("#slowest", &format!("SET {} hot", ODD_SHOWN.replace(' ', r"\x20")));
-    site.run(r#"SLOWLOG RESET; EVAL "-- Takes a <b>job\nreturn 1" 1 jobs"#).await;
+    site.run(r"SLOWLOG RESET; EVAL --\x20Takes\x20a\x20<b>job\nreturn(1) 1 jobs").await;
     page.wait_for_text("#slowest", "jobs · Takes a <b>job");
     let start = Instant::now();
     while page.texts("#busiest button") != [ODD_SHOWN] {

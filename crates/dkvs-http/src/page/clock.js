@@ -4,11 +4,14 @@ let serverAheadMs = 0;
 
 const serverNow = () => Date.now() + serverAheadMs;
 
-/** @type {Record<string, (aheadMs: number) => string>} */
+/**
+ * A key may have been renewed since it was read, as locks and sessions are.
+ * @type {Record<string, (aheadMs: number) => string>}
+ */
 const WORDINGS = {
   age: aheadMs => `${time(-aheadMs)} ago`,
-  ttl: aheadMs => aheadMs > 0 ? time(aheadMs) : 'expired',
-  expiry: aheadMs => aheadMs > 0 ? `expires in ${time(aheadMs)}` : 'expired',
+  ttl: aheadMs => aheadMs > 0 ? time(aheadMs) : 'expired?',
+  expiry: aheadMs => aheadMs > 0 ? `expires in ${time(aheadMs)}` : 'expired, unless it was renewed',
 };
 
 /**

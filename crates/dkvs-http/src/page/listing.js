@@ -29,8 +29,11 @@ function clearListing() {
   $('more-keys').hidden = true;
 }
 
-/** Begins a search for what the user has typed. Returns it, unless it is malformed or another has replaced it. */
-async function listKeys() {
+/**
+ * Begins a search for what the user has typed. Returns it, unless it is malformed or another has replaced it.
+ * @param {(search: Listing) => void} [onPage] Called after each step of the scan.
+ */
+async function listKeys(onPage) {
   clearListing();
   if (chosenSpace === null) return null;
   let prefix;
@@ -42,12 +45,15 @@ async function listKeys() {
   }
   const begun = { space: chosenSpace, prefix, keys: new Map(), scanned: 0, cursor: null };
   listing = begun;
-  await scanOn(begun);
+  await scanOn(begun, onPage);
   return listing === begun ? begun : null;
 }
 
-/** @param {Listing} search */
-async function scanOn(search) {
+/**
+ * @param {Listing} search
+ * @param {(search: Listing) => void} [onPage]
+ */
+async function scanOn(search, onPage) {
   const signal = listRequests.begin();
   const wanted = search.keys.size + KEYS_WANTED;
   write($('listed'), 'Searching…');
@@ -60,6 +66,7 @@ async function scanOn(search) {
       search.scanned += page.scanned;
       search.cursor = page.next;
       drawKeys(search);
+      onPage?.(search);
       if (page.next === null) break;
     }
     write($('listed'), searchResult(search));
@@ -147,10 +154,15 @@ $('form').onsubmit = async event => {
   event.preventDefault();
   loadSpaces();
   const openedBefore = opened;
-  const search = await listKeys();
-  if (!search?.prefix || opened !== openedBefore) return;
+  /** @param {Listing} search */
+  const openTyped = search => {
+    if (search.prefix && opened === openedBefore) visit(search.space, search.prefix);
+  };
+  const ended = await listKeys(search => {
+    if (search.keys.has(search.prefix)) openTyped(search);
+  });
   // A key that is absent, or cannot be read, still has owners to show.
-  if (search.keys.has(search.prefix) || !search.keys.size) visit(search.space, search.prefix);
+  if (ended?.keys.size === 0) openTyped(ended);
 };
 
 $('prefix').oninput = () => {

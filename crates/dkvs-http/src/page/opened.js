@@ -4,8 +4,6 @@ const EVENT_PAUSE_MS = 1000;
 const RECONNECT_PAUSE_MS = 3000;
 /** An event carries the whole value, so a larger key is read only on demand. */
 const FOLLOWED_BYTES_MAX = 64_000;
-/** An absent key is looked up in at most this many other spaces. */
-const OTHER_SPACES_MAX = 6;
 
 const valueRequests = new Latest();
 const eventRequests = new Latest();
@@ -71,8 +69,14 @@ async function readFirstPage(view) {
   if (!signal.aborted) refreshOwners();
 }
 
-/** @param {ValuePage | null} page */
-const contentOf = page => JSON.stringify({ ...page, now_ms: null });
+/**
+ * What the view of a value shows. The expiry of the key, and so of a single value, is in the line above it.
+ * @param {ValuePage | null} page
+ */
+function contentOf(page) {
+  const values = page?.values?.length === 1 ? { ...page.values[0], expires_ms: null } : page?.values;
+  return JSON.stringify({ ...page, values, expires_ms: null, now_ms: null });
+}
 
 /**
  * @param {OpenedKey} view
@@ -84,27 +88,33 @@ function drawFirstPage(view, page) {
   view.first = page;
   view.isPaged = false;
   if (page.items?.length) view.sortKey ??= spell(page.items[0].sort);
-  $('summary').replaceChildren(...summaryLine(view.space, page));
-  updateListedKey(view.key, page);
   finishPage(view, page);
 }
 
 const pagedRows = () => $('value').querySelector('table:last-child tbody');
+const shownRowCount = () => pagedRows()?.childElementCount ?? 0;
 
-/** @param {OpenedKey} view */
+/**
+ * Starts over if the key has changed so much that the next page does not continue the rows shown.
+ * @param {OpenedKey} view
+ */
 async function readNextPage(view) {
   const signal = valueRequests.begin();
   view.isPaged = true;
   write($('shown'), 'Reading…');
   try {
     const page = await askValue(view.space, { key: view.key, cursor: view.cursor }, signal);
-    if (page.kind !== view.first?.kind) return readFirstPage(view);
     const rows = valueRows(page);
+    const hasShrunk = !page.has_more && shownRowCount() + rows.length > (page.count ?? 0);
+    if (hasShrunk || page.kind !== view.first?.kind) return readFirstPage(view);
     pagedRows()?.append(...rows);
     rows[0]?.scrollIntoView({ block: 'nearest' });
     finishPage(view, page);
   } catch (error) {
-    if (!signal.aborted) $('shown').replaceChildren(errorText(error));
+    if (signal.aborted) return;
+    // The cursor is that of another kind, or the key is gone.
+    if (error.status === 400 || error.status === 404) return readFirstPage(view);
+    $('shown').replaceChildren(errorText(error));
   }
 }
 
@@ -114,8 +124,10 @@ async function readNextPage(view) {
  */
 function finishPage(view, page) {
   view.cursor = page.next;
+  $('summary').replaceChildren(...summaryLine(view.space, page));
+  updateListedKey(view.key, page);
   const unit = UNITS[page.kind];
-  const rows = unit && `${plural(pagedRows()?.childElementCount ?? 0, ...unit)}${page.next ? ' so far' : ''}`;
+  const rows = unit && `${plural(shownRowCount(), ...unit)}${page.next ? ' so far' : ''}`;
   write($('shown'), dotted(rows, hasEvents(view) && !view.isPaged ? 'Follows changes' : `Read at ${new Date().toLocaleTimeString()}`));
   $('more-value').hidden = !page.next;
   markChosenItem();
@@ -135,12 +147,23 @@ async function drawAbsence(view, signal) {
   $('more-value').hidden = true;
   updateListedKey(key, null);
   if (wasAbsent) return;
-  $('value').replaceChildren(make('p', {}, `There is no such key under “${spaceName(space)}”.`));
-  const others = ['keys', 'items', ...usedDatabases()].filter(other => other !== space).slice(0, OTHER_SPACES_MAX);
-  await Promise.allSettled(others.map(async other => {
-    const found = await askValue(other, { key, limit: '1' }, signal);
-    $('value').append(make('p', {}, kindBadge(found), ' ', link(`Open it under “${spaceName(other)}”`, () => visitKey(other, key))));
-  }));
+  $('value').replaceChildren(make('p', {}, `No key under “${spaceName(space)}” has exactly this name.`));
+  await offerNamesakes(view, signal);
+}
+
+/**
+ * Asks one space after the other, because a front end works on only two such requests at once.
+ * @param {OpenedKey} view
+ * @param {AbortSignal} signal
+ */
+async function offerNamesakes({ space, key }, signal) {
+  for (const other of ['keys', 'items', ...usedDatabases()].filter(other => other !== space)) {
+    const found = await askValue(other, { key, limit: '1' }, signal).catch(() => null);
+    if (signal.aborted) return;
+    if (!found) continue;
+    const open = link(`Open it under “${spaceName(other)}”`, () => visitKey(other, key));
+    $('value').append(make('p', {}, kindBadge(found), ' ', open));
+  }
 }
 
 /** @param {string} sortKey */
@@ -194,7 +217,7 @@ async function followEvents() {
       if (!view.isPaged) await readFirstPage(view);
       await sleep(EVENT_PAUSE_MS);
     }
-    if (!signal.aborted) warnOfStaleValue(view);
+    if (!signal.aborted && hasEvents(view)) warnOfStaleValue(view);
     await sleep(RECONNECT_PAUSE_MS);
   }
 }

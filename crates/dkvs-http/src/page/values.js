@@ -20,7 +20,7 @@ function valueView(page) {
   const { kind, values = [] } = page;
   if (kind === 'unreadable') return [make('p', { class: 'error' }, sentence(page.error ?? 'the key cannot be read'))];
   const columns = COLUMNS[kind];
-  if (columns) return [...groupsView(page), table(columns, valueRows(page))];
+  if (columns) return [...groupsView(page), table(columns, valueRows(page), kind)];
   const cards = valueCards(values, LONG_PORTION);
   cards.classList.toggle('sum', kind === 'counter');
   if (values.length < 2) return [cards];
@@ -36,10 +36,11 @@ function valueRows({ items, entries, contenders, elements = [] }) {
 /**
  * @param {string[]} columns
  * @param {Element[]} rows
+ * @param {Kind | 'groups'} content
  */
-function table(columns, rows) {
+function table(columns, rows, content) {
   const head = make('tr', {}, ...columns.map(column => make('th', {}, column)));
-  return make('table', {}, make('thead', {}, head), make('tbody', {}, ...rows));
+  return make('table', { 'data-content': content }, make('thead', {}, head), make('tbody', {}, ...rows));
 }
 
 /** @param {Value['value']} value */
@@ -97,7 +98,7 @@ function groupsView({ groups = [], groups_left_out: leftOut }) {
   if (!groups.length) return [];
   const rows = groups.map(({ name, consumers, pending, lag, last_delivered: last }) =>
     tableRow(excerptView(name), whole(consumers), whole(pending), lag === null ? '–' : whole(lag), excerptView(last)));
-  return [table(['Group', 'Consumers', 'Pending', 'Lag', 'Last delivered'], rows), make('h3', {}, 'Entries')];
+  return [table(['Group', 'Consumers', 'Pending', 'Lag', 'Last delivered'], rows, 'groups'), make('h3', {}, 'Entries')];
 }
 
 /**
