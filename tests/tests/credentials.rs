@@ -222,6 +222,25 @@ fn each_role_may_use_its_part_of_the_http_front_end() {
     }
 }
 
+#[tokio::test]
+async fn a_hint_to_use_redis_cli_says_how_to_give_it_the_credential() {
+    let directory = tempfile::tempdir().unwrap();
+    write_key(directory.path(), &secrets());
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, "cluster_key = \"cluster.key\"");
+    let redis = fleet.configure_redis()[0];
+    fleet.start(&[0]);
+    let admin = credential(Role::Admin);
+    let client = |arguments: &[&str]| {
+        let mut client = Command::new(binary("dkvs-client"));
+        client.args(["--timeout", "30s", "--connect", &fleet.address(0).to_string()]).args(arguments);
+        String::from_utf8(client.env("DKVS_CREDENTIAL", &admin).output().unwrap().stderr).unwrap()
+    };
+    client(&["status", "--wait"]);
+    RawClient::connect(redis).await.last(&format!("AUTH {admin}; SELECT 16; RPUSH jobs a")).await;
+    let hint = client(&["explain", "jobs"]);
+    assert!(hint.contains("LRANGE jobs 0 99\n") && hint.contains("REDISCLI_AUTH"), "{hint}");
+}
+
 // ------------------------------------------------------------------------------------------------ encryption
 
 #[test]

@@ -6,6 +6,7 @@ use dkvs::browse::{KeyKind, Space, Summary};
 use dkvs::register::BUNDLES;
 
 use crate::args::Common;
+use crate::credential;
 use crate::printable::{counted, escaped, shell_word};
 use crate::progress::grouped;
 
@@ -15,16 +16,25 @@ const ELEMENTS_MAX: u64 = 100;
 /// A sentence about the key, and the command on a line of its own.
 pub(crate) fn description(space: Space, summary: &Summary, common: &Common) -> String {
     let sentence = format!("\"{}\" is {}", escaped(&summary.key), identity(space, summary));
-    let names_cluster = common.connect.is_some() || common.servers.is_some();
     match read_command(space, summary, common) {
-        Some(command) if names_cluster && command.starts_with("redis-cli") => {
-            format!(
-                "{sentence}. Add the cluster's Redis address as -h HOST -p PORT, and read it with:\n  {command}"
-            )
+        Some(command) if command.starts_with("redis-cli") => {
+            format!("{sentence}. Read it with:\n  {command}{}", needs_of_redis_cli(common))
         }
         Some(command) => format!("{sentence}. Read it with:\n  {command}"),
         None => sentence,
     }
+}
+
+/// Further lines, on what `redis-cli` cannot learn from this program's options.
+fn needs_of_redis_cli(common: &Common) -> String {
+    let mut lines = String::new();
+    if common.connect.is_some() || common.servers.is_some() {
+        lines += "\nAdd the cluster's Redis address as -h HOST -p PORT.";
+    }
+    if matches!(credential::find(common), Ok(Some(_))) {
+        lines += "\nGive redis-cli a credential in the environment variable REDISCLI_AUTH.";
+    }
+    lines
 }
 
 /// `None` if the key is unreadable. The key comes from a command line, so it has no zero byte.
