@@ -29,6 +29,19 @@ async fn logged(client: &mut RawClient, commands: &str) -> String {
     Vec::from_iter(log(client).await.into_iter().map(|entry| entry.command)).join("; ")
 }
 
+/// The rows that a pipeline leaves among the slowest commands, sorted and in lower case.
+async fn slowest(front_end: &RedisFrontEnd, client: &mut RawClient, commands: &str) -> Vec<String> {
+    client.last(&format!("{LOG_ALL}; SLOWLOG RESET; {commands}")).await;
+    let Some(FrontEndAnswer::Activity(activity)) = front_end.inbox().ask(FrontEndAsk::Activity).await else {
+        panic!("no activity after {commands}")
+    };
+    let lines = activity.slowest.iter().map(|command| command.words.join(&b' ').to_ascii_lowercase());
+    let mut rows = Vec::from_iter(lines.map(|line| String::from_utf8(line).unwrap()));
+    rows.retain(|row| row != "slowlog reset" && row != "multi");
+    rows.sort();
+    rows
+}
+
 #[tokio::test]
 async fn the_log_follows_its_settings_and_its_entries_are_those_of_redis() {
     let cluster = Cluster::start(Plan::of(3)).await;
@@ -133,25 +146,40 @@ async fn the_slowest_commands_have_one_row_for_a_step_and_for_a_command_on_a_key
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
     let mut client = front_end.select(16).await;
+    client.ask(&format!("RPUSH list{}", " element".repeat(30))).await;
+    let sha = client.ask("SCRIPT LOAD return(1)").await;
     let sets = String::from_iter((0..30).map(|key| format!("SET {key} a-rather-long-value; ")));
     for (commands, expected) in [
         (&*format!("MULTI; EVAL return(1) 0; {sets}EXEC"), "eval return(1) 0"),
         ("MULTI; SET a 1; SET b long; SET c 1; EXEC", "set b long"),
+        ("MULTI; SET a some-long-value; LRANGE list 0 -1; EXEC", "lrange list 0 -1"),
         ("get a; GET a; GET b", "get a; get b"),
         ("ZUNION 1 y; ZUNION 1 z", "zunion 1 y; zunion 1 z"),
         ("XREAD STREAMS s 0; XREAD STREAMS t 0", "xread streams s 0; xread streams t 0"),
         ("XGROUP DESTROY s g; XGROUP DESTROY t g", "xgroup destroy s g; xgroup destroy t g"),
         ("EVAL return(1) 1 a; EVAL return(2) 1 a", "eval return(1) 1 a; eval return(2) 1 a"),
     ] {
-        client.last(&format!("{LOG_ALL}; SLOWLOG RESET; {commands}")).await;
-        let Some(FrontEndAnswer::Activity(activity)) = front_end.inbox().ask(FrontEndAsk::Activity).await
-        else {
-            panic!("no activity after {commands}")
-        };
-        let lines = activity.slowest.iter().map(|command| command.words.join(&b' ').to_ascii_lowercase());
-        let mut rows = Vec::from_iter(lines.map(|line| String::from_utf8(line).unwrap()));
-        rows.retain(|row| row != "slowlog reset" && row != "multi");
-        rows.sort();
-        assert_eq!(rows.join("; "), expected);
+        assert_eq!(slowest(&front_end, &mut client, commands).await.join("; "), expected);
     }
+    let both = slowest(&front_end, &mut client, &format!("EVAL return(1) 1 a; EVALSHA {sha} 1 a")).await;
+    assert_eq!(both.len(), 1, "{both:?}");
+}
+
+#[tokio::test]
+async fn a_long_reply_is_not_hidden_by_the_command_before_it() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(16).await;
+    for _ in 0..25 {
+        client.ask(&format!("RPUSH list {}", "x".repeat(50_000))).await;
+    }
+    // A pause of the front end between the starts of the two counts only for the first, so this takes the median.
+    let mut percents = Vec::new();
+    for _ in 0..9 {
+        client.last(&format!("{LOG_ALL}; SLOWLOG RESET; GET a; LRANGE list 0 -1")).await;
+        let [short, long] = &log(&mut client).await[..] else { panic!("two commands have run") };
+        percents.push(100 * long.duration_us / short.duration_us.max(1));
+    }
+    percents.sort_unstable();
+    assert!(percents[4] > 50, "LRANGE had these percents of the time of GET: {percents:?}");
 }

@@ -2,6 +2,8 @@
 //!
 //! The commands of a pipeline overlap, and their ends are seen only in order. So each is charged with the time for which
 //! it held up its connection: from its start, or from the end of the connection's previous wait if that was later.
+//! That would hide a costly command behind a cheap one of the same transaction. So a slow script has at least the time
+//! of its run, and a long reply all the time since the previous long one.
 
 use std::time::Duration;
 
@@ -18,19 +20,29 @@ use crate::machine::time;
 use crate::slow_log::ranking::{Blame, Candidate};
 use crate::slow_log::words;
 
+/// A command with a reply of this length is taken for the cause of its time. Reading it takes milliseconds.
+pub(super) const LONG_REPLY_LEN: usize = 1 << 20;
+
 /// Divides a connection's time among its commands.
 pub(super) struct Stopwatch {
     last_lap: Instant,
+    last_long_reply: Instant,
 }
 
 impl Stopwatch {
     pub(super) fn start() -> Self {
-        Self { last_lap: Instant::now() }
+        let now = Instant::now();
+        Self { last_lap: now, last_long_reply: now }
     }
 
     /// The time from `begun` to `now` that no other command was charged with.
     pub(super) fn lap(&mut self, begun: Instant, now: Instant) -> Duration {
         now - begun.max(std::mem::replace(&mut self.last_lap, now))
+    }
+
+    /// The time from `begun` to `now` that no other long reply was charged with.
+    pub(super) fn lap_of_long_reply(&mut self, begun: Instant, now: Instant) -> Duration {
+        now - begun.max(std::mem::replace(&mut self.last_long_reply, now))
     }
 }
 

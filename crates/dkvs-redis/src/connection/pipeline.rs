@@ -10,7 +10,7 @@ use dkvs_metrics::Outcome;
 use dkvs_resp::Reply;
 use tokio::time::{Instant, timeout};
 
-use super::activity::Stopwatch;
+use super::activity::{LONG_REPLY_LEN, Stopwatch};
 use super::io::WRITE_LEN;
 use super::transport::{GONE_CHECK_INTERVAL, is_read_closed};
 use super::under_way::{Stage, UnderWay};
@@ -101,10 +101,15 @@ impl Connection {
             Stage::Held(_) | Stage::Cached(_) => unreachable!("the oldest command has started"),
         };
         let now = Instant::now();
-        let took = trace.time(self.stopwatch.lap(begun, now));
-        // `WAIT` only blocks.
-        let took = if spec.name == "wait" { Duration::ZERO } else { took };
-        let blame = trace.script.as_deref().map_or(Blame::Unknown, |script| self.blame_script(script));
+        let mut took = trace.time(self.stopwatch.lap(begun, now));
+        let mut blame = trace.script.as_deref().map_or(Blame::Unknown, |script| self.blame_script(script));
+        if spec.name == "wait" {
+            // It only blocks.
+            took = Duration::ZERO;
+        } else if answer.as_ref().is_ok_and(|reply| reply.payload_len() >= LONG_REPLY_LEN) {
+            took = took.max(self.stopwatch.lap_of_long_reply(begun, now));
+            blame = Blame::Cause;
+        }
         self.blame_if_slow(spec, &trace.arguments, took, blame);
         drop(trace);
         let reply = self.conclude(spec, answer, now - begun);

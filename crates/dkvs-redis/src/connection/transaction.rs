@@ -17,6 +17,7 @@ use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_resp::Reply;
 use tokio::time::Instant;
 
+use super::activity::LONG_REPLY_LEN;
 use super::pacing::pace_commands;
 use super::pipeline::outcome;
 use super::{Connection, End};
@@ -28,7 +29,7 @@ use crate::commands::plan::{Finish, Plan, Step};
 use crate::commands::spec::{Answer, Execution};
 use crate::connection::multi::Queued;
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Job, ScriptRun, Watched};
+use crate::keyspace::atomic::{Done, Job, ScriptRun, Watched};
 use crate::keyspace::databases::Keyspace;
 use crate::requests::RegisterName;
 use crate::scripts::eval::parse_eval;
@@ -124,12 +125,21 @@ fn scripts_in(parts: &[(ExecStep, Queued)]) -> Vec<(usize, Arc<dyn ScriptRun>)> 
     scripts
 }
 
-/// The place of the command on a key whose arguments are the longest.
-fn largest<'a>(parts: impl Iterator<Item = &'a (ExecStep, Queued)>) -> usize {
-    let on_keys =
-        parts.enumerate().filter(|(_, (part, _))| matches!(part, ExecStep::Job(..) | ExecStep::Edit(..)));
-    let len = |queued: &Queued| queued.arguments.iter().map(Bytes::len).sum::<usize>();
-    on_keys.max_by_key(|(_, (_, queued))| len(queued)).map_or(0, |(index, _)| index)
+/// The place of the job whose arguments and reply are the longest together, and its part in the step's time.
+fn largest_job(parts: &[(ReplySource, Queued)], results: &[Done]) -> (usize, Blame) {
+    let jobs = parts.iter().enumerate().filter(|(_, (source, _))| matches!(source, ReplySource::Job(_)));
+    // A step that has failed has no results.
+    let reply_lens = results.iter().map(Done::reply_len).chain(iter::repeat(0));
+    let largest = jobs.zip(reply_lens).max_by_key(|((_, (_, queued)), reply_len)| len_of(queued) + reply_len);
+    match largest {
+        Some(((index, _), LONG_REPLY_LEN..)) => (index, Blame::Cause),
+        Some(((index, _), _)) => (index, Blame::Unknown),
+        None => (0, Blame::Unknown),
+    }
+}
+
+fn len_of(queued: &Queued) -> usize {
+    queued.arguments.iter().map(Bytes::len).sum()
 }
 
 impl Connection {
@@ -296,7 +306,7 @@ impl Connection {
         let mut commands = Vec::new();
         let mut finishes = Vec::new();
         let len = commands_on(&key, parts).count();
-        let ranked = largest(parts.range(..len));
+        let ranked = (0..len).max_by_key(|&index| len_of(&parts[index].1));
         for (part, queued) in parts.drain(..len) {
             if let ExecStep::Edit(_, command, finish) = part {
                 commands.push(command);
@@ -306,7 +316,7 @@ impl Connection {
         let replies = self.session.caller.edit(key, commands).await;
         let took = begun.elapsed();
         for (index, (finish, Queued { spec, arguments, .. })) in finishes.into_iter().enumerate() {
-            let blame = if index == ranked { Blame::Unknown } else { Blame::Companion };
+            let blame = if Some(index) == ranked { Blame::Unknown } else { Blame::Companion };
             self.blame_if_slow(spec, &arguments, took, blame);
             let answer =
                 replies.as_ref().map_err(Failure::clone).and_then(|replies| finish(&replies[index..=index]));
@@ -338,16 +348,16 @@ impl Connection {
             }
         };
         let scripts = scripts_in(&parts);
-        let largest = largest(parts.iter());
         let (jobs, parts) = take_jobs(parts).await;
         self.session.caller.note_register_change();
         let transacted = front_end.registers.transact(name, jobs, watched).await;
         // The commands run as one step, so each has the time of all.
         let took = begun.elapsed();
         // One of them stands for the step among the slowest commands.
+        let results = if let Ok((Some(results), _)) = &transacted { &results[..] } else { &[] };
         let (ranked, blame) = match scripts.into_iter().max_by_key(|(_, script)| script.run_time()) {
-            Some((index, script)) => (index, self.blame_script(&*script)),
-            None => (largest, Blame::Unknown),
+            Some((index, script)) if self.blame_script(&*script) == Blame::Cause => (index, Blame::Cause),
+            Some(_) | None => largest_job(&parts, results),
         };
         let blame_at = |index| if index == ranked { blame } else { Blame::Companion };
         let (results, _charge) = match transacted {

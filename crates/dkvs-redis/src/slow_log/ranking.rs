@@ -1,7 +1,7 @@
 //! The slowest commands of the last minutes, for `top` and the live page.
 //!
 //! The log cannot tell them: while one command holds up a bundle, all that wait for it are slow too, and push it out.
-//! They may even take longer than it does. So those that have mostly waited for a slow script are left out here.
+//! They may even take longer than it does. So those that have mostly waited for a known cause are left out here.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -18,7 +18,7 @@ const COMMANDS_MAX: usize = 20;
 const PERIOD: Duration = Duration::from_secs(15);
 const AGE_MAX: Duration = Duration::from_secs(120);
 
-/// So many slow scripts are remembered for the commands that end after them.
+/// So many causes are remembered for the commands that end after them.
 const CAUSES_MAX: usize = 16;
 
 /// A slow command, with what the ranking needs to know of it.
@@ -36,7 +36,7 @@ pub(crate) struct Candidate {
 /// What a command has to do with the time that it took.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Blame {
-    /// It is a script whose own run was slow.
+    /// It is a script whose own run was slow, or its reply is long.
     Cause,
     /// It may have worked or waited.
     Unknown,
@@ -109,13 +109,14 @@ impl Candidate {
         Duration::from_micros(self.command.duration_us)
     }
 
-    /// What its repeats have in common: the database, the name, the script and the first key.
-    fn identity(&self) -> (u8, &str, Option<&Bytes>, Option<&Bytes>) {
-        let script = self.command.words.get(1).filter(|_| self.name.starts_with("eval"));
-        (self.command.db, self.name, script, self.first_key.as_ref())
+    /// What its repeats have in common: the database, the name, the script's title and the first key.
+    fn identity(&self) -> (u8, &str, &Bytes, Option<&Bytes>) {
+        // Libraries send a script once by its source, and then by its hash.
+        let name = if self.name.starts_with("eval") { "eval" } else { self.name };
+        (self.command.db, name, &self.command.script, self.first_key.as_ref())
     }
 
-    /// Whether these scripts were under way on its bundle or key for most of its time.
+    /// Whether these causes were under way on its bundle or key for most of its time.
     fn has_waited_for(&self, causes: &VecDeque<Self>) -> bool {
         let waits =
             causes.iter().filter(|cause| self.shares_register(cause)).map(|cause| self.overlap(cause));

@@ -92,6 +92,17 @@ pub(crate) enum Done {
     Popped(Bytes, Reply),
 }
 
+impl Done {
+    /// The bytes of values in its reply.
+    pub(crate) fn reply_len(&self) -> usize {
+        match self {
+            Self::Command(reply) | Self::Popped(_, reply) => reply.carried_len(),
+            Self::Script(returned) => returned.reply.payload_len(),
+            Self::Marks(_) => 0,
+        }
+    }
+}
+
 impl Transaction {
     /// `version` is that of the slot before any transaction changed it. After an error, the caller must undo its
     /// changes.
