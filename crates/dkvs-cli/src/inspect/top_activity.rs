@@ -16,7 +16,7 @@ use crate::table::aligned;
 /// A table's heading, and the empty line below its rows.
 const FRAME_HEIGHT: usize = 2;
 
-/// So many digits tell scripts apart.
+/// So many digits tell apart the scripts whose source the server lacks.
 const SHA_LEN: usize = 6;
 
 /// `top --json`. The client's timeout ends the wait.
@@ -34,12 +34,28 @@ pub(super) async fn write_json(client: &Client, out: &mut Output<impl Write>) ->
 
 /// The lines of the tables that have rows, which share `height`. `now` is the time since 1970.
 pub(super) fn tables(activity: &Activity, now: Duration, width: usize, height: usize) -> Vec<Vec<String>> {
-    let commands = activity.slowest.iter().map(|(_, command)| command_row(command, now)).collect();
     let keys: Vec<_> = activity.busiest.iter().map(key_row).collect();
     let keys_height = if keys.is_empty() { 0 } else { (keys.len() + FRAME_HEIGHT).min(height / 2) };
-    let slowest = table(&["TIME", "AGO", "DB", "SLOWEST COMMANDS"], commands, width, height - keys_height);
+    let slowest = slowest_table(activity, now, width, height - keys_height);
     let busiest = table(&["OPS/S", "DB", "BUSIEST KEYS"], keys, width, height - slowest.len());
     [slowest, busiest].into_iter().filter(|lines| !lines.is_empty()).collect()
+}
+
+fn slowest_table(activity: &Activity, now: Duration, width: usize, height: usize) -> Vec<String> {
+    let Some((first_server, _)) = activity.slowest.first() else {
+        let is_told = activity.missing.is_empty() && height >= FRAME_HEIGHT;
+        let none = "No slow Redis commands in the last two minutes";
+        return if is_told { vec![cut(none.into(), width), String::new()] } else { Vec::new() };
+    };
+    let mut heading = vec!["TIME", "AGO", "DB", "SLOWEST COMMANDS"];
+    let mut rows = Vec::from_iter(activity.slowest.iter().map(|(_, command)| command_row(command, now)));
+    if activity.slowest.iter().any(|(server, _)| server != first_server) {
+        heading.insert(0, "SERVER");
+        for (row, (server, _)) in rows.iter_mut().zip(&activity.slowest) {
+            row.insert(0, escaped(server.as_bytes()));
+        }
+    }
+    table(&heading, rows, width, height)
 }
 
 fn table(heading: &[&str], mut rows: Vec<Vec<String>>, width: usize, height: usize) -> Vec<String> {
@@ -63,12 +79,12 @@ fn command_row(command: &SlowCommand, now: Duration) -> Vec<String> {
 
 /// A script appears with its first key and its first words, since its hash or its source would fill the line.
 fn command_text(command: &SlowCommand) -> String {
-    let mut words: Vec<String> = command.words.iter().map(|word| escaped(word)).collect();
+    let mut words: Vec<String> = command.words.iter().map(|word| as_one_word(word)).collect();
     if let [name, script, key_count, rest @ ..] = &words[..]
         && name.to_lowercase().starts_with("eval")
     {
         let mut short = vec![name.clone()];
-        if name.to_lowercase().starts_with("evalsha") {
+        if name.to_lowercase().starts_with("evalsha") && command.script.is_empty() {
             short.push(script.chars().take(SHA_LEN).collect());
         }
         short.extend(rest.first().filter(|_| key_count != "0").cloned());
@@ -80,12 +96,17 @@ fn command_text(command: &SlowCommand) -> String {
     words.join(" ")
 }
 
+/// Quotes it if its ends could not be seen otherwise.
+fn as_one_word(word: &[u8]) -> String {
+    if word.is_empty() || word.contains(&b' ') { format!("\"{}\"", escaped(word)) } else { escaped(word) }
+}
+
 fn key_row(key: &BusyKey) -> Vec<String> {
     let rate = match key.per_minute / 60 {
         ..10 => format!("{:.1}", key.per_second()),
         high => grouped(high),
     };
-    vec![rate, key.space_name(), escaped(&key.key) + if key.is_cut { "…" } else { "" }]
+    vec![rate, key.space_name(), as_one_word(&key.key) + if key.is_cut { "…" } else { "" }]
 }
 
 /// Ends a line that is too wide with `…`. Each character that a terminal may show twice as wide counts twice.
@@ -126,7 +147,7 @@ mod tests {
         let lines = |height| tables(&activity, Duration::from_secs(4), 80, height).concat();
         let expected = [
             "    TIME  AGO  DB  SLOWEST COMMANDS",
-            "1,234 ms   3s  16  evalsha ababab bull:mail:wait (Takes the next job from the q…",
+            "1,234 ms   3s  16  evalsha bull:mail:wait (Takes the next job from the queue, a…",
             "",
             "OPS/S    DB  BUSIEST KEYS",
             "1,500  keys  a\\x1b[2J…",
@@ -135,5 +156,23 @@ mod tests {
         assert_eq!(lines(6), expected);
         assert!((0..20).all(|height| lines(height).len() <= height));
         assert_eq!(cut("鍵".repeat(9), 6), "鍵鍵…");
+    }
+
+    #[test]
+    fn rows_name_their_servers_if_those_differ_and_show_the_ends_of_words() {
+        let set = SlowCommand {
+            time_ms: 0,
+            duration_us: 20_000,
+            db: 1,
+            words: vec!["set".into(), "a b ".into(), "".into()],
+            script: "".into(),
+            client: String::new(),
+            client_name: "".into(),
+        };
+        let lines =
+            |slowest| tables(&Activity { slowest, ..Activity::default() }, Duration::ZERO, 80, 24).concat();
+        let two = lines(vec![("a:1".into(), set.clone()), ("b:1".into(), set)]);
+        assert_eq!(two[2], r#"   b:1  20 ms   0s   1  set "a b " """#);
+        assert_eq!(lines(Vec::new()), ["No slow Redis commands in the last two minutes", ""]);
     }
 }
