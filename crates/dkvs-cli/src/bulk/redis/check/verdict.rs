@@ -118,8 +118,9 @@ impl Verdict {
         }
         if self.redis_db0 == Some(BUNDLE) {
             self.caveats.push(
-                "database 0 needs a bundle. If you can, import it with --db 16, and select database 16 in the \
-                 application. Then leave out the --redis-db0 bundle below, which hides quorum keys from Redis clients"
+                "database 0 needs a bundle, and there are two ways. The steps below leave the application as it is, but \
+                 hide quorum keys from Redis clients. Or start the servers without --redis-db0, import it with --db 16, \
+                 and select database 16 in the application"
                     .into(),
             );
         }
