@@ -51,7 +51,7 @@ async fn refusals_are_those_of_redis_byte_for_byte() {
         &shown,
         "SET a 1",
         "CONFIG GET save",
-        "CLIENT LIST",
+        "CLIENT KILL USER read",
         "FLUSHALL",
         "GET a",
         "MULTI",

@@ -167,6 +167,35 @@ async fn a_redis_client_shows_its_credential_in_any_of_the_usual_ways() {
 }
 
 #[tokio::test]
+async fn a_redis_client_lists_the_connections_of_its_own_credential_and_an_admin_all() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::with_credentials(&cluster).await;
+    let _stranger = front_end.connect().await;
+    let table = [
+        ("worker", Role::Write, "app", "worker producer"),
+        ("producer", Role::Write, "app", "worker producer"),
+        ("namesake", Role::Read, "app", "namesake"),
+        ("neighbor", Role::Write, "shop", "neighbor"),
+        ("operator", Role::Admin, "admin", " worker producer namesake neighbor operator"),
+    ];
+    let mut clients = Vec::new();
+    for (name, role, user, _) in table {
+        let mut client = front_end.connect().await;
+        let line = secrets().credential(role, user).line();
+        assert_eq!(client.last(&format!("AUTH {}; CLIENT SETNAME {name}", *line)).await, "OK");
+        clients.push(client);
+    }
+    for (client, (name, _, _, expected)) in clients.iter_mut().zip(table) {
+        for command in ["CLIENT LIST", "CLIENT LIST TYPE normal", "CLIENT LIST ID 1 2 3 4 5 6"] {
+            let list = client.ask(command).await;
+            let names: Vec<_> = list.split(' ').filter_map(|field| field.strip_prefix("name=")).collect();
+            assert_eq!(names.join(" "), expected, "{command} of the {name}");
+        }
+    }
+    clients[0].check(&[("CLIENT KILL USER app", "NOPERM…")]).await;
+}
+
+#[tokio::test]
 async fn redis_rs_sends_its_credential_by_itself() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::with_credentials(&cluster).await;

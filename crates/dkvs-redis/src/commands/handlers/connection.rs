@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_auth::Credential;
+use dkvs_auth::{Credential, Role};
 use dkvs_commands::{integer, is};
 use dkvs_resp::{Reply, Version};
 
@@ -221,7 +221,7 @@ pub(crate) fn info(session: &mut Session, arguments: &[Bytes]) -> Answer {
 /// `CLIENT LIST [TYPE type] [ID id [id …]]`
 pub(crate) fn list(session: &mut Session, arguments: &[Bytes]) -> Answer {
     session.client.about().request_len = request_len(arguments);
-    let mut clients = session.front_end().clients.all();
+    let mut clients = visible_clients(session);
     match &arguments[2..] {
         [] => {}
         [option, kind] if is(option, "TYPE") => {
@@ -236,6 +236,18 @@ pub(crate) fn list(session: &mut Session, arguments: &[Bytes]) -> Answer {
         _ => return Err(Failure::SYNTAX),
     }
     Ok(Reply::Verbatim(clients.iter().map(|client| client.describe() + "\n").collect()))
+}
+
+/// An admin sees all connections, and any other client those with its own credential: job queues find their workers
+/// that way. The secret is not compared, so that an application stays one while the cluster key changes.
+fn visible_clients(session: &Session) -> Vec<Arc<Client>> {
+    let mut clients = session.front_end().clients.all();
+    let own = session.client.about().credential.clone();
+    if let Some(own) = own.filter(|own| own.role() < Role::Admin) {
+        let is_own = |other: &Credential| other.name() == own.name() && other.role() == own.role();
+        clients.retain(|client| client.about().credential.as_ref().is_some_and(is_own));
+    }
+    clients
 }
 
 /// Keeps the clients of one type. There are only `normal` and `pubsub` ones here.
