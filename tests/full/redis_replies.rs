@@ -1,6 +1,7 @@
 //! Single commands of the Redis front end reply as a real Redis does.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Command;
 
 use dkvs_tests::processes::Process;
@@ -41,17 +42,115 @@ const ODD_REQUESTS: [&str; 15] = [
     "GET 'a'b\r\n",
 ];
 
-#[tokio::test]
-async fn replies_are_those_of_redis_byte_for_byte() {
+/// Arguments that every command is tried with, and with each of their beginnings. They have all ways to announce keys.
+const KEY_ARGUMENTS: [&str; 14] = [
+    "a b c d e f g h",
+    "2 a b c d",
+    "0 a b",
+    "-1 a b",
+    "a 2 b c d e",
+    "a 0 b c",
+    "a -1 b c",
+    "COUNT 1 streams a b 0 0",
+    "GROUP streams streams NOACK STREAMS a b 0 0",
+    "a ALPHA store b STORE c",
+    "a BY store GET store DESC",
+    "a LIMIT store b STORE c",
+    "a GET b GET c STORE d",
+    "\"\" 2 \"\" a",
+];
+
+/// Starts a Redis 7 in this directory. Calls [`skip`] and returns `None` if there is none.
+fn real_redis(directory: &Path) -> Option<(Process, SocketAddr)> {
     let version = Command::new("redis-server").arg("--version").output();
     if !version.is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains(" v=7.")) {
-        return skip("there is no redis-server 7 (Debian package redis-server)");
+        skip("there is no redis-server 7 (Debian package redis-server)");
+        return None;
     }
-    let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
+    let port = free_ports(1)[0];
     // On a busy machine, any command could enter the slow log.
-    let _redis =
-        Process::redis(directory.path(), port, &["--databases", "32", "--slowlog-log-slower-than", "-1"]);
-    let redis = SocketAddr::from(([127, 0, 0, 1], port));
+    let process = Process::redis(directory, port, &["--databases", "32", "--slowlog-log-slower-than", "-1"]);
+    Some((process, SocketAddr::from(([127, 0, 0, 1], port))))
+}
+
+#[tokio::test]
+async fn every_command_has_the_keys_that_it_has_in_redis() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some((_redis, redis)) = real_redis(directory.path()) else { return };
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let [mut theirs, mut ours] = [RawClient::connect(redis).await, front_end.connect().await];
+
+    let mut differences = Vec::new();
+    let mut unknown = Vec::new();
+    let names = ours.ask("COMMAND LIST").await;
+    for name in names.trim_matches(['[', ']']).split(", ") {
+        let Some(their_info) = KeyInfo::of(&mut theirs, name).await else {
+            unknown.push(name);
+            continue;
+        };
+        let our_info = KeyInfo::of(&mut ours, name).await.unwrap();
+        if (&their_info.positions, their_info.are_movable) != (&our_info.positions, our_info.are_movable) {
+            differences.push(format!("COMMAND INFO {name}: {their_info:?} in Redis, {our_info:?} here"));
+        }
+        // Redis 7.2 has given these an option.
+        if their_info.arity != our_info.arity && ["zrank", "zrevrank"].contains(&name) {
+            continue;
+        }
+        let requests = getkeys_requests(name);
+        for client in [&mut theirs, &mut ours] {
+            client.send(requests.join("\r\n") + "\r\n").await;
+        }
+        for request in requests {
+            let [theirs, ours] = [theirs.reply().await, ours.reply().await];
+            // DKVS lacks the subcommands of CLUSTER, and answers for all of them.
+            if theirs != ours && name != "cluster" {
+                differences.push(format!("{request}: {theirs} in Redis, {ours} here"));
+            }
+        }
+    }
+    assert!(differences.is_empty(), "\n{}", differences.join("\n"));
+    let is_newer = |name: &&str| ["client|no-touch", "client|setinfo", "delifeq"].contains(name);
+    unknown.retain(|name| !is_newer(name) && !name.starts_with("dkvs.") && !name.starts_with("sentinel"));
+    assert!(unknown.is_empty(), "Redis lacks {unknown:?}");
+}
+
+/// What `COMMAND INFO` says about the keys of a command.
+#[derive(Debug)]
+struct KeyInfo {
+    arity: String,
+    /// The first key, the last one, and the step.
+    positions: Vec<String>,
+    are_movable: bool,
+}
+
+impl KeyInfo {
+    /// `None` if the server lacks the command.
+    async fn of(server: &mut RawClient, name: &str) -> Option<Self> {
+        let info = server.ask(&format!("COMMAND INFO {name}")).await;
+        let (arity, rest) = info.strip_prefix(&format!("[[{name}, "))?.split_once(", [").unwrap();
+        let (flags, rest) = rest.split_once("], ").unwrap();
+        let positions = rest.split(", ").take(3).map(str::to_owned).collect();
+        Some(Self { arity: arity.to_owned(), positions, are_movable: flags.contains("movablekeys") })
+    }
+}
+
+fn getkeys_requests(name: &str) -> Vec<String> {
+    let mut requests = Vec::new();
+    for arguments in KEY_ARGUMENTS {
+        let mut request = format!("COMMAND GETKEYS {}", name.replace('|', " "));
+        for word in arguments.split(' ') {
+            request = format!("{request} {word}");
+            requests.push(request.clone());
+        }
+    }
+    requests
+}
+
+#[tokio::test]
+async fn replies_are_those_of_redis_byte_for_byte() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some((_redis, redis)) = real_redis(directory.path()) else { return };
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
     assert_eq!(front_end.connect().await.ask("CONFIG SET slowlog-log-slower-than -1").await, "OK");

@@ -195,6 +195,11 @@ impl Flags {
     pub(super) const fn keyless(names: &'static [&'static str]) -> Self {
         Self { names, role: Role::Read, operation: None }
     }
+
+    /// Whether the arguments tell where some of the keys are.
+    pub(crate) fn has_movable_keys(self) -> bool {
+        self.names.contains(&"movablekeys")
+    }
 }
 
 /// The exceptions that a row can state.
@@ -290,23 +295,50 @@ impl Spec {
         if matches!(self.run, Execution::Keys(..) | Execution::Script) { self.flags.operation } else { None }
     }
 
-    /// The keys of a command whose row has no positions for them: they follow `numkeys` or `STREAMS`.
+    /// The keys that have no fixed position: they follow `numkeys`, `STREAMS` or `STORE`. `None` if the command needs
+    /// such keys, and its arguments name none.
     pub(crate) fn movable_keys<'a>(&self, arguments: &'a [Bytes]) -> Option<&'a [Bytes]> {
-        if self.reads_streams {
+        if !self.flags.has_movable_keys() || self.name == "sort_ro" {
+            return Some(&[]);
+        }
+        if self.name == "sort" {
+            return Some(sort_destination(arguments.get(2..)?));
+        }
+        let keys = if self.reads_streams {
             // A group or a consumer may be called `streams` too.
             let options = arguments.get(if self.name == "xreadgroup" { 4 } else { 1 }..)?;
             let keys_and_ids = &options[options.iter().position(|word| is(word, "STREAMS"))? + 1..];
-            return Some(&keys_and_ids[..keys_and_ids.len() / 2]);
-        }
-        let at = self.usage.split(' ').position(|word| word == "numkeys")? + 1;
-        let (count, rest) = arguments.get(at..)?.split_first()?;
-        rest.get(..usize::try_from(integer(count)?).ok()?)
+            &keys_and_ids[..keys_and_ids.len() / 2]
+        } else {
+            let at = self.usage.split(' ').position(|word| word == "numkeys")? + 1;
+            let (count, rest) = arguments.get(at..)?.split_first()?;
+            rest.get(..usize::try_from(integer(count)?).ok()?)?
+        };
+        if keys.is_empty() { None } else { Some(keys) }
     }
 
     #[cfg(test)]
     pub(crate) fn support(&self) -> Support {
         self.support.unwrap_or(if self.needs_register() { Support::Atomic } else { Support::Everywhere })
     }
+}
+
+/// The key after the last `STORE` among the options of `SORT`, if there is one. A pattern may be called `store` too.
+fn sort_destination(mut options: &[Bytes]) -> &[Bytes] {
+    let mut destination: &[Bytes] = &[];
+    while let [option, rest @ ..] = options {
+        let values = match () {
+            () if is(option, "LIMIT") => 2,
+            () if is(option, "BY") || is(option, "GET") || is(option, "STORE") => 1,
+            () => 0,
+        };
+        let Some((values, after)) = rest.split_at_checked(values) else { break };
+        if is(option, "STORE") {
+            destination = values;
+        }
+        options = after;
+    }
+    destination
 }
 
 impl KeyPositions {

@@ -48,11 +48,9 @@ impl Stopwatch {
 
 /// The keys at fixed places, and then those that the arguments announce.
 fn keys_of<'a>(spec: &Spec, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
-    // Only `ZUNIONSTORE` and its kin have both kinds. All other commands with a fixed key are spared the search.
-    let may_move = spec.keys.first == 0 || spec.name.ends_with("store");
-    let movable = if may_move { spec.movable_keys(arguments) } else { None };
+    let movable = spec.movable_keys(arguments).unwrap_or_default();
     // Libraries fill the places of a script's unused keys with empty ones.
-    spec.keys.of(arguments).chain(movable.into_iter().flatten().filter(|key| !key.is_empty()))
+    spec.keys.of(arguments).chain(movable.iter().filter(|key| !key.is_empty()))
 }
 
 impl Connection {

@@ -3,11 +3,10 @@
 use std::iter;
 
 use bytes::Bytes;
-use dkvs_commands::{StreamRead, glob, is};
+use dkvs_commands::{glob, is};
 use dkvs_resp::Reply;
 
-use super::scripting::split_eval;
-use crate::commands::spec::{Answer, Execution, Spec, with_subcommands};
+use crate::commands::spec::{Answer, Execution, KeyPositions, Spec, with_subcommands};
 use crate::failure::Failure;
 
 /// The release that introduced the commands.
@@ -53,23 +52,23 @@ pub(crate) fn info(all: &'static [Spec], arguments: &[Bytes]) -> Answer {
 /// `COMMAND GETKEYS command [argument …]`
 pub(crate) fn getkeys(all: &'static [Spec], arguments: &[Bytes]) -> Answer {
     let command = &arguments[2..];
-    let subcommand = command.get(1).and_then(|name| find(all, &[&command[0][..], name].join(&b'|')));
-    let spec = subcommand.or_else(|| find(all, &command[0]));
+    let spec = find(all, &command[0]).and_then(|spec| match command.get(1) {
+        Some(name) if !spec.subcommands.is_empty() => find(all, &[&command[0][..], name].join(&b'|')),
+        _ => Some(spec),
+    });
     let spec = spec.ok_or(Failure::fixed("ERR Invalid command specified"))?;
-    if matches!(spec.run, Execution::Script) && spec.takes(command.len()) {
-        return Ok(Reply::Array(split_eval(command)?.0.iter().cloned().map(Reply::Bulk).collect()));
-    }
-    if spec.reads_streams {
-        let read = StreamRead::parse(&command[0], &command[1..])?;
-        return Ok(Reply::Array(read.keys.into_iter().map(Reply::Bulk).collect()));
-    }
-    if spec.keys.first == 0 {
+    if spec.keys.first == 0 && !spec.flags.has_movable_keys() {
         return Err(Failure::fixed("ERR The command has no key arguments"));
     }
     if !spec.takes(command.len()) {
         return Err(Failure::fixed("ERR Invalid number of arguments specified for command"));
     }
-    Ok(Reply::Array(spec.keys.of(command).cloned().map(Reply::Bulk).collect()))
+    let movable = match spec.movable_keys(command) {
+        Some(keys) => keys,
+        None if matches!(spec.run, Execution::Script) => &[],
+        None => return Err(Failure::fixed("ERR Invalid arguments specified for command")),
+    };
+    Ok(Reply::Array(spec.keys.of(command).chain(movable).cloned().map(Reply::Bulk).collect()))
 }
 
 /// `CLIENT HELP`, `CONFIG HELP` and the like
@@ -89,7 +88,13 @@ fn find(all: &'static [Spec], name: &[u8]) -> Option<&'static Spec> {
 
 /// The ten fields of Redis 7.
 fn describe(command: &Spec) -> Reply {
-    let Spec { name, arity, flags, keys, subcommands, .. } = command;
+    let Spec { name, arity, flags, subcommands, .. } = command;
+    // Clients route a shard channel like a key, so Redis gives its position here, though `GETKEYS` leaves it out.
+    let keys = match *name {
+        "spublish" => KeyPositions { first: 1, last: 1, step: 1 },
+        "ssubscribe" | "sunsubscribe" => KeyPositions { first: 1, last: -1, step: 1 },
+        _ => command.keys,
+    };
     let flags = flags.names.iter().map(|flag| Reply::Status((*flag).into())).collect();
     Reply::Array(vec![
         Reply::text(*name),

@@ -21,6 +21,7 @@ pub(super) const READ_COUNTED: Flags = Flags::reads(&["readonly", "movablekeys"]
 pub(super) const WRITE: Flags = Flags::writes(&["write", "fast"]);
 pub(super) const WRITE_NEW: Flags = Flags::writes(&["write", "denyoom"]);
 pub(super) const WRITE_COUNTED: Flags = Flags::writes(&["write", "movablekeys"]);
+pub(super) const STORE_COUNTED: Flags = Flags::writes(&["write", "denyoom", "movablekeys"]);
 pub(super) const BLOCKING: Flags = Flags::writes(&["write", "blocking"]);
 pub(super) const BLOCKING_COUNTED: Flags = Flags::writes(&["write", "blocking", "movablekeys"]);
 pub(super) const EVAL_RO: Flags = Flags::reads(&["readonly", "noscript", "stale", "movablekeys"]);
@@ -40,6 +41,7 @@ pub(super) const FIRST: KeyPositions = KeyPositions { first: 1, last: 1, step: 1
 pub(super) const SECOND: KeyPositions = KeyPositions { first: 2, last: 2, step: 1 };
 pub(super) const TWO: KeyPositions = KeyPositions { first: 1, last: 2, step: 1 };
 pub(super) const EACH: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
+pub(super) const BUT_FIRST: KeyPositions = KeyPositions { first: 2, last: -1, step: 1 };
 pub(super) const BUT_LAST: KeyPositions = KeyPositions { first: 1, last: -2, step: 1 };
 pub(super) const PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
 
