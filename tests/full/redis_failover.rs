@@ -94,9 +94,9 @@ impl Servers {
         let mut config = include_str!("../../configs/haproxy.cfg").to_owned();
         for (port, new) in [6379, 6381, 6382, 6383].into_iter().zip([address].iter().chain(&self.front_ends))
         {
-            let old = format!("127.0.0.1:{port}\n");
+            let old = format!(" 127.0.0.1:{port}");
             assert!(config.contains(&old), "the file has no {old}");
-            config = config.replace(&old, &format!("{new}\n"));
+            config = config.replace(&old, &format!(" {new}"));
         }
         let path = self.directory.path().join("haproxy.cfg");
         fs::write(&path, config).unwrap();
@@ -124,8 +124,7 @@ impl Servers {
                 counters.extend(start(format!("{mode} at defaults"), program, module, &self.front_ends));
             }
         }
-        // The proxy spreads connections evenly, so one of three reaches the first server.
-        for proxy in [proxy; 3].into_iter().flatten() {
+        if let Some(proxy) = proxy {
             counters.extend(start("HAProxy".into(), "failover.py", "redis", &[proxy]));
         }
         counters
@@ -235,6 +234,38 @@ async fn clients_leave_a_server_that_is_cut_off() {
     let _turn = ONE_AT_A_TIME.lock().await;
     let status = sandbox.run(&namespaces, directory.path(), &[], Duration::from_secs(600)).unwrap();
     assert!(status.success(), "inside: {status}");
+}
+
+#[tokio::test]
+async fn haproxy_keeps_all_clients_on_one_server_through_a_failure_and_back() {
+    if !has_tool("haproxy", &["-v"]) {
+        return;
+    }
+    let mut servers = Servers::start(Fault::Killed).await;
+    let (_haproxy, proxy) = servers.haproxy().await;
+    let clients: Mutex<[Option<RawClient>; 6]> = Mutex::default();
+    // Each client keeps its connection until that is closed.
+    let all_reach = async |server: SocketAddr| {
+        let mut are_there = true;
+        for slot in clients.lock().await.iter_mut() {
+            let mut client = match slot.take() {
+                Some(client) => client,
+                None => RawClient::connect(proxy).await,
+            };
+            let request = format!("AUTH {}\r\nCLIENT INFO\r\n", credential(Role::Read));
+            let is_open = client.try_send(request).await.is_ok() && client.reply_bytes().await == b"+OK\r\n";
+            let info = if is_open { client.reply_bytes().await } else { Vec::new() };
+            are_there &= String::from_utf8_lossy(&info).contains(&format!(" laddr={server} "));
+            *slot = (!info.is_empty()).then_some(client);
+        }
+        are_there.then_some(())
+    };
+    let [first, second] = [servers.front_ends[0], servers.front_ends[1]];
+    eventually("all clients at the first server", || all_reach(first)).await;
+    servers.fleet.kill(&[0]);
+    eventually("all clients at the second server", || all_reach(second)).await;
+    servers.fleet.start(&[0]);
+    eventually("all clients to return", || all_reach(first)).await;
 }
 
 #[tokio::test]

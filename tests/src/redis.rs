@@ -115,7 +115,15 @@ impl RawClient {
     /// # Panics
     /// When the connection is closed.
     pub async fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        self.0.write_all(bytes.as_ref()).await.expect("the connection is open");
+        self.try_send(bytes).await.expect("the connection is open");
+    }
+
+    /// Sends bytes on a connection that may be closed.
+    ///
+    /// # Errors
+    /// When it is.
+    pub async fn try_send(&mut self, bytes: impl AsRef<[u8]>) -> std::io::Result<()> {
+        self.0.write_all(bytes.as_ref()).await
     }
 
     /// Reads a line, without its end. `None` if the connection is closed.
