@@ -1,4 +1,4 @@
-// Bull with default settings, and workers at each front end. Arguments: their addresses. Prints "done" if everything
+// Bull with default settings, and workers at each front end. Arguments: their URLs. Prints "done" if everything
 // is as with Redis.
 const assert = require('node:assert/strict');
 const { setTimeout: sleep } = require('node:timers/promises');
@@ -21,7 +21,8 @@ async function results(jobs) {
 }
 
 async function main() {
-  const queues = process.argv.slice(2).map((address) => new Queue('numbers', `redis://${address}`));
+  // Bull does not take TLS from the URL.
+  const queues = process.argv.slice(2).map((url) => new Queue('numbers', url, { redis: { tls: {} } }));
   for (const queue of queues) queue.on('error', assert.ifError);
   const [first, ...others] = queues;
 
@@ -34,6 +35,8 @@ async function main() {
   await queues.at(-1).resume();
   assert.deepEqual(await results(backlog), [6, 2, 4]);
   assert.deepEqual(runs.splice(0), [1, 2, 3]);
+
+  assert.equal((await first.getWorkers()).length, 1);
 
   for (const queue of others) queue.process(2, double);
   const numbers = [...Array(40).keys()];

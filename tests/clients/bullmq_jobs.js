@@ -1,4 +1,4 @@
-// BullMQ with default settings, and a worker at each front end. Arguments: their addresses. Prints "done" if
+// BullMQ with default settings, and a worker at each front end. Arguments: their URLs. Prints "done" if
 // everything is as with Redis.
 const assert = require('node:assert/strict');
 const { setTimeout: sleep } = require('node:timers/promises');
@@ -31,7 +31,7 @@ async function outcome(job, expected) {
 }
 
 async function main() {
-  const frontEnds = process.argv.slice(2).map((address) => ({ connection: { url: `redis://${address}` } }));
+  const frontEnds = process.argv.slice(2).map((url) => ({ connection: { url } }));
   const queues = frontEnds.map((options) => new Queue(QUEUE, options));
   const workers = frontEnds.map((options) => new Worker(QUEUE, async (job) => JOBS[job.name](job), options));
   const flows = new FlowProducer(frontEnds[0]);
@@ -44,6 +44,8 @@ async function main() {
   const numbers = [...Array(30).keys()];
   const jobs = await Promise.all(numbers.map((number) => queues[number % queues.length].add('double', { number })));
   for (const job of jobs) assert.equal(await outcome(job, 'waiting active completed'), 2 * job.data.number);
+
+  assert.equal((await queue.getWorkers()).length, 1, 'the workers at its own front end');
 
   const children = [1, 2, 3].map((number) => ({ name: 'double', queueName: QUEUE, data: { number } }));
   const flow = await flows.add({ name: 'sum', queueName: QUEUE, children });

@@ -1,5 +1,5 @@
 """Celery with its Redis broker and its own chords, in the default database. The caller and the worker use different
-front ends. Arguments: their addresses. Prints "done" if everything is as with Redis."""
+front ends. Arguments: their URLs. Prints "done" if everything is as with Redis."""
 
 import sys
 
@@ -10,8 +10,9 @@ WAIT_S = 60
 runs = []
 
 
-def application(address):
-    return Celery(broker=f"redis://{address}", backend=f"redis://{address}")
+def application(url):
+    url += "?ssl_cert_reqs=required"
+    return Celery(broker=url, backend=url)
 
 
 # Both applications get the tasks. Calls go through the caller's.

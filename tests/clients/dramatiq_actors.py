@@ -1,4 +1,4 @@
-"""Dramatiq on a bundle, with a worker at each front end. Arguments: their addresses. Prints "done" if everything is
+"""Dramatiq on a bundle, with a worker at each front end. Arguments: their URLs. Prints "done" if everything is
 as with Redis."""
 
 import logging
@@ -23,8 +23,7 @@ def double(number):
     return 2 * number
 
 
-def declare(address):
-    url = f"redis://{address}/16"
+def declare(url):
     broker = RedisBroker(url=url)
     broker.add_middleware(Results(backend=RedisBackend(url=url)))
     return dramatiq.actor(double, broker=broker, store_results=True, max_retries=1, min_backoff=50)
@@ -37,7 +36,7 @@ def result(message):
         return failure.orig_exc_type
 
 
-actors = [declare(address) for address in sys.argv[1:]]
+actors = [declare(f"{url}/16") for url in sys.argv[1:]]
 workers = [dramatiq.Worker(actor.broker, worker_threads=2, worker_timeout=100) for actor in actors]
 for worker in workers:
     worker.start()

@@ -1,17 +1,20 @@
-"""Huey's consumers, on a list and on a sorted set. tests/redis_queues.rs describes the steps."""
+"""Huey's consumers, on a list and on a sorted set. tests/full/redis_queues.rs describes the steps."""
 
 import signal
 import sys
 from collections import Counter
 from threading import Semaphore
+from urllib.parse import urlsplit
 
 from huey import PriorityRedisHuey, RedisHuey
 from redis.sentinel import Sentinel
 
 WAIT_S = 60
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-servers = [(host, int(port)) for host, port in (address.split(":") for address in sys.argv[1:])]
-client = Sentinel(servers, socket_timeout=WAIT_S).master_for("mymaster", db=1)
+urls = [urlsplit(url) for url in sys.argv[1:]]
+options = {"socket_timeout": WAIT_S, "password": urls[0].password, "ssl": True}
+sentinel = Sentinel([(url.hostname, url.port) for url in urls], sentinel_kwargs=options, **options)
+client = sentinel.master_for("mymaster", db=1)
 runs, retried = Counter(), Semaphore(0)
 
 

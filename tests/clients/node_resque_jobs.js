@@ -1,4 +1,4 @@
-// node-resque on a bundle, with a worker and a scheduler at each front end. Arguments: their addresses. Prints "done"
+// node-resque on a bundle, with a worker and a scheduler at each front end. Arguments: their URLs. Prints "done"
 // if everything is as with Redis.
 const assert = require('node:assert/strict');
 const { setTimeout: sleep } = require('node:timers/promises');
@@ -15,9 +15,10 @@ const jobs = {
   },
 };
 
-async function connect(Kind, address, options) {
-  const [host, port] = address.split(':');
-  const part = new Kind({ connection: { host, port: Number(port), database: 16 }, timeout: POLL_MS, ...options }, jobs);
+async function connect(Kind, url, options) {
+  const { hostname: host, port, password } = new URL(url);
+  const connection = { host, port: Number(port), database: 16, options: { password, tls: {} } };
+  const part = new Kind({ connection, timeout: POLL_MS, ...options }, jobs);
   part.on('error', assert.ifError);
   await part.connect();
   return part;
@@ -28,11 +29,11 @@ async function until(holds) {
 }
 
 async function main() {
-  const addresses = process.argv.slice(2);
-  const queue = await connect(Queue, addresses[0]);
-  const running = await Promise.all(addresses.flatMap((address, index) => [
-    connect(Worker, address, { name: `worker:${index}`, queues: ['numbers'] }),
-    connect(Scheduler, address, { name: `scheduler:${index}` }),
+  const urls = process.argv.slice(2);
+  const queue = await connect(Queue, urls[0]);
+  const running = await Promise.all(urls.flatMap((url, index) => [
+    connect(Worker, url, { name: `worker:${index}`, queues: ['numbers'] }),
+    connect(Scheduler, url, { name: `scheduler:${index}` }),
   ]));
   for (const part of running) part.start();
 

@@ -1,4 +1,4 @@
-"""A consumer group of redis-py, in which one consumer dies and another claims its entries. Arguments: the addresses
+"""A consumer group of redis-py, in which one consumer dies and another claims its entries. Arguments: the URLs
 of three front ends. Prints "done" if everything is as with Redis."""
 
 import multiprocessing
@@ -60,6 +60,6 @@ def check(producer: Any, second: Any, third: Any) -> None:
 
 
 for database in (1, 16):
-    urls = (f"redis://{address}/{database}" for address in sys.argv[1:])
+    urls = (f"{url}/{database}" for url in sys.argv[1:])
     check(*(Redis.from_url(url, decode_responses=True, socket_timeout=None) for url in urls))
 print("done")

@@ -1,4 +1,4 @@
-"""RQ on a bundle, with a worker at each front end. Arguments: their addresses. Prints "done" if everything is as with
+"""RQ on a bundle, with a worker at each front end. Arguments: their URLs. Prints "done" if everything is as with
 Redis."""
 
 import multiprocessing
@@ -12,12 +12,12 @@ from rq.results import Result
 WAIT_SECONDS = 60
 
 
-def connect(address: str) -> Queue:
-    return Queue(connection=Redis.from_url(f"redis://{address}/16", socket_timeout=None))
+def connect(url: str) -> Queue:
+    return Queue(connection=Redis.from_url(f"{url}/16", socket_timeout=None))
 
 
-def work(address: str) -> None:
-    queue = connect(address)
+def work(url: str) -> None:
+    queue = connect(url)
     Worker([queue], connection=queue.connection).work(logging_level="CRITICAL")
 
 
@@ -38,8 +38,8 @@ def first_result(job: Job) -> Result:
 
 def main() -> None:
     context = multiprocessing.get_context("fork")
-    workers = [context.Process(target=work, args=(address,), daemon=True) for address in sys.argv[1:]]
-    queues = [connect(address) for address in sys.argv[1:]]
+    workers = [context.Process(target=work, args=(url,), daemon=True) for url in sys.argv[1:]]
+    queues = [connect(url) for url in sys.argv[1:]]
     queue = queues[0]
     retried = queue.enqueue("__main__.fail_once", retry=Retry(max=1))
     dependent = queue.enqueue(abs, -7, depends_on=retried)

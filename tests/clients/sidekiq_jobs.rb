@@ -1,13 +1,14 @@
-# Sidekiq's own server, with a thread that gives it jobs. tests/redis_queues.rs describes the steps.
+# Sidekiq's own server, with a thread that gives it jobs. tests/full/redis_queues.rs describes the steps.
 require "sidekiq/cli"
 require "sidekiq/api"
 require "tempfile"
+require "uri"
 
 Thread.abort_on_exception = true
 Redis.silence_deprecations = true
 Sidekiq.logger = Sidekiq::Logger.new($stderr, level: :error)
-sentinels = ARGV.map { |address| address.split(":") }.map { |host, port| { host: host, port: port.to_i } }
-Sidekiq.redis = { url: "redis://mymaster/1", sentinels: sentinels, timeout: 30 }
+sentinels = ARGV.map { |url| URI(url) }.map { |url| { host: url.host, port: url.port, password: url.password } }
+Sidekiq.redis = { url: "rediss://mymaster/1", sentinels: sentinels, password: sentinels[0][:password], timeout: 30 }
 Sidekiq.options[:poll_interval_average] = 0.2
 RAN = Queue.new
 

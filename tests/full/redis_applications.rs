@@ -1,4 +1,4 @@
-//! Libraries that need scripts, collections, streams or pub/sub run unchanged on three real servers.
+//! Libraries that need scripts, collections or pub/sub run unchanged on three real servers.
 //!
 //! `clients/` has the programs, which also pass against a Redis with 32 databases. Without a library its test prints
 //! `SKIPPED`.
@@ -12,8 +12,6 @@ use dkvs_tests::PATIENCE;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::tools::skip;
-
-const BUNDLE_IN_DB0: &str = "redis_db0 = \"bundle\"";
 
 /// The command that runs a program of `tests/clients`. Calls [`skip`] and returns `None` if one of
 /// these modules is not installed.
@@ -54,8 +52,8 @@ pub(crate) fn client_program(program: &str, modules: &[&str]) -> Option<Command>
 }
 
 /// Three servers whose registers are ready, and the addresses of their Redis front ends.
-pub(crate) async fn servers(directory: &Path, settings: &str) -> (Fleet, Vec<SocketAddr>) {
-    let mut fleet = Fleet::new(&binary("dkvs-server"), directory, 3, settings);
+async fn servers(directory: &Path) -> (Fleet, Vec<SocketAddr>) {
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory, 3, "");
     let front_ends = fleet.configure_redis();
     fleet.start(&fleet.all());
     let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::default() };
@@ -67,13 +65,9 @@ pub(crate) async fn servers(directory: &Path, settings: &str) -> (Fleet, Vec<Soc
 
 /// Runs a program that needs these modules against a new cluster.
 async fn passes(program: &str, modules: &[&str]) {
-    passes_with("", program, modules).await;
-}
-
-async fn passes_with(settings: &str, program: &str, modules: &[&str]) {
     let Some(mut command) = client_program(program, modules) else { return };
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, front_ends) = servers(directory.path(), settings).await;
+    let (_fleet, front_ends) = servers(directory.path()).await;
     command.args(front_ends.iter().map(ToString::to_string));
     let ended = Process::spawn(&mut command, Stdio::piped()).wait();
     assert_eq!((ended.status, &*ended.stdout), (Some(0), "done\n"), "{program} says:\n{}", ended.stderr);
@@ -97,52 +91,6 @@ async fn flask_limiter_keeps_an_exact_limit_in_fixed_moving_and_sliding_windows(
 #[tokio::test]
 async fn celery_delivers_results_of_tasks_groups_and_polled_chords() {
     passes("celery_results.py", &["celery", "redis"]).await;
-}
-
-#[tokio::test]
-async fn celery_runs_its_broker_and_chords_with_default_settings() {
-    passes_with(BUNDLE_IN_DB0, "celery_broker.py", &["celery", "redis"]).await;
-}
-
-#[tokio::test]
-async fn bull_orders_delays_and_retries_jobs_with_default_settings() {
-    passes_with(BUNDLE_IN_DB0, "bull_jobs.js", &["bull"]).await;
-}
-
-#[tokio::test]
-async fn bullmq_runs_flows_delays_and_retries_and_reports_their_events() {
-    passes_with(BUNDLE_IN_DB0, "bullmq_jobs.js", &["bullmq", "ioredis"]).await;
-}
-
-#[tokio::test]
-async fn rq_keeps_the_result_of_each_attempt() {
-    passes("rq_jobs.py", &["rq"]).await;
-}
-
-#[tokio::test]
-async fn a_consumer_claims_the_entries_of_one_that_died() {
-    passes("redis_py_group.py", &["redis"]).await;
-}
-
-#[tokio::test]
-async fn dramatiq_delays_retries_and_keeps_dead_letters() {
-    passes("dramatiq_actors.py", &["dramatiq", "redis"]).await;
-}
-
-#[tokio::test]
-async fn arq_drops_only_duplicate_jobs() {
-    passes("arq_jobs.py", &["arq"]).await;
-}
-
-#[tokio::test]
-async fn node_resque_runs_schedules_and_retries_jobs() {
-    passes("node_resque_jobs.js", &["node-resque"]).await;
-}
-
-#[tokio::test]
-async fn laravel_runs_its_queue_and_its_funnel() {
-    let modules = ["Illuminate/Queue/autoload.php", "Illuminate/Redis/autoload.php", "Predis/autoload.php"];
-    passes("laravel_queue.php", &modules).await;
 }
 
 #[tokio::test]
