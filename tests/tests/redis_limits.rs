@@ -1,7 +1,9 @@
 //! A limit of DKVS leaves no command, script or transaction half done.
 
+use dkvs::ClientConfig;
+use dkvs_redis::Config;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
-use dkvs_tests::{Cluster, Plan, eventually};
+use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually};
 
 /// For a list and a sorted set: how a script adds job `i`, and a blocking pop of all jobs.
 const QUEUES: [(&str, &str, &str); 2] = [
@@ -133,6 +135,33 @@ async fn any_limit_discards_a_transaction() {
         ("MULTI; APPEND k d; LCS k k; EXEC", "[4, abcd]"),
     ];
     client.check(&as_in_redis).await;
+}
+
+#[tokio::test]
+async fn words_of_users_make_no_error_a_limit() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let config = Config::default();
+    let metrics = config.metrics.clone();
+    let patient = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
+    let front_end = RedisFrontEnd::open_with(&cluster, patient, config).await;
+    let key = "carts\tthat\thave\tmore\tthan\t5\titems";
+    for db in [1, 16] {
+        let mut client = front_end.select(db).await;
+        let caught = "redis.pcall('XREADGROUP','GROUP','g','me','STREAMS',KEYS[1],'>')return'caught'";
+        assert_eq!(last(&mut client, &format!("EVAL {caught} 1 {key}")).await, "caught");
+
+        let transaction = format!("MULTI; DEL {key}; XREADGROUP GROUP g me STREAMS {key} >; EXEC");
+        let reply = last(&mut client, &transaction).await;
+        assert!(reply.starts_with("[0, NOGROUP"), "{reply}");
+
+        let own_error = "redis.call('SET',KEYS[1],1)return{err=ARGV[1]}";
+        for text in ["ERR\tover\tmaximum\tallowed\tsize", "UNKNOWN\tuser", "TRYAGAIN\tlater"] {
+            let reply = last(&mut client, &format!("DEL k; EVAL {own_error} 1 k {text}")).await;
+            assert_eq!(reply, text.replace('\t', " "));
+            assert_eq!(client.ask("GET k").await, "1");
+        }
+    }
+    assert_eq!(metrics.refusals(), []);
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Errors, with the texts of Redis. The first word of a text is its code.
 
+use dkvs_proto::message::refused::RefusalReason;
 use serde::{Deserialize, Serialize};
 
 use crate::collections::StreamError;
@@ -188,6 +189,46 @@ pub enum TimedCommand {
 }
 
 impl CommandError {
+    /// Why DKVS fails where Redis would go on. `None` for an error that is no such refusal. A limit undoes its whole
+    /// script or transaction.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn refusal(self) -> Option<RefusalReason> {
+        match self {
+            Self::TooLong
+            | Self::CollectionTooLong
+            | Self::ReplyTooLong
+            | Self::TooMuchWork
+            | Self::CollectionFull
+            | Self::ArgumentsTooLong
+            | Self::ChangeTooLarge
+            | Self::ReadTooLarge
+            | Self::LongReplyTooLong
+            | Self::TooLongToFetch
+            | Self::MergingFull
+            | Self::BundleFull
+            | Self::KeyTooLong => Some(RefusalReason::Limit),
+            Self::Stream(error) => error.refusal(),
+            Self::WrongType
+            | Self::NotInteger
+            | Self::Overflow
+            | Self::NotFloat
+            | Self::NotFinite
+            | Self::ExpireTime(_)
+            | Self::Malformed
+            | Self::Syntax
+            | Self::FieldNotInteger
+            | Self::FieldNotFloat
+            | Self::NoKey
+            | Self::NoIndex
+            | Self::ScoreNotNumber
+            | Self::WeightNotFloat
+            | Self::NegativeLimit
+            | Self::NotSortable
+            | Self::NeedsAgreement => None,
+        }
+    }
+
     /// The error for a reply that passes this limit.
     pub(crate) fn reply_beyond(len_max: usize) -> Self {
         if len_max < LONG_REPLY_LEN_MAX { Self::ReplyTooLong } else { Self::LongReplyTooLong }
@@ -195,6 +236,27 @@ impl CommandError {
 }
 
 impl ParseError {
+    /// As for [`CommandError::refusal`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn refusal(&self) -> Option<RefusalReason> {
+        match self {
+            Self::SeveralKeys(_) => Some(RefusalReason::SeveralKeys),
+            Self::Argument(error) => error.refusal(),
+            Self::Unknown
+            | Self::Arity(_)
+            | Self::Syntax
+            | Self::UnsupportedOption(_)
+            | Self::Incompatible(_)
+            | Self::DecrementOverflow
+            | Self::Offset
+            | Self::NoSource(_)
+            | Self::Other(_)
+            | Self::Subcommand(..)
+            | Self::ClaimOption(_) => None,
+        }
+    }
+
     pub(crate) fn arity(name: &str) -> Self {
         Self::Arity(name.to_owned())
     }

@@ -70,7 +70,14 @@ impl Sandbox {
 
     /// Checks the syntax and the shebang. The error starts with its code word.
     pub fn compile(&mut self, script: &Script) -> Result<(), String> {
-        self.with_vm(|vm| vm.compile(script))?
+        self.try_compile(script)?
+    }
+
+    /// Like [`compile`](Self::compile). The outer error is a limit of the sandbox, and the inner one a mistake in the
+    /// script.
+    #[doc(hidden)]
+    pub fn try_compile(&mut self, script: &Script) -> Result<Result<(), String>, String> {
+        self.with_vm(|vm| vm.compile(script))
     }
 
     /// `Ok` is the client's reply, which may be an error; the script's writes stand. `Err` means that the script

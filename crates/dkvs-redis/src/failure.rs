@@ -1,46 +1,98 @@
 //! Redis error replies.
 //!
+//! Each failure gets its [kind](FailureKind) where it is made. Rollbacks, retries and metrics follow from that, and
+//! never from the text, which may quote keys or come from a script.
+//!
 //! Client libraries act on the first word, and many retry automatically after `TRYAGAIN` or `CLUSTERDOWN`. A write with
 //! an unknown outcome therefore starts with `UNKNOWN`, which no library retries: the application decides.
 
 use std::borrow::Cow;
+use std::fmt::Display;
 
-use dkvs::{Error, ErrorKind, QuorumKind, QuorumReport};
+use dkvs::{Error, ErrorKind, QuorumKind};
 use dkvs_commands::{CommandError, ParseError, SEVERAL_KEYS_CURE};
 use dkvs_metrics::Outcome;
+use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
-use crate::refusals;
-
-/// The text of an error reply. Its first word is the error code.
+/// An error reply.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Failure(Cow<'static, str>);
+pub(crate) struct Failure {
+    kind: FailureKind,
+    /// Its first word is the error code.
+    text: Cow<'static, str>,
+}
 
-/// The first word when a write may have taken effect.
-const UNKNOWN: &str = "UNKNOWN";
+/// Why a command has failed. Only after `Unknown` may it have written anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FailureKind {
+    /// The command is wrong, or does not fit the value. As in Redis, its script or transaction may go on.
+    Invalid,
+    /// Redis would have done it. Many libraries swallow errors, so these are counted and logged.
+    Refused(RefusalReason),
+    /// A bundle has no space. That is counted as a limit, but libraries know the reply from a full Redis.
+    BundleFull,
+    /// A disk is full, or some memory that has a setting.
+    NoSpace,
+    /// Other clients have changed its keys faster than it could run.
+    Conflict,
+    /// Servers are away or overloaded.
+    Unavailable,
+    /// It may take effect now, later or never.
+    Unknown,
+}
 
 impl Failure {
     pub(crate) const SYNTAX: Self = Self::fixed("ERR syntax error");
     pub(crate) const NO_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
     pub(crate) const STOPPING: Self = Self::fixed("ERR the server is stopping");
-    pub(crate) const ACROSS_DATABASES: Self =
-        Self::fixed("ERR a step across databases is not supported: DKVS needs all its keys in the same one");
+    pub(crate) const ACROSS_DATABASES: Self = Self::of(
+        FailureKind::Refused(RefusalReason::Unsupported),
+        "ERR a step across databases is not supported: DKVS needs all its keys in the same one",
+    );
 
     pub(crate) const NO_CREDENTIAL: Self = Self::fixed("NOAUTH Authentication required.");
     pub(crate) const WRONG_CREDENTIAL: Self =
         Self::fixed("WRONGPASS invalid username-password pair or user is disabled.");
 
+    /// `text` begins with the error code.
+    pub(crate) const fn of(kind: FailureKind, text: &'static str) -> Self {
+        Self { kind, text: Cow::Borrowed(text) }
+    }
+
+    /// Likewise, for a text that varies.
+    pub(crate) fn new(kind: FailureKind, text: String) -> Self {
+        Self { kind, text: text.into() }
+    }
+
+    /// An [invalid](FailureKind::Invalid) command. `text` begins with the error code.
     pub(crate) const fn fixed(text: &'static str) -> Self {
-        Self(Cow::Borrowed(text))
+        Self::of(FailureKind::Invalid, text)
     }
 
-    pub(crate) fn new(text: String) -> Self {
-        Self(text.into())
+    /// An [invalid](FailureKind::Invalid) command, with the code `ERR`.
+    pub(crate) fn other(text: impl Display) -> Self {
+        Self::new(FailureKind::Invalid, format!("ERR {text}"))
     }
 
-    /// A generic `ERR`.
-    pub(crate) fn other(text: impl std::fmt::Display) -> Self {
-        Self(format!("ERR {text}").into())
+    /// A command that Redis would have done, with the code `ERR`.
+    pub(crate) fn refused(reason: RefusalReason, text: impl Display) -> Self {
+        Self::new(FailureKind::Refused(reason), format!("ERR {text}"))
+    }
+
+    /// A size or an amount of work that is too much for DKVS.
+    pub(crate) fn limit(text: impl Display) -> Self {
+        Self::refused(RefusalReason::Limit, text)
+    }
+
+    /// A command or an option that DKVS lacks.
+    pub(crate) fn unsupported(text: impl Display) -> Self {
+        Self::refused(RefusalReason::Unsupported, text)
+    }
+
+    /// A step with several keys outside a bundle. The cure follows `text`.
+    pub(crate) fn several_keys(text: impl Display) -> Self {
+        Self::refused(RefusalReason::SeveralKeys, format_args!("{text}: {SEVERAL_KEYS_CURE}"))
     }
 
     pub(crate) fn arity(command: &str) -> Self {
@@ -49,129 +101,143 @@ impl Failure {
 
     /// The refusal of a command that the client's role does not allow.
     pub(crate) fn forbidden(command: &str) -> Self {
-        Self::new(format!("NOPERM this user has no permissions to run the '{command}' command"))
-    }
-
-    /// An `EXEC` that has run nothing.
-    pub(crate) fn aborted(reason: impl std::fmt::Display) -> Self {
-        Self::new(format!("EXECABORT Transaction discarded because of: {reason}"))
+        let text = format!("NOPERM this user has no permissions to run the '{command}' command");
+        Self::new(FailureKind::Invalid, text)
     }
 
     /// This failure as the reason of an `EXEC` that has had no effect.
     pub(crate) fn aborting(&self) -> Self {
-        Self::aborted(self.0.trim_start_matches("ERR "))
+        let reason = self.text.trim_start_matches("ERR ");
+        Self::new(self.kind, format!("EXECABORT Transaction discarded because of: {reason}"))
     }
 
     /// The refusal, by quorum keys, of a command that needs an atomic read-modify-write.
     pub(crate) fn needs_register(command: &str) -> Self {
-        Self::other(format_args!(
+        let text = format_args!(
             "{command} needs a consistent key: use database 1 (any of 1 to 15), or start all servers with \
              --redis-db0 atomic. For job queues and scripts with several keys, use database 16. \
              Database 0 keeps siblings, and cannot read and change a key in one step"
-        ))
+        );
+        Self::refused(RefusalReason::QuorumKeys, text)
     }
 
     /// Adds the second cure to that refusal.
     pub(crate) fn or_merge(self) -> Self {
-        Self::new(format!("{}. Or name the key in --redis-merge-keys, if its changes may merge", self.0))
+        let text = format!("{}. Or name the key in --redis-merge-keys, if its changes may merge", self.text);
+        Self::new(self.kind, text)
     }
 
     /// The refusal of a command that reads one key and changes another.
     pub(crate) fn needs_bundle(command: &str) -> Self {
-        Self::other(format_args!(
-            "{} does not work in this database: {SEVERAL_KEYS_CURE}",
-            command.to_uppercase()
-        ))
+        Self::several_keys(format_args!("{} does not work in this database", command.to_uppercase()))
     }
 
     /// Marks the failure of a multi-key command that has already changed other keys, or may have.
     pub(crate) fn after_others(self) -> Self {
-        if self.0.starts_with(UNKNOWN) {
+        if self.kind == FailureKind::Unknown {
             self
         } else {
-            Self(format!("{UNKNOWN} other keys are changed: {}", self.0).into())
+            Self::new(FailureKind::Unknown, format!("UNKNOWN other keys are changed: {}", self.text))
         }
     }
 
     /// Adds the key to the text.
     pub(crate) fn of_key(self, key: &[u8]) -> Self {
-        Self(format!("{} (key {})", self.0, String::from_utf8_lossy(key)).into())
+        Self::new(self.kind, format!("{} (key {})", self.text, String::from_utf8_lossy(key)))
     }
 
-    /// The outcome that the first word stands for.
+    pub(crate) fn kind(&self) -> FailureKind {
+        self.kind
+    }
+
+    /// How the metrics of operations count it.
     pub(crate) fn outcome(&self) -> Outcome {
-        match self.0.split(' ').next() {
-            Some(UNKNOWN) => Outcome::Unknown,
-            Some("TRYAGAIN" | "CLUSTERDOWN" | "OOM") => Outcome::Unavailable,
-            _ => Outcome::Refused,
+        use FailureKind::{BundleFull, Conflict, Invalid, NoSpace, Refused, Unavailable, Unknown};
+        match self.kind {
+            Invalid | Refused(_) => Outcome::Refused,
+            BundleFull | NoSpace | Conflict | Unavailable => Outcome::Unavailable,
+            Unknown => Outcome::Unknown,
+        }
+    }
+
+    /// Why the command has failed, if Redis would have done it.
+    pub(crate) fn refusal(&self) -> Option<RefusalReason> {
+        use FailureKind::{BundleFull, Conflict, Invalid, NoSpace, Refused, Unavailable, Unknown};
+        match self.kind {
+            Refused(reason) => Some(reason),
+            BundleFull => Some(RefusalReason::Limit),
+            Invalid | NoSpace | Conflict | Unavailable | Unknown => None,
         }
     }
 
     /// Whether the command may succeed if it is simply repeated. A full disk needs an operator.
     pub(crate) fn may_pass(&self) -> bool {
-        matches!(self.0.split(' ').next(), Some(UNKNOWN | "TRYAGAIN" | "CLUSTERDOWN"))
+        matches!(self.kind, FailureKind::Conflict | FailureKind::Unavailable | FailureKind::Unknown)
     }
 
     /// Whether it is a limit of DKVS: a size, an amount of work, or the one key of a step. Programs that were written
     /// for Redis do not expect such an error, so it undoes their whole script or transaction.
     pub(crate) fn is_limit(&self) -> bool {
-        self.outcome() == Outcome::Refused && refusals::is_limit(&self.0)
+        matches!(self.kind, FailureKind::Refused(RefusalReason::Limit | RefusalReason::SeveralKeys))
     }
 
     pub(crate) fn text(&self) -> &str {
-        &self.0
-    }
-
-    pub(crate) fn into_text(self) -> Cow<'static, str> {
-        self.0
+        &self.text
     }
 }
 
 impl From<Failure> for Reply {
     fn from(failure: Failure) -> Self {
-        Self::Error(failure.0)
+        Self::Error(failure.text)
     }
 }
 
 impl From<CommandError> for Failure {
     fn from(error: CommandError) -> Self {
-        Self::new(error.to_string())
+        let kind = match error.refusal() {
+            _ if error == CommandError::BundleFull => FailureKind::BundleFull,
+            Some(reason) => FailureKind::Refused(reason),
+            None => FailureKind::Invalid,
+        };
+        Self::new(kind, error.to_string())
     }
 }
 
 impl From<ParseError> for Failure {
     fn from(error: ParseError) -> Self {
-        Self::new(error.to_string())
+        Self::new(error.refusal().map_or(FailureKind::Invalid, FailureKind::Refused), error.to_string())
     }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let text = match &error {
-            Error::Unknown(report) => format!("{UNKNOWN} {report}: it may take effect"),
-            Error::Unavailable(report) => unavailable(report),
-            Error::Connect { .. } => format!("TRYAGAIN {error}"),
-            Error::WrongRing { server, .. } => format!(
+        let unavailable = |text| Self::new(FailureKind::Unavailable, text);
+        match &error {
+            Error::Unknown(report) => {
+                Self::new(FailureKind::Unknown, format!("UNKNOWN {report}: it may take effect"))
+            }
+            Error::Unavailable(report) if report.has_full_disk() => {
+                Self::new(FailureKind::NoSpace, format!("OOM {report}"))
+            }
+            Error::Unavailable(report) if report.kind == QuorumKind::Read => {
+                unavailable(format!("CLUSTERDOWN {report}"))
+            }
+            Error::Unavailable(_) | Error::Connect { .. } => unavailable(format!("TRYAGAIN {error}")),
+            Error::WrongRing { server, .. } => unavailable(format!(
                 "TRYAGAIN {server} is on another ring. That passes when a membership change has reached it; if not, \
                  see 'dkvs-client status'"
-            ),
-            Error::Refused { .. } if error.kind() == ErrorKind::Overloaded => format!("TRYAGAIN {error}"),
-            // The proposer has found a bundle full.
-            Error::Usage(text) if text.starts_with("OOM ") => text.clone(),
-            Error::Usage(_) | Error::Refused { .. } | Error::Siblings(_) | Error::TooManySiblings { .. } => {
-                format!("ERR {error}")
+            )),
+            Error::Refused { .. } if error.kind() == ErrorKind::Overloaded => {
+                unavailable(format!("TRYAGAIN {error}"))
             }
-        };
-        Self(text.into())
-    }
-}
-
-/// The error text for a missed quorum that wrote nothing.
-fn unavailable(report: &QuorumReport) -> String {
-    match report.kind {
-        _ if report.has_full_disk() => format!("OOM {report}"),
-        QuorumKind::Read => format!("CLUSTERDOWN {report}"),
-        QuorumKind::Write | QuorumKind::Coordinator | QuorumKind::NotSent => format!("TRYAGAIN {report}"),
+            // The library has no variant for a proposer that has found a bundle full.
+            Error::Usage(text) if *text == CommandError::BundleFull.to_string() => {
+                CommandError::BundleFull.into()
+            }
+            // The errors of a command come as its reply. So the library has objected to a key, a value or a commit.
+            Error::Usage(_) => Self::limit(error),
+            Error::Refused { .. } | Error::Siblings(_) | Error::TooManySiblings { .. } => Self::other(error),
+        }
     }
 }
 

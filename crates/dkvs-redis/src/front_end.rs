@@ -31,7 +31,6 @@ use crate::machine::workers::Workers;
 use crate::peers::Peers;
 use crate::peers::drain::Drain;
 use crate::pubsub::Subscriptions;
-use crate::refusals;
 use crate::slow_log::SlowLog;
 
 /// How long an operation may take at servers that are slow, but not silent.
@@ -159,7 +158,10 @@ impl FrontEnd {
 
     /// Counts the failure of a command, named as in the table, if Redis would have done it.
     pub(crate) fn note_failure(&self, command: &str, failure: &Failure) {
-        if let Some(reason) = refusals::reason(failure.text()) {
+        // `refuse` has counted those of quorum keys. Redis has no command whose name begins like our own.
+        if let Some(reason) = failure.refusal().filter(|reason| *reason != RefusalReason::QuorumKeys)
+            && !command.starts_with("dkvs.")
+        {
             self.note_refusal(&command.to_uppercase().replace('|', " "), reason);
         }
     }

@@ -28,7 +28,6 @@ mod machine;
 mod metrics;
 mod peers;
 mod pubsub;
-mod refusals;
 mod reply_budget;
 mod requests;
 mod scripts;

@@ -9,7 +9,7 @@ use dkvs_metrics::{Budget, Permit};
 use dkvs_resp::BULK_LEN_MAX;
 use tokio::time::timeout_at;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 
 /// Limit on the bytes of values in the reply to an `MGET` or a transaction, which is held in memory as a whole.
 pub(crate) const VALUES_LEN_MAX: usize = 4 * BULK_LEN_MAX;
@@ -33,8 +33,10 @@ pub(crate) const STALL_MAX: Duration = Duration::from_secs(2);
 /// `MGET`s hold all of it.
 const EXHAUSTED_MAX: Duration = Duration::from_secs(5);
 
-const EXHAUSTED: Failure =
-    Failure::fixed("TRYAGAIN the memory for replies is taken by replies that clients have not read yet");
+const EXHAUSTED: Failure = Failure::of(
+    FailureKind::Unavailable,
+    "TRYAGAIN the memory for replies is taken by replies that clients have not read yet",
+);
 
 /// The values of one reply, while a command reads them. They count against the budget until this is dropped.
 pub(crate) struct ReplyValues {
@@ -56,7 +58,7 @@ impl ReplyValues {
         self.short_len += if value_len <= COPY_LEN_MAX { value_len * count } else { 0 };
         if self.len > VALUES_LEN_MAX {
             let text = format_args!("the values have more than {VALUES_LEN_MAX} bytes: ask for fewer keys");
-            return Err(Failure::other(text));
+            return Err(Failure::limit(text));
         }
         if self.len - self.charged >= CHARGE_LEN {
             if self.short_len >= SHORT_VALUES_LEN {

@@ -72,5 +72,5 @@ pub fn run_script(
     let mut copy = WorkingCopy::new(slot.clone(), None);
     let returned = invocation.run(key, &mut copy);
     *slot = copy.finish().expect("a copy without pages misses none").0;
-    Ok(returned?.reply)
+    Ok(returned?.answer.unwrap_or_else(Into::into))
 }

@@ -82,7 +82,7 @@ impl ScriptRun for CallJob {
     fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
         match call(self.spec, &self.words, self.terms, copy) {
             Err(failure) if failure.is_limit() => Err(failure),
-            answer => Ok(Returned { reply: answer.unwrap_or_else(Into::into), messages: Vec::new() }),
+            answer => Ok(Returned { answer, messages: Vec::new() }),
         }
     }
 }
@@ -102,7 +102,7 @@ pub(crate) fn run_plan(plan: Plan, seed: u64, copy: &mut WorkingCopy<'_>) -> Ans
         let reply = copy.run_within_limits(&key, &command.seeded(seed))?;
         len += reply.carried_len() * count;
         if len > VALUES_LEN_MAX && !replies.is_empty() {
-            return Err(Failure::other(format_args!("the values have more than {VALUES_LEN_MAX} bytes")));
+            return Err(Failure::limit(format_args!("the values have more than {VALUES_LEN_MAX} bytes")));
         }
         replies.push(reply);
     }

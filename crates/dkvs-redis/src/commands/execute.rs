@@ -105,11 +105,7 @@ pub(crate) fn finish_script(
         returned.messages.into_iter().filter_map(|message| front_end.publish(message).ok()).collect();
     async move {
         futures::future::join_all(sent).await;
-        if let Reply::Error(text) = returned.reply {
-            Err(Failure::new(text.into_owned()))
-        } else {
-            Ok(returned.reply)
-        }
+        returned.answer
     }
 }
 

@@ -8,6 +8,8 @@
 
 pub(crate) mod lookup;
 
+pub(crate) mod missing;
+
 pub(crate) mod table;
 
 pub(crate) mod spec;

@@ -91,7 +91,7 @@ impl Connection {
     async fn parse_pop(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<(BlockingPop, u8), Failure> {
         let pop = BlockingPop::parse(&arguments[0], &arguments[1..])?;
         if pop.keys.len() > KEYS_MAX {
-            return Err(Failure::other(format_args!("a blocking pop cannot have more than {KEYS_MAX} keys")));
+            return Err(Failure::limit(format_args!("a blocking pop cannot have more than {KEYS_MAX} keys")));
         }
         match self.keyspace(self.session.caller.db).await? {
             keyspace if pop.is_move() && keyspace.bundle().is_none() => Err(Failure::needs_bundle(spec.name)),

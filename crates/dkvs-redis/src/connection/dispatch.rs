@@ -15,17 +15,16 @@ use super::{Connection, End};
 use crate::commands::call::CallJob;
 use crate::commands::execute::enqueue;
 use crate::commands::lookup::checked;
-use crate::commands::merging;
 use crate::commands::plan::Finish;
 use crate::commands::spec::{Access, Answer, Execution, Handler, Spec};
 use crate::commands::table::COMMANDS;
+use crate::commands::{merging, missing};
 use crate::connection::footprint::Footprint;
 use crate::connection::multi::Queue;
 use crate::failure::Failure;
 use crate::keyspace::atomic::Job;
 use crate::keyspace::databases::Keyspace;
 use crate::peers::drain::WhileDraining;
-use crate::refusals;
 use crate::requests::RegisterName;
 use crate::scripts::Invocation;
 use crate::scripts::eval::{eval, parse_eval};
@@ -46,7 +45,7 @@ impl Connection {
             Err((spec, failure)) => {
                 if spec.is_none()
                     && !self.session.must_authenticate()
-                    && let Some(command) = refusals::missing(&arguments)
+                    && let Some(command) = missing::name_of(&arguments)
                 {
                     self.session.front_end().note_refusal(command, RefusalReason::Unsupported);
                 }
@@ -117,7 +116,7 @@ impl Connection {
         let failure = match &mut self.queue {
             _ if is_exec => {
                 self.end_multi();
-                Failure::aborted(failure.into_text().trim_start_matches("ERR "))
+                failure.aborting()
             }
             Some(queue) => {
                 queue.is_broken = true;

@@ -87,7 +87,7 @@ impl Connection {
     async fn parse_read(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<StreamReader, Failure> {
         let read = StreamRead::parse(&arguments[0], &arguments[1..])?;
         if read.keys.len() > KEYS_MAX {
-            return Err(Failure::other(format_args!(
+            return Err(Failure::limit(format_args!(
                 "a read of streams cannot have more than {KEYS_MAX} keys"
             )));
         }

@@ -12,7 +12,7 @@ use std::iter;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::{BlockingPop, Class, Command, CommandError, SEVERAL_KEYS_CURE};
+use dkvs_commands::{BlockingPop, Class, Command, CommandError};
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_resp::Reply;
 use tokio::time::Instant;
@@ -157,7 +157,7 @@ impl Connection {
             None => (None, None),
             Some(Watch::Register(name, watched)) => (Some(name), Some(watched)),
             Some(Watch::Failed { .. }) => {
-                return self.answer(Err(Failure::aborted("a WATCH has failed"))).await;
+                return self.answer(Err(Failure::other("a WATCH has failed").aborting())).await;
             }
         };
         self.flush_pipeline().await?;
@@ -181,9 +181,8 @@ impl Connection {
                 self.answer_to("exec", Err(Failure::ACROSS_DATABASES.aborting())).await
             }
             None if watched.is_some() => {
-                let reason =
-                    format!("after WATCH all commands must have the watched key: {SEVERAL_KEYS_CURE}");
-                self.answer_to("exec", Err(Failure::aborted(reason))).await
+                let reason = Failure::several_keys("after WATCH all commands must have the watched key");
+                self.answer_to("exec", Err(reason.aborting())).await
             }
             None | Some(_) => self.batch(parts).await,
         }

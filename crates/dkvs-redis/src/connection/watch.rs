@@ -1,7 +1,7 @@
 //! `WATCH`: notes the version of a register, or the marks of some keys of a bundle. `EXEC` then checks those.
 
 use bytes::Bytes;
-use dkvs_commands::{Command, SEVERAL_KEYS_CURE};
+use dkvs_commands::Command;
 use dkvs_resp::Reply;
 
 use super::Connection;
@@ -66,7 +66,7 @@ async fn add_marks(
 ) -> Result<Watched, Failure> {
     let new = keys.iter().filter(|key| !marks.contains_key(*key));
     if marks.keys().chain(new.clone()).map(|key| MARK_LEN + key.len()).sum::<usize>() > WATCHED_LEN_MAX {
-        return Err(Failure::other("the watched keys exceed maximum allowed size (1 MiB): watch fewer"));
+        return Err(Failure::limit("the watched keys exceed maximum allowed size (1 MiB): watch fewer"));
     }
     let job = Job::Watch {
         keys: new.map(|key| Bytes::copy_from_slice(key)).collect(),
@@ -79,5 +79,5 @@ async fn add_marks(
 }
 
 fn several_keys() -> Failure {
-    Failure::other(format_args!("WATCH takes one key here: {SEVERAL_KEYS_CURE}"))
+    Failure::several_keys("WATCH takes one key here")
 }

@@ -17,7 +17,7 @@ use futures::stream::BoxStream;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::keyspace::atomic::Registers;
 use crate::lock;
 use crate::requests::RegisterName;
@@ -117,8 +117,10 @@ impl Blocked {
     ) -> Result<Waiter, Failure> {
         let lens = lengths.iter().map(|(key, length)| TURN_LEN + key.len() + length.carried_len());
         let _bytes = self.turn_bytes.try_take(lens.sum());
-        let _bytes =
-            _bytes.ok_or(Failure::fixed("TRYAGAIN overloaded: too many are waiting; try again later"))?;
+        let _bytes = _bytes.ok_or(Failure::of(
+            FailureKind::Unavailable,
+            "TRYAGAIN overloaded: too many are waiting; try again later",
+        ))?;
         let mut names = Vec::with_capacity(lengths.len());
         let bell = Arc::<Notify>::default();
         let mut queues = lock(&self.queues);

@@ -12,7 +12,7 @@ use dkvs_commands::integer;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::peers::inbox::Inbox;
 use crate::requests::refresh;
 
@@ -122,7 +122,8 @@ impl Databases {
                 return Err(self.contradiction());
             }
             if asked.elapsed() >= MEETING_MAX {
-                return Err(Failure::fixed(
+                return Err(Failure::of(
+                    FailureKind::Unavailable,
                     "TRYAGAIN the cluster has not decided the mode of database 0 yet: all its servers must have met \
                      once, and none may be too old for registers",
                 ));

@@ -19,7 +19,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use tokio::time::Instant;
 
 use super::outbox::{Peer, Reach};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::lock;
 
 /// How often the front end looks for a reason.
@@ -111,7 +111,10 @@ impl Reason {
         if !fails {
             return None;
         }
-        Some(Failure::new(format!("MASTERDOWN this server {self}: use another one")))
+        Some(Failure::new(
+            FailureKind::Unavailable,
+            format!("MASTERDOWN this server {self}: use another one"),
+        ))
     }
 }
 

@@ -33,7 +33,7 @@ use self::inbox::Inbox;
 pub(crate) use self::outbox::Peer;
 use self::outbox::{Outbox, Way};
 use crate::address::Address;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::lock;
 use crate::peers::drain::{Reason, is_unfit};
 use crate::pubsub::Subscriptions;
@@ -99,7 +99,10 @@ impl Peers {
     pub(crate) async fn check_protocol(&self) -> Result<(), Failure> {
         if !self.cluster.has_registers() {
             self.cluster.await_protocol().await.map_err(|error| {
-                Failure::new(format!("TRYAGAIN pub/sub begins together with registers: {error}"))
+                Failure::new(
+                    FailureKind::Unavailable,
+                    format!("TRYAGAIN pub/sub begins together with registers: {error}"),
+                )
             })?;
         }
         Ok(())
@@ -254,7 +257,10 @@ impl Peers {
         let far = all.far.values().flat_map(|there| carrier::ways(there, &message.topic, now));
         let ways: Vec<_> = near.map(|outbox| (outbox, Way::Direct)).chain(far).collect();
         if ways.iter().any(|(outbox, _)| outbox.is_full() && outbox.peer().is_up()) {
-            return Err(Failure::fixed("TRYAGAIN messages come faster than another server takes them"));
+            return Err(Failure::of(
+                FailureKind::Unavailable,
+                "TRYAGAIN messages come faster than another server takes them",
+            ));
         }
         Ok(count(&mut ways.into_iter(), message))
     }

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::lock;
 use crate::metrics::Metrics;
 
@@ -62,7 +62,10 @@ impl Subscriber {
         if self.names[kind as usize].contains_key(name) {
             return Ok(());
         }
-        let full = Failure::fixed("OOM subscriptions and long requests take all of redis_request_bytes_max");
+        let full = Failure::of(
+            FailureKind::NoSpace,
+            "OOM subscriptions and long requests take all of redis_request_bytes_max",
+        );
         let permit = self.request_bytes.try_take(name.len() + 4 * ENTRY_LEN).ok_or(full)?;
         // Copy the name, because a slice would pin the whole request buffer.
         let name = Bytes::copy_from_slice(name);

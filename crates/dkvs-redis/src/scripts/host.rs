@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
-use dkvs_commands::{SEVERAL_KEYS_CURE, StreamRead};
+use dkvs_commands::StreamRead;
 use dkvs_proto::message::front_end::Published;
+use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
 use super::Invocation;
@@ -14,8 +15,8 @@ use crate::commands::handlers::bundled::CallTerms;
 use crate::commands::handlers::{pubsub, server};
 use crate::commands::lookup::checked;
 use crate::commands::spec::{Answer, Execution, Spec};
-use crate::failure::Failure;
-use crate::keyspace::atomic::WorkingCopy;
+use crate::failure::{Failure, FailureKind};
+use crate::keyspace::atomic::{Returned, WorkingCopy};
 use crate::keyspace::databases;
 use crate::pubsub::{MESSAGE_LEN_MAX, message_len};
 
@@ -28,10 +29,12 @@ pub(super) struct Host<'a, 'p> {
     calls: u64,
     /// The key that such a run has found.
     pub(super) touched: Option<Bytes>,
-    pub(super) messages: Vec<Published>,
+    messages: Vec<Published>,
     messages_len: usize,
     /// Why the script must end without any effect.
     refusal: Option<Failure>,
+    /// The kind of the last command's failure, which the script may pass on as its own.
+    last_failure: Option<FailureKind>,
 }
 
 impl<'a, 'p> Host<'a, 'p> {
@@ -49,7 +52,24 @@ impl<'a, 'p> Host<'a, 'p> {
             messages: Vec::new(),
             messages_len: 0,
             refusal: None,
+            last_failure: None,
         }
+    }
+
+    /// The script's result, given that of the sandbox.
+    pub(super) fn conclude(&mut self, ran: Result<Reply, String>) -> Result<Returned, Failure> {
+        let answer = match ran {
+            Ok(Reply::Error(text)) => {
+                Err(Failure::new(self.last_failure.unwrap_or(FailureKind::Invalid), text.into_owned()))
+            }
+            Ok(reply) => Ok(reply),
+            // Unless this host has ended the script, the sandbox has, at one of its own limits.
+            Err(text) => {
+                let limit = || Failure::new(FailureKind::Refused(RefusalReason::Limit), text);
+                return Err(self.refusal.take().unwrap_or_else(limit));
+            }
+        };
+        Ok(Returned { answer, messages: std::mem::take(&mut self.messages) })
     }
 
     fn run(&mut self, words: &[Bytes]) -> Answer {
@@ -79,7 +99,7 @@ impl<'a, 'p> Host<'a, 'p> {
                 if self.copy.bundle().is_some() {
                     return Err(self.refusal.insert(Failure::ACROSS_DATABASES).clone());
                 }
-                self.refuse(format_args!("{} reaches beyond that key", spec.name.to_uppercase()))
+                beyond_its_key(format_args!("{} reaches beyond that key", spec.name.to_uppercase()))
             }
             _ => Err(Failure::fixed("ERR This Redis command is not allowed from script")),
         }
@@ -103,7 +123,7 @@ impl<'a, 'p> Host<'a, 'p> {
     fn check(&self, words: &[Bytes]) -> Result<&'static Spec, Failure> {
         let spec = checked(words).map_err(|(spec, _)| match spec {
             Some(_) => Failure::fixed("ERR Wrong number of args calling Redis command from script"),
-            None => Failure::fixed("ERR Unknown Redis command called from script"),
+            None => Failure::unsupported("Unknown Redis command called from script"),
         })?;
 
         if !self.may_run(spec) {
@@ -128,13 +148,13 @@ impl<'a, 'p> Host<'a, 'p> {
         match self.key {
             Some(own) if own == key => Ok(()),
             Some(own) => {
-                self.refuse(format_args!("this one has touched '{}' and '{}'", shown(own), shown(key)))
+                beyond_its_key(format_args!("this one has touched '{}' and '{}'", shown(own), shown(key)))
             }
             None if self.invocation.keys.contains(key) => {
                 self.touched = Some(key.clone());
-                self.refuse("it runs again on that key")
+                beyond_its_key("it runs again on that key")
             }
-            None => self.refuse(format_args!("'{}' is not among its KEYS", shown(key))),
+            None => beyond_its_key(format_args!("'{}' is not among its KEYS", shown(key))),
         }
     }
 
@@ -144,28 +164,32 @@ impl<'a, 'p> Host<'a, 'p> {
         if self.messages_len > MESSAGE_LEN_MAX {
             let text =
                 format_args!("the script had no effect: its messages have more than {MESSAGE_LEN_MAX} bytes");
-            return Err(self.refusal.insert(Failure::other(text)).clone());
+            return Err(Failure::limit(text));
         }
         let receivers = self.invocation.subscriptions.deliveries(&message.topic);
         self.messages.push(message);
         Ok(Reply::count(receivers))
     }
+}
 
-    fn refuse<A>(&mut self, reason: impl std::fmt::Display) -> Result<A, Failure> {
-        let refusal = Failure::other(format_args!(
-            "a script may touch only one key here, which it declares, and {reason}. It had no effect: \
-             {SEVERAL_KEYS_CURE}"
-        ));
-        Err(self.refusal.insert(refusal).clone())
-    }
+/// Refuses a script outside a bundle that needs more than one key.
+fn beyond_its_key<A>(reason: impl std::fmt::Display) -> Result<A, Failure> {
+    Err(Failure::several_keys(format_args!(
+        "a script may touch only one key here, which it declares, and {reason}. It had no effect"
+    )))
 }
 
 impl dkvs_lua::Host for Host<'_, '_> {
     fn call(&mut self, words: &[Bytes]) -> Result<Reply, String> {
         let answer = self.run(words);
-        let limit = answer.as_ref().err().filter(|failure| failure.is_limit());
-        match self.refusal.take().or_else(|| limit.cloned()) {
-            Some(refusal) => Err(refusal.into_text().into_owned()),
+        self.last_failure = answer.as_ref().err().map(Failure::kind);
+        if let Err(failure) = &answer
+            && failure.is_limit()
+        {
+            self.refusal = Some(failure.clone());
+        }
+        match &self.refusal {
+            Some(refusal) => Err(refusal.text().to_owned()),
             None => Ok(answer.unwrap_or_else(Reply::from)),
         }
     }

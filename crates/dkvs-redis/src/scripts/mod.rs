@@ -76,8 +76,7 @@ impl Invocation {
         let begun = Instant::now();
         let ran = Sandbox::of_this_thread(run);
         *lock(&self.run_time) += begun.elapsed();
-        let reply = ran.map_err(Failure::new)?;
-        Ok(Returned { reply, messages: std::mem::take(&mut host.messages) })
+        host.conclude(ran)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The errors of commands on streams. Programs match the texts of Redis, so these are the same.
 
+use dkvs_proto::message::refused::RefusalReason;
 use serde::{Deserialize, Serialize};
 
 /// Why a command has left a stream unchanged.
@@ -44,4 +45,21 @@ pub enum StreamError {
     /// The stream has space only for pending entries.
     #[error("ERR stream exceeds maximum allowed size (992 MiB): remove finished entries with XTRIM or XDEL")]
     Full,
+}
+
+impl StreamError {
+    /// As for [`CommandError::refusal`](crate::CommandError::refusal).
+    pub(crate) fn refusal(self) -> Option<RefusalReason> {
+        match self {
+            Self::NotUpgraded | Self::TooManyNames | Self::Full => Some(RefusalReason::Limit),
+            Self::IdTooSmall
+            | Self::IdsExhausted
+            | Self::BelowDeleted
+            | Self::BelowLastEntry
+            | Self::TooFewAdded
+            | Self::NoStream
+            | Self::NoGroup
+            | Self::GroupExists => None,
+        }
+    }
 }

@@ -86,8 +86,7 @@ pub(crate) fn set(session: &mut Session, arguments: &[Bytes]) -> Answer {
     let pairs = arguments[2..].chunks_exact(2);
     let failed = |name: &[u8], reason: &str| {
         let name = String::from_utf8_lossy(name);
-        let text = format_args!("CONFIG SET failed (possibly related to argument '{name}') - {reason}");
-        Failure::other(text)
+        format!("CONFIG SET failed (possibly related to argument '{name}') - {reason}")
     };
     let slow_log = &session.front_end().slow_log;
     let mut adjusted = Vec::new();
@@ -96,20 +95,22 @@ pub(crate) fn set(session: &mut Session, arguments: &[Bytes]) -> Answer {
         let Some((name, present)) = known.iter().find(|(known, _)| is(&pair[0], known)) else {
             let name = String::from_utf8_lossy(&pair[0]);
             let text = format_args!("Unknown option or number of arguments for CONFIG SET - '{name}'");
-            return Err(Failure::other(text));
+            return Err(Failure::unsupported(text));
         };
         if pairs.clone().take(index).any(|other| other[0].eq_ignore_ascii_case(&pair[0])) {
-            return Err(failed(&pair[0], "duplicate parameter"));
+            return Err(Failure::other(failed(&pair[0], "duplicate parameter")));
         }
         if let Some(parameter) = Adjustable::find(slow_log, name) {
-            let number = parameter.parse(&pair[1]).map_err(|reason| failed(name.as_bytes(), &reason))?;
+            let number = parameter
+                .parse(&pair[1])
+                .map_err(|reason| Failure::other(failed(name.as_bytes(), &reason)))?;
             adjusted.push((parameter, number));
         } else if pair[1] != *present {
             immutable = immutable.or(Some(&pair[0]));
         }
     }
     if let Some(name) = immutable {
-        return Err(failed(name, "can't set immutable config"));
+        return Err(Failure::unsupported(failed(name, "can't set immutable config")));
     }
     for (parameter, number) in adjusted {
         parameter.value.store(number, Ordering::Relaxed);

@@ -332,7 +332,7 @@ pub(crate) fn switch(_: &mut Session, arguments: &[Bytes]) -> Answer {
 pub(crate) fn tracking(_: &mut Session, arguments: &[Bytes]) -> Answer {
     match &arguments[2] {
         mode if is(mode, "OFF") => Ok(Reply::OK),
-        mode if is(mode, "ON") => Err(Failure::fixed("ERR DKVS does not tell clients about changed keys")),
+        mode if is(mode, "ON") => Err(Failure::unsupported("DKVS does not tell clients about changed keys")),
         _ => Err(Failure::SYNTAX),
     }
 }

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use dkvs_commands::{Command, Reply as StepReply, is};
+use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
 use crate::commands::plan::answer;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::keyspace::databases::{self, Keyspace};
 use crate::requests::RegisterName;
 use crate::session::Caller;
@@ -20,7 +21,8 @@ pub(super) struct CopyRequest {
 }
 
 impl CopyRequest {
-    pub(super) const BEYOND_BUNDLE: Failure = Failure::fixed(
+    pub(super) const BEYOND_BUNDLE: Failure = Failure::of(
+        FailureKind::Refused(RefusalReason::Limit),
         "ERR DKVS does not copy a key into or out of the databases 16 to 31: read its value, and write that",
     );
 

@@ -12,6 +12,7 @@ use dkvs::{KeyWalk, Listing};
 use dkvs_commands::{Command, is};
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_metrics::Outcome;
+use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 use futures::StreamExt;
 use tokio::time::{Instant, sleep};
@@ -72,8 +73,9 @@ pub(super) fn check_flush(is_allowed: bool, arguments: &[Bytes]) -> Result<(), F
         _ => return Err(Failure::SYNTAX),
     }
     if !is_allowed {
-        return Err(Failure::fixed(
-            "ERR deleting all keys is switched off: start the server with --redis-flush, or set redis_flush = true",
+        return Err(Failure::refused(
+            RefusalReason::FlushOff,
+            "deleting all keys is switched off: start the server with --redis-flush, or set redis_flush = true",
         ));
     }
     Ok(())

@@ -30,8 +30,8 @@ pub(crate) fn lcs(arguments: &[Bytes]) -> Result<Plan, Failure> {
         let b = string(replies[1])?;
         let options = options?;
         if (a.len() + 1).saturating_mul(b.len() + 1) > CELLS_MAX {
-            return Err(Failure::fixed(
-                "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
+            return Err(Failure::limit(
+                "Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
             ));
         }
         Ok(options.reply(a, &matches(a, b)))

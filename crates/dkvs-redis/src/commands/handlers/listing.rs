@@ -134,7 +134,7 @@ pub(crate) fn keys(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> 
 }
 
 pub(super) fn too_many_keys() -> Failure {
-    Failure::other(format_args!("KEYS would find more than {KEYS_MAX} keys: use SCAN"))
+    Failure::limit(format_args!("KEYS would find more than {KEYS_MAX} keys: use SCAN"))
 }
 
 /// `RANDOMKEY`

@@ -25,7 +25,7 @@ pub(crate) fn publish(caller: &Caller, arguments: &[Bytes]) -> Result<Running, F
 /// The message of a `PUBLISH` or `SPUBLISH`.
 pub(crate) fn message(arguments: &[Bytes]) -> Result<Published, Failure> {
     if arguments[1].len() + arguments[2].len() > MESSAGE_LEN_MAX {
-        return Err(Failure::other(format_args!(
+        return Err(Failure::limit(format_args!(
             "a message and its channel have at most {MESSAGE_LEN_MAX} bytes"
         )));
     }
@@ -40,7 +40,7 @@ pub(crate) fn numsub(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fa
     let kind = kind(&arguments[1]);
     let topics: Vec<_> = arguments[2..].iter().map(|name| Topic { kind, name: name.clone() }).collect();
     if topics.len() > LIST_LEN_MAX || arguments.iter().map(Bytes::len).sum::<usize>() > MESSAGE_LEN_MAX {
-        return Err(Failure::fixed("ERR too many channels: ask for fewer at once"));
+        return Err(Failure::limit("too many channels: ask for fewer at once"));
     }
     start(async move {
         let mut sums: Vec<_> =

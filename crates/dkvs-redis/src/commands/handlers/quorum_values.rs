@@ -120,7 +120,7 @@ pub(crate) fn mset(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
     let len_max = caller.front_end.cluster.value_len_max();
     if let Some((key, value)) = pairs.iter().find(|(_, value)| value.len() > len_max) {
         let len = value.len();
-        return Err(Failure::other(format_args!("the value has {len} bytes; at most {len_max} are allowed"))
+        return Err(Failure::limit(format_args!("the value has {len} bytes; at most {len_max} are allowed"))
             .of_key(key));
     }
     let caller = caller.clone();

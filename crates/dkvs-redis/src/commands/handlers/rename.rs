@@ -9,15 +9,18 @@ use dkvs_resp::Reply;
 
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::reply_budget;
 use crate::requests::RegisterName;
 use crate::session::Caller;
 
 const NO_KEY: Failure = Failure::fixed("ERR no such key");
-const OUTPACED: Failure =
-    Failure::fixed("TRYAGAIN nothing was renamed: the key changes faster than it can be copied");
-const ONLY_COPIED: Failure = Failure::fixed(
+const OUTPACED: Failure = Failure::of(
+    FailureKind::Conflict,
+    "TRYAGAIN nothing was renamed: the key changes faster than it can be copied",
+);
+const ONLY_COPIED: Failure = Failure::of(
+    FailureKind::Unknown,
     "UNKNOWN the new key has got a copy, but the old key has changed since, and this command has not deleted it",
 );
 

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_commands::{integer, is};
 use dkvs_lua::{Sandbox, Script};
+use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::front_end::FrontEnd;
 use crate::session::{Caller, Session};
 
@@ -19,15 +20,19 @@ const SOURCE_LEN_MAX: usize = 1 << 20;
 /// Compiles a script unless it is cached, and caches it.
 pub(crate) async fn load_script(front_end: &FrontEnd, source: &Bytes) -> Result<Arc<Script>, Failure> {
     if source.len() > SOURCE_LEN_MAX {
-        return Err(Failure::other(format_args!("a script has at most {SOURCE_LEN_MAX} bytes")));
+        return Err(Failure::limit(format_args!("a script has at most {SOURCE_LEN_MAX} bytes")));
     }
     // Copy it, because a slice would pin the whole request buffer.
     let script = Script::new(Bytes::copy_from_slice(source));
     if let Some(cached) = front_end.scripts.get(script.sha().as_bytes()) {
         return Ok(cached);
     }
-    let compile = move || Sandbox::of_this_thread(|sandbox| sandbox.compile(&script)).map(|()| script);
-    let script = Arc::new(front_end.workers.run(compile).await?.map_err(Failure::new)?);
+    let compile = move || match Sandbox::of_this_thread(|sandbox| sandbox.try_compile(&script)) {
+        Ok(Ok(())) => Ok(script),
+        Ok(Err(mistake)) => Err(Failure::new(FailureKind::Invalid, mistake)),
+        Err(limit) => Err(Failure::new(FailureKind::Refused(RefusalReason::Limit), limit)),
+    };
+    let script = Arc::new(front_end.workers.run(compile).await??);
     front_end.scripts.insert(script.clone());
     Ok(script)
 }

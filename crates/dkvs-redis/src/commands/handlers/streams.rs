@@ -7,7 +7,7 @@ use dkvs_resp::Reply;
 
 use crate::commands::plan::{Plan, Step, answer};
 use crate::commands::spec::Answer;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::reply_budget::VALUES_LEN_MAX;
 
 const NO_GROUP: StepReply = StepReply::Error(CommandError::Stream(StreamError::NoGroup));
@@ -31,7 +31,10 @@ pub(crate) fn subcommand(arguments: &[Bytes]) -> Result<Plan, Failure> {
             return answer(reply);
         }
         let [group, key] = [&group[..], &key].map(String::from_utf8_lossy);
-        Err(Failure::new(format!("NOGROUP No such consumer group '{group}' for key name '{key}'")))
+        Err(Failure::new(
+            FailureKind::Invalid,
+            format!("NOGROUP No such consumer group '{group}' for key name '{key}'"),
+        ))
     }))
 }
 
@@ -90,5 +93,8 @@ fn step_answer(read: &StreamRead, key: &[u8], reply: &StepReply) -> Answer {
 
 fn no_group(key: &[u8], group: &[u8], place: &str) -> Failure {
     let [key, group] = [key, group].map(String::from_utf8_lossy);
-    Failure::new(format!("NOGROUP No such key '{key}' or consumer group '{group}'{place}"))
+    Failure::new(
+        FailureKind::Invalid,
+        format!("NOGROUP No such key '{key}' or consumer group '{group}'{place}"),
+    )
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dkvs::register::Kind;
 use dkvs_commands::{
-    BlockingPop, Command, CommandError, KeyCommand, ParseError, Reply as StepReply, SEVERAL_KEYS_CURE,
-    SeveralKeys, StringCommand, integer, is,
+    BlockingPop, Command, CommandError, KeyCommand, ParseError, Reply as StepReply, SeveralKeys,
+    StringCommand, integer, is,
 };
 use dkvs_resp::{Grouping, Reply};
 
@@ -144,7 +144,7 @@ pub(crate) fn mset(arguments: &[Bytes]) -> Result<Plan, Failure> {
 pub(crate) fn msetnx(arguments: &[Bytes]) -> Result<Plan, Failure> {
     match &Vec::from_iter(pairs(arguments)?)[..] {
         [(key, value)] => Ok(Plan::one(key, Command::String(StringCommand::SetNx(value.clone())), answer)),
-        _ => Err(Failure::other(format_args!("MSETNX takes one key here: {SEVERAL_KEYS_CURE}"))),
+        _ => Err(Failure::several_keys("MSETNX takes one key here")),
     }
 }
 
@@ -167,12 +167,12 @@ pub(crate) fn refcount(arguments: &[Bytes]) -> Result<Plan, Failure> {
 
 /// `OBJECT IDLETIME key`
 pub(crate) fn idletime(arguments: &[Bytes]) -> Result<Plan, Failure> {
-    if_any(&arguments[2], Err(Failure::fixed("ERR DKVS does not remember when a key was read")))
+    if_any(&arguments[2], Err(Failure::unsupported("DKVS does not remember when a key was read")))
 }
 
 /// `OBJECT FREQ key`
 pub(crate) fn freq(arguments: &[Bytes]) -> Result<Plan, Failure> {
-    if_any(&arguments[2], Err(Failure::fixed("ERR DKVS does not count how often a key is read")))
+    if_any(&arguments[2], Err(Failure::unsupported("DKVS does not count how often a key is read")))
 }
 
 /// Replies with `reply`, or nil if the key has no value.

@@ -71,7 +71,8 @@ pub(crate) trait ScriptRun: Send + Sync {
 /// A script's result.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Returned {
-    pub(crate) reply: dkvs_resp::Reply,
+    /// An error here undoes nothing.
+    pub(crate) answer: Result<dkvs_resp::Reply, Failure>,
     /// To publish once its writes are done.
     pub(crate) messages: Vec<Published>,
 }
@@ -92,12 +93,18 @@ pub(crate) enum Done {
     Popped(Bytes, Reply),
 }
 
+impl Returned {
+    fn reply_len(&self) -> usize {
+        self.answer.as_ref().map_or_else(|failure| failure.text().len(), dkvs_resp::Reply::payload_len)
+    }
+}
+
 impl Done {
     /// The bytes of values in its reply.
     pub(crate) fn reply_len(&self) -> usize {
         match self {
             Self::Command(reply) | Self::Popped(_, reply) => reply.carried_len(),
-            Self::Script(returned) => returned.reply.payload_len(),
+            Self::Script(returned) => returned.reply_len(),
             Self::Marks(_) => 0,
         }
     }
@@ -117,7 +124,7 @@ impl Transaction {
             let (done, len) = job.run(key, copy)?;
             replies_len += len;
             if replies_len > VALUES_LEN_MAX {
-                return Err(Failure::other(format_args!(
+                return Err(Failure::limit(format_args!(
                     "the replies have more than {VALUES_LEN_MAX} bytes"
                 )));
             }
@@ -168,7 +175,7 @@ impl Job {
             Self::Script(invocation) => {
                 let returned = invocation.run(key, copy)?;
                 let messages = returned.messages.iter().map(|message| message.payload.len());
-                let len = returned.reply.payload_len() + messages.sum::<usize>();
+                let len = returned.reply_len() + messages.sum::<usize>();
                 Ok((Done::Script(returned), len))
             }
             Self::Watch { keys, may_write } => {

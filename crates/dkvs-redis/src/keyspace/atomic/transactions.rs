@@ -28,7 +28,7 @@ use super::batch::{Batch, JOBS_MAX, Ran};
 use super::jobs::{Done, Job, Outcome, Results, Transaction, Watched};
 use super::working_copy::Unfinished;
 use super::{Charged, FETCH_SHORT, Registers};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::keyspace::backpressure::Turn;
 use crate::lock;
 use crate::reply_budget;
@@ -48,12 +48,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const RESERVED_RUN_MAX: Duration = Duration::from_secs(2);
 const OVERRUNS_MAX: usize = 2;
 
-const OUTPACED: Failure = Failure::fixed(
+const OUTPACED: Failure = Failure::of(
+    FailureKind::Conflict,
     "TRYAGAIN nothing was done: the step takes over 2 s, and other servers change its database meanwhile. Split it",
 );
 
-const BEHIND_UNDECIDED: Failure =
-    Failure::fixed("TRYAGAIN an earlier command on this key or bundle still waits for its owners");
+const BEHIND_UNDECIDED: Failure = Failure::of(
+    FailureKind::Unavailable,
+    "TRYAGAIN an earlier command on this key or bundle still waits for its owners",
+);
 
 /// The keys that have a task, each with the transactions that the task has not seen yet.
 #[derive(Default)]

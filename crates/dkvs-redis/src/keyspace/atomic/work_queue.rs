@@ -84,7 +84,7 @@ impl WorkQueue {
                 return;
             }
             if let Ok(Some(Err(failure))) = timeout(DELAY_MAX, running.next()).await {
-                tracing::warn!(error = %failure.into_text(), "a worker of the Redis front end has failed");
+                tracing::warn!(error = failure.text(), "a worker of the Redis front end has failed");
                 lock(&self.state).waiting.clear();
             }
         }
