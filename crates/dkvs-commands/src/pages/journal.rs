@@ -207,7 +207,7 @@ impl<'a> Journal<'a> {
         let was_changed = std::mem::take(&mut slot.is_changed);
         let reply = pager.guard(slot, LONG_REPLY_LEN_MAX, |slot| {
             let reply = command.run_with(slot, Some(pager));
-            if slot.is_changed && !pager.is_void() {
+            if slot.is_changed && !pager.has_fault() {
                 let prepared = match &mut slot.value {
                     // Each further command would copy all of a flat collection.
                     Some(value) if has_grafts => paginate_if_long(value, pager),
@@ -247,7 +247,8 @@ impl<'a> Journal<'a> {
             return;
         }
         self.since_miss = if self.missed() > missed_before { 0 } else { self.since_miss + 1 };
-        self.is_last_void = self.pager.as_ref().is_some_and(Pager::is_void);
+        // After a miss, commands work on made-up replies, so their errors mean nothing either.
+        self.is_last_void = self.pager.as_ref().is_some_and(Pager::has_fault);
         if missed_before == 0
             && let Some((pager, pages)) = self.pager.as_ref().zip(self.pages)
             && let Some(root) = root()

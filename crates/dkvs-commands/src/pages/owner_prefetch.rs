@@ -20,7 +20,7 @@ pub fn prefetch(encoded: &[u8], source: &dyn PageSource) {
     let mut slot = Slot::new(basis, 0);
     for command in commands.iter().take(PREFETCH_COMMANDS_MAX).filter_map(|command| Command::decode(command))
     {
-        if pager.is_void() || pager.is_full() {
+        if pager.has_fault() || pager.is_full() {
             return;
         }
         read_paths(&command, &mut slot, &pager);

@@ -72,6 +72,15 @@ impl Default for PageLimits {
     }
 }
 
+/// Why the result of a command does not count.
+#[derive(Clone, Copy)]
+enum Fault {
+    /// A page was not at hand. The command can run again once that is fetched.
+    PageMiss,
+    /// It has met a limit, or a page that makes no sense.
+    Error(CommandError),
+}
+
 pub(crate) struct Pager<'a> {
     source: &'a dyn PageSource,
     pub(crate) limits: PageLimits,
@@ -81,8 +90,8 @@ pub(crate) struct Pager<'a> {
     pub(super) missing: RefCell<BTreeSet<PageId>>,
     /// A position in the first leaf that was missing.
     pub(super) first_missed_leaf: Cell<Option<usize>>,
-    /// Why the present command does not count.
-    fault: Cell<Option<CommandError>>,
+    /// The first one of the present command.
+    fault: Cell<Option<Fault>>,
     /// Whether it has met a limit. Unlike one that only lacks pages, it then has no reason to go on.
     is_stopped: Cell<bool>,
     /// The bytes of pages that it may still read.
@@ -122,9 +131,9 @@ impl<'a> Pager<'a> {
             let is_bundle = slot.value.as_ref().is_some_and(|value| value.kind == Kind::BUNDLE);
             self.fail(if is_bundle { CommandError::BundleFull } else { CommandError::CollectionFull });
         }
-        let Some(fault) = self.fault.get() else { return reply };
+        let Err(error) = self.check() else { return reply };
         *slot = before;
-        Reply::Error(fault)
+        Reply::Error(error)
     }
 
     pub(super) fn begin_command(&self, reply_len_max: usize) {
@@ -138,17 +147,28 @@ impl<'a> Pager<'a> {
         self.reply_len_max.get()
     }
 
-    pub(crate) fn is_void(&self) -> bool {
+    /// Whether the present command has missed a page, or met an error.
+    pub(crate) fn has_fault(&self) -> bool {
         self.fault.get().is_some()
     }
 
+    /// Ends the present command after a fault. A caller that can fetch pages looks for missing ones before it believes
+    /// the error. For any other, a tree that lacks a page is malformed.
     pub(crate) fn check(&self) -> Result<(), CommandError> {
-        self.fault.get().map_or(Ok(()), Err)
+        match self.fault.get() {
+            None => Ok(()),
+            Some(Fault::PageMiss) => Err(CommandError::Malformed),
+            Some(Fault::Error(error)) => Err(error),
+        }
     }
 
     /// Voids the present command. The first reason counts.
     pub(super) fn fail(&self, error: CommandError) {
-        self.fault.set(self.fault.get().or(Some(error)));
+        self.note(Fault::Error(error));
+    }
+
+    fn note(&self, fault: Fault) {
+        self.fault.set(self.fault.get().or(Some(fault)));
     }
 
     /// Voids the present command, whose trees then read and make no more pages.
@@ -179,7 +199,7 @@ impl<'a> Pager<'a> {
         }
         let Some(page) = self.source.page(id) else {
             self.missing.borrow_mut().insert(id);
-            self.fail(CommandError::Malformed);
+            self.note(Fault::PageMiss);
             return None;
         };
         self.read_len_left.update(|left| left.saturating_sub(page.bytes().len()));

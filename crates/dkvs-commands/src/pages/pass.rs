@@ -77,7 +77,7 @@ impl Tree<'_> {
 
     fn pass_node(&self, node: &Node, start: usize, route: &Route<'_>, visit: Visitor<'_>) -> ControlFlow<()> {
         if node.is_leaf() {
-            return if self.pager.is_void() {
+            return if self.pager.has_fault() {
                 ControlFlow::Continue(())
             } else {
                 pass_leaf(node, start, route, visit)

@@ -53,7 +53,7 @@ impl<'a> Runner<'a> {
             let before = slot.value.clone();
             let reply = command.run_with(slot, Some(pager));
             if slot.is_changed
-                && !pager.is_void()
+                && !pager.has_fault()
                 && let Some(value) = &mut slot.value
             {
                 let reshaped = self

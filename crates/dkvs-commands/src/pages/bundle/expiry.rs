@@ -45,7 +45,7 @@ impl Bundle<'_> {
 /// The names that one batch looks at.
 pub(super) fn first_due(directory: &Directory<'_>, timeline: Timeline, time: WallMs) -> Vec<Bytes> {
     let due = directory.due(timeline, time);
-    if directory.tree.pager.is_void() {
+    if directory.tree.pager.has_fault() {
         return Vec::new();
     }
     let mut names = Vec::new();
