@@ -224,6 +224,22 @@ async fn quorum_keys_count_what_they_refuse() {
 }
 
 #[tokio::test]
+async fn no_command_of_a_batch_overtakes_an_earlier_one() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_ends = [RedisFrontEnd::open(&cluster).await, RedisFrontEnd::open(&cluster).await];
+    for db in [0, 1] {
+        let mut a = front_ends[0].select(db).await;
+        let mut b = front_ends[1].select(db).await;
+        for round in 0..20 {
+            let steps = |own, other| format!("MULTI; SET {own}{round} up; GET {other}{round}; EXEC");
+            let [of_a, of_b] = [steps("a", "b"), steps("b", "a")];
+            let replies = tokio::join!(a.last(&of_a), b.last(&of_b));
+            assert!(replies.0 == "[OK, up]" || replies.1 == "[OK, up]", "database {db}: {replies:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn every_refusal_of_what_redis_does_is_counted() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let config = Config::default();

@@ -272,7 +272,7 @@ impl Connection {
         }
     }
 
-    /// Runs the commands in order.
+    /// Runs the commands in order: each begins when the one before has taken effect.
     async fn batch(&mut self, mut parts: VecDeque<(ExecStep, Queued)>) -> Result<(), End> {
         self.begin_replies(parts.len());
         for step in 0.. {
@@ -292,7 +292,13 @@ impl Connection {
                     let step = iter::once((part, queued)).chain(parts.drain(..neighbors)).collect();
                     self.transact(name, step, None, false).await?;
                 }
-                None | Some(_) => self.execute_queued(queued).await?,
+                None | Some(_) => {
+                    self.execute_queued(queued).await?;
+                    // A pipeline would let commands on other keys overtake this one.
+                    if !matches!(part, ExecStep::Keyless) {
+                        self.flush_pipeline().await?;
+                    }
+                }
             }
         }
         self.flush_pipeline().await
