@@ -82,7 +82,7 @@ impl ScriptRun for CallJob {
     fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
         match call(self.spec, &self.words, self.terms, copy) {
             Err(failure) if failure.is_limit() => Err(failure),
-            answer => Ok(Returned { answer, messages: Vec::new() }),
+            answer => Ok(Returned { answer, messages: Vec::new(), may_have_written: self.spec.may_write() }),
         }
     }
 }

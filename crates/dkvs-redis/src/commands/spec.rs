@@ -250,6 +250,12 @@ impl Spec {
         matches!(self.run, Execution::Keys(Access::Read, _))
     }
 
+    /// Whether it may change anything. Unlike [`is_read`](Self::is_read), this says nothing about its order in a
+    /// pipeline.
+    pub(crate) fn may_write(&self) -> bool {
+        self.flags.role >= Role::Write || matches!(self.run, Execution::Script)
+    }
+
     /// Whether it can have this number of arguments.
     pub(crate) fn takes(&self, arguments: usize) -> bool {
         let arity = usize::try_from(self.arity.unsigned_abs()).unwrap_or(usize::MAX);

@@ -27,6 +27,7 @@ pub(super) struct Host<'a, 'p> {
     copy: &'a mut WorkingCopy<'p>,
     /// How many commands the script has run.
     calls: u64,
+    may_have_written: bool,
     /// The key that such a run has found.
     pub(super) touched: Option<Bytes>,
     messages: Vec<Published>,
@@ -48,6 +49,7 @@ impl<'a, 'p> Host<'a, 'p> {
             key,
             copy,
             calls: 0,
+            may_have_written: false,
             touched: None,
             messages: Vec::new(),
             messages_len: 0,
@@ -69,7 +71,11 @@ impl<'a, 'p> Host<'a, 'p> {
                 return Err(self.refusal.take().unwrap_or_else(limit));
             }
         };
-        Ok(Returned { answer, messages: std::mem::take(&mut self.messages) })
+        Ok(Returned {
+            answer,
+            messages: std::mem::take(&mut self.messages),
+            may_have_written: self.may_have_written,
+        })
     }
 
     fn run(&mut self, words: &[Bytes]) -> Answer {
@@ -107,6 +113,7 @@ impl<'a, 'p> Host<'a, 'p> {
 
     fn run_on_keys(&mut self, spec: &Spec, words: &[Bytes]) -> Answer {
         self.calls += 1;
+        self.may_have_written |= spec.may_write();
         let Invocation { db, seed, role, is_read_only, may_flush, .. } = *self.invocation;
         let seed = seed.wrapping_add(self.calls);
         if let Some(planner) = spec.planner()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::pages::Bundle;
-use dkvs_commands::{BlockingPop, Command, Reply};
+use dkvs_commands::{BlockingPop, Class, Command, Reply};
 use dkvs_proto::message::front_end::Published;
 
 use super::working_copy::WorkingCopy;
@@ -75,6 +75,20 @@ pub(crate) struct Returned {
     pub(crate) answer: Result<dkvs_resp::Reply, Failure>,
     /// To publish once its writes are done.
     pub(crate) messages: Vec<Published>,
+    /// Whether it has run a command that may write.
+    pub(crate) may_have_written: bool,
+}
+
+/// What a transaction's client loses if it never learns the outcome of the commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stake {
+    /// The transaction has written nothing, so it can simply be repeated.
+    Nothing,
+    /// The knowledge of whether its write has happened.
+    Write,
+    /// Data that exists nowhere else: the reply to a pop is the only record of what it has removed. That also covers
+    /// `GETDEL`, and any script or `MULTI` that writes and replies with a string.
+    Data,
 }
 
 /// The results of a transaction, with the bytes that the client will get.
@@ -108,6 +122,30 @@ impl Done {
             Self::Marks(_) => 0,
         }
     }
+
+    /// Whether its reply has a value or an element, even an empty one.
+    fn has_data(&self) -> bool {
+        match self {
+            Self::Command(reply) | Self::Popped(_, reply) => {
+                matches!(reply, Reply::Bulk(_)) || reply.carried_len() > 0
+            }
+            Self::Script(returned) => returned.answer.as_ref().is_ok_and(has_string),
+            Self::Marks(_) => false,
+        }
+    }
+}
+
+/// A status, such as `OK`, does not count.
+fn has_string(reply: &dkvs_resp::Reply) -> bool {
+    use dkvs_resp::Reply as Resp;
+    match reply {
+        Resp::Bulk(_) | Resp::Verbatim(_) | Resp::BigNumber(_) => true,
+        Resp::Packed(_) => reply.payload_len() > 0,
+        Resp::Array(replies) | Resp::Set(replies) | Resp::Push(replies) => replies.iter().any(has_string),
+        Resp::Map(pairs) | Resp::Pairs(pairs) | Resp::NestedMap(pairs) => !pairs.is_empty(),
+        Resp::Status(_) | Resp::Error(_) | Resp::Null | Resp::NullArray => false,
+        Resp::Integer(_) | Resp::Double(_) | Resp::Boolean(_) => false,
+    }
 }
 
 impl Transaction {
@@ -139,6 +177,18 @@ impl Transaction {
         Ok((Some(results), replies_len))
     }
 
+    /// What is at stake in the commit of a run that has had this outcome.
+    pub(super) fn stake(&self, outcome: &Outcome) -> Stake {
+        let Ok((Some(results), _)) = outcome else { return Stake::Nothing };
+        if !self.jobs.iter().zip(results).any(|(job, done)| job.may_have_written(done)) {
+            Stake::Nothing
+        } else if self.must_be_known || results.iter().any(Done::has_data) {
+            Stake::Data
+        } else {
+            Stake::Write
+        }
+    }
+
     /// Whether nobody has written a watched key.
     fn is_unchanged(&self, copy: &mut WorkingCopy<'_>, version: u64) -> Result<bool, Failure> {
         match &self.watched {
@@ -162,6 +212,17 @@ impl Job {
             Self::Command { command, .. } => command.carried_len(),
             Self::Script(invocation) => invocation.carried_len(),
             Self::Watch { .. } | Self::Pop(..) | Self::Flush => 0,
+        }
+    }
+
+    /// The marks that `WATCH` leaves, and the expired keys that a read deletes, mean nothing to the client.
+    fn may_have_written(&self, done: &Done) -> bool {
+        match self {
+            Self::Command { command, .. } => command.class() != Class::Read,
+            Self::Script(_) => matches!(done, Done::Script(returned) if returned.may_have_written),
+            Self::Pop(..) => done.has_data(),
+            Self::Watch { .. } => false,
+            Self::Flush => true,
         }
     }
 

@@ -13,6 +13,8 @@ mod batch;
 
 mod jobs;
 
+mod undecided;
+
 mod working_copy;
 
 mod large;

@@ -9,15 +9,14 @@
 //! A fetch of pages or a commit may fail for the sake of one transaction, at a limit, a lost page or a full disk. Those
 //! that have shared it then run one at a time, so each gets only its own error.
 //!
-//! The reply to a pop is the only record of what it has removed. So a commit whose replies carry data is repeated until
-//! its outcome is known, however long the owners are away. That also covers `GETDEL`, and scripts that pop.
+//! If the owners are away, the outcome of a commit may be unknown. [`super::undecided`] says who waits for it then.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dkvs::ErrorKind;
 use dkvs::register::Basis;
+use dkvs::{Error, ErrorKind};
 use dkvs_commands::pages::{Changes, RunPages};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::key_queue::KeyQueue;
@@ -26,6 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use super::batch::{Batch, JOBS_MAX, Ran};
 use super::jobs::{Done, Job, Outcome, Results, Transaction, Watched};
+use super::undecided::{Undecided, refuse_behind};
 use super::working_copy::Unfinished;
 use super::{Charged, FETCH_SHORT, Registers};
 use crate::failure::{Failure, FailureKind};
@@ -53,18 +53,13 @@ const OUTPACED: Failure = Failure::of(
     "TRYAGAIN nothing was done: the step takes over 2 s, and other servers change its database meanwhile. Split it",
 );
 
-const BEHIND_UNDECIDED: Failure = Failure::of(
-    FailureKind::Unavailable,
-    "TRYAGAIN an earlier command on this key or bundle still waits for its owners",
-);
-
 /// The keys that have a task, each with the transactions that the task has not seen yet.
 #[derive(Default)]
 pub(super) struct Arrivals(Mutex<KeyQueue<RegisterName, QueuedTransaction>>);
 
-struct QueuedTransaction {
-    transaction: Arc<Transaction>,
-    caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
+pub(super) struct QueuedTransaction {
+    pub(super) transaction: Arc<Transaction>,
+    pub(super) caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
     /// Whether it must have a batch to itself.
     is_alone: bool,
 }
@@ -190,11 +185,23 @@ impl Registers {
                     },
                 }
             };
-            let Some(Ran { slot, changes, outcomes, has_used_time }) = ran else { continue };
+            let Some(Ran { slot, changes, mut outcomes, has_used_time }) = ran else { continue };
             overruns += usize::from(name.is_bundled() && run_began.elapsed() > RESERVED_RUN_MAX);
             let mut ended = transaction.end_with(slot, changes).await;
-            while transaction.is_undecided() && must_be_known(queue, &outcomes) {
-                self.refuse_behind(name, queue, outcomes.len());
+            let undecided_since = Instant::now();
+            while let Err(Error::Unknown(report)) = &ended {
+                let undecided = Undecided {
+                    report,
+                    can_be_learned: transaction.is_undecided(),
+                    is_bundled: name.is_bundled(),
+                    age: undecided_since.elapsed(),
+                };
+                undecided.answer_impatient(queue, &mut outcomes);
+                if outcomes.is_empty() {
+                    return outcomes;
+                }
+                self.take_arrivals(name, queue);
+                refuse_behind(queue, outcomes.len());
                 sleep(RETRY_PAUSE).await;
                 ended = transaction.repeat().await;
             }
@@ -216,14 +223,6 @@ impl Registers {
                 }
                 Err(error) => return vec![Err(error.into()); outcomes.len()],
             }
-        }
-    }
-
-    /// Refuses all transactions but the first `undecided` ones, so that they need not wait for the end of an outage.
-    fn refuse_behind(&self, name: &RegisterName, queue: &mut VecDeque<QueuedTransaction>, undecided: usize) {
-        self.take_arrivals(name, queue);
-        for QueuedTransaction { caller, .. } in queue.drain(undecided..) {
-            drop(caller.send(Err(BEHIND_UNDECIDED)));
         }
     }
 
@@ -316,12 +315,4 @@ fn fail_or_separate(
         queued.is_alone = true;
     }
     Vec::new()
-}
-
-/// Whether somebody waits for one of these outcomes, and would lose data without it.
-fn must_be_known(queue: &VecDeque<QueuedTransaction>, outcomes: &[Outcome]) -> bool {
-    queue.iter().zip(outcomes).any(|(queued, outcome)| {
-        let carries_data = outcome.as_ref().is_ok_and(|(_, len)| *len > 0);
-        (carries_data || queued.transaction.must_be_known) && !queued.caller.is_closed()
-    })
 }
