@@ -10,7 +10,7 @@ use dkvs_core::membership::view::{Db0, Features, Layout, View, Wish};
 use dkvs_core::register::acceptor::{Highest, Promises};
 use dkvs_core::register::proposer::{Rounds, Tally};
 use dkvs_core::register::state::{
-    Applied, CHANGES_MAX, Condition, Now, Proposal, Ran, Stamp, State, time_at,
+    Applied, CHANGES_MAX, COMMIT_FLAG, Condition, Now, Proposal, Ran, Stamp, State, time_at,
 };
 use dkvs_core::register::{Ballot, Round, Value};
 use dkvs_core::ring::groups::{Acceptors, Group};
@@ -104,6 +104,46 @@ fn a_repetition_that_is_older_than_the_list_is_unknown() {
     }
     let mut collected = Proposal::new(State::absent(time_at(NOW.wall_ms) + 1), NOW);
     assert_eq!(collected.apply(again(first(0, 1)), Condition::Always, append), Applied::Forgotten);
+}
+
+/// A commit that acknowledges all earlier ones of its client.
+fn commit(client: u64, number: u64) -> Stamp {
+    Stamp { acknowledged: COMMIT_FLAG | number, ..first(client, COMMIT_FLAG | number) }
+}
+
+#[test]
+fn a_commit_learns_its_fate_after_any_number_of_plain_changes() {
+    for (was_applied, expected) in [(true, "answered 2"), (false, "listed ")] {
+        let mut proposal = Proposal::new(State::default(), NOW);
+        proposal.apply(commit(0, 1), Condition::Unchanged(0), append);
+        let read = Condition::Unchanged(proposal.state.version);
+        if was_applied {
+            proposal.apply(commit(0, 2), read, append);
+        }
+        for number in 1..1_000 {
+            proposal.apply(first(1, number), Condition::Always, append);
+            let State { changes, forgotten, .. } = &proposal.state;
+            assert!(changes.len() <= CHANGES_MAX && changes.iter().all(|change| change.time >= *forgotten));
+        }
+        assert_eq!(told(&proposal.apply(again(commit(0, 2)), read, append)), expected);
+        assert_eq!(told(&proposal.apply(again(first(1, 1)), Condition::Always, append)), "forgotten");
+    }
+}
+
+#[test]
+fn commits_take_at_most_half_of_a_full_list() {
+    let mut proposal = Proposal::new(State::default(), NOW);
+    for client in 1..100 {
+        proposal.apply(commit(client, 1), Condition::Always, append);
+    }
+    let plain = Vec::from_iter((1..=CHANGES_MAX as u64 / 2).map(|number| first(0, number)));
+    for stamp in &plain {
+        proposal.apply(*stamp, Condition::Always, append);
+    }
+    for stamp in plain {
+        assert!(matches!(proposal.apply(again(stamp), Condition::Always, append), Applied::Answered(_)));
+    }
+    assert_eq!(told(&proposal.apply(again(commit(1, 1)), Condition::Unchanged(0), append)), "forgotten");
 }
 
 #[test]

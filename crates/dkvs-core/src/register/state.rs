@@ -13,6 +13,9 @@
 //! A repetition is listed even if it changes nothing. Otherwise its client would hear "not set", and the first copy
 //! could still set the key.
 //!
+//! A full list drops the commits of transactions last. A commit may be a pop, whose elements are lost unless its client
+//! learns that it was applied, and a client that was cut off for seconds comes back after thousands of other changes.
+//!
 //! Times and versions are hybrid: microseconds since 1970, but always above the state's last time and above the time at
 //! which the command was first sent. They stay below 2^53, so JSON and Lua keep them exactly.
 
@@ -30,6 +33,10 @@ pub const CHANGES_MAX: usize = 64;
 
 /// Most commands in one proposal, so that they do not push each other off the list.
 pub const COMMANDS_MAX: usize = CHANGES_MAX / 2;
+
+/// Set in the sequence number of a transaction's commit.
+#[doc(hidden)]
+pub const COMMIT_FLAG: u64 = 1 << 62;
 
 /// A proposer waits this much longer for an expiry that another server's clock has set. So a lock ends late, not early.
 pub const EXPIRY_GRACE_MS: u64 = 500;
@@ -66,6 +73,35 @@ impl State {
     pub fn absent(floor: u64) -> Self {
         Self { time: floor, forgotten: floor, ..Self::default() }
     }
+
+    /// Whether a command that is not listed may have been applied.
+    fn may_have_forgotten(&self, stamp: Stamp, condition: Condition) -> bool {
+        let of_client = || self.changes.iter().filter(|change| change.op.client == stamp.op.client);
+        if of_client().any(|change| change.acknowledged > stamp.op.sequence) {
+            return true;
+        }
+        if !stamp.is_repeated || time_at(stamp.sent_ms) > self.forgotten {
+            return false;
+        }
+        // A commit would have removed the entries that it acknowledges. So if one from before its read is still listed,
+        // the commit was never applied.
+        let Condition::Unchanged(read) = condition else { return true };
+        !of_client().any(|change| {
+            change.op.sequence < stamp.acknowledged && (1..=read).contains(&change.answer.version)
+        })
+    }
+
+    /// Drops the oldest change that is no commit. The newer half of the list always stays.
+    fn forget_one(&mut self) {
+        let mut older_half = self.changes.iter().take(CHANGES_MAX - COMMANDS_MAX);
+        let index = older_half.position(|change| change.op.sequence & COMMIT_FLAG == 0).unwrap_or(0);
+        let Some(dropped) = self.changes.remove(index) else { return };
+        self.forgotten = dropped.time;
+        // Dropping one of these later must not take `forgotten` back, also on a server of an earlier release.
+        for commit in self.changes.iter_mut().take(index) {
+            commit.time = dropped.time;
+        }
+    }
 }
 
 /// An entry in a state's list.
@@ -75,7 +111,7 @@ pub struct Change {
     pub op: OpId,
     /// As in its [`Stamp`].
     pub acknowledged: u64,
-    /// When it was applied.
+    /// When it was applied, or when a later change was that has left the list before it.
     pub time: u64,
     /// Its answer.
     pub answer: Answer,
@@ -240,13 +276,12 @@ impl Proposal {
         condition: Condition,
         run: impl FnOnce(Option<Value>) -> Ran,
     ) -> Applied {
-        let Stamp { op, sent_ms, is_repeated, .. } = stamp;
+        let Stamp { op, sent_ms, .. } = stamp;
         let state = &self.state;
         if let Some(change) = state.changes.iter().find(|change| change.op == op) {
             return Applied::Answered(change.answer.clone());
         }
-        let covers = |change: &Change| change.op.client == op.client && change.acknowledged > op.sequence;
-        if state.changes.iter().any(covers) || is_repeated && time_at(sent_ms) <= state.forgotten {
+        if state.may_have_forgotten(stamp, condition) {
             return Applied::Forgotten;
         }
         if !condition.holds(state) {
@@ -282,19 +317,23 @@ impl Proposal {
     }
 
     fn list(&mut self, Stamp { op, acknowledged, .. }: Stamp, answer: Answer) -> Applied {
-        let State { changes, forgotten, time, .. } = &mut self.state;
+        let State { changes, forgotten, .. } = &mut self.state;
         // The new entry stands in for those that go, so it takes over what they have acknowledged.
         let of_client = changes.iter().filter(|change| change.op.client == op.client);
         let acknowledged = of_client.map(|change| change.acknowledged).fold(acknowledged, u64::max);
         changes.retain(|change| change.op.client != op.client || change.op.sequence >= acknowledged);
         let too_old = time_at(self.now.wall_ms.saturating_sub(self.now.listed_ms_max));
         while let Some(oldest) = changes.front()
-            && (changes.len() >= CHANGES_MAX || oldest.time < too_old)
+            && oldest.time < too_old
         {
             *forgotten = oldest.time;
             changes.pop_front();
         }
-        changes.push_back(Change { op, acknowledged, time: *time, answer: answer.clone() });
+        if changes.len() >= CHANGES_MAX {
+            self.state.forget_one();
+        }
+        let time = self.state.time;
+        self.state.changes.push_back(Change { op, acknowledged, time, answer: answer.clone() });
         Applied::Listed(answer)
     }
 }

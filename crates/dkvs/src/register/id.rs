@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
-use dkvs_core::register::state::Stamp;
+use dkvs_core::register::state::{COMMIT_FLAG, Stamp};
 use dkvs_net::Socket;
 use dkvs_proto::page::PageIds;
 
@@ -103,28 +103,37 @@ impl ClientCore {
 
     /// The stamp of a change of the register `name` that begins now.
     pub(super) fn stamp(&self, name: &[u8], id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
+        let Some(OperationId { op, sent_ms }) = id else { return self.next_stamp(name, self.id(), 0) };
+        let is_first = op.client == self.id() && lock(&self.registers().numbers).unused.remove(&op.sequence);
+        (Stamp { op, acknowledged: 0, sent_ms, is_repeated: !is_first }, None)
+    }
+
+    /// The same for the commit of a transaction. Commits count as another client's: one may wait through a long outage,
+    /// and would keep all later changes from being acknowledged.
+    pub(super) fn commit_stamp(&self, name: &[u8]) -> (Stamp, Option<PendingChange>) {
+        self.next_stamp(name, !self.id(), COMMIT_FLAG)
+    }
+
+    fn next_stamp(&self, name: &[u8], client: u64, flag: u64) -> (Stamp, Option<PendingChange>) {
         let shared = &self.registers().numbers;
         let mut numbers = lock(shared);
-        if let Some(OperationId { op, sent_ms }) = id {
-            let is_first = op.client == self.id() && numbers.unused.remove(&op.sequence);
-            return (Stamp { op, acknowledged: 0, sent_ms, is_repeated: !is_first }, None);
-        }
         numbers.last += 1;
-        let op = OpId { client: self.id(), sequence: numbers.last };
-        let register = hash_of(name);
-        let entry = (register, op.sequence);
+        let op = OpId { client, sequence: flag | numbers.last };
+        let series = series_of(name, client);
+        let entry = (series, op.sequence);
         numbers.waiting.insert(entry);
         // Only this register's changes count. Otherwise one that waits for long would fill the lists of all others.
-        let oldest = numbers.waiting.range((register, 0)..).next();
+        let oldest = numbers.waiting.range((series, 0)..).next();
         let acknowledged = oldest.map_or(0, |(_, sequence)| *sequence);
         let stamp = Stamp { op, acknowledged, sent_ms: self.wall_ms(), is_repeated: false };
         (stamp, Some(PendingChange { numbers: shared.clone(), entry }))
     }
 }
 
-/// Registers with the same hash acknowledge their changes later than they could, which is safe.
-fn hash_of(name: &[u8]) -> u64 {
+/// Registers with the same hash acknowledge their changes later than they could, which is safe. The two series of one
+/// client must never meet, so they differ in the lowest bit.
+fn series_of(name: &[u8], client: u64) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(name);
-    hasher.finish()
+    (hasher.finish() << 1) | (client & 1)
 }

@@ -355,7 +355,7 @@ impl TransactionCore {
 
     async fn reserve(&mut self, has_pages: bool) -> Result<(Option<Value>, Reading, TransactionRun), Error> {
         self.enter_window().await?;
-        let (stamp, waiting) = self.register.client.stamp(&self.register.name, None);
+        let (stamp, waiting) = self.register.client.commit_stamp(&self.register.name);
         let op = stamp.op;
         let hold_ms = self.hold_ms;
         let action =
@@ -403,7 +403,7 @@ impl TransactionCore {
             Some(Reservation { stamp, waiting, .. }) => {
                 (Stamp { sent_ms: client.wall_ms(), ..*stamp }, waiting.take())
             }
-            None => client.stamp(&self.register.name, None),
+            None => client.commit_stamp(&self.register.name),
         };
         let command = self.encode_commit(run, command);
         let action = if self.has_third_protocol() {

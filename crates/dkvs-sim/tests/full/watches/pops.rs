@@ -3,6 +3,7 @@
 use anyhow::Result;
 use dkvs_sim::fleet::{Fleet, name, run};
 use dkvs_testkit::network::Link;
+use futures::future::try_join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -152,6 +153,38 @@ fn a_command_that_takes_elements_outlasts_an_outage() -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn the_pop_of_an_empty_element_outlasts_an_outage() -> Result<()> {
+    run(3, async |fleet| {
+        let server = jobs_at_their_proposer(fleet).await?;
+        assert_eq!(ask(&mut connect(fleet, server).await?, "LPUSH q \"\"").await?, ":4");
+        let worker = &mut cut_during(fleet, server, "LPOP q").await?;
+        sleep(10 * SECOND).await;
+        fleet.divide(|other| other == server, Link::Whole);
+        assert_eq!(ask(worker, "").await?, "$0");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_pop_learns_its_outcome_although_many_changes_have_followed() -> Result<()> {
+    run(3, async |fleet| {
+        let server = jobs_at_their_proposer(fleet).await?;
+        let worker = &mut cut_during(fleet, server, "BLPOP q 0").await?;
+        // They arrive together, so none acknowledges another, and they overflow the register's list of changes.
+        let other = (server + 1) % 3;
+        sleep(2 * SECOND).await;
+        let push = async |_| ask(&mut connect(fleet, other).await?, "RPUSH q z").await;
+        let pushed = try_join_all((0..200).map(push)).await?;
+        assert!(pushed.iter().all(|reply| reply.starts_with(':')), "{pushed:?}");
+        fleet.divide(|other| other == server, Link::Whole);
+        sleep(5 * SECOND).await;
+        assert_eq!(popped(worker).await, "q a");
+        assert_eq!(ask(&mut connect(fleet, other).await?, "LLEN q").await?, ":202");
+        Ok(())
+    })
 }
 
 #[test]
