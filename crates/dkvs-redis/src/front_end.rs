@@ -64,6 +64,8 @@ pub(crate) struct FrontEnd {
     pub(crate) started: Instant,
     /// Memory for long requests.
     pub(crate) request_bytes: Budget,
+    /// The connections that outages have closed since the last tick.
+    closed_by_outage: Arc<AtomicU64>,
     commands: Arc<AtomicU64>,
     /// The number of commands at the last tick, and in the second before it.
     commands_at_tick: Arc<AtomicU64>,
@@ -110,6 +112,7 @@ impl FrontEnd {
             config,
             clients: Arc::default(),
             started: Instant::now(),
+            closed_by_outage: Arc::default(),
             commands: Arc::default(),
             commands_at_tick: Arc::default(),
             commands_per_s: Arc::default(),
@@ -179,6 +182,11 @@ impl FrontEnd {
         }
     }
 
+    /// Counts a connection that was closed in place of an error. Its client learns no reason, so the log has it.
+    pub(crate) fn note_outage(&self) {
+        self.closed_by_outage.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Looks whether clients would be better off elsewhere. Returns whether all connections must close now.
     pub(crate) fn follow_drain(&self) -> bool {
         let must_close = self.drain.follow(self.peers.drain_reason(), Instant::now());
@@ -210,12 +218,19 @@ impl FrontEnd {
         self.commands.load(Ordering::Relaxed)
     }
 
-    /// Runs once a second: closes connections that have timed out, and updates the command rate.
+    /// Runs once a second: closes connections that have timed out, updates the command rate, and logs outages.
     pub(crate) fn tick(&self) {
         self.clients.check(self.config.idle_max, &self.config.credentials);
         let commands = self.commands();
         let before = self.commands_at_tick.swap(commands, Ordering::Relaxed);
         self.commands_per_s.store(commands - before, Ordering::Relaxed);
+        let connections = self.closed_by_outage.swap(0, Ordering::Relaxed);
+        if connections > 0 {
+            tracing::warn!(
+                connections,
+                "closing Redis connections to bundles whose servers are away or overloaded: see 'dkvs-client status'"
+            );
+        }
     }
 
     /// The approximate number of commands in the last second.

@@ -207,7 +207,11 @@ impl Connection {
                 self.log_if_slow(spec, &arguments, begun.elapsed());
                 self.answer_to(spec.name, answer).await
             }
-            Execution::Exec => Box::pin(self.exec()).await,
+            Execution::Exec => {
+                Box::pin(self.exec()).await?;
+                self.session.caller.is_in_exec = false;
+                Ok(())
+            }
         }
     }
 
@@ -359,6 +363,7 @@ impl Connection {
         self.flush_pipeline().await?;
         let wants_reply = self.advance_reply_mode();
         if wants_reply {
+            self.end_if_down(&answer).await?;
             self.append(answer.unwrap_or_else(Reply::from), self.session.version).await?;
         }
         if self.output.len() >= WRITE_LEN {

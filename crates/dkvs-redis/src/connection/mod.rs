@@ -34,6 +34,8 @@ mod activity;
 
 mod footprint;
 
+mod outage;
+
 mod long_replies;
 
 mod pacing;
@@ -103,6 +105,8 @@ enum End {
     Protocol(ProtocolError),
     /// The client has asked for it, or is sent away. It gets its earlier replies.
     Asked,
+    /// Its bundle is [down](outage). It gets its earlier replies, and none to the commands that are under way.
+    Outage,
 }
 
 impl From<std::io::Error> for End {
@@ -147,10 +151,19 @@ impl Connection {
             End::Closed => return,
             End::Stopped => return Box::pin(self.linger()).await,
             End::Protocol(error) => Box::pin(self.refuse(&error)).await,
+            End::Outage => return Box::pin(self.hang_up()).await,
             End::Asked => Box::pin(self.finish()).await.is_ok(),
         };
         if is_written {
             let _ = self.stream.shutdown().await;
+        }
+    }
+
+    async fn hang_up(&mut self) {
+        self.session.front_end().note_outage();
+        if self.write().await.is_ok() {
+            self.session.client.enter(Activity::Idle);
+            self.linger().await;
         }
     }
 

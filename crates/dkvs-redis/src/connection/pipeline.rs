@@ -90,7 +90,7 @@ impl Connection {
     }
 
     /// Waits for the oldest command, and appends its reply.
-    async fn reply(&mut self) -> std::io::Result<()> {
+    async fn reply(&mut self) -> Result<(), End> {
         let Some(UnderWay { spec, stage, begun, version, trace, .. }) = self.under_way.pop_front() else {
             return Ok(());
         };
@@ -112,8 +112,10 @@ impl Connection {
         }
         self.blame_if_slow(spec, &trace.arguments, took, blame);
         drop(trace);
-        let reply = self.conclude(spec, answer, now - begun);
+        self.count(spec, &answer, now - begun);
         if let Some(version) = version {
+            self.end_if_down(&answer).await?;
+            let reply = self.reply_for(answer);
             self.append(reply, version).await?;
         }
         Ok(())
@@ -128,8 +130,9 @@ impl Connection {
         {
             let took = self.stopwatch.lap(begun, now);
             self.log_if_slow(spec, &read.held.arguments, took);
-            let reply = self.conclude(spec, read.done.0, now - begun);
+            self.count(spec, &read.done.0, now - begun);
             if let Some(version) = version {
+                let reply = self.reply_for(read.done.0);
                 self.output.push(&reply, version);
             }
             if self.output.len() >= WRITE_LEN {
@@ -138,14 +141,18 @@ impl Connection {
         }
     }
 
-    /// Counts a command that has ended after `time`, and returns its reply.
-    fn conclude(&mut self, spec: &'static Spec, answer: Answer, time: Duration) -> Reply {
+    /// Counts a command that has ended after `time`.
+    fn count(&self, spec: &'static Spec, answer: &Answer, time: Duration) {
         if let Some(operation) = spec.operation() {
-            self.session.front_end().config.metrics.answered(operation, outcome(&answer), time);
+            self.session.front_end().config.metrics.answered(operation, outcome(answer), time);
         }
-        if let Err(failure) = &answer {
+        if let Err(failure) = answer {
             self.session.front_end().note_failure(spec.name, failure);
         }
+    }
+
+    /// Makes a reply, whose length limits the depth of the pipeline from now on.
+    fn reply_for(&mut self, answer: Answer) -> Reply {
         let reply = answer.unwrap_or_else(Reply::from);
         self.value_len = reply.payload_len().max(self.value_len - self.value_len / 8);
         reply

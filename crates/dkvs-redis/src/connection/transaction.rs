@@ -173,8 +173,8 @@ impl Connection {
             pace_commands(parts.len()).await;
         }
         match only_register(name, &parts) {
-            // A single command is atomic by itself.
-            Some(name) if watched.is_some() || parts.len() > 1 => {
+            // A single command on a register is atomic by itself, and saves a round trip.
+            Some(name) if watched.is_some() || parts.len() > 1 || name.is_bundled() => {
                 self.transact(name, parts.into(), watched, true).await
             }
             None if matches!(watched, Some(Watched::Marks(_))) => {
@@ -409,7 +409,9 @@ impl Connection {
         self.flush_pipeline().await
     }
 
+    /// Begins the array of replies. No command blocks from now on, until `EXEC` has ended.
     fn begin_replies(&mut self, count: usize) {
+        self.session.caller.is_in_exec = true;
         let wants_reply = self.advance_reply_mode();
         if wants_reply {
             self.output.begin_array(count);
@@ -417,9 +419,6 @@ impl Connection {
     }
 
     async fn execute_queued(&mut self, Queued { spec, arguments, .. }: Queued) -> Result<(), End> {
-        self.session.caller.is_in_exec = true;
-        Box::pin(self.execute(spec, arguments)).await?;
-        self.session.caller.is_in_exec = false;
-        Ok(())
+        Box::pin(self.execute(spec, arguments)).await
     }
 }

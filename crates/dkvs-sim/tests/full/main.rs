@@ -13,6 +13,7 @@ mod merging;
 mod merging_expiry;
 mod merging_size;
 mod network_faults;
+mod outages;
 mod program;
 mod replication;
 mod round_trips;

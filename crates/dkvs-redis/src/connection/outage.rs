@@ -1,0 +1,53 @@
+//! A bundle without its owners behaves like a Redis that is down: it closes the connection.
+//!
+//! Job queues survive that, and connect again. But Redis never replies `CLUSTERDOWN`, `TRYAGAIN` or `UNKNOWN` to them,
+//! and some end for good at such an error. In the other databases an outage hits only some keys, so a connection stays
+//! useful, and gets the error.
+
+use super::under_way::Stage;
+use super::{Connection, End};
+use crate::commands::spec::Answer;
+use crate::failure::FailureKind;
+use crate::keyspace::databases::Keyspace;
+use crate::reply_budget::charge;
+
+impl Connection {
+    /// Ends the connection if that should take the place of the next reply.
+    pub(super) async fn end_if_down(&mut self, answer: &Answer) -> Result<(), End> {
+        let Err(failure) = answer else { return Ok(()) };
+        let is_outage = matches!(failure.kind(), FailureKind::Unavailable | FailureKind::Unknown);
+        // The array of an `EXEC` that has begun may hold other commands' results.
+        if is_outage
+            && !self.session.caller.is_in_exec
+            && self.is_in_bundle()
+            && !Box::pin(self.has_later_write()).await
+        {
+            return Err(End::Outage);
+        }
+        Ok(())
+    }
+
+    fn is_in_bundle(&self) -> bool {
+        let keyspace = match self.session.caller.db {
+            0 => self.session.front_end().databases.db0(),
+            db => Some(Keyspace::Atomic(db)),
+        };
+        keyspace.and_then(Keyspace::bundle).is_some()
+    }
+
+    /// Waits for the later writes of the pipeline. If one succeeds, its reply must not be lost: it may be a pop's.
+    async fn has_later_write(&mut self) -> bool {
+        let budget = &self.session.front_end().budget;
+        for command in self.under_way.iter_mut().filter(|command| command.spec.may_write()) {
+            if let Stage::Running(running) = &mut command.stage {
+                let answer = running.await;
+                let len = answer.as_ref().map_or(0, dkvs_resp::Reply::payload_len);
+                command.stage = Stage::Done(Box::new((answer, charge(budget, len))));
+            }
+            if matches!(&command.stage, Stage::Done(done) if done.0.is_ok()) {
+                return true;
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,131 @@
+//! What Redis clients meet while their server cannot reach a majority.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use dkvs_sim::fleet::{Fleet, run};
+use dkvs_testkit::network::Link;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::time::{sleep, timeout};
+
+use crate::fleet::ask;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A client of server 0, whose front end has just written `page` twice. So its next commit needs no read.
+async fn writer(fleet: &Fleet, db: u8) -> Result<DuplexStream> {
+    // After its start, a front end is more patient.
+    sleep(15 * SECOND).await;
+    let mut redis = fleet.connect(0);
+    assert_eq!(ask(&mut redis, &format!("SELECT {db}")).await?, "+OK");
+    for _ in 0..2 {
+        assert_eq!(ask(&mut redis, "EVAL \"return redis.call('SET', KEYS[1], 1)\" 1 page").await?, "+OK");
+    }
+    Ok(redis)
+}
+
+fn link(fleet: &Fleet, link: Link) {
+    fleet.divide(|server| server == 0, link);
+}
+
+/// Sends commands. Returns the first words of the replies, once the server has closed the connection.
+async fn until_closed(redis: &mut DuplexStream, commands: &str) -> Result<String> {
+    redis.write_all(format!("{}\r\n", commands.replace("; ", "\r\n")).as_bytes()).await?;
+    let mut replies = String::new();
+    timeout(10 * SECOND, redis.read_to_string(&mut replies)).await??;
+    Ok(Vec::from_iter(replies.lines().filter_map(|line| line.split(' ').next())).join(" "))
+}
+
+#[test]
+fn a_bundle_without_a_majority_closes_connections_after_their_earlier_replies() -> Result<()> {
+    for (commands, expected) in [
+        ("ECHO a; GET page; GET other", "$1 a"),
+        ("SET seen 1; GET page", ""),
+        ("BRPOP jobs 1", ""),
+        ("XREAD BLOCK 0 STREAMS news $", ""),
+        ("WATCH page", ""),
+        ("MULTI; INCR page; EXEC", "+OK +QUEUED"),
+        ("MULTI; INCR page; INCR other; EXEC", "+OK +QUEUED +QUEUED"),
+        ("EVAL \"redis.call('GET', 'page') return redis.call('SET', 'page', 2)\" 0", ""),
+    ] {
+        run(3, async |fleet| {
+            let redis = &mut writer(fleet, 16).await?;
+            link(fleet, Link::Cut);
+            assert_eq!(until_closed(redis, commands).await?, expected, "{commands}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_draining_server_gives_its_reason_only_outside_bundles() -> Result<()> {
+    run(3, async |fleet| {
+        link(fleet, Link::Cut);
+        sleep(10 * SECOND).await;
+        for command in ["PING", "PSUBSCRIBE *", "PUBLISH news 1"] {
+            assert!(ask(&mut fleet.connect(0), command).await?.starts_with("-MASTERDOWN"));
+            assert_eq!(until_closed(&mut fleet.connect(0), &format!("SELECT 16; {command}")).await?, "+OK");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_write_to_a_bundle_outlasts_a_short_outage_and_counts_once() -> Result<()> {
+    run(3, async |fleet| {
+        let redis = &mut writer(fleet, 16).await?;
+        link(fleet, Link::Cut);
+        let heal = async {
+            sleep(4 * SECOND).await;
+            link(fleet, Link::Whole);
+        };
+        let (reply, ()) = tokio::join!(ask(redis, "INCR page"), heal);
+        assert_eq!(reply?, ":2");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_read_that_shares_its_commit_with_a_pop_does_not_wait_with_it() -> Result<()> {
+    run(3, async |fleet| {
+        let worker = &mut writer(fleet, 16).await?;
+        let reader = &mut fleet.connect(0);
+        assert_eq!(ask(reader, "SELECT 16").await?, "+OK");
+        link(fleet, Link::Cut);
+        worker.write_all(b"GETDEL page\r\n").await?;
+        assert_eq!(until_closed(reader, "EXISTS page").await?, "");
+
+        sleep(20 * SECOND).await;
+        link(fleet, Link::Whole);
+        assert_eq!(ask(worker, "").await?, "$1\r\n1");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_reply_of_a_pop_survives_the_failure_of_an_earlier_command() -> Result<()> {
+    run(3, async |fleet| {
+        let redis = &mut writer(fleet, 16).await?;
+        link(fleet, Link::Cut);
+        let heal = async {
+            sleep(8 * SECOND).await;
+            link(fleet, Link::Whole);
+        };
+        let (replies, ()) = tokio::join!(until_closed(redis, "SET seen 1; GETDEL page"), heal);
+        assert_eq!(replies?, "-UNKNOWN $1 1");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_script_that_replies_with_a_status_does_not_wait_for_its_register() -> Result<()> {
+    run(3, async |fleet| {
+        let redis = &mut writer(fleet, 1).await?;
+        link(fleet, Link::Cut);
+        let reply = timeout(3 * SECOND, ask(redis, "EVAL \"return redis.call('SET', KEYS[1], 2)\" 1 page"));
+        let reply = reply.await??;
+        assert!(reply.starts_with("-UNKNOWN"), "{reply}");
+        Ok(())
+    })
+}
