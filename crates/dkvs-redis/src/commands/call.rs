@@ -82,7 +82,11 @@ impl ScriptRun for CallJob {
     fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
         match call(self.spec, &self.words, self.terms, copy) {
             Err(failure) if failure.is_limit() => Err(failure),
-            answer => Ok(Returned { answer, messages: Vec::new(), may_have_written: self.spec.may_write() }),
+            answer => Ok(Returned {
+                answer,
+                messages: Vec::new(),
+                may_have_written: self.spec.may_write(&self.words),
+            }),
         }
     }
 }

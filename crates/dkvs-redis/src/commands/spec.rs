@@ -252,8 +252,9 @@ impl Spec {
 
     /// Whether it may change anything. Unlike [`is_read`](Self::is_read), this says nothing about its order in a
     /// pipeline.
-    pub(crate) fn may_write(&self) -> bool {
-        self.flags.role >= Role::Write || matches!(self.run, Execution::Script)
+    pub(crate) fn may_write(&self, arguments: &[Bytes]) -> bool {
+        let stores = self.name == "sort" && self.movable_keys(arguments).is_some_and(|keys| !keys.is_empty());
+        self.flags.role >= Role::Write || matches!(self.run, Execution::Script) || stores
     }
 
     /// Whether it can have this number of arguments.

@@ -4,7 +4,7 @@
 //! and some end for good at such an error. In the other databases an outage hits only some keys, so a connection stays
 //! useful, and gets the error.
 
-use super::under_way::Stage;
+use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::spec::Answer;
 use crate::failure::FailureKind;
@@ -38,7 +38,8 @@ impl Connection {
     /// Waits for the later writes of the pipeline. If one succeeds, its reply must not be lost: it may be a pop's.
     async fn has_later_write(&mut self) -> bool {
         let budget = &self.session.front_end().budget;
-        for command in self.under_way.iter_mut().filter(|command| command.spec.may_write()) {
+        let may_write = |command: &&mut UnderWay| command.spec.may_write(&command.trace.arguments);
+        for command in self.under_way.iter_mut().filter(may_write) {
             if let Stage::Running(running) = &mut command.stage {
                 let answer = running.await;
                 let len = answer.as_ref().map_or(0, dkvs_resp::Reply::payload_len);

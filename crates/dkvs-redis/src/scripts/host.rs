@@ -113,7 +113,7 @@ impl<'a, 'p> Host<'a, 'p> {
 
     fn run_on_keys(&mut self, spec: &Spec, words: &[Bytes]) -> Answer {
         self.calls += 1;
-        self.may_have_written |= spec.may_write();
+        self.may_have_written |= spec.may_write(words);
         let Invocation { db, seed, role, is_read_only, may_flush, .. } = *self.invocation;
         let seed = seed.wrapping_add(self.calls);
         if let Some(planner) = spec.planner()
