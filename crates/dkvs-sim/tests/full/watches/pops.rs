@@ -173,16 +173,16 @@ fn a_pop_learns_its_outcome_although_many_changes_have_followed() -> Result<()> 
     run(3, async |fleet| {
         let server = jobs_at_their_proposer(fleet).await?;
         let worker = &mut cut_during(fleet, server, "BLPOP q 0").await?;
-        // They arrive together, so none acknowledges another, and they overflow the register's list of changes.
         let other = (server + 1) % 3;
-        sleep(2 * SECOND).await;
         let push = async |_| ask(&mut connect(fleet, other).await?, "RPUSH q z").await;
+        assert_eq!(push(0).await?, ":3", "the next proposer has completed the pop");
+        // They arrive together, so none acknowledges another, and they overflow the register's list of changes.
         let pushed = try_join_all((0..200).map(push)).await?;
         assert!(pushed.iter().all(|reply| reply.starts_with(':')), "{pushed:?}");
         fleet.divide(|other| other == server, Link::Whole);
         sleep(5 * SECOND).await;
         assert_eq!(popped(worker).await, "q a");
-        assert_eq!(ask(&mut connect(fleet, other).await?, "LLEN q").await?, ":202");
+        assert_eq!(ask(&mut connect(fleet, other).await?, "LLEN q").await?, ":203");
         Ok(())
     })
 }
