@@ -7,6 +7,7 @@ import random
 import re
 import signal
 import socket
+import struct
 import subprocess
 import tempfile
 import threading
@@ -51,6 +52,13 @@ class Processes:
     def run(self, *command):
         return subprocess.run(command, cwd=self.directory, check=True, capture_output=True, text=True).stdout
 
+    def make_certificate(self, hosts):
+        names = ",".join(f"IP:{host}" for host in hosts)
+        request = (
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=test -keyout tls.key -out tls.crt"
+        )
+        self.run("openssl", *request.split(), "-addext", f"subjectAltName={names}")
+
     def __enter__(self):
         return self
 
@@ -82,11 +90,7 @@ class Cluster(Processes):
 
     def make_secrets(self):
         self.run(SERVER, "keygen", "cluster.key")
-        names = ",".join(f"IP:{host}" for host in self.hosts)
-        request = (
-            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=test -keyout tls.key -out tls.crt"
-        )
-        self.run("openssl", *request.split(), "-addext", f"subjectAltName={names}")
+        self.make_certificate(self.hosts)
         return 'cluster_key = "cluster.key"\ntls_cert = "tls.crt"\ntls_key = "tls.key"\n'
 
     def credential(self, role):
@@ -108,6 +112,61 @@ class Datacenters(Processes):
     def switch(self, number):
         self.signal("all", number)
         assert self.running["all"].stdout.readline().startswith(b"The link is")
+
+
+class Nginx(Processes):
+    """Runs the `nginx.conf` of the manual in front of a cluster, also below `/dkvs`."""
+
+    def __init__(self, cluster):
+        super().__init__()
+        guide = (Path(__file__).parents[2] / "docs/guides/http.md").read_text()
+        config, below_a_path = re.findall(r"```nginx\n(.*?)```", guide, re.DOTALL)
+        self.address = (f"{random_network()}.1", 8443)
+        self.url = f"https://{self.address[0]}:8443"
+        self.ca_file = str(self.directory / "tls.crt")
+        self.make_certificate([self.address[0]])
+        paths = "".join(f"{kind}_temp_path t;" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
+        for old, new in [
+            ("http {", f"daemon off; master_process off; pid pid; http {{ access_log off; {paths}"),
+            ("listen 443", f"listen {self.address[0]}:8443"),
+            ("location / {", below_a_path + "location / {"),
+            *((f"kv{number}:", f"{host}:") for number, host in enumerate(cluster.hosts, 1)),
+        ]:
+            config = config.replace(old, new)
+        (self.directory / "nginx.conf").write_text(config)
+        self.running["nginx"] = subprocess.Popen(["nginx", "-p", self.directory, "-c", "nginx.conf", "-e", "stderr"])
+
+    def is_listening(self):
+        with socket.socket() as probe:
+            return probe.connect_ex(self.address) == 0
+
+
+def context_after_crashes(key, crashes):
+    """What so many crashes leave in a key, as a context that a cluster without a cluster key accepts."""
+    token = struct.pack(">BH", 2, crashes) + b"".join(struct.pack(">QIQ", 1, epoch + 1, 1) for epoch in range(crashes))
+    return (token + struct.pack(">Q", siphash(struct.pack(">Q", len(key)) + key + token))).hex()
+
+
+def siphash(data):
+    """SipHash-2-4 with a key of zeros."""
+    v = list(struct.unpack(">4Q", b"somepseudorandomlygeneratedbytes"))
+
+    def rotated(word, bits):
+        return (word << bits | word >> 64 - bits) % 2**64
+
+    def mix(rounds):
+        for a, b, bits, turn in [(0, 1, 13, 32), (2, 3, 16, 0), (0, 3, 21, 0), (2, 1, 17, 32)] * rounds:
+            v[a] = (v[a] + v[b]) % 2**64
+            v[b] = rotated(v[b], bits) ^ v[a]
+            v[a] = rotated(v[a], turn)
+
+    for (word,) in struct.iter_unpack("<Q", data + bytes(7 - len(data) % 8) + bytes([len(data) % 256])):
+        v[3] ^= word
+        mix(2)
+        v[0] ^= word
+    v[2] ^= 0xFF
+    mix(4)
+    return v[0] ^ v[1] ^ v[2] ^ v[3]
 
 
 class Listener:

@@ -9,7 +9,7 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from servers import Cluster, Datacenters, Echo, LossyProxy, PathProxy
+from servers import Cluster, Datacenters, Echo, LossyProxy, Nginx, PathProxy, context_after_crashes
 
 PATIENCE = 60
 
@@ -75,7 +75,8 @@ class Story(unittest.TestCase):
 class Healthy(Story):
     @classmethod
     def setUpClass(cls):
-        cls.urls = cls.enterClassContext(Cluster()).urls
+        cls.cluster = cls.enterClassContext(Cluster())
+        cls.urls = cls.cluster.urls
 
     def test_keys_and_values_are_any_bytes(self):
         client = self.client(self.urls)
@@ -124,6 +125,22 @@ class Healthy(Story):
         self.assertEqual(client.append("cart", "tea"), "late,tea")
         self.assertIsNone(client.clear("cart"))
         self.assertIsNone(client.value("cart"))
+
+    def test_a_key_with_the_longest_context_is_read_written_and_watched_also_behind_nginx(self):
+        nginx = self.enterContext(Nginx(self.cluster))
+        until(nginx.is_listening)
+        for key, url in [("direct", self.urls[0]), ("nginx", nginx.url), ("below", nginx.url + "/dkvs")]:
+            with self.subTest(key):
+                client = self.client([url], ca_file=nginx.ca_file)
+                # Each of the three servers may add an entry of its own.
+                written = client.key("put", key, "a", context=context_after_crashes(key.encode(), 4_096 - 3))
+                got = client.key("get", key, after=written)
+                self.assertEqual(got["siblings"], ["a"])
+                self.assertGreater(len(got["context"]), 163_000)
+                self.assertEqual(client.append(key, "b"), "a,b")
+                client.watch("key", key, after=got["cursor"])
+                client.key("delete", key, context=client.next()["context"])
+                self.assertIsNone(client.value(key))
 
     def test_counters_sets_and_hashes_merge(self):
         client = self.client(self.urls)

@@ -28,6 +28,8 @@ fn a_write_says_what_it_replaces() {
         ("PUT k?overwrite=maybe", &[], 400, "neither true nor false"),
         ("PUT k?overwrite&durability=disk", &[], 400, "`fsync`"),
         ("GET k?after=", &[], 400, "is empty"),
+        ("GET k?after=header", &[], 400, "in the header DKVS-Context"),
+        ("GET k?after=header", &["null"], 400, "get the key again"),
     ] {
         let answer = ask(request, context, b"lost");
         assert!(answer.status == status && answer.text().contains(reason), "{request}: {}", answer.text());

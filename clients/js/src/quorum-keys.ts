@@ -19,6 +19,9 @@ import { states } from './watch.js';
 
 const READ_OPTIONS = ['n', 'r', 'scope', 'sloppy', 'after', 'latest', 'signal'] as const;
 
+/** A longer context may not fit a URL, so it goes into the header. Older servers refuse that. */
+const AFTER_LEN_MAX = 16_384;
+
 /** The calls on a single quorum key, or a single item. */
 export class QuorumKeys {
   readonly #servers: Servers;
@@ -92,7 +95,12 @@ export class QuorumKeys {
 
   #reading(key: Data, { signal, ...options }: ReadOptions): Request {
     const query = { scope: this.#scope, ...options };
-    return { method: 'GET', path: this.#path(key), answers: [200, 300, 404], query, signal };
+    const headers: Record<string, string> = {};
+    if (query.after && query.after.length > AFTER_LEN_MAX) {
+      headers[CONTEXT] = query.after;
+      query.after = 'header';
+    }
+    return { method: 'GET', path: this.#path(key), answers: [200, 300, 404], query, headers, signal };
   }
 
   #path(key: Data): string {

@@ -10,6 +10,9 @@ import { isAborted, onAbort, pollSockets, TIMER_MAX_MS } from './waiting.js';
 /** Each purpose has its own pool, so that watches cannot hold up calls, and neither can cost a lock its lease. */
 const CONNECTIONS_MAX = { calls: 64, polls: 2_048, leases: 16 };
 
+/** The answer to a get has the key's context twice, and the longest has 164,000 digits. */
+const HEAD_LEN_MAX = 384 * 1_024;
+
 const TIMED_OUT = 'timed out';
 
 export type Purpose = keyof typeof CONNECTIONS_MAX;
@@ -66,7 +69,8 @@ export class Transport {
       // Only then does the pool know which connections the server has closed.
       await pollSockets();
       if (isAborted(signals)) return { reason: 'aborted', wasConnected: false };
-      const answer = await exchange(pool.request({ method, headers, path: this.root + path }), message, this.name);
+      const request = pool.request({ method, headers, path: this.root + path, maxHeaderSize: HEAD_LEN_MAX });
+      const answer = await exchange(request, message, this.name);
       // A waiting write can still go to another server. Once it is sent to a silent one, its outcome is unknown.
       if ('reason' in answer && answer.reason === TIMED_OUT) pool.dismissQueue();
       return answer;

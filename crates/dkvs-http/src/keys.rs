@@ -34,6 +34,9 @@ use crate::{FrontEnd, timeout};
 
 const STAND_INS: HeaderName = HeaderName::from_static("dkvs-stand-ins");
 
+/// The value of `after` if its context is in the header, because it is too long for a URL.
+const IN_HEADER: &str = "header";
+
 /// Query parameters of a get. Unknown ones are errors, so that a typo cannot go unnoticed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -44,7 +47,7 @@ pub(crate) struct KeyGetQuery {
     sloppy: Option<Flag>,
     /// Return the latest sibling instead of a 300.
     latest: Flag,
-    /// A context that the answer must be no older than.
+    /// A context that the answer must be no older than, or [`IN_HEADER`].
     after: Option<String>,
     /// The seconds of a long poll.
     wait: Option<f64>,
@@ -109,8 +112,7 @@ pub(crate) async fn get(
         front_end.count_quorum_key(&key);
         let settings = settings(query)?;
         let preconditions = preconditions(&head)?;
-        let after =
-            settings.after.as_deref().map(|text| checked_context(&front_end, &head, &key, "after", text));
+        let after = settings.after.as_deref().map(|text| context_to_await(&front_end, &head, &key, text));
         let after = after.transpose()?;
         let mut get = settings.apply(timeout::apply(&head, front_end.client.get(key), Get::timeout))?;
         let got = if wants_events {
@@ -148,6 +150,15 @@ impl KeyGetQuery {
         }
         Ok(get)
     }
+}
+
+fn context_to_await(front_end: &FrontEnd, head: &Parts, key: &[u8], after: &str) -> Result<Context, Early> {
+    if after != IN_HEADER {
+        return checked_context(front_end, head, key, "after", after);
+    }
+    let text = syntax::joined(&head.headers, CONTEXT.as_str());
+    let text = text.ok_or_else(|| usage("with after=header, send the context in the header DKVS-Context"))?;
+    checked_context(front_end, head, key, "DKVS-Context", &text)
 }
 
 /// In `/v1`, a malformed header is one that matches nothing.

@@ -18,10 +18,7 @@ from yarl import URL
 
 from ._connector import AttemptFailed, Connector
 from ._failover import Servers
-from ._http import CONNECTIONS_MAX, PIECE_LEN, Attempt, Failure, Lane, LaneProgress, Response, Steps, T
-
-HEADER_LEN_MAX = 65_536
-"""As in `http.client`. A context can exceed aiohttp's default."""
+from ._http import CONNECTIONS_MAX, HEADER_LEN_MAX, PIECE_LEN, Attempt, Failure, Lane, LaneProgress, Response, Steps, T
 
 GRACE_SECONDS = 0.1
 

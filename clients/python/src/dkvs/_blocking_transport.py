@@ -17,6 +17,7 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 
 from ._failover import Servers
 from ._http import CONNECTIONS_MAX, IDLE_SECONDS_MAX, Attempt, Failure, Lane, LaneProgress, Response, Server, Steps, T
+from ._long_headers import LongHeaderResponse
 
 TICK_SECONDS_MAX = 0.1
 
@@ -104,6 +105,7 @@ class BlockingTransport:
             connection = HTTPSConnection(server.host, server.port, timeout=seconds, context=self._servers.tls())
         else:
             connection = HTTPConnection(server.host, server.port, timeout=seconds)
+        connection.response_class = LongHeaderResponse
         connection.connect()
         return connection
 

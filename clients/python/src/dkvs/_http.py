@@ -23,6 +23,9 @@ IDLE_SECONDS_MAX = 5.0
 PIECE_LEN = 64 * 1024
 """A long body is sent in pieces, so that the timeout limits silence, and not the whole upload."""
 
+HEADER_LEN_MAX = 192 * 1024
+"""It holds the longest context, which has 164,000 digits."""
+
 
 class Lane(Enum):
     """Requests that share a limit on connections. A full lane holds up no other."""

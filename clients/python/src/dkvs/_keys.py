@@ -17,6 +17,9 @@ Merge: TypeAlias = Callable[[list[bytes]], Data]
 
 CONTEXT = "DKVS-Context"
 
+AFTER_LEN_MAX = 16_384
+"""A longer context may not fit a URL, so it goes into the header. Older servers refuse that."""
+
 
 class Options(TypedDict, total=False):
     n: int
@@ -89,7 +92,11 @@ class Keys:
 
     def get(self, key: Data, after: str | None, options: ReadOptions) -> Steps[Got]:
         query = {"scope": self.scope, **checked({"after": after, **options}, READ_OPTIONS)}
-        response = yield from self.servers.ask(Request("GET", self._path(key), (200, 300, 404), query))
+        headers = {}
+        if after is not None and len(after) > AFTER_LEN_MAX:
+            query["after"] = "header"
+            headers[CONTEXT] = after
+        response = yield from self.servers.ask(Request("GET", self._path(key), (200, 300, 404), query, headers))
         return _got(response)
 
     def write(self, key: Data, value: Data | None, context: str | None, options: WriteOptions) -> Steps[str]:
