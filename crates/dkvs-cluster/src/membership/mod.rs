@@ -424,7 +424,7 @@ impl Membership {
             return MemberState::Follows { is_done, left };
         }
         let silent = || {
-            let (_, since) = peers.shown(server);
+            let since = peers.unchanged_for(server);
             MemberState::Silent { since_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX) }
         };
         let Some(standing) = self.fetch_standing(server).await else { return silent() };

@@ -9,6 +9,8 @@
 //!
 //! Pings and small values travel by UDP, so a firewall that blocks TCP would go unnoticed until the first large value.
 //! The monitor therefore opens a TCP connection to its neighbors periodically, and to the other peers in turns.
+//! A call that fails to connect proves nothing, because packet loss has the same effect. It only gets its peer probed
+//! within a second. A peer that seems blocked is probed each second, so that the state ends with its cause.
 //!
 //! Not detected: a disk that hangs while nothing is written, and a firewall between a client and this server.
 
@@ -28,7 +30,7 @@ use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::replica::Ask;
 use dkvs_storage::StoreError;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::config::ServerConfig;
 use crate::requests::register::{Largest, Registers};
@@ -67,13 +69,17 @@ pub(crate) struct Findings {
     pub(crate) health: Health,
     pub(crate) certificate_expires: Option<WallMs>,
     pub(crate) lags: Vec<LagReport>,
-    /// Servers that answered by UDP and not by TCP in the last round of probes.
+    /// Servers that answered by UDP and not by TCP when they were last probed.
     tcp_blocked: BTreeSet<ServerName>,
 }
 
 impl Published {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Findings> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn is_tcp_blocked(&self, server: &ServerName) -> bool {
+        self.lock().tcp_blocked.contains(server)
     }
 }
 
@@ -123,10 +129,14 @@ pub(crate) async fn watch(monitor: impl Fn() -> Monitor) {
     };
     let probes = async {
         let ping_interval = monitor().config.ping_interval;
-        sleep(ping_interval).await;
+        let mut due = Instant::now() + ping_interval;
         for round in 0.. {
-            monitor().probe_tcp(round).await;
-            sleep(ping_interval * PROBE_PINGS).await;
+            while Instant::now() < due {
+                sleep_until(due.min(Instant::now() + TICK)).await;
+                monitor().probe_tcp(None).await;
+            }
+            monitor().probe_tcp(Some(round)).await;
+            due = Instant::now() + ping_interval * PROBE_PINGS;
         }
     };
     tokio::join!(biased; ticks, probes);
@@ -179,13 +189,17 @@ impl Monitor {
         health
     }
 
-    /// Probes the peers one at a time, so that it needs only one file descriptor.
-    async fn probe_tcp(&self, round: usize) {
+    /// Probes the peers that are in doubt, and those of a regular `round`. One at a time, so that it needs only one
+    /// file descriptor.
+    async fn probe_tcp(&self, round: Option<usize>) {
         let peers = &self.owners.peers;
-        let in_turn = peers.successors().nth(round % peers.ring.servers().len());
-        let was_blocked = |server| self.published.lock().tcp_blocked.contains(peers.name(server));
-        let is_due =
-            |&server: &_| peers.is_neighbor(server) || Some(server) == in_turn || was_blocked(server);
+        let in_turn = round.and_then(|round| peers.successors().nth(round % peers.ring.servers().len()));
+        let is_due = |&server: &_| {
+            peers.work(server).has_failed_to_connect.take()
+                || self.published.is_tcp_blocked(peers.name(server))
+                || round.is_some() && peers.is_neighbor(server)
+                || Some(server) == in_turn
+        };
         for server in peers.others().filter(is_due) {
             // An excluded server sends nothing.
             if peers.check().is_err() {

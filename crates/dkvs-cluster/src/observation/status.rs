@@ -212,13 +212,17 @@ impl Status {
 
     fn peer(&self, server: ServerIndex) -> PeerReport {
         let Owners { peers, replica, .. } = &*self.owners;
-        let (view, since) = peers.shown(server);
+        let mut view = peers.view_of(server);
+        // A failed connection counts only while the monitor's probes fail too.
+        if self.metrics.health.is_tcp_blocked(peers.name(server)) {
+            view = view.shown(peers.now());
+        }
         let pair = self.anti_entropy.with(server);
         let kept = replica.hints_for(peers.target(server));
         PeerReport {
             server,
             liveness: view.liveness,
-            since_ms: ms(since),
+            since_ms: ms(peers.now().saturating_sub(view.since)),
             reason: peers.in_words(server, view.reason),
             hints: kept.hints,
             hint_bytes: kept.bytes,

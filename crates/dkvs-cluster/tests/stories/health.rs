@@ -1,10 +1,10 @@
 //! Each fault causes its health state, and the state clears with the fault.
 
-use dkvs::{Health, HealthState};
+use dkvs::{Health, HealthState, Liveness};
 use dkvs_metrics::Source;
 use tokio::time::sleep;
 
-use crate::stage::{A_MOMENT, LONG, Stage, key_of, layout, name, play};
+use crate::stage::{A_MOMENT, LONG, Stage, index, key_of, layout, name, play};
 use dkvs_testkit::network::Link;
 
 /// The health that a server reports to a client, and whether older clients see a problem.
@@ -63,6 +63,50 @@ fn idle_servers_find_a_firewall_and_do_not_take_a_dead_server_for_one() {
             sleep(27 * A_MOMENT).await;
         }
     });
+}
+
+/// Has A send B a value that needs a connection, and fail.
+async fn fail_to_connect(stage: &Stage) {
+    stage.link('A', "B", Link::NoTcp);
+    stage.client().put(key_of("ABC"), vec![0; 100_000]).w(3).await.unwrap_err();
+}
+
+/// What A's status says against B.
+async fn complaint(stage: &Stage) -> Option<String> {
+    let (ring, mut reports) = stage.client().health(LONG).await;
+    let peers = reports.remove(0).status.unwrap().peers;
+    let peer = peers.into_iter().find(|peer| peer.server == index(&ring, 'B')).unwrap();
+    (peer.liveness != Liveness::Up).then_some(peer.reason)
+}
+
+#[test]
+fn connections_that_fail_for_a_moment_are_no_firewall() {
+    play(layout(3, "ABC"), async |stage| {
+        sleep(LONG).await;
+        fail_to_connect(stage).await;
+        stage.link('A', "B", Link::Whole);
+        for _ in 0..100 {
+            assert_eq!((complaint(stage).await, stage.health('A')), (None, "ok"));
+            sleep(A_MOMENT).await;
+        }
+    });
+}
+
+#[test]
+fn a_firewall_is_blamed_only_while_it_blocks() {
+    // The firewall opens at every phase of the probe cycle.
+    for phase in 0..8 {
+        play(layout(3, "ABC"), async |stage| {
+            sleep(LONG).await;
+            fail_to_connect(stage).await;
+            sleep((80 + 20 * phase) * A_MOMENT).await;
+            assert!(complaint(stage).await.unwrap().contains("firewall"));
+            assert_eq!(stage.health('A'), "tcp_blocked");
+            stage.link('A', "B", Link::Whole);
+            sleep(50 * A_MOMENT).await;
+            assert_eq!((complaint(stage).await, stage.health('A')), (None, "ok"));
+        });
+    }
 }
 
 #[test]

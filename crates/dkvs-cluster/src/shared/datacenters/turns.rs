@@ -54,8 +54,7 @@ impl Turns {
         if may_lead && (is_in_new_datacenter(ring, me) || is_in_new_datacenter(ring, far)) {
             return Ok(Turn::Led(led_partitions(ring, me, far)));
         }
-        let (_, up_for) = peers.shown(far);
-        let ours = peers.far.quiet_for().min(up_for);
+        let ours = peers.far.quiet_for().min(peers.unchanged_for(far));
         if ours < if may_lead { LEAD_AFTER } else { ALL_AFTER } {
             return Ok(Turn::Nothing);
         }

@@ -31,11 +31,13 @@ impl Peers {
         self.detector.borrow().by_liveness(servers)
     }
 
-    /// A peer's state as `status` shows it, and how long it has lasted.
-    pub(crate) fn shown(&self, server: ServerIndex) -> (View, Duration) {
-        let now = self.now();
-        let view = self.detector.borrow().view(server).shown(now);
-        (view, now.saturating_sub(view.since))
+    pub(crate) fn view_of(&self, server: ServerIndex) -> View {
+        self.detector.borrow().view(server)
+    }
+
+    /// How long a peer has had its present liveness.
+    pub(crate) fn unchanged_for(&self, server: ServerIndex) -> Duration {
+        self.now().saturating_sub(self.view_of(server).since)
     }
 
     /// Records the outcome of a call that started at `began`.
@@ -67,6 +69,9 @@ impl Peers {
     pub(super) fn note(&self, server: ServerIndex, began: Duration, end: CallEnd) {
         if matches!(end, CallEnd::Answered | CallEnd::Unanswered) {
             self.strangers.borrow_mut().remove(&server);
+        }
+        if matches!(end, CallEnd::NoStream { .. }) {
+            self.work(server).has_failed_to_connect.set(true);
         }
         let was_up = self.is_up(server);
         let news = self.detector.borrow_mut().learn(server, began, end, self.now());

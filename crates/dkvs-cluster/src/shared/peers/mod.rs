@@ -56,6 +56,8 @@ pub(crate) struct Work {
     /// Starts anti-entropy: the peer is up again, or is known to have missed a write.
     pub(crate) anti_entropy: PerKind<ExtraRound>,
     pings: PingState,
+    /// Whether a call has failed to open a TCP connection to it since the health monitor has probed it.
+    pub(crate) has_failed_to_connect: Cell<bool>,
     /// When it last failed to relay records.
     pub(crate) failed_as_relay: Cell<Option<Instant>>,
     /// When it last answered a [`Transfer`].
