@@ -325,8 +325,10 @@ pub(super) fn agreed(status: &Status) -> String {
 /// Prints the details that have no column in the table.
 fn remark_on(ring: &Ring, name: &ServerName, report: &ServerHealth) {
     match (&report.health, &report.status) {
-        (Ok(Health { state: HealthState::OtherRing, .. }), Ok(status)) => {
-            note(&format!("{name} is on another ring ({}) than this client ({})", status.ring, ring.id()));
+        (Ok(Health { state: state @ HealthState::OtherRing, .. }), Ok(status)) => {
+            let theirs = &status.ring;
+            let advice = state.advice().unwrap_or_default();
+            note(&format!("{name} is on another ring ({theirs}) than this client ({}). {advice}", ring.id()));
         }
         (Ok(health), _) if health.state != HealthState::Ok => note(&one_line(&health.describe(name))),
         (Ok(_) | Err(_), _) => {}

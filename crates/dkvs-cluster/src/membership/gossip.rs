@@ -23,6 +23,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 
+use super::last_founder::shares_server;
 use super::{ANSWER_MAX, ChangeProgress, Membership};
 use crate::shared::exclusion::Exclusion;
 use crate::shared::kind::all_totals;
@@ -179,6 +180,8 @@ impl Membership {
         let disk = self.views.disk().await?;
         let name = &self.views.name;
         let peers = &self.owners.peers;
+        // This may wait, so it comes before the state that decides.
+        let is_last_founder = self.is_last_founder_of(&view, disk).await;
         let ours = self.views.view();
         let is_empty = self.entries() == 0;
         if view.epoch <= ours.epoch {
@@ -197,12 +200,13 @@ impl Membership {
         } else {
             // The view has another disk for this server. It is taken only if it is of this cluster, and only if this
             // disk has nothing to lose.
-            let shares_server =
-                ours.old.servers.iter().any(|entry| entry.name != *name && view.lists(&entry.name));
+            let shares_disk = ours.epoch > 0 && !view.is_foreign_to(&ours);
+            let is_related =
+                shares_server(&ours, &view, name) || shares_disk || is_last_founder && ours.epoch == 0;
             let is_alone = ours.epoch == 0 && ours.is_alone();
             let is_out_of_its_ring = peers.over.is_cancelled() && peers.exclusion.get().is_some();
             let is_foreign = view.is_foreign_to(&ours) && !is_out_of_its_ring;
-            if !view.lists(name) || !(shares_server || is_alone) || is_foreign {
+            if !view.lists(name) || !(is_related || is_alone) || is_foreign {
                 return Err(invalid("the view is that of another cluster"));
             }
             if !(is_out_of_its_ring || is_empty && ours.epoch == 0) {

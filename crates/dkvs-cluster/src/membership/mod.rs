@@ -16,7 +16,8 @@
 //!
 //! [`command`] validates commands, [`gossip`] spreads views, [`disks`] tracks each server's disk, and [`hand_over`]
 //! transfers what anti-entropy does not cover. [`voters`] deals with servers that do not vote on registers.
-//! [`rollback_detection`] excludes a server that starts on an older copy of its disk.
+//! [`rollback_detection`] excludes a server that starts on an older copy of its disk. [`last_founder`] lets one find
+//! its cluster although its list of servers is outdated.
 
 mod command;
 
@@ -25,6 +26,8 @@ mod disks;
 mod gossip;
 
 mod hand_over;
+
+mod last_founder;
 
 mod voters;
 
@@ -120,6 +123,8 @@ pub(crate) struct Membership {
     pub(crate) is_dispensable: Cell<bool>,
     /// Whether [`crate::membership::rollback_detection`] is still comparing the GC count of this disk.
     pub(crate) is_count_frozen: Cell<bool>,
+    /// When [`last_founder`] has last examined a pushed view.
+    pub(crate) claim_checked_at: Cell<Option<Instant>>,
     /// The newest view that was known when this ring began.
     pub(crate) entered: Rc<View>,
 }

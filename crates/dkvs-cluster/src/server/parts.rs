@@ -104,6 +104,7 @@ impl ServerParts {
             has_handed_over: Cell::new(false),
             is_dispensable: Cell::new(false),
             is_count_frozen: Cell::new(false),
+            claim_checked_at: Cell::new(None),
             entered: views.view(),
             greeted: Notify::new(),
         });

@@ -6,6 +6,7 @@ use dkvs::cluster::MemberState;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::replica::Ask;
 use dkvs_proto::message::{Answer, Request};
+use dkvs_storage::Start;
 use dkvs_testkit::TestDisk;
 use tokio::time::sleep;
 
@@ -115,4 +116,83 @@ fn a_lone_server_with_data_that_a_cluster_claims_keeps_its_data() {
         sleep(LONG).await;
         assert_eq!((stage.health('A'), stage.holders("A", &key_of("AB")).await), ("ok", "A".into()));
     });
+}
+
+// ------------------------------------------------------------------------------------------ the last founder
+
+/// Replaces the founders A and B by D and E, so that the list of C has only former servers. A and B still run.
+async fn replace_founders(stage: &Stage) {
+    stage.put('A', &key_of("ABC"), 3, 3).await.unwrap();
+    stage.start('E', None).await;
+    stage.change(layout(3, "BCD")).await;
+    assert!(stage.command('C', Some(layout(3, "CDE")), "").await);
+    sleep(LONG).await;
+}
+
+async fn is_refilled(stage: &Stage) -> bool {
+    sleep(2 * LONG).await;
+    stage.health('C') == "ok" && stage.holders("C", &key_of("ABC")).await == "C"
+}
+
+#[test]
+fn the_last_founder_is_refilled_although_its_list_has_only_former_servers() {
+    for stopped in ["AB", "A", "B", ""] {
+        play(layout(3, "ABC"), async |stage| {
+            replace_founders(stage).await;
+            stopped.chars().for_each(|server| stage.kill(server));
+            stage.start('C', None).await;
+            assert!(is_refilled(stage).await, "without {stopped:?}");
+        });
+    }
+}
+
+#[test]
+fn the_last_founder_is_refilled_although_a_former_server_tells_it_a_view_that_is_long_gone() {
+    play(layout(3, "ABC"), async |stage| {
+        replace_founders(stage).await;
+        stage.kill('B');
+        stage.start('F', None).await;
+        assert!(stage.command('C', Some(layout(3, "CEF")), "").await);
+        sleep(LONG).await;
+        stage.start('C', None).await;
+        assert!(is_refilled(stage).await);
+    });
+}
+
+#[test]
+fn the_last_founder_keeps_an_early_write_and_is_refilled_with_a_present_list() {
+    play(layout(3, "ABC"), async |stage| {
+        replace_founders(stage).await;
+        "AB".chars().for_each(|server| stage.kill(server));
+        stage.start('C', None).await;
+        stage.put('C', &key_of("CAB"), 3, 1).await.unwrap();
+        sleep(LONG).await;
+        assert_eq!((stage.health('C'), stage.holders("C", &key_of("CAB")).await), ("other_disk", "C".into()));
+
+        stage.start_with_list('C', layout(3, "CDE"), TestDisk::default(), Start::New).await;
+        stage.put('C', &key_of("CAB"), 3, 1).await.unwrap_err();
+        assert!(is_refilled(stage).await);
+    });
+}
+
+#[test]
+fn a_founder_of_a_new_cluster_follows_no_earlier_one_that_has_none_of_its_servers() {
+    // Either another founder answers, or too little is left of the earlier cluster.
+    for (founders, stopped) in [("AC", "AB"), ("C", "ABE")] {
+        play(layout(3, "ABC"), async |stage| {
+            replace_founders(stage).await;
+            stopped.chars().for_each(|server| stage.kill(server));
+            stage.kill('C');
+            for server in founders.chars() {
+                stage.start(server, None).await;
+            }
+            sleep(LONG).await;
+            for server in "AB".chars().filter(|server| !founders.contains(*server)) {
+                stage.start(server, None).await;
+            }
+            sleep(LONG).await;
+            assert_eq!(stage.view('C').await.old, layout(3, "ABC"), "{founders}");
+            stage.put('C', &key_of("ABC"), 3, 3).await.unwrap();
+        });
+    }
 }

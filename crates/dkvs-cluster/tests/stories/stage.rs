@@ -84,10 +84,15 @@ impl Stage {
 
     /// `start` says how the last run on this disk has ended.
     pub(crate) async fn start_as(&self, server: char, disk: TestDisk, start: Start) {
+        let is_listed = self.first.has(&name(server));
+        let list = if is_listed { self.first.clone() } else { layout(1, &server.to_string()) };
+        self.start_with_list(server, list, disk, start).await;
+    }
+
+    /// `list` is the server's `servers.txt`.
+    pub(crate) async fn start_with_list(&self, server: char, list: Layout, disk: TestDisk, start: Start) {
         self.kill(server);
-        let is_listed = self.first.servers.position(&name(server)).is_some();
-        let ring =
-            Ring::of_layout(if is_listed { self.first.clone() } else { layout(1, &server.to_string()) });
+        let ring = Ring::of_layout(list);
         let (me, addresses, quorum) = (index(&ring, server), addresses(&ring), quorum(&ring));
         let mut config =
             ServerConfig::new(ring.into(), me, addresses, Arc::new(wall_ms), self.number()).unwrap();

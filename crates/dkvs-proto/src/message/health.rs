@@ -192,14 +192,20 @@ impl HealthState {
             }
             Self::TcpBlocked => "Open the servers' ports for TCP as well as UDP",
             Self::DiskFull => "Make space on the disk",
-            Self::OlderCopy | Self::OtherDisk => "Start it on the right data directory, or on an empty one",
+            Self::OlderCopy | Self::OtherDisk => {
+                "Start it on the right data directory, or on an empty one. If its servers.txt has only former \
+                 servers, first list the present ones there"
+            }
             Self::EmptyDisk => {
                 "It takes its place when all other servers are up and no other disk is being replaced. If it \
                  stays so, 'dkvs-client cluster status' names the command"
             }
             Self::DiskHangs | Self::StoreFailed => "Check the disk, then restart the server",
             Self::Left => "It can be stopped",
-            Self::OtherRing => "Give the server and the client the same servers.txt",
+            Self::OtherRing => {
+                "Give the server and the client the same servers.txt. If the server was emptied, and its file has only \
+                 former servers, list the present ones there, and empty it again"
+            }
             Self::Unknown => "Ask with a client of the server's release",
         })
     }

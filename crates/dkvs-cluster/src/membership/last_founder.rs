@@ -1,0 +1,59 @@
+//! Lets a founder on an empty disk find its cluster, although the rest of its `servers.txt` has been replaced.
+//!
+//! The members push their view to it, but that shares only its own name with its list. So it could also
+//! be a founder of a new cluster, at an address that an earlier one still claims. It believes the view only if
+//! - no other server of its list answers, as the founders of a new cluster would,
+//! - the view is not that of a first layout, whose members would all have the same list, and
+//! - most other servers of the view answer in it, on their disks. A leftover server cannot take over a new cluster.
+//!
+//! The usual rules then apply: it takes the view only if it has no data, and else stops serving.
+
+use std::collections::BTreeSet;
+
+use dkvs_core::membership::view::{DiskId, View};
+use dkvs_core::ring::servers::ServerName;
+use tokio::time::Instant;
+
+use super::{Membership, POLL};
+
+impl Membership {
+    /// Whether a pushed `view` is of this server's cluster, although it has no other server of its list.
+    pub(super) async fn is_last_founder_of(&self, view: &View, disk: DiskId) -> bool {
+        let peers = &self.owners.peers;
+        let name = &self.views.name;
+        let ours = self.views.view();
+        let is_claimed = view.disks.get(name).is_some_and(|known| *known != disk);
+        if !is_claimed || !ours.lacks_disks() || shares_server(&ours, view, name) || peers.check().is_err() {
+            return false;
+        }
+        // Each question to a member makes it push its view again.
+        match self.claim_checked_at.get() {
+            Some(checked) if checked.elapsed() < POLL => return false,
+            Some(_) => {}
+            None => tracing::warn!(
+                "a cluster claims this server, but has none of the other servers of its servers.txt. It is refilled by \
+                 that cluster if those stay silent, and no client writes to it before. Otherwise list the present \
+                 servers in that file, and start it on an empty data directory"
+            ),
+        }
+        self.claim_checked_at.set(Some(Instant::now()));
+        let is_list_silent = || peers.others().all(|server| !peers.is_up(server));
+        !view.is_first_layout() && is_list_silent() && self.is_running(view).await && is_list_silent()
+    }
+
+    /// Whether most other servers of `view` are in it, on their disks.
+    async fn is_running(&self, view: &View) -> bool {
+        let Ok((_, standings)) = self.with_disks(view, view.clone(), &BTreeSet::new()).await else {
+            return false;
+        };
+        let members = standings.iter().filter(|(name, standing)| {
+            view.disks.get(name) == Some(&standing.disk) && standing.view.epoch == view.epoch
+        });
+        2 * members.count() >= view.disks.len()
+    }
+}
+
+/// Whether `theirs` lists a server of `ours` other than `me`.
+pub(super) fn shares_server(ours: &View, theirs: &View, me: &ServerName) -> bool {
+    ours.old.servers.iter().any(|entry| entry.name != *me && theirs.lists(&entry.name))
+}
