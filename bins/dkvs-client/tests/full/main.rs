@@ -8,5 +8,7 @@ mod redis;
 
 mod redis_check;
 
+mod redis_settings;
+
 #[cfg(target_os = "linux")]
 mod terminal;

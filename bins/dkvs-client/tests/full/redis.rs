@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::cluster::{Cluster, client, ran};
 
-const DEADLINE: Duration = Duration::from_secs(60);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A Redis server that ends with the test.
 pub(crate) struct Redis {
@@ -44,7 +44,7 @@ impl Redis {
         assert_eq!(self.ask(&format!("EVAL {} 0", script.replace(' ', "\t"))).trim(), "", "{script}");
     }
 
-    fn url(&self, database: u32) -> String {
+    pub(crate) fn url(&self, database: u32) -> String {
         format!("redis://:secret@127.0.0.1:{}/{database}", self.port)
     }
 }

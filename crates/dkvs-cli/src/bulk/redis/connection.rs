@@ -2,26 +2,26 @@
 
 use std::io;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use dkvs::Bytes;
 use redis::{FromRedisValue, Value as Reply};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::peer::{Peer, error_in, failed};
+use super::peer::{Peer, Setback, error_in, failed};
 use super::replies::Replies;
 use super::socket::{Certificates, RedisSocket};
 use crate::args::bulk::TlsFiles;
 use crate::args::redis_url::RedisUrl;
 use crate::failure::Failure;
+use crate::output::note;
 
-/// The `COUNT` hint for `SCAN`.
-const SCAN_COUNT: &[u8] = b"1000";
-
-/// Longest wait for a connection. Replies have no timeout, because long values are slow.
+/// Longest wait for a connection, and for a busy Redis. Replies have no timeout, because long values are slow.
 const CONNECT_MAX: Duration = Duration::from_secs(30);
+
+/// The pause before a busy Redis is asked again.
+const BUSY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A Redis server, and the certificates for it.
 #[derive(Clone)]
@@ -32,6 +32,9 @@ pub(crate) struct Server {
 
 pub(super) struct Redis {
     pub(super) peer: Peer,
+    /// Whether reads count as uses of keys, for the LRU and LFU policies.
+    pub(super) touches_keys: bool,
+    certificates: Rc<Certificates>,
     socket: Mutex<RedisSocket>,
 }
 
@@ -46,8 +49,28 @@ impl Server {
         Self { url: self.url.at(host, port), certificates: self.certificates.clone() }
     }
 
-    /// Logs in, and selects the database of the URL.
+    /// Logs in, and selects the database of the URL. It waits for a Redis that is busy.
     pub(super) async fn connect(&self) -> Result<Redis, Failure> {
+        let mut busy_since = None;
+        loop {
+            let mut redis = self.open().await?;
+            let Err(failure) = redis.log_in().await else { return Ok(redis) };
+            if redis.peer.take_setback() != Some(Setback::Busy) {
+                return Err(failure);
+            }
+            let busy_since = busy_since.get_or_insert_with(|| {
+                note(&format!("waiting up to {} s for {failure}", CONNECT_MAX.as_secs()));
+                Instant::now()
+            });
+            if busy_since.elapsed() > CONNECT_MAX {
+                return Err(failure);
+            }
+            drop(redis);
+            sleep(BUSY_PAUSE).await;
+        }
+    }
+
+    async fn open(&self) -> Result<Redis, Failure> {
         let url = &self.url;
         let opened = timeout(CONNECT_MAX, Box::pin(RedisSocket::open(url, &self.certificates))).await;
         let socket = opened.map_err(io::Error::from).flatten().map_err(|error| {
@@ -56,20 +79,50 @@ impl Server {
                 if is_untrusted { "; name the certificate of its authority with --cacert" } else { "" };
             failed(url, &format!("cannot connect: {error}{hint}"))
         })?;
-        let mut redis = Redis { peer: Peer::new(url.clone()), socket: socket.into() };
-        if let Some(password) = &url.password {
-            let login = url.user.iter().chain([password]).map(String::as_bytes);
-            redis.ask::<()>(&Vec::from_iter([&b"AUTH"[..]].into_iter().chain(login))).await?;
-        }
-        redis.select(url.database).await?;
-        Ok(redis)
+        Ok(Redis {
+            peer: Peer::new(url.clone()),
+            touches_keys: true,
+            certificates: self.certificates.clone(),
+            socket: socket.into(),
+        })
     }
 }
 
 impl Redis {
+    /// Hosted services with a single database may refuse `SELECT`, so it is sent only for another one.
     pub(super) async fn select(&mut self, database: i64) -> Result<(), Failure> {
-        self.peer.url.database = database;
+        if std::mem::replace(&mut self.peer.url.database, database) == database {
+            return Ok(());
+        }
         self.ask(&[b"SELECT", database.to_string().as_bytes()]).await
+    }
+
+    /// Replaces the connection by one to the same address and database.
+    pub(super) async fn reconnect(&mut self) -> Result<(), Failure> {
+        // Redis frees its replies and its place among `maxclients`. It may have closed it already.
+        let _closed = self.socket.get_mut().writer.shutdown().await;
+        *self =
+            Server { url: self.peer.url.clone(), certificates: self.certificates.clone() }.connect().await?;
+        Ok(())
+    }
+
+    /// The number of keys in the database. `None` if the command is not allowed.
+    pub(super) async fn size(&self) -> Result<Option<u64>, Failure> {
+        Ok(self.peer.parse(self.reply_to(&[b"DBSIZE"]).await?).ok())
+    }
+
+    async fn log_in(&mut self) -> Result<(), Failure> {
+        let url = &self.peer.url;
+        if let Some(password) = &url.password {
+            let login = url.user.iter().chain([password]).map(String::as_bytes);
+            self.ask::<()>(&Vec::from_iter([&b"AUTH"[..]].into_iter().chain(login))).await?;
+        }
+        if url.database != 0 {
+            self.ask::<()>(&[b"SELECT", url.database.to_string().as_bytes()]).await?;
+        }
+        self.touches_keys = self.reply_to(&[b"CLIENT", b"NO-TOUCH", b"ON"]).await? != Reply::Okay;
+        // A Redis that is loading or busy refuses only commands about keys.
+        self.size().await.map(drop)
     }
 
     /// Pipelines commands. Their errors are among the replies.
@@ -80,12 +133,12 @@ impl Redis {
     /// Pipelines commands, while `read` takes all their replies. After a failure the connection is of no use.
     pub(super) async fn exchange<T>(
         &self,
-        commands: &[Vec<&[u8]>],
+        commands: &[Vec<impl AsRef<[u8]>>],
         read: impl AsyncFnOnce(&mut Replies<'_>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let mut pipeline = redis::pipe();
         for command in commands {
-            pipeline.add_command(redis::Cmd::new()).arg(command);
+            pipeline.add_command(redis::Cmd::new()).arg(Vec::from_iter(command.iter().map(AsRef::as_ref)));
         }
         let RedisSocket { reader, writer } = &mut *self.socket.lock().await;
         let write = async {
@@ -110,9 +163,6 @@ impl Redis {
     pub(super) async fn ask<A: FromRedisValue>(&self, command: &[&[u8]]) -> Result<A, Failure> {
         let reply = self.reply_to(command).await?;
         match error_in(&reply) {
-            Some(reason) if reason.starts_with("NOAUTH") => {
-                Err(self.peer.failed("it needs a password: redis://:PASSWORD@HOST:PORT"))
-            }
             Some(reason) => Err(self.peer.failed(&reason)),
             None => self.peer.parse(reply),
         }
@@ -122,10 +172,5 @@ impl Redis {
     pub(super) async fn text_if_allowed(&self, command: &[&[u8]]) -> Result<Option<String>, Failure> {
         let Reply::BulkString(text) = self.reply_to(command).await? else { return Ok(None) };
         Ok(Some(String::from_utf8_lossy(&text).into_owned()))
-    }
-
-    /// The next cursor, and some keys.
-    pub(super) async fn scan(&self, cursor: u64) -> Result<(u64, Vec<Bytes>), Failure> {
-        self.ask(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", SCAN_COUNT]).await
     }
 }

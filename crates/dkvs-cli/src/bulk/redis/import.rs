@@ -1,18 +1,23 @@
 //! Copies the keys of a Redis: all six types into registers or a bundle, or only strings into quorum keys.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Instant;
 
 use dkvs::Bytes;
-use dkvs::register::{Db0, Kind};
+use dkvs::register::Db0;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 
-use super::connection::{Redis, Server};
-use super::left_out::LeftOut;
+use super::caveats;
+use super::connection::Server;
+use super::content::Content;
+use super::left_out::{LeftOut, RESTLESS};
 use super::measure::{Measured, measure};
-use super::read::read;
-use super::topology::{Topology, databases_in};
+use super::peer::failed;
+use super::read::{Wanted, read};
+use super::source::Source;
+use super::topology::Topology;
 use crate::bulk::bundle::{self, BundleCollector, Difference, IncomingBundle, OutgoingBundle};
 use crate::bulk::large::Keep;
 use crate::bulk::replace::{Destination, ImportedKey, Keyspace, is_same_time};
@@ -23,7 +28,7 @@ use crate::output::{Output, note};
 use crate::printable::{counted, key_text, keys_were};
 use crate::progress::{Progress, grouped};
 
-/// The approximate maximum bytes of values in one batch from Redis.
+/// The approximate maximum bytes of values that wait in this process to be written.
 const BATCH_LEN_MAX: usize = 16 << 20;
 
 /// The maximum of concurrent writes.
@@ -84,7 +89,8 @@ pub(in crate::bulk) async fn run(
         note("this is no snapshot: if clients still write to Redis, stop them and import again with --yes");
     }
     // Without a database only strings were asked for, and scripts rely on status 0 then.
-    let refused = if into.db.is_some() { imported.left_out.keys() } else { 0 };
+    let refused =
+        if into.db.is_some() { imported.left_out.keys() } else { imported.left_out.keys_for(RESTLESS) };
     imported.ok = refused == 0;
     out.imported(&imported.in_words(), &imported, refused)
 }
@@ -101,15 +107,39 @@ async fn import(into: Destination<'_>, seed: &Server, imported: &mut Imported) -
         let masters = counted(topology.servers() as u64, "master");
         note(&format!("this is a Redis Cluster: copying from {masters}"));
     }
+    let mut noted = BTreeSet::new();
+    let mut field_expiries = 0;
+    let mut evicted = 0;
     for server in 0..topology.servers() {
-        let redis = topology.connect(server).await?;
-        let info = redis.text_if_allowed(&[b"INFO", b"keyspace"]).await?.unwrap_or_default();
-        for other in databases_in(&info).filter(|database| *database != redis.peer.url.database) {
+        let mut source = Source::new(topology.connect(server).await?).await?;
+        for other in source.info.databases().filter(|database| *database != seed.url.database) {
             note(&format!("database {other} has keys, too: end the URL with /{other} to import them"));
         }
-        copy(into, &redis, imported).await?;
+        for caveat in caveats::of_server(&source) {
+            if noted.insert(caveat.clone()) {
+                note(&caveat);
+            }
+        }
+        field_expiries =
+            source.info.hashes_with_field_expiries(seed.url.database).saturating_add(field_expiries);
+        Box::pin(copy(into, &mut source, imported)).await?;
+        evicted = source.finish().await?.saturating_add(evicted);
     }
     topology.check_slots().await?;
+    if let Some(caveat) =
+        caveats::of_field_expiries(field_expiries, seed.url.database).filter(|_| into.db.is_some())
+    {
+        note(&caveat);
+    }
+    if evicted > 0 {
+        imported.note_left_out();
+        let reason = format!(
+            "it has evicted {} during the import, which may be in neither store. Raise its maxmemory, or stop the \
+             programs that write to it",
+            counted(evicted, "key")
+        );
+        return Err(failed(&seed.url, &reason));
+    }
     if let Some(bundled) = imported.bundled.take() {
         if imported.left_out.keys() > 0 {
             imported.note_left_out();
@@ -131,18 +161,19 @@ async fn import(into: Destination<'_>, seed: &Server, imported: &mut Imported) -
 }
 
 /// Copies the keys of one Redis server.
-async fn copy(into: Destination<'_>, redis: &Redis, imported: &mut Imported) -> Result<(), Failure> {
+async fn copy(into: Destination<'_>, source: &mut Source, imported: &mut Imported) -> Result<(), Failure> {
     let keyspace = into.keyspace();
-    let size = redis.ask(&[b"DBSIZE"]).await?;
-    let mut progress = Progress::new(Some(size));
+    let mut progress = Progress::new(source.persist(async |source| source.redis.size().await).await?);
     let mut seen = 0;
     let mut cursor = 0;
     loop {
-        let (next, keys) = redis.scan(cursor).await?;
+        let (next, keys) = source.persist(async |source| source.scan(cursor).await).await?;
         seen += keys.len() as u64;
-        for batch in imported.batches(measure(redis, keys, keyspace).await?, keyspace) {
-            let entries = read(redis, &batch, keyspace, &mut imported.left_out).await?;
-            imported.write(entries, into).await?;
+        let measured = source.persist(async |source| measure(source, &keys, keyspace).await).await?;
+        for batch in imported.batches(measured, keyspace) {
+            let contents = source.persist(async |source| read(source, &batch, keyspace).await).await?;
+            let entries = imported.entries(batch, contents);
+            source.keep_alive(imported.write(entries, into)).await?;
             progress.update(seen, || format!("{} keys", grouped(seen)));
         }
         if next == 0 {
@@ -170,7 +201,7 @@ impl Affected {
 
 impl Imported {
     /// Counts the keys that do not fit, and divides the others into batches.
-    fn batches(&mut self, keys: Vec<Measured>, into: Keyspace) -> Vec<Vec<(Bytes, Kind)>> {
+    fn batches(&mut self, keys: Vec<Measured>, into: Keyspace) -> Vec<Vec<Wanted>> {
         let mut batches = Vec::<Vec<_>>::new();
         let mut len = 0;
         for found in keys {
@@ -179,15 +210,31 @@ impl Imported {
                 (Err(reason), _) => self.left_out.add(&reason, &found.key),
                 (Ok(kind), Some(batch)) if len + found.len <= BATCH_LEN_MAX => {
                     len += found.len;
-                    batch.push((found.key, kind));
+                    batch.push(Wanted { found, kind });
                 }
                 (Ok(kind), _) => {
                     len = found.len;
-                    batches.push(vec![(found.key, kind)]);
+                    batches.push(vec![Wanted { found, kind }]);
                 }
             }
         }
         batches
+    }
+
+    /// Counts the keys that could not be read, and returns those that were. Keys that were deleted are skipped.
+    fn entries(&mut self, batch: Vec<Wanted>, contents: Vec<Content>) -> Vec<ImportedKey> {
+        let mut entries = Vec::with_capacity(batch.len());
+        for (Wanted { found, kind }, content) in batch.into_iter().zip(contents) {
+            match content {
+                Content::Value(value, expires) => {
+                    entries.push(ImportedKey { key: found.key, kind, value, expires })
+                }
+                Content::Gone => {}
+                Content::Misfit(reason) => self.left_out.add(&reason, &found.key),
+                Content::Torn => self.left_out.add(RESTLESS, &found.key),
+            }
+        }
+        entries
     }
 
     async fn write(&mut self, entries: Vec<ImportedKey>, into: Destination<'_>) -> Result<(), Failure> {

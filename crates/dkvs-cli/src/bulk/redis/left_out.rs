@@ -19,6 +19,14 @@ pub(super) const LONG_ELEMENT: &str = "which have an element of more than 104857
 /// The reason for a stream in a cluster of an older release.
 pub(super) const NO_STREAMS: &str = "which are streams, and need an upgrade of all servers";
 
+/// The reason for a collection that Redis cannot send without harm, not even in pieces.
+pub(super) const NO_MEMORY: &str = "for whose elements Redis has too little memory (raise maxmemory, maxmemory-clients \
+                                    or client-output-buffer-limit)";
+
+/// The reason for a key that needs several commands, and never stayed the same between them.
+pub(super) const RESTLESS: &str =
+    "which changed during each read (stop their writers, or give Redis the memory to send them at once)";
+
 /// A reason is the end of "3 keys, …".
 #[derive(Default, Serialize)]
 pub(super) struct LeftOut(BTreeMap<String, Keys>);
@@ -40,6 +48,10 @@ impl LeftOut {
 
     pub(super) fn keys(&self) -> u64 {
         self.0.values().map(|reason| reason.keys).sum()
+    }
+
+    pub(super) fn keys_for(&self, reason: &str) -> u64 {
+        self.0.get(reason).map_or(0, |reason| reason.keys)
     }
 
     /// A line for each reason: `4 keys, which have the type hash: a, b, c, ...`.

@@ -4,17 +4,18 @@
 //! may be far more or less than their length. That settles most collections. The others are read piece by piece, until
 //! they end or have become too long.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 use dkvs::Bytes;
 use dkvs::register::{Kind, VALUE_LEN_MAX};
-use dkvs_commands::{Element, EntryId, StreamElement};
 use redis::Value as Reply;
 
+use super::budget::Budget;
 use super::connection::Redis;
-use super::left_out::{LONG_ELEMENT, NO_STREAMS};
+use super::left_out::{LONG_ELEMENT, NO_MEMORY, NO_STREAMS};
+use super::pieces::{FRAMING_LEN, Pieces, Walk};
 use super::replies::Replies;
-use super::stream::read_entry;
+use super::source::Source;
 use crate::bulk::replace::Keyspace;
 use crate::failure::Failure;
 use crate::printable::one_line;
@@ -28,7 +29,7 @@ const SUMMED_MAX: usize = 1 << 18;
 /// A collection with less memory fits, although Redis packs small numbers into two bytes.
 const SHORT_MEMORY: usize = VALUE_LEN_MAX / 16;
 
-/// The same for a list, which Redis may compress to about a ninetieth.
+/// The same for a list, if Redis does not tell whether it compresses lists. That may leave about a ninetieth.
 const SHORT_LIST_MEMORY: usize = VALUE_LEN_MAX / 128;
 
 /// A collection is too long if its memory, besides that for bookkeeping, is this many times the limit.
@@ -40,36 +41,42 @@ const BOOKKEEPING_MAX: usize = 256;
 /// What a pending entry adds to a stream, if its consumer's name has 16 bytes.
 const PENDING_LEN: usize = 88;
 
-/// Elements in the first piece of a collection. The number doubles with each piece.
-const PIECE_FIRST: usize = 8;
+/// What a pending entry adds to a reply, which lists it for its group and for its consumer.
+const PENDING_REPLY_LEN: usize = 192;
 
-/// The maximum of elements in a piece.
-const PIECE_MAX: usize = 1_024;
+/// The length expected of an element, if Redis does not tell the memory of its collection.
+const ELEMENT_LEN_GUESSED: usize = 4 << 10;
+
+/// A command with a longer name might exceed `proto-max-bulk-len` or `client-query-buffer-limit`.
+const NAME_LEN_ASKED_MAX: usize = 512 << 10;
 
 /// The maximum of collections that are read piece by piece at a time.
 const PROBES_MAX: usize = 16;
 
 /// A key that existed when it was measured.
+#[derive(Default)]
 pub(super) struct Measured {
     pub(super) key: Bytes,
     /// Its type, as Redis names it.
     pub(super) type_name: String,
     /// The length of a string. Of other types it is an estimate, or 0 if the keyspace does not take them.
     pub(super) len: usize,
+    /// The length of its longest element if it was read, and otherwise an estimate.
+    element_len: usize,
+    elements: usize,
+    /// The pending entries of a stream, in all groups.
+    pending: usize,
     is_too_long: bool,
     has_long_element: bool,
+    /// Whether the budget allows neither the whole collection nor its pieces.
+    lacks_memory: bool,
 }
 
 /// A collection that is read piece by piece. An element that a scan returns twice counts twice.
 struct Probe<'a> {
     found: &'a mut Measured,
     kind: Kind,
-    cursor: usize,
-    /// The cursor of a stream.
-    next_id: EntryId,
-    /// About how many elements the next piece has.
-    count: usize,
-    len: usize,
+    pieces: Pieces,
 }
 
 impl Measured {
@@ -80,6 +87,9 @@ impl Measured {
 
     /// The type of a key that fits. Otherwise the reason why not, as the end of "3 keys, …".
     pub(super) fn fit(&self, into: Keyspace) -> Result<Kind, String> {
+        if let Some(reason) = into.misfit_of_name(&self.key) {
+            return Err(reason);
+        }
         let Some(kind) = self.kind().filter(|kind| into.takes(*kind)) else {
             return Err(format!("which have the type {}", self.type_name));
         };
@@ -88,23 +98,64 @@ impl Measured {
         }
         let is_too_long =
             if kind == Kind::STRING { self.len > into.value_len_max(kind) } else { self.is_too_long };
-        match into.misfit_of_name(&self.key) {
-            Some(reason) => Err(reason),
-            None if self.has_long_element => Err(LONG_ELEMENT.into()),
-            None if is_too_long => Err(into.too_long(kind)),
-            None => Ok(kind),
+        if self.has_long_element {
+            Err(LONG_ELEMENT.into())
+        } else if is_too_long {
+            Err(into.too_long(kind))
+        } else if self.lacks_memory {
+            Err(NO_MEMORY.into())
+        } else {
+            Ok(kind)
         }
+    }
+
+    /// About the length of the replies that fetch it as a whole.
+    pub(super) fn reply_len(&self) -> usize {
+        let framing_len = self.elements.saturating_add(1).saturating_mul(FRAMING_LEN);
+        let pending_len = self.pending.saturating_mul(PENDING_REPLY_LEN - PENDING_LEN);
+        self.len.saturating_add(framing_len).saturating_add(pending_len)
+    }
+
+    /// Begins a walk through it, with what measuring has shown.
+    pub(super) fn pieces(&self, kind: Kind) -> Pieces {
+        Pieces::new(self.key.clone(), kind, self.len / self.elements.max(1), self.element_len)
+    }
+
+    /// The `COUNT` that gets all pending entries of a stream, also if they have become some more.
+    pub(super) fn pending_asked(&self) -> usize {
+        self.pending.saturating_add(self.pending / 8 + 1)
+    }
+
+    /// About the length of the longest reply, if it is read in the shortest pieces.
+    fn piece_len(&self) -> usize {
+        // The pending entries of a stream come in one reply, together with as many entries.
+        let elements = self.pending_asked().min(self.elements);
+        elements
+            .saturating_mul(self.element_len)
+            .saturating_add(self.pending.saturating_mul(PENDING_REPLY_LEN))
+    }
+
+    /// Whether it is known not to fit.
+    fn is_settled(&self) -> bool {
+        self.is_too_long || self.has_long_element || self.lacks_memory
+    }
+
+    fn check_memory(&mut self, budget: Budget) {
+        self.lacks_memory = self.reply_len().min(self.piece_len()) > budget.reply_len_max;
     }
 }
 
 /// Measures the keys that still exist. Collections are measured only if the keyspace takes them.
 pub(super) async fn measure(
-    redis: &Redis,
-    keys: Vec<Bytes>,
+    source: &Source,
+    keys: &[Bytes],
     into: Keyspace,
 ) -> Result<Vec<Measured>, Failure> {
+    let redis = &source.redis;
     let mut measured = types(redis, keys).await?;
-    let is_wanted = |found: &&mut Measured| into.is_registers() || found.kind() == Some(Kind::STRING);
+    let is_wanted = |found: &&mut Measured| {
+        found.key.len() <= NAME_LEN_ASKED_MAX && (into.is_registers() || found.kind() == Some(Kind::STRING))
+    };
     let mut others = Vec::new();
     let wanted: Vec<_> = measured.iter_mut().filter(is_wanted).collect();
     let counts = counts(redis, &wanted).await?;
@@ -112,31 +163,32 @@ pub(super) async fn measure(
         if found.kind() == Some(Kind::STRING) {
             found.len = count;
         } else {
-            others.push((found, count));
+            found.elements = count;
+            others.push(found);
         }
     }
-    let unsure = settle_by_memory(redis, others, into).await?;
-    probe_all(redis, unsure, into).await?;
+    let unsure = settle_by_memory(source, others, into).await?;
+    probe_all(source, unsure, into).await?;
     if into.is_registers() {
-        add_pending(redis, &mut measured, into).await?;
+        add_pending(source, &mut measured, into).await?;
     }
     Ok(measured)
 }
 
-async fn types(redis: &Redis, keys: Vec<Bytes>) -> Result<Vec<Measured>, Failure> {
-    let commands: Vec<_> = keys.iter().map(|key| vec![&b"TYPE"[..], key]).collect();
+async fn types(redis: &Redis, keys: &[Bytes]) -> Result<Vec<Measured>, Failure> {
+    let (asked, unasked): (Vec<_>, Vec<_>) = keys.iter().partition(|key| key.len() <= NAME_LEN_ASKED_MAX);
+    let commands: Vec<_> = asked.iter().map(|key| vec![&b"TYPE"[..], key]).collect();
     let replies = redis.ask_all(&commands).await?;
-    let mut measured = Vec::with_capacity(keys.len());
-    for (key, reply) in keys.into_iter().zip(replies) {
-        let Reply::SimpleString(name) = reply else { return Err(redis.peer.unreadable(&key, &[reply])) };
+    let found = |key: &Bytes, name: &str| Measured {
+        key: key.clone(),
+        type_name: one_line(name),
+        ..Measured::default()
+    };
+    let mut measured = Vec::from_iter(unasked.into_iter().map(|key| found(key, "unknown")));
+    for (key, reply) in asked.into_iter().zip(replies) {
+        let Reply::SimpleString(name) = reply else { return Err(redis.peer.unreadable(key, &[reply])) };
         if name != "none" {
-            measured.push(Measured {
-                key,
-                type_name: one_line(&name),
-                len: 0,
-                is_too_long: false,
-                has_long_element: false,
-            });
+            measured.push(found(key, &name));
         }
     }
     Ok(measured)
@@ -164,74 +216,83 @@ async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Fai
     keys.iter().map(count).collect()
 }
 
-/// Takes keys with their numbers of elements. Returns the collections whose memory does not tell whether they fit.
+/// Returns the collections whose memory does not tell whether they fit.
 async fn settle_by_memory<'a>(
-    redis: &Redis,
-    keys: Vec<(&'a mut Measured, usize)>,
+    source: &Source,
+    keys: Vec<&'a mut Measured>,
     into: Keyspace,
-) -> Result<Vec<(&'a mut Measured, Kind)>, Failure> {
+) -> Result<Vec<Probe<'a>>, Failure> {
     // A sample could miss the one giant element. But Redis blocks while it adds up all elements.
     let samples =
-        |found: &Measured, count| if found.kind().is_some() && count <= SUMMED_MAX { b"0" } else { b"5" };
-    let commands = keys
-        .iter()
-        .map(|(found, count)| vec![&b"MEMORY"[..], b"USAGE", &found.key, b"SAMPLES", samples(found, *count)]);
-    let replies = redis.ask_all(&commands.collect::<Vec<_>>()).await?;
+        |found: &Measured| if found.kind().is_some() && found.elements <= SUMMED_MAX { b"0" } else { b"5" };
+    let commands =
+        keys.iter().map(|found| vec![&b"MEMORY"[..], b"USAGE", &found.key, b"SAMPLES", samples(found)]);
+    let replies = source.redis.ask_all(&commands.collect::<Vec<_>>()).await?;
+    let budget = source.budget().await?;
+    let short_list = match source.settings.get("list-compress-depth") {
+        Some("0") | None => SHORT_LIST_MEMORY,
+        // The memory of a compressed list says too little about its reply.
+        Some(_) => 0,
+    };
     let mut unsure = Vec::new();
-    for ((found, count), reply) in keys.into_iter().zip(replies) {
+    for (found, reply) in keys.into_iter().zip(replies) {
+        let count = found.elements;
         // Some providers do not allow `MEMORY`.
         let memory = if let Reply::Int(memory) = reply { usize::try_from(memory).ok() } else { None };
         found.len = memory.unwrap_or(0);
+        found.element_len = memory.map_or(ELEMENT_LEN_GUESSED, |memory| memory / count.max(1));
         let Some(kind) = found.kind() else { continue };
-        let short = if kind == Kind::LIST { SHORT_LIST_MEMORY } else { SHORT_MEMORY };
+        let short = if kind == Kind::LIST { short_list } else { SHORT_MEMORY };
         let len_max = into.value_len_max(kind);
         found.is_too_long = count > len_max / ELEMENT_LEN_MIN;
         // The memory of a stream is no sign of its length: Redis reports about 1 kB for each pending entry.
         if kind != Kind::STREAM {
             found.is_too_long |= found.len > LONG_MEMORY * len_max + count * BOOKKEEPING_MAX;
             found.has_long_element = found.len > count.max(1).saturating_mul(LONG_MEMORY * VALUE_LEN_MAX);
+            found.check_memory(budget);
         }
-        if !found.is_too_long && !found.has_long_element && memory.is_none_or(|memory| memory > short) {
-            unsure.push((found, kind));
+        if !found.is_settled() && memory.is_none_or(|memory| memory > short) {
+            let mut pieces = Pieces::new(found.key.clone(), kind, found.element_len, 0);
+            let is_told = count <= SUMMED_MAX && short > 0;
+            pieces.unseen_len = memory.filter(|_| is_told).unwrap_or(usize::MAX);
+            unsure.push(Probe { found, kind, pieces });
         }
     }
     Ok(unsure)
 }
 
 /// Reads collections piece by piece, until each ends or is too long.
-async fn probe_all(redis: &Redis, keys: Vec<(&mut Measured, Kind)>, into: Keyspace) -> Result<(), Failure> {
-    let begin = |(found, kind)| Probe {
-        found,
-        kind,
-        cursor: 0,
-        next_id: EntryId::default(),
-        count: PIECE_FIRST,
-        len: ELEMENT_LEN_MIN,
-    };
-    let mut waiting = keys.into_iter().map(begin);
-    let mut probes = Vec::new();
-    loop {
-        probes.extend(waiting.by_ref().take(PROBES_MAX - probes.len()));
-        if probes.is_empty() {
-            return Ok(());
-        }
-        let commands: Vec<_> = probes.iter().map(Probe::command).collect();
-        let commands: Vec<Vec<_>> =
-            commands.iter().map(|words| words.iter().map(|word| &word[..]).collect()).collect();
+async fn probe_all(source: &Source, probes: Vec<Probe<'_>>, into: Keyspace) -> Result<(), Failure> {
+    let mut waiting = VecDeque::from(probes);
+    while !waiting.is_empty() {
+        let budget = source.budget().await?;
+        let mut len = 0_usize;
+        let planned = waiting.iter_mut().take(PROBES_MAX).map(|probe| probe.pieces.plan(budget));
+        let fitting = planned.take_while(|piece_len| {
+            len = len.saturating_add(*piece_len);
+            len <= budget.window_len
+        });
+        let count = fitting.count().max(1);
+        let probes = Vec::from_iter(waiting.drain(..count));
+        let commands = Vec::from_iter(probes.iter().map(|probe| probe.pieces.command()));
         let read_pieces = async |replies: &mut Replies<'_>| {
-            for mut probe in std::mem::take(&mut probes) {
-                if probe.read_piece(redis, replies, into).await? {
-                    probes.push(probe);
+            for mut probe in probes {
+                probe.pieces.read(replies, &mut |_| Ok(())).await?;
+                if probe.needs_more(budget, into) {
+                    waiting.push_front(probe);
                 }
             }
             Ok(())
         };
-        redis.exchange(&commands, read_pieces).await?;
+        source.redis.exchange(&commands, read_pieces).await?;
     }
+    Ok(())
 }
 
 /// Adds the pending entries of each stream to its length.
-async fn add_pending(redis: &Redis, measured: &mut [Measured], into: Keyspace) -> Result<(), Failure> {
+async fn add_pending(source: &Source, measured: &mut [Measured], into: Keyspace) -> Result<(), Failure> {
+    let redis = &source.redis;
+    let budget = source.budget().await?;
     let streams: Vec<_> = measured.iter_mut().filter(|found| found.kind() == Some(Kind::STREAM)).collect();
     let commands: Vec<_> = streams.iter().map(|found| vec![&b"XINFO"[..], b"GROUPS", &found.key]).collect();
     let replies = redis.ask_all(&commands).await?;
@@ -239,90 +300,29 @@ async fn add_pending(redis: &Redis, measured: &mut [Measured], into: Keyspace) -
         // If the key has changed or may not be read, the read of its value will tell.
         let groups: Vec<HashMap<String, Reply>> = redis.peer.parse(reply).unwrap_or_default();
         for count in groups.into_iter().filter_map(|mut group| group.remove("pending")) {
-            found.len = found.len.saturating_add(PENDING_LEN.saturating_mul(redis.peer.parse(count)?));
+            found.pending = found.pending.saturating_add(redis.peer.parse(count)?);
         }
+        found.len = found.len.saturating_add(PENDING_LEN.saturating_mul(found.pending));
+        found.check_memory(budget);
         found.is_too_long |= found.len > into.value_len_max(Kind::STREAM);
     }
     Ok(())
 }
 
 impl Probe<'_> {
-    /// The command for the next piece.
-    fn command(&self) -> Vec<Bytes> {
-        let key = self.found.key.clone();
-        let number = |number: usize| Bytes::from(number.to_string());
-        let scan = match self.kind {
-            Kind::HASH => "HSCAN",
-            Kind::SET => "SSCAN",
-            Kind::SORTED_SET => "ZSCAN",
-            Kind::STREAM => {
-                let first = String::from(self.next_id).into();
-                return vec!["XRANGE".into(), key, first, "+".into(), "COUNT".into(), number(self.count)];
-            }
-            _ => {
-                return vec!["LRANGE".into(), key, number(self.cursor), number(self.cursor + self.count - 1)];
-            }
-        };
-        vec![scan.into(), key, number(self.cursor), "COUNT".into(), number(self.count)]
-    }
-
-    /// Returns whether another piece is needed.
-    async fn read_piece(
-        &mut self,
-        redis: &Redis,
-        replies: &mut Replies<'_>,
-        into: Keyspace,
-    ) -> Result<bool, Failure> {
-        let found = &mut *self.found;
-        let (next, words) = match (self.kind, replies.array_of(&found.key).await?) {
-            // Its type has changed, and the read of its value will tell.
-            (_, None) => return Ok(false),
-            (Kind::STREAM, Some(count)) => return self.read_entries(replies, count, into).await,
-            (Kind::LIST, Some(words)) => (if words < self.count { 0 } else { self.cursor + words }, words),
-            (_, Some(2)) => {
-                let next = redis.peer.of_key(&found.key, replies.whole().await?)?;
-                next.zip(replies.array_of(&found.key).await?).ok_or_else(|| redis.peer.nonsense())?
-            }
-            (_, Some(_)) => return Err(redis.peer.nonsense()),
-        };
-        let add = |element: Element<'_>| {
-            self.len += element.flat_len(self.kind);
-            Ok(())
-        };
-        let skipped_len = replies.elements(self.kind, words, add).await?;
-        self.len += skipped_len;
-        found.has_long_element = skipped_len > 0;
-        found.is_too_long = self.len > into.value_len_max(self.kind);
-        if next == 0 || found.is_too_long || found.has_long_element {
-            found.len = if next == 0 { self.len } else { found.len.max(self.len) };
-            return Ok(false);
+    /// Notes what the pieces so far have shown, and returns whether another one is needed.
+    fn needs_more(&mut self, budget: Budget, into: Keyspace) -> bool {
+        let Self { found, kind, pieces } = self;
+        // The read of its value will tell.
+        if pieces.state == Walk::Replaced {
+            return false;
         }
-        self.cursor = next;
-        self.count = PIECE_MAX.min(2 * self.count);
-        Ok(true)
-    }
-
-    /// Like [`read_piece`](Self::read_piece), for so many entries of a stream.
-    async fn read_entries(
-        &mut self,
-        replies: &mut Replies<'_>,
-        count: usize,
-        into: Keyspace,
-    ) -> Result<bool, Failure> {
-        let found = &mut *self.found;
-        let mut next_id = None;
-        for _ in 0..count {
-            let entry = read_entry(replies).await?;
-            self.len = self.len.saturating_add(entry.len).saturating_add(StreamElement::ENTRY_OVERHEAD);
-            found.has_long_element |= entry.is_too_long();
-            next_id = entry.id.successor();
-        }
-        found.is_too_long = self.len > into.value_len_max(self.kind);
-        found.len = self.len;
-        let goes_on = count >= self.count && !found.is_too_long && !found.has_long_element;
-        let Some(next_id) = next_id.filter(|_| goes_on) else { return Ok(false) };
-        self.next_id = next_id;
-        self.count = PIECE_MAX.min(2 * self.count);
-        Ok(true)
+        let len = pieces.len.saturating_add(ELEMENT_LEN_MIN);
+        found.len = if pieces.state == Walk::Ended { len } else { found.len.max(len) };
+        found.element_len = pieces.longest_len;
+        found.has_long_element = pieces.has_long_element;
+        found.is_too_long = len > into.value_len_max(*kind);
+        found.check_memory(budget);
+        pieces.state == Walk::GoesOn && !found.is_settled()
     }
 }

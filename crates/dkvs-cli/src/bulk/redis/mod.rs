@@ -8,6 +8,9 @@
 //!
 //! `SCAN` does not block Redis. It may return a key twice, but misses none that exists throughout. Each step pipelines
 //! its commands for one page of keys, and no step reads a value before it knows that the value is short enough.
+//!
+//! The source is often nearly full. So no pipeline asks for more than the `budget` allows, and a key that is longer
+//! comes in `pieces`.
 
 mod socket;
 
@@ -19,6 +22,14 @@ mod peer;
 
 mod topology;
 
+mod info;
+
+mod budget;
+
+mod source;
+
+mod pieces;
+
 mod measure;
 
 mod read;
@@ -28,6 +39,8 @@ mod stream;
 mod content;
 
 mod left_out;
+
+mod caveats;
 
 pub(super) mod import;
 

@@ -12,15 +12,50 @@ use crate::printable::{escaped, one_line};
 pub(super) const MOVING: &str =
     "slots of this Redis Cluster are moving, so keys could be missed: import when resharding is over";
 
+pub(super) const STALE: &str = "it is a replica that has lost its master, and may lack keys: import from the master, or \
+                                promote it with REPLICAOF NO ONE";
+
+/// The beginnings of the errors that pass by themselves.
+const PASSING: [&str; 3] = ["LOADING ", "BUSY ", "ERR max number of clients"];
+
+/// A cause of a failure that a new connection may not meet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Setback {
+    /// Redis loads its data, runs a long script, or has too many clients.
+    Busy,
+    Closed,
+}
+
 /// The other end of a connection.
 pub(super) struct Peer {
     pub(super) url: RedisUrl,
     has_answered: Cell<bool>,
+    setback: Cell<Option<Setback>>,
 }
 
 impl Peer {
     pub(super) fn new(url: RedisUrl) -> Self {
-        Self { url, has_answered: Cell::new(false) }
+        Self { url, has_answered: Cell::new(false), setback: Cell::new(None) }
+    }
+
+    /// The setback since the last call, if there was one.
+    pub(super) fn take_setback(&self) -> Option<Setback> {
+        self.setback.take()
+    }
+
+    /// Fails if an error reply is about the server as a whole. Callers would take it for the refusal of one command.
+    pub(super) fn screen(&self, error: &str) -> Result<(), Failure> {
+        let error = error.trim_start_matches("EXECABORT Transaction discarded because of: ");
+        if PASSING.iter().any(|start| error.starts_with(start)) {
+            self.setback.set(Some(Setback::Busy));
+            return Err(self.failed(&format!("it cannot serve us now: {error}")));
+        }
+        match error.split(' ').next() {
+            Some("NOAUTH") => Err(self.failed("it needs a password: redis://:PASSWORD@HOST:PORT")),
+            Some("MASTERDOWN") => Err(self.failed(STALE)),
+            Some("DENIED") => Err(self.failed(error)),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// From now on, the end of the connection does not suggest a wrong URL or certificate.
@@ -53,7 +88,11 @@ impl Peer {
     /// The failure for a connection that has ended.
     pub(super) fn ended(&self, error: &io::Error) -> Failure {
         if self.has_answered.get() {
-            self.failed(&format!("the connection has ended: {error}"))
+            self.setback.set(Some(Setback::Closed));
+            self.failed(&format!(
+                "the connection has ended: {error}. If Redis still runs, its log may name a limit to raise, such as \
+                 client-output-buffer-limit"
+            ))
         } else if self.url.is_tls {
             self.failed(
                 "it closed the connection; if it asks for a client certificate, give one that it trusts with \

@@ -74,6 +74,9 @@ impl<'a> Replies<'a> {
         if line.limit() > 0 && !self.line.ends_with(b"\n") {
             return Err(peer.ended(&std::io::ErrorKind::UnexpectedEof.into()));
         }
+        if mark == b'-' {
+            peer.screen(&String::from_utf8_lossy(self.line[1..].trim_ascii_end()))?;
+        }
         let len = str::from_utf8(self.line[1..].trim_ascii_end()).ok().and_then(|text| text.parse().ok());
         match (mark, len) {
             (b'*', Some(len)) => Ok(ReplyStart::Array(len)),

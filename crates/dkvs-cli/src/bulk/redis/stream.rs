@@ -25,40 +25,29 @@ pub(super) struct ReceivedEntry {
     fields: Vec<(ReadableBuf, ReadableBuf)>,
 }
 
-struct StreamReader<'r, 'a> {
-    replies: &'r mut Replies<'a>,
+/// Collects a stream from one reply, or first its entries from several.
+pub(super) struct StreamReader {
     into: Keyspace,
     collector: StreamCollector,
+    entries: u64,
+    /// Whether the entries have come before the reply, whose `COUNT` then cuts all its lists short.
+    has_entries: bool,
+    /// Whether that `COUNT` has cost pending entries, or the entries are not those of the reply's moment.
+    is_torn: bool,
     /// Why the stream is left out. The rest of its reply is still read, because other replies follow.
     misfit: Option<String>,
 }
 
-/// Reads the reply. The value has no expiry yet.
+/// Reads the reply to `COUNT 0`. The value has no expiry yet.
 pub(super) async fn read_stream(
     replies: &mut Replies<'_>,
     key: &[u8],
     into: Keyspace,
 ) -> Result<Content, Failure> {
-    let words = match replies.start().await? {
-        ReplyStart::Array(words) if words.is_multiple_of(2) => words,
-        ReplyStart::Array(_) | ReplyStart::Bulk(_) => return Err(replies.peer.nonsense()),
-        ReplyStart::Whole(reply) => {
-            return match error_in(&reply) {
-                Some(reason) if reason == "ERR no such key" => Ok(Content::Gone),
-                Some(reason) if reason.starts_with("WRONGTYPE") => Ok(Content::Misfit(CHANGED.into())),
-                Some(_) | None => Err(replies.peer.unreadable(key, &[reply])),
-            };
-        }
-    };
-    let mut reader =
-        StreamReader { replies, into, collector: StreamCollector::new(Keep::Elements), misfit: None };
-    reader.stream(words / 2).await?;
-    if let Some(reason) = reader.misfit {
-        return Ok(Content::Misfit(reason));
-    }
-    match reader.collector.finish() {
-        Ok(value) => Ok(Content::Value(value, None)),
-        Err(error) => misfit_of(error).map(Content::Misfit),
+    match StreamReader::new(into).read_reply(replies, key).await? {
+        // A server that does not take `COUNT 0` for all entries must not lose any.
+        Content::Torn => Err(replies.peer.nonsense()),
+        content @ (Content::Value(..) | Content::Gone | Content::Misfit(_)) => Ok(content),
     }
 }
 
@@ -84,31 +73,80 @@ impl ReceivedEntry {
     }
 }
 
-impl StreamReader<'_, '_> {
-    async fn stream(&mut self, fields: usize) -> Result<(), Failure> {
+impl StreamReader {
+    pub(super) fn new(into: Keyspace) -> Self {
+        let collector = StreamCollector::new(Keep::Elements);
+        Self { into, collector, entries: 0, has_entries: false, is_torn: false, misfit: None }
+    }
+
+    pub(super) fn push_entry(&mut self, entry: ReceivedEntry) -> Result<(), Failure> {
+        self.entries += 1;
+        if entry.is_too_long() {
+            self.misfit = Some(LONG_ELEMENT.into());
+        }
+        self.push(&StreamElement::Entry { id: entry.id, fields: entry.fields })
+    }
+
+    /// After all entries were pushed, takes the groups and counters from a reply.
+    pub(super) async fn read_rest(
+        mut self,
+        replies: &mut Replies<'_>,
+        key: &[u8],
+    ) -> Result<Content, Failure> {
+        self.has_entries = true;
+        self.read_reply(replies, key).await
+    }
+
+    async fn read_reply(mut self, replies: &mut Replies<'_>, key: &[u8]) -> Result<Content, Failure> {
+        let words = match replies.start().await? {
+            ReplyStart::Array(words) if words.is_multiple_of(2) => words,
+            ReplyStart::Array(_) | ReplyStart::Bulk(_) => return Err(replies.peer.nonsense()),
+            ReplyStart::Whole(reply) => {
+                return match error_in(&reply) {
+                    Some(reason) if reason == "ERR no such key" => Ok(Content::Gone),
+                    Some(reason) if reason.starts_with("WRONGTYPE") => Ok(Content::Misfit(CHANGED.into())),
+                    Some(_) | None => Err(replies.peer.unreadable(key, &[reply])),
+                };
+            }
+        };
+        self.stream(replies, words / 2).await?;
+        match self.misfit {
+            Some(reason) => Ok(Content::Misfit(reason)),
+            None if self.is_torn => Ok(Content::Torn),
+            None => match self.collector.finish() {
+                Ok(value) => Ok(Content::Value(value, None)),
+                Err(error) => misfit_of(error).map(Content::Misfit),
+            },
+        }
+    }
+
+    async fn stream(&mut self, replies: &mut Replies<'_>, fields: usize) -> Result<(), Failure> {
         let mut length = None;
-        let mut entries = None;
         let mut last_id = None;
         let mut max_deleted_id = EntryId::default();
         let mut added = None;
         for _ in 0..fields {
-            match read::<String>(self.replies).await?.as_str() {
-                "length" => length = Some(read::<u64>(self.replies).await?),
-                "last-generated-id" => last_id = Some(read_id(self.replies).await?),
-                "max-deleted-entry-id" => max_deleted_id = read_id(self.replies).await?,
-                "entries-added" => added = read_if_set(self.replies).await?,
-                "entries" => entries = Some(self.entries().await?),
-                "groups" => {
-                    for _ in 0..begin_array(self.replies).await? {
-                        self.group().await?;
+            match read::<String>(replies).await?.as_str() {
+                "length" => length = Some(read::<u64>(replies).await?),
+                "last-generated-id" => last_id = Some(read_id(replies).await?),
+                "max-deleted-entry-id" => max_deleted_id = read_id(replies).await?,
+                "entries-added" => added = read_if_set(replies).await?,
+                "entries" if !self.has_entries => {
+                    for _ in 0..begin_array(replies).await? {
+                        self.push_entry(read_entry(replies).await?)?;
                     }
                 }
-                _ => skip(self.replies).await?,
+                "groups" => {
+                    for _ in 0..begin_array(replies).await? {
+                        self.group(replies).await?;
+                    }
+                }
+                _ => skip(replies).await?,
             }
         }
-        // A server that does not take `COUNT 0` for all entries must not lose any.
-        let length = self.required(length.filter(|_| length == entries))?;
-        let last_id = self.required(last_id)?;
+        let length = required(replies, length)?;
+        self.is_torn |= length != self.entries;
+        let last_id = required(replies, last_id)?;
         self.push(&StreamElement::Counters {
             last_id,
             max_deleted_id,
@@ -116,87 +154,78 @@ impl StreamReader<'_, '_> {
         })
     }
 
-    /// Returns their number.
-    async fn entries(&mut self) -> Result<u64, Failure> {
-        let count = begin_array(self.replies).await?;
-        for _ in 0..count {
-            let entry = read_entry(self.replies).await?;
-            if entry.is_too_long() {
-                self.misfit = Some(LONG_ELEMENT.into());
-            }
-            self.push(&StreamElement::Entry { id: entry.id, fields: entry.fields })?;
-        }
-        Ok(count as u64)
-    }
-
     /// A group has its own fields first, then its pending entries, and then its consumers.
-    async fn group(&mut self) -> Result<(), Failure> {
+    async fn group(&mut self, replies: &mut Replies<'_>) -> Result<(), Failure> {
         let mut name = None;
         let mut last_delivered_id = None;
         let mut entries_read = None;
+        let mut pending_count = None;
         let mut has_begun = false;
-        for _ in 0..begin_map(self.replies).await? {
-            match read::<String>(self.replies).await?.as_str() {
-                "name" => name = Some(self.name().await?),
-                "last-delivered-id" => last_delivered_id = Some(read_id(self.replies).await?),
-                "entries-read" => entries_read = read_if_set(self.replies).await?,
+        for _ in 0..begin_map(replies).await? {
+            match read::<String>(replies).await?.as_str() {
+                "name" => name = Some(self.name(replies).await?),
+                "last-delivered-id" => last_delivered_id = Some(read_id(replies).await?),
+                "entries-read" => entries_read = read_if_set(replies).await?,
+                "pel-count" => pending_count = Some(read::<usize>(replies).await?),
                 "pending" => {
-                    let (name, last_delivered_id) = self.required(name.take().zip(last_delivered_id))?;
+                    let (name, last_delivered_id) = required(replies, name.take().zip(last_delivered_id))?;
                     self.push(&StreamElement::Group { name, last_delivered_id, entries_read })?;
                     has_begun = true;
-                    for _ in 0..begin_array(self.replies).await? {
-                        self.pending().await?;
+                    let count = begin_array(replies).await?;
+                    self.is_torn |= pending_count.is_some_and(|all| all != count);
+                    for _ in 0..count {
+                        self.pending(replies).await?;
                     }
                 }
                 "consumers" if !has_begun => break,
                 "consumers" => {
-                    for _ in 0..begin_array(self.replies).await? {
-                        self.consumer().await?;
+                    for _ in 0..begin_array(replies).await? {
+                        self.consumer(replies).await?;
                     }
                 }
-                _ => skip(self.replies).await?,
+                _ => skip(replies).await?,
             }
         }
-        if has_begun { Ok(()) } else { Err(self.replies.peer.nonsense()) }
+        if has_begun { Ok(()) } else { Err(replies.peer.nonsense()) }
     }
 
-    async fn pending(&mut self) -> Result<(), Failure> {
-        begin_tuple(self.replies, 4).await?;
-        let id = read_id(self.replies).await?;
-        let consumer = self.name().await?;
-        let delivered = read(self.replies).await?;
-        let deliveries = read(self.replies).await?;
+    async fn pending(&mut self, replies: &mut Replies<'_>) -> Result<(), Failure> {
+        begin_tuple(replies, 4).await?;
+        let id = read_id(replies).await?;
+        let consumer = self.name(replies).await?;
+        let delivered = read(replies).await?;
+        let deliveries = read(replies).await?;
         self.push(&StreamElement::Pending { id, consumer, delivered, deliveries })
     }
 
-    async fn consumer(&mut self) -> Result<(), Failure> {
+    async fn consumer(&mut self, replies: &mut Replies<'_>) -> Result<(), Failure> {
         let mut name = None;
         let mut seen = None;
         let mut active = None;
-        for _ in 0..begin_map(self.replies).await? {
-            match read::<String>(self.replies).await?.as_str() {
-                "name" => name = Some(self.name().await?),
-                "seen-time" => seen = Some(read(self.replies).await?),
-                "active-time" => active = Some(read_if_set(self.replies).await?),
+        for _ in 0..begin_map(replies).await? {
+            match read::<String>(replies).await?.as_str() {
+                "name" => name = Some(self.name(replies).await?),
+                "seen-time" => seen = Some(read(replies).await?),
+                "active-time" => active = Some(read_if_set(replies).await?),
                 // Its pending entries repeat those of the group.
-                _ => skip(self.replies).await?,
+                _ => skip(replies).await?,
             }
         }
-        let (name, seen) = self.required(name.zip(seen))?;
+        let (name, seen) = required(replies, name.zip(seen))?;
         // Before Redis 7.2, a consumer has only one time.
         self.push(&StreamElement::Consumer { name, seen, active: active.unwrap_or(Some(seen)) })
     }
 
-    async fn name(&mut self) -> Result<ReadableBuf, Failure> {
+    async fn name(&mut self, replies: &mut Replies<'_>) -> Result<ReadableBuf, Failure> {
         let mut name = Vec::new();
-        if self.replies.word(&mut name).await? > VALUE_LEN_MAX {
+        if replies.word(&mut name).await? > VALUE_LEN_MAX {
             self.misfit = Some(LONG_ELEMENT.into());
         }
         Ok(ReadableBuf(name))
     }
 
     fn push(&mut self, element: &StreamElement) -> Result<(), Failure> {
-        if self.misfit.is_some() {
+        if self.misfit.is_some() || self.is_torn {
             return Ok(());
         }
         if let Err(error) = self.collector.push(element) {
@@ -206,10 +235,10 @@ impl StreamReader<'_, '_> {
         }
         Ok(())
     }
+}
 
-    fn required<T>(&self, field: Option<T>) -> Result<T, Failure> {
-        field.ok_or_else(|| self.replies.peer.nonsense())
-    }
+fn required<T>(replies: &Replies<'_>, field: Option<T>) -> Result<T, Failure> {
+    field.ok_or_else(|| replies.peer.nonsense())
 }
 
 /// The reason to leave a stream out, unless the error ends the import.

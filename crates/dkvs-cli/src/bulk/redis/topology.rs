@@ -8,7 +8,8 @@ use std::net::IpAddr;
 use redis::Value as Reply;
 
 use super::connection::{Redis, Server};
-use super::peer::{MOVING, error_in, failed};
+use super::info::Info;
+use super::peer::{MOVING, STALE, error_in, failed};
 use crate::args::redis_url::RedisUrl;
 use crate::failure::Failure;
 
@@ -43,6 +44,7 @@ impl Topology {
         if !topology.is_cluster() {
             check_standalone(&redis).await?;
         }
+        drop(redis);
         topology.check_slots().await?;
         Ok(topology)
     }
@@ -95,25 +97,23 @@ impl Topology {
     }
 }
 
-/// The databases with keys that a reply to `INFO` lists.
-pub(super) fn databases_in(info: &str) -> impl Iterator<Item = i64> {
-    info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys=")?.0.parse().ok())
-}
-
-/// The databases that have keys. It may leave any database selected.
-pub(super) async fn databases(redis: &Redis) -> Result<Vec<i64>, Failure> {
-    if let Some(info) = redis.text_if_allowed(&[b"INFO", b"keyspace"]).await? {
-        return Ok(databases_in(&info).collect());
+/// The databases that have keys. Before and afterwards, database 0 is selected.
+pub(super) async fn databases(redis: &Redis, info: &Info) -> Result<Vec<i64>, Failure> {
+    let mut databases = Vec::from_iter(info.databases());
+    if !databases.is_empty() {
+        return Ok(databases);
     }
-    let mut databases = Vec::new();
+    // There is no key, or `INFO` does not list them.
+    let select = async |database: i64| redis.reply_to(&[b"SELECT", database.to_string().as_bytes()]).await;
     for database in 0..DATABASES_TRIED {
-        if redis.reply_to(&[b"SELECT", database.to_string().as_bytes()]).await? != Reply::Okay {
+        if database > 0 && select(database).await? != Reply::Okay {
             break;
         }
-        if redis.ask::<u64>(&[b"DBSIZE"]).await? > 0 {
+        if redis.size().await? != Some(0) {
             databases.push(database);
         }
     }
+    select(0).await?;
     Ok(databases)
 }
 
@@ -182,10 +182,12 @@ async fn check_standalone(redis: &Redis) -> Result<(), Failure> {
         return Err(redis.peer.failed(reason));
     }
     if info.contains("master_link_status:down") {
-        return Err(redis.peer.failed(
-            "it is a replica that has lost its master, and may lack keys: import from the master, or promote it \
-             with REPLICAOF NO ONE",
-        ));
+        return Err(redis.peer.failed(STALE));
+    }
+    if info.contains("_mode:sentinel") {
+        let reason =
+            "it is a Sentinel, which has no keys: SENTINEL GET-MASTER-ADDR-BY-NAME tells the address to use";
+        return Err(redis.peer.failed(reason));
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ const NOT_OF_APPLICATIONS: &str = "\
     asking cluster migrate readonly readwrite restore-asking
     bgrewriteaof bgsave lastsave save shutdown
     acl command config debug info latency lolwut memory module monitor object pfdebug pfselftest slowlog
-    client|kill client|list client|pause client|unblock client|unpause function|stats script|kill
+    client|kill client|list client|no-touch client|pause client|unblock client|unpause function|stats script|kill
     post host:";
 
 /// How often each command was called.
@@ -54,7 +54,10 @@ impl Calls {
     }
 
     pub(super) fn classes(&self) -> Classes<'_> {
-        let mut calls: Vec<_> = self.0.iter().collect();
+        // Each check begins a transaction that it never ends.
+        let has_transactions = self.0.contains_key("exec") || self.0.contains_key("discard");
+        let is_own = |name: &str| matches!(name, "multi" | "watch") && !has_transactions;
+        let mut calls: Vec<_> = self.0.iter().filter(|(name, _)| !is_own(name)).collect();
         calls.sort_by_key(|(_, calls)| Reverse(**calls));
         let mut classes = Classes::default();
         for (name, &calls) in calls {

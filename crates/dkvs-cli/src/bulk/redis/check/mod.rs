@@ -4,22 +4,27 @@
 
 mod commands;
 
+mod permissions;
+
 mod bundles;
 
 mod verdict;
 
 mod report;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use serde::Serialize;
 
 use self::commands::Calls;
+use self::permissions::Needs;
 use self::verdict::Verdict;
-use super::connection::{Redis, Server};
+use super::caveats;
+use super::connection::Server;
 use super::left_out::LeftOut;
 use super::measure::{Measured, measure};
+use super::source::Source;
 use super::topology::{Topology, databases};
 use crate::args::Common;
 use crate::args::bulk::TlsFiles;
@@ -42,6 +47,11 @@ struct Survey {
     lacks_calls: bool,
     is_replica: bool,
     evicted_keys: u64,
+    /// Whether a server has evicted keys during the check.
+    is_evicting: bool,
+    /// The commands that an import needs, and a server refuses.
+    refused: BTreeSet<String>,
+    caveats: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -53,6 +63,7 @@ struct Database {
     needs_registers: bool,
     /// About the bytes that it would have as a bundle.
     bundled_len: u64,
+    hashes_with_field_expiries: u64,
 }
 
 #[derive(Default, Serialize)]
@@ -69,7 +80,7 @@ pub(in crate::bulk) async fn run(
 ) -> Result<(), Failure> {
     let quorum = Keyspace::Quorum { value_len_max: config(common).value_len_max };
     let survey = tokio::select! {
-        survey = Survey::take(seed, quorum) => survey?,
+        survey = Box::pin(Survey::take(seed, quorum)) => survey?,
         () = ctrl_c() => return Err(Failure::Interrupted { can_go_on: false }),
     };
     let verdict = Verdict::of(&survey, &seed.url, files);
@@ -84,52 +95,71 @@ impl Survey {
         let mut survey =
             Self { masters: topology.is_cluster().then_some(topology.servers()), ..Self::default() };
         for server in 0..topology.servers() {
-            let mut redis = topology.connect(server).await?;
-            survey.add_statistics(&redis).await?;
-            let numbers =
-                if seed.url.names_database { vec![seed.url.database] } else { databases(&redis).await? };
+            let mut source = Source::new(topology.connect(server).await?).await?;
+            survey.add_statistics(&source).await?;
+            let numbers = if seed.url.names_database {
+                vec![seed.url.database]
+            } else {
+                databases(&source.redis, &source.info).await?
+            };
+            let mut needs = Needs::default();
             for number in numbers {
-                redis.select(number).await?;
-                survey.add_keys(&redis, quorum).await?;
+                source.redis.select(number).await?;
+                survey.add_keys(&mut source, quorum, &mut needs).await?;
             }
+            survey.is_evicting |= source.finish().await? > 0;
+            survey.refused.extend(needs.refused(topology.connect(server).await?).await?);
         }
         topology.check_slots().await?;
         Ok(survey)
     }
 
-    async fn add_statistics(&mut self, redis: &Redis) -> Result<(), Failure> {
-        let statistics = redis.text_if_allowed(&[b"INFO", b"commandstats"]).await?;
+    async fn add_statistics(&mut self, source: &Source) -> Result<(), Failure> {
+        let statistics = source.redis.text_if_allowed(&[b"INFO", b"commandstats"]).await?;
         // A server that keeps them has counted this connection's commands at least.
         match statistics.filter(|statistics| statistics.contains("cmdstat_")) {
             Some(statistics) => self.calls.add(&statistics),
             None => self.lacks_calls = true,
         }
-        let info = redis.text_if_allowed(&[b"INFO"]).await?.unwrap_or_default();
-        let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
-        self.is_replica |= field("role:") == Some("slave");
-        let evicted = field("evicted_keys:").and_then(|keys| keys.parse().ok());
-        self.evicted_keys = self.evicted_keys.saturating_add(evicted.unwrap_or(0));
+        self.is_replica |= source.info.is_replica();
+        self.evicted_keys = self.evicted_keys.saturating_add(source.info.number("evicted_keys").unwrap_or(0));
+        self.caveats.extend(caveats::of_server(source));
         Ok(())
     }
 
     /// Adds the keys of the selected database.
-    async fn add_keys(&mut self, redis: &Redis, quorum: Keyspace) -> Result<(), Failure> {
-        let mut progress = Progress::new(Some(redis.ask(&[b"DBSIZE"]).await?));
+    async fn add_keys(
+        &mut self,
+        source: &mut Source,
+        quorum: Keyspace,
+        needs: &mut Needs,
+    ) -> Result<(), Failure> {
+        let number = source.redis.peer.url.database;
+        let mut progress = Progress::new(source.persist(async |source| source.redis.size().await).await?);
         let mut seen = 0;
         let mut cursor = 0;
         loop {
-            let (next, keys) = redis.scan(cursor).await?;
+            let (next, keys) = source.persist(async |source| source.scan(cursor).await).await?;
             seen += keys.len() as u64;
-            for found in measure(redis, keys, Keyspace::REGISTERS).await? {
-                self.databases.entry(redis.peer.url.database).or_default().add(&found, quorum);
+            let budget = source.persist(async |source| source.budget().await).await?;
+            for found in
+                source.persist(async |source| measure(source, &keys, Keyspace::REGISTERS).await).await?
+            {
+                self.databases.entry(number).or_default().add(&found, quorum);
+                if let Ok(kind) = found.fit(Keyspace::REGISTERS).or_else(|_| found.fit(quorum)) {
+                    needs.add(&found, kind, budget);
+                }
             }
-            progress
-                .update(seen, || format!("{} keys of database {}", grouped(seen), redis.peer.url.database));
+            progress.update(seen, || format!("{} keys of database {number}", grouped(seen)));
             if next == 0 {
-                return Ok(());
+                break;
             }
             cursor = next;
         }
+        if let Some(Database { hashes_with_field_expiries: hashes, .. }) = self.databases.get_mut(&number) {
+            *hashes = hashes.saturating_add(source.info.hashes_with_field_expiries(number));
+        }
+        Ok(())
     }
 }
 

@@ -10,6 +10,7 @@ use super::commands::{Classes, Used};
 use super::{Database, Survey, bundles};
 use crate::args::bulk::TlsFiles;
 use crate::args::redis_url::RedisUrl;
+use crate::bulk::redis::caveats;
 use crate::printable::{counted, one_line};
 use crate::progress::grouped;
 
@@ -44,6 +45,7 @@ impl Verdict {
         let mut verdict =
             Self { obstacles: Vec::new(), caveats: Vec::new(), redis_db0, bundles, next: Vec::new() };
         verdict.add_obstacles(survey, &classes);
+        verdict.add_source_obstacles(survey);
         verdict.add_bundle_caveats(survey, &classes);
         verdict.add_caveats(survey);
         for (&number, database) in &survey.databases {
@@ -105,6 +107,26 @@ impl Verdict {
         }
     }
 
+    /// Why the import would fail, even if all keys fit.
+    fn add_source_obstacles(&mut self, survey: &Survey) {
+        if survey.is_evicting {
+            self.obstacles.push(
+                "Redis has evicted keys during the check, which fails an import: raise its maxmemory, and stop the \
+                 programs that write to it"
+                    .into(),
+            );
+        }
+        let needs_multi = survey.databases.keys().any(|number| !self.is_quorum(*number));
+        let refused =
+            survey.refused.iter().map(String::as_str).filter(|name| needs_multi || *name != "MULTI");
+        let refused = Vec::from_iter(refused).join(", ");
+        if !refused.is_empty() {
+            self.obstacles.push(format!(
+                "the import needs {refused}, which Redis refuses: see the ACL of this user, and rename-command"
+            ));
+        }
+    }
+
     fn add_bundle_caveats(&mut self, survey: &Survey, classes: &Classes<'_>) {
         if classes.one_key.is_empty() {
             return;
@@ -140,6 +162,10 @@ impl Verdict {
     }
 
     fn add_caveats(&mut self, survey: &Survey) {
+        self.caveats.extend(survey.caveats.iter().cloned());
+        for (&number, database) in &survey.databases {
+            self.caveats.extend(caveats::of_field_expiries(database.hashes_with_field_expiries, number));
+        }
         let mut add = |applies: bool, caveat: String| {
             if applies {
                 self.caveats.push(caveat);
