@@ -27,6 +27,7 @@ mod redis_atomic;
 mod redis_bundles;
 mod redis_coalescing;
 mod redis_collections;
+mod redis_full_disks;
 mod redis_limits;
 mod redis_long_replies;
 mod redis_pubsub;

@@ -25,7 +25,7 @@ use dkvs_proto::message::edit::Edit;
 use dkvs_proto::message::front_end::FrontEndAsk;
 use dkvs_proto::message::pages::{ReadPages, WritePages};
 use dkvs_proto::message::reap::ForgetStep;
-use dkvs_proto::message::register::{Action, Order, Propose, ReadRegisters, RegisterAsk};
+use dkvs_proto::message::register::{Action, Effect, Order, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::view::{LayoutReport, ViewReport};
@@ -197,9 +197,12 @@ fn requests() -> Vec<(Role, Request)> {
     let stamp = Stamp { op, acknowledged: 0, sent_ms: 0, is_repeated: false };
     let change = Action::Change { command: "".into(), condition: Condition::Always, stamp };
     let commit = Action::Commit { command: "".into(), version: 0, stamp, has_your_time: true };
+    let commit_for =
+        Action::CommitFor { command: "".into(), version: 0, stamp, has_your_time: true, effect: Effect::Job };
     let changes = [
         change,
         commit,
+        commit_for,
         Action::Reserve { op, hold_ms: 1 },
         Action::ReserveStored { op, hold_ms: 1 },
         Action::Release(op),
@@ -347,6 +350,7 @@ fn place(request: &Request) -> usize {
                 Action::Settle => 34,
                 Action::Commit { .. } => 41,
                 Action::ReserveStored { .. } => 62,
+                Action::CommitFor { .. } => 70,
             },
         },
         Request::Admin(request) => match request {
@@ -434,7 +438,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=69), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=70), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

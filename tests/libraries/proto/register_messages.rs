@@ -134,7 +134,7 @@ fn ask() -> impl Strategy<Value = RegisterAsk> {
     let phase = prop_oneof![
         (round(), option::of(ballot())).prop_map(|(round, known)| Phase::Prepare { round, known }),
         bytes().prop_map(Phase::Accept),
-        (select(vec![Purpose::Background, Purpose::Read]), bytes())
+        (select(vec![Purpose::Background, Purpose::Read, Purpose::Job, Purpose::Lock]), bytes())
             .prop_map(|(purpose, state)| Phase::AcceptFor(purpose, state)),
     ];
     let vote = (bytes(), phase).prop_map(|(name, phase)| Vote { name, phase });

@@ -44,6 +44,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
                 Action::Read(_) => Role::Read,
                 Action::Change { .. }
                 | Action::Commit { .. }
+                | Action::CommitFor { .. }
                 | Action::Reserve { .. }
                 | Action::ReserveStored { .. }
                 | Action::Release(_) => Role::Write,

@@ -6,12 +6,14 @@
 //! one request can fetch the pages of many commands. A void run ends in a [`Miss`], and none of its replies may be
 //! used.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use dkvs_core::register::Value;
+use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Child, Descriptor, PageId, PageIds};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::effect::EffectTally;
 use super::graft::Graft;
 use super::miss::{Miss, PREFETCH_COMMANDS_MAX, Prefetch, read_ahead};
 use super::pager::{CHANGE_LEN_MAX, PageLimits, PageMap, Pager, SHRINKING_LEN_MAX};
@@ -44,6 +46,8 @@ pub struct Journal<'a> {
     is_last_void: bool,
     /// In a void run, the commands since the last one that has missed a further page.
     since_miss: usize,
+    /// Since the last savepoint.
+    has_run_xadd: Cell<bool>,
 }
 
 /// What a run has done to a large collection.
@@ -51,6 +55,9 @@ pub struct Journal<'a> {
 pub struct Changes {
     graft: Option<Box<Graft>>,
     replay: ReplayLog,
+    /// The greatest effect of the run's transactions. Without it, a full disk goes by the collection's size.
+    #[doc(hidden)]
+    pub effect: Option<Effect>,
 }
 
 impl<'a> Journal<'a> {
@@ -116,7 +123,23 @@ impl<'a> Journal<'a> {
     #[must_use]
     pub fn savepoint(&self) -> usize {
         self.saved.replace(self.value.clone());
+        self.has_run_xadd.set(false);
         self.replay.count()
+    }
+
+    /// The effect of the commands since the last savepoint, which have led from `before` to `after`. `None` if those
+    /// are equal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn effect(&self, before: Option<&Value>, after: Option<&Value>) -> Option<Effect> {
+        let mut tally = self.effect_tally();
+        tally.note(&[], before, after);
+        match tally.effect() {
+            _ if before == after => None,
+            // Only in a bundle does a lock belong to a job.
+            Effect::Lock => Some(Effect::Put),
+            effect @ (Effect::Removal | Effect::Job | Effect::Put) => Some(effect),
+        }
     }
 
     /// Forgets the changes since a savepoint. The caller goes back to its slot of that time.
@@ -142,6 +165,7 @@ impl<'a> Journal<'a> {
 /// The steps of a run, for one value or for the many of a bundle.
 impl<'a> Journal<'a> {
     pub(super) fn run_on(&mut self, command: &Command, slot: &mut Slot) -> Reply {
+        *self.has_run_xadd.get_mut() |= matches!(command, Command::Collection(it) if it.adds_entry());
         let missed_before = self.missed();
         let reply = self.apply(command, slot);
         self.note_misses(missed_before, || Some(Descriptor::of(slot.value.as_ref()?)?.root));
@@ -163,9 +187,15 @@ impl<'a> Journal<'a> {
         if self.is_last_void { Ok(None) } else { result.map(Some) }
     }
 
-    /// Lets the next transaction of a void run find its own missing pages.
-    pub(super) fn renew_patience(&mut self) {
+    /// Begins a transaction in a bundle. In a void run, it may find its own missing pages.
+    pub(super) fn begin_transaction(&mut self) {
         self.since_miss = 0;
+        self.has_run_xadd.set(false);
+    }
+
+    /// An empty tally for the present transaction.
+    pub(super) fn effect_tally(&self) -> EffectTally {
+        EffectTally::new(self.has_run_xadd.get())
     }
 
     /// A number that no other run makes, with all but certainty.
@@ -193,10 +223,10 @@ impl<'a> Journal<'a> {
 
     pub(super) fn into_changes(self, basis: Option<&Value>, value: Option<Value>) -> Changes {
         let (Some(pages), Some(pager), Some(value)) = (self.grafting_pages(), self.pager, value) else {
-            return Changes { graft: None, replay: self.replay };
+            return Changes { graft: None, replay: self.replay, effect: None };
         };
         let graft = Graft::of(basis, value, pager.made.take(), &pages.read.borrow());
-        Changes { graft: graft.map(Box::new), replay: ReplayLog::default() }
+        Changes { graft: graft.map(Box::new), ..Changes::default() }
     }
 
     /// Runs a command, and prepares the commit of its change. After an error the slot is as it was.

@@ -28,6 +28,8 @@ mod graft;
 
 mod bundle;
 
+mod effect;
+
 mod run_pages;
 
 mod miss;

@@ -65,6 +65,9 @@ pub const STREAMS_PROTOCOL: u16 = 15;
 /// The protocol in which servers report their slowest commands, their busiest keys and the capacity of their disks.
 pub const ACTIVITY_PROTOCOL: u16 = 16;
 
+/// The protocol in which a commit tells its effect on the disk, so that the workers of a queue go on when that is full.
+pub const EFFECTS_PROTOCOL: u16 = 17;
+
 const PROTOCOL: u16 = 0x7f;
 const BUNDLE: u16 = 1 << 7;
 const RECOVERIES_SHIFT: u32 = 8;

@@ -144,6 +144,33 @@ pub enum Action {
         /// As in `Reserve`.
         hold_ms: u16,
     },
+    /// Like `Commit`, with what the transaction does to the disk. Needs protocol 17.
+    CommitFor {
+        /// As in `Commit`.
+        #[serde(with = "wire::bytes")]
+        command: Bytes,
+        /// As in `Commit`.
+        version: u64,
+        /// As in `Commit`.
+        stamp: Stamp,
+        /// As in `Commit`.
+        has_your_time: bool,
+        /// Decides whether a nearly full disk takes it.
+        effect: Effect,
+    },
+}
+
+/// What a transaction does to the disk. A filling disk refuses the greatest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Effect {
+    /// It removes more than it adds.
+    Removal,
+    /// It takes, moves or ends a job, which may grow by that.
+    Job,
+    /// It adds a few bytes for a lock or a heartbeat, which expires.
+    Lock,
+    /// Anything else.
+    Put,
 }
 
 impl Action {
@@ -151,12 +178,22 @@ impl Action {
     #[must_use]
     pub fn stamp(&self) -> Option<Stamp> {
         match self {
-            Self::Change { stamp, .. } | Self::Commit { stamp, .. } => Some(*stamp),
+            Self::Change { stamp, .. } | Self::Commit { stamp, .. } | Self::CommitFor { stamp, .. } => {
+                Some(*stamp)
+            }
             Self::Read(_)
             | Self::Reserve { .. }
             | Self::ReserveStored { .. }
             | Self::Release(_)
             | Self::Settle => None,
+        }
+    }
+
+    /// Notes that another copy of a change may have been proposed.
+    pub fn mark_repeated(&mut self) {
+        if let Self::Change { stamp, .. } | Self::Commit { stamp, .. } | Self::CommitFor { stamp, .. } = self
+        {
+            stamp.is_repeated = true;
         }
     }
 
@@ -309,10 +346,14 @@ pub enum Phase {
 /// Why a state is proposed, if not for a client's new value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
-    /// It removes elements, or repairs the register. Owners take it as long as they take deletes.
+    /// It removes elements, or repairs the register. Owners take it as long as they take repairs.
     Background,
     /// A read has found it undecided or expired. Owners take it as long as they can.
     Read,
+    /// See [`Effect::Job`]. Protocol 17.
+    Job,
+    /// See [`Effect::Lock`]. Protocol 17.
+    Lock,
 }
 
 /// An acceptor's answer. It is on disk.

@@ -28,6 +28,10 @@ const LONG_LEN_MIN: usize = 1 << 10;
 pub(super) enum Need {
     /// A client's new value.
     Put,
+    /// A few bytes that expire, without which no worker takes a job.
+    Lock,
+    /// A worker's step. A job often grows before it ends.
+    Job,
     /// Anything else that adds data: a repair, a hint, the new pages of a collection that shrinks, or a tombstone for a
     /// key that is not here.
     Repair,
@@ -66,6 +70,8 @@ impl Need {
         match self {
             _ if min == 0 => 0,
             Self::Put => min.saturating_add(reserved),
+            Self::Lock => min / 2 + reserved,
+            Self::Job => min / 16 * 5 + reserved,
             Self::Repair => min / 4 + reserved,
             Self::Read => min / 8 + reserved,
             Self::Delete => min / 16 + reserved,
@@ -137,7 +143,7 @@ impl<T: Store> Replica<T> {
             }
         }
         let mut needed = self.level_of(need);
-        if needed > 0 && matches!(need, Need::Put | Need::Repair) {
+        if needed > 0 && matches!(need, Need::Put | Need::Lock | Need::Job | Need::Repair) {
             // On a slow disk, the writes that wait for their commit could take all that is left for deletes.
             let unwritten = state.uncommitted_bytes();
             needed = needed.max(self.level_of(Need::Repair) + unwritten as u64);
@@ -187,10 +193,11 @@ mod tests {
     fn each_need_leaves_space_to_the_next_and_only_the_last_takes_the_reserve() {
         let min = 128 << 20;
         for reserved in [0, 16 << 20, 10 << 30] {
-            let needs = [Need::Put, Need::Repair, Need::Read, Need::Delete, Need::Reclaim];
+            let needs =
+                [Need::Put, Need::Lock, Need::Job, Need::Repair, Need::Read, Need::Delete, Need::Reclaim];
             let levels = needs.map(|need| need.level(min, reserved));
             assert!(levels.is_sorted_by(|higher, lower| *higher >= lower + SPACE_KNOWN_BYTES as u64));
-            assert!(levels[3] > reserved && levels[4] < min / 4, "{levels:?}");
+            assert!(levels[5] > reserved && levels[6] < min / 4, "{levels:?}");
         }
     }
 }

@@ -24,6 +24,7 @@ const CHANGES_MAX: usize = 24;
 /// Bytes of a change beside its name and its command.
 const CHANGE_LEN: usize = 38;
 const VERSION_LEN: usize = 9;
+const EFFECT_LEN: usize = 1;
 
 impl ClientCore {
     /// Adds a change to a message that leaves when the tasks that are ready have added theirs.
@@ -37,6 +38,7 @@ impl ClientCore {
         let command_len = match &command.action {
             Action::Change { command, .. } | Action::Read(command) => command.len(),
             Action::Commit { command, .. } => command.len() + VERSION_LEN,
+            Action::CommitFor { command, .. } => command.len() + VERSION_LEN + EFFECT_LEN,
             Action::Reserve { .. } | Action::ReserveStored { .. } | Action::Release(_) | Action::Settle => 0,
         };
         let len = CHANGE_LEN + command.name.len() + command_len;

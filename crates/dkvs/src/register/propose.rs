@@ -163,7 +163,9 @@ impl Operation for Submission<'_> {
         let to =
             || Destination { snapshot: snapshot.clone(), owner, timeout: *timeout, was_late: self.was_late };
         let mut command = Order { name: name.clone(), action: self.action.clone() };
-        if let Action::Commit { has_your_time, .. } = &mut command.action {
+        if let Action::Commit { has_your_time, .. } | Action::CommitFor { has_your_time, .. } =
+            &mut command.action
+        {
             *has_your_time = self.hint == Some(ProposerHint::Proposer(snapshot.ring.id(), owner));
         }
         let Attempts { deadline, extension, .. } = *attempts;
@@ -376,10 +378,8 @@ impl Submission<'_> {
     }
 
     fn note_maybe_done(&mut self, attempts: &mut Attempts) {
-        if let Action::Change { stamp, .. } | Action::Commit { stamp, .. } = &mut self.action {
-            stamp.is_repeated = true;
-            attempts.maybe_done = true;
-        }
+        self.action.mark_repeated();
+        attempts.maybe_done |= self.action.stamp().is_some();
     }
 
     /// A last attempt that runs out of time says less than an earlier vote.

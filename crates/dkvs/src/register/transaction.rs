@@ -30,12 +30,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_commands::pages::{Changes, Miss, PageMap, RunPages};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
-use dkvs_core::membership::features::THIRD_PROTOCOL;
+use dkvs_core::membership::features::{EFFECTS_PROTOCOL, THIRD_PROTOCOL};
 use dkvs_core::register::Value;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::{Condition, Reading, Stamp};
 use dkvs_net::Socket;
-use dkvs_proto::message::register::{Action, Outcome};
+use dkvs_proto::message::register::{Action, Effect, Outcome};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -287,8 +287,9 @@ impl TransactionCore {
             if !slot.is_changed {
                 return Ok(self.end_unchanged(run).await);
             }
+            let effect = changes.effect;
             let mut command = changes.into_commit(&slot);
-            let Some(version) = self.commit(&mut run, &mut command).await? else {
+            let Some(version) = self.commit(&mut run, &mut command, effect).await? else {
                 self.reader = run.reader;
                 let worked_ms = worked.as_millis().try_into().unwrap_or(u16::MAX);
                 let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
@@ -328,9 +329,7 @@ impl TransactionCore {
         Box::pin(async move {
             let mut commit =
                 self.undecided.take().ok_or_else(|| Error::Usage("no commit is undecided".into()))?;
-            if let Action::Change { stamp, .. } | Action::Commit { stamp, .. } = &mut commit.action {
-                stamp.is_repeated = true;
-            }
+            commit.action.mark_repeated();
             // It takes no place in the window, which a long outage of some keys would otherwise fill.
             self.permit = None;
             self.start = Instant::now();
@@ -392,6 +391,7 @@ impl TransactionCore {
         &mut self,
         run: &mut TransactionRun,
         command: &mut Command,
+        effect: Option<Effect>,
     ) -> Result<Option<u64>, Error> {
         if matches!(command, Command::Graft(graft) if graft.is_too_large()) {
             self.release(run).await;
@@ -406,8 +406,12 @@ impl TransactionCore {
             None => client.commit_stamp(&self.register.name),
         };
         let command = self.encode_commit(run, command);
-        let action = if self.has_third_protocol() {
-            // Each attempt says whether it goes to the timekeeper.
+        // Each attempt says whether it goes to the timekeeper.
+        let action = if let Some(effect) = effect
+            && client.snapshot().ring.features().speaks(EFFECTS_PROTOCOL)
+        {
+            Action::CommitFor { command, version: run.version, stamp, has_your_time: false, effect }
+        } else if self.has_third_protocol() {
             Action::Commit { command, version: run.version, stamp, has_your_time: false }
         } else {
             Action::Change { command, condition: Condition::Unchanged(run.version), stamp }

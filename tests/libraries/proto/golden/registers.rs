@@ -10,8 +10,9 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List};
 use dkvs_proto::message::register::{
-    Action, Held, Order, Outcome, Phase, Propose, Purpose, ReadRegisters, RefusedCommand, RegisterAsk,
-    RegisterCounts, RegisterReport, RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted, Voting,
+    Action, Effect, Held, Order, Outcome, Phase, Propose, Purpose, ReadRegisters, RefusedCommand,
+    RegisterAsk, RegisterCounts, RegisterReport, RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted,
+    Voting,
 };
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
@@ -77,6 +78,9 @@ fn of_clients() -> Vec<Golden> {
     let stamp = Stamp { op: OP, acknowledged: 69_999, sent_ms: WALL_MS, is_repeated: true };
     let change = |condition| Action::Change { command: ADD, condition, stamp };
     let commit = Action::Commit { command: ADD, version: 5, stamp, has_your_time: true };
+    let commit_for =
+        |effect| Action::CommitFor { command: ADD, version: 5, stamp, has_your_time: true, effect };
+    let effects = [Effect::Removal, Effect::Job, Effect::Lock, Effect::Put];
     let conditions = [Condition::Always, Condition::Absent, Condition::Present, Condition::Unchanged(5)];
     let actions =
         [Action::Read(FETCH), Action::Reserve { op: OP, hold_ms: 100 }, Action::Release(OP), Action::Settle];
@@ -109,6 +113,7 @@ fn of_clients() -> Vec<Golden> {
         asks("client_request/propose_conditions", propose(conditions.map(change))),
         asks("client_request/propose_others", propose(actions)),
         asks("client_request/propose_commit", propose([commit])),
+        asks("client_request/propose_commit_for", propose(effects.map(commit_for))),
         asks("client_request/list_registers", ClientRequest::ListRegisters { list, db: 1 }),
         answers("client_answer/held", ClientAnswer::Held(held)),
         answers(
@@ -157,6 +162,8 @@ fn of_servers() -> Vec<Golden> {
     let phases = [Phase::Prepare { round: ROUND, known: Some(BALLOT) }, Phase::Accept(tombstone())];
     let votes = phases.map(|phase| Vote { name: name(), phase }).into();
     let for_read = vec![Vote { name: name(), phase: Phase::AcceptFor(Purpose::Read, tombstone()) }];
+    let vote_for = |purpose| Vote { name: name(), phase: Phase::AcceptFor(purpose, Bytes::new()) };
+    let for_workers = [Purpose::Job, Purpose::Lock].map(vote_for).into();
     let voted = vec![
         Voted::Promised { ballot: Some(BALLOT), state: tombstone(), floor: 6 },
         Voted::Accepted,
@@ -168,6 +175,10 @@ fn of_servers() -> Vec<Golden> {
     vec![
         asks("replica_request/register_votes", RegisterAsk::Votes { count: COUNT, votes }),
         asks("replica_request/register_vote_for", RegisterAsk::Votes { count: COUNT, votes: for_read }),
+        asks(
+            "replica_request/register_vote_workers",
+            RegisterAsk::Votes { count: COUNT, votes: for_workers },
+        ),
         asks("replica_request/register_compare", RegisterAsk::Compare(compare)),
         asks("replica_request/register_count", RegisterAsk::Count(COUNT)),
         asks("replica_request/register_count_of", RegisterAsk::CountOf(COUNT.disk)),

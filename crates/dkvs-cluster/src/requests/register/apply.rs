@@ -9,7 +9,7 @@ use dkvs_core::register::state::{
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::Delta;
-use dkvs_proto::message::register::{Outcome, Purpose};
+use dkvs_proto::message::register::{Effect, Outcome, Purpose};
 use dkvs_proto::page::{Descriptor, PageIds, total_len};
 use dkvs_replica::ReplicaError;
 use dkvs_replica::registers::PageTurn;
@@ -139,11 +139,14 @@ impl AppliedBatch {
         let has_reproposal = jobs.clone().any(|job| matches!(job, Some(Job::Repropose)));
         // The purpose decides whether a nearly full disk takes the state. Removing elements must work there.
         let purpose = if entries.iter().any(|entry| entry.is_listed) {
-            let has_shrunk = collection_len(&proposal.state).is_some_and(|len| Some(len) < len_before);
-            if has_shrunk { Some(Purpose::Background) } else { None }
-        } else if jobs.flatten().any(|job| matches!(job, Job::Read(_) | Job::Reserve(..))) {
+            let listed = jobs.zip(&entries).filter(|(_, entry)| entry.is_listed).filter_map(|(job, _)| job);
+            collection_len(&proposal.state).and_then(|len| purpose_of_changes(listed, Some(len) < len_before))
+        } else if jobs.clone().flatten().any(|job| matches!(job, Job::Read(_) | Job::Reserve(..))) {
             Some(Purpose::Read)
-        } else if has_reproposal {
+        } else if has_reproposal
+            || collection_len(&proposal.state).is_some() && jobs.flatten().any(is_of_worker)
+        {
+            // A worker repeats its commit until it knows the outcome, which a minority may hold.
             Some(Purpose::Background)
         } else {
             None
@@ -174,6 +177,25 @@ impl AppliedBatch {
     pub(super) fn into_outcomes(self) -> impl Iterator<Item = Outcome> {
         self.entries.into_iter().map(|entry| entry.outcome)
     }
+}
+
+/// The purpose of changes that leave a collection. Its size tells the effect of those whose client has not.
+fn purpose_of_changes<'a>(changes: impl Iterator<Item = &'a Job>, has_shrunk: bool) -> Option<Purpose> {
+    let by_size = if has_shrunk { Effect::Removal } else { Effect::Put };
+    match changes.map(|job| told_effect(job).unwrap_or(by_size)).max()? {
+        Effect::Removal => Some(Purpose::Background),
+        Effect::Job => Some(Purpose::Job),
+        Effect::Lock => Some(Purpose::Lock),
+        Effect::Put => None,
+    }
+}
+
+fn told_effect(job: &Job) -> Option<Effect> {
+    if let Job::Change(change) = job { change.effect } else { None }
+}
+
+fn is_of_worker(job: &Job) -> bool {
+    told_effect(job).is_some_and(|effect| effect != Effect::Put)
 }
 
 fn collection_len(state: &State) -> Option<usize> {

@@ -24,7 +24,7 @@ use dkvs_core::register::state::{COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{Action, Order, Outcome, Propose, batch_id};
+use dkvs_proto::message::register::{Action, Effect, Order, Outcome, Propose, batch_id};
 use dkvs_proto::page::Descriptor;
 use dkvs_replica::registers::Pin;
 use tokio::sync::oneshot;
@@ -77,6 +77,8 @@ pub(super) struct Change {
     pub(super) stamp: Stamp,
     /// Whether an expiry that it sets counts from this server's time.
     pub(super) has_own_time: bool,
+    /// `None` unless its client has told it.
+    pub(super) effect: Option<Effect>,
 }
 
 /// A command that has no outcome yet.
@@ -261,7 +263,7 @@ impl Registers {
             return Err(Outcome::Refused(Refusal::NoVote));
         }
         let now = now.ok_or(Outcome::Refused(Refusal::NoVote))?;
-        let change = |command: Bytes, condition, stamp: Stamp, has_own_time| {
+        let change = |command: Bytes, condition, stamp: Stamp, has_own_time, effect| {
             let ahead_ms = stamp.sent_ms.saturating_sub(now);
             // Servers that agree on the time may still differ by the grace, and so may their front ends.
             if ahead_ms > self.config.clock_skew_ms_max.max(EXPIRY_GRACE_MS) {
@@ -276,14 +278,17 @@ impl Registers {
                     self.owners.replica.whole_pin(name, root).ok_or(Outcome::Refused(Refusal::NoVote))?;
                 request.uploads.borrow_mut().push(pin);
             }
-            Ok(Job::Change(Change { command, condition, stamp, has_own_time }))
+            Ok(Job::Change(Change { command, condition, stamp, has_own_time, effect }))
         };
         let hold = |hold_ms: u16| Duration::from_millis(hold_ms.into()).min(HOLD_MAX);
         Ok(match action {
             Action::Read(command) => Job::Read(decode(&command, Class::Read).map_err(Outcome::Refused)?),
-            Action::Change { command, condition, stamp } => change(command, condition, stamp, true)?,
+            Action::Change { command, condition, stamp } => change(command, condition, stamp, true, None)?,
             Action::Commit { command, version, stamp, has_your_time } => {
-                change(command, Condition::Unchanged(version), stamp, has_your_time)?
+                change(command, Condition::Unchanged(version), stamp, has_your_time, None)?
+            }
+            Action::CommitFor { command, version, stamp, has_your_time, effect } => {
+                change(command, Condition::Unchanged(version), stamp, has_your_time, Some(effect))?
             }
             Action::Reserve { op, hold_ms } => Job::Reserve(op, hold(hold_ms), &Command::Fetch),
             Action::ReserveStored { op, hold_ms } if is_bundle(name) => {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::state::EXPIRY_GRACE_MS;
 
 use super::Bundle;
 use super::directory::Directory;
@@ -11,6 +12,10 @@ use crate::error::CommandError;
 /// Limits for what one batch removes from each timeline. It has to read those keys.
 const PURGED_COUNT_MAX: usize = 256;
 const PURGED_LEN_MAX: usize = 1 << 20;
+
+/// This long after an expiry, each server has ended the value: that covers its grace, a clock that is behind, and the
+/// lateness of one that goes by the cluster's time.
+const FRESH_MS: u64 = 3 * EXPIRY_GRACE_MS;
 
 impl Bundle<'_> {
     /// Deletes the first keys and placeholders that have expired. It uses the time if any is due.
@@ -35,9 +40,16 @@ impl Bundle<'_> {
         Ok(())
     }
 
+    /// Whether the run has found a key expired that another server may still take for live.
+    #[must_use]
+    pub fn has_fresh_expiry(&self) -> bool {
+        self.has_fresh_expiry
+    }
+
     pub(super) fn has_expired(&mut self, record: &KeyRecord) -> bool {
         let Some(expires) = record.value.expires else { return false };
         self.uses_time = true;
+        self.has_fresh_expiry |= (expires..=expires.saturating_add(FRESH_MS)).contains(&self.clock.earliest);
         self.clock.has_passed(expires, record.timekeeper)
     }
 }

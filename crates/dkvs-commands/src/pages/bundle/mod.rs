@@ -10,7 +10,8 @@
 //! the directory, and a graft commits the new pages. Servers never run a bundle's commands.
 //!
 //! # Invariants
-//! - A run that finds a key expired deletes it, so no client sees it again.
+//! - A run that finds a key expired deletes it, so no client sees it again. That may fail to be stored only if no
+//!   server's clock [can be behind](Bundle::has_fresh_expiry) the expiry.
 //! - Touching a key with an expiry counts as using the time.
 //! - Each write gives its key a new mark, and nothing else does.
 //! - No two keys share a page.
@@ -63,6 +64,7 @@ pub struct Bundle<'a> {
     growth: Growth,
     hints: Hints,
     uses_time: bool,
+    has_fresh_expiry: bool,
 }
 
 /// A directory, and the keys that override it.
@@ -109,6 +111,7 @@ impl<'a> Bundle<'a> {
             growth: Growth::new(root.map_or(0, |root| root.len), pages.limits),
             hints: Hints::default(),
             uses_time: false,
+            has_fresh_expiry: false,
         }
     }
 
@@ -129,7 +132,7 @@ impl<'a> Bundle<'a> {
         self.transaction += 1;
         self.undo = Undo { totals: self.totals, ..Undo::default() };
         self.growth.reset();
-        self.journal.renew_patience();
+        self.journal.begin_transaction();
     }
 
     /// Undoes the present transaction.

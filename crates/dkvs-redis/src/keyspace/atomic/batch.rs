@@ -16,6 +16,7 @@ use std::time::Duration;
 use dkvs_commands::Slot;
 use dkvs_commands::pages::{Changes, RunPages};
 use dkvs_core::register::state::Reading;
+use dkvs_proto::message::register::Effect;
 use tokio::time::Instant;
 
 use super::jobs::{Outcome, Transaction};
@@ -50,6 +51,8 @@ pub(super) struct Ran {
     /// For a prefix of the transactions. It is empty only if all are latecomers.
     pub(super) outcomes: Vec<Outcome>,
     pub(super) has_used_time: bool,
+    /// See [`Bundle::has_fresh_expiry`](dkvs_commands::pages::Bundle::has_fresh_expiry).
+    pub(super) has_fresh_expiry: bool,
 }
 
 impl Batch {
@@ -63,6 +66,7 @@ impl Batch {
         let mut has_used_time = !self.is_alone && self.purge(&mut copy);
         let start = Instant::now();
         let mut outcomes = Vec::new();
+        let mut effect = None;
         let mut jobs = 0;
         let mut replies_len = 0;
         for (index, transaction) in self.transactions.iter().enumerate() {
@@ -85,6 +89,9 @@ impl Batch {
                     break;
                 }
             }
+            // Elements that go back to their key exist nowhere else.
+            let effect_max = if transaction.must_be_known { Effect::Job } else { Effect::Put };
+            effect = effect.max(copy.effect().min(Some(effect_max)));
             jobs += transaction.jobs.len();
             replies_len += outcome.as_ref().map_or(0, |(_, len)| *len);
             outcomes.push(outcome);
@@ -96,11 +103,13 @@ impl Batch {
                 break;
             }
         }
-        let (slot, changes) = copy.finish()?;
+        let has_fresh_expiry = copy.bundle().is_some_and(|bundle| bundle.has_fresh_expiry());
+        let (slot, mut changes) = copy.finish()?;
+        changes.effect = effect;
         if !slot.is_changed {
             outcomes.truncate(self.older_len);
         }
-        Ok(Ran { slot, changes, outcomes, has_used_time })
+        Ok(Ran { slot, changes, outcomes, has_used_time, has_fresh_expiry })
     }
 
     /// Deletes some expired keys of a bundle. Returns whether any is due, so that the next copy should have the time.

@@ -43,6 +43,9 @@ const JOB_LEN: usize = 4 << 10;
 /// Some failures return at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+/// Between the reads of a key that has just expired, while a full disk refuses its deletion.
+const EXPIRY_PAUSE: Duration = Duration::from_millis(100);
+
 /// No reservation covers a longer run, so beside another writer it never commits. In a bundle all other keys would
 /// wait behind it, so it fails after a few tries.
 const RESERVED_RUN_MAX: Duration = Duration::from_secs(2);
@@ -185,9 +188,23 @@ impl Registers {
                     },
                 }
             };
-            let Some(Ran { slot, changes, mut outcomes, has_used_time }) = ran else { continue };
+            let Some(Ran { slot, changes, mut outcomes, has_used_time, has_fresh_expiry }) = ran else {
+                continue;
+            };
             overruns += usize::from(name.is_bundled() && run_began.elapsed() > RESERVED_RUN_MAX);
+            let only_reads = name.is_bundled() && older_len > 0 && changes.effect.is_none();
             let mut ended = transaction.end_with(slot, changes).await;
+            if only_reads && let Err(error) = &ended {
+                // Only expired keys were to be deleted. They may stay once no server can take them for live.
+                if !has_fresh_expiry {
+                    outcomes.truncate(older_len);
+                    return outcomes;
+                }
+                if queue[0].is_alone && error.kind() == ErrorKind::DiskFull {
+                    sleep(EXPIRY_PAUSE).await;
+                    return Vec::new();
+                }
+            }
             let undecided_since = Instant::now();
             while let Err(Error::Unknown(report)) = &ended {
                 let undecided = Undecided {
@@ -289,6 +306,7 @@ impl Registers {
                 changes: Changes::default(),
                 outcomes: vec![Err(failure)],
                 has_used_time: false,
+                has_fresh_expiry: false,
             })
         })
     }

@@ -5,6 +5,7 @@ use dkvs::WallMs;
 use dkvs_commands::pages::{Bundle, Changes, Journal, Miss, RunPages};
 use dkvs_commands::{Command, CommandError, Reply, Slot, StreamError};
 use dkvs_core::register::state::Reading;
+use dkvs_proto::message::register::Effect;
 
 use crate::failure::Failure;
 
@@ -97,6 +98,16 @@ impl<'a> WorkingCopy<'a> {
         match &self.keys {
             CopiedKeys::One { slot, .. } => slot.is_changed,
             CopiedKeys::Bundle(bundle) => bundle.is_changed(),
+        }
+    }
+
+    /// What the writes since the last savepoint do to the disk, if there are any.
+    pub(super) fn effect(&self) -> Option<Effect> {
+        match &self.keys {
+            CopiedKeys::One { slot, journal, saved } => {
+                journal.effect(saved.as_ref()?.slot.value.as_ref(), slot.value.as_ref())
+            }
+            CopiedKeys::Bundle(bundle) => bundle.effect(),
         }
     }
 

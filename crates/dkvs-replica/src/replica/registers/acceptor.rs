@@ -5,13 +5,14 @@
 
 use bytes::Bytes;
 use dkvs_core::membership::paxos::TooLate;
-use dkvs_core::register::Round;
 use dkvs_core::register::acceptor::{Highest, Promises};
+use dkvs_core::register::{Kind, Round};
 use dkvs_core::ring::groups::GroupId;
 use dkvs_net::Lease;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Purpose, RegisterReport, Voted, Voting};
 use dkvs_proto::message::{Durability, Refusal};
+use dkvs_proto::page::total_len;
 use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::Store;
 
@@ -156,16 +157,17 @@ impl<T: Store> Replica<T> {
         let before = self.state.borrow_mut().registers.common.cache.newest(name);
         let held = Head::trusted(&before).filter(|held| !held.is_damaged);
         let head = proposed.head();
-        let need = match head.kind {
-            None => need_of_tombstone(purpose, name, &before, proposed),
-            Some(_) if purpose.is_some() || held.is_some_and(|held| held.version == head.version) => {
-                Need::Repair
-            }
-            Some(_) => Need::Put,
+        let need = match purpose {
+            _ if head.kind.is_none() => need_of_tombstone(purpose, name, &before, proposed),
+            _ if held.is_some_and(|held| held.version == head.version) => Need::Repair,
+            Some(Purpose::Background | Purpose::Read) => Need::Repair,
+            Some(Purpose::Job) => Need::Job,
+            Some(Purpose::Lock) => Need::Lock,
+            None => Need::Put,
         };
         match self.admit(&Lease::unlimited(), need) {
             Err(ReplicaError::Refused(Refusal::DiskFull { .. }))
-                if purpose == Some(Purpose::Read) && self.has_space_for_read(proposed) => {}
+                if self.may_take_last_space(purpose, &before, proposed, delta) => {}
             admitted => admitted.map_err(|error| Voted::Refused(error.refusal()))?,
         }
         let has_pages = self.has_pages_for(name, proposed, delta);
@@ -183,12 +185,26 @@ impl<T: Store> Replica<T> {
         Ok(state.registers.note_commit.max(state.registers.common.cache.commit_of(name)))
     }
 
-    /// Whether a disk that refuses repairs can still take a state for a read. Little space is left, so it measures
-    /// anew.
-    fn has_space_for_read(&self, proposed: &Accepted) -> bool {
-        let state = self.state.borrow();
-        let unwritten = state.uncommitted_bytes() + proposed.bytes().len();
-        let kept = if proposed.head().kind.is_some() { self.level_of(Need::Read) } else { 0 };
+    /// Whether a disk that refuses repairs can still take a state: for a read, or for a deletion within a tree. Little
+    /// space is left, so it measures anew. What it leaves above the level lets the sweep begin.
+    fn may_take_last_space(
+        &self,
+        purpose: Option<Purpose>,
+        before: &Bytes,
+        proposed: &Accepted,
+        delta: Option<&Delta>,
+    ) -> bool {
+        let kept = match purpose {
+            Some(Purpose::Read) if proposed.head().kind.is_none() => 0,
+            Some(Purpose::Read) => self.level_of(Need::Read),
+            Some(Purpose::Background) => match need_of_removal(before, proposed, delta) {
+                Some(need) if self.admit_reclaim().is_ok() => self.level_of(need),
+                Some(_) | None => return false,
+            },
+            Some(Purpose::Job | Purpose::Lock) | None => return false,
+        };
+        let pages_len = delta.map_or(0, |delta| total_len(&delta.pages));
+        let unwritten = self.state.borrow().uncommitted_bytes() + proposed.bytes().len() + pages_len;
         // A commit also has the state's entries in the index.
         let needed = kept + NOTE_FREE_BYTES_MIN + 2 * unwritten as u64;
         self.store.free_bytes().is_none_or(|free| free >= needed)
@@ -240,6 +256,19 @@ fn need_of_tombstone(purpose: Option<Purpose>, name: &[u8], before: &Bytes, tomb
         return Need::Reclaim;
     }
     Need::to_delete(before.len().saturating_sub(tombstone.bytes().len()), name.len())
+}
+
+/// What it does to the disk if a tree replaces that of the state `before`. `None` unless that counts as a deletion: it
+/// removes more than its new pages take, or keys of a bundle.
+fn need_of_removal(before: &Bytes, proposed: &Accepted, delta: Option<&Delta>) -> Option<Need> {
+    let was = Accepted::descriptor_in(before)?;
+    let is = proposed.descriptor()?;
+    let removed_len = was.root.len.checked_sub(is.root.len)?;
+    if removed_len > total_len(&delta?.pages) {
+        Some(Need::Reclaim)
+    } else {
+        (proposed.head().kind == Some(Kind::BUNDLE) && is.insertions < was.insertions).then_some(Need::Delete)
+    }
 }
 
 fn too_late(TooLate(round): TooLate) -> Voted {

@@ -1,0 +1,83 @@
+//! Tells the transactions that work a queue off from those that fill it, for a nearly full disk.
+//!
+//! A job often grows before it ends: it gets a lock, a pending entry or a result. So the size alone does not tell, and
+//! owners see nothing else. The client has run the commands, and names their [`Effect`] in its commit.
+//!
+//! | a transaction that | is a |
+//! |---|---|
+//! | removes more bytes than it adds | `Removal` |
+//! | deletes a key or shrinks a collection, as in a move, or changes a stream without `XADD` | `Job` |
+//! | writes a key with an expiry or a heartbeat, adds few bytes, and adds no job | `Lock` |
+//! | does anything else | `Put` |
+//!
+//! Jobs are added as in a [full bundle](super::Bundle::check_capacity): to a list, a stream or a sorted set, or as a new
+//! string or hash without an expiry.
+
+use dkvs_core::register::{Kind, Value};
+use dkvs_proto::message::register::Effect;
+use dkvs_proto::page::Descriptor;
+
+/// The most bytes that a lock or a heartbeat adds.
+const LOCK_LEN_MAX: usize = 4 << 10;
+
+/// Sums up the keys that one transaction has written.
+#[derive(Default)]
+pub(super) struct EffectTally {
+    has_run_xadd: bool,
+    len_before: usize,
+    len_after: usize,
+    frees: bool,
+    consumes: bool,
+    locks: bool,
+    adds_job: bool,
+    adds_score: bool,
+    /// It has written a hash that had an expiry, as a worker does with its own record.
+    renews: bool,
+}
+
+impl EffectTally {
+    pub(super) fn new(has_run_xadd: bool) -> Self {
+        Self { has_run_xadd, adds_job: has_run_xadd, ..Self::default() }
+    }
+
+    /// Counts a key, with its values before and after the transaction.
+    pub(super) fn note(&mut self, name: &[u8], before: Option<&Value>, after: Option<&Value>) {
+        let len =
+            |value: Option<&Value>| value.map_or(0, |value| name.len() + Descriptor::flat_len_of(value));
+        let change = len(after).cmp(&len(before));
+        self.len_before += len(before);
+        self.len_after += len(after);
+        let Some(after) = after else {
+            self.frees |= before.is_some();
+            return;
+        };
+        // A heartbeat replaces a time in a hash or a sorted set.
+        let is_heartbeat = change.is_eq() && [Kind::HASH, Kind::SORTED_SET].contains(&after.kind);
+        self.locks |= after.expires.is_some() || is_heartbeat;
+        // A producer's `XADD` may trim its stream.
+        let is_produced = after.kind == Kind::STREAM && self.has_run_xadd;
+        self.frees |= change.is_lt() && after.kind != Kind::STRING && !is_produced;
+        self.renews |= before.is_some_and(|before| before.kind == Kind::HASH && before.expires.is_some());
+        match after.kind {
+            Kind::STREAM => self.consumes |= before.is_some() && !is_produced,
+            Kind::LIST => self.adds_job |= change.is_gt(),
+            Kind::SORTED_SET => self.adds_score |= change.is_gt(),
+            Kind::STRING | Kind::HASH => self.adds_job |= before.is_none() && after.expires.is_none(),
+            _ => {}
+        }
+    }
+
+    pub(super) fn effect(&self) -> Effect {
+        // A worker lists the job that it runs in a sorted set, along with its heartbeat.
+        let adds_job = self.adds_job || self.adds_score && !self.renews;
+        if self.len_after < self.len_before {
+            Effect::Removal
+        } else if self.frees || self.consumes && !adds_job {
+            Effect::Job
+        } else if self.locks && !adds_job && self.len_after - self.len_before <= LOCK_LEN_MAX {
+            Effect::Lock
+        } else {
+            Effect::Put
+        }
+    }
+}
