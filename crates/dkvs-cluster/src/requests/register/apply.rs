@@ -182,7 +182,11 @@ impl AppliedBatch {
 /// The purpose of changes that leave a collection. Its size tells the effect of those whose client has not.
 fn purpose_of_changes<'a>(changes: impl Iterator<Item = &'a Job>, has_shrunk: bool) -> Option<Purpose> {
     let by_size = if has_shrunk { Effect::Removal } else { Effect::Put };
-    match changes.map(|job| told_effect(job).unwrap_or(by_size)).max()? {
+    purpose_of(changes.map(|job| told_effect(job).unwrap_or(by_size)).max()?)
+}
+
+pub(super) fn purpose_of(effect: Effect) -> Option<Purpose> {
+    match effect {
         Effect::Removal => Some(Purpose::Background),
         Effect::Job => Some(Purpose::Job),
         Effect::Lock => Some(Purpose::Lock),

@@ -14,14 +14,14 @@ use dkvs_core::register::{Ballot, Round};
 use dkvs_core::ring::groups::{Group, GroupId};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{Outcome, Phase, Settled, Vote, Voted};
+use dkvs_proto::message::register::{Outcome, Phase, Purpose, Settled, Vote, Voted};
 use dkvs_proto::page::PageId;
 use dkvs_proto::register::Accepted;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::Registers;
-use super::apply::AppliedBatch;
+use super::apply::{AppliedBatch, purpose_of};
 use super::backpressure::{SHORT_LEN, proposal_len};
 use super::ballot_box::BallotBox;
 use super::queue::{Job, QueuedCommand};
@@ -118,6 +118,10 @@ impl Registers {
         let peers = &self.owners.peers;
         let group = self.group(name);
         let is_cut_off = !group.is_quorum(|owner| owner == peers.me || peers.is_up(owner));
+        if self.owners.replica.check_space_for(None).is_err() {
+            // Boxed, so that this rare path does not enlarge every register's task.
+            Box::pin(self.refuse_before_round(name, commands)).await?;
+        }
         let round = self.round(name, group).await?;
         // Also when the first phase is skipped: this reads the own state, and fails if a rival has outbid the round.
         let (promise, mut own_vote) = self.promise_here(group, name, round)?.unzip();
@@ -198,6 +202,38 @@ impl Registers {
                 }
             }
         }
+    }
+
+    /// Fails if the commands only add what this server's full disk refuses. A client that is refused tries each owner.
+    /// If each took the group's round for that, the deletes and the workers at the first one would hardly get a turn.
+    async fn refuse_before_round(&self, name: &Bytes, commands: &[QueuedCommand]) -> Result<(), Failure> {
+        let replica = &self.owners.replica;
+        let mut refusal = None;
+        for command in commands {
+            let Job::Change(change) = &command.job else { return Ok(()) };
+            if command.request.passed_over.is_empty() || change.stamp.is_repeated {
+                return Ok(());
+            }
+            let purpose = match change.effect {
+                Some(effect) => purpose_of(effect),
+                None => {
+                    // This server's own state is good enough for a guess, because a refusal does nothing.
+                    self.load(name).await?;
+                    let Some(Ok(held)) = replica.synced_register(name) else { return Ok(()) };
+                    let base = held.map_or(Base::Absent { floor: 0 }, Base::Held);
+                    match self.apply(name, base, std::slice::from_ref(command)).await {
+                        Ok(run) if run.must_write && run.state.value.is_some() => run.purpose,
+                        Ok(_) | Err(_) => return Ok(()),
+                    }
+                }
+            };
+            match replica.check_space_for(purpose) {
+                // A removal may use the last space.
+                Err(error) if purpose != Some(Purpose::Background) => refusal = Some(error.refusal()),
+                Ok(()) | Err(_) => return Ok(()),
+            }
+        }
+        refusal.map_or(Ok(()), |refusal| Err(Failure::Refused(refusal)))
     }
 
     /// Waits for this server's turn in the group, and loads the register.

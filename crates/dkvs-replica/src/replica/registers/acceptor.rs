@@ -157,13 +157,10 @@ impl<T: Store> Replica<T> {
         let before = self.state.borrow_mut().registers.common.cache.newest(name);
         let held = Head::trusted(&before).filter(|held| !held.is_damaged);
         let head = proposed.head();
-        let need = match purpose {
-            _ if head.kind.is_none() => need_of_tombstone(purpose, name, &before, proposed),
-            _ if held.is_some_and(|held| held.version == head.version) => Need::Repair,
-            Some(Purpose::Background | Purpose::Read) => Need::Repair,
-            Some(Purpose::Job) => Need::Job,
-            Some(Purpose::Lock) => Need::Lock,
-            None => Need::Put,
+        let need = match head.kind {
+            None => need_of_tombstone(purpose, name, &before, proposed),
+            Some(_) if held.is_some_and(|held| held.version == head.version) => Need::Repair,
+            Some(_) => need_of_value(purpose),
         };
         match self.admit(&Lease::unlimited(), need) {
             Err(ReplicaError::Refused(Refusal::DiskFull { .. }))
@@ -183,6 +180,11 @@ impl<T: Store> Replica<T> {
             self.stage_register(state, name, proposed.bytes().clone());
         }
         Ok(state.registers.note_commit.max(state.registers.common.cache.commit_of(name)))
+    }
+
+    /// Fails if the disk is too full for a new value with this purpose.
+    pub fn check_space_for(&self, purpose: Option<Purpose>) -> Result<(), ReplicaError> {
+        self.admit_space(&self.state.borrow(), need_of_value(purpose))
     }
 
     /// Whether a disk that refuses repairs can still take a state: for a read, or for a deletion within a tree. Little
@@ -246,6 +248,15 @@ impl<T: Store> Replica<T> {
     pub(super) fn sync_next(&self, state: &mut ReplicaState) -> u64 {
         self.wake_commit_task();
         self.require_commit(state, state.commits.next(), SYNCED)
+    }
+}
+
+fn need_of_value(purpose: Option<Purpose>) -> Need {
+    match purpose {
+        Some(Purpose::Background | Purpose::Read) => Need::Repair,
+        Some(Purpose::Job) => Need::Job,
+        Some(Purpose::Lock) => Need::Lock,
+        None => Need::Put,
     }
 }
 
