@@ -157,6 +157,28 @@ async fn a_producer_does_not_take_the_space_that_a_worker_frees_in_the_same_comm
 }
 
 #[tokio::test]
+async fn refused_producers_do_not_outbid_the_proposer_of_the_workers() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut clients = [front_end.select(1).await, front_end.select(16).await];
+    for client in &mut clients {
+        client.check(&[(&format!("RPUSH jobs{}", " job".repeat(20)), "20")]).await;
+    }
+    fill(&cluster, NO_PUTS).await;
+    for client in &mut clients {
+        for _ in 0..20 {
+            client.check(&[("RPUSH jobs new", REFUSED), ("LPOP jobs", "job")]).await;
+        }
+    }
+    let library = cluster.client().await;
+    let mut outbid = 0;
+    for server in cluster.servers() {
+        outbid += library.register_status(server).await.unwrap().unwrap().refused_rounds;
+    }
+    assert!(outbid < 10, "{outbid} rounds were outbid");
+}
+
+#[tokio::test]
 async fn below_the_protocol_with_effects_a_full_disk_goes_by_the_size() {
     let plan = Plan { configure: |config| config.protocol = EFFECTS_PROTOCOL - 1, ..Plan::of(3) };
     let cluster = Cluster::start(plan).await;

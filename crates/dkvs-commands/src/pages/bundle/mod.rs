@@ -10,8 +10,8 @@
 //! the directory, and a graft commits the new pages. Servers never run a bundle's commands.
 //!
 //! # Invariants
-//! - A run that finds a key expired deletes it, so no client sees it again. That may fail to be stored only if no
-//!   server's clock [can be behind](Bundle::has_fresh_expiry) the expiry.
+//! - A run that finds a key expired deletes it, so no client sees it again. On a full disk a read counts without that,
+//!   unless the expiry is [fresh](Bundle::has_fresh_expiry).
 //! - Touching a key with an expiry counts as using the time.
 //! - Each write gives its key a new mark, and nothing else does.
 //! - No two keys share a page.

@@ -194,13 +194,16 @@ impl Registers {
             overruns += usize::from(name.is_bundled() && run_began.elapsed() > RESERVED_RUN_MAX);
             let only_reads = name.is_bundled() && older_len > 0 && changes.effect.is_none();
             let mut ended = transaction.end_with(slot, changes).await;
-            if only_reads && let Err(error) = &ended {
+            if only_reads
+                && let Err(Error::Unavailable(report) | Error::Unknown(report)) = &ended
+                && report.has_full_disk()
+            {
                 // Only expired keys were to be deleted. They may stay once no server can take them for live.
                 if !has_fresh_expiry {
                     outcomes.truncate(older_len);
                     return outcomes;
                 }
-                if queue[0].is_alone && error.kind() == ErrorKind::DiskFull {
+                if queue[0].is_alone {
                     sleep(EXPIRY_PAUSE).await;
                     return Vec::new();
                 }
