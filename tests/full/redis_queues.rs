@@ -69,9 +69,14 @@ impl SecuredServers {
         Process::spawn(&mut command, Stdio::piped())
     }
 
+    /// Sends a command as an admin, and returns all replies on that connection.
+    pub(crate) fn ask(&self, server: usize, command: &str) -> String {
+        let request = format!("AUTH {}\r\n{command}\r\nQUIT\r\n", credential(Role::Admin));
+        ask_encrypted(self.front_ends[server], &self.certificate, &request).unwrap()
+    }
+
     fn has_blocked_clients(&self, server: usize) -> bool {
-        let request = format!("AUTH {}\r\nINFO clients\r\nQUIT\r\n", credential(Role::Write));
-        let info = ask_encrypted(self.front_ends[server], &self.certificate, &request).unwrap();
+        let info = self.ask(server, "INFO clients");
         assert!(info.contains("blocked_clients:"), "{info}");
         !info.contains("blocked_clients:0")
     }
