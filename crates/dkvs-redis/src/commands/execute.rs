@@ -79,7 +79,7 @@ pub(crate) fn enqueue(
 ) -> Result<Running, Failure> {
     caller.note_register_change();
     let front_end = caller.front_end.clone();
-    let transaction = front_end.registers.run_job(name, job);
+    let transaction = front_end.registers.run_pipelined(name, job, Some(caller.client_id));
     Ok(Box::pin(async move {
         let (done, _charge) = transaction.await?;
         reply_of(&front_end, done, finish).await

@@ -56,6 +56,7 @@ impl Connection {
         self.output.shrink(KEPT_LEN);
         let has_begun = self.decoder.has_begun() || !self.input.is_empty();
         self.session.client.enter(if has_begun { Activity::Stalled } else { Activity::Idle });
+        self.has_written &= has_begun || self.backlog.len() > 0;
         let len = self.take_capacity()?;
         if let Some(chunk) = self.backlog.pop() {
             self.input.extend_from_slice(&chunk);

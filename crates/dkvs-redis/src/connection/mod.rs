@@ -92,6 +92,8 @@ pub(crate) struct Connection {
     request_bytes: Permit,
     /// Whether replies may wait in the kernel for a client that reads slowly.
     has_sent_much: bool,
+    /// Whether a write has succeeded since the client's requests last came to an end.
+    has_written: bool,
     stop: CancellationToken,
 }
 
@@ -133,6 +135,7 @@ impl Connection {
             under_way: VecDeque::new(),
             value_len: VALUE_LEN_FIRST,
             has_sent_much: false,
+            has_written: false,
         }
     }
 

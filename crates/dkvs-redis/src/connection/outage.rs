@@ -16,12 +16,8 @@ impl Connection {
     pub(super) async fn end_if_down(&mut self, answer: &Answer) -> Result<(), End> {
         let Err(failure) = answer else { return Ok(()) };
         let is_outage = matches!(failure.kind(), FailureKind::Unavailable | FailureKind::Unknown);
-        // The array of an `EXEC` that has begun may hold other commands' results.
-        if is_outage
-            && !self.session.caller.is_in_exec
-            && self.is_in_bundle()
-            && !Box::pin(self.has_later_write()).await
-        {
+        // After a closed connection libraries send the whole pipeline again, so none of its writes may have succeeded.
+        if is_outage && !self.has_written && self.is_in_bundle() && !Box::pin(self.has_later_write()).await {
             return Err(End::Outage);
         }
         Ok(())
@@ -35,7 +31,7 @@ impl Connection {
         keyspace.and_then(Keyspace::bundle).is_some()
     }
 
-    /// Waits for the later writes of the pipeline. If one succeeds, its reply must not be lost: it may be a pop's.
+    /// Waits for the later writes of the pipeline. Returns whether one has succeeded.
     async fn has_later_write(&mut self) -> bool {
         let budget = &self.session.front_end().budget;
         let may_write = |command: &&mut UnderWay| command.spec.may_write(&command.trace.arguments);

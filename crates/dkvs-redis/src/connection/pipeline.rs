@@ -111,6 +111,7 @@ impl Connection {
             blame = Blame::Cause;
         }
         self.blame_if_slow(spec, &trace.arguments, took, blame);
+        self.has_written |= answer.is_ok() && spec.may_write(&trace.arguments);
         drop(trace);
         self.count(spec, &answer, now - begun);
         if let Some(version) = version {

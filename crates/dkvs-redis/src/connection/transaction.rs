@@ -412,6 +412,7 @@ impl Connection {
     /// Begins the array of replies. No command blocks from now on, until `EXEC` has ended.
     fn begin_replies(&mut self, count: usize) {
         self.session.caller.is_in_exec = true;
+        self.has_written = true;
         let wants_reply = self.advance_reply_mode();
         if wants_reply {
             self.output.begin_array(count);

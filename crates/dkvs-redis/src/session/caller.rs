@@ -18,6 +18,8 @@ use crate::requests::{Change, QuorumChoice};
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) front_end: Arc<FrontEnd>,
+    /// The id of its connection.
+    pub(crate) client_id: u64,
     /// The selected database.
     pub(crate) db: u8,
     pub(crate) quorum_choice: QuorumChoice,
@@ -27,9 +29,10 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(super) fn new(front_end: Arc<FrontEnd>) -> Self {
+    pub(super) fn new(front_end: Arc<FrontEnd>, client_id: u64) -> Self {
         Self {
             front_end,
+            client_id,
             db: 0,
             quorum_choice: QuorumChoice::default(),
             is_in_exec: false,

@@ -56,9 +56,9 @@ pub(crate) enum Replies {
 impl Session {
     pub(crate) fn new(client: Arc<Client>, front_end: Arc<FrontEnd>) -> Self {
         Self {
+            caller: Caller::new(front_end, client.id),
             client,
             version: Version::Two,
-            caller: Caller::new(front_end),
             watch: None,
             subscriber: None,
             replies: Replies::On,

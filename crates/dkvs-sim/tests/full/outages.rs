@@ -103,17 +103,48 @@ fn a_read_that_shares_its_commit_with_a_pop_does_not_wait_with_it() -> Result<()
     })
 }
 
-#[test]
-fn the_reply_of_a_pop_survives_the_failure_of_an_earlier_command() -> Result<()> {
+/// The first words of the replies to a pipeline in a bundle, which arrives at the start of an outage.
+fn replies_after_outage(commands: &str, outage: Duration) -> Result<String> {
     run(3, async |fleet| {
         let redis = &mut writer(fleet, 16).await?;
         link(fleet, Link::Cut);
         let heal = async {
-            sleep(8 * SECOND).await;
+            sleep(outage).await;
             link(fleet, Link::Whole);
         };
-        let (replies, ()) = tokio::join!(until_closed(redis, "SET seen 1; GETDEL page"), heal);
-        assert_eq!(replies?, "-UNKNOWN $1 1");
+        let commands = format!("{commands}; QUIT");
+        tokio::join!(until_closed(redis, &commands), heal).0
+    })
+}
+
+#[test]
+fn a_pipeline_waits_as_a_whole() -> Result<()> {
+    for (commands, expected) in [
+        ("GETDEL page; EXISTS page", "$1 1 :0 +OK"),
+        ("EXISTS page; GETDEL page", ":1 $1 1 +OK"),
+        // The second command needs the time, so it cannot share the first one's commit.
+        ("INCR page; EXPIRE page 100", ":2 :1 +OK"),
+    ] {
+        assert_eq!(replies_after_outage(commands, 2 * SECOND)?, expected, "{commands}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_failure_does_not_hide_a_later_write_of_its_pipeline() -> Result<()> {
+    let replies = replies_after_outage("SET seen 1; GETEX page EX 100", 13 * SECOND / 2)?;
+    assert!(replies.starts_with("-UNKNOWN $1 1"), "{replies}");
+    Ok(())
+}
+
+#[test]
+fn a_failure_does_not_make_a_client_repeat_an_earlier_write_of_its_pipeline() -> Result<()> {
+    run(3, async |fleet| {
+        let redis = &mut writer(fleet, 16).await?;
+        redis.write_all(b"INCR page\r\nGET ").await?;
+        sleep(SECOND).await;
+        link(fleet, Link::Cut);
+        assert_eq!(until_closed(redis, "page; QUIT").await?, ":2 -CLUSTERDOWN +OK");
         Ok(())
     })
 }

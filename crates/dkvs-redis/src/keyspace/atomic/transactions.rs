@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use super::batch::{Batch, JOBS_MAX, Ran};
 use super::jobs::{Done, Job, Outcome, Results, Transaction, Watched};
-use super::undecided::{Undecided, refuse_behind};
+use super::undecided::Undecided;
 use super::working_copy::Unfinished;
 use super::{Charged, FETCH_SHORT, Registers};
 use crate::failure::{Failure, FailureKind};
@@ -63,6 +63,8 @@ pub(super) struct Arrivals(Mutex<KeyQueue<RegisterName, QueuedTransaction>>);
 pub(super) struct QueuedTransaction {
     pub(super) transaction: Arc<Transaction>,
     pub(super) caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
+    /// The id of its connection, if that may have others in the queue.
+    pub(super) pipeline: Option<u64>,
     /// Whether it must have a batch to itself.
     is_alone: bool,
 }
@@ -76,7 +78,7 @@ impl Registers {
         jobs: Vec<Job>,
         watched: Option<Watched>,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
-        self.enqueue(name, Transaction { jobs, watched, must_be_known: false })
+        self.enqueue(name, Transaction { jobs, watched, must_be_known: false }, None)
     }
 
     /// Like [`transact`](Self::transact), for one job.
@@ -85,7 +87,18 @@ impl Registers {
         name: RegisterName,
         job: Job,
     ) -> impl Future<Output = Result<Charged<Done>, Failure>> + use<> {
-        let transaction = self.transact(name, vec![job], None);
+        self.run_pipelined(name, job, None)
+    }
+
+    /// Like [`run_job`](Self::run_job), for a connection that may have other jobs under way.
+    pub(crate) fn run_pipelined(
+        self: &Arc<Self>,
+        name: RegisterName,
+        job: Job,
+        pipeline: Option<u64>,
+    ) -> impl Future<Output = Result<Charged<Done>, Failure>> + use<> {
+        let transaction = Transaction { jobs: vec![job], watched: None, must_be_known: false };
+        let transaction = self.enqueue(name, transaction, pipeline);
         async {
             let (results, charge) = transaction.await?;
             let done = results.and_then(|mut results| results.pop());
@@ -101,7 +114,8 @@ impl Registers {
     ) -> Result<(), Failure> {
         loop {
             let jobs = vec![Job::Command { key: name.key.clone(), command: command.clone(), count: 1 }];
-            match self.enqueue(name.clone(), Transaction { jobs, watched: None, must_be_known: true }).await {
+            let transaction = Transaction { jobs, watched: None, must_be_known: true };
+            match self.enqueue(name.clone(), transaction, None).await {
                 Ok((results, _)) => {
                     return match results.as_deref() {
                         Some([Done::Command(Reply::Error(error))]) => Err((*error).into()),
@@ -120,10 +134,12 @@ impl Registers {
         self: &Arc<Self>,
         name: RegisterName,
         transaction: Transaction,
+        pipeline: Option<u64>,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
         let name = name.home();
         let (caller, outcome) = oneshot::channel();
-        let queued = QueuedTransaction { transaction: Arc::new(transaction), caller, is_alone: false };
+        let queued =
+            QueuedTransaction { transaction: Arc::new(transaction), caller, pipeline, is_alone: false };
         let was_idle = lock(&self.arrivals.0).push(name.clone(), queued);
         if was_idle {
             tokio::spawn(self.clone().serve(name));
@@ -216,12 +232,11 @@ impl Registers {
                     is_bundled: name.is_bundled(),
                     age: undecided_since.elapsed(),
                 };
+                self.take_arrivals(name, queue);
                 undecided.answer_impatient(queue, &mut outcomes);
                 if outcomes.is_empty() {
                     return outcomes;
                 }
-                self.take_arrivals(name, queue);
-                refuse_behind(queue, outcomes.len());
                 sleep(RETRY_PAUSE).await;
                 ended = transaction.repeat().await;
             }

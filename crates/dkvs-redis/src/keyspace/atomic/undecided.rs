@@ -1,9 +1,10 @@
 //! Decides who waits when the outcome of a commit is unknown.
 //!
 //! The transactions of a batch share one commit, but each has its own [stake](Stake) in it. A client that waits cannot
-//! fail over, so it waits only if an error would cost it more.
+//! fail over, so it waits only if an error would cost it more. Then its whole pipeline waits: many libraries discard all
+//! replies of a pipeline if one is an error. The transactions of other clients fail meanwhile.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use dkvs::{Error, QuorumReport};
@@ -32,24 +33,38 @@ pub(super) struct Undecided<'a> {
 }
 
 impl Undecided<'_> {
-    /// Fails the transactions of the commit that wait no longer, and removes them from both lists. `outcomes` are those
-    /// of a prefix of `queue`.
+    /// Fails the transactions that wait no longer, and removes them. `outcomes` are those of the commit's transactions,
+    /// which are a prefix of `queue`. None is left if nobody waits for the commit.
     pub(super) fn answer_impatient(
         &self,
         queue: &mut VecDeque<QueuedTransaction>,
         outcomes: &mut Vec<Outcome>,
     ) {
         let behind = queue.split_off(outcomes.len());
+        let waits = |queued: &QueuedTransaction, outcome: &Outcome| {
+            self.is_worth_waiting(queued.transaction.stake(outcome)) && !queued.caller.is_closed()
+        };
+        let waiting = queue.iter().zip(&*outcomes).filter(|(queued, outcome)| waits(queued, outcome));
+        let waiting_pipelines: BTreeSet<u64> = waiting.filter_map(|(queued, _)| queued.pipeline).collect();
+        let is_beside_waiting =
+            |queued: &QueuedTransaction| queued.pipeline.is_some_and(|id| waiting_pipelines.contains(&id));
+
         for (queued, outcome) in std::mem::take(queue).into_iter().zip(std::mem::take(outcomes)) {
-            let stake = queued.transaction.stake(&outcome);
-            if self.is_worth_waiting(stake) && !queued.caller.is_closed() {
+            if waits(&queued, &outcome) || is_beside_waiting(&queued) {
                 queue.push_back(queued);
                 outcomes.push(outcome);
             } else {
-                drop(queued.caller.send(Err(self.failure(stake))));
+                let failure = self.failure(queued.transaction.stake(&outcome));
+                drop(queued.caller.send(Err(failure)));
             }
         }
-        queue.extend(behind);
+        for queued in behind {
+            if outcomes.is_empty() || is_beside_waiting(&queued) {
+                queue.push_back(queued);
+            } else {
+                drop(queued.caller.send(Err(BEHIND_UNDECIDED)));
+            }
+        }
     }
 
     fn is_worth_waiting(&self, stake: Stake) -> bool {
@@ -70,12 +85,5 @@ impl Undecided<'_> {
             ),
             Stake::Write | Stake::Data => Error::Unknown(self.report.clone()).into(),
         }
-    }
-}
-
-/// Refuses all transactions but the first `undecided` ones, so that they need not wait for the end of an outage.
-pub(super) fn refuse_behind(queue: &mut VecDeque<QueuedTransaction>, undecided: usize) {
-    for queued in queue.drain(undecided..) {
-        drop(queued.caller.send(Err(BEHIND_UNDECIDED)));
     }
 }
