@@ -94,6 +94,8 @@ pub(crate) struct Connection {
     has_sent_much: bool,
     /// Whether a write has succeeded since the client's requests last came to an end.
     has_written: bool,
+    /// Whether a command has failed for an outage since the last batch began.
+    has_met_outage: bool,
     stop: CancellationToken,
 }
 
@@ -136,6 +138,7 @@ impl Connection {
             value_len: VALUE_LEN_FIRST,
             has_sent_much: false,
             has_written: false,
+            has_met_outage: false,
         }
     }
 

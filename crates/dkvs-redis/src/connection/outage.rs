@@ -12,10 +12,11 @@ use crate::keyspace::databases::Keyspace;
 use crate::reply_budget::charge;
 
 impl Connection {
-    /// Ends the connection if that should take the place of the next reply.
+    /// Notes an outage, and ends the connection if that should take the place of the next reply.
     pub(super) async fn end_if_down(&mut self, answer: &Answer) -> Result<(), End> {
         let Err(failure) = answer else { return Ok(()) };
         let is_outage = matches!(failure.kind(), FailureKind::Unavailable | FailureKind::Unknown);
+        self.has_met_outage |= is_outage;
         // After a closed connection libraries send the whole pipeline again, so none of its writes may have succeeded.
         if is_outage && !self.has_written && self.is_in_bundle() && !Box::pin(self.has_later_write()).await {
             return Err(End::Outage);

@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::iter;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Class, Command, CommandError};
@@ -28,13 +29,22 @@ use crate::commands::handlers::scripting::load_script;
 use crate::commands::plan::{Finish, Plan, Step};
 use crate::commands::spec::{Answer, Execution};
 use crate::connection::multi::Queued;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::keyspace::atomic::{Done, Job, ScriptRun, Watched};
 use crate::keyspace::databases::Keyspace;
 use crate::requests::RegisterName;
 use crate::scripts::eval::parse_eval;
 use crate::session::Watch;
 use crate::slow_log::ranking::Blame;
+
+/// A long batch sends its first replies meanwhile. Otherwise its client would time out, and might send it again.
+const BATCH_SILENCE_MAX: Duration = Duration::from_millis(100);
+
+/// The rest of a batch would overtake the failed command, and each would wait for its own timeout.
+const AFTER_OUTAGE: Failure = Failure::of(
+    FailureKind::Unavailable,
+    "TRYAGAIN nothing was done, because an earlier command of the transaction has found its servers away or overloaded",
+);
 
 /// What a queued command does.
 enum ExecStep {
@@ -275,8 +285,22 @@ impl Connection {
     /// Runs the commands in order: each begins when the one before has taken effect.
     async fn batch(&mut self, mut parts: VecDeque<(ExecStep, Queued)>) -> Result<(), End> {
         self.begin_replies(parts.len());
+        self.has_met_outage = false;
+        let mut sent_at = Instant::now();
         for step in 0.. {
             pace_commands(step).await;
+            if sent_at.elapsed() >= BATCH_SILENCE_MAX {
+                // The batch goes on even if its client has gone.
+                let _ = self.write().await;
+                sent_at = Instant::now();
+            }
+            if self.has_met_outage
+                && parts.front().is_some_and(|(part, _)| !matches!(part, ExecStep::Keyless))
+            {
+                parts.pop_front();
+                self.answer(Err(AFTER_OUTAGE)).await?;
+                continue;
+            }
             if let Some(key) = shared_edit(&parts) {
                 self.edit(key, &mut parts).await?;
                 continue;

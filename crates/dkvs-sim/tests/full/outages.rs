@@ -160,3 +160,29 @@ fn a_script_that_replies_with_a_status_does_not_wait_for_its_register() -> Resul
         Ok(())
     })
 }
+
+#[test]
+fn a_batch_stops_at_the_first_command_that_meets_an_outage() -> Result<()> {
+    run(3, async |fleet| {
+        let redis = &mut writer(fleet, 1).await?;
+        link(fleet, Link::Cut);
+        let sets: String = (0..20).map(|key| format!("SET {key} 1; ")).collect();
+        let replies = until_closed(redis, &format!("MULTI; {sets}ECHO a; EXEC; QUIT")).await?;
+        assert!(replies.ends_with(&format!("{} $1 a +OK", " -TRYAGAIN".repeat(19))), "{replies}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_long_batch_is_never_silent_for_long() -> Result<()> {
+    run(3, async |fleet| {
+        let redis = &mut writer(fleet, 1).await?;
+        link(fleet, Link::Slow(SECOND / 50));
+        let sets: String = (0..100).map(|key| format!("SET {key} 1\r\n")).collect();
+        redis.write_all(format!("MULTI\r\n{sets}EXEC\r\nQUIT\r\n").as_bytes()).await?;
+        let mut replies = Vec::new();
+        while timeout(SECOND, redis.read_buf(&mut replies)).await?? > 0 {}
+        assert_eq!(String::from_utf8(replies)?.matches("+OK").count(), 102);
+        Ok(())
+    })
+}
