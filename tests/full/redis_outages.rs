@@ -77,7 +77,9 @@ impl Worker {
             // Thirty programs that start at once may starve the servers.
             Step::Start => true,
             // These also end when a Redis is down, and the guide says so.
-            Step::Cut | Step::Restart => matches!((self.library, self.queue), ("arq", _) | ("RQ", "busy")),
+            Step::Cut | Step::Restart => {
+                matches!((self.library, self.queue), ("arq", _) | ("RQ" | "Celery", "busy"))
+            }
             Step::Freeze => false,
         }
     }
