@@ -237,12 +237,12 @@ async fn clients_leave_a_server_that_is_cut_off() {
 }
 
 #[tokio::test]
-async fn haproxy_keeps_all_clients_on_one_server_through_a_failure_and_back() {
+async fn haproxy_keeps_all_clients_on_one_server_and_moves_them_only_when_that_fails() {
     if !has_tool("haproxy", &["-v"]) {
         return;
     }
     let mut servers = Servers::start(Fault::Killed).await;
-    let (_haproxy, proxy) = servers.haproxy().await;
+    let (haproxy, proxy) = servers.haproxy().await;
     let clients: Mutex<[Option<RawClient>; 6]> = Mutex::default();
     // Each client keeps its connection until that is closed.
     let all_reach = async |server: SocketAddr| {
@@ -265,7 +265,10 @@ async fn haproxy_keeps_all_clients_on_one_server_through_a_failure_and_back() {
     servers.fleet.kill(&[0]);
     eventually("all clients at the second server", || all_reach(second)).await;
     servers.fleet.start(&[0]);
-    eventually("all clients to return", || all_reach(first)).await;
+    haproxy.wait_for_log("Server dkvs/dkvs1 is UP");
+    // One client connects anew.
+    clients.lock().await[0] = None;
+    assert!(all_reach(second).await.is_some(), "a client has moved");
 }
 
 #[tokio::test]
