@@ -227,7 +227,7 @@ impl Imported {
         for (Wanted { found, kind }, content) in batch.into_iter().zip(contents) {
             match content {
                 Content::Value(value, expires) => {
-                    entries.push(ImportedKey { key: found.key, kind, value, expires })
+                    entries.push(ImportedKey { key: found.key, kind, value, expires });
                 }
                 Content::Gone => {}
                 Content::Misfit(reason) => self.left_out.add(&reason, &found.key),
