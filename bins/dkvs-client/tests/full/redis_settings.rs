@@ -156,6 +156,21 @@ fn long_elements_behind_short_ones_do_not_exceed_the_free_memory() {
 }
 
 #[test]
+fn keys_whose_replies_redis_does_not_foretell_do_not_exceed_the_free_memory() {
+    let streams = "local entry={} for f=1,20 do entry[2*f-1]=string.rep('n',40)..f entry[2*f]=f end \
+        for s=1,20 do for i=1,400 do redis.call('XADD','stream:'..s,i,unpack(entry)) end end";
+    let hashes = "for h=1,20 do for f=1,8 do redis.call('HSET','hash:'..h,f,string.rep('x',6e4)) end end";
+    for (fill, permission) in [(streams, "+memory"), (hashes, "-memory")] {
+        let Some(redis) = Redis::start(&[]) else { return };
+        redis.eval(fill);
+        redis.ask(&format!("ACL SETUSER default {permission}"));
+        redis.leave_free(3_000_000, "allkeys-lru");
+        assert_copies(&one_server().run(&format!("import --db 1 {}", redis.url(0))), "20");
+        assert!(redis.figure("used_memory_peak") < redis.figure("maxmemory"), "{permission}");
+    }
+}
+
+#[test]
 fn a_redis_that_refuses_all_writes_for_lack_of_memory_is_copied() {
     let Some(redis) = Redis::with_long_keys(&[]) else { return };
     redis.ask("SET color green");

@@ -242,7 +242,12 @@ async fn settle_by_memory<'a>(
         found.len = memory.unwrap_or(0);
         found.element_len = memory.map_or(ELEMENT_LEN_GUESSED, |memory| memory / count.max(1));
         let Some(kind) = found.kind() else { continue };
-        let short = if kind == Kind::LIST { short_list } else { SHORT_MEMORY };
+        let short = match kind {
+            Kind::LIST => short_list,
+            // Redis stores the names of its entries' fields once, and a reply repeats them.
+            Kind::STREAM => 0,
+            _ => SHORT_MEMORY,
+        };
         let len_max = into.value_len_max(kind);
         found.is_too_long = count > len_max / ELEMENT_LEN_MIN;
         // The memory of a stream is no sign of its length: Redis reports about 1 kB for each pending entry.

@@ -95,7 +95,9 @@ impl Pieces {
             element_len = element_len.min(mean_len.saturating_mul(margin));
         }
         self.count = self.count.min(window_len / element_len).max(1);
-        let Some(eviction_len) = budget.eviction_len.filter(|_| is_ordered) else {
+        // If Redis has not told the collection's memory, nothing is known of a scan's first piece either.
+        let is_blind = self.seen == 0 && self.unseen_len == usize::MAX;
+        let Some(eviction_len) = budget.eviction_len.filter(|_| is_ordered || is_blind) else {
             return (self.count * element_len).max(self.longest_len);
         };
         if self.unseen_len > eviction_len / 2 {
