@@ -220,6 +220,22 @@ fn a_list_that_changes_between_its_pieces_is_never_copied_torn() {
 }
 
 #[test]
+fn a_long_key_that_never_rests_comes_in_one_reply_if_that_is_harmless() {
+    let Some(redis) = Redis::start(&["--client-output-buffer-limit", "normal 8mb 0 0"]) else { return };
+    redis.eval("for i=1,6e4 do redis.call('ZADD','scores',i,'player:'..i) end");
+    let cluster = one_server();
+    let mut writer = TcpStream::connect(("127.0.0.1", redis.port)).expect("Redis listens");
+    writer.write_all(b"AUTH secret\r\nCLIENT REPLY OFF\r\n").expect("a login");
+    let mut import = spawn(&cluster, &format!("import --db 1 {}", redis.url(0)));
+    wait_until(|| {
+        writer.write_all(b"ZINCRBY scores 1 player:1\r\n").expect("a point");
+        import.try_wait().expect("a status").is_some()
+    });
+    let ran = Ran::of(import.wait_with_output().expect("its output"));
+    assert!(ran.code == 0 && ran.text().starts_with("OK 1 key"), "{ran:?}");
+}
+
+#[test]
 fn the_connection_is_not_idle_while_keys_are_stored() {
     let Some(redis) = Redis::with_several_pages() else { return };
     redis.ask(READER);

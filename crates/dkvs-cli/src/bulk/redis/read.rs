@@ -78,15 +78,17 @@ async fn read_once(
 ) -> Result<Vec<Content>, Failure> {
     let mut contents = Vec::with_capacity(keys.len());
     while !keys.is_empty() {
-        let window_len = source.budget().await?.window_len;
+        let budget = source.budget().await?;
         let mut len = 0_usize;
         let fitting = keys.iter().take_while(|wanted| {
             len = len.saturating_add(wanted.found.reply_len());
-            len <= window_len
+            len <= budget.window_len
         });
         let count = fitting.count();
         let (now, later) = keys.split_at(count.max(1));
-        if count == 0 && watch_for_pieces(source, &now[0].found).await? {
+        // Pieces take long, so a key that was torn once would probably be again.
+        let is_second_try_whole = guard == Guard::Watch && now[0].found.reply_len() <= budget.reply_len_max;
+        if count == 0 && !is_second_try_whole && watch_for_pieces(source, &now[0].found).await? {
             contents.push(Box::pin(read_in_pieces(source, now[0], into)).await?);
         } else {
             contents.extend(read_whole(source, now, guard, into).await?);
