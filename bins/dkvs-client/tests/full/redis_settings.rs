@@ -183,6 +183,13 @@ fn a_redis_that_refuses_all_writes_for_lack_of_memory_is_copied() {
 }
 
 #[test]
+fn a_full_redis_whose_policy_finds_no_key_to_evict_is_copied() {
+    let Some(redis) = Redis::with_several_pages() else { return };
+    redis.leave_free(-100_000, "volatile-lru");
+    assert_copies(&one_server().run(&format!("import --db 1 {}", redis.url(0))), "1,500");
+}
+
+#[test]
 fn replies_stay_within_the_limits_for_clients_whether_or_not_redis_tells_them() {
     let limits = [["--client-output-buffer-limit", "normal 500kb 0 0"], ["--maxmemory-clients", "500kb"]];
     for (limit, is_told) in [(limits[0], true), (limits[1], true), (limits[0], false)] {

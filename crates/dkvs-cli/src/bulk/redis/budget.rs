@@ -39,13 +39,13 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// `memory` is the present section of that name.
-    pub(super) fn new(memory: &Info, settings: &Settings, is_replica: bool) -> Self {
+    /// `memory` is the present section of that name, and `server` has the others.
+    pub(super) fn new(memory: &Info, settings: &Settings, server: &Info) -> Self {
         let number = |name| memory.number(name).map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         let maxmemory = number("maxmemory");
         // DKVS reports the limit of a cache on its disk under that name.
         let is_ignored = memory.text("dkvs_evict_from").is_some()
-            || (is_replica && settings.get("replica-ignore-maxmemory") != Some("no"));
+            || (server.is_replica() && settings.get("replica-ignore-maxmemory") != Some("no"));
         let free = match maxmemory.zip(number("used_memory")) {
             Some((maxmemory @ 1.., used)) if !is_ignored => maxmemory
                 .saturating_sub(used.saturating_sub(number("mem_not_counted_for_evict").unwrap_or(0))),
@@ -56,7 +56,9 @@ impl Budget {
         let buffer_max =
             output_limit(settings).into_iter().chain(free_for_clients).min().unwrap_or(usize::MAX);
         // A Redis that does not evict only refuses writes, and only until we have taken the reply.
-        let evicts = memory.text("maxmemory_policy") != Some("noeviction");
+        let policy = memory.text("maxmemory_policy").unwrap_or_default();
+        let evicts =
+            policy != "noeviction" && !(policy.starts_with("volatile") && server.has_only_lasting_keys());
         let usable = free.saturating_sub(RESERVE_LEN);
         let eviction_len = (evicts && free != usize::MAX).then_some(usable);
         let harmless_len = eviction_len.unwrap_or(usize::MAX).min(buffer_max);
@@ -107,7 +109,8 @@ mod tests {
             ("replica-ignore-maxmemory", "yes", true, (usize::MAX - RESERVE_LEN) / 3),
         ] {
             let settings = Settings([(name.into(), value.into())].into());
-            assert_eq!(Budget::new(&memory, &settings, is_replica).window_len, window_len, "{name} {value}");
+            let server = Info(if is_replica { "role:slave" } else { "role:master" }.into());
+            assert_eq!(Budget::new(&memory, &settings, &server).window_len, window_len, "{name} {value}");
         }
     }
 }

@@ -44,6 +44,14 @@ impl Info {
         self.0.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys=")?.0.parse().ok())
     }
 
+    /// Whether Redis has keys, of which none has an expiry.
+    pub(super) fn has_only_lasting_keys(&self) -> bool {
+        let lacks_expiries = |database| {
+            self.text(&format!("db{database}")).is_some_and(|counts| counts.contains(",expires=0,"))
+        };
+        self.databases().next().is_some() && self.databases().all(lacks_expiries)
+    }
+
     /// The hashes of a database in which some field has an expiry of its own.
     pub(super) fn hashes_with_field_expiries(&self, database: i64) -> u64 {
         let mut counts = self.text(&format!("db{database}")).unwrap_or_default().split(',');

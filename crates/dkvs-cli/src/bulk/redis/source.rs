@@ -71,7 +71,7 @@ impl Source {
             Some((made, budget)) if made.elapsed() < BUDGET_AGE_MAX || !budget.is_known => budget,
             Some(_) | None => {
                 let memory = Info::of(&self.redis, "memory").await?;
-                let budget = Budget::new(&memory, &self.settings, self.info.is_replica());
+                let budget = Budget::new(&memory, &self.settings, &self.info);
                 self.budget.set(Some((Instant::now(), budget)));
                 budget
             }
