@@ -131,6 +131,24 @@ async fn locks_stop_before_the_steps_of_jobs_and_those_before_removals() {
 }
 
 #[tokio::test]
+async fn sessions_and_producers_that_remove_a_marker_do_not_take_the_space_of_workers() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(16).await;
+    let long = |len: usize| "x".repeat(len);
+    client.check(&[(&format!("SADD todo a b; RPUSH wait {}", long(9_000)), "1")]).await;
+    fill(&cluster, NO_PUTS).await;
+    let table = [
+        (&*format!("SET session {} EX 86400", long(1_000)), REFUSED),
+        (&format!("SET lock {} EX 30", long(1_000)), "OK"),
+        ("MULTI; INCR retries; EXPIRE retries 86400; EXEC", "[1, 1]"),
+        (&format!("MULTI; SREM todo a; RPUSH wait {}; EXEC", long(9_000)), REFUSED),
+        ("LMOVE wait active LEFT LEFT", "xxx…"),
+    ];
+    client.check(&table).await;
+}
+
+#[tokio::test]
 async fn a_step_for_which_only_one_owner_had_space_is_completed_like_a_repair() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;

@@ -6,13 +6,14 @@
 //! | a transaction that | is a |
 //! |---|---|
 //! | removes more bytes than it adds | `Removal` |
-//! | deletes a key or shrinks a collection, as in a move, or changes a stream without `XADD` | `Job` |
+//! | deletes a key or shrinks a collection, as in a move, or changes a stream without `XADD`. Its lists gain little more than it has removed | `Job` |
 //! | writes a key with an expiry or a heartbeat, adds few bytes, and adds no job | `Lock` |
 //! | does anything else | `Put` |
 //!
 //! Jobs are added as in a [full bundle](super::Bundle::check_capacity): to a list, a stream or a sorted set, or as a new
 //! string or hash without an expiry.
 
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::Descriptor;
@@ -20,12 +21,22 @@ use dkvs_proto::page::Descriptor;
 /// The most bytes that a lock or a heartbeat adds.
 const LOCK_LEN_MAX: usize = 4 << 10;
 
+/// A key that expires later than this is rather a session or a cached page. It may only be as short as a counter of
+/// retries.
+const LOCK_TTL_MS_MAX: u64 = 3_600_000;
+const LASTING_LEN_MAX: usize = 256;
+
 /// Sums up the keys that one transaction has written.
 #[derive(Default)]
 pub(super) struct EffectTally {
     has_run_xadd: bool,
+    now: WallMs,
     len_before: usize,
     len_after: usize,
+    /// The bytes that keys have lost, that lists have gained, and that keys with a late expiry have gained.
+    removed_len: usize,
+    listed_len: usize,
+    lasting_len: usize,
     frees: bool,
     consumes: bool,
     locks: bool,
@@ -36,8 +47,8 @@ pub(super) struct EffectTally {
 }
 
 impl EffectTally {
-    pub(super) fn new(has_run_xadd: bool) -> Self {
-        Self { has_run_xadd, adds_job: has_run_xadd, ..Self::default() }
+    pub(super) fn new(has_run_xadd: bool, now: WallMs) -> Self {
+        Self { has_run_xadd, now, adds_job: has_run_xadd, ..Self::default() }
     }
 
     /// Counts a key, with its values before and after the transaction.
@@ -47,10 +58,18 @@ impl EffectTally {
         let change = len(after).cmp(&len(before));
         self.len_before += len(before);
         self.len_after += len(after);
+        self.removed_len += len(before).saturating_sub(len(after));
+        let added_len = len(after).saturating_sub(len(before));
         let Some(after) = after else {
             self.frees |= before.is_some();
             return;
         };
+        if after.kind == Kind::LIST {
+            self.listed_len += added_len;
+        }
+        if after.expires.is_some_and(|expires| expires > self.now.saturating_add(LOCK_TTL_MS_MAX)) {
+            self.lasting_len += added_len;
+        }
         // A heartbeat replaces a time in a hash or a sorted set.
         let is_heartbeat = change.is_eq() && [Kind::HASH, Kind::SORTED_SET].contains(&after.kind);
         self.locks |= after.expires.is_some() || is_heartbeat;
@@ -70,11 +89,15 @@ impl EffectTally {
     pub(super) fn effect(&self) -> Effect {
         // A worker lists the job that it runs in a sorted set, along with its heartbeat.
         let adds_job = self.adds_job || self.adds_score && !self.renews;
+        // A move lists only what it has removed. A producer may also remove something, such as a marker.
+        let is_move = self.frees && self.listed_len <= self.removed_len + LOCK_LEN_MAX;
+        let is_short =
+            self.len_after <= self.len_before + LOCK_LEN_MAX && self.lasting_len <= LASTING_LEN_MAX;
         if self.len_after < self.len_before {
             Effect::Removal
-        } else if self.frees || self.consumes && !adds_job {
+        } else if is_move || self.consumes && !adds_job {
             Effect::Job
-        } else if self.locks && !adds_job && self.len_after - self.len_before <= LOCK_LEN_MAX {
+        } else if self.locks && !adds_job && is_short {
             Effect::Lock
         } else {
             Effect::Put

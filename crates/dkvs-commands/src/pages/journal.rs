@@ -8,6 +8,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
 use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Child, Descriptor, PageId, PageIds};
@@ -132,7 +133,8 @@ impl<'a> Journal<'a> {
     #[doc(hidden)]
     #[must_use]
     pub fn effect(&self, before: Option<&Value>, after: Option<&Value>) -> Option<Effect> {
-        let mut tally = self.effect_tally();
+        // The time matters only to locks.
+        let mut tally = self.effect_tally(0);
         tally.note(&[], before, after);
         match tally.effect() {
             _ if before == after => None,
@@ -194,8 +196,8 @@ impl<'a> Journal<'a> {
     }
 
     /// An empty tally for the present transaction.
-    pub(super) fn effect_tally(&self) -> EffectTally {
-        EffectTally::new(self.has_run_xadd.get())
+    pub(super) fn effect_tally(&self, now: WallMs) -> EffectTally {
+        EffectTally::new(self.has_run_xadd.get(), now)
     }
 
     /// A number that no other run makes, with all but certainty.

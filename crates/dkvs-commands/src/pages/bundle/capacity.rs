@@ -94,7 +94,9 @@ impl Bundle<'_> {
             let after = self.contents.touched[name].record.as_ref().map(|record| &record.value);
             // Also a key that has come and gone is a write: its watchers must notice.
             if before.is_some() || after.is_some() || self.growth.has_set {
-                tally.get_or_insert_with(|| self.journal.effect_tally()).note(name, before, after);
+                tally
+                    .get_or_insert_with(|| self.journal.effect_tally(self.clock.now))
+                    .note(name, before, after);
             }
         }
         tally.map(|tally| tally.effect())
