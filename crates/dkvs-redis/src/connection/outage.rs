@@ -4,6 +4,8 @@
 //! and some end for good at such an error. In the other databases an outage hits only some keys, so a connection stays
 //! useful, and gets the error.
 
+use dkvs_core::membership::features::BUNDLES_PROTOCOL;
+
 use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::spec::Answer;
@@ -24,12 +26,15 @@ impl Connection {
         Ok(())
     }
 
+    /// A cluster that is too old for bundles has none, and its error says so.
     fn is_in_bundle(&self) -> bool {
+        let front_end = self.session.front_end();
         let keyspace = match self.session.caller.db {
-            0 => self.session.front_end().databases.db0(),
+            0 => front_end.databases.db0(),
             db => Some(Keyspace::Atomic(db)),
         };
         keyspace.and_then(Keyspace::bundle).is_some()
+            && front_end.cluster.ring().features().speaks(BUNDLES_PROTOCOL)
     }
 
     /// Waits for the later writes of the pipeline. Returns whether one has succeeded.
