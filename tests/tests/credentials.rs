@@ -37,9 +37,8 @@ const WRITES: &str = "\
     zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore";
 
 /// Commands that need the role `admin`.
-const FOR_ADMINS: [&str; 17] = [
+const FOR_ADMINS: [&str; 16] = [
     "client|kill",
-    "client|list",
     "client|no-evict",
     "config|get",
     "config|resetstat",
