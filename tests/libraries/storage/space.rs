@@ -154,6 +154,8 @@ async fn a_file_with_a_damaged_value_stays_until_its_values_are_replaced() {
     assert!(first.exists() && matches!(get(0), Err(StoreError::Corrupt { .. })));
     assert_eq!(get(1).unwrap().as_ref(), model.values().last());
     write(&store, &mut model, 0..400, Some(50_000)).await;
+    // The file alone is less garbage than is worth a collection.
+    write(&store, &mut model, 2..400, None).await;
     eventually("the end of the file", || !first.exists());
 }
 
