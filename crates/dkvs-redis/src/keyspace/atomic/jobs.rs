@@ -8,7 +8,9 @@ use bytes::Bytes;
 use dkvs_commands::pages::Bundle;
 use dkvs_commands::{BlockingPop, Class, Command, Reply};
 use dkvs_proto::message::front_end::Published;
+use tokio::sync::oneshot;
 
+use super::Charged;
 use super::working_copy::WorkingCopy;
 use crate::failure::Failure;
 use crate::reply_budget::VALUES_LEN_MAX;
@@ -19,6 +21,16 @@ pub(super) struct Transaction {
     pub(super) watched: Option<Watched>,
     /// Whether an unknown outcome may lose data, even though the replies have none.
     pub(super) must_be_known: bool,
+}
+
+/// A transaction that waits in the queue of its register.
+pub(super) struct QueuedTransaction {
+    pub(super) transaction: Arc<Transaction>,
+    pub(super) caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
+    /// The id of its connection, if that may have others in the queue.
+    pub(super) pipeline: Option<u64>,
+    /// Whether it must have a batch to itself.
+    pub(super) is_alone: bool,
 }
 
 /// What `WATCH` has seen.

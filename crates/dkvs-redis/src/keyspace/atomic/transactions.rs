@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::batch::{Batch, JOBS_MAX, Ran};
-use super::jobs::{Done, Job, Outcome, Results, Transaction, Watched};
+use super::jobs::{Done, Job, Outcome, QueuedTransaction, Results, Transaction, Watched};
 use super::undecided::Undecided;
 use super::working_copy::Unfinished;
 use super::{Charged, FETCH_SHORT, Registers};
@@ -59,15 +59,6 @@ const OUTPACED: Failure = Failure::of(
 /// The keys that have a task, each with the transactions that the task has not seen yet.
 #[derive(Default)]
 pub(super) struct Arrivals(Mutex<KeyQueue<RegisterName, QueuedTransaction>>);
-
-pub(super) struct QueuedTransaction {
-    pub(super) transaction: Arc<Transaction>,
-    pub(super) caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
-    /// The id of its connection, if that may have others in the queue.
-    pub(super) pipeline: Option<u64>,
-    /// Whether it must have a batch to itself.
-    is_alone: bool,
-}
 
 impl Registers {
     /// Runs `jobs` in one step, if nothing `watched` has changed. They are queued at once, so the

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use dkvs::{Error, QuorumReport};
 
-use super::jobs::{Outcome, Stake};
-use super::transactions::QueuedTransaction;
+use super::jobs::{Outcome, QueuedTransaction, Stake};
 use crate::failure::{Failure, FailureKind};
 
 /// In a bundle, an unknown outcome closes the connection, after which many libraries send the write again. Waiting this
