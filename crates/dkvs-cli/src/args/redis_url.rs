@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use redis::{ConnectionAddr, IntoConnectionInfo};
+use percent_encoding::percent_decode_str;
+use url::{Host, Url};
+
+const PORT_DEFAULT: u16 = 6379;
 
 /// A Redis server, one of its databases, and how to log in.
 #[derive(Clone, PartialEq, Eq)]
@@ -19,31 +22,42 @@ pub(crate) struct RedisUrl {
 
 impl RedisUrl {
     pub(crate) fn read(url: &str) -> Result<Self, String> {
-        let wrong =
-            || "the URL must look like redis://HOST:PORT/0 or rediss://:PASSWORD@HOST:PORT".to_owned();
+        Self::parse(url).ok_or_else(|| {
+            "the URL must look like redis://HOST:PORT/0 or rediss://:PASSWORD@HOST:PORT".into()
+        })
+    }
+
+    fn parse(text: &str) -> Option<Self> {
         // People paste passwords unescaped, and these characters would end the login part.
-        let (scheme, rest) = url.split_once("://").ok_or_else(wrong)?;
+        let (scheme, rest) = text.split_once("://")?;
         let (login, location) = rest.split_at(rest.rfind('@').unwrap_or(0));
         let login = login.replace('/', "%2F").replace('?', "%3F").replace('#', "%23");
-        // The library refuses 0.0.0.0, which people copy from a `bind` line.
-        let is_wildcard = location.trim_start_matches('@').starts_with("0.0.0.0");
-        let location =
-            if is_wildcard { location.replacen("0.0.0.0", "127.0.0.1", 1) } else { location.into() };
-        let info = format!("{scheme}://{login}{location}").into_connection_info().map_err(|_| wrong())?;
-        let (host, port, is_tls) = match info.addr().clone() {
-            ConnectionAddr::Tcp(host, port) => (host, port, false),
-            ConnectionAddr::TcpTls { host, port, insecure: false, .. } => (host, port, true),
-            ConnectionAddr::TcpTls { .. } | ConnectionAddr::Unix(_) | _ => return Err(wrong()),
+        let url = Url::parse(&format!("{scheme}://{login}{location}")).ok()?;
+        let is_tls = match url.scheme() {
+            "redis" | "valkey" => false,
+            // Other clients skip the check of the certificate for `#insecure`. This one never does.
+            "rediss" | "valkeys" if url.fragment().is_none() => true,
+            _ => return None,
         };
-        let settings = info.redis_settings();
-        let user = settings.username().map(Into::into);
-        let password = settings.password().map(Into::into);
-        if user.is_some() && password.is_none() || settings.db() < 0 {
-            return Err(wrong());
-        }
-        let path = location.split(['?', '#']).next().and_then(|address| address.split_once('/'));
-        let names_database = path.is_some_and(|(_, database)| !database.is_empty());
-        Ok(Self { host, port, database: settings.db(), names_database, is_tls, user, password })
+        let host = match url.host()? {
+            // People copy this from a `bind` line.
+            Host::Domain("0.0.0.0") => "127.0.0.1".into(),
+            Host::Domain(name) => name.into(),
+            Host::Ipv4(address) => address.to_string(),
+            Host::Ipv6(address) => address.to_string(),
+        };
+        let port = url.port().unwrap_or(PORT_DEFAULT);
+        let path = url.path().trim_matches('/');
+        let names_database = !path.is_empty();
+        let database = if names_database { path.parse().ok().filter(|number| *number >= 0)? } else { 0 };
+        let decode = |text| percent_decode_str(text).decode_utf8().ok().map(String::from);
+        let (user, password) = match (url.username(), url.password()) {
+            ("", None) => (None, None),
+            ("", Some(password)) => (None, Some(decode(password)?)),
+            (user, Some(password)) => (Some(decode(user)?), Some(decode(password)?)),
+            (_, None) => return None,
+        };
+        Some(Self { host, port, database, names_database, is_tls, user, password })
     }
 
     /// The same login at another server.
@@ -106,13 +120,25 @@ mod tests {
             ("redis://:p%40ss@h", url("h", 6379, 0, "", Some("p@ss"))),
             ("redis://:a/b#c?d@@h", url("h", 6379, 0, "", Some("a/b#c?d@"))),
             ("rediss://h", RedisUrl { is_tls: true, ..url("h", 6379, 0, "", None) }),
+            ("valkeys://h", RedisUrl { is_tls: true, ..url("h", 6379, 0, "", None) }),
+            ("valkey://h/2/?protocol=3", url("h", 6379, 2, "", None)),
+            ("redis://0.0.0.0:1", url("127.0.0.1", 1, 0, "", None)),
+            ("redis://m%C3%A9:100%@h", url("h", 6379, 0, "mé", Some("100%"))),
             ("redis://me:a:b@h:1", url("h", 1, 0, "me", Some("a:b"))),
         ] {
             assert_eq!(RedisUrl::read(text), Ok(expected), "{text}");
         }
-        for bad in
-            ["redis://", "redis://h:x", "redis://h/x", "redis://me@h", "http://h", "unix:///redis.sock"]
-        {
+        for bad in [
+            "redis://",
+            "redis://h:x",
+            "redis://h/x",
+            "redis://me@h",
+            "http://h",
+            "unix:///redis.sock",
+            "redis://h/-1",
+            "redis://:%ff@h",
+            "rediss://h/#insecure",
+        ] {
             assert!(RedisUrl::read(bad).is_err(), "{bad}");
         }
     }

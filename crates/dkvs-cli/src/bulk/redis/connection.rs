@@ -4,11 +4,13 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use redis::{FromRedisValue, Value as Reply};
+use bytes::{Bytes, BytesMut};
+use dkvs_resp::{Reply, Version};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
+use super::from_reply::FromReply;
 use super::peer::{Peer, Setback, error_in, failed};
 use super::replies::Replies;
 use super::socket::{Certificates, RedisSocket};
@@ -120,7 +122,7 @@ impl Redis {
         if url.database != 0 {
             self.ask::<()>(&[b"SELECT", url.database.to_string().as_bytes()]).await?;
         }
-        self.touches_keys = self.reply_to(&[b"CLIENT", b"NO-TOUCH", b"ON"]).await? != Reply::Okay;
+        self.touches_keys = self.reply_to(&[b"CLIENT", b"NO-TOUCH", b"ON"]).await? != Reply::OK;
         // A Redis that is loading or busy refuses only commands about keys.
         self.size().await.map(drop)
     }
@@ -136,16 +138,15 @@ impl Redis {
         commands: &[Vec<impl AsRef<[u8]>>],
         read: impl AsyncFnOnce(&mut Replies<'_>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut pipeline = redis::pipe();
+        let mut pipeline = BytesMut::new();
         for command in commands {
-            pipeline.add_command(redis::Cmd::new()).arg(Vec::from_iter(command.iter().map(AsRef::as_ref)));
+            // A request has the same encoding as a reply that is an array of strings.
+            let words = command.iter().map(|word| Reply::Bulk(Bytes::copy_from_slice(word.as_ref())));
+            Reply::Array(words.collect()).encode(Version::Two, &mut pipeline);
         }
         let RedisSocket { reader, writer } = &mut *self.socket.lock().await;
         let write = async {
-            writer
-                .write_all(&pipeline.get_packed_pipeline())
-                .await
-                .map_err(|error| self.peer.ended(&error))?;
+            writer.write_all(&pipeline).await.map_err(|error| self.peer.ended(&error))?;
             writer.flush().await.map_err(|error| self.peer.ended(&error))
         };
         let mut replies = Replies::new(&self.peer, reader);
@@ -160,7 +161,7 @@ impl Redis {
     }
 
     /// Sends one command, which must succeed.
-    pub(super) async fn ask<A: FromRedisValue>(&self, command: &[&[u8]]) -> Result<A, Failure> {
+    pub(super) async fn ask<A: FromReply>(&self, command: &[&[u8]]) -> Result<A, Failure> {
         let reply = self.reply_to(command).await?;
         match error_in(&reply) {
             Some(reason) => Err(self.peer.failed(&reason)),
@@ -170,7 +171,7 @@ impl Redis {
 
     /// The text of a reply. `None` if the command is unknown or not allowed.
     pub(super) async fn text_if_allowed(&self, command: &[&[u8]]) -> Result<Option<String>, Failure> {
-        let Reply::BulkString(text) = self.reply_to(command).await? else { return Ok(None) };
+        let Reply::Bulk(text) = self.reply_to(command).await? else { return Ok(None) };
         Ok(Some(String::from_utf8_lossy(&text).into_owned()))
     }
 }

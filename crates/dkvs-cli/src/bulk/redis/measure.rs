@@ -8,7 +8,7 @@ use std::collections::{HashMap, VecDeque};
 
 use dkvs::Bytes;
 use dkvs::register::{Kind, VALUE_LEN_MAX};
-use redis::Value as Reply;
+use dkvs_resp::Reply;
 
 use super::budget::Budget;
 use super::connection::Redis;
@@ -186,7 +186,7 @@ async fn types(redis: &Redis, keys: &[Bytes]) -> Result<Vec<Measured>, Failure> 
     };
     let mut measured = Vec::from_iter(unasked.into_iter().map(|key| found(key, "unknown")));
     for (key, reply) in asked.into_iter().zip(replies) {
-        let Reply::SimpleString(name) = reply else { return Err(redis.peer.unreadable(key, &[reply])) };
+        let Reply::Status(name) = reply else { return Err(redis.peer.unreadable(key, &[reply])) };
         if name != "none" {
             measured.push(found(key, &name));
         }
@@ -238,7 +238,7 @@ async fn settle_by_memory<'a>(
     for (found, reply) in keys.into_iter().zip(replies) {
         let count = found.elements;
         // Some providers do not allow `MEMORY`.
-        let memory = if let Reply::Int(memory) = reply { usize::try_from(memory).ok() } else { None };
+        let memory = if let Reply::Integer(memory) = reply { usize::try_from(memory).ok() } else { None };
         found.len = memory.unwrap_or(0);
         found.element_len = memory.map_or(ELEMENT_LEN_GUESSED, |memory| memory / count.max(1));
         let Some(kind) = found.kind() else { continue };

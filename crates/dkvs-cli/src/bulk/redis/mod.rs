@@ -18,6 +18,8 @@ mod connection;
 
 mod replies;
 
+mod from_reply;
+
 mod peer;
 
 mod topology;

@@ -3,8 +3,9 @@
 use std::cell::Cell;
 use std::io;
 
-use redis::{FromRedisValue, Value as Reply};
+use dkvs_resp::Reply;
 
+use super::from_reply::FromReply;
 use crate::args::redis_url::RedisUrl;
 use crate::failure::Failure;
 use crate::printable::{escaped, one_line};
@@ -64,7 +65,7 @@ impl Peer {
     }
 
     /// The result of a command on a key. `None` if the key has another type than the command needs.
-    pub(super) fn of_key<A: FromRedisValue>(&self, key: &[u8], reply: Reply) -> Result<Option<A>, Failure> {
+    pub(super) fn of_key<A: FromReply>(&self, key: &[u8], reply: Reply) -> Result<Option<A>, Failure> {
         match error_in(&reply) {
             None => self.parse(reply).map(Some),
             Some(reason) if reason.starts_with("WRONGTYPE") => Ok(None),
@@ -72,8 +73,8 @@ impl Peer {
         }
     }
 
-    pub(super) fn parse<A: FromRedisValue>(&self, reply: Reply) -> Result<A, Failure> {
-        A::from_redis_value(reply).map_err(|_| self.nonsense())
+    pub(super) fn parse<A: FromReply>(&self, reply: Reply) -> Result<A, Failure> {
+        A::from_reply(reply).ok_or_else(|| self.nonsense())
     }
 
     /// The failure for the first error among the replies about a key.
@@ -114,8 +115,8 @@ impl Peer {
 
 /// The text of an error reply, as Redis sent it.
 pub(super) fn error_in(reply: &Reply) -> Option<String> {
-    let Reply::ServerError(error) = reply else { return None };
-    Some(format!("{} {}", error.code(), error.details().unwrap_or_default()))
+    let Reply::Error(error) = reply else { return None };
+    Some(error.to_string())
 }
 
 pub(super) fn failed(url: &RedisUrl, reason: &str) -> Failure {

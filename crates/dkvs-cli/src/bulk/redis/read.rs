@@ -11,7 +11,7 @@
 use dkvs::Bytes;
 use dkvs::register::Kind;
 use dkvs_commands::Element;
-use redis::Value as Reply;
+use dkvs_resp::Reply;
 
 use super::content::Content;
 use super::left_out::{CHANGED, LONG_ELEMENT};
@@ -165,8 +165,8 @@ async fn watched(replies: &mut Replies<'_>, wanted: &Wanted, into: Keyspace) -> 
 /// Reads the replies to the empty transaction that ends a `WATCH`.
 async fn if_unchanged(replies: &mut Replies<'_>, key: &[u8], content: Content) -> Result<Content, Failure> {
     match &replies.several(2).await?[..] {
-        [Reply::Okay, Reply::Array(_)] => Ok(content),
-        [Reply::Okay, Reply::Nil] => Ok(Content::Torn),
+        [Reply::Status(_), Reply::Array(_)] => Ok(content),
+        [Reply::Status(_), Reply::Null] => Ok(Content::Torn),
         others => Err(replies.peer.unreadable(key, others)),
     }
 }
@@ -226,7 +226,7 @@ fn collected(elements: Collector, kind: Kind, into: Keyspace) -> Result<Option<C
 
 async fn read_ttl_ms(replies: &mut Replies<'_>, key: &[u8]) -> Result<i64, Failure> {
     let ttl = replies.whole().await?;
-    if let Reply::Int(ttl_ms) = ttl { Ok(ttl_ms) } else { Err(replies.peer.unreadable(key, &[ttl])) }
+    if let Reply::Integer(ttl_ms) = ttl { Ok(ttl_ms) } else { Err(replies.peer.unreadable(key, &[ttl])) }
 }
 
 /// Returns false if the user may not watch the key, and no known limit forbids to read it as a whole.

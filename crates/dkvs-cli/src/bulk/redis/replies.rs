@@ -1,12 +1,11 @@
 //! Reads the replies of Redis as they arrive.
 //!
-//! Only a single reply shows a collection at one moment, and it may have a gigabyte. The crate `redis` would hold it
-//! all in memory, several times over. So this reads arrays and strings itself, and leaves only single lines to that
-//! crate.
+//! Only a single reply shows a collection at one moment, and it may have a gigabyte. So a caller can take the elements
+//! of an array one at a time.
 
 use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_commands::Element;
-use redis::Value as Reply;
+use dkvs_resp::Reply;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, copy_buf, sink};
 
 use super::peer::Peer;
@@ -37,6 +36,22 @@ pub(super) enum ReplyStart {
     /// So many bytes follow.
     Bulk(usize),
     Whole(Reply),
+}
+
+impl ReplyStart {
+    fn parse(line: &[u8]) -> Option<Self> {
+        let (mark, text) = line.strip_suffix(b"\r\n")?.split_first()?;
+        let text = String::from_utf8_lossy(text);
+        Some(match mark {
+            b'*' | b'$' if text == "-1" => Self::Whole(Reply::Null),
+            b'*' => Self::Array(text.parse().ok()?),
+            b'$' => Self::Bulk(text.parse().ok()?),
+            b':' => Self::Whole(Reply::Integer(text.parse().ok()?)),
+            b'+' => Self::Whole(Reply::Status(text.into_owned().into())),
+            b'-' => Self::Whole(Reply::Error(text.into_owned().into())),
+            _ => return None,
+        })
+    }
 }
 
 impl<'a> Replies<'a> {
@@ -74,22 +89,18 @@ impl<'a> Replies<'a> {
         if line.limit() > 0 && !self.line.ends_with(b"\n") {
             return Err(peer.ended(&std::io::ErrorKind::UnexpectedEof.into()));
         }
-        if mark == b'-' {
-            peer.screen(&String::from_utf8_lossy(self.line[1..].trim_ascii_end()))?;
+        let start = ReplyStart::parse(&self.line).ok_or_else(|| peer.nonsense())?;
+        if let ReplyStart::Whole(Reply::Error(error)) = &start {
+            peer.screen(error)?;
         }
-        let len = str::from_utf8(self.line[1..].trim_ascii_end()).ok().and_then(|text| text.parse().ok());
-        match (mark, len) {
-            (b'*', Some(len)) => Ok(ReplyStart::Array(len)),
-            (b'$', Some(len)) => Ok(ReplyStart::Bulk(len)),
-            _ => redis::parse_redis_value(&self.line).map(ReplyStart::Whole).map_err(|_| peer.nonsense()),
-        }
+        Ok(start)
     }
 
     /// Begins the array that a command on a key replies, and returns its length. `None` if the key has another type.
     pub(super) async fn array_of(&mut self, key: &[u8]) -> Result<Option<usize>, Failure> {
         match self.start().await? {
             ReplyStart::Array(len) => Ok(Some(len)),
-            ReplyStart::Whole(error @ Reply::ServerError(_)) => self.peer.of_key(key, error),
+            ReplyStart::Whole(error @ Reply::Error(_)) => self.peer.of_key(key, error),
             ReplyStart::Whole(_) | ReplyStart::Bulk(_) => Err(self.peer.nonsense()),
         }
     }
@@ -139,7 +150,7 @@ impl<'a> Replies<'a> {
                 let read = (&mut self.reader).take(len as u64).read_to_end(&mut bytes).await;
                 read.map_err(|error| self.peer.ended(&error))?;
                 self.end_bulk().await?;
-                Ok(Reply::BulkString(bytes))
+                Ok(Reply::Bulk(bytes.into()))
             }
             ReplyStart::Whole(reply) => Ok(reply),
         }

@@ -5,9 +5,9 @@
 
 use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_commands::{EntryId, ReadableBuf, StreamElement};
-use redis::FromRedisValue;
 
 use super::content::Content;
+use super::from_reply::FromReply;
 use super::left_out::{CHANGED, LONG_ELEMENT};
 use super::peer::error_in;
 use super::replies::{Replies, ReplyStart};
@@ -249,7 +249,7 @@ fn misfit_of(error: CollectError) -> Result<String, Failure> {
     }
 }
 
-async fn read<T: FromRedisValue>(replies: &mut Replies<'_>) -> Result<T, Failure> {
+async fn read<T: FromReply>(replies: &mut Replies<'_>) -> Result<T, Failure> {
     let reply = replies.whole().await?;
     replies.peer.parse(reply)
 }

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use redis::Value as Reply;
+use dkvs_resp::Reply;
 
 use super::connection::{Redis, Server};
 use super::info::Info;
@@ -106,7 +106,7 @@ pub(super) async fn databases(redis: &Redis, info: &Info) -> Result<Vec<i64>, Fa
     // There is no key, or `INFO` does not list them.
     let select = async |database: i64| redis.reply_to(&[b"SELECT", database.to_string().as_bytes()]).await;
     for database in 0..DATABASES_TRIED {
-        if database > 0 && select(database).await? != Reply::Okay {
+        if database > 0 && select(database).await? != Reply::OK {
             break;
         }
         if redis.size().await? != Some(0) {
