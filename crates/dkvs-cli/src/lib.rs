@@ -59,6 +59,8 @@ mod progress;
 
 use std::io;
 use std::process::ExitCode;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use crate::args::{Args, Op};
 use crate::failure::{Exit, Failure};
@@ -76,8 +78,11 @@ pub fn main() -> ExitCode {
         }
     };
     // RUST_LOG turns on the library's log.
-    if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();
+    if let Ok(text) = std::env::var("RUST_LOG")
+        && let Ok(filter) = text.parse::<Targets>()
+    {
+        let layer = tracing_subscriber::fmt::layer().with_writer(io::stderr);
+        tracing_subscriber::registry().with(layer).with(filter).init();
     }
     execute(&args, false).into()
 }

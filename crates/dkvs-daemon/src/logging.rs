@@ -3,15 +3,16 @@
 //! The filter comes from `--log`, `DKVS_LOG`, `RUST_LOG` or the configuration file, in this order, and defaults to
 //! `warn`. A healthy server logs nothing at that level.
 //!
-//! Each directive must be a level or `TARGET=LEVEL`, because `EnvFilter` would take the typo `inof` for a module. The
+//! Each directive must be a level or `TARGET=LEVEL`, because `Targets` would take the typo `inof` for a module. The
 //! storage engine logs every file it opens, so a bare level leaves it at `warn`; name it for more (`fjall=info`).
 
 use std::env;
 use std::io::{self, IsTerminal};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
+use tracing_subscriber::prelude::*;
+use tracing_subscriber::{fmt, registry};
 
 use crate::config::{Config, LogFormat};
 use crate::{environment, stderr};
@@ -32,18 +33,24 @@ pub(crate) fn start(flag: Option<&str>, config: &Config) -> anyhow::Result<()> {
     if source != ENVIRONMENT {
         check(source, text)?;
     }
-    // Filters may name the binary, but its code logs under this crate's name.
-    let filter = EnvFilter::try_new(with_quiet_engine(text).replace("dkvs_server", "dkvs_daemon"))
-        .map_err(|error| anyhow!("{source} is {text:?}: {error}"))?;
+    let filter = parse(text).map_err(|error| anyhow!("{source} is {text:?}: {error}"))?;
     stderr::start().context("cannot start to log")?;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| stderr::Queued);
-    // The subscriber's own errors would bypass the queue, and could block or panic on stderr.
-    let builder = builder.log_internal_errors(false);
-    let started = match config.log_format {
-        LogFormat::Human => builder.with_ansi(io::stderr().is_terminal()).try_init(),
-        LogFormat::Json => builder.json().try_init(),
+    // The layer's own errors would bypass the queue, and could block or panic on stderr.
+    let layer = fmt::layer().with_writer(|| stderr::Queued).log_internal_errors(false);
+    let layer = match config.log_format {
+        LogFormat::Human => layer.with_ansi(io::stderr().is_terminal()).boxed(),
+        LogFormat::Json => layer.json().boxed(),
     };
-    started.map_err(|error| anyhow!("cannot start to log: {error}"))
+    registry().with(layer).with(filter).try_init().map_err(|error| anyhow!("cannot start to log: {error}"))
+}
+
+fn parse(text: &str) -> Result<Targets, ParseError> {
+    // Filters may name the binary, but its code logs under this crate's name.
+    let text = with_quiet_engine(text).replace("dkvs_server", "dkvs_daemon");
+    // `Targets` takes an empty directive for the level `error`. Brackets select spans, which only other programs have.
+    let applies = |directive: &&str| !directive.is_empty() && !directive.contains(['[', ']']);
+    let directives: Vec<&str> = text.split(',').map(str::trim).filter(applies).collect();
+    directives.join(",").parse()
 }
 
 /// Caps the storage engine at `warn` if the filter is a bare, more verbose level.
@@ -73,7 +80,34 @@ fn check(source: &str, text: &str) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use tracing::Level;
+
     use super::*;
+
+    #[test]
+    fn a_filter_gives_each_target_its_level() {
+        for (text, target, expected) in [
+            ("off", "dkvs_net", None),
+            ("INFO", "dkvs_net::udp", Some(Level::INFO)),
+            ("trace", "fjall", Some(Level::WARN)),
+            ("warn,fjall=info", "fjall", Some(Level::INFO)),
+            ("warn,dkvs_net=debug", "dkvs_net::udp", Some(Level::DEBUG)),
+            ("dkvs_net=debug, warn", "dkvs_cluster", Some(Level::WARN)),
+            ("dkvs_net=debug", "dkvs_cluster", None),
+            ("dkvs_server=info", "dkvs_daemon::running", Some(Level::INFO)),
+            ("dkvs_net", "dkvs_net", Some(Level::TRACE)),
+            ("info,", "dkvs_net", Some(Level::INFO)),
+            ("info,shop[request{user=ada}]=trace", "dkvs_net", Some(Level::INFO)),
+        ] {
+            let filter = parse(text).unwrap();
+            let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
+            assert_eq!(
+                levels.into_iter().find(|level| filter.would_enable(target, level)),
+                expected,
+                "{text}"
+            );
+        }
+    }
 
     #[test]
     fn a_level_alone_is_for_dkvs() {

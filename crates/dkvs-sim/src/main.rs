@@ -12,6 +12,8 @@ use clap::Parser;
 use dkvs_sim::history::redis::Outcome;
 use dkvs_sim::plan::Wishes;
 use dkvs_sim::run::{Report, run, tally};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 /// Each step of time allocates, and the default allocator is slower.
 #[global_allocator]
@@ -221,10 +223,9 @@ fn read_seeds(path: &Path, wishes: Wishes) -> Result<Vec<(u64, Wishes)>> {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     if arguments.trace {
-        tracing_subscriber::fmt()
-            .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
-            .without_time()
-            .init();
+        let filter: Targets = std::env::var("RUST_LOG").unwrap_or_default().parse()?;
+        let layer = tracing_subscriber::fmt::layer().without_time();
+        tracing_subscriber::registry().with(layer).with(filter).init();
     }
     let seeds = arguments.seeds()?;
     if let Some(announcement) = seeds.announcement() {

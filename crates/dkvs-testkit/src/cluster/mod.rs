@@ -22,6 +22,8 @@ use dkvs_proto::message::{Answer, Request};
 use dkvs_storage::{Keyspace, Start};
 use futures::future::join_all;
 use tokio::time::Instant;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use self::host::{Host, Launch, Threads};
 use crate::disk::TestDisk;
@@ -97,8 +99,11 @@ impl Cluster {
 impl<H: Host> Cluster<H> {
     pub(crate) async fn start_on_host(mut plan: Plan) -> Self {
         let host = H::default();
-        if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
-            let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
+        if let Ok(text) = std::env::var("RUST_LOG")
+            && let Ok(filter) = text.parse::<Targets>()
+        {
+            let layer = tracing_subscriber::fmt::layer().with_test_writer();
+            let _ = tracing_subscriber::registry().with(layer).with(filter).try_init();
         }
         let mut ports: Vec<_> = plan.servers.iter().map(|_| host.bind_free()).collect();
         // A ring sorts its servers by name.
