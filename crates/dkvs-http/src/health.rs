@@ -13,7 +13,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use dkvs::{HealthState, Liveness, Scope, ServerIndex, ServerName, Status};
 use dkvs_metrics::Source;
-use futures::future::join_all;
+use dkvs_net::join::join_all;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs::register::{BUNDLES, RegisterReport, RegisterStatus, bundle_key};
 use dkvs::{Client, Partition, Position, ServerIndex, ServerName};
 use dkvs_json::AcceptorJson;
-use futures::future::join_all;
+use dkvs_net::join::join_all;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 

@@ -16,7 +16,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dkvs::{HealthState, Liveness, Peer, Status};
 use dkvs_metrics::{Metric, Source, Value, to_f64};
-use futures::future::join_all;
+use dkvs_net::join::join_all;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text, text};
 use prometheus_client::metrics::MetricType;

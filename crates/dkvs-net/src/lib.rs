@@ -43,6 +43,9 @@ pub mod pacer;
 
 pub mod threads;
 
+#[doc(hidden)]
+pub mod join;
+
 mod event_loop;
 
 mod admission;

@@ -9,10 +9,10 @@ use dkvs_core::item::ItemName;
 use dkvs_core::membership::features::ACTIVITY_PROTOCOL;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Socket;
+use dkvs_net::join::join_all;
 use dkvs_proto::message::activity::{ActivityReport, KeyTraffic};
 pub use dkvs_proto::message::activity::{KeySpace, SlowCommand};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
-use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::client::Client;

@@ -18,6 +18,7 @@ use dkvs_metrics::Level;
 use dkvs_net::{Answered, CallError, CallOptions, Calling, DynSocket, Endpoint, Extension};
 use dkvs_proto::message::Request;
 use dkvs_proto::message::client::ClientRequest;
+use futures::FutureExt;
 use futures::future::{Either, ready};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -315,7 +316,8 @@ impl ClientCore {
 
     /// Runs a task on the client's own runtime.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.inner.read_window.runtime.spawn(task);
+        // With a box, Tokio's code for tasks is compiled once for all callers.
+        self.inner.read_window.runtime.spawn(task.boxed());
     }
 
     pub(crate) fn next_op(&self) -> OpId {

@@ -21,11 +21,12 @@ use std::time::Duration;
 
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::join::join_all;
 use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use futures::StreamExt;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

@@ -8,11 +8,12 @@ use std::time::Duration;
 use dkvs_core::membership::failure_detector::Reason;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::join::join_all;
 use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 pub use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::{Answer, Refusal, Request};
-use futures::future::{join_all, join4};
+use futures::future::join4;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::has_met_another;

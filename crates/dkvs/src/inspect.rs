@@ -8,6 +8,7 @@ use dkvs_core::membership::features::ACTIVITY_PROTOCOL;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Socket;
+use dkvs_net::join::join_all;
 use dkvs_proto::message::admin::{
     AdminAnswer, AdminRequest, LagReport, PeerReport, ScanEntry, ScanPage, StatusReport,
 };
@@ -15,7 +16,6 @@ pub use dkvs_proto::message::admin::{
     HintReport, KeyReport, Liveness, Operation, RequestsReport, SiblingReport, SiblingState,
 };
 use dkvs_proto::message::client::Token;
-use futures::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::client::Client;

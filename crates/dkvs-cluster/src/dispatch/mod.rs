@@ -51,6 +51,7 @@ use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{PerKind, Replica, ReplicaError, WriteOptions};
+use futures::FutureExt;
 use tokio::time::Instant;
 
 use self::role::permit;
@@ -341,6 +342,11 @@ impl Dispatcher {
 
     /// Spawns a task that is cancelled when the server stops.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + 'static) {
+        self.spawn_unboxed(work.boxed_local());
+    }
+
+    /// For hot paths. It saves an allocation, but Tokio's code for tasks is compiled again for each caller.
+    fn spawn_unboxed(&self, work: impl Future<Output = ()> + 'static) {
         let stopping = self.coordinator.stopping.clone();
         self.coordinator.tasks.spawn_local(stopping.run_until_cancelled_owned(work));
     }

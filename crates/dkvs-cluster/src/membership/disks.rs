@@ -18,10 +18,10 @@ use dkvs_core::membership::view::{DiskId, View, Wish};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::CallOptions;
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::replica::{ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::view::Standing;
 use dkvs_proto::message::{Answer, Request};
-use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{ANSWER_MAX, Membership, POLL};
@@ -62,7 +62,7 @@ impl Membership {
                 }
         };
         let ask = async |other| self.meet(other).await.is_some_and(|standing| is_ready(other, standing));
-        let are_ready = join_all(peers.others().map(ask)).await;
+        let are_ready = join_all_local(peers.others().map(ask)).await;
         if are_ready.contains(&false) || view.lost.iter().any(|lost| lost != name) {
             return Err("it is not empty, or not the only server that is away".into());
         }
@@ -103,7 +103,7 @@ impl Membership {
             }
         };
         let mut standings = Standings::new();
-        for (name, standing) in join_all(ring.servers().indices().filter(counts).map(ask)).await {
+        for (name, standing) in join_all_local(ring.servers().indices().filter(counts).map(ask)).await {
             let disk = disk_of(view, &next, &name, lost.contains(&name), standing.as_ref())?;
             next.disks.insert(name.clone(), disk);
             standings.extend(standing.map(|standing| (name, standing)));

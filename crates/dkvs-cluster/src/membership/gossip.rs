@@ -13,13 +13,13 @@ use dkvs_core::membership::neighbors::NEIGHBORS_MAX;
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::view::{Standing, ViewReport};
 use dkvs_replica::ReplicaError;
 use dkvs_replica::membership::Seat;
-use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 
@@ -81,7 +81,7 @@ impl Membership {
             let _visit = self.owners.peers.visit(server).await;
             self.meet(server).await;
         };
-        join_all(servers.into_iter().map(meet)).await;
+        join_all_local(servers.into_iter().map(meet)).await;
     }
 
     /// Exchanges views with a peer, and returns its standing.

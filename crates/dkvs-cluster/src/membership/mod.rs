@@ -47,6 +47,7 @@ use dkvs_core::membership::paxos::{Ballot, chosen};
 use dkvs_core::membership::view::{View, Wish};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Backoff;
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{ClusterReport, MemberState};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
@@ -55,7 +56,6 @@ use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::Views;
 use dkvs_replica::{PerKind, RecordKind, ReplicaError};
 use futures::StreamExt;
-use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -255,12 +255,13 @@ impl Membership {
         while !awaited.is_empty() {
             let few = awaited.split_off(awaited.len().saturating_sub(NEIGHBORS_MAX));
             let unasked = awaited.len();
-            awaited.extend(join_all(few.into_iter().map(&unless_confirmed)).await.into_iter().flatten());
+            awaited
+                .extend(join_all_local(few.into_iter().map(&unless_confirmed)).await.into_iter().flatten());
             if awaited.len() > unasked {
                 return;
             }
         }
-        awaited.extend(join_all(peers.others().map(&unless_confirmed)).await.into_iter().flatten());
+        awaited.extend(join_all_local(peers.others().map(&unless_confirmed)).await.into_iter().flatten());
         if awaited.is_empty()
             && let Err(undecided) = self.decide(next).await
         {
@@ -287,7 +288,8 @@ impl Membership {
         if !self.is_first() {
             return;
         }
-        let standings = join_all(self.owners.peers.others().map(|server| self.fetch_standing(server))).await;
+        let standings =
+            join_all_local(self.owners.peers.others().map(|server| self.fetch_standing(server))).await;
         let ours = ViewReport::from(&*view);
         let is_on_ring = |standing: &Standing| {
             standing.view.epoch == view.epoch && standing.view.old.servers == ours.old.servers
@@ -418,7 +420,7 @@ impl Membership {
     pub(crate) async fn report(&self) -> ClusterReport {
         let servers = self.owners.peers.ring.servers();
         let view = self.views.view();
-        let members = join_all(servers.indices().map(|server| self.state_of(server, &view))).await;
+        let members = join_all_local(servers.indices().map(|server| self.state_of(server, &view))).await;
         ClusterReport { view: ViewReport::from(&*view), members }
     }
 

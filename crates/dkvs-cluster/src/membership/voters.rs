@@ -8,10 +8,10 @@ use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::CallOptions;
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::{Answer, Request};
-use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::disks::Standings;
@@ -30,7 +30,8 @@ impl Membership {
         let mut has_warned = false;
         while peers.ring.is_changing() && peers.ring.features().has_registers() {
             if self.owners.replica.voting() == Voting::No {
-                let all = join_all(peers.ring.servers().indices().map(|server| self.voting_of(server))).await;
+                let all =
+                    join_all_local(peers.ring.servers().indices().map(|server| self.voting_of(server))).await;
                 let voting = |server: ServerIndex| all[server.as_usize()];
                 self.is_dispensable.set(peers.ring.has_quorums(|server| voting(server) == Some(Voting::Yes)));
                 if !has_warned && !peers.ring.has_quorums(|server| voting(server) != Some(Voting::No)) {
@@ -57,7 +58,7 @@ impl Membership {
             if voting == Voting::No { Some(name.clone()) } else { None }
         };
         let non_voters: Vec<_> =
-            join_all(standings.keys().map(without_vote)).await.into_iter().flatten().collect();
+            join_all_local(standings.keys().map(without_vote)).await.into_iter().flatten().collect();
         let Some(first) = non_voters.first() else { return Ok(()) };
         let ring = Ring::of(next).map_err(|error| error.to_string())?;
         if ring.has_quorums(|server| !non_voters.contains(&ring.servers()[server].name)) {

@@ -15,6 +15,7 @@ use dkvs_proto::message::register::Voting;
 use dkvs_replica::membership::{Notes, Views};
 use dkvs_replica::{Clock, Replica, ReplicaError};
 use dkvs_storage::{DynStore, Start, Store, StoreError};
+use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -85,7 +86,7 @@ impl ServerCore {
         let replica = Replica::open(store, start, replica_config, clock.clone(), identity_random).await?;
         replica.limit_change_log(config.change_log_len_max);
         check_registers(&replica, &view)?;
-        let group_commit = spawn_local(replica.clone().commit_changes()).abort_handle();
+        let group_commit = spawn_local(replica.clone().commit_changes().boxed_local()).abort_handle();
         store_initial_keys(&replica, initial).await?;
 
         let net_seed = random.next_u64();
@@ -128,9 +129,10 @@ impl ServerCore {
         let ticks = net.clone();
         let event_loop = spawn_local(async move { ticks.run().await });
         let view_follower =
-            spawn_local(parts.clone().follow_views(current.clone(), background.clone(), start));
-        let health_monitor =
-            spawn_local(crate::observation::health::watch(move || current.dispatcher().status.monitor()));
+            spawn_local(parts.clone().follow_views(current.clone(), background.clone(), start).boxed_local());
+        let health_monitor = spawn_local(
+            crate::observation::health::watch(move || current.dispatcher().status.monitor()).boxed_local(),
+        );
         let tasks = LifelongTasks {
             group_commit,
             event_loop: event_loop.abort_handle(),

@@ -12,6 +12,7 @@ use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::{Seat, Views};
 use dkvs_replica::{Clock, PerKind, RecordKind, Replica, cleanup, expiry, merkle_rebuild, scrub};
 use dkvs_storage::Start;
+use futures::FutureExt;
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::{Mutex, Notify};
@@ -48,8 +49,19 @@ const CALL_MAX: Duration = Duration::from_secs(5);
 /// The time between two notes of the lag of other datacenters.
 const LAG_NOTE_PAUSE: Duration = Duration::from_secs(30);
 
-/// The background tasks of the current ring. Dropping the set aborts them.
-pub(super) type Background = RefCell<JoinSet<()>>;
+/// The background tasks of the current ring.
+pub(super) type Background = RefCell<Tasks>;
+
+/// Tasks that are aborted when this is dropped.
+#[derive(Default)]
+pub(super) struct Tasks(JoinSet<()>);
+
+impl Tasks {
+    fn spawn(&mut self, task: impl Future<Output = ()> + 'static) {
+        // With a box, Tokio's code for tasks is compiled once for all of them.
+        self.0.spawn_local(task.boxed_local());
+    }
+}
 
 /// The state that survives ring changes.
 pub(super) struct ServerParts {
@@ -147,9 +159,9 @@ impl ServerParts {
     }
 
     /// Starts the background tasks of a ring.
-    fn background(&self, dispatcher: &Dispatcher) -> JoinSet<()> {
+    fn background(&self, dispatcher: &Dispatcher) -> Tasks {
         let gc_seed = self.random.borrow_mut().next_u64();
-        let mut tasks = JoinSet::new();
+        let mut tasks = Tasks::default();
         // A rolled-back disk must send nothing, on any ring.
         if dispatcher.owners.peers.check().is_ok() {
             self.start_disk_tasks(dispatcher, gc_seed, &mut tasks);
@@ -160,22 +172,22 @@ impl ServerParts {
     }
 
     /// The tasks that keep this server's disk intact and free of garbage, and the clock by which registers expire.
-    fn start_disk_tasks(&self, dispatcher: &Dispatcher, gc_seed: u64, tasks: &mut JoinSet<()>) {
+    fn start_disk_tasks(&self, dispatcher: &Dispatcher, gc_seed: u64, tasks: &mut Tasks) {
         let Self { config, replica, clock, views, scrubs, .. } = self;
         let owners = &dispatcher.owners;
         let peers = owners.peers.clone();
-        tasks.spawn_local(dispatcher.metrics.clock.clone().follow(peers.clone(), config.ping_interval));
-        tasks.spawn_local(corruption_repair::run(owners.clone()));
-        tasks.spawn_local(merkle_rebuild::run(replica.clone()));
+        tasks.spawn(dispatcher.metrics.clock.clone().follow(peers.clone(), config.ping_interval));
+        tasks.spawn(corruption_repair::run(owners.clone()));
+        tasks.spawn(merkle_rebuild::run(replica.clone()));
         let time_elsewhere = move || cluster_clock::witness::time(peers.clone());
         let coordinator = dispatcher.coordinator.clone();
         let remove_parts = async move |key: &Bytes| coordinator.remove_expired_parts(key).await;
-        tasks.spawn_local(expiry::run_with(replica.clone(), clock.clone(), time_elsewhere, remove_parts));
+        tasks.spawn(expiry::run_with(replica.clone(), clock.clone(), time_elsewhere, remove_parts));
         // Until the view names the disks, an empty disk could approve GC for a server whose real one has old values.
         if !views.view().lacks_disks() {
             let interval = config.reap_interval;
             let life = message_life(config.timeout_max);
-            tasks.spawn_local(tombstone_gc::run(owners.clone(), views.clone(), interval, life, gc_seed));
+            tasks.spawn(tombstone_gc::run(owners.clone(), views.clone(), interval, life, gc_seed));
         }
         if !config.eviction.caches.is_empty() {
             let evictor = Evictor {
@@ -184,35 +196,35 @@ impl ServerParts {
                 registers: dispatcher.registers.clone(),
                 metrics: dispatcher.metrics.eviction.clone(),
             };
-            tasks.spawn_local(evictor.run());
+            tasks.spawn(evictor.run());
         }
         let rate = config.scrub_bytes_per_s;
         let pause = config.scrub_pause;
-        tasks.spawn_local(scrub::run(replica.clone(), clock.clone(), rate, pause, scrubs.clone()));
+        tasks.spawn(scrub::run(replica.clone(), clock.clone(), rate, pause, scrubs.clone()));
     }
 
     /// Membership, registers, failure detection and hinted handoff.
-    fn start_cluster_tasks(&self, dispatcher: &Dispatcher, tasks: &mut JoinSet<()>) {
+    fn start_cluster_tasks(&self, dispatcher: &Dispatcher, tasks: &mut Tasks) {
         let owners = &dispatcher.owners;
         let peers = &owners.peers;
         let ring = &peers.ring;
-        tasks.spawn_local(dispatcher.membership.clone().run(self.config.timeout_max));
+        tasks.spawn(dispatcher.membership.clone().run(self.config.timeout_max));
         if !ring.is_first_layout() {
             if !ring.is_changing() {
-                tasks.spawn_local(cleanup::run(self.replica.clone(), ring.clone(), peers.me));
+                tasks.spawn(cleanup::run(self.replica.clone(), ring.clone(), peers.me));
             }
-            tasks.spawn_local(hinted_handoff::run_for_absent(owners.clone()));
+            tasks.spawn(hinted_handoff::run_for_absent(owners.clone()));
         }
         if ring.features().has_registers() {
-            tasks.spawn_local(dispatcher.registers.clone().run());
+            tasks.spawn(dispatcher.registers.clone().run());
         }
         for server in peers.others() {
-            tasks.spawn_local(peers.clone().watch(server));
-            tasks.spawn_local(hinted_handoff::run(owners.clone(), server));
+            tasks.spawn(peers.clone().watch(server));
+            tasks.spawn(hinted_handoff::run(owners.clone(), server));
         }
-        tasks.spawn_local(peers.clone().watch_successor());
+        tasks.spawn(peers.clone().watch_successor());
         if ring.datacenters().len() > 1 {
-            tasks.spawn_local(note_lags(owners.clone(), self.views.clone()));
+            tasks.spawn(note_lags(owners.clone(), self.views.clone()));
         }
     }
 
@@ -316,7 +328,7 @@ impl ServerParts {
 }
 
 /// Starts a task for each kind of record and each peer.
-fn start_anti_entropy(dispatcher: &Dispatcher, tasks: &mut JoinSet<()>) {
+fn start_anti_entropy(dispatcher: &Dispatcher, tasks: &mut Tasks) {
     let owners = &dispatcher.owners;
     for kind in RecordKind::ALL.into_iter().filter(|kind| is_known_on(*kind, &owners.peers.ring)) {
         let near = Rc::new(Mutex::new(()));
@@ -330,7 +342,7 @@ fn start_anti_entropy(dispatcher: &Dispatcher, tasks: &mut JoinSet<()>) {
                 registers: dispatcher.registers.clone(),
                 exchange_lock: if owners.peers.is_far(server) { far.clone() } else { near.clone() },
             };
-            tasks.spawn_local(rounds.run());
+            tasks.spawn(rounds.run());
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs_resp::Reply;
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 
 use crate::commands::spec::{Answer, Running};
 use crate::failure::Failure;
@@ -12,7 +12,8 @@ pub(crate) const BESIDE_MAX: usize = 64;
 
 /// Spawns a multi-step command, so that it progresses while the connection awaits earlier ones.
 pub(crate) fn start(command: impl Future<Output = Answer> + Send + 'static) -> Result<Running, Failure> {
-    start_holding(async { command.await.map(|reply| (reply, ())) })
+    // With a box, Tokio's code for tasks is compiled once for all commands.
+    start_holding(async { command.await.map(|reply| (reply, ())) }.boxed())
 }
 
 /// Like [`start`], but keeps `H`, such as permits, alive until the connection takes the reply.

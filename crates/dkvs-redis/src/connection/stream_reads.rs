@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::{Command, CommandError, ParseError, Reply as StepReply, StreamRead};
-use futures::future::join_all;
+use dkvs_net::join::join_all;
 use tokio::time::Instant;
 
 use super::pipeline::outcome;

@@ -8,9 +8,9 @@ use dkvs_core::register::bundle::{BUNDLES, bundle_key};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
+use dkvs_net::join::join_all;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::register::RegisterCounts;
-use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::client::Client;

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::merkle::EntryHash;
 use dkvs_net::Lease;
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer};
 use dkvs_proto::record;
 use dkvs_replica::throttle::rest;
 use dkvs_replica::{RECORDS_MAX, ReplicaError, WriteOptions, read_record, storage_key_of};
-use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
@@ -163,8 +163,10 @@ impl AntiEntropyRound<'_> {
         let deadline = Instant::now() + self.owners.call_max;
         let shares =
             owners.near_shares(entries, 0).into_iter().filter(|(owner, _)| owners.peers.is_up(*owner));
-        join_all(shares.map(|(owner, share)| owners.merge_many(owner, share, owners.catch_up(), deadline)))
-            .await;
+        join_all_local(
+            shares.map(|(owner, share)| owners.merge_many(owner, share, owners.catch_up(), deadline)),
+        )
+        .await;
     }
 
     /// Has registers written to all their owners. Halts if some were proposed, but none reached the peer. If none

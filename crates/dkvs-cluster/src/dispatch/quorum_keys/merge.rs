@@ -42,7 +42,7 @@ impl Dispatcher {
             );
         }
         let dispatcher = self.clone();
-        self.spawn(async move {
+        self.spawn_unboxed(async move {
             let merged = dispatcher.owners.merge_received(from, &entries, options, &lease).await;
             dispatcher.merged(merged, client_since, reply);
         });

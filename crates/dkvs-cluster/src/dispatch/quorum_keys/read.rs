@@ -28,7 +28,7 @@ impl Dispatcher {
             return reply.send(self.copy(&read, &stored));
         }
         let dispatcher = self.clone();
-        self.spawn(async move {
+        self.spawn_unboxed(async move {
             let answer = match dispatcher.owners.replica.fetch(&read.key).await {
                 Ok(stored) => match dispatcher.owners.peers.check() {
                     Ok(()) => dispatcher.copy(&read, &stored),
@@ -51,7 +51,7 @@ impl Dispatcher {
             return reply.send(ClientAnswer::Copies(copies));
         }
         let dispatcher = self.clone();
-        self.spawn(async move {
+        self.spawn_unboxed(async move {
             // A key whose load fails or is late is left out again.
             let loads = missed.iter().map(|key| dispatcher.owners.replica.load(key));
             let _ = timeout(LOAD_TIME_MAX, join_all(loads)).await;

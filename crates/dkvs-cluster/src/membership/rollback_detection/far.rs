@@ -9,7 +9,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::{join_all, select_ok};
+use dkvs_net::join::join_all_local;
+use futures::future::select_ok;
 use tokio::time::{Instant, sleep_until};
 
 use super::witness::{Counter, check_own_disk, highest_seen};
@@ -36,7 +37,8 @@ pub(crate) async fn await_far_views(membership: &Membership) {
     let await_view = async |mut servers: Vec<_>| loop {
         let began = Instant::now();
         // All of them are heard out, since the first to answer may have an empty disk too.
-        let standings = join_all(servers.iter().take(WITNESSES).map(|&server| membership.meet(server))).await;
+        let standings =
+            join_all_local(servers.iter().take(WITNESSES).map(|&server| membership.meet(server))).await;
         if standings.iter().any(Option::is_some) {
             return;
         }
@@ -44,7 +46,7 @@ pub(crate) async fn await_far_views(membership: &Membership) {
         sleep_until(began + PAUSE).await;
     };
     peers.far.views_awaited_since.set(Some(Instant::now()));
-    join_all(datacenters.into_values().map(&await_view)).await;
+    join_all_local(datacenters.into_values().map(&await_view)).await;
     peers.far.views_awaited_since.set(None);
 }
 

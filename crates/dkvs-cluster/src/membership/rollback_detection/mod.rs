@@ -24,13 +24,13 @@ use std::time::Duration;
 
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::membership::Views;
 use dkvs_storage::Start;
 use futures::StreamExt;
-use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -55,12 +55,12 @@ pub(crate) async fn count_all(owners: &Owners, views: &Views) -> Result<(), (Ser
         };
         Ok((disk, count))
     });
-    let (own, counted) = tokio::join!(own, join_all(counted));
+    let (own, counted) = tokio::join!(own, join_all_local(counted));
     let mut counts: Vec<(DiskId, u64)> = counted.into_iter().collect::<Result<_, _>>()?;
     counts.push(own?);
     views.note_counts(&counts).await.map_err(|error| (owners.peers.me, to_owner_answer(error)))?;
     let noted = others.iter().map(|&server| ask(owners, server, Ask::Counts(counts.clone())));
-    join_all(noted).await.into_iter().collect::<Result<Vec<_>, _>>().map(drop)
+    join_all_local(noted).await.into_iter().collect::<Result<Vec<_>, _>>().map(drop)
 }
 
 /// Asks a peer, and retries while it is overloaded.

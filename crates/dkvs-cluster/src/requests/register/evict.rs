@@ -6,9 +6,9 @@ use std::rc::Rc;
 use dkvs_commands::{Command, Reply};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::{Condition, Stamp};
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::register::{Action, Order, Outcome};
 use dkvs_replica::{Seen, Victim};
-use futures::future::join_all;
 
 use super::{CALL_MAX, Registers};
 
@@ -51,6 +51,6 @@ impl Registers {
         let deleted = Reply::Integer(1).encode();
         let has_deleted =
             |outcome: &Outcome| matches!(outcome, Outcome::Done { reply, .. } if *reply == deleted);
-        join_all(requests).await.into_iter().flatten().filter(has_deleted).count() as u64
+        join_all_local(requests).await.into_iter().flatten().filter(has_deleted).count() as u64
     }
 }

@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::register::proposer::Tally;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::join::join_all_local;
 use dkvs_net::{CallOptions, Lease};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose, Settled, Voted};
 use dkvs_proto::message::{Answer, Request};
-use futures::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -96,7 +96,7 @@ impl Registers {
                     (indices, self.submit_to(owners[rank], &owners[..rank], commands, time_max).await)
                 })
             });
-            for (indices, outcomes) in join_all(asked).await {
+            for (indices, outcomes) in join_all_local(asked).await {
                 for &index in indices {
                     is_open[index] = false;
                 }

@@ -23,12 +23,12 @@ use dkvs_core::membership::view::{DiskId, View};
 use dkvs_core::membership::witnesses::{Testimony, is_confirmed};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{RegisterAsk, VoteCount, Voting};
 use dkvs_proto::message::replica::Ask;
 use futures::StreamExt;
-use futures::future::join_all;
 use futures::stream::{self, select_all};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
@@ -129,7 +129,7 @@ impl Registers {
                     .await;
             }
         };
-        join_all(peers.others().map(tell)).await;
+        join_all_local(peers.others().map(tell)).await;
     }
 
     /// The check of a lone server. Its neighbors ping a member once in an interval, and then tell it their view.

@@ -12,8 +12,8 @@ use std::time::Duration;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::clocks::{Clocks, TOLERANCE_MS, Time, WITNESSES_MAX};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::join::join_all_local;
 use dkvs_replica::WallClock;
-use futures::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -96,7 +96,7 @@ impl ClusterClock {
         while peers.others().next().is_some() {
             let origin = self.origin();
             let witnesses = candidates(&peers).into_iter().take(WITNESSES_MAX);
-            join_all(witnesses.map(|witness| self.ask(&peers, witness))).await;
+            join_all_local(witnesses.map(|witness| self.ask(&peers, witness))).await;
             self.heard().origin = origin;
             if self.heard().clocks.is_empty() {
                 sleep(FIRST_PAUSE).await;

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::CallOptions;
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::{Answer, Request};
-use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::shared::peers::Peers;
@@ -30,7 +30,7 @@ pub(crate) async fn time(peers: Rc<Peers>) -> Option<WallMs> {
     let far: Vec<_> = peers.successors().filter(|&server| peers.is_far(server)).collect();
     let witnesses = if far.is_empty() { candidates(&peers) } else { far };
     let witnesses = witnesses.into_iter().filter(|server| peers.is_up(*server)).take(WITNESSES);
-    join_all(witnesses.map(|server| time_of(&peers, server))).await.into_iter().flatten().max()
+    join_all_local(witnesses.map(|server| time_of(&peers, server))).await.into_iter().flatten().max()
 }
 
 /// The servers that follow this one in the list, so that each has the same share of questions. Those that are up come

@@ -17,9 +17,9 @@ use std::time::Duration;
 use dkvs_core::merkle::PartitionSet;
 use dkvs_core::ring::placement::{is_in_new_datacenter, led_partitions};
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
-use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::shared::peers::{Peers, another_question};
@@ -63,7 +63,7 @@ impl Turns {
         let mut all = pair;
         if pair >= ALL_AFTER && !peers.is_large() {
             let others = peers.others().filter(|&other| other != far && peers.is_up(other));
-            let theirs = join_all(others.map(|other| quiet_for(peers, other))).await;
+            let theirs = join_all_local(others.map(|other| quiet_for(peers, other))).await;
             all = theirs.into_iter().flatten().fold(pair, Duration::min);
         }
         Ok(if all >= ALL_AFTER {

@@ -11,8 +11,9 @@ use bytes::Bytes;
 use dkvs::register::{BUNDLES, DATABASES, Db0};
 use dkvs::types::Placed;
 use dkvs::{Partition, Quorum};
+use dkvs_net::join::join_all;
 use dkvs_resp::Reply;
-use futures::future::{join_all, ready};
+use futures::future::ready;
 use futures::{FutureExt, TryStreamExt};
 use tokio::time::timeout;
 

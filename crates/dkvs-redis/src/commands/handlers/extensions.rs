@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use dkvs::{Context, KeyReport, Partition, Scope, ServerName};
 use dkvs_commands::{CommandError, ParseError, integer};
+use dkvs_net::join::join_all;
 use dkvs_resp::Reply;
 use futures::FutureExt;
-use futures::future::join_all;
 
 use super::quorum_values;
 use crate::commands::spec::{Answer, Running};

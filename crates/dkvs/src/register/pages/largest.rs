@@ -7,9 +7,10 @@ use bytes::Bytes;
 use dkvs_core::register::Kind;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_net::Socket;
+use dkvs_net::join::join_all;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::pages::{CollectionSize, LARGEST_MAX};
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::client::Client;

@@ -13,10 +13,11 @@ use dkvs_commands::CommandError;
 use dkvs_commands::pages::{PageMap, TreeBuilder, paginate};
 use dkvs_core::register::{Kind, Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::join::join_all;
 use dkvs_proto::message::client::ClientRequest;
 use dkvs_proto::message::pages::{PAGES_LEN_MAX, WritePages};
 use dkvs_proto::page::{Page, PageId, PageIds, Walk, WalkStep};
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::reader::PageReader;
