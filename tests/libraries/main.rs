@@ -6,6 +6,8 @@
 mod client;
 mod commands;
 mod core;
+#[path = "../../fuzz/checks/mod.rs"]
+mod fuzz;
 mod metrics;
 mod net;
 mod proto;

@@ -3,10 +3,10 @@
 use dkvs_commands::{Class, Command, Reply, Slot};
 use dkvs_core::register::{ANSWER_LEN_MAX, VALUE_LEN_MAX, Value};
 
-pub const NOW: u64 = 1_700_000_000_000;
+pub(super) const NOW: u64 = 1_700_000_000_000;
 
 /// Returns the value afterwards.
-pub fn run(command: &Command, before: Option<Value>) -> Option<Value> {
+pub(super) fn run(command: &Command, before: Option<Value>) -> Option<Value> {
     let mut slot = Slot::new(before.clone(), NOW);
     let reply = command.run(&mut slot);
     let encoded = reply.encode();
