@@ -2,6 +2,8 @@
 //!
 //! The targets for the store's files need its private parts, so `dkvs-storage` has their checks and replays.
 
+#![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
+
 mod checked;
 
 mod collections;

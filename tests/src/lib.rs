@@ -10,3 +10,6 @@ pub mod tls;
 pub mod tools;
 
 pub use dkvs_testkit::*;
+
+/// The directory with the data that each release has written.
+pub const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data");

@@ -1,20 +1,11 @@
 //! Bundles as an operator sees them, with real programs.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 
 use dkvs_tests::eventually;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
 use dkvs_tests::redis::RawClient;
-
-/// Tries once to set a key in database 16.
-pub(crate) fn write_to_bundle(redis: SocketAddr) {
-    let mut client = TcpStream::connect(redis).unwrap();
-    client.write_all(b"SELECT 16\r\nSET k v\r\nQUIT\r\n").unwrap();
-    client.read_to_end(&mut Vec::new()).unwrap();
-}
 
 #[tokio::test]
 async fn database_0_can_be_a_bundle_which_tools_show_as_one_register() {

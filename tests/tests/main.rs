@@ -9,7 +9,6 @@
 
 #[path = "../common/mod.rs"]
 mod common;
-mod load;
 
 mod activity;
 mod basics;
@@ -32,7 +31,6 @@ mod redis_limits;
 mod redis_long_replies;
 mod redis_pubsub;
 mod redis_replies;
-mod redis_rs;
 mod redis_scripts;
 mod redis_slow_clients;
 mod redis_slow_log;
@@ -45,23 +43,19 @@ mod deprecated;
 mod durability;
 mod empty_disks;
 mod eviction;
-mod frozen;
 mod health;
 mod http;
 mod http_browse;
 mod http_items;
 mod http_merging;
 mod http_range_json;
-mod http_refusals;
 mod http_registers;
 mod http_v2;
 mod http_watch;
-mod interface;
 mod long_values;
 mod monitoring;
 mod readme;
 mod real_disks;
 mod register_processes;
 mod restarts;
-mod strangers;
 mod versions;

@@ -10,7 +10,7 @@ use dkvs_tests::free_ports;
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::processes::Process;
 
-use crate::bundle_tools::write_to_bundle;
+use crate::common::bundles::write_to_bundle;
 use crate::datacenters::Datacenters;
 
 const CONFIGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../configs");

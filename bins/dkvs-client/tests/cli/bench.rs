@@ -1,6 +1,6 @@
 //! The benchmark, run for a moment.
 
-use crate::cluster::Cluster;
+use crate::common::cluster::Cluster;
 
 #[test]
 fn a_benchmark_checks_what_it_reads_and_counts_every_operation() {

@@ -1,6 +1,6 @@
 //! Registers that hold collections: showing and saving them, and refusing wrong ones in a file.
 
-use crate::cluster::Cluster;
+use crate::common::cluster::Cluster;
 
 #[test]
 fn a_collection_is_shown_as_a_line_for_each_element() {

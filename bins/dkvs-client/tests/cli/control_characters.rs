@@ -1,6 +1,6 @@
 //! Control characters from values and arguments do not reach a terminal.
 
-use crate::cluster::Cluster;
+use crate::common::cluster::Cluster;
 
 #[test]
 fn json_escapes_all_control_characters() {

@@ -1,6 +1,6 @@
 //! Help, shell completions and man pages.
 
-use crate::cluster::{Cluster, client, ran};
+use crate::common::cluster::{Cluster, client, ran};
 
 #[test]
 fn without_a_terminal_there_is_help_and_no_prompt() {

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::common::cluster::Cluster;
 
 /// The first export of format 3.
-const FORMAT_3: &str = include_str!("export-format-3.jsonl");
+const FORMAT_3: &str = include_str!("../common/export-format-3.jsonl");
 
 const ROOM: &str = "1\thello\n2\ttwo\\x09words\n\\xff\t\n";
 

@@ -4,7 +4,8 @@
 //! Each test has a cluster and a directory of its own. No test sleeps. Deadlines are long, except in tests
 //! that wait for a silent server.
 
-mod cluster;
+#[path = "../common/mod.rs"]
+mod common;
 
 mod operations;
 
@@ -32,8 +33,6 @@ mod merging;
 mod registers;
 
 mod collections;
-
-mod large_collections;
 
 mod bundles;
 

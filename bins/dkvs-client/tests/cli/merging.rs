@@ -1,6 +1,6 @@
 //! Keys that merge, at the command line and in backups.
 
-use crate::cluster::Cluster;
+use crate::common::cluster::Cluster;
 
 fn with_each_type() -> Cluster {
     let cluster = Cluster::start();

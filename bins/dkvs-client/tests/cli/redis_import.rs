@@ -3,7 +3,7 @@
 use dkvs_tests::Plan;
 use dkvs_tests::redis::RedisFrontEnd;
 
-use crate::cluster::Cluster;
+use crate::common::cluster::Cluster;
 
 #[test]
 fn strings_and_collections_are_checked_and_imported_from_a_redis_front_end() {

@@ -1,8 +1,7 @@
 //! The second tier: the real client with a real Redis, and on a terminal.
 
-#[path = "../cli/cluster.rs"]
-#[allow(dead_code, reason = "the first tier uses all of it")]
-mod cluster;
+#[path = "../common/mod.rs"]
+mod common;
 
 mod redis;
 
@@ -10,5 +9,18 @@ mod redis_check;
 
 mod redis_settings;
 
+mod backup;
+mod bulk;
+mod bundles;
+mod changes;
+mod endings;
+mod inspection;
+mod kinds;
+mod large_collections;
+mod operations;
+mod registers;
+mod restore;
+mod streams;
 #[cfg(target_os = "linux")]
 mod terminal;
+mod waiting;

@@ -11,7 +11,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, client, ran};
+use crate::common::cluster::{Cluster, client, ran};
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::cluster::{Ran, client, ran};
+use crate::common::cluster::{Ran, client, ran};
 use crate::redis::Redis;
 
 /// `rest` follows the port in the command line.

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, Ran, client};
+use crate::common::cluster::{Cluster, Ran, client};
 use crate::redis::{DEADLINE, Redis};
 
 /// The user that the manual describes. It has neither `INFO` nor `CONFIG` nor `WATCH`.
@@ -89,7 +89,7 @@ fn assert_copies(ran: &Ran, keys: &str) {
 #[track_caller]
 fn assert_checked(url: &str, code: i32, part: &str) {
     let directory = tempfile::tempdir().expect("a directory");
-    let ran = crate::cluster::ran(client(directory.path()).args(["import", "--check", url]));
+    let ran = crate::common::cluster::ran(client(directory.path()).args(["import", "--check", url]));
     assert!(ran.code == code && ran.text().contains(part), "not {code} with {part:?}: {ran:?}");
 }
 

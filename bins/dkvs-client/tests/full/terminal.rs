@@ -5,7 +5,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use crate::cluster::Cluster;
+use crate::common::cluster::Cluster;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 

@@ -1,6 +1,6 @@
 //! Errors about wrong arguments.
 
-use super::support::{command, ran};
+use crate::common::support::{command, ran};
 
 #[test]
 fn an_error_escapes_the_argument_that_it_quotes() {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::support::{command, command_up, ran};
+use crate::common::support::{command, command_up, ran};
 
 #[test]
 fn variables_override_the_printed_settings_and_flags_override_both() {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::support::{refused, up_on_free_port};
+use crate::common::support::{refused, up_on_free_port};
 
 #[test]
 fn other_encodings_and_a_tilde_are_named() {
@@ -24,7 +24,7 @@ fn other_encodings_and_a_tilde_are_named() {
 fn zones_that_differ_only_by_case_get_a_warning() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let (_other, other_port) = super::support::occupied_port();
+    let (_other, other_port) = crate::common::support::occupied_port();
     let (server, _) = up_on_free_port(path, |port| {
         let list = format!("127.0.0.1:{port} 8 Rack-1\n127.0.0.1:{other_port} 8 rack-1\n");
         fs::write(path.join("servers.txt"), list).unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
-use super::support::{Process, command, free_port, occupied_port, ran, refused};
+use crate::common::support::{Process, command, free_port, occupied_port, ran, refused};
 
 #[test]
 fn a_server_that_the_ring_file_lacks_waits_for_the_founder_and_joins() {

@@ -3,21 +3,16 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
-mod support;
+#[path = "../common/mod.rs"]
+mod common;
 
 mod arguments;
 mod check;
-#[cfg(target_os = "linux")]
-mod descriptors;
-mod early_signals;
 mod environment;
 mod files;
 mod health;
 mod joining;
-#[cfg(target_os = "linux")]
-mod load_balancer;
 mod local_cluster;
-mod log;
 #[cfg(target_os = "linux")]
 mod machines;
 mod one_server;

@@ -3,9 +3,22 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
-#[path = "../cli/support.rs"]
-#[allow(dead_code, reason = "the first tier uses all of it")]
-mod support;
+#[path = "../common/mod.rs"]
+mod common;
 
+mod check;
 mod commit;
+#[cfg(target_os = "linux")]
+mod descriptors;
+mod early_signals;
+mod health;
+#[cfg(target_os = "linux")]
+mod load_balancer;
+mod local_cluster;
+mod log;
+#[cfg(target_os = "linux")]
+mod machines;
+mod one_server;
 mod root;
+mod security;
+mod systemd;

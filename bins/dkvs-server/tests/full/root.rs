@@ -3,7 +3,7 @@
 use std::os::unix::fs::{MetadataExt, chown};
 use std::process::Command;
 
-use crate::support::{command, ran, up_on_free_port};
+use crate::common::support::{command, ran, up_on_free_port};
 
 #[test]
 fn root_leaves_only_files_that_the_owner_of_the_directory_can_use() {

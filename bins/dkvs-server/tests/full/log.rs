@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::support::{Process, start_with_log};
+use crate::common::support::{Process, start_with_log};
 
 /// Sends a request, and reads until the server closes the connection.
 fn ask(server: &Process, before_port: &str, request: &str) -> String {

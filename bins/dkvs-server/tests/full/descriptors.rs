@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::support::up_with_files;
+use crate::common::support::up_with_files;
 
 const FILES_MAX: usize = 400;
 

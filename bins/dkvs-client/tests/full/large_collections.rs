@@ -5,7 +5,7 @@ use dkvs_tests::Plan;
 use dkvs_tests::redis::RedisFrontEnd;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, client, ran};
+use crate::common::cluster::{Cluster, client, ran};
 
 /// So many names make a collection large.
 const COUNT: usize = 120;

@@ -16,13 +16,13 @@ use dkvs_tests::processes::binary;
 use dkvs_tests::{PATIENCE, free_ports};
 use serde_json::Value;
 
-use crate::bundle_tools::write_to_bundle;
+use crate::common::bundles::write_to_bundle;
 
 /// Pairs of a subject and a name.
 type Names = BTreeSet<(String, String)>;
 
 fn path_of(file: &str) -> String {
-    format!("{}/interface/{file}", env!("CARGO_MANIFEST_DIR"))
+    format!("{}/../interface/{file}", env!("CARGO_MANIFEST_DIR"))
 }
 
 fn recorded(file: &str) -> Names {

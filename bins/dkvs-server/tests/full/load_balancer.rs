@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::support::up;
+use crate::common::support::up;
 
 /// Fewer than a listener's backlog.
 const CHECKS: usize = 50;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use dkvs::Client;
 
-use super::support::{Process, command, free_port};
+use crate::common::support::{Process, command, free_port};
 
 const START_TIME_MAX: Duration = Duration::from_secs(120);
 

@@ -1,0 +1,13 @@
+//! Helpers of `check.rs` in both tiers.
+
+use std::path::Path;
+
+use crate::common::support::{Ended, start};
+
+/// Runs the check, which ends without a banner.
+pub(crate) fn check(directory: &Path) -> Ended {
+    match start(directory, &["check", "--data-dir", "data"]) {
+        Err(ended) => ended,
+        Ok(process) => panic!("a check runs no server: {}", process.banner),
+    }
+}

@@ -1,0 +1,26 @@
+//! Helpers of `local_cluster.rs` in both tiers.
+
+use std::path::Path;
+
+use crate::common::support::{Process, start};
+use dkvs::Client;
+
+/// Restarts a cluster on the same ports.
+pub(crate) fn restart(directory: &Path, base_port: u16) -> Process {
+    up_when_free(directory, &["--base-port", &base_port.to_string(), "--log", "info"])
+}
+
+pub(crate) fn up_when_free(directory: &Path, arguments: &[&str]) -> Process {
+    // A socket of another test may have borrowed one of the free ports for a moment.
+    for _ in 0..20 {
+        match start(directory, arguments) {
+            Ok(process) => return process,
+            Err(ended) => assert!(ended.stderr.contains("is in use"), "{ended:?}"),
+        }
+    }
+    panic!("a port of {arguments:?} stays in use");
+}
+
+pub(crate) async fn client(process: &Process) -> Client {
+    Client::connect(&format!("127.0.0.1:{}", process.base_port())).await.unwrap()
+}

@@ -1,0 +1,258 @@
+//! Servers of different releases: old data, and a cluster that is upgraded one server at a time.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs::register::{RegisterError, Voting};
+use dkvs::{Bytes, Client, ClientConfig};
+use dkvs_core::membership::features::MERGING_PROTOCOL;
+use dkvs_core::ring::servers::ServerEntry;
+use dkvs_net::Port;
+use dkvs_proto::PROTOCOL;
+use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store};
+use dkvs_tests::{Cluster, GOLDEN, PATIENCE, Plan, SILENCE_MAX, eventually};
+use dkvs_tests::{WALL_MS, name};
+use futures::future::join_all;
+
+use crate::common::load::Load;
+use crate::common::releases::{
+    check, copy, format_of, has_all, has_keys_that_merge, has_paged_collections, has_registers, items,
+    server_on, side_by_side,
+};
+
+#[tokio::test]
+async fn a_key_that_items_would_hide_keeps_the_old_format_and_is_named() {
+    for (keyspace, prefix) in [(Keyspace::Records, &b"\x12\x34"[..]), (Keyspace::Registers, b"\xff\xff\x0f")]
+    {
+        let (_directory, mut fleet) = server_on("store-4/stopped");
+        let store = DiskStore::open(&fleet.data(0).join("store"), &DiskConfig::default()).unwrap();
+        let mut batch = Batch::new();
+        batch.put(
+            keyspace,
+            Bytes::from([prefix, &dkvs_core::item::MARK, b"mine"].concat()),
+            Bytes::from("x"),
+        );
+        store.commit(batch, Durability::Fsync).await.unwrap();
+        store.close().await.unwrap();
+        drop(store);
+
+        fleet.launch(0);
+        assert_eq!(fleet.wait_ready(0).map_err(|status| status.code()), Err(Some(1)));
+        assert!(
+            fleet.log_since(0, 0).contains("mine\" begins with the 16 bytes"),
+            "{}",
+            fleet.log_since(0, 0)
+        );
+        assert_eq!(format_of(&fleet), "4\n");
+    }
+}
+
+#[test]
+fn hints_of_the_first_layout_are_kept() {
+    let (_directory, fleet) = server_on("store-1-first/with-hint");
+    let report = check(&fleet);
+    assert!(report.contains("hints      1 for other servers"), "{report}");
+}
+
+#[tokio::test]
+async fn a_migration_that_is_interrupted_at_any_step_loses_nothing() {
+    const GOLDEN: &str = "store-1-both/stopped";
+    let (_directory, mut migrated) = server_on(GOLDEN);
+    has_all(&mut migrated, GOLDEN).await;
+    let migrated = migrated.data(0).join("store");
+    let opens = async |step: u8| {
+        let (_directory, mut fleet) = server_on(GOLDEN);
+        let data = fleet.data(0);
+        copy(&migrated, &data.join("store.new"), 0);
+        match step {
+            0 => fs::remove_dir_all(data.join("store.new/log")),
+            1 => fs::remove_file(data.join("CLEAN")),
+            2 => Ok(()),
+            3 => fs::remove_dir_all(data.join("store/engine")),
+            _ => fs::remove_dir_all(data.join("store")),
+        }
+        .unwrap();
+        if step >= 2 {
+            // The release before may have begun the migration.
+            fs::write(data.join("FORMAT"), if step == 3 { "2\n" } else { "3\n" }).unwrap();
+        }
+        has_all(&mut fleet, GOLDEN).await;
+        assert!(!data.join("store.new").exists() && !data.join("store/keyspaces").exists(), "step {step}");
+    };
+    side_by_side(0..5, opens);
+}
+
+#[test]
+fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
+    const GOLDEN: &str = "store-3/killed";
+    let (_directory, migrated) = server_on(GOLDEN);
+    drop(dkvs_storage::DataDir::open(&migrated.data(0), &migrated.owner(0)).unwrap());
+    let migrated = migrated.data(0).join("store");
+    let opens = async |step: u8| {
+        let (_directory, mut fleet) = server_on(GOLDEN);
+        let store = fleet.data(0).join("store");
+        copy(&migrated.join("tables"), &store.join("tables"), 0);
+        if step >= 1 {
+            fs::copy(migrated.join("MANIFEST"), store.join("MANIFEST")).unwrap();
+        }
+        if step >= 2 {
+            fs::remove_dir_all(store.join("trees/meta")).unwrap();
+        }
+        has_all(&mut fleet, GOLDEN).await;
+        assert!(!store.join("trees").exists() && format_of(&fleet) == "9\n", "step {step}");
+    };
+    side_by_side(0..3, opens);
+}
+
+#[tokio::test]
+async fn old_data_with_a_harmed_file_is_migrated_whole_or_not_at_all() {
+    let remove: fn(&Path) = |file| fs::remove_file(file).unwrap();
+    let empty: fn(&Path) = |file| fs::write(file, "").unwrap();
+    let hole: fn(&Path) = |file| {
+        let mut bytes = fs::read(file).unwrap();
+        bytes[200..300].fill(0);
+        fs::write(file, bytes).unwrap();
+    };
+    for (golden, file, harm, opens) in [
+        ("store-1-both/stopped", "engine/0.jnl", remove, true),
+        ("store-1-both/stopped", "0.jnl", remove, false),
+        ("store-1-both/stopped", "version", remove, false),
+        ("store-1-first/killed", "0.jnl", empty, false),
+        ("store-1-first/killed", "0.jnl", hole, false),
+        ("store-1/killed", "log/1.log", remove, false),
+        ("store-1/killed", "log/1.log", empty, false),
+        ("store-1/killed", "log/1.log", hole, false),
+        ("store-1/killed", "engine/keyspaces/1/current", remove, false),
+        ("store-1/killed", "unknown.sst", empty, false),
+        ("store-2/killed", "trees/records-5/current", remove, false),
+        ("store-3/stopped", "trees/registers-14/tables/0", hole, false),
+    ] {
+        let (_directory, mut fleet) = server_on(golden);
+        let before = format_of(&fleet);
+        harm(&fleet.data(0).join("store").join(file));
+        if opens {
+            has_all(&mut fleet, golden).await;
+            continue;
+        }
+        fleet.launch(0);
+        assert_eq!(fleet.wait_ready(0).map_err(|status| status.code()), Err(Some(1)), "{golden}: {file}");
+        assert!(fleet.log_since(0, 0).contains(" is corrupt, "), "{}", fleet.log_since(0, 0));
+        assert_eq!(format_of(&fleet), before);
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_gets_registers_and_newer_protocols_once_all_its_servers_speak_them() {
+    // The kit starts servers with the newest protocol. This shift makes that the first one.
+    const SHIFT: u16 = PROTOCOL - 1;
+    let mut cluster =
+        Cluster::start(Plan { is_real: true, configure: |config| config.protocol -= SHIFT, ..Plan::of(3) })
+            .await;
+    let client = cluster.client().await;
+    client.put("k", "v").await.unwrap();
+    let counter = client.register(1, "counter");
+    for protocol in 2..=PROTOCOL + 1 {
+        for server in cluster.servers() {
+            assert_eq!(client.cluster().await.unwrap().view.features().protocol(), protocol - 1);
+            if protocol == 2 {
+                let refused = counter.clone().timeout(Duration::from_millis(300)).add(1).await;
+                let is_refused =
+                    matches!(&refused, Err(RegisterError::Failed(error)) if error.nothing_was_written());
+                assert!(is_refused && !client.has_registers(), "{refused:?}");
+            }
+            cluster.upgrade(server, protocol + SHIFT).await.unwrap();
+            assert_eq!(client.get("k").await.unwrap().value().unwrap().unwrap(), "v");
+        }
+        let view = eventually("the cluster to speak the new protocol", || async {
+            let view = client.cluster().await.ok()?.view;
+            (view.features().protocol() == protocol).then_some(view)
+        })
+        .await;
+        assert!(view.epoch == u64::from(protocol) && view.is_first_layout(), "{view:?}");
+        cluster.settle().await;
+        client.put("k", "v").w(3).await.unwrap();
+        assert_eq!(counter.add(1).await.unwrap().result, i64::from(protocol) - 1);
+    }
+
+    let refused = cluster.upgrade(cluster.servers()[0], PROTOCOL + SHIFT).await.unwrap_err().to_string();
+    let reason = format!("speak protocol {}, and this release only {PROTOCOL}", PROTOCOL + 1);
+    assert!(refused.contains(&reason), "{refused}");
+}
+
+/// All entries in the store of a golden directory.
+async fn entries_of(golden: &str) -> Vec<(Keyspace, Vec<(Bytes, Bytes)>)> {
+    const ALL: ScanLimit = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
+    let directory = tempfile::tempdir().unwrap();
+    copy(&Path::new(GOLDEN).join(golden).join("store"), directory.path(), 0);
+    let store = DiskStore::open(directory.path(), &DiskConfig::default()).unwrap();
+    let mut entries = Vec::new();
+    for keyspace in Keyspace::ALL {
+        entries
+            .push((keyspace, store.read(move |contents| contents.scan(keyspace, None, ALL)).await.unwrap()));
+    }
+    store.close().await.unwrap();
+    entries
+}
+
+/// The servers run in this process, because only there can the names in their view lead to free ports.
+#[tokio::test]
+async fn a_cluster_with_every_kind_of_key_is_upgraded_under_load_and_fails_no_request() {
+    // The kit starts servers with the newest protocol. This shift makes that the one of the golden data.
+    const SHIFT: u16 = PROTOCOL - MERGING_PROTOCOL;
+    // Shortly after the data was written.
+    const NOW_MS: i64 = 1_798_830_000_000;
+    let servers = (7_301..=7_303).map(|port| ServerEntry::new(name("localhost", port), 16));
+    let plan = Plan { configure: |config| config.protocol -= SHIFT, ..Plan::with(servers.collect()) };
+    let mut cluster = Cluster::start(plan).await;
+    let servers = cluster.servers();
+    servers.iter().for_each(|&server| cluster.kill(server));
+    cluster.advance_clocks(NOW_MS - WALL_MS);
+    for (&server, number) in servers.iter().zip(1..) {
+        cluster.restart_with(server, entries_of(&format!("cluster-7/{number}")).await).await;
+    }
+    cluster.settle().await;
+
+    let addresses: Vec<_> = servers.iter().map(|&server| cluster.address(server)).collect();
+    let port = Port::for_calls(&addresses).unwrap();
+    let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
+    let client = Client::with_socket(port, (**cluster.ring()).clone(), addresses, None, config).unwrap();
+    client.set_wall_clock(Arc::new(|| NOW_MS.unsigned_abs()));
+    let has_golden_keys = async || {
+        assert_eq!(client.get("color").await.unwrap().value().unwrap().unwrap(), "green");
+        assert_eq!(items(&client).await, ["1red", "2grey"]);
+        has_registers(&client).await;
+        has_paged_collections(&client).await;
+        has_keys_that_merge(&client).await;
+    };
+    let votes = async |server| {
+        let voting =
+            async || client.register_status(server).await.ok()?.filter(|it| it.voting == Voting::Yes);
+        eventually("the server to vote", voting).await;
+    };
+    join_all(servers.iter().map(|&server| votes(server))).await;
+    assert_eq!(client.cluster().await.unwrap().view.features().protocol(), MERGING_PROTOCOL);
+
+    let mut load = Load::default();
+    load.add_library("load", &client);
+    load.add("golden".into(), async |_| has_golden_keys().await);
+    let upgrade = async {
+        // One above the newest, so that the cluster always has a protocol to move to.
+        let next = PROTOCOL + 1;
+        for &server in &servers {
+            cluster.stop_within(server, PATIENCE).await;
+            cluster.upgrade(server, next + SHIFT).await.unwrap();
+            votes(server).await;
+        }
+        let has_moved =
+            async || client.cluster().await.ok().filter(|it| it.view.features().protocol() == next);
+        eventually("the cluster to speak the new protocol", has_moved).await;
+    };
+    load.during(upgrade).await;
+
+    assert_eq!(client.merging("visits").w(3).add(1).await.unwrap(), 18);
+    let pop = dkvs::register::Command::parse(b"LPOP", &[]).unwrap();
+    let popped = client.register(3, "list").run(&pop).await.unwrap().result;
+    assert_eq!(popped, dkvs::register::Reply::Bulk("element-0299".into()));
+}
