@@ -8,6 +8,7 @@ use dkvs_cluster::ServerConfig;
 use dkvs_storage::Keyspace;
 use futures::future::join_all;
 use tokio::join;
+use tokio::task::yield_now;
 use tokio::time::{Instant, advance, sleep};
 
 use crate::register_stage::{value, wall_ms};
@@ -147,6 +148,31 @@ fn a_pause_of_the_whole_machine_fails_nothing() {
             advance(2 * TIMEOUT).await;
         };
         assert_eq!(join!(stalled(stage, write_both(&client)), pause).0, [true; 2]);
+    });
+}
+
+#[test]
+fn a_pause_of_any_length_at_any_step_fails_nothing() {
+    play(async |_, client| {
+        // Those that end close to the coordinator's deadline make no timer much later than that.
+        for pause in [800, 895, 950, 1_050, 1_500].map(Duration::from_millis) {
+            for (ms, steps) in (0..12).flat_map(|ms| (0..5).map(move |steps| (ms, steps))) {
+                let key = format!("a pause of {pause:?} after {ms} ms and {steps} steps");
+                let work = async {
+                    client.put(key.clone(), "v").await?;
+                    client.merging(format!("counter: {key}")).add(1).await?;
+                    client.register(1, key.clone()).add(1).await
+                };
+                let (sum, ()) = join!(work, async {
+                    sleep(Duration::from_millis(ms)).await;
+                    for _ in 0..steps {
+                        yield_now().await;
+                    }
+                    advance(pause).await;
+                });
+                assert_eq!(sum.expect(&key).result, 1);
+            }
+        }
     });
 }
 

@@ -48,20 +48,9 @@ async fn add_redis(load: &mut Load<'_>, name: &str, server: SocketAddr) {
     for (kind, commands) in table {
         let mut redis = RawClient::connect(server).await;
         let commands = commands.to_owned();
-        let mut undecided_key = None;
         load.add(format!("{kind}:{name}"), async move |Step { key, visit }| {
-            if undecided_key.as_ref() == Some(&key) {
-                return;
-            }
             let commands = commands.replace("{key}", &key).replace("{visit}", &visit.to_string());
             let reply = redis.last(&commands).await;
-            // A Redis client cannot ask for a longer timeout. If even its own server is silent, the machine has
-            // stalled.
-            let are_all_silent = reply.matches("did not answer").count() == 3;
-            if are_all_silent && undecided_key.is_none() {
-                undecided_key = Some(key);
-                return;
-            }
             assert_eq!(reply, visit.to_string(), "{key}");
         });
     }

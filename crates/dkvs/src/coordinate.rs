@@ -235,9 +235,12 @@ impl<Q, R> Coordination<'_, Q, R> {
         let options = CallOptions { silence, ..CallOptions::until(attempts.deadline) };
         let request = ClientRequest::ReadMany(nothing);
         let began = Instant::now();
-        let ping = self.client.call_extended(snapshot, server, request, options, has_failover, None);
+        let ping =
+            self.client.call_extended(snapshot, server, request, options, has_failover, self.task.extension);
         let Err(error) = ping.await else {
             snapshot.note_answered(server, began);
+            // The answer is a sign of life, and the request must not pay for the time that it took.
+            attempts.extend();
             return true;
         };
         *has_overloaded |= matches!(error, CallError::Overloaded { .. } | CallError::Full);

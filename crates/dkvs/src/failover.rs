@@ -40,6 +40,8 @@ pub(crate) enum Attempt<A> {
 /// What has happened to an operation so far.
 pub(crate) struct Attempts {
     start: Instant,
+    /// When the present attempt began, or the search for its server.
+    step_began: Instant,
     pub(crate) deadline: Instant,
     /// Set if the operation [waits for progress](crate::progress).
     pub(crate) extension: Option<Extension>,
@@ -57,11 +59,15 @@ impl ClientCore {
         operation: &mut O,
         attempts: &mut Attempts,
     ) -> Result<O::Output, Error> {
-        while let Some(server) = operation.next_server(attempts).await {
-            let began = Instant::now();
+        loop {
+            let next = operation.next_server(attempts).await;
+            if attempts.allow_for_slow_step() && next.is_none() {
+                continue;
+            }
+            let Some(server) = next else { return Err(attempts.error()) };
             let attempt = operation.attempt(server, attempts).await;
             if matches!(attempt, Attempt::InVain | Attempt::Outdated(..)) {
-                attempts.allow_for_slow_server(began);
+                attempts.allow_for_slow_step();
             }
             match attempt {
                 Attempt::Done(output) => return Ok(output),
@@ -75,23 +81,28 @@ impl ClientCore {
                 Attempt::Failed(error) => return Err(error),
             }
         }
-        Err(attempts.error())
     }
 }
 
 impl Attempts {
     pub(crate) fn new(start: Instant, deadline: Instant) -> Self {
-        Self { start, deadline, extension: None, maybe_done: false, reports: Vec::new(), needed: None }
+        Self {
+            start,
+            step_began: start,
+            deadline,
+            extension: None,
+            maybe_done: false,
+            reports: Vec::new(),
+            needed: None,
+        }
     }
 
     /// Lets progress extend the deadline. Earlier steps of the operation may have been slow, so most of a timeout is
     /// left.
     pub(crate) fn set_extension(&mut self, extension: Option<Extension>) {
         self.extension = extension;
-        if let Some(extension) = extension {
-            self.deadline =
-                Extension { step: most_of(extension.step), ..extension }.apply(self.deadline, Instant::now());
-        }
+        self.step_began = Instant::now();
+        self.deadline = with_most_left(self.deadline, extension, self.step_began);
     }
 
     /// Begins the timeout anew, if the operation waits for progress and no server has missed its quorum. Returns
@@ -109,11 +120,13 @@ impl Attempts {
         self.extension.map_or(self.deadline, |extension| extension.apply(self.deadline, Instant::now()))
     }
 
-    /// Only signs of life keep an attempt going for most of a timeout. The next one must not pay for that time.
-    fn allow_for_slow_server(&mut self, began: Instant) {
-        if self.extension.is_some_and(|extension| began.elapsed() > most_of(extension.step)) {
-            self.extend();
-        }
+    /// Ends a step. Only signs of life, or a pause of this process, let one last for most of a timeout, and the next one
+    /// must not pay for that time. Returns whether the timeout has begun anew.
+    fn allow_for_slow_step(&mut self) -> bool {
+        let Some(extension) = self.extension else { return false };
+        let now = Instant::now();
+        let took = now - std::mem::replace(&mut self.step_began, now);
+        took > most_of(extension.step) && self.extend()
     }
 
     pub(crate) fn report(&mut self, server: ServerName, report: OwnerReport) {
@@ -135,6 +148,12 @@ impl Attempts {
     pub(crate) fn unless_done(&self, refusal: Error) -> Error {
         if self.maybe_done { self.error() } else { refusal }
     }
+}
+
+/// `deadline`, or for an operation that waits for progress, one that leaves most of a timeout from `now`.
+pub(crate) fn with_most_left(deadline: Instant, extension: Option<Extension>, now: Instant) -> Instant {
+    let Some(extension) = extension else { return deadline };
+    Extension { step: most_of(extension.step), ..extension }.apply(deadline, now)
 }
 
 fn most_of(timeout: Duration) -> Duration {

@@ -22,7 +22,7 @@ const REPORT_MAX: Duration = Duration::from_millis(100);
 const ROUNDING: Duration = Duration::from_millis(2);
 
 /// Overtime is granted in steps of this length. A client retransmits within one.
-const OVERTIME_STEP: Duration = Duration::from_millis(250);
+pub(crate) const OVERTIME_STEP: Duration = Duration::from_millis(250);
 
 const LEASE_POLL: Duration = Duration::from_millis(10);
 
@@ -129,6 +129,14 @@ impl Deadline {
 }
 
 impl CallDeadline {
+    /// A later deadline for a client's call that begins now, if less than half of the regular time is left. This process
+    /// may have stood still since the request arrived, and the owner must not pay for that.
+    pub(crate) fn renewed(self) -> Option<Instant> {
+        let Extension { step, limit } = self.extension?;
+        let at = limit.min(Instant::now() + step / 2);
+        (at > self.at).then_some(at)
+    }
+
     /// The deadline after all extensions.
     pub(crate) fn latest(self) -> Instant {
         self.extension.map_or(self.at, |extension| extension.limit.max(self.at))

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::shared::{Destination, ProposerAnswer, WaitingChange};
 use crate::client_core::ClientCore;
 use crate::error::QuorumKind;
+use crate::failover::with_most_left;
 use crate::lock;
 
 /// The most changes in one message, so that its answer fits a datagram.
@@ -67,6 +68,8 @@ impl ClientCore {
             items.iter().filter_map(|change| change.extension).min_by_key(|extension| extension.limit);
         let (commands, mut callers): (Vec<_>, Vec<_>) =
             items.into_iter().map(|change| (change.command, Some(change.caller))).unzip();
+        // This process may have stood still while the changes waited for their message.
+        let deadline = with_most_left(deadline, extension, Instant::now());
         let batch = batch_id(&commands);
         let sending = pin!(self.send_commands(&to, &[], commands, deadline, extension));
         let outcomes = match batch {

@@ -29,7 +29,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::timer::{Alarm, Timer, Times};
-use super::{Coordinator, READ_BYTES_MAX, number, on_one_ring, quorum_missed, stand_ins};
+use super::{Coordinator, READ_BYTES_MAX, ask_owner, number, quorum_missed, stand_ins};
 use crate::shared::owners::{FetchedRecord, Owners, to_owner_answer};
 
 /// Delay before retrying a get that hit a corrupt copy.
@@ -196,7 +196,7 @@ impl ActiveGet<'_> {
         let deadline = self.times.deadline.of_call(self.lease);
         self.under_way.push(Box::pin(async move {
             let fetch = || owners.fetch(server, key.clone(), (own.digest, &own.record), deadline);
-            let record = on_one_ring(deadline.at, fetch).await.and_then(|copy| match copy {
+            let record = ask_owner(deadline, fetch).await.and_then(|copy| match copy {
                 FetchedRecord::Whole(record) => Ok(record),
                 FetchedRecord::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
             });
@@ -211,7 +211,7 @@ impl ActiveGet<'_> {
         let deadline = self.times.deadline.of_call(self.lease);
         self.under_way.push(Box::pin(async move {
             let fetch = || owners.fetch_hints(server, key.clone(), deadline);
-            GetReply::HintsFetched { owner, server, hints: on_one_ring(deadline.at, fetch).await }
+            GetReply::HintsFetched { owner, server, hints: ask_owner(deadline, fetch).await }
         }));
     }
 
@@ -222,7 +222,7 @@ impl ActiveGet<'_> {
         let deadline = self.times.deadline.of_call(self.lease);
         self.under_way.push(Box::pin(async move {
             let merge = || owners.merge(server, key.clone(), merged.clone(), options, deadline);
-            GetReply::Repaired(server, on_one_ring(deadline.at, merge).await.map(drop))
+            GetReply::Repaired(server, ask_owner(deadline, merge).await.map(drop))
         }));
     }
 

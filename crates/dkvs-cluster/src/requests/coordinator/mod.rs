@@ -68,6 +68,7 @@ use self::put::ArrivedPut;
 use self::timer::Times;
 use crate::config::ServerConfig;
 use crate::shared::cluster_clock::ClusterClock;
+use crate::shared::deadline::CallDeadline;
 use crate::shared::owners::Owners;
 
 const RING_PAUSE: Duration = Duration::from_millis(10);
@@ -233,17 +234,24 @@ impl Coordinator {
     }
 }
 
-/// Retries while the peer is on another ring. Gossip brings the stale side up to date within milliseconds.
-async fn on_one_ring<A, F: Future<Output = Result<A, OwnerAnswer>>>(
-    deadline: Instant,
+/// Makes a call, and repeats it after a refusal that will not last.
+async fn ask_owner<A, F: Future<Output = Result<A, OwnerAnswer>>>(
+    deadline: CallDeadline,
     ask: impl Fn() -> F,
 ) -> Result<A, OwnerAnswer> {
+    let mut is_renewed = false;
     loop {
         match ask().await {
+            // Gossip brings the stale side up to date within milliseconds.
             Err(OwnerAnswer::Refused(Refusal::WrongRing { .. }))
-                if Instant::now() + RING_PAUSE < deadline =>
+                if Instant::now() + RING_PAUSE < deadline.at =>
             {
                 sleep(RING_PAUSE).await;
+            }
+            // An owner also says so if the lease has ended after the call arrived, as in a pause of its machine. So a
+            // refusal that comes late gets one more call, with a new lease.
+            Err(OwnerAnswer::Refused(Refusal::Overloaded)) if !is_renewed && deadline.renewed().is_some() => {
+                is_renewed = true;
             }
             answer => return answer,
         }
@@ -281,4 +289,27 @@ fn number(servers: usize) -> u16 {
 
 fn stand_ins(slots: impl Iterator<Item = (ServerIndex, ServerIndex)>) -> Vec<StandIn> {
     slots.map(|(owner, server)| StandIn { server, owner }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_late_refusal_for_overload_is_followed_by_one_more_call() {
+        for (delay_ms, expected_calls) in [(1, 1), (1_500, 2)] {
+            let lease = dkvs_net::Lease::unlimited();
+            let times = Times::new(1_000, Duration::from_secs(60), &lease);
+            let calls = Cell::new(0);
+            let refuse = async || {
+                calls.set(calls.get() + 1);
+                sleep(Duration::from_millis(delay_ms)).await;
+                Err::<(), _>(OwnerAnswer::Refused(Refusal::Overloaded))
+            };
+            assert!(ask_owner(times.deadline.of_call(&lease), refuse).await.is_err());
+            assert_eq!(calls.get(), expected_calls);
+        }
+    }
 }

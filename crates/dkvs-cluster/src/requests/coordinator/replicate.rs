@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::active_put::ActivePut;
 use super::timer::{Alarm, Timer};
-use super::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX, on_one_ring};
+use super::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX, ask_owner};
 use crate::shared::owners::{Owners, Relayed, to_owner_answer};
 
 /// The bytes of an encoded digest.
@@ -251,7 +251,7 @@ impl Replication {
         let deadline = put.call_deadline();
         Some(Box::pin(async move {
             let merge = || owners.merge_entry(owner, entry.clone(), options, deadline);
-            PutReply::Merged { put: index, owner, merged: on_one_ring(deadline.at, merge).await }
+            PutReply::Merged { put: index, owner, merged: ask_owner(deadline, merge).await }
         }))
     }
 
@@ -285,7 +285,7 @@ impl Replication {
         self.under_way.push(Box::pin(async move {
             let _counts_as_lag = owners.crossing(owner, start);
             let relay = || owners.relay(owner, vec![entry.clone()], options, deadline);
-            PutReply::Relayed { put: index, owner, relayed: on_one_ring(deadline.at, relay).await }
+            PutReply::Relayed { put: index, owner, relayed: ask_owner(deadline, relay).await }
         }));
     }
 
@@ -302,7 +302,7 @@ impl Replication {
         let deadline = put.call_deadline();
         self.under_way.push(Box::pin(async move {
             let stand_in = || owners.stand_in(server, owner, key.clone(), record.clone(), options, deadline);
-            PutReply::StoodIn { put: index, owner, server, merged: on_one_ring(deadline.at, stand_in).await }
+            PutReply::StoodIn { put: index, owner, server, merged: ask_owner(deadline, stand_in).await }
         }));
     }
 

@@ -60,7 +60,9 @@ impl Timer {
     pub(super) fn fire(&mut self, times: Times, lease: &Lease) -> Option<Alarm> {
         if self.is_patient {
             self.is_patient = false;
-            self.due = times.deadline.regular;
+            // A pause may end just before the deadline, whose timer would then fire on time, and show no pause.
+            let regular = times.deadline.regular;
+            self.due = times.deadline.after_pause(self.due).map_or(regular, |later| later.max(regular));
             return Some(Alarm::Impatient);
         }
         let Some(later) = times.deadline.renewed(lease, self.due) else { return Some(Alarm::TimeIsUp) };

@@ -26,6 +26,7 @@ use super::backpressure::{SHORT_LEN, proposal_len};
 use super::ballot_box::BallotBox;
 use super::queue::{Job, QueuedCommand};
 use super::votes::accept_phase;
+use crate::shared::deadline::OVERTIME_STEP;
 
 /// A proposer that seems cut off tries for this long, so that its clients have time for another one.
 const CUT_OFF_MAX: Duration = Duration::from_millis(200);
@@ -134,7 +135,9 @@ impl Registers {
         }
         let mut proposer = Proposer::new(group, round, promise, is_cut_off);
 
-        let mut timer = pin!(sleep_until(deadline));
+        // A pause of this process shows as a late timer. One that ends near the deadline needs an earlier timer for that.
+        let first_due = if is_cut_off { deadline } else { deadline.min(Instant::now() + OVERTIME_STEP) };
+        let mut timer = pin!(sleep_until(first_due));
         let mut votes = None;
         let mut refusals = Vec::new();
         let mut run = AppliedBatch::default();
@@ -179,8 +182,8 @@ impl Registers {
                         report(&mut proposer, owner, voted, lost_roots);
                     }
                     () = &mut timer => match self.prolong(name, commands, &refusals, timer.deadline()) {
-                        // An earlier timer is that of a proposer that seems cut off.
-                        Some(later) if timer.deadline() >= deadline => timer.as_mut().reset(later),
+                        // A proposer that seems cut off gives up at its earlier timer.
+                        Some(later) if !is_cut_off || timer.deadline() >= deadline => timer.as_mut().reset(later),
                         Some(_) | None => proposer.time_is_up(),
                     },
                 },

@@ -259,7 +259,9 @@ impl Peers {
         ask: Ask,
         deadline: impl Into<CallDeadline>,
     ) -> Result<ReplicaAnswer, OwnerAnswer> {
-        let CallDeadline { at: mut deadline, extension } = deadline.into();
+        let given = deadline.into();
+        let extension = given.extension;
+        let mut deadline = given.renewed().unwrap_or(given.at);
         if extension.is_none() {
             deadline = deadline.max(Instant::now() + self.time_for_distance(to));
         }
