@@ -3,7 +3,7 @@
 use dkvs::{Client, EndpointConfig};
 use dkvs_auth::{Keys, Role, Secrets};
 use dkvs_tests::fleet::Fleet;
-use dkvs_tests::{PATIENCE, eventually};
+use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually};
 
 /// Has all servers read their keys again, and waits until they have. Returns the new lines of their logs.
 pub(crate) async fn reload(fleet: &Fleet) -> String {
@@ -25,5 +25,12 @@ pub(crate) async fn reload(fleet: &Fleet) -> String {
 pub(crate) async fn client(fleet: &Fleet, secrets: &Secrets, name: &str) -> Client {
     let keys = Keys::client(secrets.credential(Role::Admin, name));
     let endpoint = EndpointConfig { keys, ..EndpointConfig::default() };
-    fleet.client(dkvs::ClientConfig { timeout: PATIENCE, endpoint, ..dkvs::ClientConfig::default() }).await
+    fleet
+        .client(dkvs::ClientConfig {
+            timeout: PATIENCE,
+            silence_max: SILENCE_MAX,
+            endpoint,
+            ..dkvs::ClientConfig::default()
+        })
+        .await
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs::{Client, ClientConfig, ServerList};
 use dkvs_core::ring::servers::ServerEntry;
 use dkvs_tests::processes::Process;
-use dkvs_tests::{PATIENCE, free_ports, name};
+use dkvs_tests::{PATIENCE, SILENCE_MAX, free_ports, name};
 use tempfile::TempDir;
 
 /// Three servers of one ring, each a process with its own data directory.
@@ -46,7 +46,7 @@ impl Processes {
     pub(crate) async fn client(&self) -> Client {
         let entry = |&port: &u16| ServerEntry::new(name("127.0.0.1", port), 16);
         let servers = ServerList::new(self.ports.iter().map(entry).collect()).unwrap();
-        let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::default() };
+        let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
         Client::with_servers(servers, config).await.unwrap()
     }
 }

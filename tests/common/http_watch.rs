@@ -4,15 +4,13 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 
-use dkvs::Client;
-use dkvs_auth::Role;
+use dkvs::{Client, ClientConfig, EndpointConfig};
+use dkvs_auth::{Keys, Role};
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::http::{HttpAnswer, http};
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::binary;
 use dkvs_tests::{PATIENCE, eventually, free_ports};
-
-use crate::common::credentials::client;
 
 pub(crate) const KEY: &str = "/v1/keys/k";
 
@@ -44,7 +42,12 @@ impl Server {
             (SocketAddr::from(([127, 0, 0, 1], free_ports(1)[0])), fleet.configure_redis()[0]);
         fleet.configure(0, &format!("http = \"{http}\""));
         fleet.start(&[0]);
-        let client = client(&fleet, &secrets(), "test").await;
+        let keys = Keys::client(secrets().credential(Role::Admin, "test"));
+        let endpoint = EndpointConfig { keys, ..EndpointConfig::default() };
+        // A put ends when its last server is silent, whatever its timeout. Here only a busy machine causes silence.
+        let config =
+            ClientConfig { timeout: PATIENCE, silence_max: PATIENCE, endpoint, ..ClientConfig::default() };
+        let client = fleet.client(config).await;
         fleet.wait_for_votes(&client).await;
         Self { fleet, http, redis, client }
     }

@@ -6,8 +6,8 @@ use dkvs_core::causal::record::OpId;
 use dkvs_core::ring::RingId;
 use dkvs_proto::message::client::{ClientRequest, Put, PutBody};
 use dkvs_proto::message::{Durability, Request};
-use dkvs_tests::PATIENCE;
 use dkvs_tests::fleet::Fleet;
+use dkvs_tests::{PATIENCE, SILENCE_MAX};
 
 /// A setting for servers that accept only callers with a credential.
 pub(crate) const WITH_KEY: &str = "cluster_key = \"cluster.key\"\nmemory = true";
@@ -32,5 +32,12 @@ pub(crate) fn put(ring: RingId, client: u64) -> Request {
 
 pub(crate) async fn client_with(fleet: &Fleet, credential: Credential) -> Client {
     let endpoint = EndpointConfig { keys: Keys::client(credential), ..EndpointConfig::default() };
-    fleet.client(ClientConfig { timeout: PATIENCE, endpoint, ..ClientConfig::default() }).await
+    fleet
+        .client(ClientConfig {
+            timeout: PATIENCE,
+            silence_max: SILENCE_MAX,
+            endpoint,
+            ..ClientConfig::default()
+        })
+        .await
 }

@@ -1,7 +1,6 @@
 //! A real Redis and real clients agree with the front ends on credentials and TLS.
 
 use std::fs;
-use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
@@ -18,7 +17,7 @@ use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::tls::{ask_encrypted, write_certificate};
 use dkvs_tests::tools::{has_tool, skip};
-use dkvs_tests::{Cluster, PATIENCE, Plan, eventually, free_ports};
+use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually, free_ports};
 use redis::{AsyncCommands, Value};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -513,7 +512,8 @@ async fn a_running_cluster_gets_its_first_key() {
     let directory = tempfile::tempdir().unwrap();
     let (mut fleet, front_ends) =
         fleet_with_front_ends(directory.path(), "log = \"info\"\ndurability = \"memory\"");
-    let config = dkvs::ClientConfig { timeout: PATIENCE, ..dkvs::ClientConfig::default() };
+    let config =
+        dkvs::ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..dkvs::ClientConfig::default() };
     let open = fleet.client(config).await;
     let mut secrets = Secrets::beside_open([7; 32]);
     write_key(directory.path(), &secrets);

@@ -12,7 +12,7 @@ use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::binary;
 use dkvs_tests::tls::ask_encrypted;
-use dkvs_tests::{PATIENCE, eventually, free_ports};
+use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually, free_ports};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::common::health::{client, front_end_shows, status_shows, text};
@@ -22,7 +22,9 @@ async fn a_server_on_an_older_copy_of_its_disk_is_shown_as_such_everywhere() {
     let directory = tempfile::tempdir().unwrap();
     let settings = "reap_interval_ms = 100\ntimeout_max_ms = 1000";
     let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), settings);
-    let library = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
+    let library = fleet
+        .client(ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() })
+        .await;
     eventually("a put", || async { library.put("k", "v").w(3).await.ok() }).await;
     assert!(fleet.terminate(2).success());
     let backup = directory.path().join("backup");

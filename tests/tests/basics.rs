@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs::{ClientConfig, Error};
-use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
+use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_put_is_got_with_every_quorum_up_to_five() {
@@ -111,7 +111,12 @@ async fn one_byte_over_a_limit_is_refused_by_name_before_anything_is_sent() {
 #[tokio::test]
 async fn a_server_has_limits_of_its_own() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let config = ClientConfig { value_len_max: usize::MAX, timeout: PATIENCE, ..ClientConfig::default() };
+    let config = ClientConfig {
+        value_len_max: usize::MAX,
+        timeout: PATIENCE,
+        silence_max: SILENCE_MAX,
+        ..ClientConfig::default()
+    };
     let client = cluster.client_with(config).await;
     let error = client.put("k", vec![0; 8 * 1024 * 1024 + 1]).await.unwrap_err();
     assert!(
