@@ -10,7 +10,7 @@ macro_rules! released_paths {
     ($($import:item)*) => { $(const _: () = { #[allow(unused_imports)] $import };)* };
 }
 
-// These are hidden from the documentation, which `.ci/api` reads.
+// These are older than the records of `.ci/api`, or were hidden before it could check hidden names.
 released_paths! {
     use dkvs_core::causal::part::Head;
     use dkvs_core::entry::{Entry, Event, Refused, Wanted};

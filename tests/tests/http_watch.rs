@@ -1,6 +1,5 @@
 //! Long polls and server-sent events on real servers, and how waiters of all kinds end.
 
-
 use tokio::task::spawn_blocking;
 
 use crate::common::http_watch::{KEY, REGISTER, Server, get};
