@@ -1,4 +1,4 @@
-//! Several membership changes in a row: under load, and as docs/guides/operations.md has them.
+//! Membership changes of real servers: under load, across a restart, and as docs/guides/operations.md has them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A real Redis and real clients agree with the front ends on credentials and TLS.
+//! Credentials and TLS at the front ends, also with a real Redis and real clients, and keys that change while servers run.
 
 use std::fs;
 use std::net::SocketAddr;

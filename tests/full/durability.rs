@@ -1,4 +1,4 @@
-//! Real server processes are killed at once. After their start all acknowledged writes are there.
+//! Real servers keep their data when they are stopped and started again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

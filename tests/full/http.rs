@@ -1,4 +1,4 @@
-//! The HTTP front end of real servers: keys, probes, and its own description.
+//! The HTTP front end of real servers: wrong requests, conditions, probes, and its own description.
 
 use dkvs_tests::http::{fleet_with_front_ends, http};
 

@@ -1,4 +1,4 @@
-//! Registers over HTTP, on real servers: entity tags, counters, listing, and changes that are repeated.
+//! Registers over HTTP, on real servers: counters, collections, and changes that are repeated.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

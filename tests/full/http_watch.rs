@@ -1,4 +1,4 @@
-//! Long polls and server-sent events on real servers, and how waiters of all kinds end.
+//! Server-sent events on a real server, and how waiters of all kinds end.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

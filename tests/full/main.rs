@@ -1,4 +1,4 @@
-//! The second tier: tests that run for long, or need other programs or privileges.
+//! The second tier: most tests with real servers, and those that run for long, or need other programs or privileges.
 //!
 //! `cargo test --workspace --test full` runs them. A test that lacks something prints `SKIPPED` and the reason.
 

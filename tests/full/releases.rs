@@ -1,4 +1,4 @@
-//! Servers of different releases: old data, and a cluster that is upgraded one server at a time.
+//! Migrations of old data that meet a fault, and clusters that are upgraded one server at a time.
 
 use std::fs;
 use std::path::Path;

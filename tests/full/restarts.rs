@@ -1,4 +1,4 @@
-//! Orderly restarts of real servers, as their clients see them.
+//! What becomes of the requests that cross the orderly stop of a real server.
 
 use dkvs_tests::eventually;
 use dkvs_tests::fleet::Fleet;

@@ -1,4 +1,5 @@
-//! A stranger floods a real server.
+//! Strangers, eavesdroppers and clients without rights send requests to real servers. docs/internals/testing.md lists
+//! all tests of this kind.
 
 use std::net::{SocketAddr, UdpSocket as BlockingSocket};
 

@@ -1,4 +1,4 @@
-//! All parts of a release have one version, and that version stands for one data format and one protocol.
+//! A running server reports its version.
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The HTTP front end of real servers: keys, probes, and its own description.
+//! Keys and siblings at the HTTP front end of real servers.
 
 use dkvs_tests::http::{fleet_with_front_ends, http};
 

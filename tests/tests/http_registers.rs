@@ -1,4 +1,4 @@
-//! Registers over HTTP, on real servers: entity tags, counters, listing, and changes that are repeated.
+//! Conditional changes of registers over HTTP, on real servers.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Where `/v2` differs from `/v1`, and what both read by the specifications.
+//! Writes and locks in `/v2`.
 
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use serde_json::json;

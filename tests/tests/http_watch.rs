@@ -1,4 +1,4 @@
-//! Long polls and server-sent events on real servers, and how waiters of all kinds end.
+//! Long polls on a real server.
 
 use tokio::task::spawn_blocking;
 

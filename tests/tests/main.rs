@@ -1,9 +1,8 @@
 //! The first tier's tests across crates, in one program. So the whole system is linked only once.
 //!
-//! Most files run clusters in this process, on real sockets, with data in memory. The last ones start the real
-//! server and client, kill them and corrupt their files. `cargo test --workspace --test tests lossy` runs the tests of
-//! one file. Long runs, and tests that need other programs, are in `../full`. Tests that mostly wait are stories of
-//! `dkvs-cluster`, in simulated time.
+//! Most files run clusters in this process, on real sockets, with data in memory. The last ones have a story with the
+//! real server and client for each feature, whose other tests are in `../full`. Tests that mostly wait are in
+//! `../stories`, in simulated time. `cargo test --workspace --test tests lossy` runs the tests of one file.
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 

@@ -1,4 +1,4 @@
-//! Registers on real servers that are killed, put back from a copy, emptied and added.
+//! Registers on real servers, whose proposer is killed.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Servers of different releases: old data, and a cluster that is upgraded one server at a time.
+//! Servers open the data of each release.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Backups, restores and imports of the databases 16 to 31.
+//! A backup and a restore of the databases 16 to 31.
 
 use serde_json::{Value, json};
 

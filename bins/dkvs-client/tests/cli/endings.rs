@@ -1,4 +1,4 @@
-//! Exit status and messages of each kind of failure.
+//! Exit status and messages of a missed quorum, and of an impossible one.
 
 use crate::common::cluster::Cluster;
 use crate::common::endings::one_of_three;

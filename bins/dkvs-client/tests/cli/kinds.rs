@@ -1,4 +1,4 @@
-//! Finding keys of every kind: listings, and the hints that tell what a name really is.
+//! A listing tells what kind each key is.
 
 use crate::common::cluster::Cluster;
 use crate::common::kinds::words;

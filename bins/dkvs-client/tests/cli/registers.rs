@@ -1,4 +1,4 @@
-//! Registers: changing, inspecting, exporting and importing them.
+//! Changing registers.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Restoring a backup into an empty cluster, and rolling a cluster back to it.
+//! Restoring a backup into an empty cluster.
 
 use crate::common::cluster::Cluster;
 use crate::common::restore::{backed_up, changes, state};

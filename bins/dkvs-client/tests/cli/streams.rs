@@ -1,4 +1,4 @@
-//! Backups, restores and imports of streams.
+//! A backup and a restore of a stream.
 
 use crate::common::streams::{SAVED, elements_in, lone_server, saved_in};
 

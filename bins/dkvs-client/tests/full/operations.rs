@@ -1,4 +1,4 @@
-//! Operations on keys, and their exact output.
+//! Operations on keys while their owners are down.
 
 use crate::common::cluster::Cluster;
 

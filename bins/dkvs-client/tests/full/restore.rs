@@ -1,4 +1,4 @@
-//! Restoring a backup into an empty cluster, and rolling a cluster back to it.
+//! Rolling a cluster back to a backup, and restores that meet a fault.
 
 use std::process::Stdio;
 use std::time::{SystemTime, UNIX_EPOCH};

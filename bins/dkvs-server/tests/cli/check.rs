@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::support::up_on_free_port;
 use dkvs::Client;
 use dkvs_storage::{Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store};
 
 use crate::common::check::check;
+use crate::common::support::up_on_free_port;
 
 /// Flips a bit in a record. Neither the server nor the engine takes part.
 async fn damage(directory: &Path) {

@@ -1,4 +1,4 @@
-//! `dkvs-server health`, and the keys that a container makes for itself.
+//! `dkvs-server health`.
 
 use crate::common::support::{command, command_up, ran};
 

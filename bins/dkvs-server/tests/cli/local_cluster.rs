@@ -1,8 +1,7 @@
-//! A local cluster in the hands of a newcomer: start, write, stop, start again, and mistakes.
-
-use crate::common::support::up;
+//! A local cluster in the hands of a newcomer: start, write, stop, and start again.
 
 use crate::common::local_cluster::{client, restart};
+use crate::common::support::up;
 
 #[tokio::test]
 async fn what_was_acknowledged_outlives_a_clean_stop_and_a_kill() {

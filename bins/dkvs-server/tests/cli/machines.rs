@@ -2,9 +2,8 @@
 
 use std::process::Stdio;
 
-use crate::common::support::{Process, ran};
-
 use crate::common::machines::{connect, machine};
+use crate::common::support::{Process, ran};
 
 #[tokio::test]
 async fn the_threads_of_a_front_end_act_as_one_and_a_directory_keeps_its_number_of_servers() {

@@ -1,11 +1,11 @@
-//! One server: its initial pairs, configuration file and stop, and all reasons to refuse a start.
+//! One server: its initial pairs and its configuration file.
 
 use std::fs;
 
-use crate::common::support::{Ended, up, up_on_free_port};
 use dkvs::{Bytes, Client};
 
 use crate::common::one_server::{arguments, two_up};
+use crate::common::support::{Ended, up, up_on_free_port};
 
 #[tokio::test]
 async fn the_same_initial_pair_on_two_servers_is_one_value_older_than_any_put() {

@@ -1,11 +1,11 @@
-//! A cluster with a key: who is served, and how the key is made and changed.
+//! Who is served in a cluster with a key.
 
 use std::path::Path;
 use std::time::Duration;
 
-use crate::common::one_server::two_up;
 use dkvs::{Bytes, Client, ClientConfig, EndpointConfig, Error, Keys, ServerIndex};
 
+use crate::common::one_server::two_up;
 use crate::common::security::{keygen, make_key};
 
 async fn client(directory: &Path, port: u16, role: &str) -> Client {

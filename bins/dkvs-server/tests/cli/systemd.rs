@@ -1,4 +1,4 @@
-//! What a unit needs: notifications, and secrets from `LoadCredential=`.
+//! The notifications that a unit needs.
 
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use crate::common::support::{Process, start};
 use dkvs::Client;
+
+use crate::common::support::{Process, start};
 
 /// Restarts a cluster on the same ports.
 pub(crate) fn restart(directory: &Path, base_port: u16) -> Process {

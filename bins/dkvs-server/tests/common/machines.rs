@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::support::command;
 use dkvs_tests::redis::RawClient;
+
+use crate::common::support::command;
 
 /// No other test uses these addresses, so all their ports below those of outgoing connections are free.
 pub(crate) fn host(machine: u8) -> String {

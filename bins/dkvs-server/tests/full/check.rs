@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use crate::common::support::{refused, up_on_free_port};
 use dkvs::Client;
 use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, Store};
 
 use crate::common::check::check;
+use crate::common::support::{refused, up_on_free_port};
 
 /// Moves the server's metadata into an SSTable, and flips a bit in its first block.
 async fn damage_meta(directory: &Path) {

@@ -1,10 +1,9 @@
-//! A local cluster in the hands of a newcomer: start, write, stop, start again, and mistakes.
+//! A local cluster's options, and a newcomer's mistakes with it.
 
 use std::fs;
 
-use crate::common::support::{free_port, is_occupied, occupied_port, refused, up};
-
 use crate::common::local_cluster::{client, restart, up_when_free};
+use crate::common::support::{free_port, is_occupied, occupied_port, refused, up};
 
 #[test]
 fn in_memory_nothing_is_left_and_the_banner_says_so() {

@@ -3,11 +3,11 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use crate::common::support::{Process, ran};
 use dkvs_tests::eventually;
 use dkvs_tests::processes::binary;
 
 use crate::common::machines::{connect, host, machine};
+use crate::common::support::{Process, ran};
 
 #[tokio::test]
 async fn one_command_adds_replaces_or_removes_all_servers_of_a_machine() {

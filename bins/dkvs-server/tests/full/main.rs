@@ -1,4 +1,5 @@
-//! The second tier: tests of the real server binary that need root, and of its build script.
+//! The second tier of the real server: the details and failures of the features whose stories are in `../cli`, tests
+//! that need root, and those of its build script.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]

@@ -1,17 +1,17 @@
-//! One server: its initial pairs, configuration file and stop, and all reasons to refuse a start.
+//! One server: its addresses, its stop, joining a cluster, and all reasons to refuse a start.
 
 use std::fs;
 use std::net::UdpSocket;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::common::support::{
-    free_port, is_occupied, occupied_port, refused, start_with_log, up, up_on_free_port,
-};
 use dkvs::{Client, ClientConfig, Keys};
 use dkvs_net::scripted::{Heard, Scripted};
 
 use crate::common::one_server::{arguments, two_up};
+use crate::common::support::{
+    free_port, is_occupied, occupied_port, refused, start_with_log, up, up_on_free_port,
+};
 
 /// Waits until the status of the server at `port` gives a matching reason for each of its peers.
 async fn wait_for_reason(client: &Client, port: u16, like: impl Fn(&str) -> bool) {

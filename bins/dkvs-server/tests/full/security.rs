@@ -1,12 +1,11 @@
-//! A cluster with a key: who is served, and how the key is made and changed.
+//! How a cluster's key is made and changed, and when a server needs one.
 
 use std::fs;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
-use crate::common::support::{refused, up_on_free_port};
-
 use crate::common::security::{keygen, make_key};
+use crate::common::support::{refused, up_on_free_port};
 
 #[test]
 fn a_key_file_is_private_and_its_secrets_can_be_replaced() {

@@ -1,4 +1,4 @@
-//! What a unit needs: notifications, and secrets from `LoadCredential=`.
+//! Secrets from a unit's `LoadCredential=`.
 
 use std::fs;
 
