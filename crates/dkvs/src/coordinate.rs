@@ -61,6 +61,8 @@ struct Coordination<'a, Q, R> {
 struct Candidates {
     snapshot: Arc<Snapshot>,
     route: Route,
+    /// The server that was next when the time was up. After a pause, the operation goes on with it.
+    unasked: Option<ServerIndex>,
     last: Option<ServerIndex>,
     is_sloppy: bool,
     silence: Duration,
@@ -116,6 +118,7 @@ impl ClientCore {
         Candidates {
             snapshot,
             route: Route::new(servers, task.kind == QuorumKind::Write),
+            unasked: None,
             last,
             is_sloppy,
             silence,
@@ -140,7 +143,7 @@ where
         if self.task.is_edit && attempts.maybe_done {
             return None;
         }
-        let mut next = route.next_server();
+        let mut next = self.candidates.unasked.take().or_else(|| route.next_server());
         if next.is_none()
             && route.end() != End::MayBegin
             && self.candidates.has_overloaded
@@ -151,8 +154,11 @@ where
             self.restart(self.client.snapshot(), attempts);
             next = self.candidates.route.next_server();
         }
-        let next = next?;
-        if Instant::now() < attempts.deadline { Some(next) } else { None }
+        if Instant::now() >= attempts.deadline {
+            self.candidates.unasked = next;
+            return None;
+        }
+        next
     }
 
     async fn attempt(&mut self, server: ServerIndex, attempts: &mut Attempts) -> Attempt<A> {
@@ -170,9 +176,10 @@ where
                 return Attempt::InVain;
             }
         }
-        let deadline = attempts.deadline;
         let Candidates { snapshot, last, is_sloppy, silence, .. } = &self.candidates;
         let began = Instant::now();
+        let deadline =
+            extension.map_or(attempts.deadline, |extension| extension.at_start(attempts.deadline, began));
         let left = deadline.saturating_duration_since(began);
         let request = match snapshot.attempt_fields(chosen, *is_sloppy, left) {
             Ok(fields) => (self.request)(fields),

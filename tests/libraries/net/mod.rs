@@ -1352,6 +1352,20 @@ async fn a_call_with_failover_waits_for_a_slow_server_on_a_stream() {
     assert_eq!(service.started.load(Ordering::SeqCst), 1, "a probe is no request");
 }
 
+#[tokio::test]
+async fn a_call_that_waits_for_progress_gets_time_though_a_pause_has_used_up_its_deadline() {
+    let server = server(Counting::new(1), EndpointConfig::default()).await;
+    let step = Duration::from_secs(60);
+    let now = Instant::now();
+    let options = CallOptions::until(now - Duration::from_secs(1));
+    let extension = dkvs_net::Extension { step, limit: now + step };
+    // Without a retransmission, only the first lease can let the put begin.
+    let caller = caller_without_repetitions().await;
+    let answered =
+        caller.ask(server.local_addr(), &put(1, "v"), options).with_extension(Some(extension)).await;
+    assert_eq!(answered_value(answered.map(|answered| answered.answer)), "v");
+}
+
 /// A firewall lets only UDP pass.
 #[tokio::test]
 async fn a_server_that_answers_by_datagram_only_is_named_with_its_port() {

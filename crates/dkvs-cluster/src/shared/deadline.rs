@@ -129,12 +129,9 @@ impl Deadline {
 }
 
 impl CallDeadline {
-    /// A later deadline for a client's call that begins now, if less than half of the regular time is left. This process
-    /// may have stood still since the request arrived, and the owner must not pay for that.
-    pub(crate) fn renewed(self) -> Option<Instant> {
-        let Extension { step, limit } = self.extension?;
-        let at = limit.min(Instant::now() + step / 2);
-        (at > self.at).then_some(at)
+    /// Whether more than half of a request's regular time has passed.
+    pub(crate) fn is_near(self) -> bool {
+        self.extension.is_some_and(|extension| Instant::now() + extension.step / 2 > self.at)
     }
 
     /// The deadline after all extensions.

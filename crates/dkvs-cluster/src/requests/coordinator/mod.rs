@@ -250,7 +250,7 @@ async fn ask_owner<A, F: Future<Output = Result<A, OwnerAnswer>>>(
             }
             // An owner also says so if the lease has ended after the call arrived, as in a pause of its machine. So a
             // refusal that comes late gets one more call, with a new lease.
-            Err(OwnerAnswer::Refused(Refusal::Overloaded)) if !is_renewed && deadline.renewed().is_some() => {
+            Err(OwnerAnswer::Refused(Refusal::Overloaded)) if !is_renewed && deadline.is_near() => {
                 is_renewed = true;
             }
             answer => return answer,

@@ -259,9 +259,7 @@ impl Peers {
         ask: Ask,
         deadline: impl Into<CallDeadline>,
     ) -> Result<ReplicaAnswer, OwnerAnswer> {
-        let given = deadline.into();
-        let extension = given.extension;
-        let mut deadline = given.renewed().unwrap_or(given.at);
+        let CallDeadline { at: mut deadline, extension } = deadline.into();
         if extension.is_none() {
             deadline = deadline.max(Instant::now() + self.time_for_distance(to));
         }

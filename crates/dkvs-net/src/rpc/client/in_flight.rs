@@ -119,6 +119,7 @@ impl Peers {
         self.next_id += 1;
         self.in_flight += 1;
         let CallOptions { deadline, silence, ref within, is_short_only, .. } = question.options;
+        let deadline = question.extension.map_or(deadline, |extension| extension.at_start(deadline, now));
         let peer = self.peers.entry(to).or_default();
         let channel = channels.info(to, now);
         // A server that has never answered is probably no nearer than all that have.

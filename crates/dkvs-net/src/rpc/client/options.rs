@@ -49,4 +49,12 @@ impl Extension {
     pub fn apply(self, deadline: Instant, now: Instant) -> Instant {
         deadline.max(self.limit.min(now + self.step))
     }
+
+    /// The deadline of a call that begins at `now`, which gets at least an eighth of a step. This process may have stood
+    /// still since it chose `deadline`, and the server must not pay for that. More would delay the report of an outage.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn at_start(self, deadline: Instant, now: Instant) -> Instant {
+        Self { step: self.step / 8, ..self }.apply(deadline, now)
+    }
 }
