@@ -47,14 +47,18 @@ impl RedisUrl {
             Host::Ipv6(address) => address.to_string(),
         };
         let port = url.port().unwrap_or(PORT_DEFAULT);
-        let path = url.path().trim_matches('/');
-        let names_database = !path.is_empty();
-        let database = if names_database { path.parse().ok().filter(|number| *number >= 0)? } else { 0 };
+        // redis-py also takes the database as `?db=2`, and prefers that.
+        let in_query = url.query_pairs().find(|(name, _)| name == "db").map(|(_, value)| value);
+        let number = in_query.as_deref().unwrap_or(url.path().trim_matches('/'));
+        let names_database = !number.is_empty();
+        let database = if names_database { number.parse().ok().filter(|number| *number >= 0)? } else { 0 };
         let decode = |text| percent_decode_str(text).decode_utf8().ok().map(String::from);
         let (user, password) = match (url.username(), url.password()) {
             ("", None) => (None, None),
             ("", Some(password)) => (None, Some(decode(password)?)),
             (user, Some(password)) => (Some(decode(user)?), Some(decode(password)?)),
+            // An empty password is for a user with `nopass`.
+            (user, None) if login.ends_with(':') => (Some(decode(user)?), Some(String::new())),
             (_, None) => return None,
         };
         Some(Self { host, port, database, names_database, is_tls, user, password })
@@ -122,6 +126,8 @@ mod tests {
             ("rediss://h", RedisUrl { is_tls: true, ..url("h", 6379, 0, "", None) }),
             ("valkeys://h", RedisUrl { is_tls: true, ..url("h", 6379, 0, "", None) }),
             ("valkey://h/2/?protocol=3", url("h", 6379, 2, "", None)),
+            ("redis://h?db=2", url("h", 6379, 2, "", None)),
+            ("redis://me:@h", url("h", 6379, 0, "me", Some(""))),
             ("redis://0.0.0.0:1", url("127.0.0.1", 1, 0, "", None)),
             ("redis://m%C3%A9:100%@h", url("h", 6379, 0, "mé", Some("100%"))),
             ("redis://me:a:b@h:1", url("h", 1, 0, "me", Some("a:b"))),
