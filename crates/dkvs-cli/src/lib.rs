@@ -79,6 +79,7 @@ pub fn main() -> ExitCode {
     };
     // RUST_LOG turns on the library's log.
     if let Ok(text) = std::env::var("RUST_LOG")
+        && let Ok(text) = dkvs_metrics::log_filter::for_targets(&text)
         && let Ok(filter) = text.parse::<Targets>()
     {
         let layer = tracing_subscriber::fmt::layer().with_writer(io::stderr);

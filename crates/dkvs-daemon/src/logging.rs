@@ -10,7 +10,8 @@ use std::env;
 use std::io::{self, IsTerminal};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
+use dkvs_metrics::log_filter::for_targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{fmt, registry};
 
@@ -44,13 +45,10 @@ pub(crate) fn start(flag: Option<&str>, config: &Config) -> anyhow::Result<()> {
     registry().with(layer).with(filter).try_init().map_err(|error| anyhow!("cannot start to log: {error}"))
 }
 
-fn parse(text: &str) -> Result<Targets, ParseError> {
+fn parse(text: &str) -> anyhow::Result<Targets> {
     // Filters may name the binary, but its code logs under this crate's name.
     let text = with_quiet_engine(text).replace("dkvs_server", "dkvs_daemon");
-    // `Targets` takes an empty directive for the level `error`. Brackets select spans, which only other programs have.
-    let applies = |directive: &&str| !directive.is_empty() && !directive.contains(['[', ']']);
-    let directives: Vec<&str> = text.split(',').map(str::trim).filter(applies).collect();
-    directives.join(",").parse()
+    Ok(for_targets(&text).map_err(anyhow::Error::msg)?.parse()?)
 }
 
 /// Caps the storage engine at `warn` if the filter is a bare, more verbose level.

@@ -21,6 +21,8 @@ pub mod build_info;
 pub mod busy_keys;
 mod estimate;
 mod gauge;
+#[doc(hidden)]
+pub mod log_filter;
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
