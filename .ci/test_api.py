@@ -47,6 +47,7 @@ class Api(unittest.TestCase):
             ("pub enum Mode", "#[non_exhaustive] pub enum Mode", "Mode was closed"),
             ("Pair(", "Pair(u8, ", "Mode::Pair is closed, so adding or removing 2"),
             ("Named {", "Named { r: u8,", "Mode::Named is closed"),
+            ("Quorum,", "Quorum {},", "Mode::Quorum is closed"),
             ("Late", "Late(u8)", "Error::Late is closed"),
             ("Config {", "Config { pub w: u8,", "Config is closed"),
             ("Config {", "Config { _w: u8,", "Config was closed"),
@@ -60,6 +61,10 @@ class Api(unittest.TestCase):
         grown = RELEASED.replace("Late,", "Late, Lost,").replace("len:", "max: u8, len:").replace("port:", "ip: u8, pub port:")
         self.assertIn("Error has the new Lost", self.problems(grown))
         self.assertEqual(self.problems(grown, "--record"), "")
+
+    def test_a_getter_does_not_replace_a_field(self):
+        changed = RELEASED.replace("pub port", "port").replace("pub fn get", "pub fn port(&self) {} pub fn get")
+        self.assertIn("Client has lost .port", self.problems(changed))
 
     def test_a_hidden_name_stays_checked_with_its_members(self):
         self.assertEqual(self.problems(RENAMED, "--record"), "")

@@ -9,13 +9,11 @@ from pathlib import Path
 
 from .rustdoc import Items, pages
 
-# Stands among the parts, so that a type without any has a record too.
-CLOSED = "(closed)"
 OPEN = re.compile(r"#\[non_exhaustive\]|/\* private fields \*/|// some variants omitted")
 
 
 def closed_types(docs: Path) -> Items:
-    """Pairs of a closed type or variant, and each of its parts."""
+    """Pairs of a closed type or variant, and its form or one of its parts."""
     found: Items = set()
     for path, kind, page in pages(docs):
         if kind not in ("enum", "struct"):
@@ -27,7 +25,7 @@ def closed_types(docs: Path) -> Items:
         head, _, body = text.partition("{")
         is_closed = not OPEN.search(head) and "// some variants omitted" not in body
         if is_closed:
-            found.add((path, CLOSED))
+            found.add((path, "(enum)"))
         for variant in split(body.removesuffix("}").replace("// some variants omitted", "")):
             name = re.findall(r"[A-Z]\w*", variant)[0]
             if is_closed:
@@ -48,7 +46,9 @@ def fields(path: str, text: str, names: list[str]) -> Items:
     has_private_position = re.search(r"[( ]_[,)]", text)
     if OPEN.search(text) or has_private_position:
         return set()
-    return {(path, name) for name in [CLOSED, *names]}
+    # Patterns differ between the three forms, even if there is no field.
+    form = "(named)" if "{" in text else "(tuple)" if "(" in text else "(unit)"
+    return {(path, name) for name in [form, *names]}
 
 
 def field_names(variant: str) -> list[str]:

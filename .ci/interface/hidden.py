@@ -39,6 +39,8 @@ def probes(path: str, member: str) -> list[str]:
     if member.startswith("+"):
         return [f"{TRAITS} fn has(_: impl {bound(member[1:])}) {{}} {value} has(value);" for value in values]
     variant, _, field = member.partition(".")
+    if not variant:
+        return [f"{values[0]} let _ = value.{field};"]
     if field:
         return [f"if let {path}::{variant} {{ {field}: _, .. }} = any() {{}}"]
     as_field = f"{values[0]} let _ = value.{member};"

@@ -29,6 +29,9 @@ def members(page: str) -> set[str]:
             section = anchor
         elif section == "own" and kind in MEMBERS and not name.endswith(".fields"):
             found.add(re.sub(r"-\d+$", "", name).replace(".field.", "."))
+            # A method of the same name is no substitute for a field.
+            if kind == "structfield":
+                found.add("." + name)
         elif trait := re.match(r"impl-(.+)-for-", anchor):
             is_named = section == "trait-implementations" and not trait[1].startswith("Structural")
             if is_named or section == "synthetic-implementations" and trait[1] in AUTO_TRAITS:
