@@ -48,8 +48,11 @@ impl RedisUrl {
         };
         let port = url.port().unwrap_or(PORT_DEFAULT);
         // redis-py also takes the database as `?db=2`, and prefers that.
-        let in_query = url.query_pairs().find(|(name, _)| name == "db").map(|(_, value)| value);
-        let number = in_query.as_deref().unwrap_or(url.path().trim_matches('/'));
+        let in_query = url.query_pairs().find(|(name, value)| name == "db" && !value.is_empty());
+        let number = match &in_query {
+            Some((_, value)) => value.as_ref(),
+            None => url.path().trim_matches('/'),
+        };
         let names_database = !number.is_empty();
         let database = if names_database { number.parse().ok().filter(|number| *number >= 0)? } else { 0 };
         let decode = |text| percent_decode_str(text).decode_utf8().ok().map(String::from);
@@ -127,6 +130,7 @@ mod tests {
             ("valkeys://h", RedisUrl { is_tls: true, ..url("h", 6379, 0, "", None) }),
             ("valkey://h/2/?protocol=3", url("h", 6379, 2, "", None)),
             ("redis://h?db=2", url("h", 6379, 2, "", None)),
+            ("redis://h/2?db=", url("h", 6379, 2, "", None)),
             ("redis://me:@h", url("h", 6379, 0, "me", Some(""))),
             ("redis://0.0.0.0:1", url("127.0.0.1", 1, 0, "", None)),
             ("redis://m%C3%A9:100%@h", url("h", 6379, 0, "mé", Some("100%"))),
