@@ -48,19 +48,27 @@ pub(crate) fn shell_word(bytes: &[u8]) -> String {
     }
 }
 
-/// Escapes the arguments that an error of clap quotes.
+/// Escapes the arguments that an error of clap quotes, and hides the login of a URL.
 pub(crate) fn escape_arguments(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
-        if let Some(ContextValue::String(argument)) = error.get(kind)
-            && argument.contains(is_control)
-        {
-            let escaped = one_line(argument);
-            error.insert(kind, ContextValue::String(escaped));
+        let Some(ContextValue::String(argument)) = error.get(kind) else { continue };
+        let shown = one_line(&without_login(argument));
+        if shown != *argument {
+            error.insert(kind, ContextValue::String(shown));
             // A tip would repeat the argument.
             error.remove(ContextKind::Suggested);
         }
     }
     error
+}
+
+fn without_login(argument: &str) -> String {
+    if let Some((scheme, rest)) = argument.split_once("://")
+        && let Some((_, location)) = rest.rsplit_once('@')
+    {
+        return format!("{scheme}://***@{location}");
+    }
+    argument.into()
 }
 
 fn escape(bytes: &[u8], is_escaped: impl Fn(char) -> bool) -> String {

@@ -445,6 +445,14 @@ mod tests {
     }
 
     #[test]
+    fn a_refused_url_is_shown_without_its_password() {
+        for line in ["import redis://:s3@cret@host/x", "import file redis://me:s3cret@host/x"] {
+            let error = parse(line).err().unwrap();
+            assert!(error.contains("redis://***@host/x") && !error.contains("cret"), "{error}");
+        }
+    }
+
+    #[test]
     fn the_command_is_well_formed() {
         command().debug_assert();
     }
