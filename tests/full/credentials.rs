@@ -1,4 +1,5 @@
-//! Credentials and TLS at the front ends, also with a real Redis and real clients, and keys that change while servers run.
+//! Credentials and TLS at the front ends, also with a real Redis and real clients, and keys that change while servers
+//! run.
 
 use std::fs;
 use std::net::SocketAddr;

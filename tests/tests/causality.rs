@@ -1,4 +1,4 @@
-//! Puts that race on real threads. The other tests of causality are stories of `dkvs-cluster`.
+//! Puts that race on real threads. The other tests of causality are in `tests/stories`.
 
 use bytes::Bytes;
 use dkvs_core::causal::record::OpId;

@@ -4,7 +4,8 @@
 //! `warn`. A healthy server logs nothing at that level.
 //!
 //! Each directive must be a level or `TARGET=LEVEL`, because `Targets` would take the typo `inof` for a module. The
-//! storage engine logs every file it opens, so a bare level leaves it at `warn`; name it for more (`fjall=info`).
+//! engines that read old data formats log every file they open, so a bare level leaves them at `warn`. Name one for
+//! more, as in `fjall=info`.
 
 use std::env;
 use std::io::{self, IsTerminal};

@@ -1,7 +1,7 @@
 //! Prepares a log filter for `Targets` of `tracing-subscriber`, for both programs.
 //!
-//! People write `RUST_LOG` for `EnvFilter`, which has a richer syntax, but needs a regex engine. `Targets` would misread
-//! some of that syntax in silence.
+//! People write `RUST_LOG` for `EnvFilter`, which has a richer syntax, but needs a regex engine. `Targets` would
+//! misread some of that syntax in silence.
 
 /// The same filter in the syntax of `Targets`. It leaves out directives for spans, which only other programs have.
 ///

@@ -120,8 +120,8 @@ impl Attempts {
         self.extension.map_or(self.deadline, |extension| extension.apply(self.deadline, Instant::now()))
     }
 
-    /// Ends a step. Only signs of life, or a pause of this process, let one last for most of a timeout, and the next one
-    /// must not pay for that time. Returns whether the timeout has begun anew.
+    /// Ends a step. Only signs of life, or a pause of this process, let one last for most of a timeout, and the next
+    /// one must not pay for that time. Returns whether the timeout has begun anew.
     fn allow_for_slow_step(&mut self) -> bool {
         let Some(extension) = self.extension else { return false };
         let now = Instant::now();

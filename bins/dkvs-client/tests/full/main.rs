@@ -1,5 +1,5 @@
-//! The second tier of the real client: the details and failures of the features whose stories are in `../cli`, and tests
-//! with a real Redis or a terminal.
+//! The second tier of the real client: the details and failures of the features whose stories are in `../cli`, and
+//! tests with a real Redis or a terminal.
 
 #[path = "../common/mod.rs"]
 mod common;

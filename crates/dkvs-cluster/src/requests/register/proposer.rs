@@ -135,7 +135,7 @@ impl Registers {
         }
         let mut proposer = Proposer::new(group, round, promise, is_cut_off);
 
-        // A pause of this process shows as a late timer. One that ends near the deadline needs an earlier timer for that.
+        // A pause of this process shows as a late timer. One that ends near the deadline needs an earlier timer.
         let first_due = if is_cut_off { deadline } else { deadline.min(Instant::now() + OVERTIME_STEP) };
         let mut timer = pin!(sleep_until(first_due));
         let mut votes = None;

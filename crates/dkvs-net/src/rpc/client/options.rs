@@ -50,8 +50,9 @@ impl Extension {
         deadline.max(self.limit.min(now + self.step))
     }
 
-    /// The deadline of a call that begins at `now`, which gets at least an eighth of a step. This process may have stood
-    /// still since it chose `deadline`, and the server must not pay for that. More would delay the report of an outage.
+    /// The deadline of a call that begins at `now`, which gets at least an eighth of a step. This process may have
+    /// stood still since it chose `deadline`, and the server must not pay for that. More would delay the report of an
+    /// outage.
     #[doc(hidden)]
     #[must_use]
     pub fn at_start(self, deadline: Instant, now: Instant) -> Instant {
