@@ -132,8 +132,12 @@ fn a_pipeline_waits_as_a_whole() -> Result<()> {
 
 #[test]
 fn a_failure_does_not_hide_a_later_write_of_its_pipeline() -> Result<()> {
-    let replies = replies_after_outage("SET seen 1; GETEX page EX 100", 13 * SECOND / 2)?;
-    assert!(replies.starts_with("-UNKNOWN $1 1"), "{replies}");
+    // One of these outages ends after the first write has given up, and before the second one does.
+    let outages = (11..=17).map(|halves| halves * SECOND / 2);
+    let replies = outages.map(|outage| replies_after_outage("SET seen 1; GETEX page EX 100", outage));
+    let mut replies = replies.collect::<Result<Vec<_>>>()?;
+    replies.dedup();
+    assert_eq!(replies, ["+OK $1 1 +OK", "-UNKNOWN $1 1 +OK", ""]);
     Ok(())
 }
 
