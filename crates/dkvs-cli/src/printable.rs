@@ -14,8 +14,7 @@ pub(crate) fn is_control(c: char) -> bool {
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Fits bytes on one line. Control characters become `\n` or `\x..`, backslashes `\\`, and bytes that are not
-/// UTF-8 `\x..`.
+/// Fits bytes on one line. Control characters and bytes that are not UTF-8 become `\x..`, and backslashes `\\`.
 pub(crate) fn escaped(bytes: &[u8]) -> String {
     escape(bytes, |c| c == '\\' || is_control(c))
 }

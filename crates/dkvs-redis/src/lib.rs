@@ -1,10 +1,11 @@
 //! The Redis front end of DKVS: lets Redis clients read and write the keys of a cluster.
 //!
 //! ```text
-//!   listener ──> connection ──> commands ─┬─> keyspace::quorum ──> quorum keys   database 0
-//!                    │                    ├─> keyspace::atomic ──> registers     databases 1 to 15
-//!                 session                 │       └─ scripts, on workers
-//!                                         └─> pubsub ──> peers ──> other front ends
+//!   listener ──> connection ──> commands ─┬─> keyspace::quorum ───> quorum keys   database 0
+//!                    │                    ├─> keyspace::atomic ─┬─> registers     databases 1 to 15
+//!                 session                 │       │             └─> bundles       databases 16 to 31
+//!                                         │       └─ scripts, on workers
+//!                                         └─> pubsub ──> peers ───> other front ends
 //! ```
 //! Commands behave as in Redis 7.2, as far as a leaderless store allows. Concurrent writes of a quorum key leave
 //! *siblings*, of which Redis clients see the latest. Commands that need agreement, such as `SETNX` and `LPOP`, run

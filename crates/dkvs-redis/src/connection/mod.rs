@@ -4,7 +4,8 @@
 //!   socket ──> io ──> dispatch ──> pipeline ──> io ──> socket
 //! ```
 //! [`io`] moves the bytes, [`dispatch`] decides what a command does, and [`pipeline`] keeps the replies in order.
-//! [`transaction`] runs `WATCH` and `EXEC`, [`subscribe`] the commands of subscribers, and [`blocking`] pops that wait.
+//! [`watch`] runs `WATCH`, [`transaction`] `EXEC`, and [`subscribe`] the commands of subscribers. The commands that
+//! wait for data are in [`blocking`] and [`stream_reads`].
 
 mod dispatch;
 
