@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::Command;
 use dkvs_core::membership::features::{
-    BUNDLES_PROTOCOL, GRAFTS_PROTOCOL, ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGES_PROTOCOL, REGISTERS_PROTOCOL,
+    BUNDLES_PROTOCOL, ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGE_COMMITS_PROTOCOL, PAGES_PROTOCOL,
+    REGISTERS_PROTOCOL,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -56,7 +57,7 @@ impl ClientCore {
     pub(crate) fn encode_command(&self, command: &Command) -> Bytes {
         if let Command::Collection(command) = command
             && let Some(uncounted) = command.uncounted_scan()
-            && !self.snapshot().ring.features().speaks(GRAFTS_PROTOCOL)
+            && !self.snapshot().ring.features().speaks(PAGE_COMMITS_PROTOCOL)
         {
             return uncounted.encode();
         }

@@ -23,8 +23,9 @@ pub const FIRST_PROTOCOL: u16 = 1;
 /// The first protocol with registers.
 pub const REGISTERS_PROTOCOL: u16 = 2;
 
-/// The protocol with the second set of messages about registers.
-pub const THIRD_PROTOCOL: u16 = 3;
+/// The protocol in which transactions run on the proposer's clock. It also brings the counts of registers, and the
+/// purposes for which a full disk accepts a state.
+pub const REGISTER_CLOCKS_PROTOCOL: u16 = 3;
 
 /// The protocol in which servers tell their neighbors of failures, and front ends tell each other their subscriptions.
 pub const NEIGHBORS_PROTOCOL: u16 = 4;
@@ -51,7 +52,7 @@ pub const MERGING_PROTOCOL: u16 = 10;
 pub const FOLDING_PROTOCOL: u16 = 11;
 
 /// The protocol in which a transaction on a large collection commits its pages.
-pub const GRAFTS_PROTOCOL: u16 = 12;
+pub const PAGE_COMMITS_PROTOCOL: u16 = 12;
 
 /// The protocol in which front ends confirm their cached reads with barriers.
 pub const BARRIERS_PROTOCOL: u16 = 13;
@@ -67,6 +68,14 @@ pub const ACTIVITY_PROTOCOL: u16 = 16;
 
 /// The protocol in which a commit tells its effect on the disk, so that the workers of a queue go on when that is full.
 pub const EFFECTS_PROTOCOL: u16 = 17;
+
+/// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
+#[deprecated(note = "use `REGISTER_CLOCKS_PROTOCOL`")]
+pub const THIRD_PROTOCOL: u16 = REGISTER_CLOCKS_PROTOCOL;
+
+/// The former name of [`PAGE_COMMITS_PROTOCOL`].
+#[deprecated(note = "use `PAGE_COMMITS_PROTOCOL`")]
+pub const GRAFTS_PROTOCOL: u16 = PAGE_COMMITS_PROTOCOL;
 
 const PROTOCOL: u16 = 0x7f;
 const BUNDLE: u16 = 1 << 7;

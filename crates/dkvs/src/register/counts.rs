@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dkvs_core::membership::features::THIRD_PROTOCOL;
+use dkvs_core::membership::features::REGISTER_CLOCKS_PROTOCOL;
 use dkvs_core::register::DATABASES;
 use dkvs_core::register::bundle::{BUNDLES, bundle_key};
 use dkvs_core::ring::position::Partition;
@@ -23,7 +23,7 @@ impl<S: Socket> Client<S> {
     #[doc(hidden)]
     pub async fn register_counts(&self, time_max: Duration) -> Option<Vec<u64>> {
         let snapshot = &self.core.snapshot();
-        if !snapshot.ring.features().speaks(THIRD_PROTOCOL) {
+        if !snapshot.ring.features().speaks(REGISTER_CLOCKS_PROTOCOL) {
             return None;
         }
         let ask = |server| async move {

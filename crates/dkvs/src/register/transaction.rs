@@ -30,7 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_commands::pages::{Changes, Miss, PageMap, RunPages};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
-use dkvs_core::membership::features::{EFFECTS_PROTOCOL, THIRD_PROTOCOL};
+use dkvs_core::membership::features::{EFFECTS_PROTOCOL, REGISTER_CLOCKS_PROTOCOL};
 use dkvs_core::register::Value;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::{Condition, Reading, Stamp};
@@ -484,7 +484,7 @@ impl TransactionCore {
     }
 
     fn has_third_protocol(&self) -> bool {
-        self.register.client.snapshot().ring.features().speaks(THIRD_PROTOCOL)
+        self.register.client.snapshot().ring.features().speaks(REGISTER_CLOCKS_PROTOCOL)
     }
 }
 

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::THIRD_PROTOCOL;
+use dkvs_core::membership::features::REGISTER_CLOCKS_PROTOCOL;
 use dkvs_core::register::proposer::{Base, Promise, Proposer, ProposerStep};
 use dkvs_core::register::state::State;
 use dkvs_core::register::{Ballot, Round};
@@ -166,8 +166,11 @@ impl Registers {
                         timer.as_mut().reset(deadline);
                     }
                     // Older servers know no purposes.
-                    let purpose =
-                        if peers.ring.features().speaks(THIRD_PROTOCOL) { run.purpose } else { None };
+                    let purpose = if peers.ring.features().speaks(REGISTER_CLOCKS_PROTOCOL) {
+                        run.purpose
+                    } else {
+                        None
+                    };
                     let phase = accept_phase(purpose, proposal.bytes().clone(), run.delta.take());
                     let vote = Vote { name: name.clone(), phase };
                     votes = Some(self.ask_owners(group, vote, Some(own_vote), deadline));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::CommandError;
 use dkvs_commands::pages::{FetchedPages, Miss, PageLimits, PageMap, RunPages, younger_pages};
-use dkvs_core::membership::features::GRAFTS_PROTOCOL;
+use dkvs_core::membership::features::PAGE_COMMITS_PROTOCOL;
 use dkvs_core::register::{Kind, Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Permit;
@@ -90,7 +90,7 @@ impl PageReader {
     #[must_use]
     pub fn run_pages(&self) -> RunPages {
         let client = &self.register.client;
-        let has_grafts = client.snapshot().ring.features().speaks(GRAFTS_PROTOCOL);
+        let has_grafts = client.snapshot().ring.features().speaks(PAGE_COMMITS_PROTOCOL);
         let ids = if has_grafts { Some(client.page_ids()) } else { None };
         let cache = self.memory().map(|memory| memory.cache.clone());
         let limits = self.memory().map_or_else(PageLimits::default, |memory| memory.limits);
