@@ -335,12 +335,12 @@ impl Simulation {
     /// Returns the time that tombstone GC needs for a few rounds.
     fn collection_takes(&self) -> Duration {
         let waits = 2 * self.shared.plan.timeout.max(Duration::from_secs(1));
-        // A leader's turn comes every so many intervals, and a few tombstones wait for as many turns.
-        let turns = dkvs_core::membership::neighbors::turns(self.shared.servers.len() - 1);
+        // A leader has one time slot in each cycle, and a few tombstones wait for as many slots as a cycle has.
+        let cycle = dkvs_core::membership::neighbors::intervals_per_cycle(self.shared.servers.len() - 1);
         self.shared
             .plan
             .reap_interval
-            .map_or(Duration::ZERO, |interval| 4 * (interval * turns * turns + waits))
+            .map_or(Duration::ZERO, |interval| 4 * (interval * cycle * cycle + waits))
     }
 
     /// Looks again and again until there is no problem.

@@ -1,6 +1,6 @@
 //! Keeps a server's background traffic constant, however large the cluster is.
 //!
-//! A server talks regularly only to its four *neighbors*. It visits the others in turns, and when work needs them.
+//! A server talks regularly only to its four *neighbors*. It visits the others round robin, and when work needs them.
 //!
 //! ```text
 //!   the list of 13 servers     0  1  2  3  4  5  6  7  8  9  10  11  12
@@ -21,10 +21,18 @@ pub fn are_neighbors(one: usize, other: usize, servers: usize) -> bool {
     [1, (servers * 382 / 1_000).max(2)].contains(&distance.min(servers - distance))
 }
 
-/// The intervals that it takes to visit `peers`, at about [`NEIGHBORS_MAX`] in each. At least 1.
+/// The intervals in one *cycle* of the round robin over `peers`, which visits about [`NEIGHBORS_MAX`] of them in each
+/// interval. At least 1.
+#[must_use]
+pub fn intervals_per_cycle(peers: usize) -> u32 {
+    u32::try_from(peers / NEIGHBORS_MAX).unwrap_or(u32::MAX).max(1)
+}
+
+/// The former name of [`intervals_per_cycle`].
+#[deprecated(note = "use `intervals_per_cycle`")]
 #[must_use]
 pub fn turns(peers: usize) -> u32 {
-    u32::try_from(peers / NEIGHBORS_MAX).unwrap_or(u32::MAX).max(1)
+    intervals_per_cycle(peers)
 }
 
 #[cfg(test)]

@@ -83,7 +83,7 @@ impl Editor<'_> {
         };
         let actors: Vec<_> =
             self.record.parts().iter().filter(is_of_number).map(|part| part.dot.actor).collect();
-        // An actor with a share seals nothing, or two datacenters would take turns with each increment.
+        // An actor with a share seals nothing, or two datacenters would seal each other's elements with each increment.
         let has_share = self.actor.is_some_and(|own| actors.contains(&own));
         if has_share || actors.len() < self.shares_max {
             return None;

@@ -2,7 +2,7 @@
 //!
 //! A proposer keeps its round in a group until an acceptor names a higher one. Then it pauses for a random time, which
 //! doubles with each refusal until it has decided something. From the second refusal on, the pause is long enough for
-//! the rival's two phases, however far away the acceptors are. So of two proposers, one soon gets its turn.
+//! the rival's two phases, however far away the acceptors are. So of two proposers, one soon wins.
 //!
 //! Times are durations since an origin that the caller chooses.
 
@@ -89,7 +89,7 @@ impl Rounds {
         true
     }
 
-    /// This server has decided a proposal. Promises alone do not count: two rivals may get them in turn for ever.
+    /// This server has decided a proposal. Promises alone do not count: two rivals may outbid each other for ever.
     pub fn won(&mut self, group: GroupId) {
         self.groups.entry(group).or_default().pause_us = 0;
     }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::membership::neighbors::{NEIGHBORS_MAX, turns};
+use dkvs_core::membership::neighbors::{NEIGHBORS_MAX, intervals_per_cycle};
 
 use super::outbox::{Outbox, Peer};
 
@@ -18,7 +18,7 @@ const TURN_INTERVALS: u64 = 5;
 
 /// Requests the probes of the interval with this number.
 pub(super) fn of_interval(outboxes: &[Arc<Outbox>], interval: u64, wants_all: bool) {
-    if wants_all || turns(outboxes.len()) == 1 {
+    if wants_all || intervals_per_cycle(outboxes.len()) == 1 {
         return outboxes.iter().for_each(|outbox| outbox.request_probe());
     }
     let is_amiss = |peer: Peer| !peer.is_up() || peer.address.is_some() && !peer.takes_clients();

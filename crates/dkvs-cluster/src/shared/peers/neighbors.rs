@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
-use dkvs_core::membership::neighbors::{are_neighbors, turns};
+use dkvs_core::membership::neighbors::{are_neighbors, intervals_per_cycle};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_replica::RecordKind;
@@ -49,7 +49,7 @@ impl Peers {
 
     /// The intervals that it takes to visit all peers.
     pub(crate) fn intervals_per_cycle(&self) -> u32 {
-        turns(self.ring.servers().len() - 1)
+        intervals_per_cycle(self.ring.servers().len() - 1)
     }
 
     /// Whether there are too many peers to visit all in each interval.

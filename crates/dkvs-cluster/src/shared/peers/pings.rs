@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use dkvs_core::membership::failure_detector::CallEnd;
 use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
-use dkvs_core::membership::neighbors::turns;
+use dkvs_core::membership::neighbors::intervals_per_cycle;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::Ask;
@@ -137,7 +137,8 @@ impl Peers {
             let began = Instant::now();
             self.ping(server).await;
             // Many that are down take turns. One that returns calls this server, or a neighbor tells of it.
-            let intervals = if self.is_up(server) { 1 } else { turns(2 * self.suspects().len()) };
+            let intervals =
+                if self.is_up(server) { 1 } else { intervals_per_cycle(2 * self.suspects().len()) };
             next = began + self.ping_interval * intervals;
         }
     }
