@@ -7,20 +7,23 @@
 //! A register is addressed by its [name](dkvs_core::register::name_of). Commands and replies are opaque here: the crate
 //! `dkvs-commands` encodes them.
 
+mod reports;
+mod votes;
+
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
-use dkvs_core::membership::view::{Db0, DiskId};
+use dkvs_core::register::Ballot;
 use dkvs_core::register::state::{Condition, Stamp};
-use dkvs_core::register::{Ballot, Kind, Round};
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
+pub use self::reports::{
+    RefusedCommand, RegisterCounts, RegisterReport, RegistersReport, StateReport, Voting,
+};
+pub use self::votes::{Phase, Purpose, RegisterAsk, Tombstone, Vote, VoteCount, Voted};
 use super::Refusal;
-use super::pages::{Delta, ReadPages};
-use super::repair::Compare;
-use crate::page::Descriptor;
 use crate::wire;
 
 /// A direct read of one acceptor's states.
@@ -262,249 +265,4 @@ pub struct Settled {
     pub deleted: Option<u64>,
     /// Its bytes.
     pub len: u32,
-}
-
-/// A request of one server to another.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RegisterAsk {
-    /// Phases of Paxos, for several registers.
-    Votes {
-        /// The sender's vote counter.
-        count: VoteCount,
-        /// The questions.
-        #[serde(with = "wire::list")]
-        votes: Vec<Vote>,
-    },
-    /// A step of anti-entropy, on the Merkle tree of the registers.
-    Compare(Compare),
-    /// Rollback detection: store the sender's vote counter.
-    Count(VoteCount),
-    /// Rollback detection: return the highest vote counter heard for this disk. Servers on any ring answer it.
-    CountOf(DiskId),
-    /// Membership change: take over the numbers of a server of the old layout.
-    Inherit {
-        /// Its highest promise.
-        promise: Round,
-        /// Its floor.
-        floor: u64,
-    },
-    /// Tombstone GC: remove any copies of these registers, which the receiver does not own.
-    Erase(#[serde(with = "wire::keys")] Vec<Bytes>),
-    /// Tombstone GC: remove these tombstones, if they are unchanged.
-    Forget(#[serde(with = "wire::list")] Vec<Tombstone>),
-    /// A step of a pull. Needs protocol 9.
-    Pages(Box<ReadPages>),
-}
-
-/// How many commits with votes a disk has synced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VoteCount {
-    /// The disk.
-    pub disk: DiskId,
-    /// Its counter.
-    pub count: u64,
-}
-
-/// A tombstone that all owners hold.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tombstone {
-    /// The register.
-    #[serde(with = "wire::bytes")]
-    pub name: Bytes,
-    /// The tombstone's ballot.
-    pub ballot: Ballot,
-}
-
-/// A question to an acceptor.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Vote {
-    /// The register.
-    #[serde(with = "wire::bytes")]
-    pub name: Bytes,
-    /// The question.
-    pub phase: Phase,
-}
-
-/// A phase of Paxos.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Phase {
-    /// Refuse older rounds, and tell the state.
-    Prepare {
-        /// The round.
-        round: Round,
-        /// The ballot of the proposer's own state. Only a newer state needs to be sent.
-        known: Option<Ballot>,
-    },
-    /// Store this state, in the format of [`crate::register`].
-    Accept(#[serde(with = "wire::bytes")] Bytes),
-    /// Like `Accept`, for a state that may use the reserved space of a full disk. Protocol 3.
-    AcceptFor(Purpose, #[serde(with = "wire::bytes")] Bytes),
-    /// Like `AcceptFor`, for a descriptor with its new pages. Protocol 9.
-    AcceptPages(Option<Purpose>, #[serde(with = "wire::bytes")] Bytes, Box<Delta>),
-}
-
-/// Why a state is proposed, if not for a client's new value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Purpose {
-    /// It removes elements, or repairs the register. Owners take it as long as they take repairs.
-    Background,
-    /// A read has found it undecided or expired. Owners take it as long as they can.
-    Read,
-    /// See [`Effect::Job`]. Protocol 17.
-    Job,
-    /// See [`Effect::Lock`]. Protocol 17.
-    Lock,
-}
-
-/// An acceptor's answer. It is on disk.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Voted {
-    /// The round is promised.
-    Promised {
-        /// The ballot of its state; `None` without one.
-        ballot: Option<Ballot>,
-        /// The state, if it is newer than the proposer's; otherwise empty.
-        #[serde(with = "wire::bytes")]
-        state: Bytes,
-        /// Its floor.
-        floor: u64,
-    },
-    /// The state is stored.
-    Accepted,
-    /// It has promised this round. If that is the proposer's own, the key has seen a later proposal.
-    TooLate(Round),
-    /// It does not vote. After `Overloaded` it may be asked again.
-    Refused(Refusal),
-    /// It lacks pages of the proposed tree, and pulls them. It may be asked again. Protocol 9.
-    Behind,
-}
-
-/// Whether a server is an acceptor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Voting {
-    /// It is.
-    Yes,
-    /// It has started, and asks the other servers whether its disk has all its votes.
-    Checking,
-    /// Its disk has lost votes.
-    No,
-}
-
-impl Voting {
-    /// Its name in JSON.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Yes => "yes",
-            Self::Checking => "checking",
-            Self::No => "no",
-        }
-    }
-}
-
-/// The registers of one server. Its counts of commands are those since its start, as a proposer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RegistersReport {
-    /// Whether it is an acceptor.
-    pub voting: Voting,
-    /// States with a value.
-    pub registers: u64,
-    /// States without one.
-    pub tombstones: u64,
-    /// Bytes of all states.
-    pub bytes: u64,
-    /// Commands that were decided.
-    pub done: u64,
-    /// Commands that had no effect.
-    pub not_done: u64,
-    /// Commands with an unknown outcome.
-    pub unknown: u64,
-    /// Decided commands whose condition did not hold.
-    pub conflicts: u64,
-    /// Rounds that an acceptor has ended.
-    pub refused_rounds: u64,
-    /// Its setting for Redis database 0. Never [`Db0::Bundle`], which older clients cannot decode.
-    pub redis_db0: Option<Db0>,
-    /// The commands that its front end has refused in database 0, because they need registers.
-    #[serde(with = "wire::list")]
-    pub refused_commands: Vec<RefusedCommand>,
-}
-
-/// One server's registers by database.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RegisterCounts {
-    /// The partitions that are counted: all 65,536, except during the scan after a crash.
-    pub partitions: u32,
-    /// States with a value, also an expired one. Indexed by database. For a bundle it is the keys in this server's
-    /// copy, and the list may end before bundles that the server lacks.
-    #[serde(with = "wire::list")]
-    pub databases: Vec<u64>,
-}
-
-/// A Redis command that was refused.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RefusedCommand {
-    /// Its name.
-    #[serde(with = "wire::text")]
-    pub name: String,
-    /// How often.
-    pub count: u64,
-}
-
-/// One acceptor's part of a register, without the value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RegisterReport {
-    /// Whether the server is an acceptor.
-    pub voting: Voting,
-    /// The round that it has promised for the register's group.
-    pub promise: Round,
-    /// Whether its state was lost to corruption, and awaits the next proposal.
-    pub is_damaged: bool,
-    /// The state that it has accepted.
-    pub state: Option<StateReport>,
-}
-
-/// An accepted state, without the value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct StateReport {
-    /// The proposal.
-    pub ballot: Ballot,
-    /// The version of the value, or of its deletion.
-    pub version: u64,
-    /// The type of the value; `None` for a tombstone.
-    pub kind: Option<Kind>,
-    /// Bytes of the value.
-    pub len: u64,
-    /// When the value expires.
-    pub expires: Option<WallMs>,
-    /// The changes that are listed for repeated commands.
-    pub changes: u32,
-}
-
-impl RegisterReport {
-    /// Describes an acceptor's state.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn new(voting: Voting, promise: Round, accepted: Option<&crate::register::Accepted>) -> Self {
-        let is_damaged = accepted.is_some_and(|accepted| accepted.head().is_damaged);
-        if is_damaged {
-            return Self { voting, promise, is_damaged, state: None };
-        }
-        let state = accepted.map(|accepted| {
-            let head = accepted.head();
-            let state = accepted.state();
-            StateReport {
-                ballot: head.ballot,
-                version: head.version,
-                kind: head.kind,
-                len: state.value.map_or(0, |value| Descriptor::flat_len_of(&value) as u64),
-                expires: head.expires,
-                changes: u32::try_from(state.changes.len()).unwrap_or(u32::MAX),
-            }
-        });
-        Self { voting, promise, is_damaged, state }
-    }
 }

@@ -1,0 +1,139 @@
+//! What a server tells operators about its registers.
+
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::membership::view::Db0;
+use dkvs_core::register::{Ballot, Kind, Round};
+use serde::{Deserialize, Serialize};
+
+use crate::page::Descriptor;
+use crate::wire;
+
+/// Whether a server is an acceptor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Voting {
+    /// It is.
+    Yes,
+    /// It has started, and asks the other servers whether its disk has all its votes.
+    Checking,
+    /// Its disk has lost votes.
+    No,
+}
+
+impl Voting {
+    /// Its name in JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Yes => "yes",
+            Self::Checking => "checking",
+            Self::No => "no",
+        }
+    }
+}
+
+/// The registers of one server. Its counts of commands are those since its start, as a proposer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegistersReport {
+    /// Whether it is an acceptor.
+    pub voting: Voting,
+    /// States with a value.
+    pub registers: u64,
+    /// States without one.
+    pub tombstones: u64,
+    /// Bytes of all states.
+    pub bytes: u64,
+    /// Commands that were decided.
+    pub done: u64,
+    /// Commands that had no effect.
+    pub not_done: u64,
+    /// Commands with an unknown outcome.
+    pub unknown: u64,
+    /// Decided commands whose condition did not hold.
+    pub conflicts: u64,
+    /// Rounds that an acceptor has ended.
+    pub refused_rounds: u64,
+    /// Its setting for Redis database 0. Never [`Db0::Bundle`], which older clients cannot decode.
+    pub redis_db0: Option<Db0>,
+    /// The commands that its front end has refused in database 0, because they need registers.
+    #[serde(with = "wire::list")]
+    pub refused_commands: Vec<RefusedCommand>,
+}
+
+/// One server's registers by database.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegisterCounts {
+    /// The partitions that are counted: all 65,536, except during the scan after a crash.
+    pub partitions: u32,
+    /// States with a value, also an expired one. Indexed by database. For a bundle it is the keys in this server's
+    /// copy, and the list may end before bundles that the server lacks.
+    #[serde(with = "wire::list")]
+    pub databases: Vec<u64>,
+}
+
+/// A Redis command that was refused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefusedCommand {
+    /// Its name.
+    #[serde(with = "wire::text")]
+    pub name: String,
+    /// How often.
+    pub count: u64,
+}
+
+/// One acceptor's part of a register, without the value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RegisterReport {
+    /// Whether the server is an acceptor.
+    pub voting: Voting,
+    /// The round that it has promised for the register's group.
+    pub promise: Round,
+    /// Whether its state was lost to corruption, and awaits the next proposal.
+    pub is_damaged: bool,
+    /// The state that it has accepted.
+    pub state: Option<StateReport>,
+}
+
+/// An accepted state, without the value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StateReport {
+    /// The proposal.
+    pub ballot: Ballot,
+    /// The version of the value, or of its deletion.
+    pub version: u64,
+    /// The type of the value; `None` for a tombstone.
+    pub kind: Option<Kind>,
+    /// Bytes of the value.
+    pub len: u64,
+    /// When the value expires.
+    pub expires: Option<WallMs>,
+    /// The changes that are listed for repeated commands.
+    pub changes: u32,
+}
+
+impl RegisterReport {
+    /// Describes an acceptor's state.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(voting: Voting, promise: Round, accepted: Option<&crate::register::Accepted>) -> Self {
+        let is_damaged = accepted.is_some_and(|accepted| accepted.head().is_damaged);
+        if is_damaged {
+            return Self { voting, promise, is_damaged, state: None };
+        }
+        let state = accepted.map(|accepted| {
+            let head = accepted.head();
+            let state = accepted.state();
+            StateReport {
+                ballot: head.ballot,
+                version: head.version,
+                kind: head.kind,
+                len: state.value.map_or(0, |value| Descriptor::flat_len_of(&value) as u64),
+                expires: head.expires,
+                changes: u32::try_from(state.changes.len()).unwrap_or(u32::MAX),
+            }
+        });
+        Self { voting, promise, is_damaged, state }
+    }
+}

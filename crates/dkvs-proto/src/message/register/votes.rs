@@ -1,0 +1,126 @@
+//! What servers ask each other about registers: the phases of Paxos, and the background work around them.
+
+use bytes::Bytes;
+use dkvs_core::membership::view::DiskId;
+use dkvs_core::register::{Ballot, Round};
+use serde::{Deserialize, Serialize};
+
+use crate::message::Refusal;
+use crate::message::pages::{Delta, ReadPages};
+use crate::message::repair::Compare;
+use crate::wire;
+
+/// A request of one server to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RegisterAsk {
+    /// Phases of Paxos, for several registers.
+    Votes {
+        /// The sender's vote counter.
+        count: VoteCount,
+        /// The questions.
+        #[serde(with = "wire::list")]
+        votes: Vec<Vote>,
+    },
+    /// A step of anti-entropy, on the Merkle tree of the registers.
+    Compare(Compare),
+    /// Rollback detection: store the sender's vote counter.
+    Count(VoteCount),
+    /// Rollback detection: return the highest vote counter heard for this disk. Servers on any ring answer it.
+    CountOf(DiskId),
+    /// Membership change: take over the numbers of a server of the old layout.
+    Inherit {
+        /// Its highest promise.
+        promise: Round,
+        /// Its floor.
+        floor: u64,
+    },
+    /// Tombstone GC: remove any copies of these registers, which the receiver does not own.
+    Erase(#[serde(with = "wire::keys")] Vec<Bytes>),
+    /// Tombstone GC: remove these tombstones, if they are unchanged.
+    Forget(#[serde(with = "wire::list")] Vec<Tombstone>),
+    /// A step of a pull. Needs protocol 9.
+    Pages(Box<ReadPages>),
+}
+
+/// How many commits with votes a disk has synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VoteCount {
+    /// The disk.
+    pub disk: DiskId,
+    /// Its counter.
+    pub count: u64,
+}
+
+/// A tombstone that all owners hold.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tombstone {
+    /// The register.
+    #[serde(with = "wire::bytes")]
+    pub name: Bytes,
+    /// The tombstone's ballot.
+    pub ballot: Ballot,
+}
+
+/// A question to an acceptor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vote {
+    /// The register.
+    #[serde(with = "wire::bytes")]
+    pub name: Bytes,
+    /// The question.
+    pub phase: Phase,
+}
+
+/// A phase of Paxos.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// Refuse older rounds, and tell the state.
+    Prepare {
+        /// The round.
+        round: Round,
+        /// The ballot of the proposer's own state. Only a newer state needs to be sent.
+        known: Option<Ballot>,
+    },
+    /// Store this state, in the format of [`crate::register`].
+    Accept(#[serde(with = "wire::bytes")] Bytes),
+    /// Like `Accept`, for a state that may use the reserved space of a full disk. Protocol 3.
+    AcceptFor(Purpose, #[serde(with = "wire::bytes")] Bytes),
+    /// Like `AcceptFor`, for a descriptor with its new pages. Protocol 9.
+    AcceptPages(Option<Purpose>, #[serde(with = "wire::bytes")] Bytes, Box<Delta>),
+}
+
+/// Why a state is proposed, if not for a client's new value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// It removes elements, or repairs the register. Owners take it as long as they take repairs.
+    Background,
+    /// A read has found it undecided or expired. Owners take it as long as they can.
+    Read,
+    /// See [`Effect::Job`](super::Effect::Job). Protocol 17.
+    Job,
+    /// See [`Effect::Lock`](super::Effect::Lock). Protocol 17.
+    Lock,
+}
+
+/// An acceptor's answer. It is on disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Voted {
+    /// The round is promised.
+    Promised {
+        /// The ballot of its state; `None` without one.
+        ballot: Option<Ballot>,
+        /// The state, if it is newer than the proposer's; otherwise empty.
+        #[serde(with = "wire::bytes")]
+        state: Bytes,
+        /// Its floor.
+        floor: u64,
+    },
+    /// The state is stored.
+    Accepted,
+    /// It has promised this round. If that is the proposer's own, the key has seen a later proposal.
+    TooLate(Round),
+    /// It does not vote. After `Overloaded` it may be asked again.
+    Refused(Refusal),
+    /// It lacks pages of the proposed tree, and pulls them. It may be asked again. Protocol 9.
+    Behind,
+}
