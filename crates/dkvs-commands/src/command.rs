@@ -14,11 +14,11 @@ use crate::error::{CommandError, ParseError};
 use crate::items::Items;
 use crate::keys::KeyCommand;
 use crate::lock::LockCommand;
-use crate::pages::pager::{Pager, SHRINKING_LEN_MAX};
-use crate::pages::{Graft, UNPAGED_LEN_MAX};
 use crate::reply::{Class, Reply};
 use crate::slot::{Slot, optional_value};
 use crate::strings::StringCommand;
+use crate::transaction::Graft;
+use crate::tree::{Pager, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX};
 use crate::words::{integer, number};
 use crate::work::WorkBudget;
 

@@ -25,6 +25,12 @@ mod lock;
 mod strings;
 
 mod merging;
+
+#[doc(hidden)]
+pub mod transaction;
+#[doc(hidden)]
+pub mod tree;
+
 pub mod pages;
 
 mod double;

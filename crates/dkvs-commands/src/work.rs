@@ -4,7 +4,7 @@
 //! that those do not show: arguments, counts, patterns, sorting and flat values. It pays first, and stops if refused.
 
 use crate::error::CommandError;
-use crate::pages::pager::Pager;
+use crate::tree::Pager;
 
 /// The work of looking up, drawing or sorting one element.
 const ELEMENT_WORK: usize = 128;

@@ -15,9 +15,10 @@ use super::several_keys::KeysCommand;
 use super::sorted_sets::SortedSetCommand;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX, ParseError};
 use crate::items::{Item, Items};
-use crate::pages::{Bundle, CHANGE_LEN_MAX};
 use crate::reply::Reply;
 use crate::slot::Slot;
+use crate::transaction::Bundle;
+use crate::tree::CHANGE_LEN_MAX;
 
 impl Bundle<'_> {
     /// Runs a command that [`SeveralKeys`](super::SeveralKeys) knows. `LMPOP` and `ZMPOP` also return their key.

@@ -8,8 +8,8 @@ use crate::command::Command;
 use crate::double::{self, double_text};
 use crate::error::ParseError;
 use crate::items::{Item, Items};
-use crate::pages::Bundle;
 use crate::reply::Reply;
+use crate::transaction::Bundle;
 
 /// Limits for the elements that one command puts back. They keep it within those for arguments and for new pages.
 const UNDO_COUNT_MAX: usize = 1_000;

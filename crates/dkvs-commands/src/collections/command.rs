@@ -16,9 +16,9 @@ use super::table::Table;
 use super::whole::whole;
 use crate::command::Command;
 use crate::error::{CommandError, ParseError};
-use crate::pages::pager::Pager;
 use crate::reply::{Class, Reply};
 use crate::slot::Slot;
+use crate::tree::Pager;
 use crate::words::cursor;
 use crate::work::WorkBudget;
 

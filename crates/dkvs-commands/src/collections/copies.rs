@@ -1,4 +1,4 @@
-//! Copies of elements, which outlive the pages of a [pass](crate::pages::pass).
+//! Copies of elements, which outlive the pages of a [pass](crate::tree::Tree::pass).
 
 use dkvs_core::register::Kind;
 

@@ -12,10 +12,9 @@ use super::removal::remove_ranks;
 use super::table::Table;
 use crate::error::CommandError;
 use crate::items::Items;
-use crate::pages::UNPAGED_LEN_MAX;
-use crate::pages::pager::Pager;
 use crate::reply::Reply;
 use crate::slot::Slot;
+use crate::tree::{Pager, UNPAGED_LEN_MAX};
 use crate::work::WorkBudget;
 
 pub(super) struct Draft<'a> {

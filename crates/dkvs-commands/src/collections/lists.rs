@@ -14,9 +14,8 @@ use super::shown::Shown;
 use super::table::{Table, size};
 use crate::error::{CommandError, ParseError};
 use crate::items::{ITEMS_LEN_MAX, Item, Items, Word};
-use crate::pages::CHANGE_LEN_MAX;
-use crate::pages::pass::Route;
 use crate::reply::{Class, Reply};
+use crate::tree::{CHANGE_LEN_MAX, Route};
 use crate::words::{at_least, is, negatable, number, pop_count};
 
 /// With more gaps than this, `LREM` would have to copy more elements between them than a change may have.

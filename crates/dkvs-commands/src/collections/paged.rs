@@ -26,11 +26,8 @@ use super::edit::TableEdit;
 use super::flat::{Element, Flat, Number, partition_point, set_order};
 use super::shown::Shown;
 use crate::error::CommandError;
-use crate::pages::pager::{CHANGE_LEN_MAX, Pager, READ_LEN_MAX};
-use crate::pages::pass::Route;
-use crate::pages::splice::{Splice, build};
-use crate::pages::tree::Tree;
 use crate::reply::Reply;
+use crate::tree::{CHANGE_LEN_MAX, Pager, READ_LEN_MAX, Route, Splice, Tree, build};
 use crate::work::WorkBudget;
 
 pub(super) const KEY_LEN: usize = size_of::<u64>();

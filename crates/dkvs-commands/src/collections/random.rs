@@ -12,8 +12,8 @@ use super::flat::Element;
 use super::shown::{FEW, Shown};
 use super::table::{Table, size};
 use crate::error::{CommandError, ParseError};
-use crate::pages::pass::Route;
 use crate::reply::Reply;
+use crate::tree::Route;
 use crate::words::{is, negatable};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,10 +20,7 @@ use super::flat::Element;
 use super::paged::{KEY_LEN, Paged, hash, hashed_entry};
 use super::shown::Shown;
 use crate::error::CommandError;
-use crate::pages::pager::{CHANGE_LEN_MAX, READ_LEN_MAX, SHRINKING_LEN_MAX};
-use crate::pages::pass::Route;
-use crate::pages::splice::{Splice, append};
-use crate::pages::tree::{FILL_MAX, Tree};
+use crate::tree::{CHANGE_LEN_MAX, FILL_MAX, READ_LEN_MAX, Route, SHRINKING_LEN_MAX, Splice, Tree, append};
 use crate::work::WorkBudget;
 
 /// Most bytes of entries that are rebuilt. With their pages and parents, they stay within [`SHRINKING_LEN_MAX`].

@@ -12,8 +12,8 @@ use super::shown::Shown;
 use super::table::Table;
 use crate::double;
 use crate::error::{CommandError, ParseError};
-use crate::pages::pass::Route;
 use crate::reply::Reply;
+use crate::tree::Route;
 use crate::words::{is, number};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

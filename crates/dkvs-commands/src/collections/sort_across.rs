@@ -11,8 +11,9 @@ use super::table::Table;
 use crate::command::Command;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX, ParseError};
 use crate::items::{BULK_OVERHEAD, Item, Items};
-use crate::pages::{Bundle, CHANGE_LEN_MAX};
 use crate::reply::{Reply, Shape};
+use crate::transaction::Bundle;
+use crate::tree::CHANGE_LEN_MAX;
 
 /// Most bytes of keys that one command looks up. Each counts with its memory in the run.
 const LOOKED_UP_LEN_MAX: usize = 64 << 20;

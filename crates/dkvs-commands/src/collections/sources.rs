@@ -12,8 +12,8 @@ use super::flat::{Element, Flat, set_order};
 use super::paged::Paged;
 use super::table::Table;
 use crate::error::CommandError;
-use crate::pages::Bundle;
-use crate::pages::pager::Pager;
+use crate::transaction::Bundle;
+use crate::tree::Pager;
 
 /// Lookups pay in a source that is this many times as long as the pivot. They also serve where the sources are too
 /// long to be read.

@@ -7,7 +7,7 @@ use dkvs_proto::page::key_of;
 use super::flat::{Element, Flat, Number, has_index};
 use super::paged::{decode_entry, hashed_entry, insertion, ordered_entry};
 use super::plain::Collection;
-use crate::pages::KeyRecord;
+use crate::transaction::KeyRecord;
 
 /// An order of a tree's entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,8 +13,8 @@ use super::paged::Paged;
 use super::shown::Shown;
 use crate::error::CommandError;
 use crate::items::ITEMS_LEN_MAX;
-use crate::pages::pass::Route;
 use crate::reply::Reply;
+use crate::tree::Route;
 
 /// A view of a stored collection.
 #[derive(Clone, Copy)]

@@ -4,7 +4,7 @@ use dkvs_core::register::{VALUE_LEN_MAX, Value};
 
 use super::paged::Paged;
 use crate::error::CommandError;
-use crate::pages::pager::Pager;
+use crate::tree::Pager;
 
 /// The value itself, or the flat form of a paged one.
 pub(crate) fn whole(value: Option<&Value>, pager: Option<&Pager<'_>>) -> Result<Option<Value>, CommandError> {

@@ -15,8 +15,7 @@ use crate::collections::edit::{TableEdit, one};
 use crate::collections::flat::Element;
 use crate::collections::table::Table;
 use crate::error::CommandError;
-use crate::pages::CHANGE_LEN_MAX;
-use crate::pages::pager::Pager;
+use crate::tree::{CHANGE_LEN_MAX, Pager};
 use crate::work::WorkBudget;
 
 /// A delivery lengthens a stream. So this part of its limit is kept for the consumers that empty it.

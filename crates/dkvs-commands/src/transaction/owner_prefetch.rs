@@ -6,9 +6,9 @@ use dkvs_proto::page::{Descriptor, PageIds};
 
 use super::bundle::follow_hints;
 use super::miss::{PREFETCH_COMMANDS_MAX, Prefetch, read_paths};
-use super::pager::{PageLimits, PageSource, Pager};
 use crate::command::Command;
 use crate::slot::Slot;
+use crate::tree::{PageLimits, PageSource, Pager};
 
 /// Runs the commands of a [`Miss`](super::Miss) and drops their results. `source` sees which pages they read.
 pub fn prefetch(encoded: &[u8], source: &dyn PageSource) {

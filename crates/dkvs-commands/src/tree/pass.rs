@@ -1,11 +1,11 @@
-//! Goes through many entries of a [tree](super::tree), without keeping the pages that it has left behind.
+//! Goes through many entries of a [tree](super::read), without keeping the pages that it has left behind.
 //!
 //! Once the run is void, a pass visits no more entries. It still goes on, to name all missing pages that it can reach.
 
 use std::ops::{ControlFlow, Range};
 
 use super::pager::READ_LEN_MAX;
-use super::tree::{Branch, Node, Tree, overlap};
+use super::read::{Branch, Node, Tree, overlap};
 use crate::error::CommandError;
 
 /// The positions of a pass, and their order.

@@ -17,7 +17,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::effect::EffectTally;
 use super::graft::Graft;
 use super::miss::{Miss, PREFETCH_COMMANDS_MAX, Prefetch, read_ahead};
-use super::pager::{CHANGE_LEN_MAX, PageLimits, PageMap, Pager, SHRINKING_LEN_MAX};
 use super::replay::ReplayLog;
 use super::run_pages::RunPages;
 use super::runner::paginate_if_long;
@@ -25,6 +24,7 @@ use crate::command::Command;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::reply::Reply;
 use crate::slot::Slot;
+use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, Pager, SHRINKING_LEN_MAX};
 
 /// A run drops the new pages that later commands have replaced, once they may have this many bytes.
 const SCRATCH_LEN_MAX: usize = 1 << 20;

@@ -5,12 +5,11 @@ use std::cell::Cell;
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Descriptor, Page, PageId, PageIds};
 
-use super::cache::PageCache;
 use super::miss::{Miss, Prefetch, read_ahead};
-use super::pager::{PageLimits, PageSource, Pager};
 use crate::command::Command;
 use crate::reply::Reply;
 use crate::slot::Slot;
+use crate::tree::{PageCache, PageLimits, PageSource, Pager};
 
 /// In bytes of pages. It covers a few lookups, and a pipeline may have hundreds of such commands.
 const WORK_MAX: usize = 32 << 10;

@@ -1,4 +1,4 @@
-//! Changes a [tree](super::tree) by copying: writes the touched leaves and the paths to them, each once.
+//! Changes a [tree](super::read) by copying: writes the touched leaves and the paths to them, each once.
 //!
 //! A subtree that is removed as a whole is not even read, nor is a long entry that only gets a neighbor. A page that
 //! overflows is split evenly, and one that becomes sparse joins its right neighbor.
@@ -9,7 +9,7 @@ use std::ops::Range;
 use dkvs_proto::page::{Child, ENTRY_OVERHEAD, is_leaf_level};
 
 use super::pager::{Pager, SHRINKING_LEN_MAX};
-use super::tree::{Branch, FILL_MAX, Node, Tree, covers, overlap};
+use super::read::{Branch, FILL_MAX, Node, Tree, covers, overlap};
 use crate::error::CommandError;
 
 /// A new tree's entries are packed in groups of this many, so that they need not all be in memory.
@@ -58,7 +58,7 @@ pub(crate) fn build(entries: impl Iterator<Item = Vec<u8>>, pager: &Pager<'_>) -
 }
 
 /// The same with leaves of this level.
-pub(super) fn build_from(
+pub(crate) fn build_from(
     level: u8,
     mut entries: impl Iterator<Item = Vec<u8>>,
     pager: &Pager<'_>,

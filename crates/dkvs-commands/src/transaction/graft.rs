@@ -16,11 +16,10 @@ use dkvs_proto::page::{Child, Descriptor, Page, PageId, reachable, total_len};
 use dkvs_proto::wire;
 use serde::{Deserialize, Serialize};
 
-use super::cache::PageCache;
-use super::pager::{CHANGE_LEN_MAX, PageMap, Pager, fits_proposal};
 use crate::error::CommandError;
 use crate::reply::Reply;
 use crate::slot::{Slot, optional_value};
+use crate::tree::{CHANGE_LEN_MAX, PageCache, PageMap, Pager, fits_proposal};
 
 /// A new tree, as its difference from the register's present one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use dkvs_proto::page::{Page, PageId, PageIds, total_len};
 
-use super::cache::PageCache;
-use super::pager::{PageLimits, PageMap, PageSource};
+use crate::tree::{PageCache, PageLimits, PageMap, PageSource};
 
 /// So many void runs are normal for commands that do not depend on each other.
 const VOID_RUNS_USUAL: u32 = 2;

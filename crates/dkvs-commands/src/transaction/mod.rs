@@ -1,13 +1,4 @@
-//! Commands on large collections, which are copy-on-write counted B-trees of [pages](dkvs_proto::page).
-//!
-//! ```text
-//!   descriptor 7 ──> root ──┬──> leaf a              HSET writes a new leaf and a new path to it.
-//!                           └──> leaf b <──┐         The old tree stays whole, so Paxos may still
-//!   descriptor 8 ──> root' ─┬──> leaf a'   │         choose either descriptor.
-//!                           └──────────────┘
-//! ```
-//! A command reads pages from a [`PageSource`]. A page that is not at hand reads as empty and *voids* the run. The
-//! caller gets the missing pages, and runs the command again.
+//! Runs commands on values that may be [trees](crate::tree) of pages.
 //!
 //! - A server runs commands with a [`Runner`].
 //! - A transaction runs them in a client, with a [`Journal`] over a cache of pages. It commits its new pages as a
@@ -38,35 +29,13 @@ mod owner_prefetch;
 
 mod replay;
 
-pub(crate) mod pager;
-
-pub(crate) mod tree;
-
-pub(crate) mod pass;
-
-pub(crate) mod splice;
-
-mod builder;
-
-mod cache;
-
 mod cached_run;
 
-#[doc(hidden)]
-pub use self::builder::TreeBuilder;
-#[doc(hidden)]
 pub use self::bundle::{Bundle, KeyRecord, younger_pages};
-#[doc(hidden)]
-pub use self::cache::PageCache;
-#[doc(hidden)]
 pub use self::cached_run::{CachedRun, pages_to_cache, run_cached};
-#[doc(hidden)]
 pub use self::graft::Graft;
 pub use self::journal::{Changes, Journal};
 pub use self::miss::Miss;
 pub use self::owner_prefetch::prefetch;
-pub(crate) use self::pager::{CHANGE_LEN_MAX, UNPAGED_LEN_MAX};
-pub use self::pager::{PageLimits, PageMap, PageSource};
-#[doc(hidden)]
 pub use self::run_pages::{FetchedPages, RunPages};
 pub use self::runner::{Runner, flatten, paginate};

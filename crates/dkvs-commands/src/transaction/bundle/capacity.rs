@@ -16,7 +16,7 @@ use dkvs_proto::page::Descriptor;
 use super::{Bundle, KeyRecord};
 use crate::command::Command;
 use crate::error::CommandError;
-use crate::pages::pager::PageLimits;
+use crate::tree::PageLimits;
 
 /// Each of the two reserves is the limit divided by this.
 const RESERVE_DIVISOR: usize = 32;

@@ -44,12 +44,12 @@ pub(super) use self::hints::follow_hints;
 pub use self::hints::younger_pages;
 use super::journal::{Changes, Journal};
 use super::miss::Miss;
-use super::pager::{CHANGE_LEN_MAX, Pager};
 use super::run_pages::RunPages;
 use crate::command::Command;
 use crate::error::CommandError;
 use crate::reply::Reply;
 use crate::slot::Slot;
+use crate::tree::{CHANGE_LEN_MAX, Pager};
 
 /// One run of a batch on a bundle. As in a [`Journal`], a key whose pages are missing seems absent, and voids the run.
 pub struct Bundle<'a> {

@@ -7,10 +7,8 @@ use dkvs_proto::page::Descriptor;
 use super::Bundle;
 use super::entry::KeyRecord;
 use crate::error::CommandError;
-use crate::pages::pager::{CHANGE_LEN_MAX, Pager};
-use crate::pages::runner::paginate_if_long;
-use crate::pages::splice::build;
-use crate::pages::tree::Tree;
+use crate::transaction::runner::paginate_if_long;
+use crate::tree::{CHANGE_LEN_MAX, Pager, Tree, build};
 
 /// The watch of an absent key lasts at least this long. Its placeholder gets twice the time, so that few watches write.
 const ABSENT_WATCH_MS: u64 = 60_000;

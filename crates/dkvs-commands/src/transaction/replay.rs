@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 
-use super::pager::{Pager, READ_LEN_MAX, UNPAGED_LEN_MAX};
 use crate::command::Command;
 use crate::error::CommandError;
 use crate::items::{BULK_OVERHEAD, Item, Items};
+use crate::tree::{Pager, READ_LEN_MAX, UNPAGED_LEN_MAX};
 
 /// The commands that have changed a large collection, encoded.
 #[derive(Clone, Debug, Default)]

@@ -10,9 +10,7 @@ use dkvs_proto::page::{Child, DIRECTORY_LEVEL, key_of};
 use super::entry::{KeyRecord, Timeline, order};
 use crate::collections::partition_point;
 use crate::error::CommandError;
-use crate::pages::pager::{CHANGE_LEN_MAX, Pager};
-use crate::pages::splice::{Splice, build_from};
-use crate::pages::tree::Tree;
+use crate::tree::{CHANGE_LEN_MAX, Pager, Splice, Tree, build_from};
 
 pub(super) struct Directory<'a> {
     pub(super) tree: Tree<'a>,

@@ -6,11 +6,10 @@ use dkvs_proto::page::{Child, Descriptor, PageId};
 use dkvs_proto::{codec, wire};
 use serde::{Deserialize, Serialize};
 
-use super::pager::Pager;
-use super::tree::Tree;
 use crate::command::Command;
 use crate::items::ITEMS_LEN_MAX;
 use crate::slot::{Slot, optional_value};
+use crate::tree::{Pager, Tree};
 
 /// Limits for the commands that a server runs to prefetch their pages.
 pub(super) const PREFETCH_COMMANDS_MAX: usize = 128;

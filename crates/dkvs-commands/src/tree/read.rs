@@ -20,8 +20,8 @@ const KEPT_LEN_MAX: usize = 1 << 20;
 /// A tree during one command. It keeps the pages of lookups, so that entries can borrow from them. A
 /// [pass](super::pass) and a splice drop those that they have left behind.
 pub(crate) struct Tree<'a> {
-    pub(super) pager: &'a Pager<'a>,
-    pub(super) root: Child,
+    pub(crate) pager: &'a Pager<'a>,
+    pub(crate) root: Child,
     top: LazyNode,
     read_len: Cell<usize>,
 }

@@ -84,23 +84,23 @@ enum Fault {
 pub(crate) struct Pager<'a> {
     source: &'a dyn PageSource,
     pub(crate) limits: PageLimits,
-    pub(super) ids: Cell<PageIds>,
-    pub(super) made: RefCell<PageMap>,
-    pub(super) made_len: Cell<usize>,
-    pub(super) missing: RefCell<BTreeSet<PageId>>,
+    pub(crate) ids: Cell<PageIds>,
+    pub(crate) made: RefCell<PageMap>,
+    pub(crate) made_len: Cell<usize>,
+    pub(crate) missing: RefCell<BTreeSet<PageId>>,
     /// A position in the first leaf that was missing.
-    pub(super) first_missed_leaf: Cell<Option<usize>>,
+    pub(crate) first_missed_leaf: Cell<Option<usize>>,
     /// The first one of the present command.
     fault: Cell<Option<Fault>>,
     /// Whether it has met a limit. Unlike one that only lacks pages, it then has no reason to go on.
     is_stopped: Cell<bool>,
     /// The bytes of pages that it may still read.
-    pub(super) read_len_left: Cell<usize>,
+    pub(crate) read_len_left: Cell<usize>,
     reply_len_max: Cell<usize>,
 }
 
 impl<'a> Pager<'a> {
-    pub(super) fn new(source: &'a dyn PageSource, limits: PageLimits, ids: PageIds) -> Self {
+    pub(crate) fn new(source: &'a dyn PageSource, limits: PageLimits, ids: PageIds) -> Self {
         Self {
             source,
             limits,
@@ -117,7 +117,7 @@ impl<'a> Pager<'a> {
     }
 
     /// Runs one command within the limits. If it fails, the slot stays as it was.
-    pub(super) fn guard(
+    pub(crate) fn guard(
         &self,
         slot: &mut Slot,
         reply_len_max: usize,
@@ -136,7 +136,7 @@ impl<'a> Pager<'a> {
         Reply::Error(error)
     }
 
-    pub(super) fn begin_command(&self, reply_len_max: usize) {
+    pub(crate) fn begin_command(&self, reply_len_max: usize) {
         self.fault.set(None);
         self.is_stopped.set(false);
         self.read_len_left.set(READ_LEN_MAX);
@@ -163,7 +163,7 @@ impl<'a> Pager<'a> {
     }
 
     /// Voids the present command. The first reason counts.
-    pub(super) fn fail(&self, error: CommandError) {
+    pub(crate) fn fail(&self, error: CommandError) {
         self.note(Fault::Error(error));
     }
 
@@ -188,7 +188,7 @@ impl<'a> Pager<'a> {
         }
     }
 
-    pub(super) fn read(&self, id: PageId) -> Option<Page> {
+    pub(crate) fn read(&self, id: PageId) -> Option<Page> {
         if let Some(page) = self.made.borrow().get(&id) {
             self.spend(page.bytes().len());
             return Some(page.clone());
@@ -206,7 +206,7 @@ impl<'a> Pager<'a> {
         Some(page)
     }
 
-    pub(super) fn next_id(&self, level: u8) -> PageId {
+    pub(crate) fn next_id(&self, level: u8) -> PageId {
         let mut ids = self.ids.get();
         let id = ids.next(level);
         self.ids.set(ids);
@@ -221,7 +221,7 @@ impl<'a> Pager<'a> {
         child
     }
 
-    pub(super) fn add(&self, page: Page) {
+    pub(crate) fn add(&self, page: Page) {
         self.made_len.update(|len| len + weight(&page));
         self.made.borrow_mut().insert(page.id(), page);
     }
@@ -246,7 +246,7 @@ impl<'a> Pager<'a> {
     }
 
     /// Drops the new pages that none of these roots reaches.
-    pub(super) fn keep_only(&self, roots: impl Iterator<Item = PageId>) {
+    pub(crate) fn keep_only(&self, roots: impl Iterator<Item = PageId>) {
         let mut made = self.made.take();
         let kept: PageMap =
             roots.flat_map(|root| reachable(root, &mut made)).map(|page| (page.id(), page)).collect();
@@ -255,7 +255,7 @@ impl<'a> Pager<'a> {
     }
 
     /// Whether further commands should wait for the next proposal, and so keep most of its limit for themselves.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.made_len.get() > CHANGE_LEN_MAX / 4
     }
 }
@@ -265,7 +265,7 @@ fn weight(page: &Page) -> usize {
 }
 
 /// Whether one proposal may have these new pages, which lead from one value to another.
-pub(super) fn fits_proposal<'p>(
+pub(crate) fn fits_proposal<'p>(
     pages: impl ExactSizeIterator<Item = &'p Page>,
     before: Option<&Value>,
     after: Option<&Value>,

@@ -6,13 +6,13 @@ use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::page::{Descriptor, Page, PageId, PageIds, reachable, total_len};
 
-use super::pager::{CHANGE_LEN_MAX, PageLimits, PageMap, PageSource, Pager};
 use crate::collections::Paged;
 use crate::command::Command;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::items::ITEMS_LEN_MAX;
 use crate::reply::Reply;
 use crate::slot::Slot;
+use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, PageSource, Pager};
 
 /// A sweep is due when the garbage has this many bytes, and half as many as the collection.
 const GARBAGE_MIN: usize = 32 << 10;

@@ -15,9 +15,9 @@ use super::entry::Timeline;
 use super::expiry::first_due;
 use crate::command::Command;
 use crate::items::Word;
-use crate::pages::miss::{Miss, PREFETCH_LEN_MAX, Prefetch, read_paths};
-use crate::pages::pager::Pager;
 use crate::slot::Slot;
+use crate::transaction::miss::{Miss, PREFETCH_LEN_MAX, Prefetch, read_paths};
+use crate::tree::Pager;
 
 /// Most bytes of the pages that other front ends have written. Their lower levels may be of no use to this one.
 const YOUNGER_LEN_MAX: usize = 128 << 10;
@@ -78,7 +78,7 @@ pub fn younger_pages(basis: &Value, root: PageId, known: PageId) -> Miss {
 }
 
 /// Reads the pages that hints point to, at an owner.
-pub(in crate::pages) fn follow_hints(root: Child, hints: &[Bytes], pager: &Pager<'_>) {
+pub(in crate::transaction) fn follow_hints(root: Child, hints: &[Bytes], pager: &Pager<'_>) {
     let directory = Directory::new(root, pager);
     let record = |name: &[u8]| directory.look_up(name).ok()?.record;
     for hint in hints.iter().filter_map(|hint| codec::decode(hint).ok()) {

@@ -9,7 +9,7 @@ use dkvs_core::register::state::{EXPIRY_GRACE_MS, NO_TIMEKEEPER};
 use super::Bundle;
 use super::entry::{KeyRecord, Timeline};
 use crate::error::CommandError;
-use crate::pages::pass::Route;
+use crate::tree::Route;
 
 /// `RANDOMKEY` looks at so many entries first, and doubles that while none is a key.
 const SAMPLE_COUNT: usize = 4;

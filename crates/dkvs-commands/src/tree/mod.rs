@@ -1,0 +1,38 @@
+//! The copy-on-write counted B-tree of [pages](dkvs_proto::page) that holds a large collection or a bundle.
+//!
+//! ```text
+//!   descriptor 7 ──> root ──┬──> leaf a              A change writes a new leaf and a new path to it.
+//!                           └──> leaf b <──┐         The old tree stays whole, so Paxos may still
+//!   descriptor 8 ──> root' ─┬──> leaf a'   │         choose either descriptor.
+//!                           └──────────────┘
+//! ```
+//! The register's value is only a *descriptor*, which names the root. The tree is a sequence of *entries*, which are
+//! plain bytes. A parent knows how many entries each child has, and the *key* of the first: its first eight bytes. So
+//! one descent finds an entry by its position, or by its key where keys are in order. What entries mean is up to the
+//! collections above.
+//!
+//! Nothing here waits for a disk or a network. A page that the [`PageSource`] does not have at hand is a *page miss*:
+//! the `Pager` notes its id, and it reads as empty. The work goes on, to find further missing pages, but its result
+//! does not count. The caller fetches the pages and runs it again.
+
+mod pager;
+
+mod read;
+
+mod pass;
+
+mod splice;
+
+mod builder;
+
+mod cache;
+
+pub use self::builder::TreeBuilder;
+pub use self::cache::PageCache;
+pub(crate) use self::pager::{
+    CHANGE_LEN_MAX, Pager, READ_LEN_MAX, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX, fits_proposal,
+};
+pub use self::pager::{PageLimits, PageMap, PageSource};
+pub(crate) use self::pass::Route;
+pub(crate) use self::read::{FILL_MAX, Tree};
+pub(crate) use self::splice::{Splice, append, build, build_from};
