@@ -47,7 +47,7 @@ mod words;
 mod work;
 
 pub use bits::BitCommand;
-pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys, StreamError};
+pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys};
 #[doc(hidden)]
 pub use collections::{
     Element, EntryId, EntryOrder, InvalidStream, SortAcross, StreamDecoder, StreamElement, StreamEncoder,
@@ -57,7 +57,7 @@ pub use command::Command;
 pub use double::{Double, double_text};
 #[doc(hidden)]
 pub use error::SEVERAL_KEYS_CURE;
-pub use error::{CommandError, ParseError, TimedCommand};
+pub use error::{CommandError, ParseError, StreamError, TimedCommand};
 pub use expiry::{Conditions, Lifetime, Time, Unit};
 pub use items::{Item, Items};
 pub use keys::KeyCommand;

@@ -47,7 +47,5 @@ pub use plain::Collection;
 pub use several_keys::SeveralKeys;
 pub use sort_across::SortAcross;
 pub use streamed::EntryOrder;
-pub use streams::{
-    EntryId, InvalidStream, StreamDecoder, StreamElement, StreamEncoder, StreamError, StreamRead,
-};
+pub use streams::{EntryId, InvalidStream, StreamDecoder, StreamElement, StreamEncoder, StreamRead};
 pub(crate) use whole::whole;

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use serde::{Deserialize, Serialize};
 
-use super::error::StreamError;
 use super::id::{IdRange, StreamId, parse_part};
 use super::layout::{Counters, Section, split_id};
 use super::records::{first, last};
@@ -14,7 +13,7 @@ use super::stream::Stream;
 use super::trim::{Trim, TrimOptions};
 use crate::collections::shown::FEW;
 use crate::collections::table::size;
-use crate::error::{CommandError, ParseError};
+use crate::error::{CommandError, ParseError, StreamError};
 use crate::items::{Item, ItemWriter, Items};
 use crate::reply::{Reply, Shape};
 use crate::words::{is, not_negative, number};

@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::error::StreamError;
 use super::id::StreamId;
 use super::layout::{Group, Section, split_id};
 use super::stream::{Stream, try_all};
-use crate::error::{CommandError, ParseError};
+use crate::error::{CommandError, ParseError, StreamError};
 use crate::items::Word;
 use crate::reply::Reply;
 use crate::words::{is, number};

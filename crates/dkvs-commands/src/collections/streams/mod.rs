@@ -43,9 +43,6 @@ mod lag;
 
 mod elements;
 
-mod error;
-
 pub(super) use self::command::StreamCommand;
 pub use self::elements::{EntryId, InvalidStream, StreamDecoder, StreamElement, StreamEncoder};
-pub use self::error::StreamError;
 pub use self::read::StreamRead;

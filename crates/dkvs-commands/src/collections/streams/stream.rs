@@ -4,11 +4,10 @@ use std::ops::Range;
 
 use dkvs_core::causal::hlc::WallMs;
 
-use super::error::StreamError;
 use super::id::{IdRange, StreamId};
 use super::layout::{COUNTERS_ADDRESS, Consumer, Counters, Group, Pending, Section, split_id};
 use super::records::Records;
-use crate::error::CommandError;
+use crate::error::{CommandError, StreamError};
 use crate::items::ItemWriter;
 
 /// As in its [`Records`], reads do not see the command's own changes.
