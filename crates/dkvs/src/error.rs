@@ -12,7 +12,7 @@ use dkvs_net::config::ConfigError;
 use dkvs_proto::message::Refusal;
 use tokio::time::Instant;
 
-use crate::context::Context;
+use crate::quorum_keys::context::Context;
 
 /// Why an operation did not succeed.
 #[derive(Clone, Debug, thiserror::Error)]

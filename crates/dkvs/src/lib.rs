@@ -108,84 +108,64 @@
 //! Servers may join and leave while clients read and write. The client notices, fetches the new ring and retries the
 //! operation. At least one server that it knows must remain. [`cluster`] has the commands that change membership.
 
-#[doc(hidden)]
-pub mod activity;
+// Read these first: they are the library as most programs use it.
+mod client;
+mod error;
+mod quorum_keys;
+pub mod register;
+
+// More ways to use keys.
+pub mod items;
+mod listing;
+mod watch;
+
+// What all of them build on.
+mod into_bytes;
+mod key_rules;
+mod read;
+mod routing;
+pub mod types;
+
+// For operators, and for the front ends of a server.
 mod admin;
 #[doc(hidden)]
 pub mod browse;
-mod client;
-mod client_core;
-pub mod cluster;
-
-mod config;
-mod connect;
-mod context;
-mod coordinate;
-pub mod datacenters;
-mod deferred;
-mod distance;
-mod error;
-mod failover;
-mod failure;
-mod find_home;
-mod follow;
-mod front_ends;
-mod get;
-mod got;
-mod health;
-mod home;
-mod inspect;
-mod into_bytes;
-pub mod items;
-mod key_rules;
-mod key_walk;
-mod keys;
-mod local;
-pub mod machines;
-mod merging;
-mod page_pace;
-mod probe;
-mod progress;
-mod protocol;
-mod put;
-mod read;
-pub mod register;
-mod scoped;
-mod snapshot;
-pub mod types;
-
-mod watch;
-mod window;
+mod front_end;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use client::Client;
-pub use cluster::{ClusterStatus, Member};
-pub use config::ClientConfig;
-pub use context::{Context, ContextParseError};
-pub use error::{Error, ErrorKind, OwnerReport, QuorumKind, QuorumReport, Siblings, StandIn};
-pub use get::Get;
-pub use got::{Got, Version};
-pub use health::{Health, HealthState, ServerHealth};
-pub use inspect::{
+pub use admin::health::{Health, HealthState, ServerHealth};
+pub use admin::inspect::{
     Entry, HintReport, KeyReport, Lag, Liveness, Operation, Page, Peer, RequestsReport, ServerRef,
     SiblingReport, SiblingState, Status,
 };
+pub use admin::{cluster, datacenters, machines};
+pub use client::Client;
+pub use client::config::ClientConfig;
+#[doc(no_inline)]
+pub use cluster::{ClusterStatus, Member};
+pub use error::{Error, ErrorKind, OwnerReport, QuorumKind, QuorumReport, Siblings, StandIn};
 pub use into_bytes::IntoBytes;
 pub use items::Items;
 pub use key_rules::check_key;
-pub use keys::KeyPage;
-pub use merging::MergingKey;
-pub use put::{Put, TTL_MAX, Written};
+pub use listing::KeyPage;
+pub use quorum_keys::context::{Context, ContextParseError};
+pub use quorum_keys::get::Get;
+pub use quorum_keys::got::{Got, Version};
+pub use quorum_keys::merging::MergingKey;
+pub use quorum_keys::put::{Put, TTL_MAX, Written};
 pub use register::{Register, RegisterError};
 pub use watch::{Cursor, CursorParseError, Watch};
-// For the front ends; not part of the public API.
+// For the front ends and the tools; not part of the public API.
 #[doc(hidden)]
-pub use read::coalesce::{Batch, Coalescer};
-#[doc(hidden)]
-pub use read::{cache::ReadCacheConfig, cache::entry::Hit, cache_metrics::ReadCacheMetrics};
-#[doc(hidden)]
-pub use {key_walk::KeyWalk, keys::Listing, merging::Edited};
+pub use {
+    admin::activity,
+    front_end::cache::{ReadCacheConfig, entry::Hit},
+    front_end::cache_metrics::ReadCacheMetrics,
+    listing::{Listing, walk::KeyWalk},
+    quorum_keys::merging::Edited,
+    read::coalesce::{Batch, Coalescer},
+};
 
 pub use bytes::Bytes;
 pub use dkvs_auth::{Credential, Keys, Role};

@@ -17,9 +17,9 @@ use super::version::{DirectoryPart, RegisterVersion};
 use super::{Browser, READ_LEN_MAX, Space, check_limit, parse_cursor, wrong_cursor};
 use crate::client::Client;
 use crate::error::Error;
-use crate::key_walk::RETRY_PAUSE;
-use crate::keys::{KeyPage, Listing};
-use crate::page_pace::Pace;
+use crate::listing::pace::Pace;
+use crate::listing::walk::RETRY_PAUSE;
+use crate::listing::{KeyPage, Listing};
 
 /// A page scans no further after so many keys, or after this time. The time also bounds the scan of tombstones.
 const SCANNED_MAX: usize = 50_000;

@@ -8,8 +8,8 @@ use super::summary::{KeyKind, Summary, unreadable};
 use super::{Paging, wrong_cursor};
 use crate::client::Client;
 use crate::error::Error;
-use crate::got::{Got, Version};
 use crate::key_rules::check_key;
+use crate::quorum_keys::got::{Got, Version};
 
 /// Servers keep no count of a partition key's items. A summary reads at most so many.
 const COUNTED_ITEMS_MAX: usize = 100;

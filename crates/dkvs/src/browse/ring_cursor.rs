@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::position::Partition;
 
-use crate::keys::Listing;
+use crate::listing::Listing;
 
 pub(super) struct RingCursor {
     pub(super) partition: Partition,

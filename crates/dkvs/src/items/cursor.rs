@@ -13,7 +13,7 @@ use bytes::Bytes;
 use dkvs_core::item::Direction;
 use dkvs_core::ring::position::Position;
 
-use crate::context::{Context, write_hex};
+use crate::quorum_keys::context::{Context, write_hex};
 
 const CHECKSUM_LEN: usize = 8;
 

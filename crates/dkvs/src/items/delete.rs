@@ -10,7 +10,7 @@ use super::cursor::RangeCursor;
 use super::page::{Item, ItemPage};
 use super::range::Range;
 use crate::error::Error;
-use crate::put::{Put, Written};
+use crate::quorum_keys::put::{Put, Written};
 
 /// The delete of a range has stopped. Repeating it is safe, but also deletes what was written since.
 #[derive(Clone, Debug, thiserror::Error)]

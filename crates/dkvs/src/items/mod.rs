@@ -41,9 +41,9 @@ pub use self::page::{Item, ItemPage};
 pub use self::range::Range;
 use crate::client::Client;
 use crate::error::Error;
-use crate::get::Get;
 use crate::into_bytes::IntoBytes;
-use crate::put::{Put, Written};
+use crate::quorum_keys::get::Get;
+use crate::quorum_keys::put::{Put, Written};
 
 /// The writes of one call that are under way at once. More would wait for the window, and use up their timeouts there.
 const WRITES_AT_ONCE: usize = 128;

@@ -23,12 +23,12 @@ use tokio::time::Instant;
 
 use super::cursor::RangeCursor;
 use super::merge::{ItemVerdict, MergedRanges, merge};
-use crate::client_core::{ClientCore, NONSENSE};
+use crate::client::core::{ClientCore, NONSENSE};
 use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
-use crate::got::Got;
+use crate::quorum_keys::got::Got;
 use crate::read::direct::Question;
 use crate::read::scan::{OwnerReplacement, QuorumScan};
-use crate::snapshot::{Chosen, Snapshot};
+use crate::routing::snapshot::{Chosen, Snapshot};
 
 /// The maximum of concurrent gets for items on which the owners differ.
 const GETS_MAX: usize = 32;

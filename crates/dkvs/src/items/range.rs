@@ -13,7 +13,7 @@ use futures::{StreamExt, TryStreamExt};
 use super::Items;
 use super::cursor::RangeCursor;
 use super::page::{Item, ItemPage, PageRead};
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 

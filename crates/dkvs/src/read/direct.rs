@@ -18,9 +18,9 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::hedging::{Event, next_event};
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::QuorumKind;
-use crate::snapshot::Snapshot;
+use crate::routing::snapshot::Snapshot;
 
 /// The most bytes of a key's encoded length.
 const LEN_LEN: usize = 3;

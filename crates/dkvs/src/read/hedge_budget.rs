@@ -13,7 +13,7 @@ const SAVED_MAX: usize = 256;
 pub(crate) struct HedgeBudget(AtomicUsize);
 
 impl HedgeBudget {
-    pub(super) fn earn(&self, reads: usize) {
+    pub(crate) fn earn(&self, reads: usize) {
         if self.0.load(Ordering::Relaxed) < SAVED_MAX * READS_PER_HEDGE {
             self.0.fetch_add(reads, Ordering::Relaxed);
         }

@@ -11,19 +11,19 @@ use dkvs_net::{Answered, CallError, Calling};
 use futures::{FutureExt, Stream, StreamExt};
 use tokio::time::Instant;
 
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::QuorumKind;
-use crate::snapshot::Snapshot;
+use crate::routing::snapshot::Snapshot;
 
 /// What a read learns about one of its calls.
-pub(super) enum Event {
+pub(crate) enum Event {
     Ended(Result<Answered, CallError>),
     /// The call goes on.
     Late(Calling),
 }
 
 /// Waits until a call ends or, if it `may_be_late`, is late.
-pub(super) async fn next_event(call: Result<Calling, CallError>, may_be_late: bool) -> Event {
+pub(crate) async fn next_event(call: Result<Calling, CallError>, may_be_late: bool) -> Event {
     let mut call = match call {
         Ok(call) => call,
         Err(error) => return Event::Ended(Err(error)),

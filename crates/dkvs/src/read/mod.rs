@@ -3,18 +3,12 @@
 //! Reads that run at the same time form batches by themselves ([`coalesce`]). [`direct`] asks the owners of a batch,
 //! and [`hedging`] one more if an owner is late. [`quorum`] has the rules for quorum keys, and `register/read.rs` those
 //! for registers. Ranges and listings ask their owners through [`scan`].
-//!
-//! A front end also has a [`cache`] of these reads. A hit needs only a [`barrier`], which all hits share.
 
-mod barrier;
 pub(crate) mod batching;
-pub(crate) mod cache;
-pub(crate) mod cache_metrics;
-mod cached_gets;
 pub(crate) mod coalesce;
 pub(crate) mod direct;
 pub(crate) mod hedge_budget;
-mod hedging;
+pub(crate) mod hedging;
 pub(crate) mod options;
 pub(crate) mod order;
 pub(crate) mod quorum;

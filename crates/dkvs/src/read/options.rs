@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 use super::coalesce::Coalescer;
 use crate::error::Error;
-use crate::got::Got;
-use crate::snapshot::Chosen;
+use crate::quorum_keys::got::Got;
+use crate::routing::snapshot::Chosen;
 
 /// How the keys of a read are read.
 #[derive(Clone, Copy)]

@@ -9,9 +9,9 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use smallvec::SmallVec;
 
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::QuorumKind;
-use crate::snapshot::Snapshot;
+use crate::routing::snapshot::Snapshot;
 
 pub(crate) type Owners = SmallVec<[ServerIndex; 8]>;
 

@@ -23,15 +23,15 @@ use dkvs_proto::message::{Answer, Refusal};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::cache::ReadCache;
-use super::cache::entry::{CacheKey, Cached, Fill};
 use super::direct::{Copies, DirectRead, Question, Rules, Step, Told};
 use super::options::{ReadOptions, ReadOutcome};
 use super::order::{OwnerOrder, Owners, Readers};
-use crate::client_core::{ClientCore, NONSENSE, silent};
+use crate::client::core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, long_answer, no_read_quorum};
-use crate::got::Got;
-use crate::snapshot::Snapshot;
+use crate::front_end::cache::ReadCache;
+use crate::front_end::cache::entry::{CacheKey, Cached, Fill};
+use crate::quorum_keys::got::Got;
+use crate::routing::snapshot::Snapshot;
 
 struct QuorumRules<'a> {
     client: &'a ClientCore,
@@ -88,7 +88,7 @@ impl ClientCore {
         self.read_keys(snapshot, keys, keys.len() > 1, options, done)
     }
 
-    pub(super) async fn read_keys(
+    pub(crate) async fn read_keys(
         &self,
         snapshot: &Snapshot,
         keys: &[Bytes],

@@ -15,9 +15,9 @@ use tokio::time::Instant;
 
 use super::direct::Question;
 use super::order::Owners;
-use crate::client_core::{ClientCore, NONSENSE, silent};
+use crate::client::core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
-use crate::snapshot::Snapshot;
+use crate::routing::snapshot::Snapshot;
 
 /// One request to a quorum of owners.
 pub(crate) struct QuorumScan<'a> {

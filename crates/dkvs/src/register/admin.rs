@@ -10,9 +10,9 @@ use dkvs_proto::message::refused::RefusalReason;
 use dkvs_proto::message::register::{RefusedCommand, RegisterReport, RegistersReport, Voting};
 use tokio::time::Instant;
 
+use crate::admin::inspect::{ServerRef, nonsense};
 use crate::client::Client;
 use crate::error::Error;
-use crate::inspect::{ServerRef, nonsense};
 use crate::into_bytes::IntoBytes;
 
 /// The registers of one server. Its counts of commands are those since its start, as a proposer.

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::shared::{Destination, ProposerAnswer};
 use super::usual_time::PAUSE_MAX;
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 
 /// Who waits for a change. `None` once it has its outcome.
 pub(super) type Caller = Option<oneshot::Sender<ProposerAnswer>>;

@@ -13,7 +13,7 @@ use dkvs_proto::page::PageIds;
 
 use super::shared::Numbers;
 use crate::client::Client;
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::Error;
 use crate::lock;
 

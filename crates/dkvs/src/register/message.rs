@@ -14,10 +14,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::shared::{Destination, ProposerAnswer, WaitingChange};
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::QuorumKind;
-use crate::failover::with_most_left;
 use crate::lock;
+use crate::routing::failover::with_most_left;
 
 /// The most changes in one message, so that its answer fits a datagram.
 const CHANGES_MAX: usize = 24;

@@ -106,7 +106,7 @@ use self::shared::ProposerHint;
 #[doc(hidden)]
 pub use self::{basis::Basis, transaction::Transaction};
 use crate::client::Client;
-use crate::client_core::{ClientCore, NONSENSE};
+use crate::client::core::{ClientCore, NONSENSE};
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 

@@ -23,12 +23,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::shared::{Destination, ProposerAnswer, ProposerHint};
 use super::{Decided, RegisterCore, nonsense};
-use crate::client_core::{NONSENSE, silent};
+use crate::client::core::{NONSENSE, silent};
 use crate::error::{Error, ErrorKind, OVERLOADED, OwnerReport, QuorumKind, in_words};
-use crate::failover::{Attempt, Attempts, Operation};
+use crate::front_end::progress::OVERLOAD_PAUSE;
 use crate::lock;
-use crate::progress::OVERLOAD_PAUSE;
-use crate::snapshot::Snapshot;
+use crate::routing::failover::{Attempt, Attempts, Operation};
+use crate::routing::snapshot::Snapshot;
 
 /// The pause after all owners have failed, and that after other attempts in vain.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);

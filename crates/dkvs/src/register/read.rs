@@ -29,12 +29,12 @@ use tokio::time::Instant;
 
 use super::shared::{Direct, ProposerHint, WaitingRead};
 use super::{Decided, RegisterCore};
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::{Error, QuorumKind};
-use crate::read::cache::entry::{CACHED_LEN_MAX, CacheKey, Cached, Fill};
+use crate::front_end::cache::entry::{CACHED_LEN_MAX, CacheKey, Cached, Fill};
 use crate::read::coalesce::Batch;
 use crate::read::direct::{Copies, DirectRead, Question, Rules, Step, Told};
-use crate::snapshot::Snapshot;
+use crate::routing::snapshot::Snapshot;
 
 static FETCH_TIMED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchTimed.encode());
 static FETCH_STORED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchStored.encode());

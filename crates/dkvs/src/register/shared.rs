@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::page_memory::PageMemory;
 use super::usual_time::UsualTime;
 use crate::read::coalesce::Coalescer;
-use crate::snapshot::Snapshot;
+use crate::routing::snapshot::Snapshot;
 
 pub(crate) struct Shared {
     /// Reads share a batch if their commands and timeouts are equal. Each has its deadline.

@@ -47,7 +47,7 @@ use super::propose::{Executed, FORGOTTEN};
 use super::shared::ProposerHint;
 use super::{Register, RegisterCore, nonsense, rejected};
 use crate::error::{Error, OwnerReport, QuorumKind};
-use crate::window::WindowPermit;
+use crate::routing::window::WindowPermit;
 
 /// How long the first reservation lasts. After a conflict it is twice that, or twice the time of the run.
 const HOLD_MS: u16 = 100;

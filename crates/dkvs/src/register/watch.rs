@@ -10,7 +10,7 @@ use dkvs_proto::message::watch::Interest;
 
 use super::{Decided, Register, RegisterCore, Versioned, nonsense};
 use crate::error::Error;
-use crate::snapshot::Chosen;
+use crate::routing::snapshot::Chosen;
 use crate::watch::shared::Topic;
 use crate::watch::state::{RegisterState, State};
 use crate::watch::subscription::Subscription;

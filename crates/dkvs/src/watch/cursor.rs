@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::context::Context;
-use crate::got::Got;
+use crate::quorum_keys::context::Context;
+use crate::quorum_keys::got::Got;
 
 /// The state of a quorum key that a reader has, [to watch from](crate::Get::watch_after). Its text is the context, a
 /// dot, and the number of values.

@@ -6,8 +6,8 @@
 
 use dkvs_core::causal::hlc::WallMs;
 
-use crate::client_core::ClientCore;
-use crate::got::Got;
+use crate::client::core::ClientCore;
+use crate::quorum_keys::got::Got;
 
 /// Clocks that are right differ by less.
 const CLOCK_ERROR_MS: u64 = 2_000;

@@ -19,10 +19,10 @@ use super::order::Order;
 use super::session::Registration;
 use super::shared::{Feed, FeedStatus};
 use super::state::{KeyState, State, agree, version_of};
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::{Error, REPLACED, TOO_MANY_WAITERS};
 use crate::lock;
-use crate::snapshot::Snapshot;
+use crate::routing::snapshot::Snapshot;
 
 /// After one owner's notice, the others have this long to tell the same.
 const GRACE: Duration = Duration::from_millis(20);

@@ -25,13 +25,13 @@ use super::state::{KeyState, State};
 use super::subscription::Subscription;
 use super::{Watch, Watcher};
 use crate::client::Client;
-use crate::client_core::{ClientCore, NONSENSE, silent};
-use crate::context::Context;
+use crate::client::core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
-use crate::follow::hedged;
-use crate::got::Got;
 use crate::into_bytes::IntoBytes;
-use crate::snapshot::Chosen;
+use crate::quorum_keys::context::Context;
+use crate::quorum_keys::got::Got;
+use crate::routing::follow::hedged;
+use crate::routing::snapshot::Chosen;
 
 /// The pause before each read of all owners doubles between these. Most writes arrive within the first.
 const PAUSE_MIN: Duration = Duration::from_millis(100);

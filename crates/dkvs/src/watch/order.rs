@@ -7,7 +7,7 @@
 use dkvs_core::causal::version::VersionVector;
 use dkvs_proto::context;
 
-use crate::got::Got;
+use crate::quorum_keys::got::Got;
 
 /// What orders a state.
 #[derive(Clone, Debug, PartialEq, Eq)]

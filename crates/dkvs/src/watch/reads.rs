@@ -7,10 +7,10 @@ use dkvs_proto::message::watch::Interest;
 use super::order::Order;
 use super::shared::Topic;
 use super::state::{KeyState, State};
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::Error;
-use crate::got::Got;
-use crate::snapshot::{Chosen, Snapshot};
+use crate::quorum_keys::got::Got;
+use crate::routing::snapshot::{Chosen, Snapshot};
 
 impl Snapshot {
     /// Raises R to a majority, so that any two reads meet.

@@ -17,7 +17,7 @@ use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::shared::{Feed, Owner, SessionKeys};
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::QuorumKind;
 use crate::lock;
 

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, Semaphore};
 use super::state::State;
 use crate::error::Error;
 use crate::lock;
-use crate::snapshot::Chosen;
+use crate::routing::snapshot::Chosen;
 
 const WATCHERS_MAX: usize = 131_072;
 

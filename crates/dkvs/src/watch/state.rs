@@ -7,7 +7,7 @@ use dkvs_proto::context;
 use dkvs_proto::message::watch::Notice;
 
 use super::order::{Order, StateVersion};
-use crate::got::Got;
+use crate::quorum_keys::got::Got;
 
 #[derive(Clone, Debug)]
 pub(crate) enum State {

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use super::feed::FeedTask;
 use super::shared::{Feed, FeedStatus, Topic};
 use super::state::State;
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::{Error, too_many_waiters};
 use crate::lock;
 

@@ -10,7 +10,7 @@ use dkvs_proto::message::pages::PAGES_LEN_MAX;
 use dkvs_proto::page::{Page, PageId};
 
 use super::upload::Receivers;
-use crate::client_core::ClientCore;
+use crate::client::core::ClientCore;
 use crate::error::Error;
 use crate::register::{RegisterCore, rejected};
 

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::client_core::{ClientCore, NONSENSE};
+use crate::client::core::{ClientCore, NONSENSE};
 use crate::error::{Error, OwnerReport, no_server};
 
 /// The largest collections of the servers that have answered.

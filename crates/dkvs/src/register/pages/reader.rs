@@ -20,12 +20,12 @@ use futures::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::client_core::{NONSENSE, silent};
+use crate::client::core::{NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
+use crate::front_end::progress::OVERLOAD_PAUSE;
 use crate::lock;
-use crate::progress::OVERLOAD_PAUSE;
 use crate::register::{PageMemory, RegisterCore, rejected};
-use crate::snapshot::Snapshot;
+use crate::routing::snapshot::Snapshot;
 
 /// Owners keep a replaced tree for two seconds. A reader that is older than this has them keep it longer.
 const PIN_AFTER: Duration = Duration::from_millis(200);

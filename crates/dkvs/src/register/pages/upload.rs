@@ -22,9 +22,9 @@ use tokio::time::{Instant, sleep};
 
 use super::reader::PageReader;
 use crate::error::{Error, OVERLOADED, OwnerReport, no_read_quorum};
-use crate::progress::OVERLOAD_PAUSE;
+use crate::front_end::progress::OVERLOAD_PAUSE;
 use crate::register::{RegisterCore, RegisterError, rejected};
-use crate::snapshot::Snapshot;
+use crate::routing::snapshot::Snapshot;
 
 /// A tree that is built while it is uploaded. Each batch renews its pin. After a pause of ten seconds the owners may
 /// sweep it away, and then refuse its further pages.

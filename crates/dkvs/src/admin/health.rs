@@ -1,0 +1,220 @@
+//! Health checks.
+//!
+//! Each server computes its own state. An older release refuses the request, so its state is derived from its status.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_core::membership::failure_detector::Reason;
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::join::join_all;
+use dkvs_net::{CallOptions, Socket};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+pub use dkvs_proto::message::health::{Health, HealthState};
+use dkvs_proto::message::{Answer, Refusal, Request};
+use futures::future::join4;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::admin::inspect::{Lag, Status};
+use crate::admin::request::has_met_another;
+use crate::client::Client;
+use crate::client::core::{ClientCore, NONSENSE};
+use crate::error::Error;
+use crate::routing::snapshot::Snapshot;
+
+/// How long a check waits for host names to resolve, and how often it looks meanwhile.
+const LOOKUP_TIME_MAX: Duration = Duration::from_millis(500);
+const LOOKUP_PAUSE: Duration = Duration::from_millis(5);
+
+/// Time for a new view to reach all live servers. Until then, differing rings are not a fault.
+const VIEW_SPREADS: Duration = Duration::from_millis(250);
+
+/// The health of one server, and its status.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ServerHealth {
+    /// An error if the server does not answer, or the client's credential lacks the role `admin`.
+    pub health: Result<Health, Error>,
+    /// May fail even if `health` is known, because a long status needs TCP.
+    pub status: Result<Status, Error>,
+    /// How far the other datacenters may be behind it. Empty if it does not tell.
+    pub lags: Vec<Lag>,
+    /// The first digits of the commit that it was built from, if it tells them.
+    pub commit: Option<String>,
+    /// The size in bytes of the file system with its data. `None` if the data is in memory, or it does not tell.
+    pub disk_capacity: Option<u64>,
+}
+
+impl<S: Socket> Client<S> {
+    /// Like [`Client::statuses`], but adds the health of each server.
+    pub async fn health(&self, timeout: Duration) -> (Arc<Ring>, Vec<ServerHealth>) {
+        let mut pauses = [Duration::ZERO, VIEW_SPREADS].into_iter();
+        loop {
+            let snapshot = self.core.snapshot();
+            let servers = self.core.health_on(&snapshot, timeout).await;
+            let is_elsewhere = |server: &ServerHealth| {
+                server.health.as_ref().is_ok_and(|health| health.state == HealthState::OtherRing)
+            };
+            match pauses.next() {
+                Some(pause) if servers.iter().any(is_elsewhere) => sleep(pause).await,
+                Some(_) | None => return (snapshot.ring.clone(), servers),
+            }
+            self.core.newer_than(&snapshot, timeout).await;
+        }
+    }
+}
+
+/// The name of a server that the client has just learned of is still being looked up. That server is not down.
+async fn await_addresses(snapshot: &Snapshot) {
+    let start = Instant::now();
+    let is_missing = |server| snapshot.address_of(server).is_err();
+    while snapshot.ring.servers().indices().any(is_missing) && start.elapsed() < LOOKUP_TIME_MAX {
+        sleep(LOOKUP_PAUSE).await;
+    }
+}
+
+impl ClientCore {
+    async fn health_on(&self, snapshot: &Snapshot, timeout: Duration) -> Vec<ServerHealth> {
+        await_addresses(snapshot).await;
+        let deadline = Instant::now() + timeout.min(self.timeout());
+        let ask = |server| self.ask_for_health(snapshot, server, deadline);
+        let answers = join_all(snapshot.ring.servers().indices().map(ask));
+        let lags = async |server| timeout_at(deadline, self.lags_on(snapshot, server)).await.ok()?.ok();
+        let lags = join_all(snapshot.ring.servers().indices().map(&lags));
+        let capacity = |server| timeout_at(deadline, self.disk_capacity_on(snapshot, server));
+        let capacities = join_all(snapshot.ring.servers().indices().map(capacity));
+        let statuses = self.statuses_with_commits(snapshot, timeout);
+        let (answers, statuses, lags, capacities) = join4(answers, statuses, lags, capacities).await;
+        let mut servers = Vec::new();
+        for (((answer, status), lags), capacity) in
+            answers.into_iter().zip(statuses).zip(lags).zip(capacities)
+        {
+            let commit = status.as_ref().ok().and_then(|(_, commit)| commit.clone());
+            let status = status.map(|(status, _)| status);
+            servers.push(ServerHealth {
+                health: judge(&snapshot.ring, answer, &status),
+                status,
+                lags: lags.unwrap_or_default(),
+                commit,
+                disk_capacity: capacity.ok().flatten(),
+            });
+        }
+        servers
+    }
+
+    async fn ask_for_health(
+        &self,
+        snapshot: &Snapshot,
+        server: ServerIndex,
+        deadline: Instant,
+    ) -> Result<Result<Health, Refusal>, Error> {
+        let failed = |reason: String| Error::Connect { server: snapshot.name(server).to_string(), reason };
+        let to = snapshot.address_of(server).map_err(|error| failed(error.to_string()))?;
+        let request = Request::Admin(AdminRequest::health(snapshot.ring.id()));
+        match self.endpoint().call(to, &request, CallOptions::until(deadline)).await {
+            Ok(Answer::Admin(AdminAnswer::Health(health))) => Ok(Ok(health)),
+            Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => Ok(Err(refusal)),
+            Ok(Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => Err(failed(NONSENSE.into())),
+            Err(error) => Err(failed(error.to_string())),
+        }
+    }
+}
+
+/// A server's health as seen from the client's ring.
+fn judge(
+    ring: &Ring,
+    answer: Result<Result<Health, Refusal>, Error>,
+    status: &Result<Status, Error>,
+) -> Result<Health, Error> {
+    let health = match (answer, status) {
+        (_, Err(error)) if has_met_another(error) => return Err(error.clone()),
+        (Ok(Ok(health)), _) => health,
+        (Ok(Err(refusal)), Ok(status)) => of_older_release(ring, refusal, status),
+        (Ok(Err(_)) | Err(_), Err(error)) => return Err(error.clone()),
+        (Err(error), Ok(_)) => return Err(error),
+    };
+    let ours = ring.id().to_string();
+    Ok(match status {
+        // An excluded server follows no ring, and its own state says why.
+        Ok(Status { ring: theirs, .. }) if *theirs != ours && !health.state.is_excluded() => {
+            Health::new(HealthState::OtherRing, format!("it has {theirs}, and this client {ours}"))
+        }
+        Ok(_) | Err(_) => health,
+    })
+}
+
+/// Derives the health of a server that refused the request. Cannot detect hung disks or certificate problems.
+fn of_older_release(ring: &Ring, refusal: Refusal, status: &Status) -> Health {
+    let firewall = status.peers.iter().find_map(|peer| {
+        let other = &ring.servers().get(peer.server)?.name;
+        if peer.reason != Reason::NoStream(other.port()).to_string() {
+            return None;
+        }
+        Some(format!("{other} {}", peer.reason))
+    });
+    if let Some(failure) = &status.poisoned {
+        Health::new(HealthState::StoreFailed, failure)
+    } else if let Refusal::Storage(reason) = refusal {
+        // Only a server that has detected a rollback refuses like this before it looks at the key.
+        Health::new(HealthState::OlderCopy, reason)
+    } else if let Some(free) = status.disk_free
+        && status.is_full()
+    {
+        Health::disk_full(&status.data_dir, free, status.disk_free_min)
+    } else {
+        firewall.map(|reason| Health::new(HealthState::TcpBlocked, reason)).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_core::ring::servers::parse;
+
+    use super::*;
+
+    #[test]
+    fn the_state_of_an_older_release_follows_from_its_refusal_and_its_status() {
+        let ring = Ring::new(parse("192.0.2.1 1 1\n", "servers.txt").unwrap());
+        let well = Status {
+            version: "0.1.0".into(),
+            ring: ring.id().to_string(),
+            uptime: Duration::ZERO,
+            keys: 0,
+            tombstones: 0,
+            bytes: 0,
+            data_dir: String::new(),
+            clock_skew: Duration::ZERO,
+            junk_datagrams: 0,
+            poisoned: None,
+            disk_free: Some(5),
+            disk_free_min: 5,
+            damaged_found: 0,
+            damaged_waiting: 0,
+            scrubs: 0,
+            siblings_warned: 0,
+            partitions_unread: 0,
+            reaped: 0,
+            longest_turn: Duration::ZERO,
+            converges: None,
+            secret: None,
+            secrets_shown: Vec::new(),
+            requests: Vec::new(),
+            peers: Vec::new(),
+        };
+        let empty_key = || Refusal::Invalid("the key is empty".into());
+        for (refusal, status, state) in [
+            (empty_key(), well.clone(), HealthState::Ok),
+            (
+                empty_key(),
+                Status { poisoned: Some("failed".into()), ..well.clone() },
+                HealthState::StoreFailed,
+            ),
+            (empty_key(), Status { disk_free: Some(4), ..well.clone() }, HealthState::DiskFull),
+            (empty_key(), Status { ring: "0".into(), ..well.clone() }, HealthState::OtherRing),
+            (Refusal::Storage("its data is an older copy".into()), well.clone(), HealthState::OlderCopy),
+        ] {
+            assert_eq!(judge(&ring, Ok(Err(refusal)), &Ok(status)).unwrap().state, state);
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Sends an admin request to one server, and makes sure that the answer is of that server.
+//!
+//! Admin requests name no addressee, and a stale host name may lead to another server of the ring. A status tells whose
+//! it is, because it lists all servers but its own.
+
+use std::net::SocketAddr;
+
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{CallError, CallOptions, Endpoint};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use dkvs_proto::message::client::Failure;
+use dkvs_proto::message::{Answer, Refusal, Request};
+use futures::future::{BoxFuture, join};
+use tokio::time::Instant;
+
+use crate::client::core::{ClientCore, NONSENSE};
+use crate::error::{Error, QuorumKind, in_words};
+use crate::routing::snapshot::Snapshot;
+
+/// Whether a request has failed because another server has answered it.
+pub(crate) fn has_met_another(error: &Error) -> bool {
+    matches!(error, Error::Connect { reason, .. } if *reason == in_words(&Refusal::AnotherServer))
+}
+
+/// Sends an admin request in the form that the server takes. That is the plain one, which older servers know too,
+/// unless the cluster has datacenters.
+pub(crate) async fn call_admin_at(
+    endpoint: &Endpoint,
+    to: SocketAddr,
+    request: AdminRequest,
+    has_datacenters: bool,
+    options: CallOptions,
+) -> Result<Answer, CallError> {
+    if !has_datacenters {
+        match endpoint.call(to, &Request::Admin(request.clone()), options.clone()).await {
+            Ok(Answer::Admin(AdminAnswer::Refused(refusal))) if refusal.needs_datacenters() => {}
+            answer => return answer,
+        }
+    }
+    endpoint.call(to, &Request::Admin(request.aware()), options).await
+}
+
+impl ClientCore {
+    /// Sends an admin request to one server. A scan goes over TCP.
+    pub(crate) fn ask_admin<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
+        server: ServerIndex,
+        request: AdminRequest,
+    ) -> BoxFuture<'a, Result<AdminAnswer, Error>> {
+        Box::pin(async move {
+            if !snapshot.knows(server) {
+                return Err(Error::Usage(format!("there is no server {server}")));
+            }
+            let may_be_another = snapshot.name(server).ip().is_none() && asks_for_own_data(&request);
+            let answer = self.call_admin(snapshot, server, request);
+            if !may_be_another {
+                return answer.await;
+            }
+            match join(answer, self.call_admin(snapshot, server, AdminRequest::Status)).await {
+                (_, Err(error)) if has_met_another(&error) => Err(error),
+                (answer, _) => answer,
+            }
+        })
+    }
+
+    async fn call_admin(
+        &self,
+        snapshot: &Snapshot,
+        server: ServerIndex,
+        request: AdminRequest,
+    ) -> Result<AdminAnswer, Error> {
+        let failed = |reason: String| Error::Connect { server: snapshot.name(server).to_string(), reason };
+        let no_answer = |reason: String| {
+            snapshot.look_again(server);
+            failed(reason)
+        };
+        let to = snapshot.address_of(server).map_err(|error| no_answer(error.to_string()))?;
+        let options = CallOptions::until(Instant::now() + self.timeout());
+        let answer = if matches!(request, AdminRequest::Scan { .. }) {
+            self.endpoint().call_by_stream(to, &Request::Admin(request), options).await
+        } else {
+            call_admin_at(self.endpoint(), to, request, snapshot.ring.has_datacenters(), options).await
+        };
+        match answer.map_err(|error| no_answer(error.to_string()))? {
+            Answer::Admin(AdminAnswer::Refused(refusal @ Refusal::WrongRing { .. })) => {
+                Err(snapshot.failed(server, QuorumKind::Read, Failure::Refused(refusal)).1)
+            }
+            Answer::Admin(AdminAnswer::Refused(refusal)) => Err(failed(in_words(&refusal))),
+            Answer::Admin(AdminAnswer::Status(status))
+                if status.ring == snapshot.ring.id()
+                    && status.peers.iter().any(|peer| peer.server == server) =>
+            {
+                Err(no_answer(in_words(&Refusal::AnotherServer)))
+            }
+            Answer::Admin(answer) => Ok(answer),
+            Answer::Client(_) | Answer::Replica(_) => Err(failed(NONSENSE.into())),
+        }
+    }
+}
+
+fn asks_for_own_data(request: &AdminRequest) -> bool {
+    match request {
+        AdminRequest::Scan { after, .. } => after.is_none(),
+        AdminRequest::Explain { .. }
+        | AdminRequest::ExplainRegister { .. }
+        | AdminRequest::Registers
+        | AdminRequest::Lag
+        | AdminRequest::Activity => true,
+        AdminRequest::Ring
+        | AdminRequest::Status
+        | AdminRequest::Cluster
+        | AdminRequest::Aware(_)
+        | AdminRequest::DiskCapacity
+        | AdminRequest::RegisterCounts
+        | AdminRequest::Change(_)
+        | AdminRequest::Recover { .. }
+        | AdminRequest::RecoverRegisters { .. } => false,
+    }
+}

@@ -1,0 +1,135 @@
+//! Sends the read barriers that the [cache](super::cache) wants, and lets hits wait for them.
+//!
+//! A barrier has no hedge and no failover. If it is late, its reads go the ordinary way, which has both.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll};
+
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{CallError, CallOptions, Socket};
+use dkvs_proto::message::Answer;
+use dkvs_proto::message::barrier::Barrier;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use tokio::time::{Instant, timeout_at};
+
+use super::cache::entry::Hit;
+use super::cache::feed::SentBarrier;
+use super::cache::{ReadCache, ReadCacheConfig};
+use crate::client::Client;
+use crate::client::core::ClientCore;
+use crate::error::QuorumKind;
+use crate::lock;
+use crate::read::hedging::{Event, next_event};
+use crate::routing::snapshot::Snapshot;
+
+/// For the front ends.
+#[doc(hidden)]
+impl<S: Socket> Client<S> {
+    /// Gives this client and its clones a read cache, unless they have one.
+    pub fn enable_read_cache(&self, config: ReadCacheConfig) {
+        self.core.enable_read_cache(config);
+    }
+
+    /// How many reads it has answered.
+    #[must_use]
+    pub fn read_cache_hits(&self) -> u64 {
+        self.core.with_cache(|cache| cache.hits()).unwrap_or(0)
+    }
+
+    /// Ready once no barrier of these hits is worth waiting for.
+    pub fn poll_barriers<'a>(&self, hits: impl IntoIterator<Item = &'a Hit>, cx: &Context<'_>) -> Poll<()> {
+        self.core.poll_barriers(hits, cx)
+    }
+
+    /// Whether a hit is the result of its read. Ask once, after its barriers.
+    #[must_use]
+    pub fn confirm(&self, hit: &Hit) -> bool {
+        self.core.confirm(hit)
+    }
+}
+
+impl ClientCore {
+    /// Works on the cache, and sends the barriers that it wants afterwards. `None` for a client without a cache.
+    pub(crate) fn with_cache<A>(&self, work: impl FnOnce(&mut ReadCache) -> A) -> Option<A> {
+        let mut cache = lock(self.read_cache()?);
+        let result = work(&mut cache);
+        let needs_sender = cache.needs_sender();
+        drop(cache);
+        if needs_sender {
+            self.send_barriers_soon();
+        }
+        Some(result)
+    }
+
+    /// While reads fill the cache, they all prefer the servers from this one on, so that hits need few barriers. Each
+    /// front end begins behind its own server. Unless all servers own all keys, that would load them unevenly.
+    pub(crate) fn steady_turn(&self, snapshot: &Snapshot, local: &[ServerIndex]) -> Option<usize> {
+        let ring = &snapshot.ring;
+        if !self.with_cache(|cache| cache.is_active())?
+            || ring.group(Partition::new(0)).owners.len() < ring.servers().len()
+        {
+            return None;
+        }
+        Some(local.first().map_or(0, |server| server.as_usize() + 1))
+    }
+
+    /// Waits for the barriers of a hit, and tells whether it is the result of its read.
+    pub(crate) async fn passes(&self, hit: &Hit, deadline: Instant) -> bool {
+        let barriers = poll_fn(|cx| self.poll_barriers([hit], cx));
+        timeout_at(deadline, barriers).await.is_ok() && self.confirm(hit)
+    }
+
+    pub(crate) fn poll_barriers<'a>(
+        &self,
+        hits: impl IntoIterator<Item = &'a Hit>,
+        cx: &Context<'_>,
+    ) -> Poll<()> {
+        let waits =
+            |cache: &mut ReadCache| hits.into_iter().any(|hit| cache.poll_barriers(hit, cx).is_pending());
+        if self.with_cache(waits) == Some(true) { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    pub(crate) fn confirm(&self, hit: &Hit) -> bool {
+        self.with_cache(|cache| cache.confirm(hit)) == Some(true)
+    }
+
+    fn send_barriers_soon(&self) {
+        let take = |client: &Self| client.with_cache(ReadCache::take_round).unwrap_or_default();
+        self.send_soon(QuorumKind::Read, take, Self::send_barrier);
+    }
+
+    async fn send_barrier(self, sent: SentBarrier) {
+        let SentBarrier { owner, since, stands_for, .. } = sent;
+        let snapshot: &Snapshot = &sent.snapshot;
+        let began = Instant::now();
+        let timeout = self.timeout();
+        let options =
+            CallOptions { silence: Some(self.silence(timeout)), ..CallOptions::until(began + timeout) };
+        let request = ClientRequest::Barrier(Barrier { ring: snapshot.ring.id(), owner, since, stands_for });
+        let call = self.call(snapshot, owner, request, options, true);
+        // The reads of a late barrier will need hedges.
+        self.hedges().earn(1);
+        let answered = match next_event(call.map(|call| call.over_link(sent.expects_long_answer)), true).await
+        {
+            Event::Ended(answered) => answered,
+            Event::Late(call) => {
+                self.with_cache(|cache| cache.note_late(&sent));
+                call.await
+            }
+        };
+        let changes = match answered.map(|answered| answered.answer) {
+            Ok(Answer::Client(ClientAnswer::Changes(changes))) => {
+                self.note_answer(snapshot, owner, began);
+                Some(changes)
+            }
+            Err(CallError::Absent(_) | CallError::Silent(_)) => {
+                snapshot.suspect(owner);
+                None
+            }
+            // The ordinary reads that follow meet the same refusal, and know what to do.
+            Ok(_) | Err(_) => None,
+        };
+        self.with_cache(|cache| cache.note_answer(&sent, changes.as_ref()));
+    }
+}

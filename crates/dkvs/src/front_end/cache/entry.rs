@@ -1,0 +1,173 @@
+//! What the cache keeps of a read, and the handles of reads that use or fill it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::Value;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::message::barrier::KeyHash;
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use crate::quorum_keys::got::{Got, Version};
+use crate::read::batching::BATCH_KEY_LEN_MAX;
+use crate::routing::snapshot::Chosen;
+
+/// Longer values are not cached: copying them costs more than asking their owners.
+pub(crate) const CACHED_LEN_MAX: u32 = 8 << 10;
+
+/// What a read asks for.
+#[derive(Clone, Copy)]
+pub(crate) enum CacheKey<'a> {
+    QuorumKey(&'a [u8], &'a Chosen),
+    Register(&'a [u8]),
+}
+
+/// What a quorum has agreed on.
+pub(crate) enum Cached {
+    QuorumKey(Got),
+    Register(RegisterState),
+}
+
+/// The state of a register. The value of a large collection is its descriptor.
+pub(crate) struct RegisterState {
+    pub(crate) version: u64,
+    pub(crate) value: Option<Value>,
+}
+
+/// The fields keep their order, so that those of a confirmation lie together in memory.
+#[repr(C)]
+pub(super) struct CacheEntry {
+    /// Set once the table no longer has it. Only the holder of the cache's lock uses it.
+    pub(super) is_removed: AtomicBool,
+    pub(super) is_register: bool,
+    /// When its fill began, by the cache's logical clock.
+    pub(super) began: u64,
+    /// The earliest expiry of its values.
+    pub(super) expires: WallMs,
+    /// The nearest one first.
+    pub(super) owners: SmallVec<[ServerIndex; 8]>,
+    pub(super) renew_at: Instant,
+    key: OwnedKey,
+    pub(super) cached: Cached,
+    pub(super) hash: KeyHash,
+}
+
+/// An entry that a read has found. It is no result until its barriers have confirmed it.
+pub struct Hit {
+    pub(super) entry: Arc<CacheEntry>,
+    pub(super) round: u64,
+}
+
+/// A read that may become an entry.
+pub(crate) struct Fill {
+    pub(super) hash: KeyHash,
+    pub(super) began: u64,
+    key: OwnedKey,
+}
+
+struct OwnedKey {
+    name: SmallVec<[u8; 24]>,
+    /// `None` for a register.
+    chosen: Option<Chosen>,
+}
+
+impl<'a> CacheKey<'a> {
+    pub(super) fn hash(self) -> KeyHash {
+        match self {
+            Self::QuorumKey(key, _) => KeyHash::of_quorum_key(key),
+            Self::Register(name) => KeyHash::of_register(name),
+        }
+    }
+
+    pub(super) fn is_short(self) -> bool {
+        self.name().len() <= BATCH_KEY_LEN_MAX
+    }
+
+    fn name(self) -> &'a [u8] {
+        let (Self::QuorumKey(name, _) | Self::Register(name)) = self;
+        name
+    }
+
+    fn chosen(self) -> Option<&'a Chosen> {
+        if let Self::QuorumKey(_, chosen) = self { Some(chosen) } else { None }
+    }
+}
+
+/// Both copy the bytes, which may be a small part of a message.
+impl Cached {
+    /// `None` if the result is long, or may change with an owner's clock before an expiry that it shows. The parts of
+    /// a value that merges expire one by one, and a wrong clock hides a value only until it is set back.
+    pub(crate) fn of_quorum_key(got: &Got) -> Option<Self> {
+        let depends_on_clock = got.is_merged() || got.versions().iter().any(Version::has_expired);
+        if depends_on_clock || got.heap_len() > CACHED_LEN_MAX as usize {
+            return None;
+        }
+        Some(Self::QuorumKey(got.deep_copy()))
+    }
+
+    pub(crate) fn of_register(version: u64, value: Option<Value>) -> Self {
+        let value = value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value });
+        Self::Register(RegisterState { version, value })
+    }
+}
+
+impl CacheEntry {
+    /// Keys with equal hashes share a place, and so do reads of one key with different quorums.
+    pub(super) fn is_for(&self, key: CacheKey<'_>) -> bool {
+        *self.key.name == *key.name() && self.key.chosen.as_ref() == key.chosen()
+    }
+
+    pub(super) fn memory_len(&self) -> usize {
+        let values_len = match &self.cached {
+            Cached::QuorumKey(got) => got.heap_len(),
+            Cached::Register(state) => state.value.as_ref().map_or(0, |value| value.bytes.len()),
+        };
+        size_of::<Self>() + self.key.name.len() + values_len
+    }
+}
+
+impl Hit {
+    pub(crate) fn got(&self) -> Option<&Got> {
+        if let Cached::QuorumKey(got) = &self.entry.cached { Some(got) } else { None }
+    }
+
+    pub(crate) fn register_state(&self) -> Option<&RegisterState> {
+        if let Cached::Register(state) = &self.entry.cached { Some(state) } else { None }
+    }
+}
+
+impl std::fmt::Debug for Hit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Hit in round {}", self.round)
+    }
+}
+
+impl Fill {
+    pub(super) fn new(key: CacheKey<'_>, hash: KeyHash, began: u64) -> Self {
+        let key = OwnedKey { name: SmallVec::from_slice(key.name()), chosen: key.chosen().copied() };
+        Self { hash, began, key }
+    }
+
+    pub(super) fn into_entry(self, owners: &[ServerIndex], cached: Cached, renew_at: Instant) -> CacheEntry {
+        let Self { hash, began, key } = self;
+        let expires = match &cached {
+            Cached::QuorumKey(got) => got.versions().iter().filter_map(|version| version.expires).min(),
+            Cached::Register(state) => state.value.as_ref().and_then(|value| value.expires),
+        };
+        let expires = expires.unwrap_or(WallMs::MAX);
+        CacheEntry {
+            is_removed: AtomicBool::new(false),
+            is_register: matches!(cached, Cached::Register(_)),
+            hash,
+            key,
+            began,
+            owners: SmallVec::from_slice(owners),
+            expires,
+            renew_at,
+            cached,
+        }
+    }
+}

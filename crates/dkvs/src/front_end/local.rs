@@ -1,0 +1,64 @@
+//! Servers that run in the client's own process, as for the front ends of `dkvs-server`.
+
+use std::net::SocketAddr;
+
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::{Addresses, LocalServer, Socket, resolve};
+use smallvec::SmallVec;
+
+use crate::client::Client;
+use crate::client::core::ClientCore;
+use crate::routing::snapshot::Snapshot;
+
+impl<S: Socket> Client<S> {
+    /// Shares the addresses that a server of this process learns. See [`Addresses::shared`]. Call it first.
+    #[doc(hidden)]
+    pub fn share_addresses(&self, server: &Addresses, own: &[(ServerName, SocketAddr)]) {
+        let snapshot = self.core.snapshot();
+        self.core.replace_snapshot(snapshot.at(server.shared(snapshot.ring.servers(), own)));
+    }
+
+    /// Reaches these servers of this process without the network. A get then takes its values from one of them if that
+    /// is an owner, and only digests from the others. Quorums, timeouts and errors stay the same.
+    ///
+    /// Call it once, before the first operation. A server whose name does not resolve is left out.
+    pub async fn link_locally(&self, servers: Vec<(ServerName, LocalServer)>) {
+        let snapshot = self.core.snapshot();
+        let mut names = Vec::new();
+        let mut links = Vec::new();
+        for (name, server) in servers {
+            // A server that is about to join is not in the ring yet.
+            let address = match (snapshot.ring.servers().position(&name), snapshot.addresses.own(&name)) {
+                (Some(index), _) => snapshot.address_of(index).ok(),
+                (None, Some(address)) => Some(address),
+                (None, None) => resolve(&name.host().to_string(), name.port()).await.ok(),
+            };
+            if let Some(address) = address {
+                names.push(name);
+                links.push((address, server));
+            }
+        }
+        if self.core.local().set(names).is_ok() {
+            self.core.endpoint().link_locally(links);
+            let _asked = self.core.asked().lock().await;
+            let snapshot = self.core.snapshot();
+            if snapshot.ring.has_datacenters() {
+                self.core.replace_snapshot(snapshot.with_home(snapshot.home.clone()));
+            }
+        }
+    }
+
+    /// Lets gets with R = 1 ask an owner in this process, because other clients have it coordinate their puts.
+    #[doc(hidden)]
+    pub fn expect_local_puts(&self) {
+        self.core.puts_locally().store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+}
+
+impl ClientCore {
+    /// The servers of this process that are in the snapshot's ring.
+    pub(crate) fn local_servers(&self, snapshot: &Snapshot) -> SmallVec<[ServerIndex; 8]> {
+        let names = self.local().get().into_iter().flatten();
+        names.filter_map(|name| snapshot.ring.servers().position(name)).collect()
+    }
+}

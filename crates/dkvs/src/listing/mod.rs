@@ -1,0 +1,398 @@
+//! Lists all keys of the cluster.
+//!
+//! The client asks R owners to list the same partitions. A key is listed if all of them have it with the same digest.
+//! For any other key a quorum get decides. So a listing has every key that a get would find. It also has the keys that
+//! are too corrupt for a get, so that one of them does not hide all others.
+//!
+//! Registers are listed likewise: by a majority of their owners, with digests of their ballots.
+//!
+//! Items have a listing of their own, for backups. A listing of partition keys uses it too, and seeks past the other
+//! items of each partition key that it has found.
+//!
+//! During a membership change the client asks the owners in the old layout, because they have all keys.
+//!
+//! A key's partition depends only on the key, so any client can resume a listing at any time.
+
+pub(crate) mod pace;
+pub(crate) mod walk;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use dkvs_commands::{Command, Reply};
+use dkvs_core::item::{ItemName, SORT_KEY_LEN_MAX};
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::Quorum;
+use dkvs_core::quorum::scope::Count;
+use dkvs_core::register::{name_of, partition_of};
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Socket;
+use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Listed, Token};
+use futures::future::{BoxFuture, try_join_all};
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::client::core::{ClientCore, NONSENSE};
+use crate::error::{Error, OwnerReport};
+use crate::listing::pace::{Pace, RECORDS_MAX};
+use crate::read::order::Owners;
+use crate::read::scan::{OwnerReplacement, QuorumScan};
+use crate::register::check_db;
+use crate::routing::snapshot::{Chosen, Snapshot};
+
+/// The maximum of concurrent gets for keys on which the owners differ.
+const GETS_MAX: usize = 32;
+
+/// All items of a request may have the same partition key, so long requests would be wasted.
+const PARTITION_KEYS_RECORDS_MAX: usize = 256;
+
+/// One page of keys, with the cursor of the next page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyPage {
+    /// All keys of a range of partitions, sorted by partition and then by key. May be empty.
+    pub keys: Vec<Bytes>,
+    /// The argument `from` of the next call; `None` at the end.
+    pub next: Option<Partition>,
+}
+
+/// What is listed.
+#[derive(Clone, Copy, Debug)]
+pub enum Listing {
+    /// Quorum keys with any value.
+    Keys,
+    /// Quorum keys whose last write is a value.
+    LastWrites,
+    /// The registers of a database. Servers list their names.
+    Registers(u8),
+    /// The names of the items that have any value. A page may end within a partition, and the next one goes on there.
+    Items,
+    /// The partition keys of those items. Its pages may end within a partition too.
+    PartitionKeys,
+}
+
+impl Listing {
+    /// The most records that one request should scan.
+    pub(crate) fn records_max(self) -> usize {
+        if let Self::PartitionKeys = self { PARTITION_KEYS_RECORDS_MAX } else { RECORDS_MAX }
+    }
+
+    /// The partition of a name that servers have listed.
+    pub(crate) fn partition_of(self, name: &[u8]) -> Partition {
+        if let Self::Registers(_) = self { partition_of(name) } else { Partition::of_key(name) }
+    }
+
+    /// The last name that servers can list for a key of a page.
+    pub(crate) fn last_name_of(self, key: &Bytes) -> Bytes {
+        match self {
+            Self::Keys | Self::LastWrites | Self::Items => key.clone(),
+            Self::Registers(db) => name_of(db, key),
+            Self::PartitionKeys => {
+                ItemName { partition_key: key, sort_key: &[u8::MAX; SORT_KEY_LEN_MAX] }.encode()
+            }
+        }
+    }
+
+    fn scans_items(self) -> bool {
+        matches!(self, Self::Items | Self::PartitionKeys)
+    }
+}
+
+type ListCursor = (Partition, Bytes);
+
+/// The owners' lists of a range of partitions, merged.
+struct MergedLists {
+    /// The digests of each key, one per owner that has it.
+    keys: BTreeMap<ListCursor, Vec<EntryHash>>,
+    /// The last position that every list covers; `None` if they all cover the whole range.
+    reached: Option<ListCursor>,
+}
+
+impl<S: Socket> Client<S> {
+    /// Lists the keys of partition `from` and of some that follow. Start with partition 0, and continue with the page's
+    /// `next`. A key that exists throughout is in exactly one page. `records` is roughly how many records each server
+    /// scans per page, tombstones included.
+    ///
+    /// A key from a sloppy write may be missing until hinted handoff has delivered it to its owners.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if too few owners answer.
+    pub async fn keys(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
+        self.core.one_page(from, records, Listing::Keys).await
+    }
+
+    /// Like [`Client::keys`], for programs that see only the last write of a key. Omits a key whose last write is a
+    /// deletion, even if an older sibling remains.
+    ///
+    /// # Errors
+    /// As [`Client::keys`].
+    pub async fn keys_by_last_write(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
+        self.core.one_page(from, records, Listing::LastWrites).await
+    }
+
+    /// [`Client::keys`] for the registers of a database.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] without a majority of the owners.
+    pub async fn register_keys(&self, db: u8, from: Partition, records: usize) -> Result<KeyPage, Error> {
+        self.core.one_page(from, records, Listing::Registers(db)).await
+    }
+}
+
+impl ClientCore {
+    async fn one_page(&self, from: Partition, records: usize, listing: Listing) -> Result<KeyPage, Error> {
+        let mut pace = Pace::new(records, records, self.timeout());
+        self.key_page(from, &mut Bytes::new(), &mut pace, listing).await
+    }
+
+    /// Lists one page. It begins `after` a key of its first partition, and sets that for the next page.
+    pub(crate) fn key_page<'a>(
+        &'a self,
+        from: Partition,
+        after: &'a mut Bytes,
+        pace: &'a mut Pace,
+        listing: Listing,
+    ) -> BoxFuture<'a, Result<KeyPage, Error>> {
+        Box::pin(async move {
+            pace.begin();
+            if let Listing::Registers(db) = listing {
+                check_db(db)?;
+                self.with_registers(pace.deadline()).await?;
+            } else if listing.scans_items() {
+                self.with_items(pace.deadline()).await?;
+            }
+            loop {
+                let snapshot = self.snapshot();
+                match self.keys_in(&snapshot, from, after, pace, listing).await {
+                    Ok(page) => return Ok(page),
+                    Err(error) => self.follow(&snapshot, error, pace.deadline()).await?,
+                }
+            }
+        })
+    }
+
+    async fn keys_in(
+        &self,
+        snapshot: &Snapshot,
+        from: Partition,
+        page_after: &mut Bytes,
+        pace: &mut Pace,
+        listing: Listing,
+    ) -> Result<KeyPage, Error> {
+        let counts = self.counts(snapshot, from, listing)?;
+        let r = counts.iter().map(|count| count.quorum.r()).sum();
+        let last = last_with_owners_of(&snapshot.ring, from, &counts);
+        let mut keys = Vec::new();
+        let mut after = page_after.clone();
+        loop {
+            let list = |owner| wire::List {
+                ring: snapshot.ring.id(),
+                owner,
+                from,
+                after: after.clone(),
+                last,
+                records_max: u32::try_from(pace.records()).unwrap_or(u32::MAX),
+            };
+            let request = |owner| match listing {
+                Listing::Registers(db) => ClientRequest::ListRegisters { list: list(owner), db },
+                Listing::Keys | Listing::LastWrites => ClientRequest::List(list(owner)),
+                Listing::Items | Listing::PartitionKeys => ClientRequest::ListItems(list(owner)),
+            };
+            let lists =
+                counts.iter().map(|&count| self.lists(snapshot, from, count, &request, pace.deadline()));
+            let lists = try_join_all(lists).await?;
+            pace.answered();
+            let MergedLists { keys: mut found, reached } =
+                MergedLists::of(lists.into_iter().flatten(), listing);
+            let next = match &reached {
+                None => last.number().checked_add(1).map(Partition::new),
+                Some((partition, _)) => Some(*partition),
+            };
+            let is_whole = next != Some(from);
+            if is_whole && let Some((partition, _)) = &reached {
+                // The next page lists this partition from its start.
+                found.split_off(&(*partition, Bytes::new()));
+            }
+            keys.extend(self.existing(found, r, listing).await?);
+            after = match reached {
+                Some((_, key)) if !is_whole => key,
+                Some(_) | None => Bytes::new(),
+            };
+            if let Listing::PartitionKeys = listing {
+                keys = partition_keys_of(&keys);
+                if !is_whole && let Some(last) = keys.last() {
+                    after = after.max(listing.last_name_of(last));
+                }
+            }
+            // One partition may have more items than fit the memory.
+            if is_whole || listing.scans_items() {
+                *page_after = after;
+                return Ok(KeyPage { keys, next });
+            }
+            pace.begin();
+        }
+    }
+
+    /// The quorums of a listing in the old layout.
+    fn counts(&self, snapshot: &Snapshot, from: Partition, listing: Listing) -> Result<Vec<Count>, Error> {
+        if let Listing::Registers(_) = listing {
+            let acceptors = snapshot.ring.group(from).settled();
+            let quorum = Quorum::new(acceptors.copies, acceptors.needed(), acceptors.needed())?;
+            return Ok(vec![Count { layout: 0, datacenter: None, quorum }]);
+        }
+        let quorums = snapshot.read_quorums(self.chosen(None, None, None))?;
+        Ok(quorums.counts().iter().copied().filter(|count| count.layout == 0).collect())
+    }
+
+    /// Asks R of a count's owners for their lists.
+    async fn lists(
+        &self,
+        snapshot: &Snapshot,
+        partition: Partition,
+        count: Count,
+        request: impl Fn(ServerIndex) -> ClientRequest,
+        deadline: Instant,
+    ) -> Result<Vec<Listed>, Error> {
+        let r = count.quorum.r();
+        let mut owners: Vec<_> = count.owners(&snapshot.ring, partition).collect();
+        snapshot.nearest_first(&mut owners);
+        snapshot.suspects_last(&mut owners);
+        // With fewer than R owners no key counts as agreed, so gets decide.
+        let wanted = r.min(owners.len());
+        let readers_without = |failed: &[ServerIndex]| {
+            let readers: Owners =
+                owners.iter().copied().filter(|owner| !failed.contains(owner)).take(wanted).collect();
+            if readers.len() == wanted { Some(readers) } else { None }
+        };
+        let scan = QuorumScan {
+            snapshot,
+            readers_without: &readers_without,
+            with_values: false,
+            replacement: OwnerReplacement::AtOnce,
+            needed: r,
+            deadline,
+        };
+        let answers = scan.run(self, |question| request(question.owner), list_in).await?;
+        Ok(answers.into_iter().map(|(_, listed)| listed).collect())
+    }
+
+    /// The keys that have a value. Reads those on which the owners differ.
+    async fn existing(
+        &self,
+        found: BTreeMap<ListCursor, Vec<EntryHash>>,
+        r: usize,
+        listing: Listing,
+    ) -> Result<Vec<Bytes>, Error> {
+        let key_if_exists = |((_, key), fingerprints): (ListCursor, Vec<EntryHash>)| async move {
+            // An owner sends a digest of zero if only a read can tell whether the key counts.
+            let is_settled = fingerprints.len() == r
+                && fingerprints.iter().all(|hash| *hash == fingerprints[0] && *hash != EntryHash::ZERO);
+            let key =
+                if matches!(listing, Listing::Registers(_)) { key.slice(key.len().min(1)..) } else { key };
+            if is_settled {
+                return Ok(Some(key));
+            }
+            match self.exists(&key, listing).await {
+                Ok(true) => Ok(Some(key)),
+                Ok(false) => Ok(None),
+                // One corrupt key must not fail the listing of all others.
+                Err(error) if error.is_corruption() => Ok(Some(key)),
+                Err(error) => Err(error),
+            }
+        };
+        let existing = stream::iter(found).map(key_if_exists).buffered(GETS_MAX);
+        existing.try_filter_map(|key| async move { Ok(key) }).try_collect().await
+    }
+
+    async fn exists(&self, key: &Bytes, listing: Listing) -> Result<bool, Error> {
+        Ok(match listing {
+            Listing::Keys | Listing::Items | Listing::PartitionKeys => self
+                .with_item_names()
+                .get_as(key.clone(), Chosen::default(), None)
+                .await?
+                .siblings()
+                .iter()
+                .any(Option::is_some),
+            Listing::LastWrites => self
+                .get_as(key.clone(), Chosen::default(), None)
+                .await?
+                .versions()
+                .first()
+                .is_some_and(|last| last.value.is_some()),
+            Listing::Registers(db) => {
+                self.register(db, key.clone()).run(&Command::FetchShort(0)).await?.result
+                    != Reply::Whole(None)
+            }
+        })
+    }
+}
+
+/// The items are in the order of their names.
+fn partition_keys_of(items: &[Bytes]) -> Vec<Bytes> {
+    let partition_key = |name: &Bytes| Some(name.slice_ref(ItemName::of(name)?.partition_key));
+    let mut keys = Vec::from_iter(items.iter().filter_map(partition_key));
+    keys.dedup();
+    keys
+}
+
+fn list_in(answer: ClientAnswer) -> Result<Listed, OwnerReport> {
+    if let ClientAnswer::List(listed) = answer {
+        Ok(listed)
+    } else {
+        Err(OwnerReport::Failed(NONSENSE.into()))
+    }
+}
+
+/// The end of the run of partitions that starts at `from` and has the same owners.
+fn last_with_owners_of(ring: &Ring, from: Partition, counts: &[Count]) -> Partition {
+    let old = &ring.layouts()[0];
+    let servers = |count: &Count| {
+        count.datacenter.map_or(old.servers(), |datacenter| old.datacenters()[datacenter].servers)
+    };
+    if counts.iter().all(|count| count.quorum.n() == servers(count)) {
+        return Partition::new(u16::MAX);
+    }
+    let sorted = |partition| {
+        let mut owners: Vec<_> = counts.iter().flat_map(|count| count.owners(ring, partition)).collect();
+        owners.sort_unstable();
+        owners
+    };
+    let owners = sorted(from);
+    let following = (from.number()..=u16::MAX).map(Partition::new);
+    following.take_while(|partition| sorted(*partition) == owners).last().unwrap_or(from)
+}
+
+impl MergedLists {
+    fn of(lists: impl Iterator<Item = Listed>, listing: Listing) -> Self {
+        let mut merged = Self { keys: BTreeMap::new(), reached: None };
+        for listed in lists {
+            merged.add(listed, listing);
+        }
+        merged.cut();
+        merged
+    }
+
+    fn add(&mut self, Listed { keys, reached }: Listed, listing: Listing) {
+        for listed in keys {
+            let position = (listing.partition_of(&listed.key), listed.key);
+            self.keys.entry(position).or_default().push(listed.fingerprint);
+        }
+        if let Some(Token(key)) = reached {
+            let position = (listing.partition_of(&key), key);
+            self.reached =
+                Some(self.reached.take().map_or(position.clone(), |reached| reached.min(position)));
+        }
+    }
+
+    /// Drops the keys beyond the end of the shortest list.
+    fn cut(&mut self) {
+        if let Some(reached) = &self.reached {
+            let mut beyond = self.keys.split_off(reached);
+            if let Some((position, fingerprints)) = beyond.remove_entry(reached) {
+                self.keys.insert(position, fingerprints);
+            }
+        }
+    }
+}

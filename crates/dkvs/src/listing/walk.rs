@@ -1,0 +1,131 @@
+//! Walks over the pages of a listing, for jobs that may run for hours.
+//!
+//! A page that fails is asked for again, from the same partition.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::ring::position::Partition;
+use dkvs_net::Socket;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use tokio::time::{Instant, sleep};
+
+use crate::client::Client;
+use crate::client::core::ClientCore;
+use crate::error::{Error, ErrorKind};
+use crate::listing::pace::{Pace, RECORDS_MAX};
+use crate::listing::{KeyPage, Listing};
+
+/// Records that servers scan for the first page of [`Client::key_stream`].
+const PAGE_RECORDS: usize = 1_000;
+
+/// How long a page is retried after its first failure, in the client's timeouts.
+const RETRY_TIMEOUTS: u32 = 10;
+
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// A listing from some partition to the last.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyWalk {
+    /// Which keys.
+    pub listing: Listing,
+    /// The first partition.
+    pub from: Partition,
+    /// Records that servers scan for the first request. Later ones grow.
+    pub records: usize,
+    /// Whether the next page waits for servers that are down. All later ones do.
+    pub awaits_quorum: bool,
+}
+
+impl KeyWalk {
+    /// All partitions, in full pages.
+    #[must_use]
+    pub fn of(listing: Listing) -> Self {
+        Self { listing, from: Partition::new(0), records: RECORDS_MAX, awaits_quorum: false }
+    }
+}
+
+impl<S: Socket> Client<S> {
+    /// Streams all keys, in no useful order, a page at a time. A key that exists throughout appears exactly once.
+    ///
+    /// A late page is retried for ten times the client's timeout. So is a missed quorum, except on the first page. The
+    /// stream ends after its first error; use [`Client::keys`] for a listing that another process can resume.
+    pub fn key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
+        self.stream(Listing::Keys)
+    }
+
+    /// [`Client::key_stream`] for the registers of a database.
+    pub fn register_key_stream(&self, db: u8) -> BoxStream<'static, Result<Bytes, Error>> {
+        self.stream(Listing::Registers(db))
+    }
+
+    /// [`Client::key_stream`] for the partition keys that have [items](crate::items). It skips most items of a large
+    /// partition.
+    pub fn partition_key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
+        self.stream(Listing::PartitionKeys)
+    }
+
+    pub(crate) fn stream(&self, listing: Listing) -> BoxStream<'static, Result<Bytes, Error>> {
+        let pages = self.core.walk_keys(KeyWalk { records: PAGE_RECORDS, ..KeyWalk::of(listing) });
+        pages.map_ok(|page| stream::iter(page.keys).map(Ok)).try_flatten().boxed()
+    }
+
+    /// Streams the pages of a walk. It ends after its first error.
+    #[doc(hidden)]
+    pub fn walk_keys(&self, walk: KeyWalk) -> BoxStream<'static, Result<KeyPage, Error>> {
+        self.core.walk_keys(walk)
+    }
+}
+
+impl ClientCore {
+    fn walk_keys(&self, walk: KeyWalk) -> BoxStream<'static, Result<KeyPage, Error>> {
+        let step = |(client, walk, mut after, mut pace): (Self, Option<KeyWalk>, Bytes, Pace)| async move {
+            let Some(walk) = walk else { return Ok(None) };
+            let page = client.retry_page(walk, &mut after, &mut pace).await?;
+            let rest = page.next.map(|from| KeyWalk { from, awaits_quorum: true, ..walk });
+            Ok(Some((page, (client, rest, after, pace))))
+        };
+        let pace = Pace::new(walk.records, walk.listing.records_max(), self.timeout());
+        stream::try_unfold((self.clone(), Some(walk), Bytes::new(), pace), step).boxed()
+    }
+
+    async fn retry_page(&self, walk: KeyWalk, after: &mut Bytes, pace: &mut Pace) -> Result<KeyPage, Error> {
+        let mut first_failure = None;
+        loop {
+            let error = match self.key_page(walk.from, after, pace, walk.listing).await {
+                Ok(page) => return Ok(page),
+                Err(error) => error,
+            };
+            let is_late = Instant::now() >= pace.deadline();
+            if !self.may_retry(&error, is_late, walk.awaits_quorum, &mut first_failure) {
+                return Err(error);
+            }
+            if is_late {
+                pace.slow_down();
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Whether a page that has failed is asked for again.
+    pub(crate) fn may_retry(
+        &self,
+        error: &Error,
+        is_late: bool,
+        awaits_quorum: bool,
+        first_failure: &mut Option<Instant>,
+    ) -> bool {
+        let may_pass = match error {
+            Error::Unavailable(_) | Error::Unknown(_) => is_late || awaits_quorum,
+            Error::Connect { .. } => awaits_quorum,
+            Error::Refused { .. } => error.kind() == ErrorKind::Overloaded,
+            Error::Usage(_)
+            | Error::WrongRing { .. }
+            | Error::Siblings(_)
+            | Error::TooManySiblings { .. } => false,
+        };
+        let failing_for = first_failure.get_or_insert_with(Instant::now).elapsed();
+        may_pass && failing_for < self.timeout().saturating_mul(RETRY_TIMEOUTS)
+    }
+}

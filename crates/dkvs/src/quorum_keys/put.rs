@@ -1,0 +1,334 @@
+//! Puts and deletes. A builder collects the settings, and `await` sends the request.
+
+use std::marker::PhantomData;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::causal::record::OpId;
+use dkvs_core::item::has_mark;
+use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
+use dkvs_core::quorum::scope::Scope;
+use dkvs_core::ring::RingId;
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerName;
+use dkvs_net::{Port, Socket};
+use dkvs_proto::message::Durability;
+use dkvs_proto::message::client::{
+    self as wire, ClientAnswer, ClientRequest, Expiry, PutBody, PutDone, Token,
+};
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::client::core::ClientCore;
+use crate::error::{Error, QuorumKind, StandIn};
+use crate::into_bytes::IntoBytes;
+use crate::quorum_keys::context::Context;
+use crate::quorum_keys::coordinate::{Done, Task};
+use crate::routing::snapshot::AttemptFields;
+
+/// The longest time to live of a value: 100 years.
+pub const TTL_MAX: Duration = Duration::from_millis(TTL_MS_MAX);
+
+const ONLY_VALUES_EXPIRE: &str = "a deletion does not expire";
+
+/// A put or a delete. Await it to send it.
+#[must_use = "an operation is sent when it is awaited"]
+#[derive(Debug)]
+pub struct Put<S: Socket = Port> {
+    core: PutCore,
+    socket: PhantomData<fn() -> S>,
+}
+
+/// The settings of a [`Put`].
+#[derive(Clone, Debug)]
+struct PutCore {
+    client: ClientCore,
+    key: Bytes,
+    body: PutBody,
+    context: Option<Context>,
+    n: Option<usize>,
+    w: Option<usize>,
+    durability: Durability,
+    ttl: Option<Duration>,
+    expires_at: Option<WallMs>,
+    written: Option<Hlc>,
+    name: Option<u128>,
+    sloppy: Option<bool>,
+    timeout: Duration,
+    prefers_local: bool,
+}
+
+/// A successful write: at least `w` servers have acknowledged it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Written {
+    acked: Vec<ServerName>,
+    stand_ins: Vec<StandIn>,
+    context: Context,
+    is_repeated: bool,
+}
+
+impl Written {
+    /// The owners that had acknowledged when the coordinator replied. With the stand-ins, there are at least `w`.
+    #[must_use]
+    pub fn acked(&self) -> &[ServerName] {
+        &self.acked
+    }
+
+    /// The servers that stood in for owners. Empty unless the request was sloppy.
+    #[must_use]
+    pub fn stand_ins(&self) -> &[StandIn] {
+        &self.stand_ins
+    }
+
+    /// Whether the client resent the write, to another server or to a restarted one, because the first attempt got no
+    /// answer. If the first coordinator had begun the write, its copy may reappear once, as a sibling of a later value.
+    #[must_use]
+    pub fn is_repeated(&self) -> bool {
+        self.is_repeated
+    }
+
+    /// A context that covers this write, and all values that the client had seen before. A get can
+    /// [wait for it](crate::Get::after).
+    #[must_use]
+    pub fn context(&self) -> &Context {
+        &self.context
+    }
+}
+
+impl<S: Socket> Client<S> {
+    /// Writes a value. Await the builder to send it.
+    pub fn put<K, V>(&self, key: impl IntoBytes<K>, value: impl IntoBytes<V>) -> Put<S> {
+        let core = PutCore::new(self.core.clone(), key.into_bytes(), PutBody::Value(value.into_bytes()));
+        Put { core, socket: PhantomData }
+    }
+
+    /// Deletes a key; deleting one that does not exist succeeds. Await the builder to send it.
+    pub fn delete<K>(&self, key: impl IntoBytes<K>) -> Put<S> {
+        let core = PutCore::new(self.core.clone(), key.into_bytes(), PutBody::Tombstone);
+        Put { core, socket: PhantomData }
+    }
+}
+
+impl<S: Socket> Put<S> {
+    /// Sets N, the number of replicas.
+    pub fn n(mut self, n: usize) -> Self {
+        self.core.n = Some(n);
+        self
+    }
+
+    /// Sets W, the number of acknowledgements that the write waits for.
+    pub fn w(mut self, w: usize) -> Self {
+        self.core.w = Some(w);
+        self
+    }
+
+    /// Sets the datacenters in which N and W count. All owners get the write, whatever the scope.
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.core.client.set_scope(scope);
+        self
+    }
+
+    /// Sets how durable the write must be before a server acknowledges it. The server's own setting is the minimum.
+    pub fn durability(mut self, durability: Durability) -> Self {
+        self.core.durability = durability;
+        self
+    }
+
+    /// Sets a time to live: whole milliseconds from 1 ms to [`TTL_MAX`]. After it, gets no longer find the value,
+    /// subject to clock skew between servers. A delete cannot expire.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.core.ttl = Some(ttl);
+        self.core.expires_at = None;
+        self
+    }
+
+    /// Sets the expiry time, in milliseconds since the Unix epoch, up to [`EXPIRES_MAX`]. Gets never return an expired
+    /// value. A delete cannot expire.
+    pub fn expires_at(mut self, time: WallMs) -> Self {
+        self.core.ttl = None;
+        self.core.expires_at = Some(time);
+        self
+    }
+
+    /// Keeps the timestamp of a value that was [read](crate::Got::versions) and is rewritten, for example to extend its
+    /// TTL. With a new timestamp it would look newer than a write made in between, and hide it. Gets collapse siblings
+    /// with the same timestamp and value into one.
+    pub fn written(mut self, time: Hlc) -> Self {
+        self.core.written = Some(time);
+        self
+    }
+
+    /// Sets an idempotency key: gets collapse writes of one key with the same name into one. After an unknown outcome,
+    /// a program can therefore retry a put with a context, even after a restart, without adding a sibling. Different
+    /// values must never share a name; a hash of the value and its origin is a good choice.
+    pub fn named(mut self, name: u128) -> Self {
+        self.core.name = Some(name);
+        self
+    }
+
+    /// Allows a sloppy quorum: other servers may stand in for owners that are down, and keep the write as a hint. Until
+    /// the owners are back, only sloppy gets can find the write, and even they may miss it. See
+    /// docs/reference/guarantees.md, *Sloppy quorums*.
+    pub fn sloppy(mut self, sloppy: bool) -> Self {
+        self.core.sloppy = Some(sloppy);
+        self
+    }
+
+    /// Replaces exactly the values that `context` covers. Without one, the write replaces all acknowledged values.
+    pub fn context(mut self, context: &Context) -> Self {
+        self.core.context = Some(context.clone());
+        self
+    }
+
+    /// Sets the timeout of the request, including all retries.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.core.timeout = timeout;
+        self
+    }
+
+    /// Has an owner [in this process](Client::link_locally) coordinate the write, which saves a hop. Otherwise the
+    /// key's first owner does, and so orders most concurrent writes without a context. With several coordinators, such
+    /// writes become siblings more often.
+    pub fn prefer_local(mut self) -> Self {
+        self.core.prefers_local = true;
+        self.core.client.puts_locally().store(true, Ordering::Relaxed);
+        self
+    }
+}
+
+impl PutCore {
+    fn new(client: ClientCore, key: Bytes, body: PutBody) -> Self {
+        let timeout = client.timeout();
+        Self {
+            client,
+            key,
+            body,
+            context: None,
+            n: None,
+            w: None,
+            durability: Durability::default(),
+            ttl: None,
+            expires_at: None,
+            written: None,
+            name: None,
+            sloppy: None,
+            timeout,
+            prefers_local: false,
+        }
+    }
+
+    fn begin(self) -> BoxFuture<'static, Result<Written, Error>> {
+        Box::pin(self.send())
+    }
+
+    async fn send(self) -> Result<Written, Error> {
+        let start = Instant::now();
+        self.client.check_key(&self.key)?;
+        if let PutBody::Value(value) = &self.body {
+            let len_max = self.client.config().value_len_max;
+            if value.len() > len_max {
+                let len = value.len();
+                return Err(Error::Usage(format!(
+                    "the value has {len} bytes; at most {len_max} are allowed"
+                )));
+            }
+        }
+        let expires = match (self.ttl, self.expires_at) {
+            (None, None) => None,
+            (Some(ttl), _) => Some(Expiry::After(check_ttl(ttl, &self.body)?)),
+            (None, Some(time)) => Some(Expiry::At(check_time(time, &self.body)?)),
+        };
+        let chosen = self.client.chosen(self.n, None, self.w);
+        let put = wire::Put {
+            // Placeholders: each attempt fills these in from its `AttemptFields`.
+            ring: RingId::from_bits(0),
+            n: 0,
+            w: 0,
+            timeout_ms: 0,
+            sloppy: false,
+            key: self.key.clone(),
+            body: self.body,
+            // An empty context says that the client has seen no value.
+            context: self.context.map(|context| Token(context.0)),
+            op: self.name.map_or_else(|| self.client.next_op(), named),
+            forwarded: false,
+            durability: self.durability,
+            expires,
+            written: self.written,
+        };
+        let request = |AttemptFields { ring, n, w, is_sloppy: sloppy, timeout_ms, scoped, .. }| {
+            ClientRequest::put(wire::Put { ring, n, w, timeout_ms, sloppy, ..put.clone() }, scoped)
+        };
+        let read = |answer| if let ClientAnswer::Put(done) = answer { Some(done) } else { None };
+        let mut permit = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;
+        if has_mark(&self.key) {
+            self.client.with_items(permit.start + self.timeout).await?;
+        }
+        let task = Task {
+            partition: Partition::of_key(&self.key),
+            kind: QuorumKind::Write,
+            chosen,
+            sloppy: self.sloppy,
+            deadline: permit.start + self.timeout,
+            extension: self.client.extension(permit.start, self.timeout),
+            is_short_only: false,
+            prefers_local: self.prefers_local,
+            is_edit: false,
+        };
+        // Boxed, so that a queued put takes little memory.
+        let Done { answer, is_repeated, snapshot } = Box::pin(self.client.coordinate(task, request, read))
+            .await
+            .inspect_err(|error| permit.failed(error))?;
+        let PutDone { acked, context, stand_ins } = answer;
+        let acked = snapshot.names(acked);
+        let stand_ins = snapshot.stand_ins(stand_ins);
+        Ok(Written { acked, stand_ins, context: Context(context.0), is_repeated })
+    }
+}
+
+// A derived `Clone` would require `S: Clone`.
+impl<S: Socket> Clone for Put<S> {
+    fn clone(&self) -> Self {
+        Self { core: self.core.clone(), socket: PhantomData }
+    }
+}
+
+impl<S: Socket> IntoFuture for Put<S> {
+    type Output = Result<Written, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.core.begin()
+    }
+}
+
+fn named(name: u128) -> OpId {
+    let halves = [name >> u64::BITS, name & u128::from(u64::MAX)];
+    let [client, sequence] = halves.map(|half| u64::try_from(half).expect("it has 64 bits"));
+    OpId { client, sequence }
+}
+
+/// Checks a time to live, and converts it to milliseconds.
+fn check_ttl(ttl: Duration, body: &PutBody) -> Result<u64, Error> {
+    let usage = |text: String| Err(Error::Usage(text));
+    match (u64::try_from(ttl.as_millis()), body) {
+        (_, PutBody::Tombstone) => usage(ONLY_VALUES_EXPIRE.into()),
+        (Ok(ttl_ms @ 1..=TTL_MS_MAX), PutBody::Value(_) | PutBody::Merged(..)) => Ok(ttl_ms),
+        (_, PutBody::Value(_) | PutBody::Merged(..)) => {
+            usage(format!("a value expires after 1 ms to 100 years, not {ttl:?}"))
+        }
+    }
+}
+
+fn check_time(time: WallMs, body: &PutBody) -> Result<WallMs, Error> {
+    match (time, body) {
+        (_, PutBody::Tombstone) => Err(Error::Usage(ONLY_VALUES_EXPIRE.into())),
+        (0..=EXPIRES_MAX, PutBody::Value(_) | PutBody::Merged(..)) => Ok(time),
+        (_, PutBody::Value(_) | PutBody::Merged(..)) => {
+            Err(Error::Usage(format!("a value expires up to {EXPIRES_MAX} ms after 1970, not at {time}")))
+        }
+    }
+}

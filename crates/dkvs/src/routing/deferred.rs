@@ -1,0 +1,45 @@
+//! Sends a client's batches once all tasks that are ready have added their operations.
+
+use dkvs_net::others_first;
+use futures::{StreamExt, stream};
+
+use crate::client::core::ClientCore;
+use crate::error::QuorumKind;
+
+/// The duty to send the open batches. If the runtime drops it first, their operations hear of that, and go on alone.
+struct Unsent<B> {
+    client: Option<ClientCore>,
+    take: fn(&ClientCore) -> B,
+}
+
+impl ClientCore {
+    /// Call it for the first operation of the open batches. A task of its own takes and sends them, so that no
+    /// operation waits for another one to be polled.
+    pub(crate) fn send_soon<B, F>(&self, kind: QuorumKind, take: fn(&Self) -> B, send: fn(Self, B::Item) -> F)
+    where
+        B: IntoIterator<IntoIter: Send, Item: Send> + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let unsent = Unsent { client: Some(self.clone()), take };
+        self.window(kind).runtime.spawn(async move {
+            others_first().await;
+            let Some(client) = unsent.into_client() else { return };
+            let batches = take(&client).into_iter();
+            stream::iter(batches).for_each_concurrent(None, |batch| send(client.clone(), batch)).await;
+        });
+    }
+}
+
+impl<B> Unsent<B> {
+    fn into_client(mut self) -> Option<ClientCore> {
+        self.client.take()
+    }
+}
+
+impl<B> Drop for Unsent<B> {
+    fn drop(&mut self) {
+        if let Some(client) = &self.client {
+            drop((self.take)(client));
+        }
+    }
+}

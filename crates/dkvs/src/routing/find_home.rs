@@ -1,0 +1,113 @@
+//! Chooses the client's [own datacenter](super::home): by its name, or by probes.
+
+use std::time::Duration;
+
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::Socket;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout_at};
+
+use crate::client::Client;
+use crate::client::core::ClientCore;
+use crate::error::{Error, OwnerReport, no_server};
+use crate::routing::distance::NEAR;
+use crate::routing::home::Home;
+use crate::routing::snapshot::Snapshot;
+
+/// The servers of each datacenter that are probed. Some may be down.
+const PROBED_MAX: usize = 3;
+
+impl<S: Socket> Client<S> {
+    /// Tells the client and all its clones which datacenter they are in. Call it before the first operation. Without
+    /// it, the client takes the one that is nearest at that time.
+    ///
+    /// # Errors
+    /// [`Error::Usage`] if the cluster has no such datacenter.
+    pub async fn set_datacenter(&self, name: &str) -> Result<(), Error> {
+        let has_it = |snapshot: &Snapshot| snapshot.ring.datacenter_named(name).is_some();
+        if !has_it(&self.core.snapshot()) {
+            self.core.refresh().await?;
+        } else if self.core.snapshot().lacks_defaults() {
+            self.core.learn_defaults(Instant::now() + self.core.timeout()).await;
+        }
+        let _asked = self.core.asked().lock().await;
+        let snapshot = self.core.snapshot();
+        if !has_it(&snapshot) {
+            snapshot
+                .ring
+                .servers()
+                .check_datacenter(name)
+                .map_err(|fault| Error::Usage(fault.to_string()))?;
+        }
+        self.core.replace_snapshot(snapshot.with_home(Home::told(name)));
+        Ok(())
+    }
+
+    /// The client's datacenter. `None` if the cluster has none, or the client has yet to find the nearest.
+    #[must_use]
+    pub fn datacenter(&self) -> Option<String> {
+        let snapshot = self.core.snapshot();
+        if !snapshot.ring.has_datacenters() {
+            return None;
+        }
+        snapshot.home.name().map(String::from)
+    }
+}
+
+impl ClientCore {
+    /// Takes the nearest datacenter, unless the client has one. Among equally near ones, that of `contacts` wins.
+    pub(crate) async fn find_home(&self, contacts: &[ServerName], deadline: Instant) -> Result<(), Error> {
+        let is_open = |snapshot: &Snapshot| snapshot.home.is_open(&snapshot.ring);
+        if is_open(&self.snapshot()) && self.snapshot().lacks_defaults() {
+            self.learn_defaults(deadline).await;
+        }
+        let start = Instant::now();
+        let found = async {
+            let _asked = self.asked().lock().await;
+            let snapshot = self.snapshot();
+            if is_open(&snapshot) {
+                let name = snapshot.ring.datacenters()[usize::from(self.nearest(&snapshot, contacts).await?)]
+                    .as_str();
+                self.replace_snapshot(snapshot.with_home(Home::found(name)));
+            }
+            Some(())
+        };
+        timeout_at(deadline, found).await.ok().flatten().ok_or_else(|| {
+            let snapshot = self.snapshot();
+            let silent = probed(&snapshot).map(|(_, server)| (snapshot.name(server), OwnerReport::TimedOut));
+            Error::Unavailable(no_server(silent.collect(), start))
+        })
+    }
+
+    async fn nearest(&self, snapshot: &Snapshot, contacts: &[ServerName]) -> Option<u8> {
+        let ring = &snapshot.ring;
+        let contact = contacts.iter().find_map(|name| ring.datacenter_of(ring.servers().position(name)?));
+        let preferred = contact.unwrap_or_default();
+        let probe = |(datacenter, server)| async move {
+            let took = self.probe(snapshot, server, NEAR).await?.took;
+            Some((if took < NEAR { Duration::ZERO } else { took }, datacenter != preferred, datacenter))
+        };
+        let probes: FuturesUnordered<_> = probed(snapshot).map(probe).collect();
+        let mut answers = probes.filter_map(std::future::ready);
+        let mut best = answers.next().await?;
+        let until = Instant::now() + NEAR;
+        while best != (Duration::ZERO, false, preferred)
+            && let Ok(Some(next)) = timeout_at(until, answers.next()).await
+        {
+            best = best.min(next);
+        }
+        Some(best.2)
+    }
+}
+
+/// Some servers of each datacenter, with its number.
+fn probed(snapshot: &Snapshot) -> impl Iterator<Item = (u8, ServerIndex)> {
+    let ring = &snapshot.ring;
+    (0..).take(ring.datacenters().len()).flat_map(move |datacenter| {
+        let mut there: Vec<_> =
+            ring.servers().indices().filter(|&it| ring.datacenter_of(it) == Some(datacenter)).collect();
+        snapshot.suspects_last(&mut there);
+        there.into_iter().take(PROBED_MAX).map(move |server| (datacenter, server))
+    })
+}

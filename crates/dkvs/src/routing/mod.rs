@@ -1,0 +1,18 @@
+//! Decides when a request leaves and where it goes, for every kind of key.
+//!
+//! An operation passes the congestion [`window`]. It takes a [`snapshot`] of the ring, which [`follow`] keeps current,
+//! and tries the owners ([`failover`]) in the order of their [`distance`]. With datacenters, those of the client's
+//! [`home`] come first.
+
+mod deferred;
+pub(crate) mod distance;
+pub(crate) mod failover;
+mod failure;
+mod find_home;
+pub(crate) mod follow;
+pub(crate) mod home;
+mod probe;
+mod protocol;
+mod scoped;
+pub(crate) mod snapshot;
+pub(crate) mod window;

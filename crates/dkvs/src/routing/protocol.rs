@@ -1,0 +1,130 @@
+//! Waits until the cluster speaks the protocol of a feature.
+//!
+//! It does so once all servers have met and run a release that has the feature. A new cluster takes a moment for that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_commands::Command;
+use dkvs_core::membership::features::{
+    BUNDLES_PROTOCOL, ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGE_COMMITS_PROTOCOL, PAGES_PROTOCOL,
+    REGISTERS_PROTOCOL,
+};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::client::core::ClientCore;
+use crate::error::{Error, OwnerReport, no_server};
+use crate::routing::snapshot::{Outcome, Snapshot};
+
+/// How often the client asks whether the cluster speaks it yet.
+const ASK_PAUSE: Duration = Duration::from_millis(25);
+
+/// The protocol rises within this time of the last server's upgrade.
+const UPGRADE_MAX: Duration = Duration::from_secs(3);
+
+impl ClientCore {
+    /// A snapshot of a cluster that has registers.
+    pub(crate) async fn with_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        self.speaking(REGISTERS_PROTOCOL, "the registers", deadline).await
+    }
+
+    /// A snapshot of a cluster that has items.
+    pub(crate) async fn with_items(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        self.speaking(ITEMS_PROTOCOL, "the items", deadline).await
+    }
+
+    /// A snapshot of a cluster that has large collections.
+    pub(crate) async fn with_pages(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        self.speaking(PAGES_PROTOCOL, "large collections", deadline).await
+    }
+
+    /// A snapshot of a cluster that has counters and collections that merge.
+    pub(crate) async fn with_merging(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        self.speaking(MERGING_PROTOCOL, "the keys that merge", deadline).await
+    }
+
+    /// A snapshot of a cluster that has bundles.
+    pub(crate) async fn with_bundles(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        self.speaking(BUNDLES_PROTOCOL, "the databases 16 to 31", deadline).await
+    }
+
+    pub(crate) fn has_pages(&self) -> bool {
+        self.snapshot().ring.features().speaks(PAGES_PROTOCOL)
+    }
+
+    /// Encodes a command that may be a read, in a form that all servers know.
+    pub(crate) fn encode_command(&self, command: &Command) -> Bytes {
+        if let Command::Collection(command) = command
+            && let Some(uncounted) = command.uncounted_scan()
+            && !self.snapshot().ring.features().speaks(PAGE_COMMITS_PROTOCOL)
+        {
+            return uncounted.encode();
+        }
+        command.encode()
+    }
+
+    async fn speaking(
+        &self,
+        protocol: u16,
+        feature: &str,
+        deadline: Instant,
+    ) -> Result<Arc<Snapshot>, Error> {
+        let snapshot = self.snapshot();
+        if snapshot.ring.features().speaks(protocol) {
+            Ok(snapshot)
+        } else {
+            Box::pin(self.await_protocol(protocol, feature, deadline)).await
+        }
+    }
+
+    async fn await_protocol(
+        &self,
+        protocol: u16,
+        feature: &str,
+        deadline: Instant,
+    ) -> Result<Arc<Snapshot>, Error> {
+        let start = Instant::now();
+        let mut has_answer = false;
+        let mut turn = 0;
+        loop {
+            // The servers take turns, because one that is cut off may not have heard of the view.
+            let known = self.snapshot();
+            let servers = known.ring.servers();
+            let server = servers.indices().nth(turn % servers.len()).expect("a ring has a server");
+            turn += 1;
+            match timeout_at(deadline, self.outcome(&known, server, deadline)).await {
+                Ok(Outcome::Newer | Outcome::Same) => has_answer = true,
+                Ok(Outcome::Foreign) => {
+                    let server = known.name(server);
+                    let ours = known.ring.id().to_string();
+                    return Err(Error::WrongRing { server, theirs: "of another cluster".into(), ours });
+                }
+                Ok(Outcome::Behind) | Err(_) => {}
+            }
+            let snapshot = self.snapshot();
+            if snapshot.ring.features().speaks(protocol) {
+                return Ok(snapshot);
+            }
+            let has_met = snapshot.epoch > 0;
+            if Instant::now() + ASK_PAUSE < deadline && !(has_met && start.elapsed() > UPGRADE_MAX) {
+                sleep(ASK_PAUSE).await;
+                continue;
+            }
+            let reason = match (has_answer, has_met) {
+                (false, _) => {
+                    let servers = snapshot.ring.servers().iter();
+                    let silent = servers.map(|entry| (entry.name.clone(), OwnerReport::TimedOut));
+                    return Err(Error::Unavailable(no_server(silent.collect(), start)));
+                }
+                (true, false) => {
+                    "they need all servers to have met once: start the others, or upgrade older ones"
+                }
+                (true, true) => {
+                    "a server is of an older release, or was: upgrade all, and let any membership change end"
+                }
+            };
+            return Err(Error::Connect { server: feature.into(), reason: reason.into() });
+        }
+    }
+}
