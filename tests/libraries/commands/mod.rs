@@ -5,8 +5,8 @@
 mod bundles;
 mod collections;
 mod costs;
-mod grafts;
 mod merging;
+mod page_commits;
 mod pages;
 mod streams;
 mod strings;

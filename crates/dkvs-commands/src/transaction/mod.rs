@@ -13,9 +13,9 @@
 
 mod runner;
 
-mod journal;
+mod tree_transaction;
 
-mod graft;
+mod page_commit;
 
 mod bundle;
 
@@ -33,9 +33,9 @@ mod cached_run;
 
 pub use self::bundle::{Bundle, KeyRecord, younger_pages};
 pub use self::cached_run::{CachedRun, pages_to_cache, run_cached};
-pub use self::graft::Graft;
-pub use self::journal::{Changes, Journal};
 pub use self::miss::Miss;
 pub use self::owner_prefetch::prefetch;
+pub use self::page_commit::Graft;
 pub use self::run_pages::{FetchedPages, RunPages};
 pub use self::runner::{Runner, flatten, paginate};
+pub use self::tree_transaction::{Changes, Journal};

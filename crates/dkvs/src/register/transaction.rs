@@ -39,12 +39,12 @@ use dkvs_proto::message::register::{Action, Effect, Outcome};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::basis::{Basis, stays_whole, with_clock};
 use super::forecast::{BasisSource, Forecast};
 use super::id::PendingChange;
 use super::pages::reader::PageReader;
 use super::propose::{Executed, FORGOTTEN};
 use super::shared::ProposerHint;
+use super::snapshot::{Basis, stays_whole, with_clock};
 use super::{Register, RegisterCore, nonsense, rejected};
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::routing::window::WindowPermit;

@@ -28,7 +28,7 @@ mod listing;
 
 mod capacity;
 
-mod hints;
+mod prefetch;
 
 use bytes::Bytes;
 use dkvs_core::limits::KEY_LEN_MAX;
@@ -39,12 +39,12 @@ use dkvs_proto::page::{Child, Descriptor};
 use self::capacity::Growth;
 use self::directory::{Directory, TouchedKey, TouchedKeys};
 pub use self::entry::KeyRecord;
-use self::hints::Hints;
-pub(super) use self::hints::follow_hints;
-pub use self::hints::younger_pages;
-use super::journal::{Changes, Journal};
+use self::prefetch::Hints;
+pub(super) use self::prefetch::follow_hints;
+pub use self::prefetch::younger_pages;
 use super::miss::Miss;
 use super::run_pages::RunPages;
+use super::tree_transaction::{Changes, Journal};
 use crate::command::Command;
 use crate::error::CommandError;
 use crate::reply::Reply;

@@ -1,6 +1,6 @@
 //! Runs the commands of a transaction in a client, and makes its commit.
 //!
-//! The commit is a [graft](super::graft). Below protocol 12 it is a [replay](super::replay) of the commands.
+//! The commit is a [graft](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the commands.
 //!
 //! A command that lacks a page makes the run *void*. It answers as if its key were absent, and the run goes on, so that
 //! one request can fetch the pages of many commands. A void run ends in a [`Miss`], and none of its replies may be
@@ -15,8 +15,8 @@ use dkvs_proto::page::{Child, Descriptor, PageId, PageIds};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::effect::EffectTally;
-use super::graft::Graft;
 use super::miss::{Miss, PREFETCH_COMMANDS_MAX, Prefetch, read_ahead};
+use super::page_commit::Graft;
 use super::replay::ReplayLog;
 use super::run_pages::RunPages;
 use super::runner::paginate_if_long;
