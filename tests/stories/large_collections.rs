@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::Register;
 use dkvs::register::{Collection, Command, CommandError, Reply};
-use dkvs_commands::pages::{Journal, paginate};
+use dkvs_commands::pages::{TreeTransaction, paginate};
 use dkvs_core::membership::features::ITEMS_PROTOCOL;
 use dkvs_core::register::state::State;
 use dkvs_core::register::{Ballot, Kind, Value};
@@ -197,10 +197,10 @@ fn a_slow_reader_keeps_its_version_of_a_deleted_collection() {
         for index in [0, 2_500, 4_999] {
             let read = command(&format!("LINDEX {index}"));
             let pages = opened.reader.pages();
-            let mut journal = Journal::new(Some(&pages));
-            journal.run(&read, &mut opened.slot);
-            opened.reader.fetch(journal.finish().unwrap_err()).await.unwrap();
-            let reply = Journal::new(Some(&opened.reader.pages())).run(&read, &mut opened.slot);
+            let mut transaction = TreeTransaction::new(Some(&pages));
+            transaction.run(&read, &mut opened.slot);
+            opened.reader.fetch(transaction.finish().unwrap_err()).await.unwrap();
+            let reply = TreeTransaction::new(Some(&opened.reader.pages())).run(&read, &mut opened.slot);
             assert_eq!(
                 reply,
                 Reply::Bulk(format!("{index:096}").into()),

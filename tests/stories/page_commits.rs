@@ -42,7 +42,7 @@ fn a_second_search_fetches_only_what_has_changed() {
 }
 
 #[test]
-fn a_loop_that_the_false_replies_of_a_void_run_would_never_end_counts_once() {
+fn a_loop_that_the_false_replies_after_a_page_miss_would_never_end_counts_once() {
     play(layout(3, "ABC"), async |_, client| {
         let mut redis = front_end_with_list(&client, 500).await;
         let drain =
@@ -53,7 +53,7 @@ fn a_loop_that_the_false_replies_of_a_void_run_would_never_end_counts_once() {
 }
 
 #[test]
-fn a_script_whose_void_run_spins_has_all_its_steps_in_the_run_that_counts() {
+fn a_script_that_spins_after_a_page_miss_has_all_its_steps_in_the_run_that_counts() {
     play(layout(1, "A"), async |_, client| {
         let mut redis = front_end_with_list(&client, 500).await;
         let count = "local step = tonumber(redis.call('LINDEX', k, 2)) or 0 \
@@ -94,7 +94,7 @@ fn scripts_go_on_when_the_proposer_flattens_their_tree() {
 }
 
 #[test]
-fn scripts_work_while_a_server_knows_no_grafts() {
+fn scripts_work_while_a_server_knows_no_page_commits() {
     let one_is_older = |config: &mut ServerConfig| {
         if config.me.as_usize() == 2 {
             config.protocol = FOLDING_PROTOCOL;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::Register;
-use dkvs::register::{Basis, Command, Forecast, Transaction};
+use dkvs::register::{Command, Forecast, RegisterSnapshot, Transaction};
 use tokio::time::{Instant, sleep};
 
 use crate::register_stage::{play, set_clock_error, value};
@@ -16,7 +16,7 @@ const LOCK: Command = Command::Add { by: 1, ttl_ms: Some(3_000) };
 
 async fn end_with(
     transaction: &mut Transaction<Port>,
-    Basis { mut slot, .. }: Basis,
+    RegisterSnapshot { mut slot, .. }: RegisterSnapshot,
     command: &Command,
 ) -> bool {
     command.run(&mut slot);
@@ -28,10 +28,10 @@ async fn run(register: &Register<Port>, forecast: &mut Forecast, command: &Comma
     let mut transaction = register.transaction(std::mem::take(forecast));
     let mut seen = Vec::new();
     loop {
-        let basis = transaction.read().await.unwrap();
-        let value = basis.slot.value.as_ref().map_or(Bytes::from("-"), |value| value.bytes.clone());
-        seen.push(format!("{}{}", String::from_utf8_lossy(&value), if basis.is_guess { "?" } else { "" }));
-        if end_with(&mut transaction, basis, command).await {
+        let snapshot = transaction.read().await.unwrap();
+        let value = snapshot.slot.value.as_ref().map_or(Bytes::from("-"), |value| value.bytes.clone());
+        seen.push(format!("{}{}", String::from_utf8_lossy(&value), if snapshot.is_guess { "?" } else { "" }));
+        if end_with(&mut transaction, snapshot, command).await {
             *forecast = transaction.into_forecast();
             return seen.join(" ");
         }
@@ -91,11 +91,11 @@ fn an_expiry_ends_on_time_at_the_server_that_told_the_time_and_late_at_any_other
             }
             let asked = Instant::now();
             let mut transaction = lock.transaction(Forecast::default());
-            let basis = transaction.read().await.unwrap();
+            let snapshot = transaction.read().await.unwrap();
             if fails_over {
                 stage.link('A', "BCY", Link::Cut);
             }
-            assert!(end_with(&mut transaction, basis, &LOCK).await);
+            assert!(end_with(&mut transaction, snapshot, &LOCK).await);
             while value(&lock).await != "-" {
                 assert!(asked.elapsed() < LONG, "the lock does not end");
                 sleep(A_MOMENT / 10).await;

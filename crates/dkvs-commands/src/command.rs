@@ -17,7 +17,7 @@ use crate::lock::LockCommand;
 use crate::reply::{Class, Reply};
 use crate::slot::{Slot, optional_value};
 use crate::strings::StringCommand;
-use crate::transaction::Graft;
+use crate::transaction::PageCommit;
 use crate::tree::{Pager, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX};
 use crate::words::{integer, number};
 use crate::work::WorkBudget;
@@ -72,8 +72,9 @@ pub enum Command {
         /// The time that they have seen.
         now: WallMs,
     },
-    /// Stores the new pages of a transaction on a large collection. Replies `OK`. Needs protocol 12.
-    Graft(Box<Graft>),
+    /// A *page commit*: stores the new pages that a client's transaction has made for a large collection or a bundle.
+    /// Replies `OK`. Needs protocol 12.
+    Graft(Box<PageCommit>),
     /// Like [`FetchShort`](Self::FetchShort), but a large collection comes as its descriptor. Needs protocol 13.
     FetchState(u32),
     /// Like [`FetchStored`](Self::FetchStored), with the server's [clock](Reply::Clocked). Needs protocol 14.
@@ -187,7 +188,7 @@ impl Command {
             Self::Collection(command) => command.carried_len(),
             Self::Bits(command) => command.carried_len(),
             Self::Replay { changes, .. } => changes.bytes().len(),
-            Self::Graft(graft) => graft.carried_len(),
+            Self::Graft(page_commit) => page_commit.carried_len(),
             Self::Fetch
             | Self::FetchStored
             | Self::FetchClocked
@@ -227,7 +228,7 @@ impl Command {
         let value = slot.value.as_ref();
         let reply = match self {
             // The limit of its proposal applies to it, and not that of a value.
-            Self::Graft(graft) => graft.run(slot, pager),
+            Self::Graft(page_commit) => page_commit.run(slot, pager),
             _ if self.is_too_long() && !(pager.is_some() && self.fits_pages()) => Err(CommandError::TooLong),
             Self::Fetch => whole(value, pager).map(Reply::Whole),
             Self::FetchTimed => whole(value, pager).map(|value| Reply::Timed(value, slot.now)),

@@ -3,13 +3,18 @@
 //! The register's value is then only a *descriptor*, which names the root. A command reads pages from a [`PageSource`].
 //! If one is not at hand, the result does not count: the caller fetches the missing pages, and runs the command again.
 //!
-//! A server runs commands with a [`Runner`], and a client's transaction with a [`Journal`].
+//! A server runs commands with a [`Runner`], and a client's transaction with a [`TreeTransaction`].
 
 #[doc(hidden)]
 pub use crate::transaction::{
-    Bundle, CachedRun, FetchedPages, Graft, KeyRecord, RunPages, pages_to_cache, run_cached, younger_pages,
+    Bundle, CachedRun, FetchedPages, KeyRecord, PageCommit, RunPages, pages_to_cache, run_cached,
+    younger_pages,
 };
-pub use crate::transaction::{Changes, Journal, Miss, Runner, flatten, paginate, prefetch};
+pub use crate::transaction::{Changes, Miss, Runner, TreeTransaction, flatten, paginate, prefetch};
 #[doc(hidden)]
 pub use crate::tree::{PageCache, TreeBuilder};
 pub use crate::tree::{PageLimits, PageMap, PageSource};
+
+/// The former name of [`TreeTransaction`].
+#[deprecated(note = "use `TreeTransaction`")]
+pub type Journal<'a> = TreeTransaction<'a>;

@@ -23,7 +23,7 @@ pub trait Host {
     /// Whether the host has made up a reply, and will discard the run with any error. Such a reply may keep the script
     /// in a loop, so the run gets fewer steps.
     #[doc(hidden)]
-    fn is_void(&self) -> bool {
+    fn has_page_miss(&self) -> bool {
         false
     }
 }
@@ -60,8 +60,8 @@ impl HostLink {
                         Ok(host.is_allowed(&words).map_or(Reply::Null, Reply::Boolean))
                     }
                 }));
-                if host.is_void() {
-                    meter.limit_void_run();
+                if host.has_page_miss() {
+                    meter.limit_after_page_miss();
                 }
                 Ok(())
             })?;

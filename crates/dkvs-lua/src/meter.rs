@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 const STEPS_MAX: usize = 10_000_000;
-/// What a void run may always spend between two commands.
-const VOID_STEPS_MIN: usize = 100_000;
+/// What a run may always spend between two commands after a page miss.
+const STEPS_AFTER_MISS_MIN: usize = 100_000;
 pub(crate) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// Lua's heap, with garbage that is not collected yet.
 pub(crate) const MEMORY_BYTES_MAX: usize = 64 << 20;
@@ -69,11 +69,11 @@ impl Meter {
         self.cpu_deadline.set(None);
     }
 
-    /// Limits the steps until the next command of a [void](crate::Host::is_void) run. It may double its steps so far,
-    /// so that a script with much work between its commands does not need a run for each of them.
-    pub(crate) fn limit_void_run(&self) {
+    /// Limits the steps until the next command after a [page miss](crate::Host::has_page_miss). The run may double its
+    /// steps so far, so that a script with much work between its commands does not need a run for each of them.
+    pub(crate) fn limit_after_page_miss(&self) {
         let steps = self.steps.get();
-        self.steps_max.set(steps.saturating_add(steps).saturating_add(VOID_STEPS_MIN).min(STEPS_MAX));
+        self.steps_max.set(steps.saturating_add(steps).saturating_add(STEPS_AFTER_MISS_MIN).min(STEPS_MAX));
     }
 
     #[inline]

@@ -48,7 +48,7 @@ impl Database {
                     return if let Reply::Error(error) = reply { Err(error) } else { Ok(result) };
                 }
                 Err(miss) => {
-                    fetched.void_runs += 1;
+                    fetched.missed_runs += 1;
                     for id in miss.ids {
                         fetched.len += owner.pages[&id].bytes().len();
                         Arc::make_mut(&mut fetched.pages).insert(id, owner.pages[&id].clone());
@@ -193,7 +193,7 @@ fn a_change_among_many_keys_reads_and_writes_one_path() {
     let before = database.owner.pages.len();
     assert_eq!(database.ask("job:7777", "APPEND s"), Reply::Integer(6));
     assert!(database.owner.pages.len() - before <= 6);
-    assert!(database.fetched.void_runs <= 5, "{}", database.fetched.void_runs);
+    assert!(database.fetched.missed_runs <= 5, "{}", database.fetched.missed_runs);
 }
 
 #[test]
@@ -222,13 +222,13 @@ fn another_clock_gives_an_expiry_its_grace_and_an_expired_key_never_returns() {
 #[test]
 fn a_placeholder_lasts_a_minute_after_its_last_watch() {
     let mut database = Database::default();
-    let mark = database.batch(|bundle| bundle.watch(&name("k"))).unwrap();
+    let revision = database.batch(|bundle| bundle.watch(&name("k"))).unwrap();
     database.now = 100_000;
-    assert_eq!(database.batch(|bundle| bundle.watch(&name("k"))), Ok(mark));
+    assert_eq!(database.batch(|bundle| bundle.watch(&name("k"))), Ok(revision));
     database.now += 60_000;
-    assert_eq!(database.batch(|bundle| bundle.has_mark(&name("k"), mark)), Ok(true));
+    assert_eq!(database.batch(|bundle| bundle.has_revision(&name("k"), revision)), Ok(true));
     database.now += 61_000;
-    assert_eq!(database.batch(|bundle| bundle.has_mark(&name("k"), mark)), Ok(false));
+    assert_eq!(database.batch(|bundle| bundle.has_revision(&name("k"), revision)), Ok(false));
     assert_eq!(database.owner.value, None);
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use dkvs_commands::pages::{Journal, PageLimits, PageMap, PageSource, Runner, flatten, paginate};
+use dkvs_commands::pages::{PageLimits, PageMap, PageSource, Runner, TreeTransaction, flatten, paginate};
 use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Descriptor, Page, PageId, PageIds, total_len};
@@ -248,7 +248,7 @@ fn a_range_removal_may_write_more_than_other_changes() {
 }
 
 #[test]
-fn a_void_pass_names_many_pages_at_once() {
+fn a_pass_with_a_page_miss_names_many_pages_at_once() {
     let set = Stored::paged(&sorted_set(2_000, 100));
     let hash = Stored::paged(&Collection::Hash(names(2_000, 6).zip(names(2_000, 100)).collect()));
     for (stored, line) in [
@@ -262,9 +262,9 @@ fn a_void_pass_names_many_pages_at_once() {
         let mut fetched = PageMap::new();
         for round in 0.. {
             assert!(round < 14, "{line}");
-            let mut journal = Journal::new(Some(&fetched));
-            journal.run(&parse(line).unwrap(), &mut Slot::new(Some(stored.value.clone()), 0));
-            let Err(miss) = journal.finish() else { break };
+            let mut transaction = TreeTransaction::new(Some(&fetched));
+            transaction.run(&parse(line).unwrap(), &mut Slot::new(Some(stored.value.clone()), 0));
+            let Err(miss) = transaction.finish() else { break };
             fetched.extend(miss.ids.iter().map(|id| (*id, stored.pages[id].clone())));
         }
         assert!(fetched.len() > 100, "{line}");

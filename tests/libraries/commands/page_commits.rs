@@ -3,28 +3,32 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{FetchedPages, Journal, PageLimits, RunPages};
+use dkvs_commands::pages::{FetchedPages, PageLimits, RunPages, TreeTransaction};
 use dkvs_commands::{Collection, CommandError, Reply, Slot};
 use dkvs_proto::page::Descriptor;
 
 use super::collections::parse;
 use super::pages::{Owner, names, prepare};
 
-fn run(journal: &mut Journal<'_>, slot: &mut Slot, line: &str) -> Reply {
-    journal.run(&parse(line).unwrap(), slot)
+fn run(transaction: &mut TreeTransaction<'_>, slot: &mut Slot, line: &str) -> Reply {
+    transaction.run(&parse(line).unwrap(), slot)
 }
 
 #[test]
-fn a_graft_is_refused_on_any_other_tree_than_its_basis() {
-    let basis = Owner::with(&Collection::List(names(5_000).collect()));
+fn a_page_commit_is_refused_on_any_other_tree_than_its_snapshot() {
+    let snapshot = Owner::with(&Collection::List(names(5_000).collect()));
     for line in ["LSET 0 new", "PEXPIRE 9"] {
-        let graft = prepare(&basis, |journal, slot| run(journal, slot, line)).commit;
-        assert_eq!(basis.clone().run(&graft), Reply::Ok);
+        let page_commit = prepare(&snapshot, |transaction, slot| run(transaction, slot, line)).commit;
+        assert_eq!(snapshot.clone().run(&page_commit), Reply::Ok);
         for rival in ["RPUSH a", "DEL", "SET text"] {
-            let mut owner = basis.clone();
+            let mut owner = snapshot.clone();
             owner.ask(rival);
             let before = owner.value.clone();
-            assert_eq!(owner.run(&graft), Reply::Error(CommandError::Malformed), "{line} after {rival}");
+            assert_eq!(
+                owner.run(&page_commit),
+                Reply::Error(CommandError::Malformed),
+                "{line} after {rival}"
+            );
             assert_eq!(owner.value, before);
         }
     }
@@ -33,17 +37,17 @@ fn a_graft_is_refused_on_any_other_tree_than_its_basis() {
 #[test]
 fn a_new_collection_gets_pages_during_its_transaction_and_a_rollback_keeps_them() {
     let mut owner = Owner::default();
-    let prepared = prepare(&owner, |journal, slot| {
+    let prepared = prepare(&owner, |transaction, slot| {
         for number in 0..1_000 {
-            run(journal, slot, &format!("HSET {number} kept"));
+            run(transaction, slot, &format!("HSET {number} kept"));
         }
         assert!(Descriptor::root_of(slot.value.as_ref()).is_some());
-        let savepoint = journal.savepoint();
+        let savepoint = transaction.savepoint();
         let mut undone = slot.clone();
         for number in 0..3_000 {
-            run(journal, &mut undone, &format!("HSET {number} undone"));
+            run(transaction, &mut undone, &format!("HSET {number} undone"));
         }
-        journal.roll_back(savepoint);
+        transaction.roll_back(savepoint);
     });
     assert_eq!(owner.run(&prepared.commit), Reply::Ok);
     assert_eq!([owner.ask("HLEN"), owner.ask("HGET 7")], [Reply::Integer(1_000), Reply::Bulk("kept".into())]);
@@ -55,12 +59,13 @@ fn lookups_fetch_little_more_than_they_touch_even_if_each_depends_on_the_last() 
     let owner = Owner::with(&Collection::Hash(names(2_000).map(|name| (name, value.clone())).collect()));
     let lookups = || (0..30).map(|number| format!("HSTRLEN element:{number:012}"));
     let found = Reply::Integer(5_000);
-    let independent =
-        prepare(&owner, |journal, slot| lookups().filter(|line| run(journal, slot, line) == found).count());
-    let chained = prepare(&owner, |journal, slot| {
-        lookups().take_while(|line| run(journal, slot, line) == found).count()
+    let independent = prepare(&owner, |transaction, slot| {
+        lookups().filter(|line| run(transaction, slot, line) == found).count()
     });
-    assert!(independent.fetched.void_runs < 10, "{}", independent.fetched.void_runs);
+    let chained = prepare(&owner, |transaction, slot| {
+        lookups().take_while(|line| run(transaction, slot, line) == found).count()
+    });
+    assert!(independent.fetched.missed_runs < 10, "{}", independent.fetched.missed_runs);
     for prepared in [independent, chained] {
         assert_eq!(prepared.result, 30);
         assert!(prepared.fetched.len < 2 << 20, "{}", prepared.fetched.len);
@@ -71,45 +76,45 @@ fn lookups_fetch_little_more_than_they_touch_even_if_each_depends_on_the_last() 
 fn lookups_that_stop_at_nil_soon_have_all_of_a_small_tree() {
     let value = Bytes::from(vec![0; 60]);
     let owner = Owner::with(&Collection::Hash(names(6_000).map(|name| (name, value.clone())).collect()));
-    let prepared = prepare(&owner, |journal, slot| {
+    let prepared = prepare(&owner, |transaction, slot| {
         let lookups = (0..300).map(|number| format!("HGET element:{number:012}"));
-        lookups.take_while(|line| run(journal, slot, line) != Reply::Nil).count()
+        lookups.take_while(|line| run(transaction, slot, line) != Reply::Nil).count()
     });
     assert_eq!(prepared.result, 300);
-    assert!(prepared.fetched.void_runs < 16, "{}", prepared.fetched.void_runs);
+    assert!(prepared.fetched.missed_runs < 16, "{}", prepared.fetched.missed_runs);
 }
 
 #[test]
 fn many_scattered_lookups_that_stop_at_nil_do_not_need_a_run_each() {
     let value = Bytes::from(vec![0; 900]);
     let owner = Owner::with(&Collection::Hash(names(8_000).map(|name| (name, value.clone())).collect()));
-    let prepared = prepare(&owner, |journal, slot| {
+    let prepared = prepare(&owner, |transaction, slot| {
         let lookups = (0..1_000).map(|number| format!("HGET element:{number:012}"));
-        lookups.take_while(|line| run(journal, slot, line) != Reply::Nil).count()
+        lookups.take_while(|line| run(transaction, slot, line) != Reply::Nil).count()
     });
     assert_eq!(prepared.result, 1_000);
-    assert!(prepared.fetched.void_runs < 200, "{}", prepared.fetched.void_runs);
+    assert!(prepared.fetched.missed_runs < 200, "{}", prepared.fetched.missed_runs);
 }
 
 #[test]
 fn a_loop_that_pops_until_nil_needs_far_fewer_runs_than_the_list_has_leaves() {
     let owner = Owner::with(&Collection::List(vec![Bytes::from(vec![0; 900]); 1_000]));
     for pop in ["LPOP", "RPOP"] {
-        let prepared = prepare(&owner, |journal, slot| {
-            (0..).take_while(|_| run(journal, slot, pop) != Reply::Nil).count()
+        let prepared = prepare(&owner, |transaction, slot| {
+            (0..).take_while(|_| run(transaction, slot, pop) != Reply::Nil).count()
         });
         assert_eq!(prepared.result, 1_000);
-        assert!(prepared.fetched.void_runs < 30, "{pop}: {}", prepared.fetched.void_runs);
+        assert!(prepared.fetched.missed_runs < 30, "{pop}: {}", prepared.fetched.missed_runs);
     }
 }
 
 #[test]
 fn a_run_on_an_event_loop_gives_up_a_search_but_not_a_push() {
     let owner = Owner::with(&Collection::List(names(20_000).collect()));
-    for (line, is_overworked) in [("LPUSH a", false), ("LREM 0 a", true)] {
+    for (line, is_over_budget) in [("LPUSH a", false), ("LREM 0 a", true)] {
         let fetched = FetchedPages { pages: Arc::new(owner.pages.clone()), ..FetchedPages::default() };
         let pages = RunPages::new(fetched, None, None, PageLimits::default()).with_work_max(100_000);
-        run(&mut Journal::on(Some(&pages)), &mut Slot::new(owner.value.clone(), 0), line);
-        assert_eq!(pages.is_overworked(), is_overworked, "{line}");
+        run(&mut TreeTransaction::on(Some(&pages)), &mut Slot::new(owner.value.clone(), 0), line);
+        assert_eq!(pages.is_over_budget(), is_over_budget, "{line}");
     }
 }

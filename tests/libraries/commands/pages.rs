@@ -11,7 +11,9 @@ use proptest::test_runner::RngSeed;
 
 use super::bulks;
 use super::collections::parse;
-use dkvs_commands::pages::{FetchedPages, Journal, PageLimits, PageMap, RunPages, Runner, flatten, paginate};
+use dkvs_commands::pages::{
+    FetchedPages, PageLimits, PageMap, RunPages, Runner, TreeTransaction, flatten, paginate,
+};
 use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 
 /// A register with all pages that it has ever had.
@@ -65,9 +67,9 @@ impl Owner {
         let mut fetched = PageMap::new();
         loop {
             let mut slot = Slot::new(self.value.clone(), 0);
-            let mut journal = Journal::new(Some(&fetched));
-            let replies = commands.iter().map(|command| journal.run(command, &mut slot)).collect();
-            match journal.finish() {
+            let mut transaction = TreeTransaction::new(Some(&fetched));
+            let replies = commands.iter().map(|command| transaction.run(command, &mut slot)).collect();
+            match transaction.finish() {
                 Ok(changes) => {
                     assert!(!matches!(self.run(&changes.into_commit(&slot)), Reply::Error(_)));
                     return replies;
@@ -92,22 +94,25 @@ pub(super) struct Prepared<T> {
     pub(super) fetched: FetchedPages,
 }
 
-pub(super) fn prepare<T>(owner: &Owner, code: impl Fn(&mut Journal<'_>, &mut Slot) -> T) -> Prepared<T> {
+pub(super) fn prepare<T>(
+    owner: &Owner,
+    code: impl Fn(&mut TreeTransaction<'_>, &mut Slot) -> T,
+) -> Prepared<T> {
     let mut fetched = FetchedPages::default();
     loop {
         let pages =
             RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits);
-        let mut journal = Journal::on(Some(&pages));
+        let mut transaction = TreeTransaction::on(Some(&pages));
         let mut slot = Slot::new(owner.value.clone(), 0);
-        let result = code(&mut journal, &mut slot);
-        let miss = match journal.finish() {
+        let result = code(&mut transaction, &mut slot);
+        let miss = match transaction.finish() {
             Ok(changes) => {
                 let commit = Command::decode(&changes.into_commit(&slot).encode()).unwrap();
                 return Prepared { result, commit, fetched };
             }
             Err(miss) => miss,
         };
-        fetched.void_runs += 1;
+        fetched.missed_runs += 1;
         for id in miss.ids {
             fetched.len += owner.pages[&id].bytes().len();
             Arc::make_mut(&mut fetched.pages).insert(id, owner.pages[&id].clone());
@@ -163,7 +168,7 @@ proptest! {
         let limits = PageLimits { flat_len_max: 60, entries_max, ..PageLimits::default() };
         let mut server = Owner { limits, ..Owner::default() };
         let mut client = server.clone();
-        let mut grafter = server.clone();
+        let mut committer = server.clone();
         let mut flat = Slot::new(None, 0);
         for commands in commands.chunks(3) {
             let replies: Vec<_> = commands.iter().map(|command| command.run(&mut flat)).collect();
@@ -172,12 +177,12 @@ proptest! {
             prop_assert_eq!(&server.flat(), &flat.value);
             prop_assert_eq!(&client.flat(), &flat.value);
 
-            let prepared = prepare(&grafter, |journal, slot| {
-                Vec::from_iter(commands.iter().map(|command| journal.run(command, slot)))
+            let prepared = prepare(&committer, |transaction, slot| {
+                Vec::from_iter(commands.iter().map(|command| transaction.run(command, slot)))
             });
-            prop_assert!(!matches!(grafter.run(&prepared.commit), Reply::Error(_)));
+            prop_assert!(!matches!(committer.run(&prepared.commit), Reply::Error(_)));
             prop_assert_eq!(&prepared.result, &replies);
-            prop_assert_eq!(&grafter.flat(), &flat.value);
+            prop_assert_eq!(&committer.flat(), &flat.value);
         }
     }
 

@@ -286,8 +286,8 @@ fn each_match(
 ) -> Result<(), CommandError> {
     let len = list.checked()?.len();
     let compared = len.min(limit(compared_max));
-    // A void pass names all pages of its window. Growing windows fetch few pages for an early match, and few times for
-    // a late one.
+    // After a page miss, a pass names all pages of its window. Growing windows fetch few pages for an early match, and
+    // few times for a late one.
     let mut window = 0..compared.min(1);
     let mut wants_more = true;
     while wants_more && !window.is_empty() {

@@ -1,4 +1,4 @@
-//! What a void run asks for. The aim is few runs, since each costs a request and all of its commands.
+//! What a run asks for after a page miss. The aim is few runs, since each costs a request and all of its commands.
 
 use bytes::Bytes;
 use dkvs_core::register::Value;
@@ -20,7 +20,7 @@ pub(super) const PREFETCH_LEN_MAX: usize = 32 << 10;
 const PATHS_LEN: usize = 16 << 10;
 const PATHS_LEN_PER_BYTE: usize = 256;
 
-/// What a void run needs.
+/// What a run needs after a page miss.
 #[derive(Clone, Debug)]
 pub struct Miss {
     /// The pages that it has not found. The next run may find that it needs more.
@@ -34,15 +34,15 @@ pub struct Miss {
 pub(super) struct Prefetch {
     /// The value before the run.
     #[serde(with = "optional_value")]
-    pub(super) basis: Option<Value>,
-    /// For a bundle they are hints.
+    pub(super) snapshot: Option<Value>,
+    /// For a bundle, these are the items of a `BundlePrefetch`.
     #[serde(with = "wire::keys")]
     pub(super) commands: Vec<Bytes>,
 }
 
 impl Prefetch {
-    pub(super) fn new(basis: Option<Value>) -> Self {
-        Self { basis, commands: Vec::new() }
+    pub(super) fn new(snapshot: Option<Value>) -> Self {
+        Self { snapshot, commands: Vec::new() }
     }
 
     /// Notes a command, if it fits.

@@ -1,8 +1,8 @@
 //! Runs commands on values that may be [trees](crate::tree) of pages.
 //!
 //! - A server runs commands with a [`Runner`].
-//! - A transaction runs them in a client, with a [`Journal`] over a cache of pages. It commits its new pages as a
-//!   *graft*, which the proposer checks and passes on to the owners.
+//! - A transaction runs them in a client, with a [`TreeTransaction`] over a cache of pages. It sends its new pages in a
+//!   *page commit*, which the proposer checks and passes on to the owners.
 //!
 //! The register's value is only a *descriptor*, which names the root. An `HSET` in a large hash takes these steps:
 //! 1. [`Runner::change`] runs the command with a `Pager`, which reads stored pages and collects new ones.
@@ -35,7 +35,7 @@ pub use self::bundle::{Bundle, KeyRecord, younger_pages};
 pub use self::cached_run::{CachedRun, pages_to_cache, run_cached};
 pub use self::miss::Miss;
 pub use self::owner_prefetch::prefetch;
-pub use self::page_commit::Graft;
+pub use self::page_commit::PageCommit;
 pub use self::run_pages::{FetchedPages, RunPages};
 pub use self::runner::{Runner, flatten, paginate};
-pub use self::tree_transaction::{Changes, Journal};
+pub use self::tree_transaction::{Changes, TreeTransaction};

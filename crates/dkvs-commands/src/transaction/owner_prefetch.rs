@@ -1,10 +1,10 @@
-//! An owner's part in a void run: it reads the pages that the client's next runs would miss.
+//! An owner's part in a page miss: it reads the pages that the client's next runs would miss.
 
 use dkvs_core::register::Kind;
 use dkvs_proto::codec;
 use dkvs_proto::page::{Descriptor, PageIds};
 
-use super::bundle::follow_hints;
+use super::bundle::prefetch_bundle;
 use super::miss::{PREFETCH_COMMANDS_MAX, Prefetch, read_paths};
 use crate::command::Command;
 use crate::slot::Slot;
@@ -12,12 +12,14 @@ use crate::tree::{PageLimits, PageSource, Pager};
 
 /// Runs the commands of a [`Miss`](super::Miss) and drops their results. `source` sees which pages they read.
 pub fn prefetch(encoded: &[u8], source: &dyn PageSource) {
-    let Ok(Prefetch { basis, commands }) = codec::decode(encoded) else { return };
+    let Ok(Prefetch { snapshot, commands }) = codec::decode(encoded) else { return };
     let pager = Pager::new(source, PageLimits::default(), PageIds::default());
-    if let Some(bundle) = basis.as_ref().filter(|basis| basis.kind == Kind::BUNDLE).and_then(Descriptor::of) {
-        return follow_hints(bundle.root, &commands, &pager);
+    if let Some(bundle) =
+        snapshot.as_ref().filter(|snapshot| snapshot.kind == Kind::BUNDLE).and_then(Descriptor::of)
+    {
+        return prefetch_bundle(bundle.root, &commands, &pager);
     }
-    let mut slot = Slot::new(basis, 0);
+    let mut slot = Slot::new(snapshot, 0);
     for command in commands.iter().take(PREFETCH_COMMANDS_MAX).filter_map(|command| Command::decode(command))
     {
         if pager.has_fault() || pager.is_full() {

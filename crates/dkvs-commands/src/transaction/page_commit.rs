@@ -1,13 +1,15 @@
-//! A graft: the commit of a transaction on a large collection. It carries the new pages, so no command runs twice.
+//! A page commit ends a transaction on a large collection or a bundle. It carries the new pages, so no command runs
+//! twice.
 //!
 //! ```text
-//!   basis ──> root ──┬──> leaf a            new:      root', leaf a'
-//!                    └──> leaf b <──┐       replaced: root, leaf a
-//!   graft ──> root' ─┬──> leaf a'   │       kept:     leaf b, which is a child of a replaced page
-//!                    └──────────────┘
+//!   snapshot ──> root ──┬──> leaf a            new:      root', leaf a'
+//!                       └──> leaf b <──┐       replaced: root, leaf a
+//!   commit ────> root' ─┬──> leaf a'   │       kept:     leaf b, which is a child of a replaced page
+//!                       └──────────────┘
 //! ```
-//! Owners vote for a graft if they have its basis. So it may name only its own pages and those of that basis, and the
-//! proposer checks that. A client's cache proves nothing about any disk.
+//! The *snapshot* is the value on which the transaction has run. Owners vote for the commit if they have that tree. So
+//! it may name only its own pages and those of that snapshot, and the proposer checks that. A client's cache proves
+//! nothing about any disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,13 +25,13 @@ use crate::tree::{CHANGE_LEN_MAX, PageCache, PageMap, Pager, fits_proposal};
 
 /// A new tree, as its difference from the register's present one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Graft {
+pub struct PageCommit {
     /// The new descriptor, with its kind and its expiry.
     #[serde(with = "optional_value")]
     value: Option<Value>,
     #[serde(with = "wire::list")]
     pages: Vec<Page>,
-    /// The pages of the basis that have children, and are not in the new tree, parents first.
+    /// The pages of the snapshot that have children, and are not in the new tree, parents first.
     #[serde(with = "wire::list")]
     replaced: Vec<PageId>,
     /// The proposer has no use for these.
@@ -40,9 +42,14 @@ pub struct Graft {
     is_too_large: bool,
 }
 
-impl Graft {
-    /// The graft of a run that has led from `basis` to `value`. `None` if that has no pages.
-    pub(super) fn of(basis: Option<&Value>, value: Value, mut made: PageMap, read: &PageMap) -> Option<Self> {
+impl PageCommit {
+    /// The commit of a run that has led from `snapshot` to `value`. `None` if that has no pages.
+    pub(super) fn of(
+        snapshot: Option<&Value>,
+        value: Value,
+        mut made: PageMap,
+        read: &PageMap,
+    ) -> Option<Self> {
         let root = Descriptor::of(&value)?.root.id;
         let pages = reachable(root, &mut made);
         let children = pages.iter().flat_map(Page::children).map(|child| child.id);
@@ -50,7 +57,7 @@ impl Graft {
 
         // The run knows a kept page only from its parent, so it has read the whole path to it.
         let mut replaced = Vec::new();
-        let mut open = Vec::from_iter(Descriptor::root_of(basis));
+        let mut open = Vec::from_iter(Descriptor::root_of(snapshot));
         while let Some(id) = open.pop() {
             if !named.contains(&id)
                 && let Some(page) = read.get(&id)
@@ -61,7 +68,7 @@ impl Graft {
         }
         let (replaced, replaced_leaves) =
             replaced.into_iter().partition(|id| read[id].children().next().is_some());
-        let is_too_large = !fits_proposal(pages.iter(), basis, Some(&value));
+        let is_too_large = !fits_proposal(pages.iter(), snapshot, Some(&value));
         Some(Self { value: Some(value), pages, replaced, replaced_leaves, is_too_large })
     }
 
@@ -71,7 +78,7 @@ impl Graft {
         self.is_too_large
     }
 
-    /// For a graft that is encoded already: frees its pages if they are too many for a cache. Returns whether it has.
+    /// For a commit that is encoded already: frees its pages if they are too many for a cache. Returns whether it has.
     #[doc(hidden)]
     pub fn free_if_huge(&mut self) -> bool {
         let is_huge = self.carried_len() > CHANGE_LEN_MAX;
@@ -96,28 +103,28 @@ impl Graft {
     pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
         let (value, pager) = self.value.as_ref().zip(pager).ok_or(CommandError::Malformed)?;
         let mut descriptor = Descriptor::of(value).ok_or(CommandError::Malformed)?;
-        let basis = slot.value.as_ref().and_then(Descriptor::of);
+        let snapshot = slot.value.as_ref().and_then(Descriptor::of);
         pager.spend(self.carried_len());
         pager.check()?;
-        if !self.is_whole(descriptor.root, basis.map(|basis| basis.root), pager) {
+        if !self.is_whole(descriptor.root, snapshot.map(|snapshot| snapshot.root), pager) {
             return Err(CommandError::Malformed);
         }
         for page in &self.pages {
             pager.add(page.clone());
         }
-        if let Some(basis) = basis {
-            // Only the proposer counts garbage, so a client that has guessed its basis has older figures.
-            descriptor.garbage = basis.garbage;
-            descriptor.generation = basis.generation;
+        if let Some(snapshot) = snapshot {
+            // Only the proposer counts garbage, so a client that has guessed its snapshot has older figures.
+            descriptor.garbage = snapshot.garbage;
+            descriptor.generation = snapshot.generation;
         }
         slot.replace(Some(Value { bytes: descriptor.encode(), ..*value }));
         Ok(Reply::Ok)
     }
 
-    /// Whether each link of the new tree leads to a page of its own, which is new or lies below `basis`.
-    fn is_whole(&self, root: Child, basis: Option<Child>, pager: &Pager<'_>) -> bool {
+    /// Whether each link of the new tree leads to a page of its own, which is new or lies below `snapshot`.
+    fn is_whole(&self, root: Child, snapshot: Option<Child>, pager: &Pager<'_>) -> bool {
         let by_id = |child: Child| (child.id, child);
-        let mut unlinked = BTreeMap::from_iter(basis.map(by_id));
+        let mut unlinked = BTreeMap::from_iter(snapshot.map(by_id));
         for id in &self.replaced {
             if unlinked.remove(id).is_none() {
                 return false;

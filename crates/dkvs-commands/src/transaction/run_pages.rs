@@ -7,8 +7,8 @@ use dkvs_proto::page::{Page, PageId, PageIds, total_len};
 
 use crate::tree::{PageCache, PageLimits, PageMap, PageSource};
 
-/// So many void runs are normal for commands that do not depend on each other.
-const VOID_RUNS_USUAL: u32 = 2;
+/// So many runs with a page miss are normal for commands that do not depend on each other.
+const MISSED_RUNS_USUAL: u32 = 2;
 
 /// A run reads ahead by at least and at most this many bytes, if at all.
 const READ_AHEAD_MIN: usize = 16 << 10;
@@ -21,8 +21,8 @@ const WASTE_MAX: usize = 128 << 20;
 /// All of such a tree costs less than the runs of a slow script would, so its waste has no limit.
 const SMALL_TREE_LEN_MAX: usize = 1 << 20;
 
-/// Each void run beyond so many allows more waste: this many bytes for each page that it has to read again.
-const VOID_RUNS_MANY: u32 = 64;
+/// Each further run with a page miss allows more waste: this many bytes for each page that it has to read again.
+const MISSED_RUNS_MANY: u32 = 64;
 const REPEATED_PAGE_LEN: usize = 4 << 10;
 
 /// What one transaction has fetched. It keeps these pages to its end, so it gets on even if the cache is too small.
@@ -32,26 +32,26 @@ pub struct FetchedPages {
     pub pages: Arc<PageMap>,
     /// Their bytes.
     pub len: usize,
-    /// How many runs on the present basis have missed a page.
-    pub void_runs: u32,
+    /// How many runs on the present snapshot have missed a page.
+    pub missed_runs: u32,
 }
 
-/// The source of a [`Journal`](super::Journal). It serves one run.
+/// The source of a [`TreeTransaction`](super::TreeTransaction). It serves one run.
 #[derive(Debug)]
 pub struct RunPages {
     fetched: FetchedPages,
     cache: Option<PageCache>,
-    /// For new pages. `None` in a cluster without grafts.
+    /// For new pages. `None` in a cluster without page commits.
     pub(super) ids: Option<PageIds>,
     pub(super) limits: PageLimits,
-    /// The pages that the run has read. Its graft needs them again, whatever the cache evicts.
+    /// The pages that the run has read. Its page commit needs them again, whatever the cache evicts.
     pub(super) read: RefCell<PageMap>,
     /// `None` once the run has asked for more.
     work_left: Cell<Option<usize>>,
 }
 
 impl RunPages {
-    /// With `ids`, which no other run may have, the run commits a graft. Without them it commits its commands.
+    /// With `ids`, which no other run may have, the run ends in a page commit. Without them it commits its commands.
     #[must_use]
     pub fn new(
         fetched: FetchedPages,
@@ -70,7 +70,7 @@ impl RunPages {
 
     /// Whether the run has needed more work than that. Its result then means nothing.
     #[must_use]
-    pub fn is_overworked(&self) -> bool {
+    pub fn is_over_budget(&self) -> bool {
         self.work_left.get().is_none()
     }
 
@@ -79,7 +79,7 @@ impl RunPages {
     /// A script that pops until it gets nil would otherwise need a run for each leaf. The amount doubles with each run,
     /// as long as the script uses what it gets, or its runs cost more than the pages would.
     pub(super) fn read_ahead_len(&self, tree_len: usize) -> usize {
-        let Some(doublings) = self.fetched.void_runs.checked_sub(VOID_RUNS_USUAL) else { return 0 };
+        let Some(doublings) = self.fetched.missed_runs.checked_sub(MISSED_RUNS_USUAL) else { return 0 };
         let wanted = READ_AHEAD_MIN.saturating_mul(2_usize.saturating_pow(doublings));
         if tree_len <= SMALL_TREE_LEN_MAX {
             return wanted.min(READ_AHEAD_MAX);
@@ -88,7 +88,7 @@ impl RunPages {
         let needed = total_len(read.values());
         // Scattered lookups that fail on nil find one leaf in each run, so their time would be quadratic.
         let repeated_pages =
-            read.len().saturating_mul(self.fetched.void_runs.saturating_sub(VOID_RUNS_MANY) as usize);
+            read.len().saturating_mul(self.fetched.missed_runs.saturating_sub(MISSED_RUNS_MANY) as usize);
         let waste = (WASTE_RATIO_MAX * needed).max(repeated_pages.saturating_mul(REPEATED_PAGE_LEN));
         let allowed = needed + waste.min(WASTE_MAX);
         wanted.min(allowed.saturating_sub(self.fetched.len)).min(READ_AHEAD_MAX)
@@ -113,6 +113,6 @@ impl PageSource for RunPages {
 
     fn try_spend(&self, len: usize) -> bool {
         self.work_left.update(|left| left?.checked_sub(len));
-        !self.is_overworked()
+        !self.is_over_budget()
     }
 }

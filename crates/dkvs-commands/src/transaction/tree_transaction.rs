@@ -1,9 +1,9 @@
 //! Runs the commands of a transaction in a client, and makes its commit.
 //!
-//! The commit is a [graft](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the commands.
+//! That is a [page commit](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the commands.
 //!
-//! A command that lacks a page makes the run *void*. It answers as if its key were absent, and the run goes on, so that
-//! one request can fetch the pages of many commands. A void run ends in a [`Miss`], and none of its replies may be
+//! A command that lacks a page has a *page miss*. It answers as if its key were absent, and the run goes on, so that
+//! one request can fetch the pages of many commands. Such a run ends in a [`Miss`], and none of its replies may be
 //! used.
 
 use std::cell::{Cell, RefCell};
@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::effect::EffectTally;
 use super::miss::{Miss, PREFETCH_COMMANDS_MAX, Prefetch, read_ahead};
-use super::page_commit::Graft;
+use super::page_commit::PageCommit;
 use super::replay::ReplayLog;
 use super::run_pages::RunPages;
 use super::runner::paginate_if_long;
@@ -31,7 +31,7 @@ const SCRATCH_LEN_MAX: usize = 1 << 20;
 
 /// One run of a transaction.
 #[derive(Default)]
-pub struct Journal<'a> {
+pub struct TreeTransaction<'a> {
     /// `None` in a cluster without pages.
     pager: Option<Pager<'a>>,
     pages: Option<&'a RunPages>,
@@ -40,12 +40,12 @@ pub struct Journal<'a> {
     saved: RefCell<Option<Value>>,
     /// The bytes of new pages that were left when they were last pruned.
     pruned_len: usize,
-    /// Only without grafts.
+    /// Only without page commits.
     replay: ReplayLog,
     /// From the first command on.
     prefetch: Option<Prefetch>,
-    is_last_void: bool,
-    /// In a void run, the commands since the last one that has missed a further page.
+    has_last_missed: bool,
+    /// After a page miss, the commands since the last one that has missed a further page.
     since_miss: usize,
     /// Since the last savepoint.
     has_run_xadd: Cell<bool>,
@@ -54,14 +54,14 @@ pub struct Journal<'a> {
 /// What a run has done to a large collection.
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
-    graft: Option<Box<Graft>>,
+    page_commit: Option<Box<PageCommit>>,
     replay: ReplayLog,
     /// The greatest effect of the run's transactions. Without it, a full disk goes by the collection's size.
     #[doc(hidden)]
     pub effect: Option<Effect>,
 }
 
-impl<'a> Journal<'a> {
+impl<'a> TreeTransaction<'a> {
     /// `pages` are those fetched so far. Without them, collections stay within 1 MiB. It commits commands.
     #[must_use]
     pub fn new(pages: Option<&'a PageMap>) -> Self {
@@ -69,7 +69,7 @@ impl<'a> Journal<'a> {
         Self { pager, ..Self::default() }
     }
 
-    /// Like [`new`](Self::new), but with a cache and grafts. It can roll back only to its latest savepoint.
+    /// Like [`new`](Self::new), but with a cache and page commits. It can roll back only to its latest savepoint.
     #[doc(hidden)]
     #[must_use]
     pub fn on(pages: Option<&'a RunPages>) -> Self {
@@ -79,14 +79,14 @@ impl<'a> Journal<'a> {
 
     /// Like [`Command::run`], for any collection.
     pub fn run(&mut self, command: &Command, slot: &mut Slot) -> Reply {
-        self.is_last_void = false;
+        self.has_last_missed = false;
         self.prefetch.get_or_insert_with(|| Prefetch::new(slot.value.clone()));
         if let Err(error) = self.drop_replaced_pages() {
             return Reply::Error(error);
         }
         let reply = self.run_on(command, slot);
         self.value = slot.value.clone();
-        if self.is_last_void
+        if self.has_last_missed
             && let Some(prefetch) = &mut self.prefetch
         {
             prefetch.offer(command);
@@ -103,14 +103,22 @@ impl<'a> Journal<'a> {
 
     /// Whether the last command has missed a page. Its reply means nothing then.
     #[must_use]
-    pub fn is_last_void(&self) -> bool {
-        self.is_last_void
+    pub fn has_last_missed(&self) -> bool {
+        self.has_last_missed
     }
 
-    /// Whether a void run finds no further missing pages. A script must then stop: false replies may keep it in a loop.
+    /// The former name of [`has_last_missed`](Self::has_last_missed).
+    #[deprecated(note = "use `has_last_missed`")]
+    #[must_use]
+    pub fn is_last_void(&self) -> bool {
+        self.has_last_missed
+    }
+
+    /// Whether the run has gone on too long after a page miss without finding a further one. A script must then stop:
+    /// false replies may keep it in a loop.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_futile(&self) -> bool {
+    pub fn is_over_budget_after_miss(&self) -> bool {
         self.since_miss >= PREFETCH_COMMANDS_MAX
     }
 
@@ -153,25 +161,25 @@ impl<'a> Journal<'a> {
     /// Ends the run.
     ///
     /// # Errors
-    /// If it is void.
+    /// If it has missed a page.
     pub fn finish(mut self) -> Result<Changes, Miss> {
         let Some(prefetch) = self.prefetch.take() else { return Ok(Changes::default()) };
         if self.has_missed() {
             return Err(prefetch.into_miss(self.into_missing()));
         }
         let value = self.value.take();
-        Ok(self.into_changes(prefetch.basis.as_ref(), value))
+        Ok(self.into_changes(prefetch.snapshot.as_ref(), value))
     }
 }
 
 /// The steps of a run, for one value or for the many of a bundle.
-impl<'a> Journal<'a> {
+impl<'a> TreeTransaction<'a> {
     pub(super) fn run_on(&mut self, command: &Command, slot: &mut Slot) -> Reply {
         *self.has_run_xadd.get_mut() |= matches!(command, Command::Collection(it) if it.adds_entry());
         let missed_before = self.missed();
         let reply = self.apply(command, slot);
         self.note_misses(missed_before, || Some(Descriptor::of(slot.value.as_ref()?)?.root));
-        if self.is_last_void { command.run(&mut Slot::new(None, slot.now)) } else { reply }
+        if self.has_last_missed { command.run(&mut Slot::new(None, slot.now)) } else { reply }
     }
 
     /// Does other work than a command, within the same limits. `None` if it misses a page of the tree below `root`.
@@ -186,10 +194,10 @@ impl<'a> Journal<'a> {
         let result = work(pager);
         let result = pager.check().and(result);
         self.note_misses(missed_before, || root);
-        if self.is_last_void { Ok(None) } else { result.map(Some) }
+        if self.has_last_missed { Ok(None) } else { result.map(Some) }
     }
 
-    /// Begins a transaction in a bundle. In a void run, it may find its own missing pages.
+    /// Begins a transaction in a bundle. After a page miss, it gets a new budget to find its own missing pages.
     pub(super) fn begin_transaction(&mut self) {
         self.since_miss = 0;
         self.has_run_xadd.set(false);
@@ -223,17 +231,17 @@ impl<'a> Journal<'a> {
         self.pager.into_iter().flat_map(|pager| pager.missing.take()).collect()
     }
 
-    pub(super) fn into_changes(self, basis: Option<&Value>, value: Option<Value>) -> Changes {
-        let (Some(pages), Some(pager), Some(value)) = (self.grafting_pages(), self.pager, value) else {
-            return Changes { graft: None, replay: self.replay, effect: None };
+    pub(super) fn into_changes(self, snapshot: Option<&Value>, value: Option<Value>) -> Changes {
+        let (Some(pages), Some(pager), Some(value)) = (self.pages_for_commit(), self.pager, value) else {
+            return Changes { page_commit: None, replay: self.replay, effect: None };
         };
-        let graft = Graft::of(basis, value, pager.made.take(), &pages.read.borrow());
-        Changes { graft: graft.map(Box::new), ..Changes::default() }
+        let page_commit = PageCommit::of(snapshot, value, pager.made.take(), &pages.read.borrow());
+        Changes { page_commit: page_commit.map(Box::new), ..Changes::default() }
     }
 
     /// Runs a command, and prepares the commit of its change. After an error the slot is as it was.
     fn apply(&mut self, command: &Command, slot: &mut Slot) -> Reply {
-        let has_grafts = self.grafting_pages().is_some();
+        let has_page_commits = self.pages_for_commit().is_some();
         let Some(pager) = &self.pager else { return command.run_with(slot, None) };
         let was_paged = Descriptor::root_of(slot.value.as_ref()).is_some();
         let was_changed = std::mem::take(&mut slot.is_changed);
@@ -242,7 +250,7 @@ impl<'a> Journal<'a> {
             if slot.is_changed && !pager.has_fault() {
                 let prepared = match &mut slot.value {
                     // Each further command would copy all of a flat collection.
-                    Some(value) if has_grafts => paginate_if_long(value, pager),
+                    Some(value) if has_page_commits => paginate_if_long(value, pager),
                     Some(_) if was_paged => self.replay.push(command, pager),
                     Some(_) | None => Ok(()),
                 };
@@ -258,11 +266,11 @@ impl<'a> Journal<'a> {
     fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
         let slack = self.slack();
         if let Some(pager) = &self.pager
-            && self.grafting_pages().is_some()
+            && self.pages_for_commit().is_some()
             && pager.made_len.get() > slack
         {
-            let basis = self.prefetch.as_ref().and_then(|prefetch| prefetch.basis.as_ref());
-            pager.prune(self.saved.borrow().as_ref().or(basis), self.value.as_ref(), slack)?;
+            let snapshot = self.prefetch.as_ref().and_then(|prefetch| prefetch.snapshot.as_ref());
+            pager.prune(self.saved.borrow().as_ref().or(snapshot), self.value.as_ref(), slack)?;
             self.pruned_len = pager.made_len.get();
         }
         Ok(())
@@ -280,7 +288,7 @@ impl<'a> Journal<'a> {
         }
         self.since_miss = if self.missed() > missed_before { 0 } else { self.since_miss + 1 };
         // After a miss, commands work on made-up replies, so their errors mean nothing either.
-        self.is_last_void = self.pager.as_ref().is_some_and(Pager::has_fault);
+        self.has_last_missed = self.pager.as_ref().is_some_and(Pager::has_fault);
         if missed_before == 0
             && let Some((pager, pages)) = self.pager.as_ref().zip(self.pages)
             && let Some(root) = root()
@@ -289,8 +297,8 @@ impl<'a> Journal<'a> {
         }
     }
 
-    /// `None` unless the commit is a graft.
-    fn grafting_pages(&self) -> Option<&'a RunPages> {
+    /// `None` unless the commit is a page commit.
+    fn pages_for_commit(&self) -> Option<&'a RunPages> {
         self.pages.filter(|pages| pages.ids.is_some())
     }
 
@@ -307,8 +315,8 @@ impl Changes {
         if Descriptor::root_of(slot.value.as_ref()).is_none() {
             return Command::Store { value: slot.value.clone(), ttl_ms: None };
         }
-        match self.graft {
-            Some(graft) => Command::Graft(graft),
+        match self.page_commit {
+            Some(page_commit) => Command::Graft(page_commit),
             None => self.replay.into_commit(slot.now),
         }
     }

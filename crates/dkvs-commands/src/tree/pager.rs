@@ -32,8 +32,8 @@ pub trait PageSource {
     /// `None` if the page is not at hand.
     fn page(&self, id: PageId) -> Option<Page>;
 
-    /// Counts other work than reading stored pages, as so many bytes of them. `false` voids the run: an event loop has
-    /// spent enough on it, and its caller repeats it on another thread.
+    /// Counts other work than reading stored pages, as so many bytes of them. `false` means that the run is over
+    /// budget: an event loop has spent enough on it, and its caller repeats it on another thread.
     fn try_spend(&self, _len: usize) -> bool {
         true
     }
@@ -162,7 +162,7 @@ impl<'a> Pager<'a> {
         }
     }
 
-    /// Voids the present command. The first reason counts.
+    /// Fails the present command. The first reason counts.
     pub(crate) fn fail(&self, error: CommandError) {
         self.note(Fault::Error(error));
     }
@@ -171,7 +171,7 @@ impl<'a> Pager<'a> {
         self.fault.set(self.fault.get().or(Some(fault)));
     }
 
-    /// Voids the present command, whose trees then read and make no more pages.
+    /// Fails the present command, whose trees then read and make no more pages.
     pub(super) fn stop(&self, error: CommandError) {
         self.fail(error);
         self.is_stopped.set(true);

@@ -1,6 +1,7 @@
 //! Goes through many entries of a [tree](super::read), without keeping the pages that it has left behind.
 //!
-//! Once the run is void, a pass visits no more entries. It still goes on, to name all missing pages that it can reach.
+//! After a page miss or an error, a pass visits no more entries. It still goes on, to name all missing pages that it
+//! can reach.
 
 use std::ops::{ControlFlow, Range};
 
@@ -45,7 +46,7 @@ impl Route<'_> {
 }
 
 impl Tree<'_> {
-    /// Fails if the run is void.
+    /// Fails after a page miss or an error, also an earlier one of the same command.
     pub(crate) fn pass(&self, route: &Route<'_>, visit: Visitor<'_>) -> Result<(), CommandError> {
         if let Some(top) = self.top() {
             // Such a pass never ends early with success. A front end would fill its memory before it met the limit.

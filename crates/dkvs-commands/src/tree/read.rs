@@ -1,6 +1,6 @@
 //! Reads a counted B-tree: finds entries by their positions, and positions by keys.
 //!
-//! A missing page voids the run, and reads as empty. Other subtrees are still visited, so that one run finds many of
+//! A missing page reads as empty. Other subtrees are still visited, so that one run finds many of
 //! the pages that it lacks.
 
 use std::cell::{Cell, OnceCell};
@@ -92,7 +92,7 @@ impl<'a> Tree<'a> {
         })
     }
 
-    /// Empty if the run is void.
+    /// Empty if one of their pages is missing.
     pub(crate) fn entries(&self, positions: &Range<usize>) -> Vec<&[u8]> {
         let mut entries = Vec::new();
         if !positions.is_empty()

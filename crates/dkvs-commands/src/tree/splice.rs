@@ -202,7 +202,7 @@ impl<'a> Rewrite<'a> {
         {
             return self.node(child, branch.positions.start);
         }
-        // The run is void, and goes on only to find the other missing pages.
+        // The result will not count. The splice goes on only to find the other missing pages.
         self.add_until(branch.positions.end.saturating_sub(1), &mut Entries::new());
         None
     }

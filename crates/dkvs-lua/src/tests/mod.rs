@@ -13,7 +13,7 @@ use super::{Host, STACK_LEN, Sandbox, Script};
 #[derive(Default)]
 struct Commands {
     count: usize,
-    is_void: bool,
+    has_page_miss: bool,
 }
 
 impl Host for Commands {
@@ -42,8 +42,8 @@ impl Host for Commands {
         })
     }
 
-    fn is_void(&self) -> bool {
-        self.is_void
+    fn has_page_miss(&self) -> bool {
+        self.has_page_miss
     }
 
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {
@@ -142,10 +142,10 @@ fn a_script_stops_at_the_same_step_in_a_new_and_in_a_used_sandbox() {
 }
 
 #[test]
-fn a_void_run_ends_early_only_if_it_calls_no_more_commands() {
+fn a_run_with_a_page_miss_ends_early_only_if_it_calls_no_more_commands() {
     let mut sandbox = patient();
-    let mut run = |source: &'static str, is_void| {
-        let mut host = Commands { is_void, ..Commands::default() };
+    let mut run = |source: &'static str, has_page_miss| {
+        let mut host = Commands { has_page_miss, ..Commands::default() };
         sandbox.run(&Script::new(source.into()), &[], &[], Version::Two, &mut host)
     };
     let spin = "redis.call('ping') for _ = 1, 200000 do end return 1";

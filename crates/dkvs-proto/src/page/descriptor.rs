@@ -23,8 +23,8 @@ pub struct Descriptor {
     pub root: Child,
     /// The bytes that the collection would have as one value. Limits and totals count these.
     pub flat_len: usize,
-    /// How many fields a hash has ever gained. Each field keeps its number, which orders the replies. Of a
-    /// bundle, it is the number of its keys.
+    /// How many fields a hash has ever gained. Each field keeps its number, which orders the replies. A bundle
+    /// stores its number of keys in these bytes.
     pub insertions: u64,
     /// About how many bytes of pages were replaced in this generation.
     pub garbage: usize,
@@ -33,6 +33,20 @@ pub struct Descriptor {
 }
 
 impl Descriptor {
+    /// The descriptor of a bundle, whose directory has this root and so many keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_bundle(root: Child, key_count: u64) -> Self {
+        Self { root, flat_len: root.len, insertions: key_count, garbage: 0, generation: 0 }
+    }
+
+    /// The number of keys, if it describes a bundle. Some may have expired.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_count(&self) -> u64 {
+        self.insertions
+    }
+
     /// `None` for a string and for a flat collection.
     #[must_use]
     #[inline]

@@ -91,7 +91,9 @@ pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Fi
     match done {
         Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
         Done::Script(returned) => finish_script(front_end, returned).await,
-        Done::Marks(_) | Done::Popped(..) => unreachable!("`WATCH` and blocking pops make their own replies"),
+        Done::Revisions(_) | Done::Popped(..) => {
+            unreachable!("`WATCH` and blocking pops make their own replies")
+        }
     }
 }
 

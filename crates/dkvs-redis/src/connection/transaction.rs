@@ -187,7 +187,7 @@ impl Connection {
             Some(name) if watched.is_some() || parts.len() > 1 || name.is_bundled() => {
                 self.transact(name, parts.into(), watched, true).await
             }
-            None if matches!(watched, Some(Watched::Marks(_))) => {
+            None if matches!(watched, Some(Watched::Revisions(_))) => {
                 self.answer_to("exec", Err(Failure::ACROSS_DATABASES.aborting())).await
             }
             None if watched.is_some() => {

@@ -7,14 +7,14 @@ use dkvs_resp::Reply;
 use super::Connection;
 use crate::commands::spec::Answer;
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Done, Job, Marks, Watched};
+use crate::keyspace::atomic::{Done, Job, Revisions, Watched};
 use crate::keyspace::databases::Keyspace;
 use crate::requests::RegisterName;
 use crate::session::{Session, Watch};
 
 /// The memory for a connection's watched keys, and about what one takes apart from its name.
 const WATCHED_LEN_MAX: usize = 1 << 20;
-const MARK_LEN: usize = 64;
+const REVISION_LEN: usize = 64;
 
 impl Connection {
     /// `WATCH key [key …]`
@@ -43,8 +43,10 @@ impl Connection {
         };
         let front_end = self.session.front_end();
         let watched = match before {
-            Some(Watched::Marks(marks)) => add_marks(&self.session, &name, keys, marks).await?,
-            None if name.is_bundled() => add_marks(&self.session, &name, keys, Marks::new()).await?,
+            Some(Watched::Revisions(revisions)) => {
+                add_revisions(&self.session, &name, keys, revisions).await?
+            }
+            None if name.is_bundled() => add_revisions(&self.session, &name, keys, Revisions::new()).await?,
             _ if !is_one_key => return Err(several_keys()),
             Some(version @ Watched::Version(_)) => version,
             None => {
@@ -58,24 +60,26 @@ impl Connection {
 }
 
 /// A key that is watched already keeps its earlier mark.
-async fn add_marks(
+async fn add_revisions(
     session: &Session,
     bundle: &RegisterName,
     keys: &[Bytes],
-    mut marks: Marks,
+    mut revisions: Revisions,
 ) -> Result<Watched, Failure> {
-    let new = keys.iter().filter(|key| !marks.contains_key(*key));
-    if marks.keys().chain(new.clone()).map(|key| MARK_LEN + key.len()).sum::<usize>() > WATCHED_LEN_MAX {
+    let new = keys.iter().filter(|key| !revisions.contains_key(*key));
+    if revisions.keys().chain(new.clone()).map(|key| REVISION_LEN + key.len()).sum::<usize>()
+        > WATCHED_LEN_MAX
+    {
         return Err(Failure::limit("the watched keys exceed maximum allowed size (1 MiB): watch fewer"));
     }
     let job = Job::Watch {
         keys: new.map(|key| Bytes::copy_from_slice(key)).collect(),
         may_write: session.may_write(),
     };
-    if let (Done::Marks(added), _) = session.front_end().registers.run_job(bundle.clone(), job).await? {
-        marks.extend(added);
+    if let (Done::Revisions(added), _) = session.front_end().registers.run_job(bundle.clone(), job).await? {
+        revisions.extend(added);
     }
-    Ok(Watched::Marks(marks))
+    Ok(Watched::Revisions(revisions))
 }
 
 fn several_keys() -> Failure {

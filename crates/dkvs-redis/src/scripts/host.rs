@@ -82,7 +82,7 @@ impl<'a, 'p> Host<'a, 'p> {
         let spec = self.check(words)?;
         if spec.planner().is_some() || spec.uses_database() && self.copy.bundle().is_some() {
             let answer = self.run_on_keys(spec, words);
-            if self.copy.journal().is_futile() {
+            if self.copy.tree_transaction().is_over_budget_after_miss() {
                 return Err(self
                     .refusal
                     .insert(Failure::other("the script runs again with more pages"))
@@ -205,8 +205,8 @@ impl dkvs_lua::Host for Host<'_, '_> {
         self.invocation.seed
     }
 
-    fn is_void(&self) -> bool {
-        self.copy.journal().has_missed()
+    fn has_page_miss(&self) -> bool {
+        self.copy.tree_transaction().has_missed()
     }
 
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {

@@ -42,7 +42,7 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
 }
 
 #[test]
-fn the_seed_decides_the_marks_and_pages_of_a_bundle() {
+fn the_seed_decides_the_revisions_and_pages_of_a_bundle() {
     let [first, second] = [1, 1].map(|seed| run(seed, Wishes { bundles: true, ..Wishes::default() }, false));
     assert_eq!(first.violations, []);
     assert!(

@@ -4,7 +4,7 @@
 //! doubles its count until [`READ_LEN_MAX`] bytes are fetched. At most about half of those are then of no use.
 
 use bytes::Bytes;
-use dkvs_commands::pages::{Bundle, Journal, Miss};
+use dkvs_commands::pages::{Bundle, Miss, TreeTransaction};
 use dkvs_commands::{Command, CommandError, Reply};
 use dkvs_core::register::bundle::BUNDLES;
 use dkvs_core::register::state::Reading;
@@ -105,9 +105,9 @@ impl RegisterVersion {
             self.try_in_bundle(|bundle| Ok(bundle.run(key, command)))?
         } else {
             let pages = self.opened.reader.run_pages();
-            let mut journal = Journal::on(Some(&pages));
-            let reply = journal.run(command, &mut self.opened.slot.clone());
-            journal.finish().map_err(Setback::Missed)?;
+            let mut tree_transaction = TreeTransaction::on(Some(&pages));
+            let reply = tree_transaction.run(command, &mut self.opened.slot.clone());
+            tree_transaction.finish().map_err(Setback::Missed)?;
             reply
         };
         if let Reply::Error(error) = reply { Err(Setback::Failed(rejected(error))) } else { Ok(reply) }
@@ -122,7 +122,7 @@ impl RegisterVersion {
         let pages = reader.run_pages();
         let mut bundle = Bundle::new(slot.value.clone(), Reading::anonymous(*read_at), &pages);
         let result = work(&mut bundle);
-        if bundle.journal().has_missed() {
+        if bundle.tree_transaction().has_missed() {
             bundle.finish().map_err(Setback::Missed)?;
         }
         result.map_err(|error| Setback::Failed(rejected(error)))

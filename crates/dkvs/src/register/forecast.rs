@@ -7,11 +7,11 @@ use dkvs_core::register::Value;
 pub struct Forecast {
     /// The version that this client has written last.
     pub(super) written: Option<u64>,
-    pub(super) source: BasisSource,
+    pub(super) source: SnapshotSource,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) enum BasisSource {
+pub(super) enum SnapshotSource {
     #[default]
     Read,
     Reservation,
@@ -20,7 +20,7 @@ pub(super) enum BasisSource {
 }
 
 impl Forecast {
-    pub(super) const CONTENDED: Self = Self { written: None, source: BasisSource::Reservation };
+    pub(super) const CONTENDED: Self = Self { written: None, source: SnapshotSource::Reservation };
 
     /// Whether it has nothing to tell.
     #[must_use]
@@ -31,14 +31,14 @@ impl Forecast {
     /// The bytes of the value that it keeps.
     #[must_use]
     pub fn value_len(&self) -> usize {
-        if let BasisSource::Guess(Some(value)) = &self.source { value.bytes.len() } else { 0 }
+        if let SnapshotSource::Guess(Some(value)) = &self.source { value.bytes.len() } else { 0 }
     }
 
     /// For a transaction that will need the time.
     #[must_use]
     pub fn without_guess(self) -> Self {
-        if matches!(self.source, BasisSource::Guess(_)) {
-            Self { source: BasisSource::Read, ..self }
+        if matches!(self.source, SnapshotSource::Guess(_)) {
+            Self { source: SnapshotSource::Read, ..self }
         } else {
             self
         }

@@ -104,7 +104,7 @@ pub use self::pages::{
 pub use self::rename::Renamed;
 use self::shared::ProposerHint;
 #[doc(hidden)]
-pub use self::{snapshot::Basis, transaction::Transaction};
+pub use self::{snapshot::RegisterSnapshot, transaction::Transaction};
 use crate::client::Client;
 use crate::client::core::{ClientCore, NONSENSE};
 use crate::error::Error;

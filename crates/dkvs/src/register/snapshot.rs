@@ -9,10 +9,10 @@ use dkvs_proto::page::Descriptor;
 use super::unexpected;
 use crate::error::Error;
 
-/// What a transaction runs on.
+/// What a transaction runs on: a register as of one version.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Basis {
+pub struct RegisterSnapshot {
     /// The value and the time.
     pub slot: Slot,
     /// The version of the value.
@@ -32,7 +32,8 @@ pub(super) fn with_clock(reply: Reply) -> Result<(Option<Value>, Reading), Error
     Ok((value, Reading::anonymous(now)))
 }
 
-/// Whether the proposer stores this value as it is. Without a graft, only the proposer knows the ids of new pages.
+/// Whether the proposer stores this value as it is. Without a page commit, only the proposer knows the ids of new
+/// pages.
 pub(super) fn stays_whole(value: &Value) -> bool {
     value.kind == Kind::STRING
         || (Descriptor::of(value).is_none() && value.bytes.len() <= PageLimits::default().flat_len_max)

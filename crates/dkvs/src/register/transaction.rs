@@ -5,8 +5,8 @@
 //!     ^                    └─ changed ────> commit, if the register still has that version ──> done
 //!     └───────────────────────────────────────── otherwise ──┘
 //! ```
-//! The result stays in the client until the commit is decided, so results of any length count once. The copy, called
-//! the [`Basis`], comes from one of three sources:
+//! The result stays in the client until the commit is decided, so results of any length count once. The copy, a
+//! [`RegisterSnapshot`], comes from one of three sources:
 //!
 //! | source | costs | when |
 //! |---|---|---|
@@ -18,10 +18,10 @@
 //! commit carries its new pages. The fetched pages stay after a conflict, so the next run is quick.
 //!
 //! # Invariants
-//! - A basis has the value and the time of a moment after [`Transaction::read`] was called. A guess has only the
+//! - A snapshot has the value and the time of a moment after [`Transaction::read`] was called. A guess has only the
 //!   client's own time.
 //! - A run that changes nothing counts as of that moment, and so never on a guess.
-//! - A run that changes the value counts as of its commit, which proves that the basis was still current.
+//! - A run that changes the value counts as of its commit, which proves that the snapshot was still current.
 //! - The proposer ends an expiry without grace only if it told the time from which that counts.
 
 use std::marker::PhantomData;
@@ -39,12 +39,12 @@ use dkvs_proto::message::register::{Action, Effect, Outcome};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::forecast::{BasisSource, Forecast};
+use super::forecast::{Forecast, SnapshotSource};
 use super::id::PendingChange;
 use super::pages::reader::PageReader;
 use super::propose::{Executed, FORGOTTEN};
 use super::shared::ProposerHint;
-use super::snapshot::{Basis, stays_whole, with_clock};
+use super::snapshot::{RegisterSnapshot, stays_whole, with_clock};
 use super::{Register, RegisterCore, nonsense, rejected};
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::routing::window::WindowPermit;
@@ -121,7 +121,7 @@ impl RegisterCore {
     pub(super) fn transaction(&self, forecast: Forecast) -> TransactionCore {
         TransactionCore {
             register: self.clone(),
-            is_contended: matches!(forecast.source, BasisSource::Reservation),
+            is_contended: matches!(forecast.source, SnapshotSource::Reservation),
             forecast,
             takes_pages: false,
             start: Instant::now(),
@@ -136,7 +136,7 @@ impl RegisterCore {
 }
 
 impl<S: Socket> Transaction<S> {
-    /// Lets a large collection come as its descriptor. Commands must then run in a journal, on
+    /// Lets a large collection come as its descriptor. Commands must then run in a `TreeTransaction`, on
     /// [`run_pages`](Self::run_pages).
     #[must_use]
     pub fn with_pages(self) -> Self {
@@ -147,7 +147,7 @@ impl<S: Socket> Transaction<S> {
     ///
     /// # Errors
     /// Without a majority of the owners. Nothing was done.
-    pub async fn read(&mut self) -> Result<Basis, Error> {
+    pub async fn read(&mut self) -> Result<RegisterSnapshot, Error> {
         self.core.read().await
     }
 
@@ -160,7 +160,7 @@ impl<S: Socket> Transaction<S> {
         self.end_with(slot, Changes::default()).await
     }
 
-    /// Like [`end`](Self::end), for a run in a journal.
+    /// Like [`end`](Self::end), for a run in a `TreeTransaction`.
     ///
     /// # Errors
     /// As for `end`.
@@ -168,20 +168,20 @@ impl<S: Socket> Transaction<S> {
         self.core.end(slot, changes).await
     }
 
-    /// The pages for one journal on the present basis.
+    /// The pages for one run on the present snapshot.
     #[must_use]
     pub fn run_pages(&self) -> Option<RunPages> {
         self.core.run_pages()
     }
 
     /// The pages that were fetched so far.
-    #[deprecated(note = "use `run_pages`, which has the cache and grafts")]
+    #[deprecated(note = "use `run_pages`, which has the cache and page commits")]
     #[must_use]
     pub fn pages(&self) -> Option<Arc<PageMap>> {
         Some(self.core.run.as_ref()?.reader.as_ref()?.pages())
     }
 
-    /// Fetches pages, so that the run can be repeated on its basis. Returns `false` if it needs a new one.
+    /// Fetches pages, so that the run can be repeated on its snapshot. Returns `false` if it needs a new one.
     ///
     /// # Errors
     /// If no owner gives them. Nothing was done.
@@ -227,7 +227,7 @@ impl TransactionCore {
         }
         let reader = run.reader.as_mut().ok_or_else(nonsense)?;
         match reader.fetch(miss).await {
-            // The owners may have swept the basis away while this client was held up.
+            // The owners may have swept the snapshot away while this client was held up.
             Err(Error::Unavailable(_)) if self.runs == 0 => {
                 self.runs += 1;
                 self.start = Instant::now();
@@ -237,7 +237,7 @@ impl TransactionCore {
         }
     }
 
-    pub(super) fn read(&mut self) -> BoxFuture<'_, Result<Basis, Error>> {
+    pub(super) fn read(&mut self) -> BoxFuture<'_, Result<RegisterSnapshot, Error>> {
         Box::pin(async move {
             self.register.check()?;
             let RegisterCore { client, timeout, .. } = &self.register;
@@ -250,28 +250,29 @@ impl TransactionCore {
             let has_pages = self.takes_pages && client.has_pages();
             let (value, clock, mut run) =
                 match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
-                    (BasisSource::Guess(value), Some(version)) => (
+                    (SnapshotSource::Guess(value), Some(version)) => (
                         value,
                         Reading::anonymous(self.register.client.wall_ms()),
                         TransactionRun::new(version, None),
                     ),
-                    (BasisSource::Read, _) if self.has_third_protocol() => {
+                    (SnapshotSource::Read, _) if self.has_third_protocol() => {
                         self.read_directly(has_pages).await?
                     }
-                    (BasisSource::Read | BasisSource::Reservation | BasisSource::Guess(_), _) => {
+                    (SnapshotSource::Read | SnapshotSource::Reservation | SnapshotSource::Guess(_), _) => {
                         self.reserve(has_pages).await?
                     }
                 };
             let slot = Slot::new(value, clock.now);
-            let basis = Basis { slot, clock, version: run.version, is_guess: run.timekeeper.is_none() };
+            let snapshot =
+                RegisterSnapshot { slot, clock, version: run.version, is_guess: run.timekeeper.is_none() };
             if has_pages {
                 let new = || Box::new(PageReader::new(self.register.clone(), None));
                 let reader = run.reader.insert(self.reader.take().unwrap_or_else(new));
-                reader.move_to(basis.slot.value.as_ref());
-                reader.catch_up(basis.slot.value.as_ref()).await;
+                reader.move_to(snapshot.slot.value.as_ref());
+                reader.catch_up(snapshot.slot.value.as_ref()).await;
             }
             self.run = Some(run);
-            Ok(basis)
+            Ok(snapshot)
         })
     }
 
@@ -295,15 +296,15 @@ impl TransactionCore {
                 let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
                 self.hold_ms = held_ms.max(worked_ms).saturating_mul(2);
                 self.is_contended |= run.timekeeper.is_some();
-                self.forecast.source = BasisSource::Reservation;
+                self.forecast.source = SnapshotSource::Reservation;
                 return Ok(None);
             };
             if let Some(reader) = &run.reader {
                 reader.note_bundle(slot.value.as_ref());
             }
-            let can_guess = if let Command::Graft(graft) = &command {
+            let can_guess = if let Command::Graft(page_commit) = &command {
                 if let Some(memory) = self.register.client.registers().page_memory.get() {
-                    graft.update_cache(&memory.cache);
+                    page_commit.update_cache(&memory.cache);
                 }
                 // Otherwise the next run will probably lack pages too, and then needs a read anyway.
                 !run.reader.as_ref().is_some_and(|reader| reader.has_fetched())
@@ -312,13 +313,13 @@ impl TransactionCore {
             };
             let source = if self.forecast.written == Some(run.version) && can_guess {
                 // Copy the value, because a slice would pin the buffer that it came in.
-                BasisSource::Guess(
+                SnapshotSource::Guess(
                     slot.value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value }),
                 )
             } else if self.is_contended {
-                BasisSource::Reservation
+                SnapshotSource::Reservation
             } else {
-                BasisSource::Read
+                SnapshotSource::Read
             };
             self.forecast = Forecast { written: Some(version), source };
             Ok(Some(version))
@@ -393,7 +394,7 @@ impl TransactionCore {
         command: &mut Command,
         effect: Option<Effect>,
     ) -> Result<Option<u64>, Error> {
-        if matches!(command, Command::Graft(graft) if graft.is_too_large()) {
+        if matches!(command, Command::Graft(page_commit) if page_commit.is_too_large()) {
             self.release(run).await;
             return Err(rejected(CommandError::ChangeTooLarge));
         }
@@ -421,12 +422,12 @@ impl TransactionCore {
         self.send_commit(commit, is_batched, run.timekeeper).await
     }
 
-    /// A huge graft is copied several times on its way, so its run frees what it can. After a conflict it keeps the
-    /// fetched pages, since a further run has to fit a reservation.
+    /// A huge page commit is copied several times on its way, so its run frees what it can. After a conflict it keeps
+    /// the fetched pages, since a further run has to fit a reservation.
     fn encode_commit(&self, run: &mut TransactionRun, command: &mut Command) -> Bytes {
         let encoded = command.encode();
-        if let Command::Graft(graft) = command
-            && graft.free_if_huge()
+        if let Command::Graft(page_commit) = command
+            && page_commit.free_if_huge()
             && !self.is_contended
             && let Some(reader) = &mut run.reader
         {

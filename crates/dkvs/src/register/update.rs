@@ -3,7 +3,7 @@
 use std::future::ready;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{Changes, Journal};
+use dkvs_commands::pages::{Changes, TreeTransaction};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_net::Socket;
@@ -60,15 +60,15 @@ impl RegisterCore {
     /// Runs a change whose reply may be long.
     pub(super) async fn run_in_transaction(&self, command: &Command) -> Result<Changed<Reply>, Error> {
         let mut transaction = self.contended().with_pages();
-        let mut basis = transaction.read().await?;
+        let mut snapshot = transaction.read().await?;
         loop {
-            let mut slot = basis.slot.clone();
-            let (result, journaled) = {
+            let mut slot = snapshot.slot.clone();
+            let (result, finished) = {
                 let pages = transaction.run_pages();
-                let mut journal = Journal::on(pages.as_ref());
-                (journal.run(command, &mut slot), journal.finish())
+                let mut tree_transaction = TreeTransaction::on(pages.as_ref());
+                (tree_transaction.run(command, &mut slot), tree_transaction.finish())
             };
-            match journaled {
+            match finished {
                 Err(miss) => {
                     if transaction.fetch(miss).await? {
                         continue;
@@ -80,7 +80,7 @@ impl RegisterCore {
                     }
                 }
             }
-            basis = transaction.read().await?;
+            snapshot = transaction.read().await?;
         }
     }
 
@@ -95,8 +95,8 @@ async fn transact<T, F: Future<Output = (T, Slot)>>(
     mut work: impl FnMut(Slot, u64) -> F,
 ) -> Result<Changed<T>, Error> {
     loop {
-        let basis = transaction.read().await?;
-        let (result, slot) = work(basis.slot, basis.version).await;
+        let snapshot = transaction.read().await?;
+        let (result, slot) = work(snapshot.slot, snapshot.version).await;
         if let Some(version) = transaction.end(slot, Changes::default()).await? {
             return Ok(Changed { version, result });
         }

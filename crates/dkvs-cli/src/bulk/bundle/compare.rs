@@ -57,7 +57,7 @@ pub(in crate::bulk) async fn compare(
     }
 }
 
-/// The mark of the `wanted` record is the digest of its value.
+/// The revision of the `wanted` record is the digest of its value.
 async fn of_values(
     wanted: &KeyRecord,
     found: &Fetched<Outgoing>,
@@ -67,7 +67,7 @@ async fn of_values(
         Fetched::Flat(stored) => (stored, Fingerprint::of_flat(stored.kind, &stored.value)),
         Fetched::Large(large) => (&large.stored, large.fingerprint().await?),
     };
-    let is_same =
-        wanted.mark == fingerprint.digest() && is_same_expiry(wanted.value.expires, expiry_in_file(stored));
+    let is_same = wanted.revision == fingerprint.digest()
+        && is_same_expiry(wanted.value.expires, expiry_in_file(stored));
     Ok(if is_same { Difference::Same } else { Difference::Changed })
 }

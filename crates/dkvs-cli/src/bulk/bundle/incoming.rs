@@ -1,7 +1,8 @@
 //! Collects the keys of a bundle from a file or from Redis, and stores them in one step.
 //!
-//! Keys are sorted as entries of the directory. Until the upload, the mark of such an entry is the digest of its value,
-//! and the value begins with a tag: a flat value follows, or the number of a run with a large collection's entries.
+//! Keys are sorted as entries of the directory. Until the upload, the revision of such an entry is the digest of its
+//! value, and the value begins with a tag: a flat value follows, or the number of a run with a large collection's
+//! entries.
 
 use std::cell::LazyCell;
 use std::io;
@@ -110,7 +111,7 @@ impl BundleCollector {
             }
         };
         let value = Value { kind, bytes: bytes.into(), expires };
-        let record = KeyRecord { value, mark: fingerprint.digest(), timekeeper: NO_TIMEKEEPER };
+        let record = KeyRecord { value, revision: fingerprint.digest(), timekeeper: NO_TIMEKEEPER };
         Ok(self.keys.push(&record.encode(&key))?)
     }
 
@@ -167,20 +168,20 @@ impl IncomingBundle {
         if self.has_streams { stream::check_support(cluster).await } else { Ok(()) }
     }
 
-    /// Replaces all keys of the bundle. With a `basis`, it fails if the bundle has changed since that was read.
+    /// Replaces all keys of the bundle. With a `snapshot`, it fails if the bundle has changed since that was read.
     pub(in crate::bulk) async fn store(
         &self,
         cluster: &Cluster,
-        basis: Option<&OutgoingBundle>,
+        snapshot: Option<&OutgoingBundle>,
     ) -> Result<(), KeyError> {
         self.check_types(cluster).await?;
         let register = cluster.client.bundle(self.db);
-        let version = basis.map(|basis| basis.version);
+        let version = snapshot.map(|snapshot| snapshot.version);
         // An id has its time, and an upload may take longer than servers remember ids.
         let id = LazyCell::new(|| cluster.client.operation_id());
         let write = async || {
             if self.key_count == 0 {
-                assert!(basis.is_none(), "only an operation that may delete keys empties a bundle");
+                assert!(snapshot.is_none(), "only an operation that may delete keys empties a bundle");
                 return Ok(register.delete().id(*id).await.map(drop).map_err(plain)?);
             }
             let set = register.set_encoded(Kind::BUNDLE, self.upload(&register).await?).id(*id);
@@ -215,7 +216,7 @@ impl IncomingBundle {
                 }
                 _ => return Err(unreadable_spool().into()),
             }
-            upload.push_key(&name, KeyRecord { mark: rand::random(), ..record }).await?;
+            upload.push_key(&name, KeyRecord { revision: rand::random(), ..record }).await?;
         }
         let mut expiries = self.expiries.reader()?;
         while let Some(entry) = expiries.next()? {

@@ -35,7 +35,11 @@ impl Registers {
             if self.own_group(&name).is_ok()
                 && let Some(descriptor) = self.owners.replica.bundle_descriptor(&name).await
             {
-                sizes.push(BundleSize { db, keys: descriptor.insertions, bytes: descriptor.flat_len as u64 });
+                sizes.push(BundleSize {
+                    db,
+                    keys: descriptor.key_count(),
+                    bytes: descriptor.flat_len as u64,
+                });
             }
         }
         sizes

@@ -1,6 +1,6 @@
 //! Finds the [records](super::layout) of a stream by their addresses, and collects a command's changes into one edit.
 //!
-//! Reads see the stream as it was before the command. In a void run a record seems absent, so that a loop finds all
+//! Reads see the stream as it was before the command. After a page miss a record seems absent, so that a loop finds all
 //! pages that it lacks. A range fails instead, because its wrong ends would name pages that are not needed.
 
 use std::collections::BTreeMap;

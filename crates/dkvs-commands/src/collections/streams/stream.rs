@@ -193,7 +193,7 @@ impl<'a> Stream<'a> {
     }
 }
 
-/// Unlike `collect`, it goes on after an error, so that one void run finds the missing pages of all lookups.
+/// Unlike `collect`, it goes on after an error, so that one run finds the missing pages of all lookups.
 pub(super) fn try_all<T>(
     lookups: impl Iterator<Item = Result<T, CommandError>>,
 ) -> Result<Vec<T>, CommandError> {

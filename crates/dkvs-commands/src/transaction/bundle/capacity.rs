@@ -95,7 +95,7 @@ impl Bundle<'_> {
             // Also a key that has come and gone is a write: its watchers must notice.
             if before.is_some() || after.is_some() || self.growth.has_set {
                 tally
-                    .get_or_insert_with(|| self.journal.effect_tally(self.clock.now))
+                    .get_or_insert_with(|| self.tree_transaction.effect_tally(self.clock.now))
                     .note(name, before, after);
             }
         }

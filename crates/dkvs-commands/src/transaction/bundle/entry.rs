@@ -1,7 +1,7 @@
 //! The entries in the leaves of a bundle's directory. Disks hold these bytes, so they never change.
 //!
 //! ```text
-//!   key       u64 order | u8 flags and kind | u64 mark | [u64 expiry | u64 timekeeper] | u16 length | name | value
+//!   key       u64 order | u8 flags and kind | u64 revision | [u64 expiry | u64 timekeeper] | u16 length | name | value
 //!   expiry    u64 timeline and expiry | u8 0 | name
 //! ```
 //! Integers are big-endian. Entries sort by their first eight bytes, and then by name. So all keys come first, then the
@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const EXPIRY_FLAG: u8 = 0x40;
 const KIND_BITS: u8 = 0x3f;
 
-/// The kind of an entry without a value, which `WATCH` has made for its mark.
+/// The kind of an entry without a value, which `WATCH` has made for its revision.
 const PLACEHOLDER: Kind = Kind(0);
 
 /// A key of a bundle, without its name.
@@ -25,7 +25,7 @@ pub struct KeyRecord {
     /// A flat value, or the descriptor of a large collection.
     pub value: Value,
     /// A random number that changes with each write.
-    pub mark: u64,
+    pub revision: u64,
     /// The server whose clock has set the expiry.
     pub timekeeper: u64,
 }
@@ -38,12 +38,12 @@ pub(super) enum Timeline {
 }
 
 impl KeyRecord {
-    pub(super) fn placeholder(mark: u64, expires: WallMs) -> Self {
+    pub(super) fn placeholder(revision: u64, expires: WallMs) -> Self {
         let value = Value { kind: PLACEHOLDER, bytes: Bytes::new(), expires: Some(expires) };
-        Self { value, mark, timekeeper: 0 }
+        Self { value, revision, timekeeper: 0 }
     }
 
-    /// Whether it only holds a mark, so that commands find no key.
+    /// Whether it only holds a revision, so that commands find no key.
     #[must_use]
     pub fn is_placeholder(&self) -> bool {
         self.value.kind == PLACEHOLDER
@@ -69,7 +69,7 @@ impl KeyRecord {
         let mut entry = Vec::with_capacity(self.len_max(name));
         entry.extend_from_slice(&order(name).to_be_bytes());
         entry.push(link_flag | expiry_flag | kind.0 & KIND_BITS);
-        entry.extend_from_slice(&self.mark.to_be_bytes());
+        entry.extend_from_slice(&self.revision.to_be_bytes());
         if let Some(expires) = expires {
             entry.extend_from_slice(&expires.to_be_bytes());
             entry.extend_from_slice(&self.timekeeper.to_be_bytes());
@@ -111,13 +111,13 @@ impl KeyRecord {
         }
         let (flags, mut rest) = entry.get(size_of::<u64>()..)?.split_first()?;
         let mut number = || Some(key_of(rest.split_off(..size_of::<u64>())?));
-        let mark = number()?;
+        let revision = number()?;
         let (expires, timekeeper) =
             if flags & EXPIRY_FLAG == 0 { (None, 0) } else { (Some(number()?), number()?) };
         let (name_len, rest) = rest.split_first_chunk()?;
         let (name, bytes) = rest.split_at_checked(u16::from_be_bytes(*name_len).into())?;
         let value = Value { kind: Kind(flags & KIND_BITS), bytes: Bytes::new(), expires };
-        Some((name, Self { value, mark, timekeeper }, bytes))
+        Some((name, Self { value, revision, timekeeper }, bytes))
     }
 }
 

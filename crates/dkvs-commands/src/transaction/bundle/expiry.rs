@@ -29,7 +29,7 @@ impl Bundle<'_> {
                 .map(|timeline| first_due(directory, timeline, earliest)))
         };
         let Some(names) = self.search(both)? else {
-            self.hints.offer_due(earliest);
+            self.prefetch.offer_due(earliest);
             return Ok(());
         };
         for name in names.iter().flatten() {

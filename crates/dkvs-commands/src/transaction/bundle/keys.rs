@@ -14,37 +14,36 @@ use crate::tree::{CHANGE_LEN_MAX, Pager, Tree, build};
 const ABSENT_WATCH_MS: u64 = 60_000;
 
 /// Stands for an absent key without a placeholder.
-const ABSENT_MARK: u64 = 0;
+const ABSENT_REVISION: u64 = 0;
 
-#[expect(clippy::missing_errors_doc, reason = "each fails only at a limit, which undoes its transaction")]
 impl Bundle<'_> {
-    /// The mark that a key keeps until its next write. An absent key gets a placeholder for that.
+    /// The revision that a key keeps until its next write. An absent key gets a placeholder for that.
     pub fn watch(&mut self, name: &Bytes) -> Result<u64, CommandError> {
         let needed_until = self.clock.now + ABSENT_WATCH_MS;
-        let mark = match self.record(name)? {
+        let revision = match self.record(name)? {
             Some(record) if !record.is_placeholder() || record.value.expires >= Some(needed_until) => {
-                return Ok(record.mark);
+                return Ok(record.revision);
             }
-            Some(placeholder) => placeholder.mark,
-            None => self.journal.unique_number(),
+            Some(placeholder) => placeholder.revision,
+            None => self.tree_transaction.unique_number(),
         };
         self.uses_time = true;
-        self.write(name, Some(KeyRecord::placeholder(mark, needed_until + ABSENT_WATCH_MS)))?;
-        Ok(mark)
+        self.write(name, Some(KeyRecord::placeholder(revision, needed_until + ABSENT_WATCH_MS)))?;
+        Ok(revision)
     }
 
     /// Like [`watch`](Self::watch) for a client that may not write. It misses a key that comes and goes again, which
     /// makes no difference to a transaction that only reads.
     pub fn watch_for_reads(&mut self, name: &Bytes) -> Result<u64, CommandError> {
-        if self.has(name)? { self.watch(name) } else { Ok(ABSENT_MARK) }
+        if self.has(name)? { self.watch(name) } else { Ok(ABSENT_REVISION) }
     }
 
-    /// Whether nobody has written a key since [`watch`](Self::watch) returned this mark.
-    pub fn has_mark(&mut self, name: &Bytes, mark: u64) -> Result<bool, CommandError> {
-        if mark == ABSENT_MARK {
+    /// Whether nobody has written a key since [`watch`](Self::watch) returned this revision.
+    pub fn has_revision(&mut self, name: &Bytes, revision: u64) -> Result<bool, CommandError> {
+        if revision == ABSENT_REVISION {
             return Ok(!self.has(name)?);
         }
-        Ok(self.record(name)?.is_some_and(|record| record.mark == mark))
+        Ok(self.record(name)?.is_some_and(|record| record.revision == revision))
     }
 
     /// Whether a key has a value.
@@ -59,7 +58,7 @@ impl Bundle<'_> {
             return Ok(());
         };
         self.write(from, None)?;
-        self.write(to, Some(KeyRecord { mark: self.journal.unique_number(), ..record }))
+        self.write(to, Some(KeyRecord { revision: self.tree_transaction.unique_number(), ..record }))
     }
 
     /// Copies a key's value to another key, if it has one.
@@ -79,7 +78,7 @@ impl Bundle<'_> {
             return Ok(());
         }
         if let Some(value) = &mut value {
-            self.journal.attempt(None, |pager| paginate_if_long(value, pager))?;
+            self.tree_transaction.attempt(None, |pager| paginate_if_long(value, pager))?;
         }
         self.set(name, value)?;
         self.drop_replaced_pages()
@@ -88,10 +87,10 @@ impl Bundle<'_> {
     /// Deletes all keys.
     pub fn flush(&mut self) {
         // Placeholders alone may stay, and their watches with them.
-        if self.totals.keys > 0 {
+        if self.totals.key_count > 0 {
             self.replace_contents(None);
             self.growth.note_flush();
-            self.totals.keys = 0;
+            self.totals.key_count = 0;
             self.totals.is_changed = true;
         }
     }

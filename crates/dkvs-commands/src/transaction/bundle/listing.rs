@@ -1,4 +1,5 @@
-//! Lists and counts the keys of a bundle. A listing first writes the changed keys to the directory, and then reads that.
+//! Lists and counts the keys of a bundle. A listing first writes the changed keys to the directory, and then reads
+//! that.
 
 use std::ops::Range;
 
@@ -14,14 +15,13 @@ use crate::tree::Route;
 /// `RANDOMKEY` looks at so many entries first, and doubles that while none is a key.
 const SAMPLE_COUNT: usize = 4;
 
-#[expect(clippy::missing_errors_doc, reason = "each fails only at a limit, which undoes its transaction")]
 impl Bundle<'_> {
     /// The number of keys. It leaves out those whose expiry and grace are over, even before they are purged.
     pub fn count(&mut self) -> Result<u64, CommandError> {
         self.begin_listing()?;
         let time = self.clock.earliest.saturating_sub(EXPIRY_GRACE_MS);
         let expired = self.search(|directory| Ok(directory.due(Timeline::Values, time).len()))?;
-        Ok(self.totals.keys.saturating_sub(expired.unwrap_or(0) as u64))
+        Ok(self.totals.key_count.saturating_sub(expired.unwrap_or(0) as u64))
     }
 
     /// Visits about `count` keys from a cursor on, or until `visit` returns `false`. Returns the cursor behind all of
@@ -58,7 +58,7 @@ impl Bundle<'_> {
         let mut found = None;
         let mut count = SAMPLE_COUNT;
         for mut rest in [first..keys_end, 0..first] {
-            while found.is_none() && !rest.is_empty() && !self.journal.has_missed() {
+            while found.is_none() && !rest.is_empty() && !self.tree_transaction.has_missed() {
                 let end = rest.end.min(rest.start + count);
                 self.visit(rest.start..end, |name, _| {
                     found = Some(Bytes::copy_from_slice(name));

@@ -1,19 +1,19 @@
 //! Bundles: all keys of a Redis database in one register, so that one step can change several of them.
 //!
 //! ```text
-//!   descriptor ──> directory ──┬──> key: name, mark, expiry, flat value
-//!                              ├──> key: name, mark, descriptor ──> a large collection's tree
+//!   descriptor ──> directory ──┬──> key: name, revision, expiry, flat value
+//!                              ├──> key: name, revision, descriptor ──> a large collection's tree
 //!                              └──> expiries, the earliest first
 //! ```
 //! A front end runs a batch of transactions on a map of the keys that they touch. Each key holds an ordinary value, and
-//! its commands run in the same [`Journal`] as those of any register. At the end, one splice writes the changed keys to
-//! the directory, and a graft commits the new pages. Servers never run a bundle's commands.
+//! its commands run in the same [`TreeTransaction`] as those of any register. At the end, one splice writes the changed
+//! keys to the directory, and a page commit carries the new pages. Servers never run a bundle's commands.
 //!
 //! # Invariants
 //! - A run that finds a key expired deletes it, so no client sees it again. On a full disk a read counts without that,
 //!   unless the expiry is [fresh](Bundle::has_fresh_expiry).
 //! - Touching a key with an expiry counts as using the time.
-//! - Each write gives its key a new mark, and nothing else does.
+//! - Each write gives its key a new revision, and nothing else does.
 //! - No two keys share a page.
 
 mod entry;
@@ -39,30 +39,31 @@ use dkvs_proto::page::{Child, Descriptor};
 use self::capacity::Growth;
 use self::directory::{Directory, TouchedKey, TouchedKeys};
 pub use self::entry::KeyRecord;
-use self::prefetch::Hints;
-pub(super) use self::prefetch::follow_hints;
+use self::prefetch::BundlePrefetch;
+pub(super) use self::prefetch::prefetch_bundle;
 pub use self::prefetch::younger_pages;
 use super::miss::Miss;
 use super::run_pages::RunPages;
-use super::tree_transaction::{Changes, Journal};
+use super::tree_transaction::{Changes, TreeTransaction};
 use crate::command::Command;
 use crate::error::CommandError;
 use crate::reply::Reply;
 use crate::slot::Slot;
 use crate::tree::{CHANGE_LEN_MAX, Pager};
 
-/// One run of a batch on a bundle. As in a [`Journal`], a key whose pages are missing seems absent, and voids the run.
+/// One run of a batch on a bundle. As in a [`TreeTransaction`], a key whose pages are missing seems absent, and the run
+/// then ends in a [`Miss`].
 pub struct Bundle<'a> {
-    journal: Journal<'a>,
-    basis: Option<Value>,
+    tree_transaction: TreeTransaction<'a>,
+    snapshot: Option<Value>,
     clock: Reading,
     contents: Contents,
     totals: Totals,
     /// Counts the savepoints.
-    transaction: usize,
+    transaction_number: usize,
     undo: Undo,
     growth: Growth,
-    hints: Hints,
+    prefetch: BundlePrefetch,
     uses_time: bool,
     has_fresh_expiry: bool,
 }
@@ -77,7 +78,7 @@ struct Contents {
 #[derive(Clone, Copy, Default)]
 struct Totals {
     /// Without placeholders.
-    keys: u64,
+    key_count: u64,
     /// The bytes of the entries that wait for the splice.
     written_len: usize,
     is_changed: bool,
@@ -94,22 +95,22 @@ struct Undo {
 }
 
 impl<'a> Bundle<'a> {
-    /// `basis` is the value of the bundle's register.
+    /// `snapshot` is the value of the bundle's register.
     #[must_use]
-    pub fn new(basis: Option<Value>, clock: Reading, pages: &'a RunPages) -> Self {
-        let descriptor = basis.as_ref().and_then(Descriptor::of);
+    pub fn new(snapshot: Option<Value>, clock: Reading, pages: &'a RunPages) -> Self {
+        let descriptor = snapshot.as_ref().and_then(Descriptor::of);
         let root = descriptor.map(|descriptor| descriptor.root);
-        let totals = Totals { keys: descriptor.map_or(0, |it| it.insertions), ..Totals::default() };
+        let totals = Totals { key_count: descriptor.map_or(0, |it| it.key_count()), ..Totals::default() };
         Self {
-            journal: Journal::on(Some(pages)),
-            basis,
+            tree_transaction: TreeTransaction::on(Some(pages)),
+            snapshot,
             clock,
             contents: Contents { root, touched: TouchedKeys::new() },
             totals,
-            transaction: 0,
+            transaction_number: 0,
             undo: Undo { totals, ..Undo::default() },
             growth: Growth::new(root.map_or(0, |root| root.len), pages.limits),
-            hints: Hints::default(),
+            prefetch: BundlePrefetch::default(),
             uses_time: false,
             has_fresh_expiry: false,
         }
@@ -117,9 +118,8 @@ impl<'a> Bundle<'a> {
 
     /// The value of a bundle's register, whose directory has this root and so many keys.
     #[must_use]
-    pub fn describe(root: Child, keys: u64) -> Value {
-        let descriptor = Descriptor { root, flat_len: root.len, insertions: keys, garbage: 0, generation: 0 };
-        Value { kind: Kind::BUNDLE, bytes: descriptor.encode(), expires: None }
+    pub fn describe(root: Child, key_count: u64) -> Value {
+        Value { kind: Kind::BUNDLE, bytes: Descriptor::for_bundle(root, key_count).encode(), expires: None }
     }
 
     /// Like [`Command::run`], on one key.
@@ -129,10 +129,10 @@ impl<'a> Bundle<'a> {
 
     /// Begins a transaction.
     pub fn savepoint(&mut self) {
-        self.transaction += 1;
+        self.transaction_number += 1;
         self.undo = Undo { totals: self.totals, ..Undo::default() };
         self.growth.reset();
-        self.journal.begin_transaction();
+        self.tree_transaction.begin_transaction();
     }
 
     /// Undoes the present transaction.
@@ -160,13 +160,13 @@ impl<'a> Bundle<'a> {
     /// Whether further transactions should wait for the next commit.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.journal.is_full() || self.totals.written_len > CHANGE_LEN_MAX / 4
+        self.tree_transaction.is_full() || self.totals.written_len > CHANGE_LEN_MAX / 4
     }
 
-    /// It knows whether the run is void.
+    /// Runs the commands of all keys, and so knows whether a page was missed.
     #[must_use]
-    pub fn journal(&self) -> &Journal<'a> {
-        &self.journal
+    pub fn tree_transaction(&self) -> &TreeTransaction<'a> {
+        &self.tree_transaction
     }
 
     /// Writes the changed keys to the directory. It must come before [`finish`](Self::finish).
@@ -178,7 +178,9 @@ impl<'a> Bundle<'a> {
         if touched.values().all(|key| key.written_in.is_none()) {
             return Ok(());
         }
-        if let Some(root) = self.journal.attempt(*root, |pager| directory::write(*root, touched, pager))? {
+        if let Some(root) =
+            self.tree_transaction.attempt(*root, |pager| directory::write(*root, touched, pager))?
+        {
             self.replace_contents(root);
         }
         Ok(())
@@ -187,18 +189,18 @@ impl<'a> Bundle<'a> {
     /// Ends the run, with the new value of the bundle's register.
     ///
     /// # Errors
-    /// If it is void.
+    /// If it has missed a page.
     pub fn finish(self) -> Result<(Slot, Changes), Miss> {
-        if self.journal.has_missed() {
-            return Err(self.hints.into_miss(self.basis, self.journal.into_missing()));
+        if self.tree_transaction.has_missed() {
+            return Err(self.prefetch.into_miss(self.snapshot, self.tree_transaction.into_missing()));
         }
-        let mut slot = Slot::new(self.basis.clone(), self.clock.now);
+        let mut slot = Slot::new(self.snapshot.clone(), self.clock.now);
         if !self.totals.is_changed {
             return Ok((slot, Changes::default()));
         }
-        slot.value = self.contents.root.map(|root| Self::describe(root, self.totals.keys));
+        slot.value = self.contents.root.map(|root| Self::describe(root, self.totals.key_count));
         slot.is_changed = true;
-        let changes = self.journal.into_changes(self.basis.as_ref(), slot.value.clone());
+        let changes = self.tree_transaction.into_changes(self.snapshot.as_ref(), slot.value.clone());
         Ok((slot, changes))
     }
 
@@ -206,11 +208,11 @@ impl<'a> Bundle<'a> {
     pub(crate) fn try_run(&mut self, name: &Bytes, command: &Command) -> Result<Reply, CommandError> {
         self.drop_replaced_pages()?;
         let mut slot = Slot::new(self.value(name)?, self.clock.now);
-        let reply = self.journal.run_on(command, &mut slot);
-        if self.journal.has_missed()
-            && (self.journal.is_last_void() || !self.contents.touched.contains_key(name))
+        let reply = self.tree_transaction.run_on(command, &mut slot);
+        if self.tree_transaction.has_missed()
+            && (self.tree_transaction.has_last_missed() || !self.contents.touched.contains_key(name))
         {
-            self.hints.offer_command(name, command);
+            self.prefetch.offer_command(name, command);
         } else if slot.is_changed {
             self.growth.note_change(command);
             self.set(name, slot.value)?;
@@ -230,7 +232,7 @@ impl<'a> Bundle<'a> {
         work: impl FnOnce(Value, &Pager<'_>) -> Result<A, CommandError>,
     ) -> Result<Option<A>, CommandError> {
         let Some(value) = self.value(name)? else { return Ok(None) };
-        self.journal.attempt(None, |pager| work(value, pager))
+        self.tree_transaction.attempt(None, |pager| work(value, pager))
     }
 
     /// Touches a key, and deletes it if it has expired.
@@ -252,7 +254,7 @@ impl<'a> Bundle<'a> {
             return Err(CommandError::KeyTooLong);
         }
         let Some(key) = self.search(|directory| directory.look_up(name))? else {
-            self.hints.offer_key(name);
+            self.prefetch.offer_key(name);
             return Ok(None);
         };
         let record = key.record.clone();
@@ -266,10 +268,10 @@ impl<'a> Bundle<'a> {
         work: impl FnOnce(&Directory<'_>) -> Result<A, CommandError>,
     ) -> Result<Option<A>, CommandError> {
         let Some(root) = self.contents.root else { return Ok(Some(A::default())) };
-        self.journal.attempt(Some(root), |pager| work(&Directory::new(root, pager)))
+        self.tree_transaction.attempt(Some(root), |pager| work(&Directory::new(root, pager)))
     }
 
-    /// Gives a touched key a new value, and so a new mark.
+    /// Gives a touched key a new value, and so a new revision.
     fn set(&mut self, name: &Bytes, value: Option<Value>) -> Result<(), CommandError> {
         let before = self.contents.touched.get(name).and_then(|key| key.record.as_ref());
         let before = before.filter(|record| !record.is_placeholder());
@@ -277,13 +279,13 @@ impl<'a> Bundle<'a> {
         let record = value.map(|value| {
             let kept = before.filter(|before| before.value.expires == value.expires);
             let timekeeper = kept.map_or(self.clock.timekeeper, |before| before.timekeeper);
-            KeyRecord { value, mark: self.journal.unique_number(), timekeeper }
+            KeyRecord { value, revision: self.tree_transaction.unique_number(), timekeeper }
         });
         self.write(name, record)
     }
 
     fn write(&mut self, name: &Bytes, record: Option<KeyRecord>) -> Result<(), CommandError> {
-        // Only a void run writes a key that it could not look up.
+        // Only a run with a page miss writes a key that it could not look up.
         let Some(key) = self.contents.touched.get_mut(name) else { return Ok(()) };
         let len = |record: &Option<KeyRecord>| record.as_ref().map_or(0, |record| record.len_max(name));
         let count =
@@ -293,13 +295,13 @@ impl<'a> Bundle<'a> {
         if written_len > CHANGE_LEN_MAX {
             return Err(CommandError::ChangeTooLarge);
         }
-        if key.written_in != Some(self.transaction) && self.undo.contents.is_none() {
+        if key.written_in != Some(self.transaction_number) && self.undo.contents.is_none() {
             self.undo.keys.push((name.clone(), key.clone()));
         }
-        let keys = (self.totals.keys + count(&record)).saturating_sub(count(&key.record));
-        self.totals = Totals { keys, written_len, is_changed: true };
+        let key_count = (self.totals.key_count + count(&record)).saturating_sub(count(&key.record));
+        self.totals = Totals { key_count, written_len, is_changed: true };
         key.record = record;
-        key.written_in = Some(self.transaction);
+        key.written_in = Some(self.transaction_number);
         Ok(())
     }
 
@@ -315,6 +317,7 @@ impl<'a> Bundle<'a> {
         let keys = contents.clone().flat_map(|contents| contents.touched.values());
         let keys = keys.chain(self.undo.keys.iter().map(|(_, key)| key));
         let collections = keys.filter_map(|key| Descriptor::root_of(Some(&key.record.as_ref()?.value)));
-        self.journal.keep_only(collections.chain(contents.filter_map(|contents| Some(contents.root?.id))))
+        self.tree_transaction
+            .keep_only(collections.chain(contents.filter_map(|contents| Some(contents.root?.id))))
     }
 }

@@ -1,5 +1,5 @@
-//! What a run on a bundle tells an owner about the pages that it will need. Without hints, each level of each tree
-//! would take a void run.
+//! What a run on a bundle tells an owner about the pages that it will need. Without that, each level of each tree
+//! would cost a page miss, and so a run.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ use crate::tree::Pager;
 const YOUNGER_LEN_MAX: usize = 128 << 10;
 
 #[derive(Serialize, Deserialize)]
-enum Hint {
+enum PrefetchItem {
     /// The pages that were made after this time.
     Younger(WallMs),
     /// Those for a purge at this time.
@@ -34,36 +34,36 @@ enum Hint {
     Command(Word, Command),
 }
 
-/// Encoded hints, as many as fit a request.
+/// Encoded items, as many as fit a request.
 #[derive(Default)]
-pub(super) struct Hints {
+pub(super) struct BundlePrefetch {
     encoded: Vec<Bytes>,
     len: usize,
 }
 
-impl Hints {
+impl BundlePrefetch {
     pub(super) fn offer_due(&mut self, time: WallMs) {
-        self.offer(&Hint::Due(time));
+        self.offer(&PrefetchItem::Due(time));
     }
 
     pub(super) fn offer_key(&mut self, name: &Bytes) {
-        self.offer(&Hint::Key(name.into()));
+        self.offer(&PrefetchItem::Key(name.into()));
     }
 
     pub(super) fn offer_command(&mut self, name: &Bytes, command: &Command) {
         if matches!(command, Command::Collection(_)) {
-            self.offer(&Hint::Command(name.into(), command.clone()));
+            self.offer(&PrefetchItem::Command(name.into(), command.clone()));
         }
     }
 
-    pub(super) fn into_miss(self, basis: Option<Value>, ids: Vec<PageId>) -> Miss {
-        Prefetch { basis, commands: self.encoded }.into_miss(ids)
+    pub(super) fn into_miss(self, snapshot: Option<Value>, ids: Vec<PageId>) -> Miss {
+        Prefetch { snapshot, commands: self.encoded }.into_miss(ids)
     }
 
-    fn offer(&mut self, hint: &Hint) {
-        let len = self.len + codec::encoded_len(hint);
+    fn offer(&mut self, item: &PrefetchItem) {
+        let len = self.len + codec::encoded_len(item);
         if len <= PREFETCH_LEN_MAX {
-            self.encoded.push(codec::to_vec(hint).into());
+            self.encoded.push(codec::to_vec(item).into());
             self.len = len;
         }
     }
@@ -71,32 +71,32 @@ impl Hints {
 
 /// Asks for the pages of a bundle that are younger than a `known` root. Clocks date the pages, so some may be left out.
 #[must_use]
-pub fn younger_pages(basis: &Value, root: PageId, known: PageId) -> Miss {
-    let mut hints = Hints::default();
-    hints.offer(&Hint::Younger(known.made_at()));
-    hints.into_miss(Some(basis.clone()), vec![root])
+pub fn younger_pages(snapshot: &Value, root: PageId, known: PageId) -> Miss {
+    let mut prefetch = BundlePrefetch::default();
+    prefetch.offer(&PrefetchItem::Younger(known.made_at()));
+    prefetch.into_miss(Some(snapshot.clone()), vec![root])
 }
 
-/// Reads the pages that hints point to, at an owner.
-pub(in crate::transaction) fn follow_hints(root: Child, hints: &[Bytes], pager: &Pager<'_>) {
+/// Reads the pages that the items of a [`BundlePrefetch`] name, at an owner.
+pub(in crate::transaction) fn prefetch_bundle(root: Child, items: &[Bytes], pager: &Pager<'_>) {
     let directory = Directory::new(root, pager);
     let record = |name: &[u8]| directory.look_up(name).ok()?.record;
-    for hint in hints.iter().filter_map(|hint| codec::decode(hint).ok()) {
+    for item in items.iter().filter_map(|item| codec::decode(item).ok()) {
         if !pager.missing.borrow().is_empty() || pager.is_stopped() || pager.is_full() {
             return;
         }
-        match hint {
-            Hint::Younger(time) => read_younger(root.id, time, pager),
-            Hint::Due(time) => {
+        match item {
+            PrefetchItem::Younger(time) => read_younger(root.id, time, pager),
+            PrefetchItem::Due(time) => {
                 first_due(&directory, Timeline::Values, time);
                 first_due(&directory, Timeline::Placeholders, time);
             }
-            Hint::Key(name) => {
+            PrefetchItem::Key(name) => {
                 if let Some(key) = record(&name).and_then(|record| record.expiry_key()) {
                     directory.find(key, &name);
                 }
             }
-            Hint::Command(name, command) => {
+            PrefetchItem::Command(name, command) => {
                 read_paths(&command, &mut Slot::new(record(&name).map(|record| record.value), 0), pager);
             }
         }

@@ -72,7 +72,11 @@ impl Batch {
         for (index, transaction) in self.transactions.iter().enumerate() {
             let is_latecomer = index >= self.older_len;
             // If the older ones only read, they must not wait for a write.
-            if is_latecomer && self.older_len > 0 && !copy.is_changed() && !copy.journal().has_missed() {
+            if is_latecomer
+                && self.older_len > 0
+                && !copy.is_changed()
+                && !copy.tree_transaction().has_missed()
+            {
                 break;
             }
             copy.savepoint();
@@ -85,7 +89,7 @@ impl Batch {
             }
             if let Err(failure) = &outcome {
                 copy.roll_back();
-                if index > 0 && failure.is_limit() && !copy.journal().has_missed() {
+                if index > 0 && failure.is_limit() && !copy.tree_transaction().has_missed() {
                     break;
                 }
             }

@@ -36,11 +36,11 @@ pub(super) struct QueuedTransaction {
 /// What `WATCH` has seen.
 pub(crate) enum Watched {
     Version(u64),
-    Marks(Marks),
+    Revisions(Revisions),
 }
 
 /// Keys of a bundle, each with the number that its next write changes.
-pub(crate) type Marks = BTreeMap<Bytes, u64>;
+pub(crate) type Revisions = BTreeMap<Bytes, u64>;
 
 pub(crate) enum Job {
     Command {
@@ -114,7 +114,7 @@ pub(super) type Results = Option<Vec<Done>>;
 pub(crate) enum Done {
     Command(Reply),
     Script(Returned),
-    Marks(Marks),
+    Revisions(Revisions),
     /// With the key that had the elements.
     Popped(Bytes, Reply),
 }
@@ -131,7 +131,7 @@ impl Done {
         match self {
             Self::Command(reply) | Self::Popped(_, reply) => reply.carried_len(),
             Self::Script(returned) => returned.reply_len(),
-            Self::Marks(_) => 0,
+            Self::Revisions(_) => 0,
         }
     }
 
@@ -142,7 +142,7 @@ impl Done {
                 matches!(reply, Reply::Bulk(_)) || reply.carried_len() > 0
             }
             Self::Script(returned) => returned.answer.as_ref().is_ok_and(has_string),
-            Self::Marks(_) => false,
+            Self::Revisions(_) => false,
         }
     }
 }
@@ -165,7 +165,7 @@ impl Transaction {
     /// changes.
     pub(super) fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>, version: u64) -> Outcome {
         // In a void run the jobs have to name their pages, whatever the watch seems to say.
-        if !self.is_unchanged(copy, version)? && !copy.journal().has_missed() {
+        if !self.is_unchanged(copy, version)? && !copy.tree_transaction().has_missed() {
             return Ok((None, 0));
         }
         let mut results = Vec::with_capacity(self.jobs.len());
@@ -206,10 +206,10 @@ impl Transaction {
         match &self.watched {
             None => Ok(true),
             Some(Watched::Version(watched)) => Ok(*watched == version && !copy.is_changed()),
-            Some(Watched::Marks(marks)) => {
+            Some(Watched::Revisions(revisions)) => {
                 let mut all_hold = true;
-                for (key, mark) in marks {
-                    all_hold &= bundle_of(copy).has_mark(key, *mark)?;
+                for (key, revision) in revisions {
+                    all_hold &= bundle_of(copy).has_revision(key, *revision)?;
                 }
                 Ok(all_hold)
             }
@@ -253,8 +253,9 @@ impl Job {
             }
             Self::Watch { keys, may_write } => {
                 let watch = if *may_write { Bundle::watch } else { Bundle::watch_for_reads };
-                let marked = |key: &Bytes| watch(bundle_of(copy), key).map(|mark| (key.clone(), mark));
-                Ok((Done::Marks(keys.iter().map(marked).collect::<Result<_, _>>()?), 0))
+                let with_revision =
+                    |key: &Bytes| watch(bundle_of(copy), key).map(|revision| (key.clone(), revision));
+                Ok((Done::Revisions(keys.iter().map(with_revision).collect::<Result<_, _>>()?), 0))
             }
             Self::Pop(pop, claims) => pop_first(bundle_of(copy), pop, claims),
             Self::Flush => {

@@ -34,7 +34,7 @@ impl Registers {
             };
             match self.work_queue.run(run).await? {
                 Ok(reply) => return Ok(opened.with_result(reply)),
-                Err(Unfinished::Void(miss)) => opened.reader.fetch(miss).await?,
+                Err(Unfinished::PageMiss(miss)) => opened.reader.fetch(miss).await?,
                 Err(Unfinished::Refused(error)) => return Err(error.into()),
             }
         }

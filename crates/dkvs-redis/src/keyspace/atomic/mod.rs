@@ -37,7 +37,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use self::forecasts::Forecasts;
-pub(crate) use self::jobs::{Done, Job, Marks, Returned, ScriptRun, Watched};
+pub(crate) use self::jobs::{Done, Job, Returned, Revisions, ScriptRun, Watched};
 use self::transactions::Arrivals;
 use self::work_queue::WorkQueue;
 pub(crate) use self::working_copy::WorkingCopy;

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dkvs::register::Basis;
+use dkvs::register::RegisterSnapshot;
 use dkvs::{Error, ErrorKind};
 use dkvs_commands::pages::{Changes, RunPages};
 use dkvs_commands::{Command, Reply};
@@ -174,21 +174,21 @@ impl Registers {
             self.take_arrivals(name, queue);
             // Only these have arrived before the read begins.
             let before_read = queue.len();
-            let basis = match transaction.read().await {
-                Ok(basis) => basis,
+            let snapshot = match transaction.read().await {
+                Ok(snapshot) => snapshot,
                 Err(error) => return vec![Err(error.into()); before_read],
             };
             self.take_arrivals(name, queue);
-            let older_len = if basis.is_guess { 0 } else { before_read };
+            let older_len = if snapshot.is_guess { 0 } else { before_read };
             let mut run_began;
             let ran = loop {
                 run_began = Instant::now();
-                match self.run_batch(name, queue, &basis, || transaction.run_pages(), older_len).await {
+                match self.run_batch(name, queue, &snapshot, || transaction.run_pages(), older_len).await {
                     Ok(ran) => break Some(ran),
                     Err(Unfinished::Refused(error)) => {
                         return fail_or_separate(name, queue, batch_len(queue), error);
                     }
-                    Err(Unfinished::Void(miss)) => match transaction.fetch(miss).await {
+                    Err(Unfinished::PageMiss(miss)) => match transaction.fetch(miss).await {
                         Ok(true) => {}
                         Ok(false) => break None,
                         Err(error) => return fail_or_separate(name, queue, batch_len(queue), error),
@@ -273,18 +273,18 @@ impl Registers {
         &self,
         name: &RegisterName,
         queue: &VecDeque<QueuedTransaction>,
-        basis: &Basis,
+        snapshot: &RegisterSnapshot,
         pages: impl Fn() -> Option<RunPages>,
         older_len: usize,
     ) -> Result<Ran, Unfinished> {
-        let value_len = basis.slot.value.as_ref().map_or(0, |value| value.bytes.len());
+        let value_len = snapshot.slot.value.as_ref().map_or(0, |value| value.bytes.len());
         self.transacted_len.saw(value_len);
         let transactions =
             queue.iter().take(batch_len(queue)).map(|queued| queued.transaction.clone()).collect();
         let batch = Batch {
             name: name.clone(),
-            version: basis.version,
-            clock: basis.clock,
+            version: snapshot.version,
+            clock: snapshot.clock,
             transactions,
             older_len,
             is_alone: queue[0].is_alone,
@@ -301,17 +301,17 @@ impl Registers {
         if let Some(work_left) = INLINE_LEN_MAX.checked_sub(jobs.map(cost).fold(0, usize::saturating_add)) {
             // Only the run itself can tell how many pages it touches.
             let pages = pages().map(|pages| pages.with_work_max(work_left));
-            let ran = batch.run(basis.slot.clone(), pages.as_ref());
-            if !pages.is_some_and(|pages| pages.is_overworked()) {
+            let ran = batch.run(snapshot.slot.clone(), pages.as_ref());
+            if !pages.is_some_and(|pages| pages.is_over_budget()) {
                 return ran;
             }
         }
-        let slot = basis.slot.clone();
+        let slot = snapshot.slot.clone();
         let pages = pages();
         let ran = self.work_queue.run(move || batch.run(slot, pages.as_ref())).await;
         ran.unwrap_or_else(|failure| {
             Ok(Ran {
-                slot: basis.slot.clone(),
+                slot: snapshot.slot.clone(),
                 changes: Changes::default(),
                 outcomes: vec![Err(failure)],
                 has_used_time: false,

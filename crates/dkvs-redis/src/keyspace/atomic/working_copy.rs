@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs::WallMs;
-use dkvs_commands::pages::{Bundle, Changes, Journal, Miss, RunPages};
+use dkvs_commands::pages::{Bundle, Changes, Miss, RunPages, TreeTransaction};
 use dkvs_commands::{Command, CommandError, Reply, Slot, StreamError};
 use dkvs_core::register::state::Reading;
 use dkvs_proto::message::register::Effect;
@@ -19,20 +19,20 @@ pub(crate) struct WorkingCopy<'a> {
 
 #[expect(clippy::large_enum_variant, reason = "a batch has one, on its stack")]
 enum CopiedKeys<'a> {
-    One { slot: Slot, journal: Journal<'a>, saved: Option<Savepoint> },
+    One { slot: Slot, tree_transaction: TreeTransaction<'a>, saved: Option<Savepoint> },
     Bundle(Bundle<'a>),
 }
 
 struct Savepoint {
     slot: Slot,
-    journal: usize,
+    tree_transaction: usize,
 }
 
 impl<'a> WorkingCopy<'a> {
     pub(crate) fn new(slot: Slot, pages: Option<&'a RunPages>) -> Self {
         let now = slot.now;
         Self {
-            keys: CopiedKeys::One { slot, journal: Journal::on(pages), saved: None },
+            keys: CopiedKeys::One { slot, tree_transaction: TreeTransaction::on(pages), saved: None },
             now,
             uses_time: false,
             has_streams: true,
@@ -55,7 +55,7 @@ impl<'a> WorkingCopy<'a> {
         }
         self.uses_time |= command.needs_time();
         match &mut self.keys {
-            CopiedKeys::One { slot, journal, .. } => journal.run(command, slot),
+            CopiedKeys::One { slot, tree_transaction, .. } => tree_transaction.run(command, slot),
             CopiedKeys::Bundle(bundle) => bundle.run(key, command),
         }
     }
@@ -87,10 +87,10 @@ impl<'a> WorkingCopy<'a> {
     }
 
     /// It knows whether the run is void.
-    pub(crate) fn journal(&self) -> &Journal<'a> {
+    pub(crate) fn tree_transaction(&self) -> &TreeTransaction<'a> {
         match &self.keys {
-            CopiedKeys::One { journal, .. } => journal,
-            CopiedKeys::Bundle(bundle) => bundle.journal(),
+            CopiedKeys::One { tree_transaction, .. } => tree_transaction,
+            CopiedKeys::Bundle(bundle) => bundle.tree_transaction(),
         }
     }
 
@@ -104,8 +104,8 @@ impl<'a> WorkingCopy<'a> {
     /// What the writes since the last savepoint do to the disk, if there are any.
     pub(super) fn effect(&self) -> Option<Effect> {
         match &self.keys {
-            CopiedKeys::One { slot, journal, saved } => {
-                journal.effect(saved.as_ref()?.slot.value.as_ref(), slot.value.as_ref())
+            CopiedKeys::One { slot, tree_transaction, saved } => {
+                tree_transaction.effect(saved.as_ref()?.slot.value.as_ref(), slot.value.as_ref())
             }
             CopiedKeys::Bundle(bundle) => bundle.effect(),
         }
@@ -114,15 +114,16 @@ impl<'a> WorkingCopy<'a> {
     /// Whether further transactions should wait for the next commit.
     pub(super) fn is_full(&self) -> bool {
         match &self.keys {
-            CopiedKeys::One { journal, .. } => journal.is_full(),
+            CopiedKeys::One { tree_transaction, .. } => tree_transaction.is_full(),
             CopiedKeys::Bundle(bundle) => bundle.is_full(),
         }
     }
 
     pub(super) fn savepoint(&mut self) {
         match &mut self.keys {
-            CopiedKeys::One { slot, journal, saved } => {
-                *saved = Some(Savepoint { slot: slot.clone(), journal: journal.savepoint() });
+            CopiedKeys::One { slot, tree_transaction, saved } => {
+                *saved =
+                    Some(Savepoint { slot: slot.clone(), tree_transaction: tree_transaction.savepoint() });
             }
             CopiedKeys::Bundle(bundle) => bundle.savepoint(),
         }
@@ -131,10 +132,10 @@ impl<'a> WorkingCopy<'a> {
     /// Goes back to the last savepoint.
     pub(super) fn roll_back(&mut self) {
         match &mut self.keys {
-            CopiedKeys::One { slot, journal, saved } => {
+            CopiedKeys::One { slot, tree_transaction, saved } => {
                 let saved = saved.take().expect("each transaction begins with a savepoint");
                 *slot = saved.slot;
-                journal.roll_back(saved.journal);
+                tree_transaction.roll_back(saved.tree_transaction);
             }
             CopiedKeys::Bundle(bundle) => bundle.roll_back(),
         }
@@ -142,10 +143,12 @@ impl<'a> WorkingCopy<'a> {
 
     pub(crate) fn finish(self) -> Result<(Slot, Changes), Unfinished> {
         match self.keys {
-            CopiedKeys::One { slot, journal, .. } => Ok((slot, journal.finish().map_err(Unfinished::Void)?)),
+            CopiedKeys::One { slot, tree_transaction, .. } => {
+                Ok((slot, tree_transaction.finish().map_err(Unfinished::PageMiss)?))
+            }
             CopiedKeys::Bundle(mut bundle) => {
                 bundle.settle().map_err(Unfinished::Refused)?;
-                bundle.finish().map_err(Unfinished::Void)
+                bundle.finish().map_err(Unfinished::PageMiss)
             }
         }
     }
@@ -154,7 +157,7 @@ impl<'a> WorkingCopy<'a> {
 /// Why a run has no result.
 #[derive(Debug)]
 pub(crate) enum Unfinished {
-    Void(Miss),
+    PageMiss(Miss),
     /// Its changes together have met a limit.
     Refused(CommandError),
 }

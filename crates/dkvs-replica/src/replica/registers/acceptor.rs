@@ -278,7 +278,8 @@ fn need_of_removal(before: &Bytes, proposed: &Accepted, delta: Option<&Delta>) -
     if removed_len > total_len(&delta?.pages) {
         Some(Need::Reclaim)
     } else {
-        (proposed.head().kind == Some(Kind::BUNDLE) && is.insertions < was.insertions).then_some(Need::Delete)
+        (proposed.head().kind == Some(Kind::BUNDLE) && is.key_count() < was.key_count())
+            .then_some(Need::Delete)
     }
 }
 

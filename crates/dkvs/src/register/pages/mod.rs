@@ -50,7 +50,7 @@ impl Opened {
     /// The number of keys, if this is a bundle. Some may have expired.
     #[must_use]
     pub fn key_count(&self) -> u64 {
-        self.slot.value.as_ref().and_then(Descriptor::of).map_or(0, |descriptor| descriptor.insertions)
+        self.slot.value.as_ref().and_then(Descriptor::of).map_or(0, |descriptor| descriptor.key_count())
     }
 
     /// The result of a read of this version.

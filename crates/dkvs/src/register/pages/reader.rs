@@ -77,7 +77,7 @@ impl PageReader {
     pub(in crate::register) fn move_to(&mut self, value: Option<&Value>) {
         self.root = Descriptor::root_of(value);
         self.began = Instant::now();
-        self.fetched.void_runs = 0;
+        self.fetched.missed_runs = 0;
     }
 
     /// The pages that it has fetched. Drop them before the next fetch, or that has to copy them.
@@ -90,8 +90,8 @@ impl PageReader {
     #[must_use]
     pub fn run_pages(&self) -> RunPages {
         let client = &self.register.client;
-        let has_grafts = client.snapshot().ring.features().speaks(PAGE_COMMITS_PROTOCOL);
-        let ids = if has_grafts { Some(client.page_ids()) } else { None };
+        let has_page_commits = client.snapshot().ring.features().speaks(PAGE_COMMITS_PROTOCOL);
+        let ids = if has_page_commits { Some(client.page_ids()) } else { None };
         let cache = self.memory().map(|memory| memory.cache.clone());
         let limits = self.memory().map_or_else(PageLimits::default, |memory| memory.limits);
         RunPages::new(self.fetched.clone(), cache, ids, limits)
@@ -121,7 +121,7 @@ impl PageReader {
     /// If no owner gives a page, or the pages are too many.
     pub fn fetch(&mut self, Miss { ids, mut prefetch }: Miss) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            self.fetched.void_runs += 1;
+            self.fetched.missed_runs += 1;
             for ids in ids.chunks(IDS_MAX) {
                 loop {
                     let lacking: Vec<_> =
@@ -147,7 +147,7 @@ impl PageReader {
     }
 
     /// If this is a busy bundle, fetches the pages that other front ends have just written. The run will probably need
-    /// them, and so need not be void first.
+    /// them, and so need not miss them first.
     pub(in crate::register) async fn catch_up(&mut self, value: Option<&Value>) {
         if let Some(known) = self.note_bundle(value)
             && let Some((value, root)) = value.zip(self.root)
