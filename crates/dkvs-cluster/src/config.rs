@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use dkvs_commands::pages::PageLimits;
+use dkvs_commands::tree::PageLimits;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::eviction::Eviction;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;

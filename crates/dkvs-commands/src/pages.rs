@@ -5,14 +5,7 @@
 //!
 //! A server runs commands with a [`Runner`], and a client's transaction with a [`TreeTransaction`].
 
-#[doc(hidden)]
-pub use crate::transaction::{
-    Bundle, CachedRun, FetchedPages, KeyRecord, PageCommit, RunPages, pages_to_cache, run_cached,
-    younger_pages,
-};
 pub use crate::transaction::{Changes, Miss, Runner, TreeTransaction, flatten, paginate, prefetch};
-#[doc(hidden)]
-pub use crate::tree::{PageCache, TreeBuilder};
 pub use crate::tree::{PageLimits, PageMap, PageSource};
 
 /// The former name of [`TreeTransaction`].

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{Bundle, FetchedPages, PageLimits, RunPages};
+use dkvs_commands::pages::PageLimits;
+use dkvs_commands::transaction::{Bundle, FetchedPages, RunPages};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::Value;
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, Reading};

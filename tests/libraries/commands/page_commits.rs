@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{FetchedPages, PageLimits, RunPages, TreeTransaction};
+use dkvs_commands::pages::{PageLimits, TreeTransaction};
+use dkvs_commands::transaction::{FetchedPages, RunPages};
 use dkvs_commands::{Collection, CommandError, Reply, Slot};
 use dkvs_proto::page::Descriptor;
 

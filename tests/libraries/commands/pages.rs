@@ -11,9 +11,8 @@ use proptest::test_runner::RngSeed;
 
 use super::bulks;
 use super::collections::parse;
-use dkvs_commands::pages::{
-    FetchedPages, PageLimits, PageMap, RunPages, Runner, TreeTransaction, flatten, paginate,
-};
+use dkvs_commands::pages::{PageLimits, PageMap, Runner, TreeTransaction, flatten, paginate};
+use dkvs_commands::transaction::{FetchedPages, RunPages};
 use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 
 /// A register with all pages that it has ever had.

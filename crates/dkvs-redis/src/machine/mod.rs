@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use dkvs::WallMs;
 use dkvs::register::PageMemory;
-use dkvs_commands::pages::PageLimits;
+use dkvs_commands::tree::PageLimits;
 use tokio::runtime::{Handle, Id};
 
 /// The bytes of the page cache, which all threads of a front end share.

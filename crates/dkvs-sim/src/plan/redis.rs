@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use dkvs_commands::pages::PageLimits;
+use dkvs_commands::tree::PageLimits;
 use dkvs_core::register::bundle::BUNDLES;
 use rand::RngExt;
 use rand::seq::SliceRandom;

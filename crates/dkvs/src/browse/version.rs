@@ -4,7 +4,7 @@
 //! doubles its count until [`READ_LEN_MAX`] bytes are fetched. At most about half of those are then of no use.
 
 use bytes::Bytes;
-use dkvs_commands::pages::{Bundle, Miss, TreeTransaction};
+use dkvs_commands::transaction::{Bundle, Miss, TreeTransaction};
 use dkvs_commands::{Command, CommandError, Reply};
 use dkvs_core::register::bundle::BUNDLES;
 use dkvs_core::register::state::Reading;

@@ -4,7 +4,7 @@
 //! The command runs before its barriers are answered: if it lacks a page, it goes to the owners at once, and the page
 //! is fetched for later reads.
 
-use dkvs_commands::pages::{CachedRun, pages_to_cache, run_cached};
+use dkvs_commands::transaction::{CachedRun, pages_to_cache, run_cached};
 use dkvs_commands::{Command, Reply};
 use dkvs_net::Socket;
 use dkvs_proto::page::Descriptor;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use dkvs_commands::pages::{PageCache, PageLimits};
+use dkvs_commands::tree::{PageCache, PageLimits};
 use dkvs_metrics::Budget;
 use dkvs_proto::page::PageId;
 use tokio::sync::Semaphore;

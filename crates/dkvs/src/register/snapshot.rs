@@ -1,6 +1,6 @@
 //! The copy of a register that a [transaction](super::transaction) gets.
 
-use dkvs_commands::pages::PageLimits;
+use dkvs_commands::tree::PageLimits;
 use dkvs_commands::{Reply, Slot};
 use dkvs_core::register::state::Reading;
 use dkvs_core::register::{Kind, Value};

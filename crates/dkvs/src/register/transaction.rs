@@ -28,7 +28,8 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{Changes, Miss, PageMap, RunPages};
+use dkvs_commands::transaction::{Changes, Miss, RunPages};
+use dkvs_commands::tree::PageMap;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::membership::features::{EFFECTS_PROTOCOL, REGISTER_CLOCKS_PROTOCOL};
 use dkvs_core::register::Value;

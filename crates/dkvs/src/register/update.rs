@@ -3,7 +3,7 @@
 use std::future::ready;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{Changes, TreeTransaction};
+use dkvs_commands::transaction::{Changes, TreeTransaction};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_net::Socket;

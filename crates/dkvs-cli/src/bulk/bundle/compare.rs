@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::io;
 
 use dkvs::{Bytes, WallMs};
-use dkvs_commands::pages::KeyRecord;
+use dkvs_commands::transaction::KeyRecord;
 
 use super::{IncomingBundle, OutgoingBundle};
 use crate::bulk::large::{Fetched, Fingerprint, Outgoing};

@@ -10,7 +10,7 @@ use std::io;
 use dkvs::Bytes;
 use dkvs::register::{COLLECTION_LEN_MAX, Kind, Register, RegisterError, VALUE_LEN_MAX, Value};
 use dkvs_commands::EntryOrder;
-use dkvs_commands::pages::KeyRecord;
+use dkvs_commands::transaction::KeyRecord;
 use dkvs_core::register::state::NO_TIMEKEEPER;
 
 use super::{OutgoingBundle, Pacer, unreadable_spool};

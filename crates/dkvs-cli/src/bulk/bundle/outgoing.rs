@@ -5,7 +5,7 @@ use std::io;
 use dkvs::Bytes;
 use dkvs::register::Download;
 use dkvs_commands::EntryOrder;
-use dkvs_commands::pages::KeyRecord;
+use dkvs_commands::transaction::KeyRecord;
 
 use super::{Pacer, unreadable_spool};
 use crate::bulk::large::{Fetched, Outgoing, Sorted, SortedReader, Sorter};

@@ -1,7 +1,8 @@
 //! Runs a batch of commands on a register's state, and notes the outcome that each gets if the result is decided.
 
 use bytes::Bytes;
-use dkvs_commands::pages::{PageSource, Runner};
+use dkvs_commands::transaction::Runner;
+use dkvs_commands::tree::PageSource;
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_core::register::state::{
     Answer, Applied, COMMANDS_MAX, NO_TIMEKEEPER, Now, Proposal, Ran, Reading, State,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs::register::Value;
-use dkvs_commands::pages::Bundle;
+use dkvs_commands::transaction::Bundle;
 use dkvs_commands::{BlockingPop, Command, CommandError, SortAcross, StringCommand, glob, is};
 use dkvs_resp::Reply;
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_commands::Slot;
-use dkvs_commands::pages::{Changes, RunPages};
+use dkvs_commands::transaction::{Changes, RunPages};
 use dkvs_core::register::state::Reading;
 use dkvs_proto::message::register::Effect;
 use tokio::time::Instant;
@@ -51,7 +51,7 @@ pub(super) struct Ran {
     /// For a prefix of the transactions. It is empty only if all are latecomers.
     pub(super) outcomes: Vec<Outcome>,
     pub(super) has_used_time: bool,
-    /// See [`Bundle::has_fresh_expiry`](dkvs_commands::pages::Bundle::has_fresh_expiry).
+    /// See [`Bundle::has_fresh_expiry`](dkvs_commands::transaction::Bundle::has_fresh_expiry).
     pub(super) has_fresh_expiry: bool,
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::pages::Bundle;
+use dkvs_commands::transaction::Bundle;
 use dkvs_commands::{BlockingPop, Class, Command, Reply};
 use dkvs_proto::message::front_end::Published;
 use tokio::sync::oneshot;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use dkvs::register::RegisterSnapshot;
 use dkvs::{Error, ErrorKind};
-use dkvs_commands::pages::{Changes, RunPages};
+use dkvs_commands::transaction::{Changes, RunPages};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::key_queue::KeyQueue;
 use tokio::sync::oneshot;

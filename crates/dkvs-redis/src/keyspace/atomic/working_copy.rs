@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs::WallMs;
-use dkvs_commands::pages::{Bundle, Changes, Miss, RunPages, TreeTransaction};
+use dkvs_commands::transaction::{Bundle, Changes, Miss, RunPages, TreeTransaction};
 use dkvs_commands::{Command, CommandError, Reply, Slot, StreamError};
 use dkvs_core::register::state::Reading;
 use dkvs_proto::message::register::Effect;

@@ -1,6 +1,6 @@
 //! Work on pages takes turns on the store's threads.
 
-use dkvs_commands::pages::PageSource;
+use dkvs_commands::tree::PageSource;
 use dkvs_fake_disk::Disk;
 use tokio::time::timeout;
 

@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 use dkvs_commands::CommandError;
-use dkvs_commands::pages::{Bundle, KeyRecord, PageLimits, TreeBuilder, paginate};
+use dkvs_commands::transaction::{Bundle, KeyRecord, paginate};
+use dkvs_commands::tree::{PageLimits, TreeBuilder};
 use dkvs_core::register::Kind;
 use dkvs_proto::message::pages::PAGES_LEN_MAX;
 use dkvs_proto::page::{Page, PageId};

@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{KeyRecord, PageMap};
+use dkvs_commands::transaction::KeyRecord;
+use dkvs_commands::tree::PageMap;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::{DIRECTORY_LEVEL, Descriptor, Page, PageId};

@@ -18,7 +18,7 @@ pub(super) mod bundle_upload;
 
 pub(super) mod largest;
 
-use dkvs_commands::pages::flatten;
+use dkvs_commands::transaction::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::CommandError;
-use dkvs_commands::pages::{FetchedPages, Miss, PageLimits, PageMap, RunPages, younger_pages};
+use dkvs_commands::transaction::{FetchedPages, Miss, RunPages, younger_pages};
+use dkvs_commands::tree::{PageLimits, PageMap};
 use dkvs_core::membership::features::PAGE_COMMITS_PROTOCOL;
 use dkvs_core::register::{Kind, Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::CommandError;
-use dkvs_commands::pages::{PageMap, TreeBuilder, paginate};
+use dkvs_commands::transaction::paginate;
+use dkvs_commands::tree::{PageMap, TreeBuilder};
 use dkvs_core::register::{Kind, Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::join::join_all;

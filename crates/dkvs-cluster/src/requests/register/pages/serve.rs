@@ -4,7 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{PageMap, PageSource, Runner, prefetch};
+use dkvs_commands::transaction::{Runner, prefetch};
+use dkvs_commands::tree::{PageMap, PageSource};
 use dkvs_commands::{Command, Slot};
 use dkvs_core::membership::features::PAGES_PROTOCOL;
 use dkvs_proto::message::Refusal;

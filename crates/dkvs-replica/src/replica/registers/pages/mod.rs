@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
-use dkvs_commands::pages::PageCache;
+use dkvs_commands::tree::PageCache;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::page::{Page, PageId, total_len};
 use dkvs_proto::register::{Accepted, Head};

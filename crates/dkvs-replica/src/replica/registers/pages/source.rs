@@ -3,7 +3,7 @@
 use std::cell::{Cell, LazyCell, RefCell};
 
 use bytes::Bytes;
-use dkvs_commands::pages::{PageCache, PageSource};
+use dkvs_commands::tree::{PageCache, PageSource};
 use dkvs_proto::page::{Page, PageId};
 use dkvs_storage::{Keyspace, Store};
 
