@@ -10,7 +10,6 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::Db0;
@@ -18,15 +17,13 @@ use dkvs::{
     Client, ClientConfig, Context, Durability, Get, KeyPage, Keys, MergingKey, OwnerReport, Partition, Put,
     Quorum, QuorumKind, ServerList, servers,
 };
+use dkvs_bulk::terminal::{check_path, counted, note};
 use dkvs_core::limits::RECORD_LEN_MAX;
 use dkvs_core::ring::servers::{ServerEntry, ServerName};
 
 use crate::args::Common;
 use crate::credential;
 use crate::failure::{Failure, READS_CROSS};
-use crate::input::check_path;
-use crate::output::note;
-use crate::printable::counted;
 
 const SERVERS_TXT: &str = "servers.txt";
 
@@ -44,7 +41,6 @@ pub(crate) struct Cluster {
     /// It takes the names of items as keys. The checks of arguments and files refuse such a name as a plain key.
     pub(crate) client: Client,
     durability: Durability,
-    value_len_max: usize,
 }
 
 impl Cluster {
@@ -71,7 +67,7 @@ impl Cluster {
     fn of(client: Client, common: &Common) -> Result<Self, Failure> {
         client.quorum(common.n, common.r, common.w)?;
         let durability = common.durability.map(Durability::from).unwrap_or_default();
-        Ok(Self { client: client.with_item_names(), durability, value_len_max: config(common).value_len_max })
+        Ok(Self { client: client.with_item_names(), durability })
     }
 
     /// Opens the cluster for the registers of a database, or without one for quorum keys.
@@ -119,22 +115,20 @@ impl Cluster {
     pub(crate) fn merging(&self, key: &Bytes) -> MergingKey {
         self.client.merging(key.clone()).durability(self.durability)
     }
+}
 
-    pub(crate) fn timeout(&self) -> Duration {
-        self.client.timeout()
+/// Copies of each key, in all datacenters together.
+pub(crate) fn copies(client: &Client) -> usize {
+    let ring = client.ring();
+    if ring.datacenters().len() > 1 {
+        return ring.copies();
     }
+    client.quorum(None, None, None).map_or(1, Quorum::n)
+}
 
-    pub(crate) fn value_len_max(&self) -> usize {
-        self.value_len_max
-    }
-
-    /// Copies of each key, in all datacenters together.
-    pub(crate) fn n(&self) -> usize {
-        let ring = self.client.ring();
-        if ring.datacenters().len() > 1 {
-            return ring.copies();
-        }
-        self.client.quorum(None, None, None).map_or(1, Quorum::n)
+impl From<Cluster> for dkvs_bulk::Cluster {
+    fn from(Cluster { client, durability }: Cluster) -> Self {
+        Self { client, durability }
     }
 }
 

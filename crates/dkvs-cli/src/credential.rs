@@ -8,10 +8,10 @@ use std::path::Path;
 
 use dkvs::{Credential, Role};
 use dkvs_auth::Secrets;
+use dkvs_bulk::terminal::read_file;
 
 use crate::args::Common;
 use crate::failure::Failure;
-use crate::input::{self, ValueArg};
 
 const VARIABLE: &str = "DKVS_CREDENTIAL";
 const FILE_VARIABLE: &str = "DKVS_CREDENTIAL_FILE";
@@ -55,7 +55,7 @@ fn read(path: &Path) -> Result<Credential, String> {
     if parse(&path.to_string_lossy()).is_ok() {
         return Err("it must be the name of a file, and not its content".into());
     }
-    let bytes = input::load(&ValueArg::File(path.into()), FILE_LEN_MAX).map_err(|error| error.to_string())?;
+    let bytes = read_file(path, FILE_LEN_MAX)?;
     let text = dkvs_core::text::decode(&bytes).map_err(|error| format!("cannot read {shown}: {error}"))?;
     match Secrets::parse(text, "") {
         Ok(secrets) => Ok(secrets.credential(Role::Admin, KEY_HOLDER)),

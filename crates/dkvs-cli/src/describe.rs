@@ -4,11 +4,10 @@ use std::path::Path;
 
 use dkvs::browse::{KeyKind, Space, Summary};
 use dkvs::register::BUNDLES;
+use dkvs_bulk::terminal::{counted, escaped, grouped, shell_word};
 
 use crate::args::Common;
 use crate::credential;
-use crate::printable::{counted, escaped, shell_word};
-use crate::progress::grouped;
 
 /// Of a larger collection, the command reads only about so many elements.
 const ELEMENTS_MAX: u64 = 100;

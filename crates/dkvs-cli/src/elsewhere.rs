@@ -10,6 +10,7 @@ use bytes::Bytes;
 use dkvs::browse::{KeyKind, Space, Summary};
 use dkvs::register::BUNDLES;
 use dkvs::{Client, ErrorKind, Got};
+use dkvs_bulk::terminal::note;
 use dkvs_core::item::ItemName;
 use dkvs_json::SummaryJson;
 use futures::StreamExt;
@@ -20,7 +21,6 @@ use tokio::time::timeout;
 use crate::args::Common;
 use crate::describe::{description, list_command, read_command};
 use crate::failure::Failure;
-use crate::output::note;
 
 /// The answer is known already, so even with a long `--timeout` the search may delay it only briefly.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(5);

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use dkvs::register::{CommandError, OperationId, RegisterError};
 use dkvs::{Got, QuorumKind, QuorumReport, Role};
-
-use crate::printable::{counted, escaped, key_text, keys_were};
+use dkvs_bulk::terminal::{INTERRUPTED_STATUS, counted, escaped, keys_were};
 
 /// Exit status of the program. Scripts depend on the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +43,7 @@ impl Exit {
             Self::Unknown => 6,
             Self::LockLost => 7,
             Self::Program(status) => status,
-            Self::Interrupted => 130,
+            Self::Interrupted => INTERRUPTED_STATUS,
         }
     }
 }
@@ -152,41 +151,23 @@ pub(crate) enum Failure {
     #[error("cannot write to stdout: {0}")]
     Stdout(io::Error),
     /// The user pressed Ctrl-C.
-    #[error("{}", interrupted(*can_go_on))]
-    Interrupted { can_go_on: bool },
+    #[error("{}", interrupted(*can_resume))]
+    Interrupted { can_resume: bool },
     /// The terminal does not work as one.
     #[error("cannot use the terminal: {0}")]
     Terminal(String),
     /// A file cannot be written.
     #[error("cannot write {}: {error}", path.display())]
     File { path: PathBuf, error: io::Error },
-    /// A file to import is malformed. The lines before it were imported, and none after it.
-    #[error("{file}, line {number}: {reason}. {}", imported_before(*keys))]
-    BadLine { file: String, number: u64, reason: String, keys: u64 },
-    /// A file to import is empty, as after a failed export into a pipe.
-    #[error(
-        "{0} is empty, and even an export without keys has two lines: the command that wrote it may have failed. \
-         Nothing was imported"
-    )]
-    EmptyFile(String),
-    /// The first or last lines of an export are missing. All others were imported.
-    #[error(
-        "{file} is not whole: its export was interrupted, or it was cut off since. Its {} imported",
-        keys_were(*keys)
-    )]
-    CutOff { file: String, keys: u64 },
+    /// A backup or an export is malformed, corrupt or cut off.
+    #[error("{0}")]
+    BadFile(String),
     /// Some keys of an import were refused, or do not fit.
     #[error("{} not imported", keys_were(*.0))]
     NotAllImported(u64),
-    /// An import lost contact with the cluster partway.
-    #[error("{error}; {} imported. Run the same command again to go on", keys_were(*keys))]
-    Stopped { error: Box<dkvs::Error>, keys: u64 },
-    /// Too many copies of a quorum key, or of a register in `db`, are corrupt.
-    #[error("cannot read \"{}\": {error}. {}", key_text(key), cure(*db))]
-    CorruptKey { key: Bytes, db: Option<u8>, error: Box<dkvs::Error> },
-    /// A backup is corrupt or cut off, or cannot be restored.
-    #[error("{file}: {reason}")]
-    BadBackup { file: String, reason: String },
+    /// An error of the cluster has ended the work on many keys. The message tells how to go on.
+    #[error("{message}")]
+    Stopped { error: Box<dkvs::Error>, message: String },
     /// A restore has ended before the last key, or some keys were refused.
     #[error(
         "{cause}. The restore is incomplete, {}: remove the cause, and run it again with --yes",
@@ -197,8 +178,8 @@ pub(crate) enum Failure {
     #[error("{cause}. At least {} deleted before: run it again for the rest", counted(*deleted, "item"))]
     PartlyDeleted { cause: Box<Failure>, deleted: u64 },
     /// The Redis server to import from does not answer as it should.
-    #[error("{url}: {reason}")]
-    Redis { url: String, reason: String },
+    #[error("{0}")]
+    Redis(String),
     /// The check of a Redis has found something that DKVS lacks.
     #[error("this Redis does not fit")]
     DoesNotFit,
@@ -253,31 +234,8 @@ fn with_advice(error: &dkvs::Error) -> String {
     error.to_string()
 }
 
-fn cure(db: Option<u8>) -> String {
-    match db {
-        None => {
-            "Restore a backup, or put or delete the key. 'dkvs-server check' lists a server's corrupt keys"
-                .into()
-        }
-        Some(db) => format!(
-            "It is a register of database {db}. Run 'dkvs-client cluster recover --registers', and then \
-             restore a backup"
-        ),
-    }
-}
-
 fn present(version: Option<u64>) -> String {
     version.map_or_else(|| "no value".into(), |version| format!("a value, with version {version}"))
-}
-
-fn imported_before(keys: u64) -> String {
-    match keys {
-        0 => "Nothing was imported".into(),
-        keys => format!(
-            "Imported before this line: {}. Correct the file, and import it again",
-            counted(keys, "key")
-        ),
-    }
 }
 
 fn changed_before(keys: u64) -> String {
@@ -287,8 +245,8 @@ fn changed_before(keys: u64) -> String {
     }
 }
 
-fn interrupted(can_go_on: bool) -> &'static str {
-    if can_go_on { "interrupted; run the same command again to go on" } else { "interrupted" }
+fn interrupted(can_resume: bool) -> &'static str {
+    if can_resume { "interrupted; run the same command again to go on" } else { "interrupted" }
 }
 
 impl From<dkvs::Error> for Failure {
@@ -317,6 +275,29 @@ impl From<RegisterError> for Failure {
     }
 }
 
+impl From<dkvs_bulk::Error> for Failure {
+    fn from(error: dkvs_bulk::Error) -> Self {
+        use dkvs_bulk::Error;
+        match error {
+            Error::Usage(text) => Self::Usage(text),
+            Error::NotChanged(text) => Self::NotChanged(text),
+            Error::BadFile(text) => Self::BadFile(text),
+            Error::Redis(text) => Self::Redis(text),
+            Error::Cluster(error) => error.into(),
+            Error::Registers(error) => Self::of_registers(error),
+            Error::Stopped { error, message } => Self::Stopped { error, message },
+            Error::PartlyRestored { cause, changed } => {
+                Self::PartlyRestored { cause: Box::new(Self::from(*cause)), changed }
+            }
+            Error::UnknownType(key) => Self::UnknownType(key),
+            Error::File { path, error } => Self::File { path, error },
+            Error::Spool(error) => Self::Spool(error),
+            Error::Stdout(error) => Self::Stdout(error),
+            Error::Interrupted { can_resume } => Self::Interrupted { can_resume },
+        }
+    }
+}
+
 impl Failure {
     /// As `from`, without the advice to use a smaller `-r`.
     pub(crate) fn of_registers(error: dkvs::Error) -> Self {
@@ -328,24 +309,11 @@ impl Failure {
         error.into()
     }
 
-    /// The failure of a job over many keys, after `error` for a quorum key or for a register in `db`.
-    pub(crate) fn of_key(db: Option<u8>, key: &Bytes, error: dkvs::Error) -> Self {
-        if error.is_corruption() {
-            Self::CorruptKey { key: key.clone(), db, error: error.into() }
-        } else if db.is_some() {
-            Self::of_registers(error)
-        } else {
-            error.into()
-        }
-    }
-
     /// A word for programs, and the exit status.
     pub(crate) fn class(&self) -> (&'static str, Exit) {
         match self {
             Self::Client(error) => client_class(error),
-            Self::Ring { error, .. } | Self::Stopped { error, .. } | Self::CorruptKey { error, .. } => {
-                client_class(error)
-            }
+            Self::Ring { error, .. } | Self::Stopped { error, .. } => client_class(error),
             Self::PartlyRestored { cause, .. }
             | Self::PartlyDeleted { cause, .. }
             | Self::WithHint { cause, .. } => cause.class(),
@@ -369,12 +337,10 @@ impl Failure {
             Self::OutOfRange { .. } => ("out_of_range", Exit::Other),
             Self::TooLong { .. } => ("too_long", Exit::Other),
             Self::Interrupted { .. } => ("interrupted", Exit::Interrupted),
-            Self::BadLine { .. } | Self::CutOff { .. } | Self::EmptyFile(_) | Self::BadBackup { .. } => {
-                ("bad_file", Exit::Other)
-            }
+            Self::BadFile(_) => ("bad_file", Exit::Other),
             Self::NotAllImported(_) | Self::NotChanged(_) | Self::NeedsAdmin(_) => ("refused", Exit::Other),
             Self::UnknownChange(_) => ("unknown", Exit::Unavailable),
-            Self::Redis { .. } => ("redis", Exit::Other),
+            Self::Redis(_) => ("redis", Exit::Other),
             Self::DoesNotFit => ("does_not_fit", Exit::Other),
             Self::UnknownType(_) => ("unknown_type", Exit::Other),
             Self::Terminal(_) | Self::File { .. } | Self::Spool(_) | Self::Stdout(_) | Self::Runtime(_) => {

@@ -4,16 +4,13 @@
 //!   put KEY green      the text "green"    put KEY -       all of stdin
 //!   put KEY @FILE      the file's bytes    put KEY @@x     the text "@x"
 //! ```
-//!
-//! The client stops reading one byte after the longest allowed value. So `/dev/zero` is a usage error and
-//! does not fill the memory.
 
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 
 use bytes::Bytes;
+use dkvs_bulk::terminal::{read_file, read_limited};
 
 use crate::failure::Failure;
 
@@ -40,38 +37,9 @@ impl ValueArg {
 pub(crate) fn load(value: &ValueArg, len_max: usize) -> Result<Bytes, Failure> {
     match value {
         ValueArg::Text(text) => Ok(text.clone()),
-        ValueArg::File(file) => {
-            check_path(file).map_err(Failure::Usage)?;
-            let name = file.display().to_string();
-            let opened = File::open(file).map_err(|error| unreadable(&name, &error))?;
-            read_limited(opened, &name, len_max)
-        }
-        ValueArg::Stdin => read_limited(io::stdin().lock(), "stdin", len_max),
+        ValueArg::File(file) => read_file(file, len_max).map_err(Failure::Usage),
+        ValueArg::Stdin => read_limited(io::stdin().lock(), "stdin", len_max).map_err(Failure::Usage),
     }
-}
-
-/// Refuses a path with syntax that no shell has expanded, such as `~` at the prompt or in `@~/FILE`.
-pub(crate) fn check_path(path: &Path) -> Result<(), String> {
-    match dkvs_core::text::unexpanded(path) {
-        Some(error) if !Path::new(&error.start).exists() => Err(format!("{}: {error}", path.display())),
-        Some(_) | None => Ok(()),
-    }
-}
-
-fn read_limited(from: impl Read, name: &str, len_max: usize) -> Result<Bytes, Failure> {
-    let mut bytes = Vec::new();
-    let limit = u64::try_from(len_max).unwrap_or(u64::MAX).saturating_add(1);
-    from.take(limit).read_to_end(&mut bytes).map_err(|error| unreadable(name, &error))?;
-    if bytes.len() > len_max {
-        return Err(Failure::Usage(format!(
-            "{name} is too long for a value; at most {len_max} bytes are allowed"
-        )));
-    }
-    Ok(bytes.into())
-}
-
-fn unreadable(name: &str, error: &io::Error) -> Failure {
-    Failure::Usage(format!("cannot read {name}: {error}"))
 }
 
 /// An argument's bytes: any on Unix, UTF-8 elsewhere.
@@ -122,14 +90,5 @@ mod tests {
         ] {
             assert_eq!(ValueArg::read(argument.into()), Ok(expected), "{argument}");
         }
-    }
-
-    #[test]
-    fn reading_stops_one_byte_past_the_limit() {
-        let mut from = io::repeat(7).take(100);
-        let refused = read_limited(&mut from, "big.bin", 10).map_err(|failure| failure.to_string());
-        assert_eq!(refused, Err("big.bin is too long for a value; at most 10 bytes are allowed".into()));
-        assert_eq!(from.limit(), 89);
-        assert_eq!(read_limited(&[7; 10][..], "fits", 10).unwrap().len(), 10);
     }
 }

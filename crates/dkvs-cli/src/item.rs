@@ -11,6 +11,7 @@ use std::io::{self, IsTerminal, Write};
 use dkvs::browse::Space;
 use dkvs::items::{DeletedPage, Item, ItemPage, Range, RangeCursor};
 use dkvs::{Bytes, Client};
+use dkvs_bulk::terminal::{Progress, counted, escaped, grouped, note};
 use serde_json::json;
 
 use crate::args::item::{ItemCommand, RangeArgs};
@@ -18,9 +19,7 @@ use crate::args::wait::WatchOp;
 use crate::args::{Common, DataOp, InspectOp};
 use crate::connect::Cluster;
 use crate::failure::Failure;
-use crate::output::{Format, Output, item_json, note};
-use crate::printable::{counted, escaped};
-use crate::progress::{Progress, grouped};
+use crate::output::{Format, Output, item_json};
 use crate::{elsewhere, inspect, ops, watch};
 
 pub(crate) async fn run(

@@ -35,6 +35,8 @@ mod program;
 
 mod inspect;
 
+mod keys;
+
 mod bulk;
 
 mod cluster;
@@ -45,20 +47,14 @@ mod prompt;
 
 mod manual;
 
-mod interrupt;
-
 mod failure;
 
 mod output;
 
-mod table;
-
-mod printable;
-
-mod progress;
-
 use std::io;
 use std::process::ExitCode;
+
+use dkvs_bulk::terminal::{note, until_ctrl_c};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
@@ -131,12 +127,12 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
         if !is_at_prompt || args.op.ends_itself() {
             return operation.await;
         }
-        interrupt::until_ctrl_c(operation).await
+        until_ctrl_c(operation).await
     });
     // A DNS lookup may still be running. It cannot be interrupted, so do not wait for it.
     runtime.shutdown_background();
     if matches!(ended, Err(Failure::NobodyAnswered)) && !common.json {
-        output::note(&credential::doubt(common));
+        note(&credential::doubt(common));
     }
     ended.map_err(|failure| connect::with_source(failure, &args.common))
 }

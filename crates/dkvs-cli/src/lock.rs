@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use dkvs::RegisterError;
 use dkvs::register::LockGuard;
+use dkvs_bulk::terminal::note;
 use nix::unistd::{Pid, getpgrp, setpgid};
 use rustix::process::Signal;
 use rustix::termios::{LocalModes, tcgetattr};
@@ -26,7 +27,6 @@ use crate::args::Common;
 use crate::args::wait::LockOp;
 use crate::connect::Cluster;
 use crate::failure::Failure;
-use crate::output::note;
 use crate::program::signals::{Signals, die_of, is_from_keyboard};
 use crate::program::{Program, ended_by, outcome};
 use crate::register::await_lone_server;

@@ -2,6 +2,8 @@
 
 use std::io::Write;
 
+use dkvs_bulk::terminal::check_path;
+
 use crate::args::{self, ManualOp};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -17,7 +19,7 @@ pub(crate) fn run(op: &ManualOp, out: &mut Output<impl Write>) -> Result<(), Fai
             out.bytes(&script)
         }
         ManualOp::Man { directory: Some(directory) } => {
-            crate::input::check_path(directory).map_err(Failure::Usage)?;
+            check_path(directory).map_err(Failure::Usage)?;
             let failed = |error| Failure::File { path: directory.clone(), error };
             std::fs::create_dir_all(directory).map_err(failed)?;
             clap_mangen::generate_to(command, directory).map_err(failed)

@@ -5,6 +5,7 @@ use std::io::Write;
 use dkvs::browse::Space;
 use dkvs::register::{Collection, Kind};
 use dkvs::{Bytes, Got, MergingKey};
+use dkvs_bulk::terminal::key_text;
 use dkvs_commands::Readable;
 use serde::Serialize;
 use serde_json::json;
@@ -18,7 +19,6 @@ use crate::describe::key_command;
 use crate::elsewhere;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::printable::key_text;
 use crate::register::{show, show_collection};
 
 /// With the name of its field in JSON.

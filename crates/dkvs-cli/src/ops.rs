@@ -8,13 +8,13 @@ use std::io::Write;
 
 use bytes::{Bytes, BytesMut};
 use dkvs::Got;
+use dkvs_bulk::terminal::escaped;
 
 use crate::args::{Common, DataOp};
 use crate::connect::{Cluster, config, with_context};
 use crate::failure::Failure;
 use crate::merging::check_plain;
 use crate::output::{Output, note_siblings};
-use crate::printable::escaped;
 use crate::{elsewhere, input};
 
 /// Some users expect `find` to search for a text.

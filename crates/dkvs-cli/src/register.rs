@@ -17,6 +17,7 @@ use dkvs::register::{
     Voting,
 };
 use dkvs::{Bytes, Client, Socket};
+use dkvs_bulk::terminal::{counted, escaped, note};
 use dkvs_commands::{Readable, double_text};
 use serde::Serialize;
 use serde_json::json;
@@ -25,11 +26,10 @@ use tokio::time::{sleep, timeout};
 use crate::args::Common;
 use crate::args::register::{ChangeOptions, RegisterCommand, RegisterOp};
 use crate::connect::Cluster;
-use crate::elsewhere::Namesakes;
+use crate::elsewhere::{self, Namesakes};
 use crate::failure::{Exit, Failure};
-use crate::output::{Format, Output, ValueJson, note};
-use crate::printable::{counted, escaped};
-use crate::{elsewhere, input};
+use crate::input;
+use crate::output::{Format, Output, ValueJson};
 
 /// How long a command waits for a lone server that has just started, between two questions, and for an answer.
 const LONE_START_MAX: Duration = Duration::from_secs(3);

@@ -15,6 +15,7 @@ use std::str::FromStr;
 
 use dkvs::register::Versioned;
 use dkvs::{Bytes, Cursor, Got, Watch};
+use dkvs_bulk::terminal::{escaped, note};
 use dkvs_commands::Readable;
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
@@ -26,8 +27,7 @@ use crate::args::wait::WatchOp;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::merging::check_plain;
-use crate::output::{Format, Output, note, note_siblings, state_json};
-use crate::printable::{escaped, write_json};
+use crate::output::{Format, Output, note_siblings, state_json, write_json};
 use crate::program::signals::{Signals, die_of};
 use crate::program::{Program, ended_by};
 use crate::register::{GotJson, await_lone_server, collection_of};

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::Subcommand;
 use clap::builder::{OsStringValueParser, TypedValueParser, ValueHint};
+use dkvs_bulk::RedisUrl;
 
 use super::backup::{BACKUP_HELP, RestoreOp, VERIFY_HELP};
 use super::bytes;
 use super::numbers::any_database;
-use super::redis_url::RedisUrl;
 use crate::failure::Failure;
 
 const KEYS_HELP: &str = "\
@@ -204,6 +204,12 @@ impl BulkOp {
         } else {
             Ok(())
         }
+    }
+}
+
+impl From<&TlsFiles> for dkvs_bulk::TlsFiles {
+    fn from(TlsFiles { cacert, cert, cert_key }: &TlsFiles) -> Self {
+        Self { cacert: cacert.clone(), cert: cert.clone(), cert_key: cert_key.clone() }
     }
 }
 

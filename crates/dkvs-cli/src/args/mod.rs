@@ -20,8 +20,6 @@ pub(crate) mod bulk;
 
 pub(crate) mod backup;
 
-pub(crate) mod redis_url;
-
 mod numbers;
 
 mod help;
@@ -48,7 +46,7 @@ use self::register::RegisterOp;
 use self::wait::{LockOp, WatchOp};
 use crate::failure::Failure;
 use crate::input;
-use crate::printable::escape_arguments;
+use crate::output::escape_arguments;
 
 /// The client of DKVS, a leaderless, replicated, durable key-value store
 #[derive(Debug, Parser)]

@@ -27,6 +27,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dkvs_bulk::terminal::ctrl_c;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -36,7 +37,6 @@ use self::sample::Sample;
 use crate::args::Common;
 use crate::args::bench::BenchOp;
 use crate::failure::Failure;
-use crate::interrupt::ctrl_c;
 use crate::output::Output;
 
 /// The threads wait for each other, and Tokio runs at most 512 blocking tasks at a time.

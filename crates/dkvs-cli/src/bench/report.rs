@@ -4,6 +4,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
+use dkvs_bulk::terminal::{self, grouped};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
@@ -11,7 +12,6 @@ use super::sample::{Sample, WRONG_VALUE};
 use crate::args::bench::BenchOp;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
-use crate::progress::{self, grouped};
 
 /// Only the profiles that are not meant for speed check debug assertions.
 const IS_OPTIMIZED: bool = !cfg!(debug_assertions);
@@ -21,7 +21,7 @@ const UNOPTIMIZED: &str =
 
 /// The progress, renewed every second.
 pub(super) struct LiveReport {
-    bar: progress::Progress,
+    bar: terminal::Progress,
     /// Operations since the start.
     ops: u64,
     /// Measurements since the last update.
@@ -31,7 +31,7 @@ pub(super) struct LiveReport {
 
 impl LiveReport {
     pub(super) fn new() -> Self {
-        Self { bar: progress::Progress::new(Some(0)), ops: 0, sample: Sample::new(), since: Instant::now() }
+        Self { bar: terminal::Progress::new(Some(0)), ops: 0, sample: Sample::new(), since: Instant::now() }
     }
 
     pub(super) fn add(&mut self, sample: &Sample) {

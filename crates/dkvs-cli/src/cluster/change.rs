@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use dkvs::cluster::{self, ChangeError, ClusterStatus, Layout, MemberState, Moving, ServerEntry, View};
 use dkvs::{Client, Ring, ServerName, Status, machines};
+use dkvs_bulk::terminal::note;
 use futures::future::join_all;
 use serde::Serialize;
 
@@ -16,7 +17,7 @@ use super::{datacenters, sizes};
 use crate::args::cluster::{ClusterCommand, name, names};
 use crate::connect::read_servers;
 use crate::failure::Failure;
-use crate::output::{self, Format, Output, note};
+use crate::output::{self, Format, Output};
 
 /// An N that is enough for most clusters.
 const COPIES_USUAL: usize = 3;

@@ -10,13 +10,13 @@ use std::io::Write;
 
 use dkvs::ClusterStatus;
 use dkvs::cluster::Layout;
+use dkvs_bulk::terminal::grouped;
 
 use crate::args::Common;
 use crate::args::cluster::{ClusterCommand, ClusterOp};
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Output, names};
-use crate::progress::grouped;
 
 pub(crate) async fn run(
     op: &ClusterOp,

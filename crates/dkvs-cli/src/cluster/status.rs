@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use dkvs::cluster::{Layout, MemberState, View};
 use dkvs::{Client, ClusterStatus, Member, Ring, ServerName};
+use dkvs_bulk::terminal::{Progress, grouped, note};
 use serde::Serialize;
 
 use super::{datacenters, sizes};
 use crate::failure::Failure;
-use crate::output::{Format, Output, note};
-use crate::progress::{Progress, grouped, uptime};
+use crate::output::{Format, Output, uptime};
 
 /// The polling interval during a change.
 const REFRESH: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dkvs::browse::Space;
 use dkvs::register::{BUNDLES, Ballot, Db0, RegisterReport, StateReport, Voting};
 use dkvs::{Client, Partition, Position, Ring, ServerName};
+use dkvs_bulk::terminal::{note, one_line};
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::utc;
 use dkvs_json::AcceptorJson;
@@ -18,8 +19,7 @@ use super::kinds::{Kinds, KindsJson};
 use crate::args::Common;
 use crate::connect::Cluster;
 use crate::failure::Failure;
-use crate::output::{Format, OutcomeJson, Output, note};
-use crate::printable::one_line;
+use crate::output::{Format, OutcomeJson, Output};
 
 type Acceptor = (ServerName, Result<RegisterReport, dkvs::Error>);
 

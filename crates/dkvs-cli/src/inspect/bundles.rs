@@ -4,13 +4,13 @@ use std::io::Write;
 
 use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, RegisterStatus, Voting};
 use dkvs::{Client, Ring};
+use dkvs_bulk::terminal::grouped;
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use futures::future::join_all;
 use serde::Serialize;
 
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::progress::grouped;
 
 /// A bundle, as the first of its owners that votes holds it.
 #[derive(Serialize)]

@@ -9,8 +9,7 @@ use dkvs_json::DatacenterJson;
 
 use crate::cluster::datacenters::registers_in_words;
 use crate::failure::Failure;
-use crate::output::Output;
-use crate::progress::uptime;
+use crate::output::{Output, uptime};
 
 /// A server's name, and its datacenter if it has one.
 pub(super) fn with_datacenter(ring: &Ring, name: &ServerName) -> String {

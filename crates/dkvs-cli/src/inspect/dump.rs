@@ -7,6 +7,7 @@
 use std::io::{self, Seek, Write};
 
 use dkvs::{Client, Partition, ServerName};
+use dkvs_bulk::terminal::{Progress, escaped, grouped, key_text, note};
 use dkvs_core::item::ItemName;
 use serde::Serialize;
 use serde_json::json;
@@ -15,9 +16,7 @@ use tempfile::SpooledTempFile;
 use super::ring::{NodesJson, write_nodes};
 use super::status::names;
 use crate::failure::Failure;
-use crate::output::{Format, Output, add_bytes, note};
-use crate::printable::{escaped, key_text, text_or_hex, write_json};
-use crate::progress::{Progress, grouped};
+use crate::output::{Format, Output, add_bytes, text_or_hex, write_json};
 
 /// Bytes of a dump kept in memory before a file is used.
 const SPOOL_LEN: usize = 4 << 20;

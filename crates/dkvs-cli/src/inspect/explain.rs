@@ -11,6 +11,7 @@ use std::io::Write;
 use bytes::Bytes;
 use dkvs::browse::{KeyKind, Space};
 use dkvs::{Dot, HintReport, KeyReport, Partition, Position, Ring, SiblingReport, SiblingState};
+use dkvs_bulk::terminal::note;
 use dkvs_core::item::has_mark;
 use dkvs_json::{Copies, CopiesJson};
 use serde::Serialize;
@@ -18,10 +19,10 @@ use serde::Serialize;
 use super::datacenters::with_datacenter;
 use super::kinds::{Kinds, KindsJson};
 use crate::args::Common;
-use crate::connect::Cluster;
+use crate::connect::{self, Cluster};
 use crate::describe::merges;
 use crate::failure::Failure;
-use crate::output::{Format, OutcomeJson, Output, note};
+use crate::output::{Format, OutcomeJson, Output};
 
 #[derive(Serialize)]
 struct ExplainedJson {
@@ -39,7 +40,7 @@ pub(crate) async fn run(
     common: &Common,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    let copies = Copies::ask(&cluster.client, key, cluster.n()).await;
+    let copies = Copies::ask(&cluster.client, key, connect::copies(&cluster.client)).await;
     let failure = if copies.has_answer() { None } else { Some(Failure::NobodyAnswered) };
     let space = if has_mark(key) { Space::Items } else { Space::Keys };
     let kinds = if copies.has_answer() {

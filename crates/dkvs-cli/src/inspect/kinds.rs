@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use dkvs::Client;
 use dkvs::browse::{KeyKind, Space};
+use dkvs_bulk::terminal::note;
 use serde::Serialize;
 
 use crate::args::Common;
 use crate::elsewhere::Namesakes;
-use crate::output::note;
 
 /// The default stands for no search, as when no server answers.
 #[derive(Default)]

@@ -4,14 +4,12 @@ use std::io::Write;
 
 use dkvs::Client;
 use dkvs::register::{COLLECTION_LEN_MAX, Kind, LargeCollection};
+use dkvs_bulk::terminal::{aligned, escaped, grouped, note};
 use dkvs_commands::ReadableBytes;
 use serde_json::json;
 
 use crate::failure::Failure;
-use crate::output::{Format, Output, note};
-use crate::printable::escaped;
-use crate::progress::grouped;
-use crate::table;
+use crate::output::{Format, Output};
 
 pub(super) async fn run(client: &Client, count: u8, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let mut largest = client.largest_collections().await?;
@@ -38,5 +36,5 @@ pub(super) async fn run(client: &Client, count: u8, out: &mut Output<impl Write>
     };
     let header = ["BYTES", "FULL", "DB", "TYPE", "KEY"].map(String::from).to_vec();
     let rows: Vec<_> = [header].into_iter().chain(largest.collections.iter().map(row)).collect();
-    table::aligned(&rows, &[0, 1, 2]).try_for_each(|line| out.text(format_args!("{line}\n")))
+    aligned(&rows, &[0, 1, 2]).try_for_each(|line| out.text(format_args!("{line}\n")))
 }

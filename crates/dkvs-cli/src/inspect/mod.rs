@@ -41,6 +41,9 @@ use crate::connect::{Cluster, require_admin};
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 
+/// In a longer table of servers, those that need attention come first.
+const AT_A_GLANCE: usize = 8;
+
 /// Longest wait for a newer list of servers.
 const REFRESH_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -82,5 +85,13 @@ pub(crate) async fn run(
         InspectOp::Explain { key, db: Some(db) } => {
             acceptors::run(&cluster.client, *db, key, common, out).await
         }
+    }
+}
+
+/// Takes the column with this heading out of a table.
+fn remove_column(table: &mut [Vec<String>], name: &str) {
+    let Some(column) = table[0].iter().position(|heading| heading == name) else { return };
+    for row in table.iter_mut().filter(|row| column < row.len()) {
+        row.remove(column);
     }
 }

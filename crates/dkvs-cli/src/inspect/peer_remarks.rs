@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use dkvs::{Liveness, Peer, Ring, ServerName, Status};
+use dkvs_bulk::terminal::counted;
 use dkvs_json::liveness;
 
-use crate::printable::counted;
-use crate::progress::uptime;
+use crate::output::uptime;
 
 /// More remarks of one kind about one server, or by one server, are summed up.
 const ALIKE_MAX: usize = 3;

@@ -5,13 +5,12 @@ use std::io::Write;
 
 use dkvs::register::{Db0, RefusalReason, RegisterStatus, Voting};
 use dkvs::{Client, HealthState, Ring, ServerHealth};
+use dkvs_bulk::terminal::{grouped, one_line};
 use futures::future::join_all;
 
+use super::AT_A_GLANCE;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::printable::one_line;
-use crate::progress::grouped;
-use crate::table::AT_A_GLANCE;
 
 const HEADING: [&str; 7] = ["SERVER", "VOTES", "REGISTERS", "TOMBSTONES", "DONE", "NOT DONE", "UNKNOWN"];
 

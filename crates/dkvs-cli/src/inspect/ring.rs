@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dkvs::{Partition, Position, Ring};
 use serde::{Serialize, Serializer};
 
-use crate::connect::Cluster;
+use crate::connect::{self, Cluster};
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 
@@ -72,7 +72,7 @@ pub(super) fn preference_list(
     let partition = Partition::of_key(key);
     let preferred = ring.preference_list(partition).iter().enumerate().map(|(rank, &server)| PreferredJson {
         server: ring.servers()[server].name.to_string(),
-        role: if rank < cluster.n() { "owner" } else { "fallback" },
+        role: if rank < connect::copies(&cluster.client) { "owner" } else { "fallback" },
     });
     let preference_list: Vec<_> = preferred.collect();
     match out.format() {

@@ -7,21 +7,19 @@ use std::time::Duration;
 use dkvs::register::{RegisterStatus, Voting};
 use dkvs::servers::ServerEntry;
 use dkvs::{Client, Health, HealthState, Liveness, Ring, ServerHealth, ServerName, Status};
+use dkvs_bulk::terminal::{counted, grouped, note, one_line};
 use dkvs_json::{DatacenterJson, ServerJson};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::bundles::{self, BundleStatus};
 use super::peer_remarks::{self, Remark};
-use super::{datacenters, registers, shared_hosts};
+use super::{AT_A_GLANCE, datacenters, registers, remove_column, shared_hosts};
 use crate::args::Common;
 use crate::cluster::under_way;
 use crate::connect::Cluster;
 use crate::failure::{Exit, Failure};
-use crate::output::{Format, OutcomeJson, Output, note};
-use crate::printable::{counted, one_line};
-use crate::progress::{grouped, uptime};
-use crate::table::{AT_A_GLANCE, remove_column};
+use crate::output::{Format, OutcomeJson, Output, uptime};
 
 /// `--wait` looks this often.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);

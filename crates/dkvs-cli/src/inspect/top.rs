@@ -7,23 +7,22 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use crossterm::event::{Event, EventStream, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use crossterm::style::{Attribute, Color, Print, ResetColor, SetAttribute, SetForegroundColor};
 use crossterm::terminal::{
-    Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode,
+    self, Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode,
 };
-use crossterm::{cursor, queue, terminal};
+use crossterm::{cursor, queue};
 use dkvs::activity::Activity;
 use dkvs::register::RegisterStatus;
 use dkvs::servers::ServerEntry;
 use dkvs::{Client, Health, RequestsReport, ServerHealth, Status};
+use dkvs_bulk::terminal::{aligned, counted, grouped, one_line};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use super::status::{Answers, agreed, ask_all, problems, state};
-use super::{registers, top_activity};
+use super::{AT_A_GLANCE, registers, remove_column, top_activity};
 use crate::failure::Failure;
-use crate::printable::counted;
-use crate::progress::{grouped, uptime};
-use crate::table::{AT_A_GLANCE, remove_column};
+use crate::output::uptime;
 
 /// The polling interval. An unresponsive server is shown as down after this time plus [`ANSWER_TIME`].
 const REFRESH: Duration = Duration::from_secs(1);
@@ -295,7 +294,7 @@ fn fitted(mut table: Vec<Vec<String>>, width: usize) -> Vec<String> {
     loop {
         let numbers: Vec<usize> =
             (0..table[0].len()).filter(|&at| NUMBERS.contains(&&*table[0][at])).collect();
-        let lines: Vec<String> = crate::table::aligned(&table, &numbers).collect();
+        let lines: Vec<String> = aligned(&table, &numbers).collect();
         let fits = lines.iter().all(|line| line.chars().count() <= width);
         if fits {
             return lines;
@@ -308,7 +307,7 @@ fn fitted(mut table: Vec<Vec<String>>, width: usize) -> Vec<String> {
 /// Breaks a text into lines between its words. It may quote a server, so control characters are escaped.
 fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    for word in crate::printable::one_line(text).split(' ') {
+    for word in one_line(text).split(' ') {
         match lines.last_mut() {
             Some(line) if line.chars().count() + 1 + word.chars().count() <= width => {
                 line.extend([" ", word]);

@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use dkvs::Client;
 use dkvs::activity::{Activity, BusyKey, SlowCommand};
+use dkvs_bulk::terminal::{aligned, escaped, grouped};
 use dkvs_json::activity_json;
 
 use crate::failure::Failure;
-use crate::output::{OutcomeJson, Output};
-use crate::printable::escaped;
-use crate::progress::{grouped, uptime};
-use crate::table::aligned;
+use crate::output::{OutcomeJson, Output, uptime};
 
 /// A table's heading, and the empty line below its rows.
 const FRAME_HEIGHT: usize = 2;

@@ -1,11 +1,13 @@
 //! The objects that `--json` prints for puts, gets and failures. Programs read their fields, so none may change.
 
+use std::io;
+
 use dkvs::items::Item;
 use dkvs::{Bytes, Got, ServerName, StandIn};
 use serde::Serialize;
+use serde_json::ser::{Formatter, Serializer};
 
 use crate::failure::Failure;
-use crate::printable::text_or_hex;
 
 /// A key as `get` shows it, whether or not it has a value.
 pub(crate) fn state_json(got: &Got) -> serde_json::Value {
@@ -183,5 +185,43 @@ impl<'a> SeenJson<'a> {
         let stand_ins = StandInJson::of(got.stand_ins());
         let values: Vec<_> = got.siblings().iter().map(SiblingJson::of).collect();
         Self { siblings: values.len(), values, answered, stand_ins, context }
+    }
+}
+
+/// Writes compact JSON that is safe for a terminal.
+pub(crate) fn write_json(writer: impl io::Write, value: &impl Serialize) -> io::Result<()> {
+    Ok(value.serialize(&mut Serializer::with_formatter(writer, EscapeControls))?)
+}
+
+/// Also escapes the control characters that JSON allows in a string: U+007F to U+009F.
+struct EscapeControls;
+
+impl Formatter for EscapeControls {
+    fn write_string_fragment<W: io::Write + ?Sized>(&mut self, writer: &mut W, text: &str) -> io::Result<()> {
+        let mut written = 0;
+        for (at, control) in text.char_indices().filter(|(_, c)| c.is_control()) {
+            write!(writer, "{}\\u{:04x}", &text[written..at], u32::from(control))?;
+            written = at + control.len_utf8();
+        }
+        writer.write_all(&text.as_bytes()[written..])
+    }
+}
+
+/// Returns text as it is, and other bytes as hexadecimal digits.
+pub(crate) fn text_or_hex(bytes: &[u8]) -> Result<&str, String> {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let digit = |digit: u8| char::from(DIGITS[usize::from(digit)]);
+    std::str::from_utf8(bytes)
+        .map_err(|_| bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_that_are_no_text_are_hexadecimal() {
+        assert_eq!(text_or_hex("grün".as_bytes()), Ok("grün"));
+        assert_eq!(text_or_hex(&[0, 0xff, 0x1a]), Err("00ff1a".into()));
     }
 }

@@ -11,7 +11,7 @@
 //! Values are written byte for byte. On a terminal control characters are escaped, because they could move
 //! its cursor or change its settings; `--raw` turns this off. JSON cannot hold all bytes, so a value that is
 //! not UTF-8 becomes `value_hex`, and `encoding` names the form. `dump-ring` lists one value a line, all of
-//! them [`escaped`](crate::printable::escaped).
+//! them escaped.
 //!
 //! A reader may close stdout early (`| head`). Then the program ends quietly with success.
 
@@ -19,18 +19,21 @@ mod json;
 
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Write};
+use std::time::Duration;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use dkvs::{Bytes, Context, Got, ServerName, StandIn, Written};
+use dkvs_bulk::Report;
+use dkvs_bulk::terminal::{counted, for_terminal, note, one_line, stacked, wrapped};
 use dkvs_core::item::has_mark;
 use serde::Serialize;
 
 use self::json::{FailJson, GotJson, HeldJson, RegisterJson, SeenJson, StandInJson, WrittenJson};
-pub(crate) use self::json::{OutcomeJson, ValueJson, add_bytes, item_json, names, state_json};
+pub(crate) use self::json::{
+    OutcomeJson, ValueJson, add_bytes, item_json, names, state_json, text_or_hex, write_json,
+};
 use crate::args::{self, Common};
 use crate::failure::{Exit, Failure};
-use crate::printable::{counted, for_terminal, one_line, write_json};
-use crate::table;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -151,19 +154,15 @@ impl<W: Write> Output<W> {
         }
     }
 
-    /// Shows the end of an import, which has failed if it has refused keys.
-    pub(crate) fn imported(
-        &mut self,
-        words: &str,
-        object: &impl Serialize,
-        refused: u64,
-    ) -> Result<(), Failure> {
+    /// As [`summary`](Self::summary), but an import that has refused keys has failed.
+    pub(crate) fn report(&mut self, report: Report<impl Serialize>) -> Result<(), Failure> {
+        let Report { words, json, refused } = report;
         if refused == 0 {
-            return self.summary(words, object);
+            return self.summary(&words, &json);
         }
         let shown = match self.format {
             Format::Text | Format::Raw => self.text(format_args!("FAIL {words}\n")),
-            Format::Json => self.json(object),
+            Format::Json => self.json(&json),
         };
         // A reader that has closed the pipe must not turn missing keys into a success.
         let _not_shown = shown.and_then(|()| self.finish());
@@ -217,19 +216,15 @@ impl<W: Write> Output<W> {
             | Failure::TooLong { .. }
             | Failure::NoRing { .. }
             | Failure::Ring { .. }
-            | Failure::CorruptKey { .. }
             | Failure::Client(_)
             | Failure::Interrupted { .. }
             | Failure::Terminal(_)
             | Failure::File { .. }
-            | Failure::BadLine { .. }
-            | Failure::CutOff { .. }
-            | Failure::EmptyFile(_)
+            | Failure::BadFile(_)
             | Failure::Stopped { .. }
-            | Failure::BadBackup { .. }
             | Failure::PartlyRestored { .. }
             | Failure::PartlyDeleted { .. }
-            | Failure::Redis { .. }
+            | Failure::Redis(_)
             | Failure::UnknownType(_)
             | Failure::IsStream(_)
             | Failure::NotChanged(_)
@@ -270,6 +265,10 @@ impl<W: Write> Output<W> {
         }
     }
 
+    pub(crate) fn stdout(&mut self) -> &mut impl Write {
+        &mut self.stdout
+    }
+
     /// Flushes stdout.
     pub(crate) fn finish(&mut self) -> Result<(), Failure> {
         self.stdout.flush().map_err(Failure::Stdout)
@@ -285,12 +284,12 @@ impl<W: Write> Output<W> {
 
     /// Writes a table whose first row is its heading. The columns in `numbers` are aligned on the right.
     pub(crate) fn table(&mut self, rows: &[Vec<String>], numbers: &[usize]) -> Result<(), Failure> {
-        table::stacked(rows, numbers).iter().try_for_each(|line| self.text(format_args!("{line}\n")))
+        stacked(rows, numbers).iter().try_for_each(|line| self.text(format_args!("{line}\n")))
     }
 
     /// Writes a table without a heading.
     pub(crate) fn rows(&mut self, rows: &[Vec<String>]) -> Result<(), Failure> {
-        table::wrapped(rows).iter().try_for_each(|line| self.text(format_args!("{line}\n")))
+        wrapped(rows).iter().try_for_each(|line| self.text(format_args!("{line}\n")))
     }
 
     /// Writes a JSON object and a newline.
@@ -353,9 +352,38 @@ fn owners_and_stand_ins(owners: usize, stand_ins: usize) -> String {
     format!("{}, {}", counted(owners as u64, "owner"), counted(stand_ins as u64, "stand-in"))
 }
 
-/// Writes a line to stderr. An error is ignored, as there is no other place to report it.
-pub(crate) fn note(text: &str) {
-    let _not_shown = writeln!(io::stderr(), "{}", for_terminal(text.as_bytes()));
+/// Formats a time with its two largest units: `3d 4h`, `2h 5m`, `3m 12s`, `12s`.
+pub(crate) fn uptime(uptime: Duration) -> String {
+    let s = uptime.as_secs();
+    match (s / 86_400, s / 3_600 % 24, s / 60 % 60, s % 60) {
+        (0, 0, 0, s) => format!("{s}s"),
+        (0, 0, m, s) => format!("{m}m {s}s"),
+        (0, h, m, _) => format!("{h}h {m}m"),
+        (d, h, _, _) => format!("{d}d {h}h"),
+    }
+}
+
+/// Escapes the arguments that an error of clap quotes, and hides the login of a URL.
+pub(crate) fn escape_arguments(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
+        let Some(ContextValue::String(argument)) = error.get(kind) else { continue };
+        let shown = one_line(&without_login(argument));
+        if shown != *argument {
+            error.insert(kind, ContextValue::String(shown));
+            // A tip would repeat the argument.
+            error.remove(ContextKind::Suggested);
+        }
+    }
+    error
+}
+
+fn without_login(argument: &str) -> String {
+    if let Some((scheme, rest)) = argument.split_once("://")
+        && let Some((_, location)) = rest.rsplit_once('@')
+    {
+        return format!("{scheme}://***@{location}");
+    }
+    argument.into()
 }
 
 /// Prints clap's help, version or usage error.
@@ -386,5 +414,11 @@ mod tests {
         {
             assert_eq!(owners_and_stand_ins(owners, stand_ins), text);
         }
+    }
+
+    #[test]
+    fn uptimes_show_their_two_largest_units() {
+        let texts = [0, 12, 192, 7_500, 273_600, 864_000].map(|s| uptime(Duration::from_secs(s)));
+        assert_eq!(texts, ["0s", "12s", "3m 12s", "2h 5m", "3d 4h", "10d 0h"]);
     }
 }

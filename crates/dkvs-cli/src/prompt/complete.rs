@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::builder::ValueHint;
 use clap::{Arg, Command};
 use dkvs::Partition;
+use dkvs_bulk::terminal::is_control;
 use rustyline::completion::{Completer, Pair};
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
@@ -164,7 +165,7 @@ pub(super) fn lower_operation(mut command: &Command, mut words: &mut [String]) {
 
 /// A terminal would obey control characters, and the line editor prints candidates as they are.
 fn can_be_typed(text: &str) -> bool {
-    !text.contains(crate::printable::is_control)
+    !text.contains(is_control)
 }
 
 /// The option with this name, if a value follows it as the next word.

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use clap::error::ErrorKind;
+use dkvs_bulk::terminal::{counted, note};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -21,8 +22,7 @@ use self::complete::{Completion, lower_operation};
 use self::words::Line;
 use crate::args::{Args, Common};
 use crate::failure::{Exit, Failure};
-use crate::output::{help_or_usage, note};
-use crate::printable::counted;
+use crate::output::help_or_usage;
 
 const PROMPT: &str = "dkvs> ";
 

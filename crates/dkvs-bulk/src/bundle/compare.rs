@@ -1,0 +1,73 @@
+//! Tells for each key what it would mean to replace a bundle.
+
+use std::cmp::Ordering;
+use std::io;
+
+use dkvs::{Bytes, WallMs};
+use dkvs_commands::transaction::KeyRecord;
+
+use super::{IncomingBundle, OutgoingBundle};
+use crate::format::expiry_in_file;
+use crate::large::{Fetched, Fingerprint, Outgoing};
+
+/// How a key in the cluster differs from what is wanted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Difference {
+    Same,
+    Changed,
+    /// The cluster lacks it.
+    Missing,
+    /// Only the cluster has it.
+    Extra,
+}
+
+/// Whether two expiries count as equal.
+type SameExpiry = fn(Option<WallMs>, Option<WallMs>) -> bool;
+
+/// Passes each key of either bundle to `take`.
+pub(crate) async fn compare(
+    wanted: &IncomingBundle,
+    found: &OutgoingBundle,
+    is_same_expiry: SameExpiry,
+    mut take: impl FnMut(Bytes, Difference),
+) -> io::Result<()> {
+    let mut wanted_keys = wanted.keys()?;
+    let mut found_keys = found.keys()?;
+    let mut wanted = None;
+    let mut found = None;
+    loop {
+        if wanted.is_none() {
+            wanted = wanted_keys.next().await?;
+        }
+        if found.is_none() {
+            found = found_keys.next().await?;
+        }
+        let order = match (&wanted, &found) {
+            (Some(wanted), Some(found)) => (wanted.order, &wanted.name).cmp(&(found.order, &found.name)),
+            _ => Ordering::Equal,
+        };
+        match (wanted.take_if(|_| order.is_le()), found.take_if(|_| order.is_ge())) {
+            (Some(wanted), Some(found)) => {
+                take(wanted.name, of_values(&wanted.record, &found.value, is_same_expiry).await?);
+            }
+            (Some(wanted), None) => take(wanted.name, Difference::Missing),
+            (None, Some(found)) => take(found.name, Difference::Extra),
+            (None, None) => return Ok(()),
+        }
+    }
+}
+
+/// The revision of the `wanted` record is the digest of its value.
+async fn of_values(
+    wanted: &KeyRecord,
+    found: &Fetched<Outgoing>,
+    is_same_expiry: SameExpiry,
+) -> io::Result<Difference> {
+    let (stored, fingerprint) = match found {
+        Fetched::Flat(stored) => (stored, Fingerprint::of_flat(stored.kind, &stored.value)),
+        Fetched::Large(large) => (&large.stored, large.fingerprint().await?),
+    };
+    let is_same = wanted.revision == fingerprint.digest()
+        && is_same_expiry(wanted.value.expires, expiry_in_file(stored));
+    Ok(if is_same { Difference::Same } else { Difference::Changed })
+}

@@ -1,0 +1,254 @@
+//! Collects the keys of a bundle from a file or from Redis, and stores them in one step.
+//!
+//! Keys are sorted as entries of the directory. Until the upload, the revision of such an entry is the digest of its
+//! value, and the value begins with a tag: a flat value follows, or the number of a run with a large collection's
+//! entries.
+
+use std::cell::LazyCell;
+use std::io;
+
+use dkvs::Bytes;
+use dkvs::register::{COLLECTION_LEN_MAX, Kind, Register, RegisterError, VALUE_LEN_MAX, Value};
+use dkvs_commands::EntryOrder;
+use dkvs_commands::transaction::KeyRecord;
+use dkvs_core::register::state::NO_TIMEKEEPER;
+
+use super::{OutgoingBundle, Pacer, unreadable_spool};
+use crate::cluster::Cluster;
+use crate::error::{KeyError, plain};
+use crate::format::LineError;
+use crate::large::{ImportedKey, Incoming, Keep, Payload, Sorted, SortedReader, Sorter};
+use crate::now_ms;
+use crate::terminal::key_text;
+
+const FLAT_TAG: u8 = 1;
+const LARGE_TAG: u8 = 2;
+
+/// The least that the directory adds to a name and its value.
+const KEY_OVERHEAD_MIN: usize = 15;
+
+/// Takes the keys of a bundle in any order.
+pub(crate) struct BundleCollector {
+    pub(crate) db: u8,
+    keep: Keep,
+    keys: Sorter,
+    /// A run for each large collection.
+    collections: Sorter,
+    expired: u64,
+    has_streams: bool,
+    /// A lower bound of the bundle's bytes. The proposer checks the exact number.
+    len_min: usize,
+}
+
+/// All keys that a bundle is to have.
+pub(crate) struct IncomingBundle {
+    pub(crate) db: u8,
+    pub(crate) key_count: u64,
+    /// Keys that were dropped, because they had expired.
+    pub(crate) expired: u64,
+    /// A key that has come twice. Only one of its values counts.
+    pub(super) repeated: Option<Bytes>,
+    keep: Keep,
+    keys: Sorted,
+    expiries: Sorted,
+    collections: Sorted,
+    has_streams: bool,
+}
+
+/// Reads each key once, in the order of the directory.
+pub(super) struct IncomingKeys<'a> {
+    reader: SortedReader<'a>,
+    last: Option<Bytes>,
+    repeated: Option<Bytes>,
+    pacer: Pacer,
+}
+
+pub(super) struct IncomingKey {
+    /// Keys sort by this, and then by name.
+    pub(super) order: u64,
+    pub(super) name: Bytes,
+    pub(super) record: KeyRecord,
+}
+
+impl BundleCollector {
+    pub(crate) fn new(db: u8, keep: Keep) -> Self {
+        let keys = Sorter::new(Some(EntryOrder::Directory));
+        Self { db, keep, keys, collections: Sorter::new(None), expired: 0, has_streams: false, len_min: 0 }
+    }
+
+    /// Servers do not look into an upload, so this checks what they would check in a command.
+    pub(crate) async fn push(&mut self, key: ImportedKey) -> Result<(), LineError> {
+        let ImportedKey { key, kind, value, expires } = key;
+        if kind == Kind::STRING && value.len() > VALUE_LEN_MAX {
+            return Err(format!("{} has more than a string's {VALUE_LEN_MAX} bytes", key_text(&key)).into());
+        }
+        if expires.is_some_and(|expires| expires <= now_ms()) {
+            self.expired += 1;
+            return Ok(());
+        }
+        self.has_streams |= kind == Kind::STREAM;
+        let fingerprint = value.fingerprint(kind);
+        // The tree of a list does not count the lengths of its elements. A stream has up to two for each.
+        let count = usize::try_from(fingerprint.count).unwrap_or(0);
+        let lengths = match kind {
+            Kind::LIST => count,
+            Kind::STREAM => 2 * count,
+            _ => 0,
+        };
+        self.len_min += KEY_OVERHEAD_MIN + key.len() + value.len().saturating_sub(lengths * size_of::<u32>());
+        if self.len_min > COLLECTION_LEN_MAX {
+            return Err(LineError::Mistake(format!(
+                "the keys for database {} have more than a bundle's {COLLECTION_LEN_MAX} bytes: delete some, or use \
+                 a database from 1 to 15",
+                self.db
+            )));
+        }
+        let bytes = match value {
+            _ if self.keep != Keep::Elements => Vec::new(),
+            Payload::Flat(bytes) => [&[FLAT_TAG], &bytes[..]].concat(),
+            Payload::Large(large) => {
+                [&[LARGE_TAG], &self.add_collection(&key, &large).await?.to_le_bytes()[..]].concat()
+            }
+        };
+        let value = Value { kind, bytes: bytes.into(), expires };
+        let record = KeyRecord { value, revision: fingerprint.digest(), timekeeper: NO_TIMEKEEPER };
+        Ok(self.keys.push(&record.encode(&key))?)
+    }
+
+    pub(crate) async fn finish(self) -> io::Result<IncomingBundle> {
+        let Self { db, keep, expired, has_streams, .. } = self;
+        let keys = self.keys.finish()?;
+        let mut expiries = Sorter::new(Some(EntryOrder::Directory));
+        let mut key_count = 0;
+        let mut reader = IncomingKeys::of(&keys)?;
+        while let Some(IncomingKey { name, record, .. }) = reader.next().await? {
+            key_count += 1;
+            if keep == Keep::Elements
+                && let Some(entry) = record.encode_expiry(&name)
+            {
+                expiries.push(&entry)?;
+            }
+        }
+        let repeated = reader.repeated;
+        let expiries = expiries.finish()?;
+        let collections = self.collections.finish()?;
+        Ok(IncomingBundle {
+            db,
+            key_count,
+            expired,
+            repeated,
+            keep,
+            keys,
+            expiries,
+            collections,
+            has_streams,
+        })
+    }
+
+    /// Returns the number of its run.
+    async fn add_collection(&mut self, key: &[u8], large: &Incoming) -> Result<usize, LineError> {
+        let mut pacer = Pacer::default();
+        for entries in large.halves() {
+            let mut reader = entries.reader()?;
+            while let Some(entry) = reader.next()? {
+                pacer.passed(&entry).await;
+                self.collections.push(&entry)?;
+            }
+            if reader.has_repeats {
+                return Err(format!("{} has a field or member twice", key_text(key)).into());
+            }
+        }
+        Ok(self.collections.end_run()?)
+    }
+}
+
+impl IncomingBundle {
+    /// Fails if the cluster is too old for one of its values.
+    pub(crate) async fn check_types(&self, cluster: &Cluster) -> Result<(), dkvs::Error> {
+        if self.has_streams { cluster.require_streams().await } else { Ok(()) }
+    }
+
+    /// Replaces all keys of the bundle. With a `snapshot`, it fails if the bundle has changed since that was read.
+    pub(crate) async fn store(
+        &self,
+        cluster: &Cluster,
+        snapshot: Option<&OutgoingBundle>,
+    ) -> Result<(), KeyError> {
+        self.check_types(cluster).await?;
+        let register = cluster.client.bundle(self.db);
+        let version = snapshot.map(|snapshot| snapshot.version);
+        // An id has its time, and an upload may take longer than servers remember ids.
+        let id = LazyCell::new(|| cluster.client.operation_id());
+        let write = async || {
+            if self.key_count == 0 {
+                assert!(snapshot.is_none(), "only an operation that may delete keys empties a bundle");
+                return Ok(register.delete().id(*id).await.map(drop).map_err(plain)?);
+            }
+            let set = register.set_encoded(Kind::BUNDLE, self.upload(&register).await?).id(*id);
+            let set = match version {
+                Some(Some(version)) => set.if_version(version),
+                Some(None) => set.if_absent(),
+                None => set,
+            };
+            set.await.map(drop).map_err(|error| KeyError::Cluster(self.explained(error)))
+        };
+        Box::pin(cluster.retry(write)).await
+    }
+
+    pub(super) fn keys(&self) -> io::Result<IncomingKeys<'_>> {
+        IncomingKeys::of(&self.keys)
+    }
+
+    async fn upload(&self, register: &Register) -> Result<Bytes, KeyError> {
+        assert_eq!(self.keep, Keep::Elements, "an upload needs the values");
+        let mut upload = register.begin_bundle_upload().await?;
+        let mut keys = self.keys()?;
+        while let Some(IncomingKey { name, mut record, .. }) = keys.next().await? {
+            let tagged = std::mem::take(&mut record.value.bytes);
+            match tagged.split_first() {
+                Some((&FLAT_TAG, flat)) => record.value.bytes = tagged.slice_ref(flat),
+                Some((&LARGE_TAG, run)) => {
+                    let run = run.first_chunk().ok_or_else(unreadable_spool)?;
+                    let mut elements = self.collections.reader_of_run(usize::from_le_bytes(*run))?;
+                    while let Some(entry) = elements.next()? {
+                        upload.push_element(entry).await?;
+                    }
+                }
+                _ => return Err(unreadable_spool().into()),
+            }
+            upload.push_key(&name, KeyRecord { revision: rand::random(), ..record }).await?;
+        }
+        let mut expiries = self.expiries.reader()?;
+        while let Some(entry) = expiries.next()? {
+            upload.push_expiry(entry).await?;
+        }
+        Ok(upload.finish().await?)
+    }
+
+    fn explained(&self, error: RegisterError) -> dkvs::Error {
+        let RegisterError::Conflict { .. } = error else { return plain(error) };
+        dkvs::Error::Usage(format!(
+            "another client has written to database {} meanwhile: stop the programs that use it, and try again",
+            self.db
+        ))
+    }
+}
+
+impl<'a> IncomingKeys<'a> {
+    fn of(keys: &'a Sorted) -> io::Result<Self> {
+        Ok(Self { reader: keys.reader()?, last: None, repeated: None, pacer: Pacer::default() })
+    }
+
+    pub(super) async fn next(&mut self) -> io::Result<Option<IncomingKey>> {
+        while let Some(entry) = self.reader.next()? {
+            self.pacer.passed(&entry).await;
+            let (name, record) = KeyRecord::decode(&entry).ok_or_else(unreadable_spool)?;
+            let name = Bytes::copy_from_slice(name);
+            if self.last.replace(name.clone()).is_none_or(|last| last != name) {
+                return Ok(Some(IncomingKey { order: EntryOrder::Directory.key(&entry), name, record }));
+            }
+            self.repeated = Some(name);
+        }
+        Ok(None)
+    }
+}

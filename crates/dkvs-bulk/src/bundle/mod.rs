@@ -1,0 +1,50 @@
+//! Bundles: the databases 16 to 31, which are read as one version and written in one step.
+//!
+//! ```text
+//!   a file, or Redis ──> incoming ──> sort, as the directory does ──> upload ──> one change stores the descriptor
+//!                                       └──> compare <──┐
+//!   the cluster ──> outgoing ──> a temporary file ──────┴──> the lines of an export
+//! ```
+//!
+//! In a file, each key has the lines of a register. The keys of a bundle belong together, like the jobs of a queue and
+//! its counter. So no operation mixes two states of a bundle: it replaces all keys, or none.
+//!
+//! As with a [large collection](crate::large), no upload or download waits for a pipe, and each can begin anew.
+
+mod outgoing;
+
+mod incoming;
+
+mod lines;
+
+mod compare;
+
+use tokio::task::yield_now;
+
+pub(crate) use self::compare::{Difference, compare};
+pub(crate) use self::incoming::{BundleCollector, IncomingBundle};
+pub(crate) use self::lines::BundleLines;
+pub(crate) use self::outgoing::OutgoingBundle;
+
+/// Ctrl-C gets its turn after this many bytes of entries.
+const STEP_LEN: usize = 1 << 20;
+
+/// Yields now and then in a long loop.
+#[derive(Default)]
+struct Pacer {
+    len: usize,
+}
+
+impl Pacer {
+    async fn passed(&mut self, entry: &[u8]) {
+        self.len += entry.len();
+        if self.len > STEP_LEN {
+            self.len = 0;
+            yield_now().await;
+        }
+    }
+}
+
+fn unreadable_spool() -> std::io::Error {
+    std::io::Error::other("the entries of a bundle cannot be read back")
+}

@@ -1,0 +1,101 @@
+//! The requests of bulk operations. These may run for hours while servers restart, so a request is retried for some
+//! seconds before it fails.
+
+mod listing;
+mod window;
+mod write;
+
+use std::time::{Duration, Instant};
+
+use dkvs::register::BUNDLES;
+use dkvs::{Bytes, Client, Durability, Got};
+use dkvs_core::membership::features::{BUNDLES_PROTOCOL, STREAMS_PROTOCOL};
+
+pub(crate) use self::listing::ListedKeys;
+pub use self::listing::PARTITIONS;
+pub(crate) use self::window::Window;
+pub(crate) use self::write::{create_collection, has_live, put, set, store_collection};
+use crate::error::{RequestError, may_pass};
+
+/// How long a request is retried, as a multiple of the client's timeout.
+const RETRY_TIMEOUTS: u32 = 10;
+
+/// Servers try each second to repair a corrupt key. One that outlasts this will stay corrupt.
+const REPAIR_TIME: Duration = Duration::from_secs(3);
+
+/// The pause before a retry.
+const PAUSE: Duration = Duration::from_millis(200);
+
+pub struct Cluster {
+    /// It must take the names of items as keys.
+    pub client: Client,
+    pub durability: Durability,
+}
+
+impl Cluster {
+    /// Retries a request while too few servers answer. The time counts from the first failure, because a full pipe may
+    /// block this thread for any time while a request is in flight.
+    pub async fn retry<T, E: RequestError, F>(&self, request: impl Fn() -> F) -> Result<T, E>
+    where
+        F: IntoFuture<Output = Result<T, E>>,
+    {
+        let retry_time = self.client.timeout() * RETRY_TIMEOUTS;
+        let mut first_failure = None;
+        let mut has_time = |error: &dkvs::Error| {
+            let time_max = if error.is_corruption() { REPAIR_TIME } else { retry_time };
+            first_failure.get_or_insert_with(Instant::now).elapsed() < time_max
+        };
+        loop {
+            match request().await {
+                Err(error) if error.of_cluster().is_some_and(|error| may_pass(error) && has_time(error)) => {
+                    tokio::time::sleep(PAUSE).await;
+                }
+                ended => return ended,
+            }
+        }
+    }
+
+    /// Fetches the view. A list of servers from a file does not tell what the cluster supports or holds.
+    pub async fn refresh(&self) -> Result<(), dkvs::Error> {
+        self.retry(|| self.client.refresh()).await.map(drop)
+    }
+
+    /// Reads a quorum key or an item, also one that holds a collection.
+    pub(crate) async fn get(&self, key: &Bytes) -> Result<Got, dkvs::Error> {
+        self.retry(|| self.client.with_collections().get(key.clone())).await
+    }
+
+    /// The view must be fresh.
+    pub(crate) fn supports_bundles(&self) -> bool {
+        self.client.ring().features().speaks(BUNDLES_PROTOCOL)
+    }
+
+    /// The view must be fresh.
+    pub(crate) fn supports_streams(&self) -> bool {
+        self.client.ring().features().speaks(STREAMS_PROTOCOL)
+    }
+
+    /// Waits a moment for a new cluster, and fails if it still cannot have bundles.
+    pub(crate) async fn require_bundles(&self) -> Result<(), dkvs::Error> {
+        if self.supports_bundles() {
+            Ok(())
+        } else {
+            self.client.bundle(BUNDLES.start).open().await.map(drop)
+        }
+    }
+
+    /// Fails if the cluster cannot have streams. An older server would store one, but could not read it.
+    pub(crate) async fn require_streams(&self) -> Result<(), dkvs::Error> {
+        if !self.supports_streams() {
+            // The read of any register waits for a new cluster, and brings the view up to date.
+            let register = self.client.register(1, Bytes::new());
+            self.retry(|| register.open()).await?;
+        }
+        if self.supports_streams() {
+            return Ok(());
+        }
+        Err(dkvs::Error::Usage(format!(
+            "streams need protocol {STREAMS_PROTOCOL}: upgrade all servers, and let any membership change end"
+        )))
+    }
+}

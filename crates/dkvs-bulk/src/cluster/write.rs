@@ -1,0 +1,113 @@
+//! The writes that imports and restores share.
+//!
+//! A put with an unknown outcome is retried, and may be applied twice. So each put has a name derived from its key and
+//! value, and servers collapse writes of the same name into one.
+
+use dkvs::register::{self, Change, Kind, Register};
+use dkvs::{Bytes, Got, Position, Put, Socket, WallMs};
+use dkvs_commands::{Command, Reply};
+
+use super::Cluster;
+use crate::error::KeyError;
+use crate::format::{Content, Value};
+use crate::large::Payload;
+
+/// Builds the idempotent put of a value.
+pub(crate) fn put(cluster: &Cluster, key: &Bytes, value: &Value) -> Put {
+    let put = match &value.content {
+        Content::Value(bytes) => cluster.client.put(key.clone(), bytes.clone()),
+        Content::Expired => cluster.client.put(key.clone(), Bytes::new()),
+        Content::Deleted => cluster.client.delete(key.clone()),
+    };
+    let put = match value.expires {
+        Some(expires) => put.expires_at(expires),
+        None => put,
+    };
+    let put = put.durability(cluster.durability).named(value.name(key));
+    match value.written {
+        Some(written) => put.written(written),
+        None => put,
+    }
+}
+
+/// Makes a quorum key a collection that merges. Returns `false`, and changes nothing, if it has a value.
+pub(crate) async fn create_collection(
+    cluster: &Cluster,
+    key: &Bytes,
+    value: register::Value,
+) -> Result<bool, dkvs::Error> {
+    Ok(edit(cluster, key, Command::Create(Some(value))).await? == Reply::Integer(1))
+}
+
+/// Replaces a quorum key by a collection that merges.
+pub(crate) async fn store_collection(
+    cluster: &Cluster,
+    key: &Bytes,
+    value: register::Value,
+) -> Result<(), dkvs::Error> {
+    edit(cluster, key, Command::Store { value: Some(value), ttl_ms: None }).await.map(drop)
+}
+
+/// Runs a command that is harmless if it runs twice.
+async fn edit(cluster: &Cluster, key: &Bytes, command: Command) -> Result<Reply, dkvs::Error> {
+    let key = cluster.client.merging(key.clone()).durability(cluster.durability);
+    let commands = [command];
+    let reply = cluster.retry(|| key.run(&commands)).await?.replies.remove(0);
+    if let Reply::Error(error) = reply { Err(dkvs::Error::Usage(error.to_string())) } else { Ok(reply) }
+}
+
+/// The change that stores a value. It uploads a large collection, so each retry must call it again.
+pub(crate) async fn set<S: Socket>(
+    register: &Register<S>,
+    kind: Kind,
+    value: &Payload,
+    expires: Option<WallMs>,
+) -> Result<Change<S, ()>, KeyError> {
+    let set = register.set_encoded(kind, value.prepare(register).await?);
+    Ok(match expires {
+        Some(expires) => set.expires_at(expires),
+        None => set,
+    })
+}
+
+pub(crate) fn has_live(got: &Got) -> bool {
+    got.siblings().iter().any(Option::is_some)
+}
+
+impl Value {
+    /// A hash of everything that makes up this write.
+    fn name(&self, key: &[u8]) -> u128 {
+        let (kind, value): (u8, &[u8]) = match &self.content {
+            Content::Value(value) => (0, value),
+            Content::Deleted => (1, &[]),
+            Content::Expired => (2, &[]),
+        };
+        let times = [self.written.unwrap_or_default().bits(), self.expires.unwrap_or_default()];
+        let [written, expires] = times.map(u64::to_le_bytes);
+        let hashed = [&key.len().to_le_bytes(), key, &written, &expires, &[kind], value].concat();
+        let hash = *Position::of_key(&hashed).as_bytes();
+        let (name, _) = hash.split_first_chunk().expect("a position has 20 bytes");
+        u128::from_le_bytes(*name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn different_writes_have_different_names() {
+        let names = [
+            Value::live("a", 5).name(b"k"),
+            Value::live("a", 6).name(b"k"),
+            Value::live("b", 5).name(b"k"),
+            Value::live("a", 5).name(b"ka"),
+            Value::deleted(5).name(b"k"),
+            Value::live("", 5).name(b"k"),
+        ];
+        for (index, name) in names.iter().enumerate() {
+            assert!(!names[..index].contains(name), "{index}");
+        }
+        assert_eq!(names[0], Value::live("a", 5).name(b"k"));
+    }
+}

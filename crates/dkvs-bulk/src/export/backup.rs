@@ -1,0 +1,80 @@
+//! `backup`: an export that reads with a strict quorum, is checksummed, and always begins anew.
+
+use std::io::Write;
+use std::path::Path;
+
+use dkvs::WallMs;
+use serde_json::json;
+
+use super::target::Target;
+use super::{Export, Exported};
+use crate::Report;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::format::{BackupWriter, Cursor, Origin};
+use crate::terminal::{grouped, note, until_ctrl_c};
+
+pub struct Backup {
+    export: Export,
+    origin: Origin,
+}
+
+struct Saved {
+    exported: Exported,
+    file_bytes: u64,
+}
+
+impl Backup {
+    /// It has every write that was acknowledged before `started`, if the reads of `cluster` find all writes.
+    pub async fn of(cluster: Cluster, accepts_minority: bool, started: WallMs) -> Result<Self, Error> {
+        let redis_db0 = Some(cluster.client.redis_db0().name().into());
+        let export = Export::of(cluster, accepts_minority, "backup").await?;
+        let origin = Origin { redis_db0, ..export.origin(started) };
+        Ok(Self { export, origin })
+    }
+
+    pub async fn to_stdout(&self, stdout: &mut dyn Write) -> Result<(), Error> {
+        // Other operations succeed when their reader closes the pipe, but half a backup is none.
+        let failed = |error| Error::File { path: "stdout".into(), error };
+        let write = |bytes: &[u8]| stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(failed);
+        note(&self.save(write).await?.in_words());
+        Ok(())
+    }
+
+    pub async fn to_file(&self, path: &Path) -> Result<Report<serde_json::Value>, Error> {
+        let mut target = Target::for_backup(path, &self.origin)?;
+        let saved = self.save(|bytes| target.write(bytes)).await;
+        let saved =
+            saved.and_then(|saved| target.finish().map(|()| saved)).inspect_err(|_| target.discard())?;
+        let json = json!({
+            "ok": true,
+            "keys": saved.exported.keys,
+            "with_siblings": saved.exported.with_siblings,
+            "items": saved.exported.items,
+            "registers": (!self.origin.registers_left_out).then_some(saved.exported.registers),
+            "file_bytes": saved.file_bytes,
+            "started": self.origin.started,
+            "seconds": saved.exported.time.as_secs_f64(),
+        });
+        Ok(Report { words: saved.in_words(), json, refused: 0 })
+    }
+
+    async fn save(&self, mut write: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<Saved, Error> {
+        let mut packer = BackupWriter::new();
+        let mut file_bytes = 0;
+        let mut write = |bytes: Vec<u8>| {
+            file_bytes += bytes.len() as u64;
+            write(&bytes)
+        };
+        let lines = self.export.run(&self.origin, Cursor::FIRST, false, |line| write(packer.pack(line)));
+        let exported = until_ctrl_c(lines).await?;
+        write(packer.finish())?;
+        Ok(Saved { exported, file_bytes })
+    }
+}
+
+impl Saved {
+    fn in_words(&self) -> String {
+        format!("{}; the backup has {} bytes", self.exported.in_words(false), grouped(self.file_bytes))
+    }
+}

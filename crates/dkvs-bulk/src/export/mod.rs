@@ -1,0 +1,456 @@
+//! `export`: writes all keys with their siblings, then the items, the registers and the bundles, one line for each.
+//!
+//! The first line names the format, so the export first looks for those. Without any, older clients can read it.
+
+mod backup;
+mod resume;
+mod target;
+
+use std::collections::VecDeque;
+use std::future::ready;
+use std::io::Write;
+use std::path::Path;
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use dkvs::register::{Collection, CommandError, Kind, RegisterError, VALUE_LEN_MAX, Versioned};
+use dkvs::{Bytes, Entry, Partition, ServerIndex};
+use dkvs_commands::Readable;
+use futures::stream::{self, FuturesOrdered};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
+use serde::Serialize;
+use serde_json::json;
+
+pub use self::backup::Backup;
+use self::target::Target;
+use crate::bundle::OutgoingBundle;
+use crate::cluster::{Cluster, PARTITIONS, Window};
+use crate::error::{Error, KeyError, may_pass, plain};
+use crate::format::{Cursor, FORMAT_PARTS, FORMAT_STREAMS, Origin, Part, Section, line};
+use crate::large::{Fetched, Outgoing, StreamParts, fetch};
+use crate::terminal::{Progress, ctrl_c, grouped, note};
+use crate::{Report, now_ms};
+
+/// A cluster, and what there is to export.
+pub struct Export {
+    cluster: Cluster,
+    /// The sections that have keys.
+    sections: Vec<Section>,
+    /// Whether the export goes on without a majority, and cannot tell which databases have registers.
+    registers_left_out: bool,
+    /// Whether it has the copies of one server, and reads no quorum.
+    is_of_server: bool,
+    /// Whether some collection is known to take several lines.
+    has_parts: bool,
+}
+
+/// A line of a key that has been read.
+struct Read {
+    line: Vec<u8>,
+    has_siblings: bool,
+    /// Whether it is a part of a collection, and more follow.
+    has_more: bool,
+    is_stream: bool,
+}
+
+/// What the first read of a key has found.
+enum Found {
+    /// `None` if the key was deleted since its page was read.
+    Whole(Option<Read>),
+    /// A collection above 1 MiB, with its database. To bound the memory, these are read one at a time.
+    Large(u8, Bytes),
+}
+
+#[derive(Default)]
+struct Exported {
+    keys: u64,
+    with_siblings: u64,
+    items: u64,
+    registers: u64,
+    time: Duration,
+}
+
+#[derive(Serialize)]
+struct ExportedJson {
+    ok: bool,
+    /// Keys that this run has written. An interrupted run before may have written others.
+    keys: u64,
+    with_siblings: u64,
+    /// Items among the keys.
+    items: u64,
+    /// Registers among the keys. `null` if they were left out.
+    registers: Option<u64>,
+    has_resumed: bool,
+    /// When the first run began, in milliseconds since the Unix epoch.
+    started: u64,
+    seconds: f64,
+}
+
+/// `40 s ago`, `95 min ago`, `30 h ago`, `12 days ago`.
+pub(crate) fn ago(ms: u64) -> String {
+    match ms / 1_000 {
+        seconds @ ..120 => format!("{seconds} s ago"),
+        seconds @ ..7_200 => format!("{} min ago", seconds / 60),
+        seconds @ ..172_800 => format!("{} h ago", seconds / 3_600),
+        seconds => format!("{} days ago", seconds / 86_400),
+    }
+}
+
+impl Export {
+    /// The copies on the only server of `cluster`, which may be one of a larger ring.
+    pub async fn of_server(cluster: Cluster) -> Result<Self, Error> {
+        let mut sections = vec![Section::Keys];
+        if has_item_copies(&cluster).await? {
+            sections.push(Section::Items);
+        }
+        Ok(Self { cluster, sections, registers_left_out: true, is_of_server: true, has_parts: false })
+    }
+
+    /// With `accepts_minority` it leaves out registers that have no majority. `op` names the operation in remarks.
+    pub async fn of(cluster: Cluster, accepts_minority: bool, op: &str) -> Result<Self, Error> {
+        let databases = match cluster.databases_in_use().await {
+            Ok(databases) => Some(databases),
+            Err(error) if accepts_minority && may_pass(&error) => {
+                note(&format!(
+                    "this {op} leaves out all registers and bundles, because they need a majority: {error}"
+                ));
+                None
+            }
+            Err(error) => {
+                if cluster.client.has_registers() && may_pass(&error) {
+                    note(&format!(
+                        "bundles and registers need a majority of their servers; '{op} -r 1' saves the other keys \
+                         without them",
+                    ));
+                }
+                return Err(error.into());
+            }
+        };
+        let mut sections = vec![Section::Keys];
+        if cluster.has_items().await? {
+            sections.push(Section::Items);
+        }
+        sections.extend(databases.iter().flatten().copied().map(Section::Registers));
+        let has_parts = sections.iter().any(|section| section.db().is_some()) && has_parts(&cluster).await?;
+        Ok(Self {
+            cluster,
+            sections,
+            registers_left_out: databases.is_none(),
+            is_of_server: false,
+            has_parts,
+        })
+    }
+
+    /// On a terminal the lines take the place of the progress bar.
+    pub async fn to_stdout(&self, stdout: &mut dyn Write, is_terminal: bool) -> Result<(), Error> {
+        let write = |line: &[u8]| stdout.write_all(line).map_err(Error::Stdout);
+        let exported = self.run(&self.origin(now_ms()), Cursor::FIRST, is_terminal, write).await?;
+        stdout.flush().map_err(Error::Stdout)?;
+        note(&exported.in_words(false));
+        Ok(())
+    }
+
+    /// Resumes a recent export that was interrupted.
+    pub async fn to_file(&self, path: &Path) -> Result<Report<impl Serialize>, Error> {
+        let now = now_ms();
+        let origin = self.origin(now);
+        let (mut target, resume) = Target::open(path, &origin)?;
+        let has_resumed = resume.len > 0;
+        let started = resume.started.unwrap_or(now);
+        if has_resumed {
+            let part = match resume.from.section {
+                Section::Keys => {
+                    format!("{}% of the keys", u64::from(resume.from.partition.number()) * 100 / PARTITIONS)
+                }
+                Section::Items => "the keys, and some items".into(),
+                Section::Registers(db) => format!("the keys, and registers up to database {db}"),
+            };
+            note(&format!(
+                "going on with {}, which has {part}, from an export that began {}. It may lack changes \
+             since then; remove it to begin anew",
+                target.partial().display(),
+                ago(now.saturating_sub(started)),
+            ));
+        }
+        let can_resume = target.can_resume();
+        let exported = tokio::select! {
+            exported = self.run(&origin, resume.from, false, |line| target.write(line)) => exported,
+            () = ctrl_c() => Err(Error::Interrupted { can_resume }),
+        };
+        // Keep the lines of a failed export too: the next run resumes after them.
+        target.flush()?;
+        let exported = exported?;
+        target.finish()?;
+        let Exported { keys, with_siblings, items, registers, time } = exported;
+        let registers = (!self.registers_left_out).then_some(registers);
+        let seconds = time.as_secs_f64();
+        let json =
+            ExportedJson { ok: true, keys, with_siblings, items, registers, has_resumed, started, seconds };
+        Ok(Report { words: exported.in_words(has_resumed), json, refused: 0 })
+    }
+
+    fn origin(&self, started: u64) -> Origin {
+        let origin = Origin::of(&self.cluster.client.ring(), started, &self.sections);
+        let quorum = self.cluster.client.quorum(None, None, None);
+        let may_lack_keys =
+            self.is_of_server || quorum.is_ok_and(|quorum| quorum.r() + quorum.w() <= quorum.n());
+        let with_items = self.cluster.client.has_items();
+        let format = if self.has_parts { origin.format.max(FORMAT_PARTS) } else { origin.format };
+        let with_bundles = !self.registers_left_out && self.cluster.supports_bundles();
+        Origin {
+            format,
+            registers_left_out: self.registers_left_out,
+            may_lack_keys,
+            with_items,
+            with_bundles,
+            ..origin
+        }
+    }
+
+    /// Passes the lines of the export to `write`, from this cursor on.
+    async fn run(
+        &self,
+        origin: &Origin,
+        from: Cursor,
+        is_hidden: bool,
+        mut write: impl FnMut(&[u8]) -> Result<(), Error>,
+    ) -> Result<Exported, Error> {
+        let begun = Instant::now();
+        let mut exported = Exported::default();
+        let mut progress = Progress::new(Some(PARTITIONS * self.sections.len() as u64)).hidden_if(is_hidden);
+        if from == Cursor::FIRST {
+            write(&line::start(origin))?;
+        }
+        let mut has_streams = false;
+        for (before, &section) in (0..).zip(&self.sections).filter(|(_, section)| **section >= from.section) {
+            let start = from.max(Cursor { section, ..Cursor::FIRST });
+            let take = |Read { line, has_siblings, has_more, is_stream }, done| {
+                if is_stream && !has_streams {
+                    has_streams = true;
+                    write(&line::start(&origin.raised_to(FORMAT_STREAMS)))?;
+                }
+                if has_more {
+                    return write(&line);
+                }
+                exported.keys += 1;
+                exported.with_siblings += u64::from(has_siblings);
+                exported.items += u64::from(section == Section::Items);
+                exported.registers += u64::from(section.db().is_some());
+                progress.update(before * PARTITIONS + done, || format!("{} keys", grouped(exported.keys)));
+                write(&line)
+            };
+            if self.is_of_server {
+                scan(&self.cluster, start, take).await?;
+            } else if let Some(db) = section.db().filter(|_| section.is_bundle()) {
+                Box::pin(read_bundle(&self.cluster, db, take)).await?;
+            } else {
+                read_all(&self.cluster, start, take).await?;
+            }
+        }
+        write(&line::end())?;
+        Ok(Exported { time: begun.elapsed(), ..exported })
+    }
+}
+
+async fn has_parts(cluster: &Cluster) -> Result<bool, dkvs::Error> {
+    if !cluster.client.has_large_collections() {
+        return Ok(false);
+    }
+    let largest = cluster.retry(|| cluster.client.largest_collections()).await?;
+    Ok(largest.collections.iter().any(|collection| collection.len > VALUE_LEN_MAX as u64))
+}
+
+/// Reads the keys of one section in order. `take` gets each, and the number of partitions that are listed.
+async fn read_all(
+    cluster: &Cluster,
+    Cursor { section, partition }: Cursor,
+    mut take: impl FnMut(Read, u64) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut pages = cluster.pages(section.listing(), vec![partition..=Partition::new(u16::MAX)]);
+    let mut waiting = Vec::new().into_iter();
+    let mut done = u64::from(partition.number());
+    let mut under_way = FuturesOrdered::new();
+    // Reads that were completed early, because nothing polls them during that of a large collection.
+    let mut ended = VecDeque::new();
+    let mut window = Window::new();
+    loop {
+        while window.has_capacity(under_way.len() + ended.len())
+            && let Some(key) = waiting.next()
+        {
+            let began = Instant::now();
+            under_way.push_back(read(cluster, section.db(), key).map(move |read| (read, began.elapsed())));
+        }
+        if waiting.len() == 0 {
+            // While requests are in flight, take the next page only if it has already arrived.
+            let next = if under_way.is_empty() { pages.recv().await } else { pages.try_recv().ok() };
+            if let Some(page) = next {
+                let page = page?;
+                done += page.partitions;
+                waiting = page.keys.into_iter();
+                continue;
+            }
+        }
+        let next = if ended.is_empty() { under_way.next().await } else { ended.pop_front() };
+        let Some((read, took)) = next else { return Ok(()) };
+        window.saw_read(took);
+        match read? {
+            Found::Whole(None) => {}
+            Found::Whole(Some(read)) => {
+                window.saw(read.line.len());
+                take(read, done)?;
+            }
+            Found::Large(db, key) => {
+                ended.extend(under_way.by_ref().collect::<Vec<_>>().await);
+                Box::pin(read_large(cluster, db, key, |read| take(read, done))).await?;
+            }
+        }
+    }
+}
+
+/// Like [`read_all`], for the copies on the cluster's only server.
+async fn scan(
+    cluster: &Cluster,
+    from: Cursor,
+    mut take: impl FnMut(Read, u64) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut copies = pin!(copies(cluster));
+    while let Some(Entry { key, value, siblings, .. }) = copies.try_next().await? {
+        let partition = Partition::of_key(&key);
+        let is_plain = siblings > 0;
+        if is_plain && Section::of_quorum_key(&key) == from.section && partition >= from.partition {
+            take(Read::single(line::of_value(&key, &value)), partition.number().into())?;
+        }
+    }
+    Ok(())
+}
+
+async fn has_item_copies(cluster: &Cluster) -> Result<bool, dkvs::Error> {
+    copies(cluster).try_any(|entry| ready(Section::of_quorum_key(&entry.key) == Section::Items)).await
+}
+
+/// The quorum keys and items on the cluster's only server, by partition.
+fn copies(cluster: &Cluster) -> impl Stream<Item = Result<Entry, dkvs::Error>> {
+    let pages = stream::try_unfold(Some(None), move |after: Option<Option<Bytes>>| async move {
+        let Some(after) = after else { return Ok::<_, dkvs::Error>(None) };
+        let page = cluster.retry(|| cluster.client.page(ServerIndex::new(0), after.clone())).await?;
+        Ok(Some((stream::iter(page.entries).map(Ok), page.next.map(Some))))
+    });
+    pages.try_flatten()
+}
+
+async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Found, Error> {
+    let Some(db) = db else {
+        let got = cluster.get(&key).await;
+        let got = got.map_err(|error| Error::of_key(None, &key, error))?;
+        let has_siblings = got.siblings().len() > 1;
+        return Ok(Found::Whole(
+            line::of_key(&key, &got).map(|line| Read { has_siblings, ..Read::single(line) }),
+        ));
+    };
+    let register = cluster.client.register(db, key.clone());
+    let get = async || match register.get().await {
+        Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => Ok(None),
+        got => got.map(Some).map_err(plain),
+    };
+    let got = cluster.retry(get).await.map_err(|error| Error::of_key(Some(db), &key, error))?;
+    let Some(got) = got else { return Ok(Found::Large(db, key)) };
+    got.map(|got| Read::of_register(db, &key, &got)).transpose().map(Found::Whole)
+}
+
+/// Passes the lines of a register that was found to be large to `take`.
+async fn read_large(
+    cluster: &Cluster,
+    db: u8,
+    key: Bytes,
+    take: impl FnMut(Read) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let register = cluster.client.register(db, key.clone());
+    let download = async || -> Result<_, KeyError> {
+        Ok(match fetch(&register).await? {
+            Some(Fetched::Large(large)) => Some(Fetched::Large(Outgoing::download(large).await?)),
+            Some(Fetched::Flat(got)) => Some(Fetched::Flat(got)),
+            None => None,
+        })
+    };
+    match cluster.retry(download).await {
+        Ok(Some(value)) => lines_of(db, &key, value, take).await,
+        Ok(None) => Ok(()),
+        Err(error) => Err(error.into_error(|error| Error::of_key(Some(db), &key, error))),
+    }
+}
+
+/// Like [`read_all`], for one version of a bundle.
+async fn read_bundle(
+    cluster: &Cluster,
+    db: u8,
+    mut take: impl FnMut(Read, u64) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let bundle = OutgoingBundle::download(cluster, db).await;
+    let bundle = bundle.map_err(|error| error.into_error(Error::Registers))?;
+    let mut keys = bundle.keys().map_err(Error::Spool)?;
+    while let Some(key) = keys.next().await.map_err(Error::Spool)? {
+        lines_of(db, &key.name, key.value, |read| take(read, 0)).await?;
+    }
+    Ok(())
+}
+
+async fn lines_of(
+    db: u8,
+    key: &Bytes,
+    value: Fetched<Outgoing>,
+    mut take: impl FnMut(Read) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let large = match value {
+        Fetched::Large(large) => large,
+        Fetched::Flat(got) => return take(Read::of_register(db, key, &got)?),
+    };
+    let is_stream = large.stored.kind == Kind::STREAM;
+    let mut number = 0;
+    let mut take_part = |elements, count: usize| {
+        number += 1;
+        // In a bundle, short collections come this way too.
+        let part = (count > 1 || !Section::Registers(db).is_bundle()).then_some(Part(number, count));
+        let line = line::of_part(db, key, &large.stored, Some(elements), part);
+        take(Read { has_more: number < count, is_stream, ..Read::single(line) })
+    };
+    if is_stream {
+        let count = StreamParts::of(key, &large)?.count().await?;
+        let mut parts = StreamParts::of(key, &large)?;
+        while let Some(elements) = parts.next().await? {
+            take_part(json!(elements), count)?;
+        }
+        return Ok(());
+    }
+    let count = large.count_parts().await.map_err(Error::Spool)?;
+    let mut parts = large.parts().map_err(Error::Spool)?;
+    while let Some(elements) = parts.next().await.map_err(Error::Spool)? {
+        let elements = Collection::of_elements(large.stored.kind, elements)
+            .ok_or_else(|| Error::UnknownType(key.clone()))?;
+        take_part(json!(Readable(&elements)), count)?;
+    }
+    Ok(())
+}
+
+impl Read {
+    /// The only line of a key with one value.
+    fn single(line: Vec<u8>) -> Self {
+        Self { line, has_siblings: false, has_more: false, is_stream: false }
+    }
+
+    fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Self, Error> {
+        Ok(Self { is_stream: got.kind == Kind::STREAM, ..Self::single(line::of_register(db, key, got)?) })
+    }
+}
+
+impl Exported {
+    fn in_words(&self, has_resumed: bool) -> String {
+        let more = if has_resumed { " more" } else { "" };
+        let parts =
+            [(self.with_siblings, "with siblings"), (self.items, "items"), (self.registers, "registers")];
+        let parts = parts.iter().filter(|(count, _)| *count > 0);
+        let parts: String =
+            parts.map(|(count, what)| format!(", {} of them {what}", grouped(*count))).collect();
+        let comma = if parts.is_empty() { "" } else { "," };
+        format!("{}{more} keys{parts}{comma} in {:.1} s", grouped(self.keys), self.time.as_secs_f64())
+    }
+}

@@ -1,0 +1,219 @@
+//! Finds where an interrupted export resumes.
+//!
+//! An export writes each section one partition after another. So the last partition in the file may be incomplete.
+//! It is truncated and written again. The file is the only state, so no checkpoint can be lost or mismatched.
+//!
+//! Keys already in the file are not read again. So only a recent export resumes: last night's would lack today's keys.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+
+use dkvs::WallMs;
+
+use crate::format::{Cursor, Line, Origin, line};
+
+/// Bytes that are read at a time, from the end of the file. The amount doubles while it holds no whole line.
+const TAIL_LEN: u64 = 1 << 20;
+
+/// No export has such a long line. One that ends with it begins anew.
+const TAIL_LEN_MAX: u64 = 1 << 29;
+
+/// The longest interruption after which an export resumes.
+const PAUSE_MS_MAX: u64 = 60 * 60 * 1_000;
+
+/// The maximum age of an export that resumes. Below a day, so that a nightly export never continues the previous one.
+const AGE_MS_MAX: u64 = 12 * PAUSE_MS_MAX;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ResumePoint {
+    /// Bytes of the file to keep; 0 when starting from partition 0.
+    pub(super) len: u64,
+    pub(super) from: Cursor,
+    /// When the interrupted export began, if the file records it.
+    pub(super) started: Option<WallMs>,
+}
+
+impl ResumePoint {
+    pub(super) const BEGINNING: Self = Self { len: 0, from: Cursor::FIRST, started: None };
+
+    /// Whether the export is recent enough to resume, given its file's mtime. A start in the future does not count.
+    pub(super) fn is_recent(&self, modified: WallMs, now: WallMs) -> bool {
+        let age = self.started.and_then(|started| now.checked_sub(started));
+        age.is_some_and(|age| age <= AGE_MS_MAX) && now.abs_diff(modified) <= PAUSE_MS_MAX
+    }
+}
+
+/// Finds the resume point of a file. The inner `Err` says why it is not an export from this cluster.
+pub(super) fn resume_point(file: &mut File, origin: &Origin) -> io::Result<Result<ResumePoint, String>> {
+    file.rewind()?;
+    let mut first = Vec::new();
+    BufReader::new(&mut *file).take(TAIL_LEN).read_until(b'\n', &mut first)?;
+    if !first.ends_with(b"\n") && line::may_start(&first) {
+        return Ok(Ok(ResumePoint::BEGINNING));
+    }
+    let started = match Line::read(&first) {
+        Ok(Line::Start(theirs)) if theirs.is_same(origin) && !describes_rest(&theirs, origin) => {
+            return Ok(Ok(ResumePoint::BEGINNING));
+        }
+        Ok(Line::Start(theirs)) if theirs.is_same(origin) => theirs.started,
+        Ok(Line::Start(_)) => return Ok(Err("it is from another cluster".into())),
+        Ok(Line::Key { .. } | Line::End) | Err(_) => return Ok(Err("it is not from an export".into())),
+    };
+    let start = first.len() as u64;
+    let mut lines = LinesBackward { start, tail_start: file.metadata()?.len(), tail: Vec::new(), file };
+    let mut last = None;
+    while let Some((line, end)) = lines.previous()? {
+        if !line.ends_with(b"\n") {
+            // The export was interrupted within this line.
+            continue;
+        }
+        let cursor = match Line::read(&line) {
+            Ok(Line::Key { key, holds }) => {
+                let section = holds.section(&key);
+                Cursor { section, partition: section.partition_of(&key) }
+            }
+            Ok(Line::Start(_) | Line::End) => continue,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        let from = *last.get_or_insert(cursor);
+        if from != cursor {
+            return Ok(Ok(ResumePoint { len: end, from, started }));
+        }
+    }
+    // All whole lines are of one partition, or there is none.
+    Ok(Ok(ResumePoint::BEGINNING))
+}
+
+/// Whether the first line of a file, which cannot be changed, also holds for the export that would go on with it. A
+/// restore deletes what a file lacks, so the line must not claim keys that this export leaves out.
+fn describes_rest(first: &Origin, rest: &Origin) -> bool {
+    let scope = |it: &Origin| [it.registers_left_out, it.may_lack_keys, it.with_items, it.with_bundles];
+    first.format >= rest.format && scope(first) == scope(rest)
+}
+
+/// Reads the lines of a file from its end back to `start`. A partition may be far larger than the memory.
+struct LinesBackward<'a> {
+    file: &'a mut File,
+    start: u64,
+    /// The last bytes before the lines that were returned, and their offset.
+    tail: Vec<u8>,
+    tail_start: u64,
+}
+
+impl LinesBackward<'_> {
+    /// A line, and the offset of its end.
+    fn previous(&mut self) -> io::Result<Option<(Vec<u8>, u64)>> {
+        let end = self.tail_start + self.tail.len() as u64;
+        while end > self.start && end - self.tail_start < TAIL_LEN_MAX {
+            let before_last_byte = &self.tail[..self.tail.len().saturating_sub(1)];
+            if let Some(newline) = before_last_byte.iter().rposition(|&byte| byte == b'\n') {
+                return Ok(Some((self.tail.split_off(newline + 1), end)));
+            }
+            if self.tail_start == self.start {
+                return Ok(Some((std::mem::take(&mut self.tail), end)));
+            }
+            self.tail_start = end.saturating_sub(TAIL_LEN.max(2 * (end - self.tail_start))).max(self.start);
+            self.tail.resize(usize::try_from(end - self.tail_start).map_err(io::Error::other)?, 0);
+            self.file.seek(SeekFrom::Start(self.tail_start))?;
+            self.file.read_exact(&mut self.tail)?;
+        }
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use dkvs::Partition;
+
+    use super::*;
+    use crate::format::Section;
+
+    fn origin(ring: &str, servers: &[&str]) -> Origin {
+        Origin {
+            format: 1,
+            ring: ring.into(),
+            servers: servers.iter().map(ToString::to_string).collect(),
+            ..Origin::default()
+        }
+    }
+
+    fn ours() -> Origin {
+        origin("0123456789abcdef", &["a:1", "b:1"])
+    }
+
+    fn resume_point_in(content: &[u8]) -> Result<ResumePoint, String> {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(content).unwrap();
+        resume_point(&mut file, &ours()).unwrap()
+    }
+
+    /// Keys of two partitions, three of each.
+    fn keys() -> (Vec<String>, [Partition; 2]) {
+        let partition = |key: &String| Partition::of_key(key.as_bytes());
+        let all = |of| (0..).map(|n| format!("k{n}")).filter(move |key| partition(key) == of).take(3);
+        let mut partitions = [partition(&"a".into()), partition(&"b".into())];
+        partitions.sort_unstable();
+        (partitions.into_iter().flat_map(all).collect(), partitions)
+    }
+
+    #[test]
+    fn an_export_goes_on_with_its_last_partition() {
+        let (keys, [first, second]) = keys();
+        let mut content = line::start(&ours());
+        let start = content.len();
+        let mut ends = Vec::new();
+        for key in &keys {
+            writeln!(content, r#"{{"key":"{key}","value":"{}"}}"#, "v".repeat(400_000)).unwrap();
+            ends.push(content.len());
+        }
+        let at = |len: usize, partition| {
+            Ok(ResumePoint {
+                len: len as u64,
+                from: Cursor { section: Section::Keys, partition },
+                started: None,
+            })
+        };
+        assert_eq!(resume_point_in(&content), at(ends[2], second), "the tail grows to the whole partition");
+        assert_eq!(resume_point_in(&content[..ends[3] + 1]), at(ends[2], second), "half a line");
+        for len in [ends[2] + 9, start, start - 1, 0] {
+            assert_eq!(
+                resume_point_in(&content[..len]),
+                at(0, Partition::new(0)),
+                "one partition at most: {len}"
+            );
+        }
+        assert!(first < second);
+        content.extend(line::end());
+        assert_eq!(resume_point_in(&content), at(ends[2], second), "whole, but not renamed");
+    }
+
+    #[test]
+    fn an_export_begins_anew_if_it_would_save_other_kinds_of_keys() {
+        for first in [Origin { with_bundles: true, ..ours() }, Origin { may_lack_keys: true, ..ours() }] {
+            let mut content = line::start(&first);
+            for key in keys().0 {
+                writeln!(content, r#"{{"key":"{key}","value":"v"}}"#).unwrap();
+            }
+            assert_eq!(resume_point_in(&content), Ok(ResumePoint::BEGINNING));
+        }
+    }
+
+    #[test]
+    fn other_files_are_left_alone() {
+        assert_eq!(resume_point_in(b"my notes"), Err("it is not from an export".into()));
+        assert_eq!(resume_point_in(b"my notes\n"), Err("it is not from an export".into()));
+        let other_ring =
+            |servers: &[&str]| resume_point_in(&line::start(&origin("fedcba9876543210", servers)));
+        assert_eq!(other_ring(&["c:1"]), Err("it is from another cluster".into()));
+        assert_eq!(
+            other_ring(&["b:1", "c:1"]),
+            Ok(ResumePoint::BEGINNING),
+            "a server was replaced meanwhile"
+        );
+        let mut content = line::start(&ours());
+        content.extend(b"{}\n");
+        assert!(resume_point_in(&content).is_err());
+    }
+}

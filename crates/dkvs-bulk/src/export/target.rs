@@ -1,0 +1,199 @@
+//! The output file of an export or a backup. It has a temporary name until it is complete and durable.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+
+use dkvs_core::text::GZIP_MAGIC;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use super::resume::{ResumePoint, resume_point};
+use crate::error::Error;
+use crate::format::Origin;
+use crate::terminal::{check_path, note, one_line};
+use crate::{now_ms, wall_ms};
+
+/// The suffix of an unfinished export.
+const PARTIAL: &str = ".partial";
+
+/// Most symbolic links in a row, as in Linux.
+const LINKS_MAX: usize = 40;
+
+/// Extensions that promise a format which an export does not write.
+const OTHER_FORMATS: [&str; 9] = ["zst", "xz", "bz2", "lz4", "zip", "7z", "tar", "tgz", "csv"];
+
+/// An unfinished file.
+pub(super) struct Target {
+    partial: PathBuf,
+    /// The final name. `None` for pipes and devices, which are written directly.
+    whole: Option<PathBuf>,
+    sink: Sink,
+}
+
+enum Sink {
+    Plain(BufWriter<File>),
+    Gzip(Box<GzEncoder<File>>),
+}
+
+impl Target {
+    /// Opens the file that a recent export has left, or a new one.
+    pub(super) fn open(path: &Path, origin: &Origin) -> Result<(Self, ResumePoint), Error> {
+        check_path(path).map_err(Error::Usage)?;
+        let is_gzip = is_gzip(path)?;
+        Self::open_with(path, origin, is_gzip, |file| {
+            if is_gzip {
+                Sink::Gzip(Box::new(GzEncoder::new(file, Compression::fast())))
+            } else {
+                Sink::Plain(BufWriter::new(file))
+            }
+        })
+    }
+
+    /// Opens a new file for a backup, whose bytes arrive compressed.
+    pub(super) fn for_backup(path: &Path, origin: &Origin) -> Result<Self, Error> {
+        check_path(path).map_err(Error::Usage)?;
+        let extension = extension(path);
+        if OTHER_FORMATS.contains(&extension.as_str()) {
+            return Err(Error::Usage(format!("a backup is gzip, and no .{extension} file: name it .gz")));
+        }
+        Ok(Self::open_with(path, origin, true, |file| Sink::Plain(BufWriter::new(file)))?.0)
+    }
+
+    fn open_with(
+        path: &Path,
+        origin: &Origin,
+        is_gzip: bool,
+        sink: impl Fn(File) -> Sink,
+    ) -> Result<(Self, ResumePoint), Error> {
+        let failed = |error| Error::File { path: path.into(), error };
+        if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+            let file = OpenOptions::new().write(true).open(path).map_err(failed)?;
+            return Ok((
+                Self { partial: path.into(), whole: None, sink: sink(file) },
+                ResumePoint::BEGINNING,
+            ));
+        }
+        let whole = behind_links(path).map_err(failed)?;
+        let mut partial = whole.clone();
+        partial.as_mut_os_string().push(PARTIAL);
+        let (file, resume) = open_partial(&partial, origin, is_gzip)?;
+        Ok((Self { partial, whole: Some(whole), sink: sink(file) }, resume))
+    }
+
+    pub(super) fn partial(&self) -> &Path {
+        &self.partial
+    }
+
+    /// Whether another run can resume the file. A gzip stream cannot be truncated at a line.
+    pub(super) fn can_resume(&self) -> bool {
+        self.whole.is_some() && matches!(self.sink, Sink::Plain(_))
+    }
+
+    pub(super) fn write(&mut self, line: &[u8]) -> Result<(), Error> {
+        self.writer().write_all(line).map_err(|error| self.failed(error))
+    }
+
+    pub(super) fn flush(&mut self) -> Result<(), Error> {
+        self.writer().flush().map_err(|error| self.failed(error))
+    }
+
+    /// Syncs the complete file and renames it.
+    pub(super) fn finish(&mut self) -> Result<(), Error> {
+        let mut finish = || {
+            let file = match &mut self.sink {
+                Sink::Plain(writer) => writer.flush().map(|()| writer.get_ref())?,
+                Sink::Gzip(encoder) => encoder.try_finish().map(|()| encoder.get_ref())?,
+            };
+            let Some(whole) = &self.whole else { return Ok(()) };
+            // After a power cut, the name must refer neither to half a file nor to the previous export.
+            file.sync_all()?;
+            std::fs::rename(&self.partial, whole)?;
+            // Some systems cannot open or sync a directory.
+            let _is_synced = File::open(whole.with_file_name(".")).and_then(|directory| directory.sync_all());
+            Ok(())
+        };
+        finish().map_err(|error| self.failed(error))
+    }
+
+    /// Removes the unfinished file, which may have filled the disk.
+    pub(super) fn discard(self) {
+        if self.whole.is_some() {
+            let _stays_for_the_next_run = std::fs::remove_file(&self.partial);
+        }
+    }
+
+    fn writer(&mut self) -> &mut dyn Write {
+        match &mut self.sink {
+            Sink::Plain(writer) => writer,
+            Sink::Gzip(encoder) => encoder,
+        }
+    }
+
+    fn failed(&self, error: io::Error) -> Error {
+        Error::File { path: self.partial.clone(), error }
+    }
+}
+
+/// Whether the name asks for gzip. Fails if it asks for a format that the file would not have.
+fn is_gzip(path: &Path) -> Result<bool, Error> {
+    let extension = extension(path);
+    if OTHER_FORMATS.contains(&extension.as_str()) {
+        return Err(Error::Usage(format!(
+            "an export has lines of JSON, and is no .{extension} file: name it .jsonl, or .jsonl.gz for gzip, or \
+             pipe 'export -' into another program"
+        )));
+    }
+    Ok(matches!(extension.as_str(), "gz" | "gzip"))
+}
+
+fn extension(path: &Path) -> String {
+    path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase()
+}
+
+/// Resolves symbolic links, which a rename would replace. The target need not exist.
+fn behind_links(path: &Path) -> io::Result<PathBuf> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        if !path.is_symlink() {
+            return Ok(path);
+        }
+        path = path.with_file_name(path.read_link()?);
+    }
+    Err(io::Error::other("its symbolic links form a loop"))
+}
+
+/// Opens and locks the unfinished file, and truncates it at the resume point.
+fn open_partial(path: &Path, origin: &Origin, is_gzip: bool) -> Result<(File, ResumePoint), Error> {
+    let shown = path.display();
+    let failed = |error| Error::File { path: path.into(), error };
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false);
+    // The file holds all data of the cluster, so only its owner may read it.
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut file = options.open(path).map_err(failed)?;
+    if file.try_lock().is_err() {
+        return Err(Error::Usage(format!("another export or backup is writing {shown}")));
+    }
+    let mut magic = [0; GZIP_MAGIC.len()];
+    let mut resume = if is_gzip && file.read_exact(&mut magic).is_ok() && magic == GZIP_MAGIC {
+        ResumePoint::BEGINNING
+    } else {
+        resume_point(&mut file, origin).map_err(failed)?.map_err(|reason| {
+            let reason = one_line(&reason);
+            Error::Usage(format!("cannot go on with {shown}: {reason}. Remove it, or choose another name"))
+        })?
+    };
+    let modified = file.metadata().and_then(|metadata| metadata.modified()).map_or(0, wall_ms);
+    if resume.len > 0 && (is_gzip || !resume.is_recent(modified, now_ms())) {
+        note(&format!("beginning anew: {shown} is from an earlier export, and would lack the changes since"));
+        resume = ResumePoint::BEGINNING;
+    }
+    // A file that was there already keeps its mode when it is opened. Some file systems have no modes.
+    #[cfg(unix)]
+    let _ = file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600));
+    file.set_len(resume.len).map_err(failed)?;
+    file.seek(SeekFrom::Start(resume.len)).map_err(failed)?;
+    Ok((file, resume))
+}

@@ -1,0 +1,612 @@
+//! The lines of an export: one JSON object for each key.
+//!
+//! ```text
+//!   {"dkvs_export":1,"ring":"…","servers":["…"],"started":MS}               the first line
+//!   {"key":"color","value":"green","written":[MS,COUNTER],"expires":MS}     a key with one value
+//!   {"key":"cart","siblings":[{"value":"apples",…},{"deleted":true,…}]}     a key with several
+//!   {"key":"tags","type":"set","elements":["a","b"],"expires":MS}           a collection that merges
+//!   {"partition":"room","sort":"7","value":"hello",…}                       an item, in format 3
+//!   {"db":1,"key":"n","type":"string","value":"7","version":N}              a register, in format 2
+//!   {"db":1,"key":"l","type":"list","elements":["a","b"],"version":N}       a register with a collection
+//!   {"db":16,"key":"n","type":"string","value":"7","version":N}             a key of a bundle, in format 5
+//!   {"dkvs_export":6,"ring":"…","continues":true}                           before the first stream
+//!   {"db":1,"key":"s","type":"stream","elements":[{"entry":…},…],…}         a stream, in format 6
+//!   {"dkvs_export_end":true}                                                the last line
+//! ```
+//!
+//! Text stays text, and other bytes become base64. The first and last lines are optional. They tell an import that it
+//! knows the format and that the file is complete.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use dkvs::register::{BUNDLES, Collection, Kind, Versioned};
+use dkvs::{EXPIRES_MAX, Got, Hlc, Version, WallMs};
+use dkvs_commands::{Readable, StreamDecoder, StreamElement};
+use dkvs_core::item::ItemName;
+use dkvs_core::limits::{KEY_LEN_MAX, SIBLINGS_LEN_MAX};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::mistakes::{mistake, other_format};
+use super::origin::{FORMAT_KEYS, FORMAT_STREAMS, Origin};
+use super::section::Section;
+use super::text_fields::{bytes, text_or_base64};
+use super::{elements, line_limits};
+use crate::error::Error;
+use crate::large::Payload;
+
+/// The low bits of a timestamp, which hold its counter. The milliseconds are above them.
+const COUNTER_BITS: u32 = 16;
+
+/// The earliest expiry accepted, to catch wrong units: 1973 in milliseconds, but the year 5138 in seconds.
+const EXPIRES_MIN: WallMs = 100_000_000_000;
+
+/// The first line of an export lists the servers, and the longest list fits.
+const START_LEN_MAX: usize = 2 << 20;
+
+/// Appended to the error for a malformed line.
+const RIGHT_LINE: &str = r#"Each line must be one object, such as {"key":"color","value":"green"}"#;
+
+const NO_VALUE: &str = r#"it has no "value" and no "value_base64""#;
+
+const NO_DB: &str = r#"it is no hash, set or zset that merges, and a register needs "db" too"#;
+
+const ONLY_PLAIN: &str = r#"has a plain value, and no "type", "elements", "version" or "part""#;
+
+/// A line of a file.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Line {
+    Start(Origin),
+    Key { key: Bytes, holds: Holds },
+    End,
+}
+
+/// The content of a key's line.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Holds {
+    Siblings(Vec<Value>),
+    /// A hash, set or sorted set that merges.
+    Collection(dkvs::register::Value),
+    Register(RegisterLine),
+}
+
+impl Holds {
+    pub(crate) fn section(&self, key: &[u8]) -> Section {
+        match self {
+            Self::Siblings(_) | Self::Collection(_) => Section::of_quorum_key(key),
+            Self::Register(register) => Section::Registers(register.db),
+        }
+    }
+}
+
+/// A register.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct RegisterLine {
+    pub(crate) db: u8,
+    pub(crate) kind: Kind,
+    pub(crate) value: Payload,
+    /// 0 in files of other programs.
+    pub(crate) version: u64,
+    pub(crate) expires: Option<WallMs>,
+    /// Set if the value has only some of the elements.
+    pub(crate) part: Option<Part>,
+    /// The elements of a stream. Its value is empty until a [`Joiner`](super::parts::Joiner) has taken them.
+    pub(crate) stream: Vec<StreamElement>,
+}
+
+impl RegisterLine {
+    pub(crate) fn is_bundled(&self) -> bool {
+        BUNDLES.contains(&self.db)
+    }
+}
+
+/// The number of a line among those of its collection, from 1, and their count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Part(pub(crate) usize, pub(crate) usize);
+
+/// A sibling in a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Value {
+    pub(crate) content: Content,
+    /// The time of its write. Files of other programs do not have it.
+    pub(crate) written: Option<Hlc>,
+    pub(crate) expires: Option<WallMs>,
+}
+
+impl Value {
+    pub(crate) fn is_live(&self) -> bool {
+        matches!(self.content, Content::Value(_))
+    }
+
+    pub(crate) fn is_equal(&self, version: &Version) -> bool {
+        match &self.content {
+            Content::Value(value) => version.value.as_ref() == Some(value),
+            Content::Deleted => version.value.is_none() && !version.has_expired(),
+            Content::Expired => version.has_expired(),
+        }
+    }
+}
+
+#[cfg(test)]
+impl Value {
+    pub(crate) fn live(text: &'static str, written: u64) -> Self {
+        Self { content: Content::Value(text.into()), written: Some(Hlc::from_bits(written)), expires: None }
+    }
+
+    pub(crate) fn deleted(written: u64) -> Self {
+        Self { content: Content::Deleted, ..Self::live("", written) }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Content {
+    Value(Bytes),
+    Deleted,
+    /// An expired value. Among other siblings it can still be the last write.
+    Expired,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EndJson {
+    dkvs_export_end: bool,
+}
+
+/// The fields of a key, a sibling and a register. A key with one value has that value's fields inline.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct FieldsJson<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    db: Option<u64>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    key: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    partition: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partition_base64: Option<String>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    sort: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sort_base64: Option<String>,
+    #[serde(rename = "type", borrow, skip_serializing_if = "Option::is_none")]
+    kind: Option<Cow<'a, str>>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    value: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    part: Option<Part>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    elements: Option<serde_json::Value>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    deleted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    written: Option<(WallMs, u16)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires: Option<WallMs>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    siblings: Vec<FieldsJson<'a>>,
+}
+
+/// The first line of an export.
+pub(crate) fn start(origin: &Origin) -> Vec<u8> {
+    line(origin)
+}
+
+/// Whether `bytes` may be a prefix of the first line.
+pub(crate) fn may_start(bytes: &[u8]) -> bool {
+    let always = b"{\"dkvs_export\":";
+    bytes.starts_with(always) || always.starts_with(bytes)
+}
+
+/// The last line of an export.
+pub(crate) fn end() -> Vec<u8> {
+    line(&EndJson { dkvs_export_end: true })
+}
+
+/// The line of a key. `None` if the key has no value.
+pub(crate) fn of_key(key: &[u8], got: &Got) -> Option<Vec<u8>> {
+    let versions = got.versions();
+    versions.iter().find(|version| version.value.is_some())?;
+    let fields = match versions {
+        [Version { value: Some(bytes), expires, .. }] if got.kind() != Kind::STRING => FieldsJson {
+            kind: Some(got.kind().name().into()),
+            elements: Collection::decode(got.kind(), bytes).map(|elements| json!(Readable(&elements))),
+            expires: *expires,
+            ..FieldsJson::default()
+        },
+        [version] => sibling(version),
+        versions => FieldsJson { siblings: versions.iter().map(sibling).collect(), ..FieldsJson::default() },
+    };
+    Some(line(&fields.named(key)))
+}
+
+/// An object with only the fields that name a key or an item.
+pub fn name_json(key: &[u8]) -> impl Serialize {
+    FieldsJson::default().named(key)
+}
+
+/// The line of a key of which only a value is known.
+pub(crate) fn of_value(key: &[u8], value: &[u8]) -> Vec<u8> {
+    let (value, value_base64) = text_or_base64(value);
+    line(&FieldsJson { value, value_base64, ..FieldsJson::default() }.named(key))
+}
+
+/// The line of a register.
+pub(crate) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Vec<u8>, Error> {
+    let unknown = || Error::UnknownType(Bytes::copy_from_slice(key));
+    let elements = match got.kind {
+        Kind::STRING => None,
+        Kind::STREAM => Some(json!(StreamDecoder::decode_flat(&got.value).ok_or_else(unknown)?)),
+        _ => Some(json!(Readable(&got.collection().ok_or_else(unknown)?))),
+    };
+    Ok(of_part(db, key, got, elements, None))
+}
+
+/// The line of a register with these of its elements.
+pub(crate) fn of_part(
+    db: u8,
+    key: &[u8],
+    got: &Versioned,
+    elements: Option<serde_json::Value>,
+    part: Option<Part>,
+) -> Vec<u8> {
+    let (value, value_base64) = if elements.is_some() { (None, None) } else { text_or_base64(&got.value) };
+    let (key, key_base64) = text_or_base64(key);
+    line(&FieldsJson {
+        db: Some(db.into()),
+        key,
+        key_base64,
+        kind: Some(got.kind.name().into()),
+        value,
+        value_base64,
+        part,
+        elements,
+        version: Some(got.version),
+        expires: expiry_in_file(got),
+        ..FieldsJson::default()
+    })
+}
+
+/// Redis commands can give a register any expiry. A file has none after [`EXPIRES_MAX`], in the year 10889.
+pub(crate) fn expiry_in_file(got: &Versioned) -> Option<WallMs> {
+    got.expires.map(|time| time.min(EXPIRES_MAX))
+}
+
+fn sibling(version: &Version) -> FieldsJson<'_> {
+    let (value, value_base64) = version.value.as_deref().map(text_or_base64).unwrap_or_default();
+    let counter = version.written.bits() & ((1 << COUNTER_BITS) - 1);
+    FieldsJson {
+        value,
+        value_base64,
+        deleted: version.value.is_none() && !version.has_expired(),
+        written: Some((version.written.wall_ms(), u16::try_from(counter).unwrap_or(u16::MAX))),
+        expires: version.expires,
+        ..FieldsJson::default()
+    }
+}
+
+fn line(object: &impl Serialize) -> Vec<u8> {
+    let mut line = serde_json::to_vec(object).expect("these objects are always JSON");
+    line.push(b'\n');
+    line
+}
+
+impl Line {
+    pub(crate) fn read(line: &[u8]) -> Result<Self, String> {
+        Self::parse(line).map_err(line_limits::shortened)
+    }
+
+    fn parse(line: &[u8]) -> Result<Self, String> {
+        if is_first_or_last(line) {
+            if line.len() > START_LEN_MAX {
+                return Err(format!("the first line of an export has at most {START_LEN_MAX} bytes"));
+            }
+            if let Ok(EndJson { dkvs_export_end: true }) = serde_json::from_slice(line) {
+                return Ok(Self::End);
+            }
+            let origin: Origin = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+            if !(FORMAT_KEYS..=FORMAT_STREAMS).contains(&origin.format) {
+                return Err(format!(
+                    "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} to {FORMAT_STREAMS}: use a \
+                     newer one",
+                    origin.format
+                ));
+            }
+            return Ok(Self::Start(origin));
+        }
+        // Serde would also take an array for the fields in their order.
+        if !line.trim_ascii_start().starts_with(b"{") {
+            return Err(format!("{}. {RIGHT_LINE}", other_format(line)));
+        }
+        line_limits::check(line)?;
+        let mut fields: FieldsJson<'_> = serde_json::from_slice(line)
+            .map_err(|error| format!("{}. {RIGHT_LINE}", mistake(line, &error)))?;
+        let key = fields.take_name()?;
+        if fields.db.is_none() && ItemName::of(&key).is_some() && fields.has_fields_of_register() {
+            return Err(format!("an item {ONLY_PLAIN}"));
+        }
+        if fields.siblings.iter().any(FieldsJson::has_fields_of_register) {
+            return Err(format!("a sibling {ONLY_PLAIN}"));
+        }
+        if let Some(db) = fields.db.take() {
+            return Ok(Self::Key { key, holds: Holds::Register(fields.register(db)?) });
+        }
+        if fields.is_merging_collection() {
+            return Ok(Self::Key { key, holds: Holds::Collection(fields.typed_value()?) });
+        }
+        if fields.has_fields_of_register() {
+            // A misspelled type is the likelier mistake.
+            fields.known_kind()?;
+            return Err(NO_DB.into());
+        }
+        let siblings = std::mem::take(&mut fields.siblings);
+        let values = if siblings.is_empty() {
+            vec![fields.value()?]
+        } else if siblings.len() > SIBLINGS_LEN_MAX {
+            return Err(format!(
+                "it has {} siblings, and a key has at most {SIBLINGS_LEN_MAX}",
+                siblings.len()
+            ));
+        } else if fields.value.is_some() || fields.value_base64.is_some() || fields.expires.is_some() {
+            return Err("it has \"siblings\", so \"value\" and \"expires\" belong into each of them".into());
+        } else {
+            siblings.into_iter().map(FieldsJson::value).collect::<Result<_, _>>()?
+        };
+        Ok(Self::Key { key, holds: Holds::Siblings(values) })
+    }
+}
+
+/// Whether a line has a field of an export's first or last line. Other programs may reorder and space the fields.
+fn is_first_or_last(line: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Marks {
+        dkvs_export: Option<IgnoredAny>,
+        dkvs_export_end: Option<IgnoredAny>,
+    }
+
+    // Nearly all lines are keys as an export writes them, and are parsed only once.
+    let starts = [&b"{\"key"[..], b"{\"partition", b"{\"db\""];
+    if starts.iter().any(|start| line.starts_with(start)) || !line.starts_with(b"{") {
+        return false;
+    }
+    match serde_json::from_slice::<Marks>(line) {
+        Ok(marks) => marks.dkvs_export.is_some() || marks.dkvs_export_end.is_some(),
+        // The error should be that of a first line.
+        Err(_) => line.starts_with(b"{\"dkvs_export"),
+    }
+}
+
+impl<'a> FieldsJson<'a> {
+    fn named(mut self, key: &'a [u8]) -> Self {
+        if let Some(item) = ItemName::of(key) {
+            (self.partition, self.partition_base64) = text_or_base64(item.partition_key);
+            (self.sort, self.sort_base64) = text_or_base64(item.sort_key);
+        } else {
+            (self.key, self.key_base64) = text_or_base64(key);
+        }
+        self
+    }
+
+    /// The checked key, or the name of the item.
+    fn take_name(&mut self) -> Result<Bytes, String> {
+        let key = bytes(self.key.take(), self.key_base64.take(), "key")?;
+        let partition_key = bytes(self.partition.take(), self.partition_base64.take(), "partition")?;
+        let sort_key = bytes(self.sort.take(), self.sort_base64.take(), "sort")?;
+        let checked = match (key, partition_key, sort_key, self.db) {
+            // A bundle reserves no names.
+            (Some(key), None, None, Some(db)) if db >= BUNDLES.start.into() && key.len() <= KEY_LEN_MAX => {
+                Ok(key)
+            }
+            (Some(key), None, None, Some(_)) if key.is_empty() => Ok(key),
+            (Some(key), None, None, _) => dkvs::check_key(&key).map(|()| key),
+            (None, Some(partition_key), Some(sort_key), None) => {
+                dkvs::items::name_of(&partition_key, &sort_key)
+            }
+            (None, None, None, _) => return Err("it has no \"key\" and no \"key_base64\"".into()),
+            _ => return Err(r#"an item needs "partition" and "sort", and has no "key" or "db""#.into()),
+        };
+        checked.map_err(|error| error.to_string())
+    }
+
+    fn has_name(&self) -> bool {
+        [&self.key, &self.partition, &self.sort].iter().any(|text| text.is_some())
+            || [&self.key_base64, &self.partition_base64, &self.sort_base64].iter().any(|text| text.is_some())
+    }
+
+    fn register(self, db: u64) -> Result<RegisterLine, String> {
+        let known = u8::try_from(db).ok().filter(|db| *db < BUNDLES.end);
+        let db = known.ok_or_else(|| format!("\"db\" is {db}, and must be from 0 to {}", BUNDLES.end - 1))?;
+        let version = self.version.unwrap_or(0);
+        let part = self.part;
+        let stream = match (self.known_kind()?, &self.elements) {
+            (Kind::STREAM, Some(elements)) => elements::of_stream(elements)?,
+            _ => Vec::new(),
+        };
+        let dkvs::register::Value { kind, bytes, expires } = self.typed_value()?;
+        if part.is_some_and(|Part(number, count)| !(1..=count).contains(&number)) {
+            return Err("\"part\" must be [NUMBER, COUNT], with a number from 1 to the count".into());
+        }
+        Ok(RegisterLine { db, kind, value: Payload::Flat(bytes), version, expires, part, stream })
+    }
+
+    /// The value of a register, or of a collection that merges.
+    fn typed_value(self) -> Result<dkvs::register::Value, String> {
+        let kind = self.known_kind()?;
+        let name = kind.name();
+        if !self.siblings.is_empty() || self.deleted || self.written.is_some() {
+            return Err("a register or a collection has no \"siblings\", \"deleted\" or \"written\"".into());
+        }
+        let value =
+            match (kind == Kind::STRING, bytes(self.value, self.value_base64, "value")?, self.elements) {
+                (true, value, None) => value.ok_or(NO_VALUE)?,
+                (true, _, Some(_)) => {
+                    return Err("\"elements\" need the \"type\" hash, list, set, zset or stream".into());
+                }
+                (false, None, Some(_)) if kind == Kind::STREAM => Bytes::new(),
+                (false, None, Some(elements)) => elements::encode(kind, &elements)?,
+                (false, ..) => return Err(format!("a {name} must have \"elements\", and no \"value\"")),
+            };
+        self.expires.map_or(Ok(()), check_expiry)?;
+        Ok(dkvs::register::Value { kind, bytes: value, expires: self.expires })
+    }
+
+    fn known_kind(&self) -> Result<Kind, String> {
+        let Some(name) = &self.kind else { return Ok(Kind::STRING) };
+        Kind::named(name).filter(|kind| *kind != Kind::BUNDLE).ok_or_else(|| {
+            format!("\"type\" is {name:?}, and must be string, hash, list, set, zset or stream")
+        })
+    }
+
+    /// It has the fields of a register, but no database.
+    fn is_merging_collection(&self) -> bool {
+        matches!(self.kind.as_deref(), Some("hash" | "set" | "zset"))
+            && self.version.is_none()
+            && self.part.is_none()
+    }
+
+    fn has_fields_of_register(&self) -> bool {
+        self.kind.is_some() || self.elements.is_some() || self.version.is_some() || self.part.is_some()
+    }
+
+    fn value(self) -> Result<Value, String> {
+        if self.db.is_some() || self.has_name() || !self.siblings.is_empty() {
+            return Err("a sibling has a \"db\", a \"key\" or \"siblings\" of its own".into());
+        }
+        let Self { value, value_base64, deleted, written, expires, .. } = self;
+        let content = match (bytes(value, value_base64, "value")?, deleted, expires) {
+            (Some(value), false, _) => Content::Value(value),
+            (None, true, None) => Content::Deleted,
+            (None, false, Some(_)) => Content::Expired,
+            (None, false, None) => return Err(NO_VALUE.into()),
+            (Some(_), true, _) | (None, true, Some(_)) => {
+                return Err("\"deleted\" does not go with \"value\" or \"expires\"".into());
+            }
+        };
+        if let (Content::Value(_), Some(expires)) = (&content, expires) {
+            check_expiry(expires)?;
+        }
+        let written = written.map(|(ms, counter)| {
+            Hlc::from_bits(ms.saturating_mul(1 << COUNTER_BITS).saturating_add(counter.into()))
+        });
+        Ok(Value { content, written, expires })
+    }
+}
+
+fn check_expiry(expires: WallMs) -> Result<(), String> {
+    if (EXPIRES_MIN..=EXPIRES_MAX).contains(&expires) {
+        return Ok(());
+    }
+    let unit = if expires < EXPIRES_MIN { "seconds or a duration" } else { "micro- or nanoseconds" };
+    Err(format!(
+        "\"expires\" is {expires}, which looks like {unit}: it must be in milliseconds since 1970, or absent for a \
+         value that does not expire"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(text: &str) -> Result<(Bytes, Vec<Value>), String> {
+        match Line::read(text.as_bytes())? {
+            Line::Key { key, holds: Holds::Siblings(values) } => Ok((key, values)),
+            line @ (Line::Start { .. } | Line::Key { .. } | Line::End) => panic!("{line:?}"),
+        }
+    }
+
+    #[test]
+    fn a_line_of_another_program_needs_a_key_and_a_value() {
+        let value = Value { content: Content::Value("v".into()), written: None, expires: None };
+        assert_eq!(key(r#"{"key":"k","value":"v"}"#), Ok(("k".into(), vec![value.clone()])));
+        assert_eq!(key(r#"{ "value_base64": "dg==", "key_base64": "aw==" }"#), Ok(("k".into(), vec![value])));
+    }
+
+    #[test]
+    fn siblings_keep_their_times() {
+        let (_, values) = key(concat!(
+            r#"{"key":"k","siblings":[{"value":"v","written":[5,1],"expires":900000000000},"#,
+            r#"{"deleted":true},{"expires":3}]}"#
+        ))
+        .unwrap();
+        let value = |content, written, expires| Value { content, written, expires };
+        let expected = [
+            value(Content::Value("v".into()), Some(Hlc::from_bits((5 << 16) + 1)), Some(900_000_000_000)),
+            value(Content::Deleted, None, None),
+            value(Content::Expired, None, Some(3)),
+        ];
+        assert_eq!(values, expected);
+    }
+
+    #[test]
+    fn wrong_lines_say_why() {
+        for (line, part) in [
+            ("", "not a JSON object"),
+            ("7", "not a JSON object"),
+            ("key,value", "CSV"),
+            (r#"["k",null,"v"]"#, "a JSON array"),
+            ("{", "indented"),
+            (r#"{"key":"k","value":"v"},"#, "ends in a comma"),
+            (r#"{"key":"k","value":5}"#, "\"value\" is a number"),
+            (r#"{"key":"k","value":"v","expires":1966080000}"#, "looks like seconds"),
+            (r#"{"key":"k","value":"v","expires":1966080000.5}"#, "milliseconds since 1970"),
+            (r#"{"key":"k","value":"v","expires":1966080000000000000}"#, "nanoseconds"),
+            (r#"{"key":"k","value":"v","siblings":[{"value":"w"}]}"#, "belong into each"),
+            (r#"{"value":"v"}"#, "no \"key\""),
+            (r#"{"key":"","value":"v"}"#, "the key is empty"),
+            (r#"{"key":"k"}"#, "no \"value\""),
+            (r#"{"key":"k","value":"v","value_base64":""}"#, "both \"value\" and"),
+            (r#"{"key":"k","value_base64":"?"}"#, "\"value_base64\": "),
+            (r#"{"key":"k","value":"v","deleted":true}"#, "\"deleted\" does not go"),
+            (r#"{"key":"k","value":"v","expire":1}"#, "unknown field `expire`"),
+            (r#"{"key":"k","siblings":[{"key":"k","value":"v"}]}"#, "a sibling has"),
+            (r#"{"dkvs_export":7,"ring":""}"#, "the file has format 7"),
+            (r#"{"partition":"p","value":"v"}"#, "an item needs"),
+            (r#"{"db":1,"partition":"p","sort":"s","value":"v"}"#, "an item needs"),
+            (r#"{"partition":"p","sort":7,"value":"v"}"#, "\"sort\" is a number"),
+            (r#"{"partition":"p","sort":"","value":"v"}"#, "the sort key has 0 bytes"),
+            (r#"{"key_base64":"/+J1p+MPojUw7i93oMMxFwABcHM=","value":"v"}"#, "mark an item"),
+            (r#"{"db":32,"key":"k","value":"v"}"#, "must be from 0 to 31"),
+            (r#"{"db":1,"key":"k","value":"v","type":"tree"}"#, "must be string, hash"),
+            (r#"{"db":1,"key":"k","value":"v","type":"list"}"#, "a list must have \"elements\""),
+            (r#"{"db":1,"key":"k","elements":["a"]}"#, "need the \"type\""),
+            (r#"{"db":1,"key":"k","elements":["a"],"type":"set","expires":5}"#, "looks like seconds"),
+            (r#"{"key":"k","elements":["a"]}"#, "needs \"db\" too"),
+            (r#"{"db":"1","key":"k","value":"v"}"#, "\"db\" must be a whole number"),
+            (r#"{"db":1,"key":"k","value":"v","version":-7}"#, "\"version\" must be a whole number"),
+            (r#"{"db":1,"key":"k","value":"v","expires":1966080000}"#, "looks like seconds"),
+            (r#"{"db":1,"key":"k","expires":3}"#, "no \"value\""),
+            (r#"{"db":1,"key":"k","deleted":true}"#, "a register or a collection has no"),
+            (r#"{"key":"k","value":"v","version":7}"#, "needs \"db\" too"),
+        ] {
+            let wrong = Line::read(line.as_bytes()).unwrap_err();
+            assert!(wrong.contains(part), "{line}: {wrong}");
+        }
+    }
+
+    #[test]
+    fn text_stays_text_and_other_bytes_are_base64() {
+        assert_eq!(text_or_base64("gr\u{fc}n\n".as_bytes()), (Some("gr\u{fc}n\n".into()), None));
+        assert_eq!(text_or_base64(b"\xff\x01"), (None, Some("/wE=".into())));
+        assert_eq!(text_or_base64(b"\x1b[0m"), (None, Some("G1swbQ==".into())));
+    }
+
+    #[test]
+    fn the_first_and_the_last_line_are_read_back() {
+        let origin = Origin {
+            format: 2,
+            ring: "ab".into(),
+            servers: vec!["a:1".into()],
+            started: Some(7),
+            ..Origin::default()
+        };
+        assert_eq!(Line::read(&start(&origin)), Ok(Line::Start(origin)));
+        assert_eq!(Line::read(&end()), Ok(Line::End));
+    }
+}

@@ -1,0 +1,54 @@
+//! The kinds of keys that bulk operations take one after another.
+
+use dkvs::register::BUNDLES;
+use dkvs::{Listing, Partition};
+use dkvs_core::item::has_mark;
+
+/// Files and listings have them in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Section {
+    Keys,
+    /// Their keys are their encoded names, and they are read and written like quorum keys.
+    Items,
+    /// From database 16 on they are the keys of a [bundle](crate::bundle), which no listing has.
+    Registers(u8),
+}
+
+impl Section {
+    pub(crate) fn of_quorum_key(key: &[u8]) -> Self {
+        if has_mark(key) { Self::Items } else { Self::Keys }
+    }
+
+    /// The database, if they are registers.
+    pub(crate) fn db(self) -> Option<u8> {
+        if let Self::Registers(db) = self { Some(db) } else { None }
+    }
+
+    pub(crate) fn is_bundle(self) -> bool {
+        self.db().is_some_and(|db| BUNDLES.contains(&db))
+    }
+
+    /// Where a key stands in the section. A bundle counts as one partition, so no export resumes within it.
+    pub(crate) fn partition_of(self, key: &[u8]) -> Partition {
+        if self.is_bundle() { Partition::new(0) } else { Partition::of_key(key) }
+    }
+
+    pub(crate) fn listing(self) -> Listing {
+        match self {
+            Self::Keys => Listing::Keys,
+            Self::Items => Listing::Items,
+            Self::Registers(db) => Listing::Registers(db),
+        }
+    }
+}
+
+/// A partition of a section. An export writes them in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Cursor {
+    pub(crate) section: Section,
+    pub(crate) partition: Partition,
+}
+
+impl Cursor {
+    pub(crate) const FIRST: Self = Self { section: Section::Keys, partition: Partition::new(0) };
+}

@@ -1,0 +1,224 @@
+//! Writes the siblings of an imported key that the cluster lacks.
+//!
+//! The key is read first. A value that the cluster has with the same timestamp is skipped, so importing a line is
+//! idempotent. The other values are written with an empty context, and become siblings. The only thing replaced is a
+//! key that has nothing but tombstones, because a newer tombstone would hide the imported value.
+//!
+//! A register has no siblings, so it is written only if it has no value. Its version continues above the exported one,
+//! because fencing tokens from before the export may still be in use. A bundle is written only if no key is lost.
+
+use dkvs::register::{self, Kind, RegisterError};
+use dkvs::{Bytes, Context, Version};
+use dkvs_core::register::state::time_at;
+
+use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
+use crate::cluster::{Cluster, create_collection, has_live, put, set};
+use crate::error::{KeyError, plain};
+use crate::format::{Content, RegisterLine, Value};
+use crate::large::{Payload, fetch};
+
+/// The outcome for a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Restored {
+    Written,
+    /// Written, and the cluster had other values.
+    Beside,
+    /// The cluster had all values already.
+    Known,
+    /// All values have expired.
+    Expired,
+    /// The line has only deletions. An import removes no value.
+    Deleted,
+    /// A register was written.
+    Register,
+    /// A register has a value already, the same or another.
+    Taken,
+}
+
+/// The values to write, and whether they replace the deletions that the cluster has.
+#[derive(Debug, PartialEq, Eq)]
+struct Missing {
+    values: Vec<Value>,
+    replaces: bool,
+}
+
+pub(super) async fn restore(
+    cluster: &Cluster,
+    key: &Bytes,
+    mut values: Vec<Value>,
+    now_ms: u64,
+) -> Result<Restored, dkvs::Error> {
+    for value in &mut values {
+        if value.expires.is_some_and(|expires| expires <= now_ms) {
+            value.content = Content::Expired;
+        }
+    }
+    if values.iter().all(|value| value.content == Content::Deleted) {
+        return Ok(Restored::Deleted);
+    }
+    if !values.iter().any(Value::is_live) {
+        return Ok(Restored::Expired);
+    }
+    let got = cluster.get(key).await?;
+    if got.is_merged() {
+        // A counter would add its shares to a sibling.
+        let is_same =
+            |value: &Value| got.latest().is_some_and(|sum| value.content == Content::Value(sum.clone()));
+        return if values.iter().all(is_same) { Ok(Restored::Known) } else { Err(no_siblings()) };
+    }
+    let Missing { values, replaces } = missing(values, got.versions());
+    if values.is_empty() {
+        return Ok(Restored::Known);
+    }
+    for (index, value) in values.iter().enumerate() {
+        let context = if replaces && index == 0 { got.context().clone() } else { Context::default() };
+        cluster.retry(|| put(cluster, key, value).context(&context)).await?;
+    }
+    Ok(if has_live(&got) { Restored::Beside } else { Restored::Written })
+}
+
+pub(super) async fn restore_collection(
+    cluster: &Cluster,
+    key: &Bytes,
+    value: register::Value,
+    now_ms: u64,
+) -> Result<Restored, dkvs::Error> {
+    if value.expires.is_some_and(|expires| expires <= now_ms) {
+        return Ok(Restored::Expired);
+    }
+    let get = async || cluster.get(key).await;
+    if !has_live(&get().await?) && create_collection(cluster, key, value.clone()).await? {
+        return Ok(Restored::Written);
+    }
+    let is_same = |found: register::Value| found.kind == value.kind && found.bytes == value.bytes;
+    if get().await?.last_write().is_some_and(is_same) { Ok(Restored::Known) } else { Err(no_siblings()) }
+}
+
+fn no_siblings() -> dkvs::Error {
+    dkvs::Error::Usage(
+        "the key has another value, and a key that merges has no siblings: delete it, or use restore".into(),
+    )
+}
+
+pub(super) async fn restore_register(
+    cluster: &Cluster,
+    key: &Bytes,
+    RegisterLine { db, kind, value, version, expires, .. }: RegisterLine,
+    now_ms: u64,
+) -> Result<Restored, KeyError> {
+    if expires.is_some_and(|expires| expires <= now_ms) {
+        return Ok(Restored::Expired);
+    }
+    if kind == Kind::STREAM {
+        cluster.require_streams().await?;
+    }
+    let register = cluster.client.register(db, key.clone());
+    // The condition would fail only after the upload.
+    if matches!(value, Payload::Large(_)) && cluster.retry(|| fetch(&register)).await?.is_some() {
+        return Ok(Restored::Taken);
+    }
+    let write = async || {
+        match set(&register, kind, &value, expires).await?.if_absent().above(version).await {
+        Ok(_) => Ok(Restored::Register),
+        Err(RegisterError::Conflict { .. }) => Ok(Restored::Taken),
+        // The server would blame the client's clock.
+        Err(RegisterError::Failed(dkvs::Error::Refused { .. })) if version > time_at(now_ms) => {
+            Err(dkvs::Error::Usage(format!(
+                "its version {version} is a time {} s from now: import it then, or remove \"version\" from its line",
+                (version - time_at(now_ms)) / time_at(1_000)
+            )).into())
+        }
+        Err(error) => Err(KeyError::Cluster(plain(error))),
+    }
+    };
+    cluster.retry(write).await
+}
+
+/// Stores a bundle if that only adds keys, and returns their number.
+pub(super) async fn restore_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Result<u64, KeyError> {
+    let db = saved.db;
+    if saved.key_count == 0 {
+        return Ok(0);
+    }
+    let found = OutgoingBundle::download(cluster, db).await?;
+    let mut added = 0;
+    let mut has_others = false;
+    let count = |_, difference| match difference {
+        Difference::Same => {}
+        Difference::Missing => added += 1,
+        Difference::Changed | Difference::Extra => has_others = true,
+    };
+    compare(saved, &found, |saved, found| saved == found, count).await?;
+    if has_others {
+        return Err(KeyError::Cluster(dkvs::Error::Usage(format!(
+            "it has other keys or values, and a bundle is written only as a whole. To replace them, use 'restore \
+             --db {db}', or run FLUSHDB first"
+        ))));
+    }
+    if added > 0 {
+        saved.store(cluster, Some(&found)).await?;
+    }
+    Ok(added)
+}
+
+/// Compares the values of a file with those in the cluster.
+fn missing(mut values: Vec<Value>, found: &[Version]) -> Missing {
+    if !found.iter().any(|version| version.value.is_some()) {
+        // The first put replaces all deletions, also those that the file has. So write everything, and begin
+        // with a value.
+        values.sort_by_key(|value| !value.is_live());
+        return Missing { values, replaces: true };
+    }
+    let mut found: Vec<&Version> = found.iter().collect();
+    let mut take = |is_same: &dyn Fn(&Version) -> bool| {
+        found.iter().position(|version| is_same(version)).map(|index| found.swap_remove(index)).is_some()
+    };
+    values.retain(|value| {
+        !take(&|version| value.is_equal(version) && value.written.is_none_or(|time| time == version.written))
+    });
+    // A server replaces a timestamp from its future by its own time.
+    values.retain(|value| !take(&|version| value.is_equal(version) && value.written > Some(version.written)));
+    Missing { values, replaces: false }
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs::Hlc;
+
+    use super::*;
+
+    fn version(text: Option<&'static str>, written: u64) -> Version {
+        Version { value: text.map(Bytes::from), written: Hlc::from_bits(written), expires: None }
+    }
+
+    #[track_caller]
+    fn assert_missing(values: &[Value], found: &[Version], expected: &[Value], replaces: bool) {
+        let expected = Missing { values: expected.to_vec(), replaces };
+        assert_eq!(missing(values.to_vec(), found), expected);
+    }
+
+    #[test]
+    fn only_values_that_the_cluster_lacks_are_written() {
+        let (a, b) = (Value::live("a", 5), Value::live("b", 6));
+        let file = [a.clone(), b.clone()];
+        assert_missing(&file, &[], &file, true);
+        assert_missing(&file, &[version(Some("a"), 5)], std::slice::from_ref(&b), false);
+        assert_missing(&file, &[version(Some("b"), 6), version(Some("a"), 5)], &[], false);
+        assert_missing(&file, &[version(Some("c"), 5)], &file, false);
+        assert_missing(std::slice::from_ref(&a), &[version(Some("a"), 9)], std::slice::from_ref(&a), false);
+        assert_missing(std::slice::from_ref(&a), &[version(Some("a"), 4)], &[], false);
+        let equal = [Value::live("a", 5), Value::live("a", 6)];
+        assert_missing(&equal, &[version(Some("a"), 6)], std::slice::from_ref(&a), false);
+        let timeless = Value { written: None, ..a };
+        assert_missing(std::slice::from_ref(&timeless), &[version(Some("a"), 9)], &[], false);
+    }
+
+    #[test]
+    fn deletions_are_replaced_and_come_back_if_the_file_has_them() {
+        let file = [Value::deleted(7), Value::live("a", 5)];
+        let value_first = [Value::live("a", 5), Value::deleted(7)];
+        assert_missing(&file, &[version(None, 7)], &value_first, true);
+        assert_missing(&file, &[version(Some("a"), 5)], &[Value::deleted(7)], false);
+        assert_missing(&file, &[version(None, 7), version(Some("a"), 5)], &[], false);
+    }
+}

@@ -1,0 +1,329 @@
+//! `import` from a file: restores the keys of an export, many of them concurrently.
+
+mod add;
+
+use std::io;
+use std::time::Instant;
+
+use dkvs::register::{BUNDLES, Db0};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use serde::Serialize;
+
+use self::add::{Restored, restore, restore_bundle, restore_collection, restore_register};
+use crate::bundle::{BundleLines, IncomingBundle};
+use crate::cluster::{Cluster, Window};
+use crate::error::{Error, KeyError, REFUSED_SHOWN, is_refusal};
+use crate::format::{
+    Block, Holds, Input, Joiner, Line, LineError, Section, check_names, read_blocks, trimmed,
+};
+use crate::large::Keep;
+use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, note, one_line};
+use crate::{Report, now_ms};
+
+#[derive(Default, Serialize)]
+struct Imported {
+    ok: bool,
+    /// Keys in the file, items and registers included.
+    keys: u64,
+    written: u64,
+    /// Registers among the written keys.
+    registers: u64,
+    /// Registers that had a value already.
+    registers_skipped: u64,
+    /// Keys whose values became siblings of values that the cluster already had.
+    beside: u64,
+    known: u64,
+    expired: u64,
+    /// Keys that have only deletions in the file.
+    deleted: u64,
+    refused: u64,
+    seconds: f64,
+    /// The modes of Redis database 0 that would show some of the file's keys.
+    #[serde(skip)]
+    db0_modes: Vec<Db0>,
+}
+
+pub async fn import(cluster: &Cluster, input: Input) -> Result<Report<impl Serialize>, Error> {
+    let imported = tokio::select! {
+        imported = import_lines(cluster, input) => imported?,
+        () = ctrl_c() => return Err(Error::Interrupted { can_resume: true }),
+    };
+    note_hidden(cluster, &imported.db0_modes).await;
+    Ok(Report { words: imported.in_words(), refused: imported.refused, json: imported })
+}
+
+async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error> {
+    let begun = Instant::now();
+    let name = input.name.clone();
+    let mut progress = Progress::new(input.size);
+    let mut blocks = read_blocks(input.into_reader());
+    let mut imported = Imported::default();
+    let mut window = Window::new();
+    let mut under_way = FuturesUnordered::new();
+    // Exports may be concatenated, so each start line needs an end line.
+    let mut starts = 0_u64;
+    let mut ends = 0_u64;
+    let mut last_number = 0;
+    let mut joiner = Joiner::new(Keep::Elements);
+    let mut bundles = BundleLines::new(Keep::Elements);
+    let bad_line = 'file: loop {
+        // Keep polling requests while the next block is read, which may take longer than their timeouts.
+        let block = tokio::select! {
+            biased;
+            Some((key, restored)) = under_way.next() => {
+                imported.add(key, restored, &progress)?;
+                continue;
+            }
+            block = blocks.recv() => block,
+        };
+        let Block { lines, first, read } = match block {
+            None => break joiner.check_end().err().map(|reason| (last_number + 1, reason)),
+            Some(Ok(block)) => block,
+            Some(Err(error)) if last_number == 0 && error.raw_os_error().is_some() => {
+                return Err(Error::Usage(format!("cannot read {name}: {error}")));
+            }
+            Some(Err(error)) => break Some((last_number + 1, unreadable(&error))),
+        };
+        for (number, line) in (first..).zip(lines.split_inclusive(|&byte| byte == b'\n')) {
+            last_number = number;
+            let (key, holds) = match trimmed(line) {
+                b"" => continue,
+                line => match read_line(&mut joiner, &mut bundles, line).await {
+                    Ok(Some(Line::Start { .. })) => {
+                        starts += 1;
+                        continue;
+                    }
+                    Ok(Some(Line::End)) => {
+                        ends += 1;
+                        continue;
+                    }
+                    Ok(Some(Line::Key { key, holds })) => (key, holds),
+                    Ok(None) => {
+                        progress.update(read, || format!("{} keys", grouped(imported.keys)));
+                        // Joining parts or sorting a bundle may take longer than the timeouts of other keys.
+                        while let Some((key, restored)) = under_way.next().await {
+                            imported.add(key, restored, &progress)?;
+                        }
+                        continue;
+                    }
+                    Err(LineError::Mistake(reason)) => break 'file Some((number, reason)),
+                    Err(LineError::Spool(error)) => return Err(Error::Spool(error)),
+                },
+            };
+            imported.saw(holds.section(&key));
+            window.saw(line.len());
+            while !window.has_capacity(under_way.len())
+                && let Some((key, restored)) = under_way.next().await
+            {
+                imported.add(key, restored, &progress)?;
+            }
+            under_way.push(restore_key(cluster, key, holds));
+            progress.update(read, || format!("{} keys", grouped(imported.keys)));
+        }
+    };
+    // Drain after a bad line too, so that the error can say what was imported.
+    while let Some((key, restored)) = under_way.next().await {
+        imported.add(key, restored, &progress)?;
+    }
+    let keys = imported.keys - imported.refused;
+    if (bad_line.is_some() || starts != ends) && !bundles.is_empty() {
+        progress.note(
+            "no line of the databases 16 to 31 was imported: bundles are written only from a whole file",
+        );
+    }
+    if let Some((number, reason)) = bad_line {
+        return Err(bad_file(&name, number, &one_line(&reason), keys));
+    }
+    if starts != ends {
+        return Err(Error::BadFile(format!(
+            "{name} is not whole: its export was interrupted, or it was cut off since. Its {} imported",
+            keys_were(keys)
+        )));
+    }
+    let bad_end = |reason: String| bad_file(&name, last_number, &reason, keys);
+    for bundle in bundles.finish().await.map_err(|error| error.into_error(bad_end))? {
+        imported.add_bundle(&bundle, Box::pin(restore_bundle(cluster, &bundle)).await, &progress)?;
+    }
+    if starts == 0 && imported.keys == 0 {
+        return Err(Error::BadFile(format!(
+            "{name} is empty, and even an export without keys has two lines: the command that wrote it may have \
+             failed. Nothing was imported"
+        )));
+    }
+    imported.ok = imported.refused == 0;
+    imported.seconds = begun.elapsed().as_secs_f64();
+    Ok(imported)
+}
+
+/// `None` for a line that is kept for later.
+async fn read_line(
+    joiner: &mut Joiner,
+    bundles: &mut BundleLines,
+    line: &[u8],
+) -> Result<Option<Line>, LineError> {
+    let line = joiner.read(line)?;
+    if let Some(Line::Key { key, holds }) = &line {
+        check_names(key, holds).await?;
+    }
+    match line {
+        Some(Line::Key { key, holds: Holds::Register(line) }) if line.is_bundled() => {
+            bundles.push(key, line).await.map(|()| None)
+        }
+        line => Ok(line),
+    }
+}
+
+/// The error for a malformed line, before which so many keys were imported.
+fn bad_file(name: &str, number: u64, reason: &str, keys: u64) -> Error {
+    let before = match keys {
+        0 => "Nothing was imported".into(),
+        keys => format!(
+            "Imported before this line: {}. Correct the file, and import it again",
+            counted(keys, "key")
+        ),
+    };
+    Error::BadFile(format!("{name}, line {number}: {reason}. {before}"))
+}
+
+fn unreadable(error: &io::Error) -> String {
+    if error.kind() == io::ErrorKind::UnexpectedEof {
+        "the gzip data is cut off".into()
+    } else if error.kind() == io::ErrorKind::InvalidInput {
+        format!("the gzip data is corrupt, and values before this line may be wrong: {error}")
+    } else {
+        error.to_string()
+    }
+}
+
+async fn restore_key(
+    cluster: &Cluster,
+    key: dkvs::Bytes,
+    holds: Holds,
+) -> (dkvs::Bytes, Result<Restored, KeyError>) {
+    let restored = match holds {
+        Holds::Siblings(values) => restore(cluster, &key, values, now_ms()).await.map_err(KeyError::from),
+        Holds::Collection(value) => {
+            restore_collection(cluster, &key, value, now_ms()).await.map_err(KeyError::from)
+        }
+        Holds::Register(register) => restore_register(cluster, &key, register, now_ms()).await,
+    };
+    (key, restored)
+}
+
+/// Says so if the mode of Redis database 0 hides keys of the file from Redis clients.
+async fn note_hidden(cluster: &Cluster, modes: &[Db0]) {
+    if modes.is_empty() || cluster.client.refresh().await.is_err() {
+        return;
+    }
+    let present = cluster.client.redis_db0().name();
+    for &mode in modes.iter().filter(|mode| mode.name() != present) {
+        let effect = match mode {
+            Db0::Quorum => "will not see the file's quorum keys",
+            Db0::Atomic => "will not see the file's registers of database 0",
+            Db0::Bundle => "find the file's keys of database 16 with SELECT 16, and not in database 0",
+        };
+        let needed = mode.name();
+        note(&format!("Redis clients {effect}: this cluster has --redis-db0 {present}, not {needed}"));
+    }
+}
+
+impl Imported {
+    fn saw(&mut self, section: Section) {
+        let mode = match section {
+            Section::Keys => Some(Db0::Quorum),
+            Section::Registers(0) => Some(Db0::Atomic),
+            Section::Registers(db) if db == BUNDLES.start => Some(Db0::Bundle),
+            Section::Items | Section::Registers(_) => None,
+        };
+        self.db0_modes.extend(mode.filter(|mode| !self.db0_modes.contains(mode)));
+    }
+
+    /// Counts a key. A refused one does not end the import.
+    fn add(
+        &mut self,
+        key: dkvs::Bytes,
+        restored: Result<Restored, KeyError>,
+        progress: &Progress,
+    ) -> Result<(), Error> {
+        self.keys += 1;
+        match restored {
+            Ok(Restored::Written) => self.written += 1,
+            Ok(Restored::Beside) => {
+                self.written += 1;
+                self.beside += 1;
+            }
+            Ok(Restored::Register) => {
+                self.written += 1;
+                self.registers += 1;
+            }
+            Ok(Restored::Taken) => self.registers_skipped += 1,
+            Ok(Restored::Known) => self.known += 1,
+            Ok(Restored::Expired) => self.expired += 1,
+            Ok(Restored::Deleted) => self.deleted += 1,
+            Err(KeyError::Cluster(error)) if is_refusal(&error) => {
+                self.refused += 1;
+                if self.refused <= REFUSED_SHOWN {
+                    progress.note(&format!("{} was not imported: {error}", key_text(&key)));
+                }
+            }
+            Err(KeyError::Spool(error)) => return Err(Error::Spool(error)),
+            Err(KeyError::Cluster(error)) => {
+                return Err(Error::stopped(error, self.keys - self.refused - 1));
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`add`](Self::add), with the number of keys that a bundle has gained.
+    fn add_bundle(
+        &mut self,
+        bundle: &IncomingBundle,
+        added: Result<u64, KeyError>,
+        progress: &Progress,
+    ) -> Result<(), Error> {
+        match added {
+            Ok(added) => {
+                self.saw(Section::Registers(bundle.db));
+                self.written += added;
+                self.registers += added;
+                self.known += bundle.key_count - added;
+            }
+            Err(KeyError::Cluster(error)) if is_refusal(&error) => {
+                self.refused += bundle.key_count;
+                progress.note(&format!("database {} was not imported: {error}", bundle.db));
+            }
+            Err(error) => {
+                let keys = self.keys - self.refused;
+                return Err(error.into_error(|error| Error::stopped(error, keys)));
+            }
+        }
+        self.keys += bundle.key_count + bundle.expired;
+        self.expired += bundle.expired;
+        Ok(())
+    }
+
+    fn in_words(&self) -> String {
+        let mut text = format!("{} keys in {:.1} s", grouped(self.written), self.seconds);
+        for (count, one, many, rest) in [
+            (self.registers, "of them is a register", "of them are registers", ""),
+            (self.beside, "now has", "now have", " siblings, because the cluster had other values"),
+            (self.known, "was", "were", " there already"),
+            (
+                self.registers_skipped,
+                "register was skipped, because it has",
+                "registers were skipped, because they have",
+                " a value",
+            ),
+            (self.expired, "has", "have", " expired"),
+            (self.deleted, "was", "were", " skipped, because an import does not delete"),
+            (self.refused, "was", "were", " refused"),
+        ] {
+            if count > 0 {
+                let words = if count == 1 { one } else { many };
+                text.push_str(&format!("; {} {words}{rest}", grouped(count)));
+            }
+        }
+        text
+    }
+}

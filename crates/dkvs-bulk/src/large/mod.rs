@@ -1,0 +1,29 @@
+//! Collections above 1 MiB, which pass through temporary files, so that their size does not decide the memory.
+//!
+//! ```text
+//!   a file, or Redis ──> incoming ──> sort, as the tree does ──> upload ──> one change stores the descriptor
+//!                            └──> fingerprint <──┐
+//!   the cluster ──> outgoing ──> sort a hash by insertion ──> the parts of an export
+//! ```
+//!
+//! Owners keep a tree for only ten seconds after the last request about it. So an upload begins when all elements are
+//! sorted, and a download ends before the first part is written. Neither waits for a pipe, and each can begin anew.
+
+mod incoming;
+
+mod stream_collector;
+
+mod outgoing;
+
+mod stream_parts;
+
+mod fingerprint;
+
+mod sort;
+
+pub(crate) use self::fingerprint::{Fingerprint, StreamHasher};
+pub(crate) use self::incoming::{Collector, ImportedKey, Incoming, Keep, Payload};
+pub(crate) use self::outgoing::{Fetched, Found, Outgoing, fetch, find};
+pub(crate) use self::sort::{Sorted, SortedReader, Sorter};
+pub(crate) use self::stream_collector::{CollectError, StreamCollector};
+pub(crate) use self::stream_parts::StreamParts;

@@ -1,0 +1,156 @@
+//! Reads one version of a register of any size, to save it or to compare it.
+
+use std::io;
+
+use dkvs::register::{CommandError, Download, Kind, Register, RegisterError, VALUE_LEN_MAX, Versioned};
+use dkvs_commands::{Element, EntryOrder};
+use tokio::task::yield_now;
+
+use super::fingerprint::{Fingerprint, StreamHasher};
+use super::incoming::Payload;
+use super::sort::{Sorted, SortedReader, Sorter};
+use crate::error::{KeyError, plain};
+
+/// A part ends after this many bytes.
+pub(super) const PART_LEN: usize = 512 << 10;
+
+/// What an element counts as, beside its bytes.
+const ELEMENT_LEN: usize = 16;
+
+/// A register's value. By default, only the descriptor of a large collection has been read.
+pub(crate) enum Fetched<L = Box<Download>> {
+    Flat(Versioned),
+    Large(L),
+}
+
+/// A register's value, compared with the one that it should have.
+pub(crate) struct Found {
+    /// Of a large collection it has the descriptor.
+    pub(crate) stored: Versioned,
+    /// Whether type and content are the same.
+    pub(crate) is_equal: bool,
+}
+
+/// A large collection that was downloaded.
+pub(crate) struct Outgoing {
+    /// Its value is the descriptor.
+    pub(crate) stored: Versioned,
+    pub(super) entries: Sorted,
+}
+
+/// Divides a collection into the parts that the lines of an export have.
+pub(crate) struct Parts<'a> {
+    kind: Kind,
+    reader: SortedReader<'a>,
+    /// Those of the present part.
+    entries: Vec<Vec<u8>>,
+}
+
+pub(crate) async fn fetch(register: &Register) -> Result<Option<Fetched>, dkvs::Error> {
+    loop {
+        match register.get().await {
+            Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
+            got => return Ok(got.map_err(plain)?.map(Fetched::Flat)),
+        }
+        // It may have shrunk between the two reads.
+        if let Some(large) =
+            Download::of(register.open().await?).filter(|large| large.flat_len > VALUE_LEN_MAX)
+        {
+            return Ok(Some(Fetched::Large(large.into())));
+        }
+    }
+}
+
+/// Downloads a large collection only if it has the type and the length of the `wanted` one.
+pub(crate) async fn find(
+    register: &Register,
+    wanted: Option<(Kind, &Payload)>,
+) -> Result<Option<Found>, KeyError> {
+    let Some(fetched) = fetch(register).await? else { return Ok(None) };
+    Ok(Some(match (fetched, wanted) {
+        // Equal streams may have different bytes.
+        (Fetched::Flat(stored), Some((Kind::STREAM, wanted))) => {
+            let found = Fingerprint::of_flat(stored.kind, &stored.value);
+            Found { is_equal: found == wanted.fingerprint(Kind::STREAM), stored }
+        }
+        (Fetched::Flat(stored), Some((kind, Payload::Flat(bytes)))) => {
+            Found { is_equal: stored.kind == kind && stored.value == bytes, stored }
+        }
+        (Fetched::Large(large), Some((kind, Payload::Large(wanted))))
+            if large.stored.kind == kind && large.flat_len == wanted.flat_len =>
+        {
+            let large = Box::pin(Outgoing::download(large)).await?;
+            Found { is_equal: large.fingerprint().await? == wanted.fingerprint, stored: large.stored }
+        }
+        (Fetched::Flat(stored), _) => Found { stored, is_equal: false },
+        (Fetched::Large(large), _) => Found { stored: large.stored, is_equal: false },
+    }))
+}
+
+impl Outgoing {
+    pub(crate) async fn download(mut large: Box<Download>) -> Result<Self, KeyError> {
+        let mut sorter = Self::sorter(large.stored.kind);
+        while let Some(entries) = large.next_entries().await? {
+            entries.iter().try_for_each(|entry| sorter.push(entry))?;
+        }
+        Ok(Self::new(large.stored, sorter)?)
+    }
+
+    /// Takes the entries of a collection for [`new`](Self::new).
+    pub(crate) fn sorter(kind: Kind) -> Sorter {
+        // Lists, streams and sorted sets come in their order, and a set has none.
+        Sorter::new((kind == Kind::HASH).then_some(EntryOrder::Insertion))
+    }
+
+    pub(crate) fn new(stored: Versioned, entries: Sorter) -> io::Result<Self> {
+        Ok(Self { stored, entries: entries.finish()? })
+    }
+
+    pub(crate) fn parts(&self) -> io::Result<Parts<'_>> {
+        Ok(Parts { kind: self.stored.kind, reader: self.entries.reader()?, entries: Vec::new() })
+    }
+
+    pub(crate) async fn count_parts(&self) -> io::Result<usize> {
+        let mut parts = self.parts()?;
+        let mut count = 0;
+        while parts.next().await?.is_some() {
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    pub(crate) async fn fingerprint(&self) -> io::Result<Fingerprint> {
+        let mut parts = self.parts()?;
+        if self.stored.kind == Kind::STREAM {
+            let mut hasher = StreamHasher::new();
+            while let Some(records) = parts.next().await? {
+                hasher.add_records(records);
+            }
+            return Ok(hasher.finish());
+        }
+        let mut fingerprint = Fingerprint::new(self.stored.kind);
+        while let Some(elements) = parts.next().await? {
+            elements.for_each(|element| fingerprint.add(element));
+        }
+        Ok(fingerprint)
+    }
+}
+
+impl Parts<'_> {
+    pub(crate) async fn next(&mut self) -> io::Result<Option<impl Iterator<Item = Element<'_>>>> {
+        // Other requests and Ctrl-C need their turn.
+        yield_now().await;
+        self.entries.clear();
+        let kind = self.kind;
+        let mut len = 0;
+        while len < PART_LEN
+            && let Some(entry) = self.reader.next()?
+        {
+            let Element { name, value, .. } = Element::of_entry(kind, &entry);
+            len += ELEMENT_LEN + name.len() + value.len();
+            self.entries.push(entry);
+        }
+        let elements = self.entries.iter().map(move |entry| Element::of_entry(kind, entry));
+        Ok((len > 0).then_some(elements))
+    }
+}

@@ -1,0 +1,224 @@
+//! An external merge sort of a tree's entries.
+//!
+//! Entries are sorted in memory in *runs*, which follow each other in one temporary file. A reader merges all runs at
+//! once, and holds a buffer and one entry of each. The limit of a collection keeps them below 200.
+//!
+//! The file is in `TMPDIR` and has no name. So no other user can open it, and it ends with the process.
+
+use std::cell::RefCell;
+use std::cmp::{Ordering, Reverse};
+use std::collections::BinaryHeap;
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
+
+use dkvs_commands::EntryOrder;
+use tempfile::SpooledTempFile;
+
+/// The memory of a run. Sorting one blocks the thread, and must take far less than the ten seconds of a pin.
+const RUN_LEN_MAX: usize = 32 << 20;
+
+/// So many bytes need no file.
+const IN_MEMORY_LEN_MAX: usize = 8 << 20;
+
+const BUFFER_LEN: usize = 64 << 10;
+
+pub(crate) struct Sorter {
+    /// Without one, the entries stay as they come.
+    order: Option<EntryOrder>,
+    run_len_max: usize,
+    /// The entries of the present run.
+    bytes: Vec<u8>,
+    places: Vec<Place>,
+    file: BufWriter<SpooledTempFile>,
+    runs: Vec<Range<u64>>,
+}
+
+/// An entry's key, and where its bytes are.
+struct Place {
+    key: u64,
+    bytes: Range<usize>,
+}
+
+/// Entries that can be read in their order, any number of times.
+#[derive(Debug)]
+pub(crate) struct Sorted {
+    order: Option<EntryOrder>,
+    file: RefCell<SpooledTempFile>,
+    runs: Vec<Range<u64>>,
+}
+
+pub(crate) struct SortedReader<'a> {
+    order: Option<EntryOrder>,
+    runs: Vec<BufReader<Run<'a>>>,
+    heads: BinaryHeap<Reverse<Head>>,
+    /// Whether two entries so far have had the same key and name.
+    pub(crate) has_repeats: bool,
+}
+
+struct Run<'a> {
+    file: &'a RefCell<SpooledTempFile>,
+    unread: Range<u64>,
+}
+
+/// The next entry of a run.
+struct Head {
+    key: u64,
+    entry: Vec<u8>,
+    order: Option<EntryOrder>,
+    run: usize,
+}
+
+impl Sorter {
+    pub(crate) fn new(order: Option<EntryOrder>) -> Self {
+        let file = BufWriter::with_capacity(BUFFER_LEN, SpooledTempFile::new(IN_MEMORY_LEN_MAX));
+        Self {
+            order,
+            run_len_max: RUN_LEN_MAX,
+            bytes: Vec::new(),
+            places: Vec::new(),
+            file,
+            runs: Vec::new(),
+        }
+    }
+
+    pub(crate) fn push(&mut self, entry: &[u8]) -> io::Result<()> {
+        let Some(order) = self.order else { return write_entry(&mut self.file, entry) };
+        if self.bytes.len() + size_of_val(&self.places[..]) + entry.len() > self.run_len_max {
+            self.end_run()?;
+        }
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(entry);
+        self.places.push(Place { key: order.key(entry), bytes: start..self.bytes.len() });
+        Ok(())
+    }
+
+    pub(crate) fn finish(mut self) -> io::Result<Sorted> {
+        self.end_run()?;
+        Ok(Sorted { order: self.order, file: self.file.into_inner()?.into(), runs: self.runs })
+    }
+
+    /// Returns the number of the run.
+    pub(crate) fn end_run(&mut self) -> io::Result<usize> {
+        let name = |place: &Place| self.order.map(|order| order.name(&self.bytes[place.bytes.clone()]));
+        self.places.sort_unstable_by(|a, b| a.key.cmp(&b.key).then_with(|| name(a).cmp(&name(b))));
+        for place in self.places.drain(..) {
+            write_entry(&mut self.file, &self.bytes[place.bytes])?;
+        }
+        self.bytes.clear();
+        let start = self.runs.last().map_or(0, |run| run.end);
+        self.runs.push(start..self.file.stream_position()?);
+        Ok(self.runs.len() - 1)
+    }
+}
+
+impl Sorted {
+    pub(crate) fn reader(&self) -> io::Result<SortedReader<'_>> {
+        self.merge(&self.runs)
+    }
+
+    pub(crate) fn reader_of_run(&self, run: usize) -> io::Result<SortedReader<'_>> {
+        self.merge(self.runs.get(run..=run).ok_or(io::ErrorKind::InvalidData)?)
+    }
+
+    fn merge(&self, runs: &[Range<u64>]) -> io::Result<SortedReader<'_>> {
+        let open = |unread| BufReader::with_capacity(BUFFER_LEN, Run { file: &self.file, unread });
+        let runs = runs.iter().cloned().map(open).collect();
+        let mut reader =
+            SortedReader { order: self.order, runs, heads: BinaryHeap::new(), has_repeats: false };
+        for run in 0..reader.runs.len() {
+            reader.advance(run)?;
+        }
+        Ok(reader)
+    }
+}
+
+impl SortedReader<'_> {
+    pub(crate) fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let Some(Reverse(head)) = self.heads.pop() else { return Ok(None) };
+        self.advance(head.run)?;
+        self.has_repeats |= self.order.is_some() && self.heads.peek().is_some_and(|next| next.0 == head);
+        Ok(Some(head.entry))
+    }
+
+    fn advance(&mut self, run: usize) -> io::Result<()> {
+        if let Some(entry) = read_entry(&mut self.runs[run])? {
+            let key = self.order.map_or(0, |order| order.key(&entry));
+            self.heads.push(Reverse(Head { key, entry, order: self.order, run }));
+        }
+        Ok(())
+    }
+}
+
+fn write_entry(to: &mut impl Write, entry: &[u8]) -> io::Result<()> {
+    to.write_all(&u32::try_from(entry.len()).map_err(io::Error::other)?.to_le_bytes())?;
+    to.write_all(entry)
+}
+
+fn read_entry(from: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
+    if from.fill_buf()?.is_empty() {
+        return Ok(None);
+    }
+    let mut len = [0; size_of::<u32>()];
+    from.read_exact(&mut len)?;
+    let mut entry = vec![0; u32::from_le_bytes(len) as usize];
+    from.read_exact(&mut entry)?;
+    Ok(Some(entry))
+}
+
+impl Read for Run<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let len = into.len().min(usize::try_from(self.unread.end - self.unread.start).unwrap_or(usize::MAX));
+        let mut file = self.file.borrow_mut();
+        file.seek(SeekFrom::Start(self.unread.start))?;
+        file.read_exact(&mut into[..len])?;
+        self.unread.start += len as u64;
+        Ok(len)
+    }
+}
+
+impl Head {
+    fn name(&self) -> Option<&[u8]> {
+        self.order.map(|order| order.name(&self.entry))
+    }
+}
+
+impl Ord for Head {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.key.cmp(&other.key).then_with(|| self.name().cmp(&other.name()))
+    }
+}
+
+impl PartialOrd for Head {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Head {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Head {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_are_merged_by_key_and_name_and_a_repeat_in_another_run_is_found() {
+        let entry = |number: u64| [&(number % 7).to_be_bytes()[..], number.to_string().as_bytes()].concat();
+        for repeated in [None, Some(3)] {
+            let mut entries: Vec<_> = (0..500).chain(repeated).map(entry).collect();
+            let mut sorter = Sorter { run_len_max: 1_000, ..Sorter::new(Some(EntryOrder::Score)) };
+            entries.iter().for_each(|entry| sorter.push(entry).unwrap());
+            let sorted = sorter.finish().unwrap();
+            assert!(sorted.runs.len() > 10);
+            let mut reader = sorted.reader().unwrap();
+            entries.sort();
+            assert_eq!(Vec::from_iter(std::iter::from_fn(|| reader.next().unwrap())), entries);
+            assert_eq!(reader.has_repeats, repeated.is_some());
+        }
+    }
+}

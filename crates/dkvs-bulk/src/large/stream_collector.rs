@@ -1,0 +1,59 @@
+//! Streams on their way into a cluster.
+//!
+//! A file or a Redis gives [elements](StreamElement). They become records, which are sorted and stored like the entries
+//! of any other collection. Servers do not look into such a value, so all checks are here.
+
+use std::io;
+
+use dkvs::register::Kind;
+use dkvs_commands::{Element, InvalidStream, StreamElement, StreamEncoder};
+
+use super::{Collector, Keep, Payload, StreamHasher};
+
+/// Takes the elements of a stream of any size.
+pub(crate) struct StreamCollector {
+    encoder: StreamEncoder,
+    hasher: StreamHasher,
+    records: Collector,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CollectError {
+    #[error(transparent)]
+    Invalid(#[from] InvalidStream),
+    #[error(transparent)]
+    Spool(#[from] io::Error),
+}
+
+impl StreamCollector {
+    pub(crate) fn new(keep: Keep) -> Self {
+        Self {
+            encoder: StreamEncoder::default(),
+            hasher: StreamHasher::new(),
+            records: Collector::new(Kind::STREAM, keep),
+        }
+    }
+
+    /// The bytes that the elements so far would have as one value.
+    pub(crate) fn flat_len(&self) -> usize {
+        self.records.flat_len()
+    }
+
+    pub(crate) fn push(&mut self, element: &StreamElement) -> Result<(), CollectError> {
+        for record in self.encoder.encode(element)? {
+            self.records.push(Element { name: &record, ..Element::default() })?;
+        }
+        self.hasher.add(element);
+        Ok(())
+    }
+
+    pub(crate) fn finish(self) -> Result<Payload, CollectError> {
+        self.encoder.finish()?;
+        let mut value = self.records.finish()?.expect("a whole stream has the record of its counters");
+        if let Payload::Large(large) = &mut value {
+            // That of the records would depend on their sections.
+            large.fingerprint = self.hasher.finish();
+        }
+        Ok(value)
+    }
+}

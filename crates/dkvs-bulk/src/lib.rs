@@ -1,0 +1,76 @@
+//! Moves all data of a DKVS cluster: export and backup, import from a file or from Redis, and restore.
+//!
+//! This crate serves `dkvs-cli` only. Its items are hidden, and any release may change them. It does not know the command
+//! line: the caller opens the cluster, passes plain options, asks the user, and prints the answer.
+//!
+//! ```text
+//!   export    listing ──> gets ──> lines ──> file
+//!   backup    the same, with gzip and a checksum
+//!   verify    file ──> lines ──> a summary
+//!   import    file ──> lines ──> a get, then puts of the values that are missing
+//!   redis     Redis ──> a get, then a put if the value differs
+//!   restore   file and listing, merged ──> a get, then puts or a delete if the key differs
+//! ```
+//!
+//! Each operation can be interrupted and run again without duplicating a value in the file or in the cluster.
+//!
+//! The operations share `format`, which reads and writes the files, and `cluster`, which lists keys and retries
+//! requests. Quorum keys, items and registers go one by one. A collection above 1 MiB passes through temporary files
+//! (`large`), and a `bundle` is read and written as a whole.
+
+#![allow(missing_docs, reason = "no item is for users")]
+
+mod export;
+
+mod verify;
+
+mod import;
+
+mod redis;
+
+mod restore;
+
+mod bundle;
+mod cluster;
+mod error;
+mod format;
+mod large;
+#[doc(hidden)]
+pub mod terminal;
+
+use std::time::SystemTime;
+
+#[doc(hidden)]
+pub use self::{
+    cluster::{Cluster, PARTITIONS},
+    error::Error,
+    export::{Backup, Export},
+    format::{Input, name_json},
+    import::import,
+    redis::{RedisServer, RedisUrl, TlsFiles, check_redis, import_redis},
+    restore::{Pass, Restore, Selection},
+    verify::verify,
+};
+
+const DB0_IS_QUORUM: &str =
+    "--db 0 means registers, but in this cluster Redis database 0 has the keys of put and get";
+
+/// What an operation has done, for people and for programs.
+#[doc(hidden)]
+pub struct Report<J> {
+    pub words: String,
+    pub json: J,
+    /// The keys that an import has left out, and that make it a failure.
+    pub refused: u64,
+}
+
+/// Milliseconds since the Unix epoch, by this machine's clock.
+#[doc(hidden)]
+pub fn now_ms() -> u64 {
+    wall_ms(SystemTime::now())
+}
+
+fn wall_ms(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,53 @@
+//! What an import would drop or disturb, although it succeeds. The check and the import warn in the same words.
+
+use super::source::Source;
+use crate::terminal::counted;
+
+/// The caveats about one server as a whole.
+pub(super) fn of_server(source: &Source) -> Vec<String> {
+    let Source { info, settings, .. } = source;
+    let mut caveats = Vec::new();
+    if info.number("maxmemory").is_none() {
+        caveats.push(
+            "Redis does not tell its memory through INFO, so the import cannot see whether it makes Redis evict keys. \
+             Allow this user INFO, or make sure that Redis has more free memory than its largest key takes"
+                .into(),
+        );
+    }
+    if info.databases().next().is_none() && info.text("run_id").is_none() {
+        caveats.push(
+            "expiries of hash fields (HEXPIRE) are not copied, and only INFO tells whether there are any"
+                .into(),
+        );
+    }
+    let policy = info.text("maxmemory_policy").unwrap_or_default();
+    let evicts_by_use =
+        info.number("maxmemory") > Some(0) && (policy.ends_with("lru") || policy.ends_with("lfu"));
+    if evicts_by_use && source.redis.touches_keys && !info.is_replica() {
+        caveats.push(
+            "Redis counts each key that is read here as used, which changes what it evicts next. To avoid that, read \
+             from a replica, or allow this user CLIENT NO-TOUCH of Redis 7.2"
+                .into(),
+        );
+    }
+    if let Some(functions @ 1..) = info.number("number_of_functions") {
+        caveats
+            .push(format!("Redis has {}, and DKVS has no FCALL: use EVAL", counted(functions, "function")));
+    }
+    if settings.get("notify-keyspace-events").is_some_and(|events| events.contains(['K', 'E'])) {
+        caveats
+            .push("Redis sends keyspace notifications (notify-keyspace-events), and DKVS sends none".into());
+    }
+    caveats
+}
+
+/// The caveat for so many hashes that have fields with expiries.
+pub(super) fn of_field_expiries(hashes: u64, database: i64) -> Option<String> {
+    (hashes > 0).then(|| {
+        format!(
+            "database {database} has {} with expiries of hash fields (HEXPIRE). Those fields are copied, but never \
+             expire in DKVS",
+            counted(hashes, "key")
+        )
+    })
+}

@@ -1,0 +1,65 @@
+//! Finds the commands that an import needs, and that an ACL denies or `rename-command` has removed.
+//!
+//! Redis checks both when it queues a command. So the commands are queued in a transaction that never runs, and leave
+//! no trace in the statistics by which a later check judges the applications.
+
+use std::collections::BTreeSet;
+
+use dkvs::register::Kind;
+
+use crate::error::Error;
+use crate::redis::budget::Budget;
+use crate::redis::connection::Redis;
+use crate::redis::measure::Measured;
+use crate::redis::peer::error_in;
+use crate::redis::read::whole_value;
+
+/// If `MULTI` is refused, the commands do run. Then they should find nothing.
+const ABSENT_KEY: &[u8] = b"dkvs-client:import:check";
+
+/// What the keys of a Redis ask of an import.
+#[derive(Default)]
+pub(super) struct Needs {
+    kinds: Vec<Kind>,
+    /// Whether some key must be read without a transaction.
+    watch: bool,
+    /// Whether some string must be read in pieces.
+    ranges: bool,
+}
+
+impl Needs {
+    pub(super) fn add(&mut self, found: &Measured, kind: Kind, budget: Budget) {
+        if !self.kinds.contains(&kind) {
+            self.kinds.push(kind);
+        }
+        self.watch |= budget.refuses_transactions || found.reply_len() > budget.reply_len_max;
+        self.ranges |= kind == Kind::STRING && found.reply_len() > budget.window_len;
+    }
+
+    /// The names of the refused commands. The connection stays in the transaction, so this uses it up.
+    pub(super) async fn refused(&self, redis: Redis) -> Result<BTreeSet<String>, Error> {
+        if self.kinds.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let mut commands = Vec::<Vec<&[u8]>>::new();
+        if self.watch {
+            commands.push(vec![b"WATCH", ABSENT_KEY]);
+        }
+        commands.extend([vec![&b"MULTI"[..]], vec![b"PTTL", ABSENT_KEY]]);
+        commands.extend(self.kinds.iter().map(|kind| whole_value(ABSENT_KEY, *kind)));
+        if self.ranges {
+            commands.push(vec![b"GETRANGE", ABSENT_KEY, b"0", b"0"]);
+        }
+        let replies = redis.ask_all(&commands).await?;
+        let refused = commands
+            .iter()
+            .zip(replies)
+            .filter(|(_, reply)| error_in(reply).is_some_and(|error| is_of_command(&error)));
+        Ok(refused.map(|(command, _)| String::from_utf8_lossy(command[0]).into_owned()).collect())
+    }
+}
+
+/// Whether an error is about the command. The key may be denied too, or belong to another master.
+fn is_of_command(error: &str) -> bool {
+    error.starts_with("ERR unknown command") || (error.starts_with("NOPERM") && error.contains(" to run "))
+}

@@ -1,0 +1,149 @@
+//! Shows a survey and its verdict, for people or as JSON.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::commands::{Classes, Used};
+use super::verdict::Verdict;
+use super::{Amount, Check};
+use crate::redis::left_out::{LeftOut, NONE_LEFT_OUT};
+use crate::terminal::{counted, grouped, stacked};
+
+/// Lists of commands are wrapped at this column.
+const WIDTH: usize = 100;
+
+#[derive(Serialize)]
+struct CheckJson<'a> {
+    masters: Option<usize>,
+    databases: Vec<DatabaseJson<'a>>,
+    commands: Option<Classes<'a>>,
+    #[serde(flatten)]
+    verdict: &'a Verdict,
+}
+
+#[derive(Serialize)]
+struct DatabaseJson<'a> {
+    db: i64,
+    types: &'a BTreeMap<String, Amount>,
+    left_out: &'a LeftOut,
+}
+
+impl Check {
+    pub fn fits(&self) -> bool {
+        self.verdict.fits()
+    }
+
+    pub fn json(&self) -> impl Serialize {
+        self.fields()
+    }
+
+    pub fn text(&self) -> String {
+        let CheckJson { masters, databases, commands, verdict } = self.fields();
+        let cluster =
+            masters.map(|masters| format!("A Redis Cluster with {}.", counted(masters as u64, "master")));
+        let paragraphs = [
+            Vec::from_iter(cluster),
+            keys(&databases),
+            misfits(&databases),
+            commands.as_ref().map(command_lines).unwrap_or_default(),
+            conclusion(verdict),
+            next_steps(verdict),
+        ];
+        let paragraphs = paragraphs.iter().filter(|lines| !lines.is_empty()).map(|lines| lines.join("\n"));
+        Vec::from_iter(paragraphs).join("\n\n")
+    }
+
+    fn fields(&self) -> CheckJson<'_> {
+        let Self { survey, verdict } = self;
+        let databases = survey.databases.iter().map(|(&db, database)| {
+            let left_out = if verdict.is_quorum(db) { &NONE_LEFT_OUT } else { &database.left_out };
+            DatabaseJson { db, types: &database.types, left_out }
+        });
+        let commands = (!survey.lacks_calls).then(|| survey.calls.classes());
+        CheckJson { masters: survey.masters, databases: databases.collect(), commands, verdict }
+    }
+}
+
+fn keys(databases: &[DatabaseJson<'_>]) -> Vec<String> {
+    if databases.is_empty() {
+        return vec!["There are no keys.".into()];
+    }
+    let mut rows = vec![["DB", "TYPE", "KEYS", "BYTES"].map(String::from).to_vec()];
+    for DatabaseJson { db, types, .. } in databases {
+        for (name, Amount { keys, bytes }) in *types {
+            rows.push(vec![db.to_string(), name.clone(), grouped(*keys), grouped(*bytes)]);
+        }
+    }
+    stacked(&rows, &[0, 2, 3])
+}
+
+fn misfits(databases: &[DatabaseJson<'_>]) -> Vec<String> {
+    let lines = databases.iter().flat_map(|DatabaseJson { db, left_out, .. }| {
+        left_out.lines().map(move |line| format!("  in database {db}, {line}"))
+    });
+    titled("Keys that cannot be copied:", lines)
+}
+
+fn command_lines(Classes { work, atomic, one_key, refused }: &Classes<'_>) -> Vec<String> {
+    let mut by_reason = BTreeMap::<_, Vec<_>>::new();
+    for used in refused {
+        by_reason.entry(used.reason.unwrap_or_default()).or_default().push(used);
+    }
+    let classes = [
+        ("work", work),
+        ("need registers: database 1 to 15, or 0 with --redis-db0 atomic", atomic),
+        ("need a bundle for several keys: database 16 to 31, or 0 with --redis-db0 bundle", one_key),
+    ];
+    let classes = classes.into_iter().map(|(title, class)| (title.to_owned(), class.iter().collect()));
+    let refused = by_reason.into_iter().map(|(reason, class)| (format!("do not work ({reason})"), class));
+    let lines =
+        classes.chain(refused).flat_map(|(title, class)| titled(&format!("  {title}:"), wrapped(&class)));
+    titled("Commands since Redis started, with their calls:", lines)
+}
+
+fn wrapped(commands: &[&Used<'_>]) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for used in commands {
+        let item = format!("{} ({})", used.spelled(), grouped(used.calls));
+        match lines.last_mut() {
+            Some(line) if line.len() + 2 + item.len() <= WIDTH => *line += &format!("  {item}"),
+            _ => lines.push(format!("    {item}")),
+        }
+    }
+    lines
+}
+
+fn conclusion(verdict: &Verdict) -> Vec<String> {
+    let items = |items: &[String]| items.iter().map(|item| format!("  - {item}")).collect::<Vec<_>>();
+    let (mut lines, title) = if verdict.fits() {
+        (Vec::new(), "This Redis fits, as far as its keys and statistics tell. But mind:")
+    } else {
+        (titled("This Redis does not fit:", items(&verdict.obstacles)), "Mind also:")
+    };
+    lines.extend(titled(title, items(&verdict.caveats)));
+    if lines.is_empty() { vec!["This Redis fits.".into()] } else { lines }
+}
+
+fn next_steps(verdict: &Verdict) -> Vec<String> {
+    let mode = verdict.redis_db0.filter(|_| !verdict.is_quorum(0));
+    let mode = mode.map(|mode| format!(" with --redis-db0 {mode}")).unwrap_or_default();
+    let title = match (verdict.fits(), verdict.next.is_empty()) {
+        (true, true) => {
+            return vec![format!("Next, start the DKVS servers{mode}. There is nothing to import.")];
+        }
+        (true, false) => format!("Next, start the DKVS servers{mode}, and run:"),
+        // A bundle takes all keys or none.
+        (false, _) if !verdict.bundles.is_empty() => {
+            format!("Remove the keys that do not fit, start the DKVS servers{mode}, and run:")
+        }
+        (false, _) => format!("To copy the keys that fit anyway, start the DKVS servers{mode}, and run:"),
+    };
+    titled(&title, verdict.next.iter().map(|command| format!("  {command}")))
+}
+
+/// The lines under a title, or nothing if there are none.
+fn titled(title: &str, lines: impl IntoIterator<Item = String>) -> Vec<String> {
+    let lines: Vec<_> = [title.to_owned()].into_iter().chain(lines).collect();
+    if lines.len() > 1 { lines } else { Vec::new() }
+}

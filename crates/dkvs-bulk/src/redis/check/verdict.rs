@@ -1,0 +1,225 @@
+//! Decides from a survey whether a Redis fits, and how to import it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use dkvs::register::DATABASES;
+use serde::Serialize;
+
+use super::commands::{Classes, Used};
+use super::{Database, Survey, bundles};
+use crate::redis::caveats;
+use crate::redis::socket::TlsFiles;
+use crate::redis::url::RedisUrl;
+use crate::terminal::{counted, grouped, one_line};
+
+#[derive(Serialize)]
+pub(super) struct Verdict {
+    /// Why it does not fit.
+    pub(super) obstacles: Vec<String>,
+    /// What the check cannot see, so that the user must.
+    pub(super) caveats: Vec<String>,
+    /// The mode that database 0 needs: `quorum`, `atomic` or `bundle`. `None` if nothing seems to use it.
+    pub(super) redis_db0: Option<&'static str>,
+    /// The databases that become bundles, with their numbers in DKVS.
+    pub(super) bundles: BTreeMap<i64, u8>,
+    /// The commands that import what fits.
+    pub(super) next: Vec<String>,
+}
+
+const QUORUM: &str = "quorum";
+
+const ATOMIC: &str = "atomic";
+
+const BUNDLE: &str = "bundle";
+
+/// Commands that have no use on a single key.
+const ONLY_IN_BUNDLES: [&str; 3] = ["bitop", "blmove", "brpoplpush"];
+
+impl Verdict {
+    pub(super) fn of(survey: &Survey, url: &RedisUrl, files: &TlsFiles) -> Self {
+        let classes = survey.calls.classes();
+        let redis_db0 = db0_mode(survey, &classes, url);
+        let bundles = bundles::choose(&survey.databases, !classes.one_key.is_empty());
+        let mut verdict =
+            Self { obstacles: Vec::new(), caveats: Vec::new(), redis_db0, bundles, next: Vec::new() };
+        verdict.add_obstacles(survey, &classes);
+        verdict.add_source_obstacles(survey);
+        verdict.add_bundle_caveats(survey, &classes);
+        verdict.add_caveats(survey);
+        for (&number, database) in &survey.databases {
+            let Some(target) = verdict.target(number) else { continue };
+            let keys: u64 = database.types.values().map(|amount| amount.keys).sum();
+            if keys == database.left_out.keys() && !verdict.is_quorum(number) {
+                continue;
+            }
+            let db = if verdict.is_quorum(number) { String::new() } else { format!(" --db {target}") };
+            let url = quoted(&one_line(&url.example(number)));
+            verdict.next.push(format!("dkvs-client import {url}{db}{}", options(files)));
+        }
+        verdict
+    }
+
+    pub(super) fn fits(&self) -> bool {
+        self.obstacles.is_empty()
+    }
+
+    /// Whether a database is to become quorum keys. Then all its keys fit.
+    pub(super) fn is_quorum(&self, number: i64) -> bool {
+        number == 0 && self.redis_db0 == Some(QUORUM)
+    }
+
+    /// The number by which applications will find a database, if it has a place.
+    fn target(&self, number: i64) -> Option<i64> {
+        match self.bundles.get(&number) {
+            Some(&bundle) if number != 0 => Some(bundle.into()),
+            _ => (number < DATABASES.into()).then_some(number),
+        }
+    }
+
+    fn add_obstacles(&mut self, survey: &Survey, classes: &Classes<'_>) {
+        let atomic = survey.databases.iter().filter(|(number, _)| !self.is_quorum(**number));
+        let keys: u64 = atomic.map(|(_, database)| database.left_out.keys()).sum();
+        if keys > 0 {
+            self.obstacles.push(format!("{} cannot be copied", counted(keys, "key")));
+        }
+        for number in survey.databases.keys() {
+            if self.target(*number).is_none() {
+                self.obstacles.push(format!(
+                    "database {number} has keys, and DKVS has only 0 to 15, and 16 to 31 for up to 1 GiB each: import \
+                     it with the --db of a free one, and change the application's setting"
+                ));
+            }
+        }
+        if self.bundles.is_empty() && !survey.databases.is_empty() {
+            for used in classes.one_key.iter().filter(|used| ONLY_IN_BUNDLES.contains(&used.name)) {
+                self.obstacles
+                    .push(format!("{} needs a bundle, and no database fits into one", used.spelled()));
+            }
+        }
+        if !classes.refused.is_empty() {
+            self.obstacles.push(format!(
+                "applications have used {}. If they no longer do, run CONFIG RESETSTAT in Redis, and check \
+                 again later",
+                names(&classes.refused)
+            ));
+        }
+    }
+
+    /// Why the import would fail, even if all keys fit.
+    fn add_source_obstacles(&mut self, survey: &Survey) {
+        if survey.is_evicting {
+            self.obstacles.push(
+                "Redis has evicted keys during the check, which fails an import: raise its maxmemory, and stop the \
+                 programs that write to it"
+                    .into(),
+            );
+        }
+        let needs_multi = survey.databases.keys().any(|number| !self.is_quorum(*number));
+        let refused =
+            survey.refused.iter().map(String::as_str).filter(|name| needs_multi || *name != "MULTI");
+        let refused = Vec::from_iter(refused).join(", ");
+        if !refused.is_empty() {
+            self.obstacles.push(format!(
+                "the import needs {refused}, which Redis refuses: see the ACL of this user, and rename-command"
+            ));
+        }
+    }
+
+    fn add_bundle_caveats(&mut self, survey: &Survey, classes: &Classes<'_>) {
+        if classes.one_key.is_empty() {
+            return;
+        }
+        let commands = names(&classes.one_key);
+        if !self.bundles.is_empty() || survey.databases.is_empty() {
+            self.caveats.push(format!(
+                "{commands} may use several keys in one step, which needs a bundle: a database of up to 1 GiB that \
+                 more servers do not make faster. If each use stays on one key, registers do too"
+            ));
+        }
+        if self.redis_db0 == Some(BUNDLE) {
+            self.caveats.push(
+                "database 0 needs a bundle, and there are two ways. The steps below leave the application as it is, but \
+                 hide quorum keys from Redis clients. Or start the servers without --redis-db0, import it with --db 16, \
+                 and select database 16 in the application"
+                    .into(),
+            );
+        }
+        for (&number, database) in &survey.databases {
+            match self.target(number) {
+                Some(target) if target != number => self.caveats.push(format!(
+                    "database {number} becomes the bundle {target}: change the application's setting"
+                )),
+                Some(_) if !self.bundles.contains_key(&number) => self.caveats.push(format!(
+                    "no bundle has space for database {number}, with about {} MiB. There each use of {commands} must \
+                     stay on one key: on several keys MULTI is not atomic, and the others are refused",
+                    grouped(database.bundled_len >> 20)
+                )),
+                Some(_) | None => {}
+            }
+        }
+    }
+
+    fn add_caveats(&mut self, survey: &Survey) {
+        self.caveats.extend(survey.caveats.iter().cloned());
+        for (&number, database) in &survey.databases {
+            self.caveats.extend(caveats::of_field_expiries(database.hashes_with_field_expiries, number));
+        }
+        let mut add = |applies: bool, caveat: String| {
+            if applies {
+                self.caveats.push(caveat);
+            }
+        };
+        add(
+            self.redis_db0 == Some(QUORUM),
+            "SET with NX, XX, GET or KEEPTTL, as in locks, needs --redis-db0 atomic and an import with --db 0".into(),
+        );
+        add(
+            survey.lacks_calls,
+            "the commands are not checked, because Redis refuses INFO commandstats".into(),
+        );
+        add(
+            survey.is_replica,
+            "this is a replica, so check its master for the commands of applications".into(),
+        );
+        add(
+            survey.evicted_keys > 0,
+            format!(
+                "Redis has evicted {} keys: give the keys of a cache an expiry, and name it in evict_from",
+                grouped(survey.evicted_keys)
+            ),
+        );
+    }
+}
+
+/// Quorum keys are the default and faster, so they are chosen if they are known to do, or if only they hold all keys.
+fn db0_mode(survey: &Survey, classes: &Classes<'_>, url: &RedisUrl) -> Option<&'static str> {
+    let empty = Database::default();
+    // A Redis without keys still needs a mode, which then follows from its commands alone.
+    let db0 =
+        if survey.databases.is_empty() && url.database == 0 { &empty } else { survey.databases.get(&0)? };
+    if !classes.one_key.is_empty() && db0.bundled_len <= bundles::LEN_MAX {
+        return Some(BUNDLE);
+    }
+    let needs_registers = db0.needs_registers || !classes.atomic.is_empty() || !classes.one_key.is_empty();
+    let may_need_registers = survey.lacks_calls && db0.left_out.keys() == 0;
+    Some(if needs_registers || may_need_registers { ATOMIC } else { QUORUM })
+}
+
+fn names(commands: &[Used<'_>]) -> String {
+    commands.iter().map(Used::spelled).collect::<Vec<_>>().join(", ")
+}
+
+fn options(TlsFiles { cacert, cert, cert_key }: &TlsFiles) -> String {
+    let option = |(name, path): (&str, Option<&Path>)| {
+        Some(format!(" --{name} {}", quoted(&one_line(&path?.to_string_lossy()))))
+    };
+    let files = [("cacert", cacert.as_deref()), ("cert", cert.as_deref()), ("key", cert_key.as_deref())];
+    files.into_iter().filter_map(option).collect()
+}
+
+/// Makes one word for a shell.
+fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|c| c.is_alphanumeric() || "/.:@_-".contains(c));
+    if is_plain { word.into() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}

@@ -1,0 +1,177 @@
+//! An authenticated connection to one Redis server.
+
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use dkvs_resp::{Reply, Version};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::from_reply::FromReply;
+use super::peer::{Peer, Setback, error_in, failed};
+use super::replies::Replies;
+use super::socket::{Certificates, RedisSocket, TlsFiles};
+use super::url::RedisUrl;
+use crate::error::Error;
+use crate::terminal::note;
+
+/// Longest wait for a connection, and for a busy Redis. Replies have no timeout, because long values are slow.
+const CONNECT_MAX: Duration = Duration::from_secs(30);
+
+/// The pause before a busy Redis is asked again.
+const BUSY_PAUSE: Duration = Duration::from_millis(250);
+
+/// A Redis server, and the certificates for it.
+#[derive(Clone)]
+pub struct RedisServer {
+    pub(super) url: RedisUrl,
+    certificates: Rc<Certificates>,
+}
+
+pub(super) struct Redis {
+    pub(super) peer: Peer,
+    /// Whether reads count as uses of keys, for the LRU and LFU policies.
+    pub(super) touches_keys: bool,
+    certificates: Rc<Certificates>,
+    socket: Mutex<RedisSocket>,
+}
+
+impl RedisServer {
+    /// Reads the files. It does not connect yet.
+    pub fn new(url: &RedisUrl, files: &TlsFiles) -> Result<Self, Error> {
+        Ok(Self { url: url.clone(), certificates: Certificates::read(files)?.into() })
+    }
+
+    /// The same login at another server.
+    pub(super) fn at(&self, host: &str, port: u16) -> Self {
+        Self { url: self.url.at(host, port), certificates: self.certificates.clone() }
+    }
+
+    /// Logs in, and selects the database of the URL. It waits for a Redis that is busy.
+    pub(super) async fn connect(&self) -> Result<Redis, Error> {
+        let mut busy_since = None;
+        loop {
+            let mut redis = self.open().await?;
+            let Err(failure) = redis.log_in().await else { return Ok(redis) };
+            let (Some(Setback::Busy), Error::Redis(reason)) = (redis.peer.take_setback(), &failure) else {
+                return Err(failure);
+            };
+            let busy_since = busy_since.get_or_insert_with(|| {
+                note(&format!("waiting up to {} s for {reason}", CONNECT_MAX.as_secs()));
+                Instant::now()
+            });
+            if busy_since.elapsed() > CONNECT_MAX {
+                return Err(failure);
+            }
+            drop(redis);
+            sleep(BUSY_PAUSE).await;
+        }
+    }
+
+    async fn open(&self) -> Result<Redis, Error> {
+        let url = &self.url;
+        let opened = timeout(CONNECT_MAX, Box::pin(RedisSocket::open(url, &self.certificates))).await;
+        let socket = opened.map_err(io::Error::from).flatten().map_err(|error| {
+            let is_untrusted = error.to_string().contains("UnknownIssuer");
+            let hint =
+                if is_untrusted { "; name the certificate of its authority with --cacert" } else { "" };
+            failed(url, &format!("cannot connect: {error}{hint}"))
+        })?;
+        Ok(Redis {
+            peer: Peer::new(url.clone()),
+            touches_keys: true,
+            certificates: self.certificates.clone(),
+            socket: socket.into(),
+        })
+    }
+}
+
+impl Redis {
+    /// Hosted services with a single database may refuse `SELECT`, so it is sent only for another one.
+    pub(super) async fn select(&mut self, database: i64) -> Result<(), Error> {
+        if std::mem::replace(&mut self.peer.url.database, database) == database {
+            return Ok(());
+        }
+        self.ask(&[b"SELECT", database.to_string().as_bytes()]).await
+    }
+
+    /// Replaces the connection by one to the same address and database.
+    pub(super) async fn reconnect(&mut self) -> Result<(), Error> {
+        // Redis frees its replies and its place among `maxclients`. It may have closed it already.
+        let _closed = self.socket.get_mut().writer.shutdown().await;
+        *self = RedisServer { url: self.peer.url.clone(), certificates: self.certificates.clone() }
+            .connect()
+            .await?;
+        Ok(())
+    }
+
+    /// The number of keys in the database. `None` if the command is not allowed.
+    pub(super) async fn size(&self) -> Result<Option<u64>, Error> {
+        Ok(self.peer.parse(self.reply_to(&[b"DBSIZE"]).await?).ok())
+    }
+
+    async fn log_in(&mut self) -> Result<(), Error> {
+        let url = &self.peer.url;
+        if let Some(password) = &url.password {
+            let login = url.user.iter().chain([password]).map(String::as_bytes);
+            self.ask::<()>(&Vec::from_iter([&b"AUTH"[..]].into_iter().chain(login))).await?;
+        }
+        if url.database != 0 {
+            self.ask::<()>(&[b"SELECT", url.database.to_string().as_bytes()]).await?;
+        }
+        self.touches_keys = self.reply_to(&[b"CLIENT", b"NO-TOUCH", b"ON"]).await? != Reply::OK;
+        // A Redis that is loading or busy refuses only commands about keys.
+        self.size().await.map(drop)
+    }
+
+    /// Pipelines commands. Their errors are among the replies.
+    pub(super) async fn ask_all(&self, commands: &[Vec<&[u8]>]) -> Result<Vec<Reply>, Error> {
+        self.exchange(commands, async |replies| replies.several(commands.len()).await).await
+    }
+
+    /// Pipelines commands, while `read` takes all their replies. After a failure the connection is of no use.
+    pub(super) async fn exchange<T>(
+        &self,
+        commands: &[Vec<impl AsRef<[u8]>>],
+        read: impl AsyncFnOnce(&mut Replies<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut pipeline = BytesMut::new();
+        for command in commands {
+            // A request has the same encoding as a reply that is an array of strings.
+            let words = command.iter().map(|word| Reply::Bulk(Bytes::copy_from_slice(word.as_ref())));
+            Reply::Array(words.collect()).encode(Version::Two, &mut pipeline);
+        }
+        let RedisSocket { reader, writer } = &mut *self.socket.lock().await;
+        let write = async {
+            writer.write_all(&pipeline).await.map_err(|error| self.peer.ended(&error))?;
+            writer.flush().await.map_err(|error| self.peer.ended(&error))
+        };
+        let mut replies = Replies::new(&self.peer, reader);
+        let ((), result) = tokio::try_join!(write, Box::pin(read(&mut replies)))?;
+        self.peer.note_answer();
+        Ok(result)
+    }
+
+    /// Sends one command. Its error is a reply.
+    pub(super) async fn reply_to(&self, command: &[&[u8]]) -> Result<Reply, Error> {
+        self.ask_all(&[command.to_vec()]).await?.pop().ok_or_else(|| self.peer.nonsense())
+    }
+
+    /// Sends one command, which must succeed.
+    pub(super) async fn ask<A: FromReply>(&self, command: &[&[u8]]) -> Result<A, Error> {
+        let reply = self.reply_to(command).await?;
+        match error_in(&reply) {
+            Some(reason) => Err(self.peer.failed(&reason)),
+            None => self.peer.parse(reply),
+        }
+    }
+
+    /// The text of a reply. `None` if the command is unknown or not allowed.
+    pub(super) async fn text_if_allowed(&self, command: &[&[u8]]) -> Result<Option<String>, Error> {
+        let Reply::Bulk(text) = self.reply_to(command).await? else { return Ok(None) };
+        Ok(Some(String::from_utf8_lossy(&text).into_owned()))
+    }
+}

@@ -1,0 +1,38 @@
+//! What the read of a key in Redis has found.
+
+use dkvs::register::Kind;
+use dkvs::{Bytes, EXPIRES_MAX, WallMs};
+
+use super::destination::Keyspace;
+use crate::large::Payload;
+
+/// What `PTTL` replies for a key that does not exist.
+const GONE: i64 = -2;
+
+pub(super) enum Content {
+    Value(Payload, Option<WallMs>),
+    Gone,
+    /// The reason why it is left out. It may have changed since it was measured.
+    Misfit(String),
+    /// The read has not shown the key at one moment, but another one may.
+    Torn,
+}
+
+impl Content {
+    pub(super) fn of_string(value: Bytes, into: Keyspace) -> Self {
+        if value.len() > into.value_len_max(Kind::STRING) {
+            return Self::Misfit(into.too_long(Kind::STRING));
+        }
+        Self::Value(Payload::Flat(value), None)
+    }
+
+    /// Adds the reply to a `PTTL` that ran at this time.
+    pub(super) fn expiring(self, ran_at: WallMs, ttl_ms: i64) -> Self {
+        let expires = u64::try_from(ttl_ms).ok().map(|ttl_ms| ran_at.saturating_add(ttl_ms).min(EXPIRES_MAX));
+        match self {
+            _ if ttl_ms == GONE => Self::Gone,
+            Self::Value(value, _) => Self::Value(value, expires),
+            Self::Gone | Self::Misfit(_) | Self::Torn => self,
+        }
+    }
+}

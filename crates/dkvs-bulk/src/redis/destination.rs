@@ -1,0 +1,120 @@
+//! Writes a value from Redis over the cluster's value, unless the two are equal.
+
+use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
+use dkvs::{Bytes, ClientConfig, WallMs};
+
+use crate::cluster::{Cluster, put, set};
+use crate::error::{KeyError, plain};
+use crate::format::{Content, Value};
+use crate::large::{ImportedKey, Payload, find};
+
+/// Expiries this close count as equal, to allow for clock skew between Redis, this machine and the servers.
+const EXPIRY_TOLERANCE_MS: u64 = 5_000;
+
+/// The two kinds of keys, with their limits. A reason is the end of "left out 3 keys, …".
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keyspace {
+    Quorum,
+    Registers { collection_len_max: usize, has_streams: bool },
+}
+
+/// The quorum keys of a cluster, or one of its databases.
+#[derive(Clone, Copy)]
+pub(super) struct Destination<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) db: Option<u8>,
+    /// Whether a bundle that has keys may be replaced.
+    pub(super) may_replace: bool,
+}
+
+impl Keyspace {
+    /// Those of this release.
+    pub(super) const REGISTERS: Self =
+        Self::Registers { collection_len_max: COLLECTION_LEN_MAX, has_streams: true };
+
+    pub(super) fn takes(self, kind: Kind) -> bool {
+        self.is_registers() || kind == Kind::STRING
+    }
+
+    pub(super) fn is_registers(self) -> bool {
+        matches!(self, Self::Registers { .. })
+    }
+
+    pub(super) fn value_len_max(self, kind: Kind) -> usize {
+        match self {
+            Self::Quorum => ClientConfig::default().value_len_max,
+            Self::Registers { .. } if kind == Kind::STRING => VALUE_LEN_MAX,
+            Self::Registers { collection_len_max, .. } => collection_len_max,
+        }
+    }
+
+    /// The reason for a value that is too long.
+    pub(super) fn too_long(self, kind: Kind) -> String {
+        format!("whose values have more than {} bytes", self.value_len_max(kind))
+    }
+
+    /// The reason why no key can have this name, if there is one.
+    pub(super) fn misfit_of_name(self, key: &[u8]) -> Option<String> {
+        let names = match self {
+            _ if dkvs::check_key(key).is_ok() => return None,
+            Self::Registers { .. } if key.is_empty() => return None,
+            Self::Registers { .. } => "too long",
+            Self::Quorum => "empty or too long",
+        };
+        Some(format!("whose names are {names}"))
+    }
+}
+
+impl Destination<'_> {
+    /// Its database, if that is a bundle.
+    pub(super) fn bundle(self) -> Option<u8> {
+        self.db.filter(|db| BUNDLES.contains(db))
+    }
+
+    pub(super) fn keyspace(self) -> Keyspace {
+        match self.db {
+            None => Keyspace::Quorum,
+            Some(_) if self.cluster.client.has_large_collections() => Keyspace::Registers {
+                collection_len_max: COLLECTION_LEN_MAX,
+                has_streams: self.cluster.supports_streams(),
+            },
+            Some(_) => Keyspace::Registers { collection_len_max: VALUE_LEN_MAX, has_streams: false },
+        }
+    }
+
+    /// Writes a value with its expiry. Returns false if the cluster has it already, with about the same expiry.
+    pub(super) async fn write(self, entry: ImportedKey) -> Result<bool, KeyError> {
+        let ImportedKey { key, kind, value, expires } = entry;
+        let cluster = self.cluster;
+        if let Some(db) = self.db {
+            let register = cluster.client.register(db, key);
+            let found = cluster.retry(|| find(&register, Some((kind, &value)))).await?;
+            if found.is_some_and(|found| found.is_equal && is_same_time(expires, found.stored.expires)) {
+                return Ok(false);
+            }
+            let write = async || {
+                let set = set(&register, kind, &value, expires).await?;
+                set.await.map_err(|error| KeyError::Cluster(plain(error)))
+            };
+            cluster.retry(write).await?;
+        } else {
+            let Payload::Flat(value) = value else { unreachable!("quorum keys take only strings") };
+            let is_equal = |ours: Option<&Bytes>, until| ours == Some(&value) && is_same_time(expires, until);
+            let got = cluster.get(&key).await?;
+            if matches!(got.versions(), [version] if is_equal(version.value.as_ref(), version.expires)) {
+                return Ok(false);
+            }
+            let value = Value { content: Content::Value(value), written: None, expires };
+            cluster.retry(|| put(cluster, &key, &value).context(got.context())).await?;
+        }
+        Ok(true)
+    }
+}
+
+pub(super) fn is_same_time(theirs: Option<WallMs>, ours: Option<WallMs>) -> bool {
+    match (theirs, ours) {
+        (Some(theirs), Some(ours)) => theirs.abs_diff(ours) < EXPIRY_TOLERANCE_MS,
+        (None, None) => true,
+        (Some(_), None) | (None, Some(_)) => false,
+    }
+}

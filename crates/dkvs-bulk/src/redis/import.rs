@@ -1,0 +1,337 @@
+//! Copies the keys of a Redis: all six types into registers or a bundle, or only strings into quorum keys.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use dkvs::Bytes;
+use dkvs::register::{BUNDLES, Db0};
+use futures::stream::{self, StreamExt, TryStreamExt};
+use serde::Serialize;
+
+use super::caveats;
+use super::connection::RedisServer;
+use super::content::Content;
+use super::destination::{Destination, Keyspace, is_same_time};
+use super::left_out::{LeftOut, RESTLESS};
+use super::measure::{Measured, measure};
+use super::peer::failed;
+use super::read::{Wanted, read};
+use super::source::Source;
+use super::topology::Topology;
+use crate::bundle::{self, BundleCollector, Difference, IncomingBundle, OutgoingBundle};
+use crate::cluster::Cluster;
+use crate::error::{Error, KeyError, is_refusal, with_progress};
+use crate::large::{ImportedKey, Keep};
+use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, note};
+use crate::{DB0_IS_QUORUM, Report};
+
+/// The approximate maximum bytes of values that wait in this process to be written.
+const BATCH_LEN_MAX: usize = 16 << 20;
+
+/// The maximum of concurrent writes.
+const WRITES_MAX: usize = 128;
+
+#[derive(Default, Serialize)]
+struct Imported {
+    ok: bool,
+    written: u64,
+    known: u64,
+    /// Keys of a bundle that Redis lacks.
+    deleted: u64,
+    left_out: LeftOut,
+    seconds: f64,
+    /// Whether registers would have taken a type that was left out.
+    #[serde(skip)]
+    needs_registers: bool,
+    /// The keys for a bundle wait here until all are read.
+    #[serde(skip)]
+    bundled: Option<BundleCollector>,
+}
+
+/// The keys of a bundle that an import would add, overwrite or delete.
+#[derive(Default)]
+struct Affected {
+    keys: u64,
+    example: Option<Bytes>,
+}
+
+/// Copies into the database `db`, or without one into quorum keys. `may_replace` allows a bundle that has keys.
+pub async fn import_redis(
+    cluster: &Cluster,
+    seed: &RedisServer,
+    db: Option<u8>,
+    may_replace: bool,
+) -> Result<Report<impl Serialize>, Error> {
+    let into = Destination { cluster, db: database_for(cluster, db).await?, may_replace };
+    let mut imported = Imported::default();
+    let ended = tokio::select! {
+        ended = import(into, seed, &mut imported) => ended,
+        () = ctrl_c() => return Err(Error::Interrupted { can_resume: true }),
+    };
+    match (ended, imported.written + imported.known) {
+        (Err(Error::Redis(reason)), keys @ 1..) => return Err(Error::Redis(with_progress(&reason, keys))),
+        (ended, _) => ended?,
+    }
+    imported.note_left_out();
+    if imported.needs_registers {
+        let db = if into.cluster.client.redis_db0() == Db0::Quorum { 1 } else { 0 };
+        note(&format!(
+            "hashes, lists, sets, sorted sets and streams need registers: to copy them too, add --db {db}"
+        ));
+    }
+    if into.bundle().is_none() {
+        note("an import deletes nothing: a key that is deleted in Redis stays here, also after a second run");
+    } else {
+        note("this is no snapshot: if clients still write to Redis, stop them and import again with --yes");
+    }
+    // Without a database only strings were asked for, and scripts rely on status 0 then.
+    let refused =
+        if into.db.is_some() { imported.left_out.keys() } else { imported.left_out.keys_for(RESTLESS) };
+    imported.ok = refused == 0;
+    Ok(Report { words: imported.in_words(), json: imported, refused })
+}
+
+/// The database that holds the keys of `db` for Redis clients. It warns if they will not see the keys.
+async fn database_for(cluster: &Cluster, db: Option<u8>) -> Result<Option<u8>, Error> {
+    if db.is_none() {
+        if cluster.client.refresh().await.is_ok() && cluster.client.redis_db0() != Db0::Quorum {
+            let mode = if cluster.client.redis_db0() == Db0::Atomic { "atomic" } else { "a bundle" };
+            note(&format!(
+                "Redis clients will not see these keys, because database 0 is {mode} in this cluster: add --db 0"
+            ));
+        }
+        return Ok(None);
+    }
+    cluster.refresh().await?;
+    if db == Some(0) {
+        match cluster.client.redis_db0() {
+            Db0::Bundle => return Ok(Some(BUNDLES.start)),
+            Db0::Quorum => note(&format!(
+                "{DB0_IS_QUORUM}. Redis clients will see these keys only if all servers run with --redis-db0 atomic. \
+                 For --redis-db0 bundle, import with --db 16"
+            )),
+            Db0::Atomic => {}
+        }
+    }
+    Ok(db)
+}
+
+async fn import(into: Destination<'_>, seed: &RedisServer, imported: &mut Imported) -> Result<(), Error> {
+    let begun = Instant::now();
+    if let Some(db) = into.bundle() {
+        // A cluster without bundles should say so before all keys are read.
+        into.cluster.require_bundles().await.map_err(Error::Registers)?;
+        imported.bundled = Some(BundleCollector::new(db, Keep::Elements));
+    }
+    let topology = Topology::find(seed).await?;
+    if topology.is_cluster() {
+        let masters = counted(topology.servers() as u64, "master");
+        note(&format!("this is a Redis Cluster: copying from {masters}"));
+    }
+    let mut noted = BTreeSet::new();
+    let mut field_expiries = 0;
+    let mut evicted = 0;
+    for server in 0..topology.servers() {
+        let mut source = Source::new(topology.connect(server).await?).await?;
+        for other in source.info.databases().filter(|database| *database != seed.url.database) {
+            note(&format!("database {other} has keys, too: end the URL with /{other} to import them"));
+        }
+        for caveat in caveats::of_server(&source) {
+            if noted.insert(caveat.clone()) {
+                note(&caveat);
+            }
+        }
+        field_expiries =
+            source.info.hashes_with_field_expiries(seed.url.database).saturating_add(field_expiries);
+        Box::pin(copy(into, &mut source, imported)).await?;
+        evicted = source.finish().await?.saturating_add(evicted);
+    }
+    topology.check_slots().await?;
+    if let Some(caveat) =
+        caveats::of_field_expiries(field_expiries, seed.url.database).filter(|_| into.db.is_some())
+    {
+        note(&caveat);
+    }
+    if evicted > 0 {
+        imported.note_left_out();
+        let reason = format!(
+            "it has evicted {} during the import, which may be in neither store. Raise its maxmemory, or stop the \
+             programs that write to it",
+            counted(evicted, "key")
+        );
+        return Err(failed(&seed.url, &reason));
+    }
+    if let Some(bundled) = imported.bundled.take() {
+        if imported.left_out.keys() > 0 {
+            imported.note_left_out();
+            return Err(not_imported(format!(
+                "database {} is a bundle, which takes all keys or none, and it would lack {}. Delete or shorten such \
+                 keys in Redis, or MOVE them to another database, and run the import again",
+                bundled.db,
+                counted(imported.left_out.keys(), "key")
+            )));
+        }
+        let wanted = bundled.finish().await.map_err(Error::Spool)?;
+        match imported.replace_bundle(&wanted, into).await {
+            Err(KeyError::Cluster(error)) if is_refusal(&error) => return Err(not_imported(error)),
+            ended => ended.map_err(|error| error.into_error(Error::Registers))?,
+        }
+    }
+    imported.seconds = begun.elapsed().as_secs_f64();
+    Ok(())
+}
+
+/// Copies the keys of one Redis server.
+async fn copy(into: Destination<'_>, source: &mut Source, imported: &mut Imported) -> Result<(), Error> {
+    let keyspace = into.keyspace();
+    let mut progress = Progress::new(source.persist(async |source| source.redis.size().await).await?);
+    let mut seen = 0;
+    let mut cursor = 0;
+    loop {
+        let (next, keys) = source.persist(async |source| source.scan(cursor).await).await?;
+        seen += keys.len() as u64;
+        let measured = source.persist(async |source| measure(source, &keys, keyspace).await).await?;
+        for batch in imported.batches(measured, keyspace) {
+            let contents = source.persist(async |source| read(source, &batch, keyspace).await).await?;
+            let entries = imported.entries(batch, contents);
+            source.keep_alive(imported.write(entries, into)).await?;
+            progress.update(seen, || format!("{} keys", grouped(seen)));
+        }
+        if next == 0 {
+            return Ok(());
+        }
+        cursor = next;
+    }
+}
+
+fn not_imported(reason: impl std::fmt::Display) -> Error {
+    Error::NotChanged(format!("nothing was imported: {reason}"))
+}
+
+impl Affected {
+    fn add(&mut self, key: Bytes) {
+        self.keys += 1;
+        self.example = Some(key);
+    }
+
+    fn in_words(&self, verb: &str) -> Option<String> {
+        let example = key_text(self.example.as_ref()?);
+        Some(format!("{verb} {}, such as \"{example}\"", counted(self.keys, "key")))
+    }
+}
+
+impl Imported {
+    /// Counts the keys that do not fit, and divides the others into batches.
+    fn batches(&mut self, keys: Vec<Measured>, into: Keyspace) -> Vec<Vec<Wanted>> {
+        let mut batches = Vec::<Vec<_>>::new();
+        let mut len = 0;
+        for found in keys {
+            self.needs_registers |= found.kind().is_some_and(|kind| !into.takes(kind));
+            match (found.fit(into), batches.last_mut()) {
+                (Err(reason), _) => self.left_out.add(&reason, &found.key),
+                (Ok(kind), Some(batch)) if len + found.len <= BATCH_LEN_MAX => {
+                    len += found.len;
+                    batch.push(Wanted { found, kind });
+                }
+                (Ok(kind), _) => {
+                    len = found.len;
+                    batches.push(vec![Wanted { found, kind }]);
+                }
+            }
+        }
+        batches
+    }
+
+    /// Counts the keys that could not be read, and returns those that were. Keys that were deleted are skipped.
+    fn entries(&mut self, batch: Vec<Wanted>, contents: Vec<Content>) -> Vec<ImportedKey> {
+        let mut entries = Vec::with_capacity(batch.len());
+        for (Wanted { found, kind }, content) in batch.into_iter().zip(contents) {
+            match content {
+                Content::Value(value, expires) => {
+                    entries.push(ImportedKey { key: found.key, kind, value, expires });
+                }
+                Content::Gone => {}
+                Content::Misfit(reason) => self.left_out.add(&reason, &found.key),
+                Content::Torn => self.left_out.add(RESTLESS, &found.key),
+            }
+        }
+        entries
+    }
+
+    async fn write(&mut self, entries: Vec<ImportedKey>, into: Destination<'_>) -> Result<(), Error> {
+        if let Some(bundled) = &mut self.bundled {
+            for entry in entries {
+                bundled.push(entry).await.map_err(|error| error.into_error(not_imported))?;
+            }
+            return Ok(());
+        }
+        let stopped = |error| Error::stopped(error, self.written + self.known);
+        let written = stream::iter(entries).map(|entry| into.write(entry)).buffer_unordered(WRITES_MAX);
+        let written: Vec<bool> = written.try_collect().await.map_err(|error| error.into_error(stopped))?;
+        let new = written.iter().filter(|&&is_written| is_written).count() as u64;
+        self.written += new;
+        self.known += written.len() as u64 - new;
+        Ok(())
+    }
+
+    async fn replace_bundle(
+        &mut self,
+        wanted: &IncomingBundle,
+        into: Destination<'_>,
+    ) -> Result<(), KeyError> {
+        let found = OutgoingBundle::download(into.cluster, wanted.db).await?;
+        let mut added = Affected::default();
+        let mut changed = Affected::default();
+        let mut extra = Affected::default();
+        let count = |key, difference| match difference {
+            Difference::Same => self.known += 1,
+            Difference::Missing => added.add(key),
+            Difference::Changed => changed.add(key),
+            Difference::Extra => extra.add(key),
+        };
+        bundle::compare(wanted, &found, is_same_time, count).await?;
+        self.written += added.keys + changed.keys;
+        self.deleted += extra.keys;
+        let db = wanted.db;
+        let refuse = |reason| Err(KeyError::Cluster(dkvs::Error::Usage(reason)));
+        // More likely than a wish to delete all keys are a wrong URL, and a Redis that has restarted empty.
+        if wanted.key_count == 0 && extra.keys > 0 {
+            return refuse(format!(
+                "the database in Redis is empty, and database {db} here has {}. Check the URL and its database \
+                 number. To empty the bundle, run FLUSHDB in it",
+                counted(extra.keys, "key")
+            ));
+        }
+        // Even an added key may undo work: a queue that workers have drained is a key that only Redis has.
+        let effects = [changed.in_words("overwrite"), extra.in_words("delete"), added.in_words("add")];
+        let effects = Vec::from_iter(effects.into_iter().flatten());
+        let is_in_use = self.known + changed.keys + extra.keys > 0;
+        if is_in_use && !effects.is_empty() && !into.may_replace {
+            return refuse(format!(
+                "database {db} is a bundle, which an import replaces as a whole. That would {}. Add --yes if you \
+                 are sure",
+                effects.join(", and ")
+            ));
+        }
+        if self.written + self.deleted == 0 {
+            return Ok(());
+        }
+        wanted.store(into.cluster, (!into.may_replace).then_some(&found)).await
+    }
+
+    fn note_left_out(&self) {
+        self.left_out.lines().for_each(|line| note(&format!("left out {line}")));
+    }
+
+    fn in_words(&self) -> String {
+        let Self { written, known, seconds, .. } = self;
+        let known = match known {
+            0 => String::new(),
+            1 => "; 1 was there already".into(),
+            _ => format!("; {} were there already", grouped(*known)),
+        };
+        let deleted =
+            if self.deleted == 0 { String::new() } else { format!("; {} deleted", keys_were(self.deleted)) };
+        format!("{} keys in {seconds:.1} s{known}{deleted}", grouped(*written))
+    }
+}

@@ -1,0 +1,65 @@
+//! The keys that are not copied, counted by reason.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::terminal::{escaped, grouped};
+
+/// How many keys are named for each reason.
+const NAMES_SHOWN: usize = 3;
+
+/// The reason for a key that had another type when it was read than when it was measured.
+pub(super) const CHANGED: &str = "whose type changed during the import";
+
+/// The reason for a collection that no command could have made.
+pub(super) const LONG_ELEMENT: &str = "which have an element of more than 1048576 bytes";
+
+/// The reason for a stream in a cluster of an older release.
+pub(super) const NO_STREAMS: &str = "which are streams, and need an upgrade of all servers";
+
+/// The reason for a collection that Redis cannot send without harm, not even in pieces.
+pub(super) const NO_MEMORY: &str = "for whose elements Redis has too little memory (raise maxmemory, maxmemory-clients \
+                                    or client-output-buffer-limit)";
+
+/// The reason for a key that needs several commands, and never stayed the same between them.
+pub(super) const RESTLESS: &str =
+    "which changed during each read (stop their writers, or give Redis the memory to send them at once)";
+
+pub(super) static NONE_LEFT_OUT: LeftOut = LeftOut(BTreeMap::new());
+
+/// A reason is the end of "3 keys, …".
+#[derive(Default, Serialize)]
+pub(super) struct LeftOut(BTreeMap<String, Keys>);
+
+#[derive(Default, Serialize)]
+struct Keys {
+    keys: u64,
+    first: Vec<String>,
+}
+
+impl LeftOut {
+    pub(super) fn add(&mut self, reason: &str, key: &[u8]) {
+        let Keys { keys, first } = self.0.entry(reason.to_owned()).or_default();
+        *keys += 1;
+        if first.len() < NAMES_SHOWN {
+            first.push(escaped(key));
+        }
+    }
+
+    pub(super) fn keys(&self) -> u64 {
+        self.0.values().map(|reason| reason.keys).sum()
+    }
+
+    pub(super) fn keys_for(&self, reason: &str) -> u64 {
+        self.0.get(reason).map_or(0, |reason| reason.keys)
+    }
+
+    /// A line for each reason: `4 keys, which have the type hash: a, b, c, ...`.
+    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
+        self.0.iter().map(|(reason, Keys { keys, first })| {
+            let more = if *keys > first.len() as u64 { ", ..." } else { "" };
+            format!("{} keys, {reason}: {}{more}", grouped(*keys), first.join(", "))
+        })
+    }
+}

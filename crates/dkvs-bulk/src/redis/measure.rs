@@ -1,0 +1,329 @@
+//! Finds the type and the length of keys, without downloading long ones.
+//!
+//! Redis tells the length of a string. Of a collection it tells only the number of elements and their memory, which
+//! may be far more or less than their length. That settles most collections. The others are read piece by piece, until
+//! they end or have become too long.
+
+use std::collections::{HashMap, VecDeque};
+
+use dkvs::Bytes;
+use dkvs::register::{Kind, VALUE_LEN_MAX};
+use dkvs_resp::Reply;
+
+use super::budget::Budget;
+use super::connection::Redis;
+use super::destination::Keyspace;
+use super::left_out::{LONG_ELEMENT, NO_MEMORY, NO_STREAMS};
+use super::pieces::{FRAMING_LEN, Pieces, Walk};
+use super::replies::Replies;
+use super::source::Source;
+use crate::error::Error;
+use crate::terminal::one_line;
+
+/// The least that an element adds to the encoding of a collection.
+const ELEMENT_LEN_MIN: usize = 4;
+
+/// The memory of a collection with more elements is only sampled.
+const SUMMED_MAX: usize = 1 << 18;
+
+/// A collection with less memory fits, although Redis packs small numbers into two bytes.
+const SHORT_MEMORY: usize = VALUE_LEN_MAX / 16;
+
+/// The same for a list, if Redis does not tell whether it compresses lists. That may leave about a ninetieth.
+const SHORT_LIST_MEMORY: usize = VALUE_LEN_MAX / 128;
+
+/// A collection is too long if its memory, besides that for bookkeeping, is this many times the limit.
+const LONG_MEMORY: usize = 4;
+
+/// More than Redis needs to keep track of an element.
+const BOOKKEEPING_MAX: usize = 256;
+
+/// What a pending entry adds to a stream, if its consumer's name has 16 bytes.
+const PENDING_LEN: usize = 88;
+
+/// What a pending entry adds to a reply, which lists it for its group and for its consumer.
+const PENDING_REPLY_LEN: usize = 192;
+
+/// The length expected of an element, if Redis does not tell the memory of its collection.
+const ELEMENT_LEN_GUESSED: usize = 4 << 10;
+
+/// A command with a longer name might exceed `proto-max-bulk-len` or `client-query-buffer-limit`.
+const NAME_LEN_ASKED_MAX: usize = 512 << 10;
+
+/// The maximum of collections that are read piece by piece at a time.
+const PROBES_MAX: usize = 16;
+
+/// A key that existed when it was measured.
+#[derive(Default)]
+pub(super) struct Measured {
+    pub(super) key: Bytes,
+    /// Its type, as Redis names it.
+    pub(super) type_name: String,
+    /// The length of a string. Of other types it is an estimate, or 0 if the keyspace does not take them.
+    pub(super) len: usize,
+    /// The length of its longest element if it was read, and otherwise an estimate.
+    element_len: usize,
+    elements: usize,
+    /// The pending entries of a stream, in all groups.
+    pending: usize,
+    is_too_long: bool,
+    has_long_element: bool,
+    /// Whether the budget allows neither the whole collection nor its pieces.
+    lacks_memory: bool,
+}
+
+/// A collection that is read piece by piece. An element that a scan returns twice counts twice.
+struct Probe<'a> {
+    found: &'a mut Measured,
+    kind: Kind,
+    pieces: Pieces,
+}
+
+impl Measured {
+    /// `None` for the types of modules.
+    pub(super) fn kind(&self) -> Option<Kind> {
+        Kind::named(&self.type_name)
+    }
+
+    /// The type of a key that fits. Otherwise the reason why not, as the end of "3 keys, …".
+    pub(super) fn fit(&self, into: Keyspace) -> Result<Kind, String> {
+        if let Some(reason) = into.misfit_of_name(&self.key) {
+            return Err(reason);
+        }
+        let Some(kind) = self.kind().filter(|kind| into.takes(*kind)) else {
+            return Err(format!("which have the type {}", self.type_name));
+        };
+        if kind == Kind::STREAM && matches!(into, Keyspace::Registers { has_streams: false, .. }) {
+            return Err(NO_STREAMS.into());
+        }
+        let is_too_long =
+            if kind == Kind::STRING { self.len > into.value_len_max(kind) } else { self.is_too_long };
+        if self.has_long_element {
+            Err(LONG_ELEMENT.into())
+        } else if is_too_long {
+            Err(into.too_long(kind))
+        } else if self.lacks_memory {
+            Err(NO_MEMORY.into())
+        } else {
+            Ok(kind)
+        }
+    }
+
+    /// About the length of the replies that fetch it as a whole.
+    pub(super) fn reply_len(&self) -> usize {
+        let framing_len = self.elements.saturating_add(1).saturating_mul(FRAMING_LEN);
+        let pending_len = self.pending.saturating_mul(PENDING_REPLY_LEN - PENDING_LEN);
+        self.len.saturating_add(framing_len).saturating_add(pending_len)
+    }
+
+    /// Begins a walk through it, with what measuring has shown.
+    pub(super) fn pieces(&self, kind: Kind) -> Pieces {
+        Pieces::new(self.key.clone(), kind, self.len / self.elements.max(1), self.element_len)
+    }
+
+    /// The `COUNT` that gets all pending entries of a stream, also if they have become some more.
+    pub(super) fn pending_asked(&self) -> usize {
+        self.pending.saturating_add(self.pending / 8 + 1)
+    }
+
+    /// About the length of the longest reply, if it is read in the shortest pieces.
+    fn piece_len(&self) -> usize {
+        // The pending entries of a stream come in one reply, together with as many entries.
+        let elements = self.pending_asked().min(self.elements);
+        elements
+            .saturating_mul(self.element_len)
+            .saturating_add(self.pending.saturating_mul(PENDING_REPLY_LEN))
+    }
+
+    /// Whether it is known not to fit.
+    fn is_settled(&self) -> bool {
+        self.is_too_long || self.has_long_element || self.lacks_memory
+    }
+
+    fn check_memory(&mut self, budget: Budget) {
+        self.lacks_memory = self.reply_len().min(self.piece_len()) > budget.reply_len_max;
+    }
+}
+
+/// Measures the keys that still exist. Collections are measured only if the keyspace takes them.
+pub(super) async fn measure(source: &Source, keys: &[Bytes], into: Keyspace) -> Result<Vec<Measured>, Error> {
+    let redis = &source.redis;
+    let mut measured = types(redis, keys).await?;
+    let is_wanted = |found: &&mut Measured| {
+        found.key.len() <= NAME_LEN_ASKED_MAX && (into.is_registers() || found.kind() == Some(Kind::STRING))
+    };
+    let mut others = Vec::new();
+    let wanted: Vec<_> = measured.iter_mut().filter(is_wanted).collect();
+    let counts = counts(redis, &wanted).await?;
+    for (found, count) in wanted.into_iter().zip(counts) {
+        if found.kind() == Some(Kind::STRING) {
+            found.len = count;
+        } else {
+            found.elements = count;
+            others.push(found);
+        }
+    }
+    let unsure = settle_by_memory(source, others, into).await?;
+    probe_all(source, unsure, into).await?;
+    if into.is_registers() {
+        add_pending(source, &mut measured, into).await?;
+    }
+    Ok(measured)
+}
+
+async fn types(redis: &Redis, keys: &[Bytes]) -> Result<Vec<Measured>, Error> {
+    let (asked, unasked): (Vec<_>, Vec<_>) = keys.iter().partition(|key| key.len() <= NAME_LEN_ASKED_MAX);
+    let commands: Vec<_> = asked.iter().map(|key| vec![&b"TYPE"[..], key]).collect();
+    let replies = redis.ask_all(&commands).await?;
+    let found = |key: &Bytes, name: &str| Measured {
+        key: key.clone(),
+        type_name: one_line(name),
+        ..Measured::default()
+    };
+    let mut measured = Vec::from_iter(unasked.into_iter().map(|key| found(key, "unknown")));
+    for (key, reply) in asked.into_iter().zip(replies) {
+        let Reply::Status(name) = reply else { return Err(redis.peer.unreadable(key, &[reply])) };
+        if name != "none" {
+            measured.push(found(key, &name));
+        }
+    }
+    Ok(measured)
+}
+
+/// The bytes of each string, and the elements of each collection. It is 0 for other types.
+async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Error> {
+    let command = |found: &Measured| -> Option<&[u8]> {
+        match found.kind()? {
+            Kind::STRING => Some(b"STRLEN"),
+            Kind::HASH => Some(b"HLEN"),
+            Kind::LIST => Some(b"LLEN"),
+            Kind::SET => Some(b"SCARD"),
+            Kind::SORTED_SET => Some(b"ZCARD"),
+            Kind::STREAM => Some(b"XLEN"),
+            _ => None,
+        }
+    };
+    let commands: Vec<_> = keys.iter().filter_map(|found| Some(vec![command(found)?, &found.key])).collect();
+    let mut replies = redis.ask_all(&commands).await?.into_iter();
+    let count = |found: &&mut Measured| match command(found).and_then(|_| replies.next()) {
+        Some(reply) => Ok(redis.peer.of_key(&found.key, reply)?.unwrap_or(0)),
+        None => Ok(0),
+    };
+    keys.iter().map(count).collect()
+}
+
+/// Returns the collections whose memory does not tell whether they fit.
+async fn settle_by_memory<'a>(
+    source: &Source,
+    keys: Vec<&'a mut Measured>,
+    into: Keyspace,
+) -> Result<Vec<Probe<'a>>, Error> {
+    // A sample could miss the one giant element. But Redis blocks while it adds up all elements.
+    let samples =
+        |found: &Measured| if found.kind().is_some() && found.elements <= SUMMED_MAX { b"0" } else { b"5" };
+    let commands =
+        keys.iter().map(|found| vec![&b"MEMORY"[..], b"USAGE", &found.key, b"SAMPLES", samples(found)]);
+    let replies = source.redis.ask_all(&commands.collect::<Vec<_>>()).await?;
+    let budget = source.budget().await?;
+    let short_list = match source.settings.get("list-compress-depth") {
+        Some("0") | None => SHORT_LIST_MEMORY,
+        // The memory of a compressed list says too little about its reply.
+        Some(_) => 0,
+    };
+    let mut unsure = Vec::new();
+    for (found, reply) in keys.into_iter().zip(replies) {
+        let count = found.elements;
+        // Some providers do not allow `MEMORY`.
+        let memory = if let Reply::Integer(memory) = reply { usize::try_from(memory).ok() } else { None };
+        found.len = memory.unwrap_or(0);
+        found.element_len = memory.map_or(ELEMENT_LEN_GUESSED, |memory| memory / count.max(1));
+        let Some(kind) = found.kind() else { continue };
+        let short = match kind {
+            Kind::LIST => short_list,
+            // Redis stores the names of its entries' fields once, and a reply repeats them.
+            Kind::STREAM => 0,
+            _ => SHORT_MEMORY,
+        };
+        let len_max = into.value_len_max(kind);
+        found.is_too_long = count > len_max / ELEMENT_LEN_MIN;
+        // The memory of a stream is no sign of its length: Redis reports about 1 kB for each pending entry.
+        if kind != Kind::STREAM {
+            found.is_too_long |= found.len > LONG_MEMORY * len_max + count * BOOKKEEPING_MAX;
+            found.has_long_element = found.len > count.max(1).saturating_mul(LONG_MEMORY * VALUE_LEN_MAX);
+            found.check_memory(budget);
+        }
+        if !found.is_settled() && memory.is_none_or(|memory| memory > short) {
+            let mut pieces = Pieces::new(found.key.clone(), kind, found.element_len, 0);
+            let is_told = count <= SUMMED_MAX && short > 0;
+            pieces.unseen_len = memory.filter(|_| is_told).unwrap_or(usize::MAX);
+            unsure.push(Probe { found, kind, pieces });
+        }
+    }
+    Ok(unsure)
+}
+
+/// Reads collections piece by piece, until each ends or is too long.
+async fn probe_all(source: &Source, probes: Vec<Probe<'_>>, into: Keyspace) -> Result<(), Error> {
+    let mut waiting = VecDeque::from(probes);
+    while !waiting.is_empty() {
+        let budget = source.budget().await?;
+        let mut len = 0_usize;
+        let planned = waiting.iter_mut().take(PROBES_MAX).map(|probe| probe.pieces.plan(budget));
+        let fitting = planned.take_while(|piece_len| {
+            len = len.saturating_add(*piece_len);
+            len <= budget.window_len
+        });
+        let count = fitting.count().max(1);
+        let probes = Vec::from_iter(waiting.drain(..count));
+        let commands = Vec::from_iter(probes.iter().map(|probe| probe.pieces.command()));
+        let read_pieces = async |replies: &mut Replies<'_>| {
+            for mut probe in probes {
+                probe.pieces.read(replies, &mut |_| Ok(())).await?;
+                if probe.needs_more(budget, into) {
+                    waiting.push_front(probe);
+                }
+            }
+            Ok(())
+        };
+        source.redis.exchange(&commands, read_pieces).await?;
+    }
+    Ok(())
+}
+
+/// Adds the pending entries of each stream to its length.
+async fn add_pending(source: &Source, measured: &mut [Measured], into: Keyspace) -> Result<(), Error> {
+    let redis = &source.redis;
+    let budget = source.budget().await?;
+    let streams: Vec<_> = measured.iter_mut().filter(|found| found.kind() == Some(Kind::STREAM)).collect();
+    let commands: Vec<_> = streams.iter().map(|found| vec![&b"XINFO"[..], b"GROUPS", &found.key]).collect();
+    let replies = redis.ask_all(&commands).await?;
+    for (found, reply) in streams.into_iter().zip(replies) {
+        // If the key has changed or may not be read, the read of its value will tell.
+        let groups: Vec<HashMap<String, Reply>> = redis.peer.parse(reply).unwrap_or_default();
+        for count in groups.into_iter().filter_map(|mut group| group.remove("pending")) {
+            found.pending = found.pending.saturating_add(redis.peer.parse(count)?);
+        }
+        found.len = found.len.saturating_add(PENDING_LEN.saturating_mul(found.pending));
+        found.check_memory(budget);
+        found.is_too_long |= found.len > into.value_len_max(Kind::STREAM);
+    }
+    Ok(())
+}
+
+impl Probe<'_> {
+    /// Notes what the pieces so far have shown, and returns whether another one is needed.
+    fn needs_more(&mut self, budget: Budget, into: Keyspace) -> bool {
+        let Self { found, kind, pieces } = self;
+        // The read of its value will tell.
+        if pieces.state == Walk::Replaced {
+            return false;
+        }
+        let len = pieces.len.saturating_add(ELEMENT_LEN_MIN);
+        found.len = if pieces.state == Walk::Ended { len } else { found.len.max(len) };
+        found.element_len = pieces.longest_len;
+        found.has_long_element = pieces.has_long_element;
+        found.is_too_long = len > into.value_len_max(*kind);
+        found.check_memory(budget);
+        pieces.state == Walk::GoesOn && !found.is_settled()
+    }
+}

@@ -1,0 +1,59 @@
+//! `import redis://…`: copies the keys of a running Redis, or checks whether they would fit.
+//!
+//! ```text
+//!   topology ──> SCAN ──> measure ─┬─> read ──> import ──> the cluster
+//!   each master           type,    └─> check ──> a verdict
+//!                         length
+//! ```
+//!
+//! `SCAN` does not block Redis. It may return a key twice, but misses none that exists throughout. Each step pipelines
+//! its commands for one page of keys, and no step reads a value before it knows that the value is short enough.
+//!
+//! The source is often nearly full. So no pipeline asks for more than the `budget` allows, and a key that is longer
+//! comes in `pieces`.
+
+mod url;
+
+mod socket;
+
+mod connection;
+
+mod replies;
+
+mod from_reply;
+
+mod peer;
+
+mod topology;
+
+mod info;
+
+mod budget;
+
+mod source;
+
+mod pieces;
+
+mod measure;
+
+mod read;
+
+mod stream;
+
+mod content;
+
+mod left_out;
+
+mod caveats;
+
+mod destination;
+
+mod import;
+
+mod check;
+
+pub use self::check::check_redis;
+pub use self::connection::RedisServer;
+pub use self::import::import_redis;
+pub use self::socket::TlsFiles;
+pub use self::url::RedisUrl;

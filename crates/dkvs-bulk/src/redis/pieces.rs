@@ -1,0 +1,221 @@
+//! Walks through a collection in Redis, in pieces that fit a budget.
+//!
+//! A piece is a number of elements, whose lengths nobody knows beforehand. So the first piece is short, and the number
+//! at most doubles. A scan returns elements in the order of their hashes, so its pieces stay near the mean. A list or
+//! stream may have all its long elements in a row, so its pieces must allow for that.
+
+use dkvs::Bytes;
+use dkvs::register::Kind;
+use dkvs_commands::{Element, EntryId, StreamElement};
+
+use super::budget::Budget;
+use super::replies::Replies;
+use super::source::Source;
+use super::stream::{ReceivedEntry, read_entry};
+use crate::error::Error;
+
+/// About the most that the protocol adds to an element, with the digits of a score.
+pub(super) const FRAMING_LEN: usize = 48;
+
+/// The length of unseen elements in a row that must not evict keys. The limit of 1 MiB would make most pieces tiny.
+const ELEMENT_LEN_FEARED: usize = 128 << 10;
+
+/// A piece of a scan is planned with room for so many of the longest element, because they may meet by chance.
+const OUTLIERS: usize = 16;
+
+/// The most elements in the first piece.
+const PIECE_FIRST: usize = 8;
+
+/// The most elements in any piece.
+const PIECE_MAX: usize = 1_024;
+
+/// A walk through one collection. If that changes meanwhile, an element may come twice or not at all.
+pub(super) struct Pieces {
+    key: Bytes,
+    kind: Kind,
+    cursor: usize,
+    /// The cursor of a stream.
+    next_id: EntryId,
+    /// About how many elements the next piece has.
+    count: usize,
+    /// The estimate for the mean element that the walk began with.
+    element_len: usize,
+    /// The number of elements so far.
+    seen: usize,
+    /// The most that the collection may hold in elements longer than that. It is 0 if an earlier walk has seen all.
+    pub(super) unseen_len: usize,
+    /// The longest element so far.
+    pub(super) longest_len: usize,
+    /// The flat length of the elements so far.
+    pub(super) len: usize,
+    pub(super) has_long_element: bool,
+    pub(super) state: Walk,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Walk {
+    GoesOn,
+    Ended,
+    /// The key has another type now.
+    Replaced,
+}
+
+pub(super) enum Part<'a> {
+    Element(Element<'a>),
+    Entry(ReceivedEntry),
+}
+
+impl Pieces {
+    /// `longest_len` is 0 unless an earlier walk has told it.
+    pub(super) fn new(key: Bytes, kind: Kind, element_len: usize, longest_len: usize) -> Self {
+        Self {
+            key,
+            kind,
+            cursor: 0,
+            next_id: EntryId::default(),
+            count: PIECE_FIRST,
+            element_len,
+            unseen_len: 0,
+            seen: 0,
+            longest_len,
+            len: 0,
+            has_long_element: false,
+            state: Walk::GoesOn,
+        }
+    }
+
+    /// Fits the next piece into the window, and returns how much of that it takes.
+    pub(super) fn plan(&mut self, budget: Budget) -> usize {
+        let window_len = budget.window_len;
+        let is_ordered = matches!(self.kind, Kind::LIST | Kind::STREAM);
+        let mut element_len = self.element_len.max(self.longest_len).saturating_add(FRAMING_LEN);
+        if !is_ordered {
+            let mean_len = self.element_len.max(self.len / self.seen.max(1)).saturating_add(FRAMING_LEN);
+            let margin = 1 + OUTLIERS.saturating_mul(self.longest_len) / window_len;
+            element_len = element_len.min(mean_len.saturating_mul(margin));
+        }
+        self.count = self.count.min(window_len / element_len).max(1);
+        // If Redis has not told the collection's memory, nothing is known of a scan's first piece either.
+        let is_blind = self.seen == 0 && self.unseen_len == usize::MAX;
+        let Some(eviction_len) = budget.eviction_len.filter(|_| is_ordered || is_blind) else {
+            return (self.count * element_len).max(self.longest_len);
+        };
+        if self.unseen_len > eviction_len / 2 {
+            self.count = self.count.min(eviction_len / 4 * 3 / ELEMENT_LEN_FEARED).max(1);
+        }
+        // The worst case may take two windows.
+        let feared_len = self.unseen_len.min(self.count * ELEMENT_LEN_FEARED);
+        (self.count * element_len).max(feared_len / 2)
+    }
+
+    /// The command for the next piece.
+    pub(super) fn command(&self) -> Vec<Bytes> {
+        let key = self.key.clone();
+        let number = |number: usize| Bytes::from(number.to_string());
+        let scan = match self.kind {
+            Kind::HASH => "HSCAN",
+            Kind::SET => "SSCAN",
+            Kind::SORTED_SET => "ZSCAN",
+            Kind::STREAM => {
+                let first = String::from(self.next_id).into();
+                return vec!["XRANGE".into(), key, first, "+".into(), "COUNT".into(), number(self.count)];
+            }
+            _ => {
+                return vec!["LRANGE".into(), key, number(self.cursor), number(self.cursor + self.count - 1)];
+            }
+        };
+        vec![scan.into(), key, number(self.cursor), "COUNT".into(), number(self.count)]
+    }
+
+    /// Reads the reply to [`command`](Self::command).
+    pub(super) async fn read(
+        &mut self,
+        replies: &mut Replies<'_>,
+        take: &mut impl FnMut(Part<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let Some(words) = replies.array_of(&self.key).await? else {
+            self.state = Walk::Replaced;
+            return Ok(());
+        };
+        let goes_on = if self.kind == Kind::STREAM {
+            self.read_entries(replies, words, take).await?
+        } else {
+            self.read_elements(replies, words, take).await?
+        };
+        self.state = if goes_on { Walk::GoesOn } else { Walk::Ended };
+        self.count = PIECE_MAX.min(2 * self.count);
+        Ok(())
+    }
+
+    /// Asks for one piece after the other, until the collection ends or is longer than `len_max`.
+    pub(super) async fn read_all(
+        &mut self,
+        source: &Source,
+        len_max: usize,
+        mut take: impl FnMut(Part<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        while self.state == Walk::GoesOn && self.len <= len_max {
+            self.plan(source.budget().await?);
+            source
+                .redis
+                .exchange(&[self.command()], async |replies| self.read(replies, &mut take).await)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether more follow.
+    async fn read_elements(
+        &mut self,
+        replies: &mut Replies<'_>,
+        mut words: usize,
+        take: &mut impl FnMut(Part<'_>) -> Result<(), Error>,
+    ) -> Result<bool, Error> {
+        let peer = replies.peer;
+        if self.kind == Kind::LIST {
+            self.cursor = if words < self.count { 0 } else { self.cursor + words };
+        } else if words == 2 {
+            let next = peer.of_key(&self.key, replies.whole().await?)?;
+            (self.cursor, words) =
+                next.zip(replies.array_of(&self.key).await?).ok_or_else(|| peer.nonsense())?;
+        } else {
+            return Err(peer.nonsense());
+        }
+        let kind = self.kind;
+        let add = |element: Element<'_>| {
+            self.add(element.flat_len(kind));
+            take(Part::Element(element))
+        };
+        let skipped_len = replies.elements(kind, words, add).await?;
+        if skipped_len > 0 {
+            self.add(skipped_len);
+            self.has_long_element = true;
+        }
+        Ok(self.cursor != 0)
+    }
+
+    /// Returns whether more follow.
+    async fn read_entries(
+        &mut self,
+        replies: &mut Replies<'_>,
+        count: usize,
+        take: &mut impl FnMut(Part<'_>) -> Result<(), Error>,
+    ) -> Result<bool, Error> {
+        let mut next_id = None;
+        for _ in 0..count {
+            let entry = read_entry(replies).await?;
+            self.add(entry.len.saturating_add(StreamElement::ENTRY_OVERHEAD));
+            self.has_long_element |= entry.is_too_long();
+            next_id = entry.id.successor();
+            take(Part::Entry(entry))?;
+        }
+        self.next_id = next_id.unwrap_or_default();
+        Ok(count >= self.count && next_id.is_some())
+    }
+
+    fn add(&mut self, element_len: usize) {
+        self.seen += 1;
+        self.len = self.len.saturating_add(element_len);
+        self.longest_len = self.longest_len.max(element_len);
+    }
+}

@@ -1,0 +1,322 @@
+//! Reads values from Redis, each with its expiry, as they were at one moment.
+//!
+//! | the key | how it is read |
+//! |---|---|
+//! | as a rule | `MULTI`, value, `PTTL`, `EXEC` |
+//! | if Redis is full, and so queues no command | `WATCH`, value, `PTTL`, `MULTI`, `EXEC` |
+//! | if it is too long for the budget | the same, with the value in pieces |
+//!
+//! The command for the value fails on another type. A transaction has one key, because a Redis Cluster allows no more.
+
+use dkvs::Bytes;
+use dkvs::register::Kind;
+use dkvs_commands::Element;
+use dkvs_resp::Reply;
+
+use super::content::Content;
+use super::destination::Keyspace;
+use super::left_out::{CHANGED, LONG_ELEMENT};
+use super::measure::Measured;
+use super::peer::{Peer, error_in};
+use super::pieces::{Part, Walk};
+use super::replies::{Replies, ReplyStart};
+use super::source::Source;
+use super::stream::{StreamReader, read_stream};
+use crate::error::Error;
+use crate::large::{Collector, Keep};
+use crate::now_ms;
+use crate::terminal::key_text;
+
+/// The most reads of a key that changes during each.
+const READS_MAX: usize = 5;
+
+/// A key that fits, with its type when it was measured.
+pub(super) struct Wanted {
+    pub(super) found: Measured,
+    pub(super) kind: Kind,
+}
+
+/// What ties a value and its expiry to one moment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Guard {
+    Transaction,
+    Watch,
+}
+
+/// Returns the content of each key, in their order. It is [`Content::Torn`] only if all attempts were.
+pub(super) async fn read(source: &Source, keys: &[Wanted], into: Keyspace) -> Result<Vec<Content>, Error> {
+    let mut contents = Vec::from_iter(keys.iter().map(|_| Content::Torn));
+    for attempt in 0..READS_MAX {
+        let guard = if attempt == 0 { Guard::Transaction } else { Guard::Watch };
+        let (torn, places): (Vec<_>, Vec<_>) =
+            keys.iter().zip(&mut contents).filter(|(_, content)| matches!(content, Content::Torn)).unzip();
+        for (place, content) in places.into_iter().zip(read_once(source, &torn, guard, into).await?) {
+            *place = content;
+        }
+    }
+    Ok(contents)
+}
+
+/// The command that fetches a value of this type at once.
+pub(super) fn whole_value(key: &[u8], kind: Kind) -> Vec<&[u8]> {
+    match kind {
+        Kind::HASH => vec![b"HGETALL", key],
+        Kind::LIST => vec![b"LRANGE", key, b"0", b"-1"],
+        Kind::SET => vec![b"SMEMBERS", key],
+        Kind::SORTED_SET => vec![b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"],
+        Kind::STREAM => vec![b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"],
+        _ => vec![b"GET", key],
+    }
+}
+
+/// Reads the keys in as many pipelines as the budget needs.
+async fn read_once(
+    source: &Source,
+    mut keys: &[&Wanted],
+    guard: Guard,
+    into: Keyspace,
+) -> Result<Vec<Content>, Error> {
+    let mut contents = Vec::with_capacity(keys.len());
+    while !keys.is_empty() {
+        let budget = source.budget().await?;
+        let mut len = 0_usize;
+        let fitting = keys.iter().take_while(|wanted| {
+            len = len.saturating_add(wanted.found.reply_len());
+            len <= budget.window_len
+        });
+        let count = fitting.count();
+        let (now, later) = keys.split_at(count.max(1));
+        // Pieces take long, so a key that was torn once would probably be again.
+        let is_second_try_whole = guard == Guard::Watch && now[0].found.reply_len() <= budget.reply_len_max;
+        if count == 0 && !is_second_try_whole && watch_for_pieces(source, &now[0].found).await? {
+            contents.push(Box::pin(read_in_pieces(source, now[0], into)).await?);
+        } else {
+            contents.extend(read_whole(source, now, guard, into).await?);
+        }
+        keys = later;
+    }
+    Ok(contents)
+}
+
+/// Reads the keys in one pipeline.
+async fn read_whole(
+    source: &Source,
+    keys: &[&Wanted],
+    guard: Guard,
+    into: Keyspace,
+) -> Result<Vec<Content>, Error> {
+    let mut commands = Vec::<Vec<&[u8]>>::new();
+    for Wanted { found: Measured { key, .. }, kind } in keys {
+        commands.push(if guard == Guard::Watch { vec![b"WATCH", key] } else { vec![b"MULTI"] });
+        commands.extend([whole_value(key, *kind), vec![b"PTTL", key]]);
+        if guard == Guard::Watch {
+            commands.push(vec![b"MULTI"]);
+        }
+        commands.push(vec![b"EXEC"]);
+    }
+    let read_all = async |replies: &mut Replies<'_>| {
+        let mut contents = Vec::with_capacity(keys.len());
+        for wanted in keys {
+            contents.push(match guard {
+                Guard::Transaction => in_transaction(replies, wanted, into).await?,
+                Guard::Watch => watched(replies, wanted, into).await?,
+            });
+        }
+        Ok(contents)
+    };
+    source.redis.exchange(&commands, read_all).await
+}
+
+async fn in_transaction(
+    replies: &mut Replies<'_>,
+    wanted: &Wanted,
+    into: Keyspace,
+) -> Result<Content, Error> {
+    let key = &wanted.found.key;
+    if let Some(reason) = error_in(&replies.whole().await?) {
+        if into.is_registers() {
+            return Err(needs_multi(replies.peer, &reason));
+        }
+        // Without `MULTI` the two commands have run on their own, and `EXEC` has failed.
+        let content = value_and_expiry(replies, wanted, into).await?;
+        replies.whole().await?;
+        return Ok(content);
+    }
+    let mut queued = replies.several(2).await?;
+    let start = replies.start().await?;
+    if start == ReplyStart::Array(2) {
+        return value_and_expiry(replies, wanted, into).await;
+    }
+    queued.push(replies.rest(start).await?);
+    match queued.iter().find_map(error_in) {
+        Some(reason) if reason.starts_with("OOM ") => Ok(Content::Torn),
+        Some(_) | None => Err(replies.peer.unreadable(key, &queued)),
+    }
+}
+
+async fn watched(replies: &mut Replies<'_>, wanted: &Wanted, into: Keyspace) -> Result<Content, Error> {
+    if let Some(reason) = error_in(&replies.whole().await?) {
+        return Err(needs_watch(replies.peer, &wanted.found.key, &reason));
+    }
+    let content = value_and_expiry(replies, wanted, into).await?;
+    if_unchanged(replies, &wanted.found.key, content).await
+}
+
+/// Reads the replies to the empty transaction that ends a `WATCH`.
+async fn if_unchanged(replies: &mut Replies<'_>, key: &[u8], content: Content) -> Result<Content, Error> {
+    match &replies.several(2).await?[..] {
+        [Reply::Status(_), Reply::Array(_)] => Ok(content),
+        [Reply::Status(_), Reply::Null] => Ok(Content::Torn),
+        others => Err(replies.peer.unreadable(key, others)),
+    }
+}
+
+async fn value_and_expiry(
+    replies: &mut Replies<'_>,
+    wanted: &Wanted,
+    into: Keyspace,
+) -> Result<Content, Error> {
+    let key = &wanted.found.key;
+    // The time to live comes after the elements, which may take minutes.
+    let ran_at = now_ms();
+    let content = match wanted.kind {
+        Kind::STRING => string(replies, key, into).await?,
+        Kind::STREAM => Box::pin(read_stream(replies, key, into)).await?,
+        kind => collection(replies, key, kind, into).await?,
+    };
+    Ok(content.expiring(ran_at, read_ttl_ms(replies, key).await?))
+}
+
+async fn string(replies: &mut Replies<'_>, key: &[u8], into: Keyspace) -> Result<Content, Error> {
+    Ok(match replies.peer.of_key::<Option<Bytes>>(key, replies.whole().await?)? {
+        Some(Some(value)) => Content::of_string(value, into),
+        Some(None) => Content::Gone,
+        None => Content::Misfit(CHANGED.into()),
+    })
+}
+
+async fn collection(
+    replies: &mut Replies<'_>,
+    key: &[u8],
+    kind: Kind,
+    into: Keyspace,
+) -> Result<Content, Error> {
+    let len_max = into.value_len_max(kind);
+    let mut elements = Collector::new(kind, Keep::Elements);
+    let take = |element: Element<'_>| {
+        if elements.flat_len() > len_max { Ok(()) } else { elements.push(element).map_err(Error::Spool) }
+    };
+    let words = replies.array_of(key).await?;
+    let has_long_element = replies.elements(kind, words.unwrap_or(0), take).await? > 0;
+    Ok(match words {
+        Some(0) => Content::Gone,
+        None => Content::Misfit(CHANGED.into()),
+        Some(_) if has_long_element => Content::Misfit(LONG_ELEMENT.into()),
+        Some(_) => collected(elements, kind, into)?.ok_or_else(|| replies.peer.nonsense())?,
+    })
+}
+
+/// `None` if there is no element, or one has come twice.
+fn collected(elements: Collector, kind: Kind, into: Keyspace) -> Result<Option<Content>, Error> {
+    if elements.flat_len() > into.value_len_max(kind) {
+        return Ok(Some(Content::Misfit(into.too_long(kind))));
+    }
+    Ok(elements.finish().map_err(Error::Spool)?.map(|value| Content::Value(value, None)))
+}
+
+async fn read_ttl_ms(replies: &mut Replies<'_>, key: &[u8]) -> Result<i64, Error> {
+    let ttl = replies.whole().await?;
+    if let Reply::Integer(ttl_ms) = ttl { Ok(ttl_ms) } else { Err(replies.peer.unreadable(key, &[ttl])) }
+}
+
+/// Returns false if the user may not watch the key, and no known limit forbids to read it as a whole.
+async fn watch_for_pieces(source: &Source, found: &Measured) -> Result<bool, Error> {
+    let reply_len_max = source.budget().await?.reply_len_max;
+    match error_in(&source.redis.reply_to(&[b"WATCH", &found.key]).await?) {
+        None => Ok(true),
+        Some(_) if found.reply_len() <= reply_len_max => Ok(false),
+        Some(reason) => Err(needs_watch(&source.redis.peer, &found.key, &reason)),
+    }
+}
+
+/// Reads a key that is being watched, and ends the watch.
+async fn read_in_pieces(source: &Source, wanted: &Wanted, into: Keyspace) -> Result<Content, Error> {
+    let key = &wanted.found.key;
+    let content = match wanted.kind {
+        Kind::STRING => string_in_pieces(source, key, into).await?,
+        Kind::STREAM => stream_in_pieces(source, &wanted.found, into).await?,
+        kind => collection_in_pieces(source, &wanted.found, kind, into).await?,
+    };
+    let commands: [Vec<&[u8]>; 3] = [vec![b"PTTL", key], vec![b"MULTI"], vec![b"EXEC"]];
+    let read_end = async |replies: &mut Replies<'_>| {
+        let ttl_ms = read_ttl_ms(replies, key).await?;
+        if_unchanged(replies, key, content.expiring(now_ms(), ttl_ms)).await
+    };
+    source.redis.exchange(&commands, read_end).await
+}
+
+async fn string_in_pieces(source: &Source, key: &[u8], into: Keyspace) -> Result<Content, Error> {
+    let len_max = into.value_len_max(Kind::STRING);
+    let mut value = Vec::new();
+    loop {
+        let piece_len = source.budget().await?.window_len.min(len_max + 1);
+        let first = value.len().to_string();
+        let last = (value.len() + piece_len - 1).to_string();
+        let reply = source.redis.reply_to(&[b"GETRANGE", key, first.as_bytes(), last.as_bytes()]).await?;
+        let Some(piece) = source.redis.peer.of_key::<Bytes>(key, reply)? else {
+            return Ok(Content::Misfit(CHANGED.into()));
+        };
+        value.extend_from_slice(&piece);
+        if piece.len() < piece_len || value.len() > len_max {
+            return Ok(Content::of_string(value.into(), into));
+        }
+    }
+}
+
+async fn collection_in_pieces(
+    source: &Source,
+    found: &Measured,
+    kind: Kind,
+    into: Keyspace,
+) -> Result<Content, Error> {
+    let mut elements = Collector::new(kind, Keep::Elements);
+    let take = |part: Part<'_>| match part {
+        Part::Element(element) => elements.push(element).map_err(Error::Spool),
+        Part::Entry(_) => unreachable!("only streams have entries"),
+    };
+    let mut pieces = found.pieces(kind);
+    pieces.read_all(source, into.value_len_max(kind), take).await?;
+    Ok(match pieces.state {
+        Walk::Replaced => Content::Misfit(CHANGED.into()),
+        _ if pieces.has_long_element => Content::Misfit(LONG_ELEMENT.into()),
+        Walk::GoesOn | Walk::Ended => collected(elements, kind, into)?.unwrap_or(Content::Torn),
+    })
+}
+
+/// Only the entries come in pieces. `WATCH` does not notice the changes of groups, so those come in one reply.
+async fn stream_in_pieces(source: &Source, found: &Measured, into: Keyspace) -> Result<Content, Error> {
+    let mut stream = StreamReader::new(into);
+    let take = |part: Part<'_>| match part {
+        Part::Entry(entry) => stream.push_entry(entry),
+        Part::Element(_) => unreachable!("streams have only entries"),
+    };
+    let mut pieces = found.pieces(Kind::STREAM);
+    pieces.read_all(source, into.value_len_max(Kind::STREAM), take).await?;
+    let count = found.pending_asked().to_string();
+    let command: Vec<&[u8]> = vec![b"XINFO", b"STREAM", &found.key, b"FULL", b"COUNT", count.as_bytes()];
+    source.redis.exchange(&[command], async |replies| stream.read_rest(replies, &found.key).await).await
+}
+
+/// A lock must not get the expiry of another holder, so registers insist on the transaction.
+fn needs_multi(peer: &Peer, reason: &str) -> Error {
+    peer.failed(&format!(
+        "allow this user MULTI and EXEC, to read a value together with its expiry: {reason}"
+    ))
+}
+
+fn needs_watch(peer: &Peer, key: &[u8], reason: &str) -> Error {
+    peer.failed(&format!(
+        "allow this user WATCH, because Redis has too little memory to read \"{}\" in one transaction: {reason}",
+        key_text(key)
+    ))
+}

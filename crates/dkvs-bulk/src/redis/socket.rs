@@ -1,0 +1,117 @@
+//! Opens a TCP connection to Redis, with TLS if its URL asks for that.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+
+use super::url::RedisUrl;
+use crate::error::Error;
+use crate::terminal::read_file;
+
+/// Longest file of certificates. A system's bundle has about 200 kB.
+const PEM_LEN_MAX: usize = 4 << 20;
+
+const BUFFER_LEN: usize = 64 << 10;
+
+/// Replies have no timeout, so only this ends the wait for a machine that has vanished.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5));
+
+/// The PEM files for `rediss://`.
+pub struct TlsFiles {
+    /// The authorities to trust instead of the system's.
+    pub cacert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
+    pub cert_key: Option<PathBuf>,
+}
+
+pub(super) struct RedisSocket {
+    pub(super) reader: BufReader<Box<dyn AsyncRead + Unpin>>,
+    pub(super) writer: Box<dyn AsyncWrite + Unpin>,
+}
+
+pub(super) struct Certificates {
+    /// `None` for those of the system.
+    authorities: Option<Vec<CertificateDer<'static>>>,
+    client: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+}
+
+impl RedisSocket {
+    pub(super) async fn open(url: &RedisUrl, certificates: &Certificates) -> io::Result<Self> {
+        let tcp = TcpStream::connect((url.host.as_str(), url.port)).await?;
+        tcp.set_nodelay(true)?;
+        SockRef::from(&tcp).set_tcp_keepalive(&KEEPALIVE)?;
+        if !url.is_tls {
+            return Ok(Self::of(tcp));
+        }
+        let name = ServerName::try_from(url.host.clone()).map_err(io::Error::other)?;
+        let connector = TlsConnector::from(Arc::new(certificates.config()?));
+        Ok(Self::of(connector.connect(name, tcp).await?))
+    }
+
+    fn of(socket: impl AsyncRead + AsyncWrite + 'static) -> Self {
+        let (reader, writer) = tokio::io::split(socket);
+        Self { reader: BufReader::with_capacity(BUFFER_LEN, Box::new(reader)), writer: Box::new(writer) }
+    }
+}
+
+impl Certificates {
+    pub(super) fn read(files: &TlsFiles) -> Result<Self, Error> {
+        let authorities = files.cacert.as_deref().map(|path| pem(path, "certificate")).transpose()?;
+        let client = match (&files.cert, &files.cert_key) {
+            (Some(cert), Some(key)) => {
+                Some((pem(cert, "certificate")?, pem(key, "unencrypted private key")?.remove(0)))
+            }
+            _ => None,
+        };
+        Ok(Self { authorities, client })
+    }
+
+    fn config(&self) -> io::Result<ClientConfig> {
+        let mut roots = RootCertStore::empty();
+        if let Some(authorities) = &self.authorities {
+            authorities
+                .iter()
+                .try_for_each(|authority| roots.add(authority.clone()))
+                .map_err(io::Error::other)?;
+        } else {
+            let mut system = rustls_native_certs::load_native_certs();
+            if system.certs.is_empty()
+                && let Some(error) = system.errors.pop()
+            {
+                return Err(io::Error::other(error));
+            }
+            roots.add_parsable_certificates(system.certs);
+        }
+        #[expect(deprecated, reason = "the rest of DKVS uses ring too")]
+        let provider = tokio_rustls::rustls::crypto::ring::default_provider();
+        let config = ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .with_root_certificates(roots);
+        match &self.client {
+            Some((chain, key)) => {
+                config.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(io::Error::other)
+            }
+            None => Ok(config.with_no_client_auth()),
+        }
+    }
+}
+
+/// Reads a file that must have at least one `T`. Otherwise the mistake would only show as a failed handshake.
+fn pem<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, Error> {
+    let bytes = read_file(path, PEM_LEN_MAX).map_err(Error::Usage)?;
+    match T::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>() {
+        Ok(found) if !found.is_empty() => Ok(found),
+        Ok(_) | Err(_) => Err(Error::Usage(format!("{} has no {what} in the PEM format", path.display()))),
+    }
+}

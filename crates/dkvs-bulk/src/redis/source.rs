@@ -1,0 +1,157 @@
+//! One Redis server for the length of a scan: its budget, its evictions, and a connection that outlasts setbacks.
+//!
+//! A cursor of `SCAN` means something only to the process that gave it. So a new connection goes on only if `run_id`
+//! proves that it leads to the same process.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use dkvs::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::budget::{Budget, FREE_MIN, WINDOW_LEN_MIN};
+use super::connection::Redis;
+use super::info::{Info, Settings};
+use super::peer::{STALE, Setback};
+use crate::error::Error;
+
+/// The least `timeout` that Redis can have is a second.
+const PING_EVERY: Duration = Duration::from_millis(500);
+
+/// A budget holds so long, before Redis is asked for its memory again.
+const BUDGET_AGE_MAX: Duration = Duration::from_millis(100);
+
+/// The most attempts at one step. They suffice to shrink the window to its minimum.
+const ATTEMPTS_MAX: usize = 10;
+
+/// The window after Redis has closed the connection twice. It shrinks to a quarter with each further time.
+const WINDOW_LEN_SHRUNK: usize = 16 << 20;
+
+/// The largest `COUNT` for `SCAN`.
+const SCAN_COUNT_MAX: usize = 1_000;
+
+/// What a name is taken to add to the reply to `SCAN`, unless those of the last page were longer.
+const NAME_LEN_GUESSED: usize = 256;
+
+pub(super) struct Source {
+    pub(super) redis: Redis,
+    /// What Redis told when the scan began.
+    pub(super) info: Info,
+    pub(super) settings: Settings,
+    budget: Cell<Option<(Instant, Budget)>>,
+    /// Stands in for the limits that Redis enforces, but does not tell.
+    window_len_max: usize,
+    name_len: Cell<usize>,
+}
+
+impl Source {
+    /// Fails if the scan would make Redis evict keys, however little it asks for at a time.
+    pub(super) async fn new(redis: Redis) -> Result<Self, Error> {
+        let source = Self {
+            info: Info::of(&redis, "default").await?,
+            settings: Settings::of(&redis).await?,
+            redis,
+            budget: Cell::new(None),
+            window_len_max: usize::MAX,
+            name_len: Cell::new(NAME_LEN_GUESSED),
+        };
+        if source.budget().await?.is_exhausted {
+            return Err(source.redis.peer.failed(&format!(
+                "it has less than {} KiB free, and would evict keys for any reader. Raise its maxmemory, or read \
+                 from a replica",
+                FREE_MIN >> 10
+            )));
+        }
+        Ok(source)
+    }
+
+    pub(super) async fn budget(&self) -> Result<Budget, Error> {
+        let budget = match self.budget.get() {
+            Some((made, budget)) if made.elapsed() < BUDGET_AGE_MAX || !budget.is_known => budget,
+            Some(_) | None => {
+                let memory = Info::of(&self.redis, "memory").await?;
+                let budget = Budget::new(&memory, &self.settings, &self.info);
+                self.budget.set(Some((Instant::now(), budget)));
+                budget
+            }
+        };
+        Ok(Budget { window_len: budget.window_len.min(self.window_len_max), ..budget })
+    }
+
+    /// The next cursor, and some keys.
+    pub(super) async fn scan(&self, cursor: u64) -> Result<(u64, Vec<Bytes>), Error> {
+        let count = (self.budget().await?.window_len / self.name_len.get()).clamp(1, SCAN_COUNT_MAX);
+        let (next, keys): (u64, Vec<Bytes>) = self
+            .redis
+            .ask(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", count.to_string().as_bytes()])
+            .await?;
+        let mean_len = keys.iter().map(Bytes::len).sum::<usize>() / keys.len().max(1);
+        self.name_len.set(mean_len.max(NAME_LEN_GUESSED));
+        Ok((next, keys))
+    }
+
+    /// Runs `step`, and repeats it on a new connection if Redis is busy or closes this one.
+    pub(super) async fn persist<T>(
+        &mut self,
+        step: impl AsyncFn(&Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut attempts = 0;
+        let mut was_closed = false;
+        loop {
+            self.redis.peer.take_setback();
+            let failure = match step(self).await {
+                Ok(result) => return Ok(result),
+                Err(failure) => failure,
+            };
+            attempts += 1;
+            let Some(setback) = self.redis.peer.take_setback() else { return Err(failure) };
+            if attempts == ATTEMPTS_MAX || self.info.text("run_id").is_none() {
+                return Err(failure);
+            }
+            // The first time may have any cause. If it happens again, our replies are too long for some limit.
+            if setback == Setback::Closed && std::mem::replace(&mut was_closed, true) {
+                self.window_len_max = (self.window_len_max / 4).clamp(WINDOW_LEN_MIN, WINDOW_LEN_SHRUNK);
+            }
+            Box::pin(self.reconnect()).await?;
+        }
+    }
+
+    /// Runs `work`, which does not use Redis. Meanwhile neither Redis nor a proxy finds the connection idle.
+    pub(super) async fn keep_alive<T>(&self, work: impl Future<Output = T>) -> T {
+        let (working, mut ended) = oneshot::channel::<()>();
+        let work = async {
+            let result = work.await;
+            drop(working);
+            result
+        };
+        let ping = async {
+            while timeout(PING_EVERY, &mut ended).await.is_err() {
+                // A refusal is activity too, and the next step notices a closed connection.
+                let _any_reply = self.redis.reply_to(&[b"PING"]).await;
+            }
+        };
+        tokio::join!(work, ping).0
+    }
+
+    /// Ends the scan, and returns the number of keys that Redis has evicted during it.
+    pub(super) async fn finish(mut self) -> Result<u64, Error> {
+        let now = self.persist(async |source| Info::of(&source.redis, "default").await).await?;
+        if now.text("master_link_status") == Some("down") {
+            return Err(self.redis.peer.failed(STALE));
+        }
+        let evicted = now.number("evicted_keys").zip(self.info.number("evicted_keys"));
+        Ok(evicted.map_or(0, |(now, before)| now.saturating_sub(before)))
+    }
+
+    async fn reconnect(&mut self) -> Result<(), Error> {
+        self.redis.reconnect().await?;
+        if Info::of(&self.redis, "server").await?.text("run_id") == self.info.text("run_id") {
+            return Ok(());
+        }
+        Err(self
+            .redis
+            .peer
+            .failed("it has restarted, or another server has its address, so keys could be missed"))
+    }
+}

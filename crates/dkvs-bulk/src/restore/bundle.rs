@@ -1,0 +1,115 @@
+//! Gives whole bundles the state of the backup, each in one step.
+
+use super::Restore;
+use super::compare::Effect;
+use super::key::Pass;
+use super::merge::Merge;
+use super::tally::Tally;
+use crate::bundle::{self, BundleCollector, BundleLines, Difference, IncomingBundle, OutgoingBundle};
+use crate::error::{Error, KeyError, is_refusal};
+use crate::format::{Holds, Name, Section};
+use crate::terminal::{Progress, grouped, note};
+
+impl Restore {
+    /// Fails before the first write if the cluster cannot take the file's bundles, and names those that stay.
+    pub(super) async fn await_bundles(&self) -> Result<(), Error> {
+        let saved = self.summary.databases.keys().copied().filter(|db| Section::Registers(*db).is_bundle());
+        let saved: Vec<_> = saved.filter(|db| self.has_db(Some(*db))).collect();
+        if saved.iter().any(|db| self.covers_bundle(*db)) {
+            self.cluster.require_bundles().await.map_err(Error::Registers)?;
+        }
+        let in_use = self.bundles_in_use().await?;
+        if self.selection.prefix.is_some() && !(saved.is_empty() && in_use.is_empty()) {
+            note(
+                "--prefix leaves out the databases 16 to 31: a bundle is restored only as a whole, as with --db 16",
+            );
+        } else if !self.summary.origin.with_bundles && in_use.iter().any(|db| !saved.contains(db)) {
+            note(
+                "the file is of an older release, which has no bundles, so the databases 16 to 31 stay as they are",
+            );
+        }
+        Ok(())
+    }
+
+    /// Visits each bundle of the cluster, and of the file. `merge` must have given all other keys.
+    pub(super) async fn walk_bundles(
+        &self,
+        mut merge: Merge<'_>,
+        pass: Pass,
+        tally: &mut Tally,
+        progress: &mut Progress,
+    ) -> Result<(), Error> {
+        let bad = |reason: String| self.archive.bad(&reason);
+        let mut lines = BundleLines::new(pass.keep());
+        let mut keys = 0;
+        while let Some((name, holds)) = merge.next_bundled().await? {
+            if let Holds::Register(line) = holds
+                && self.covers_bundle(line.db)
+            {
+                lines.push(name.key, line).await.map_err(|error| error.into_error(bad))?;
+                keys += 1;
+            }
+            progress.update(merge.file_bytes(), || format!("reading bundles: {} keys", grouped(keys)));
+        }
+        let mut bundles = lines.finish().await.map_err(|error| error.into_error(bad))?;
+        if self.summary.origin.with_bundles && pass != Pass::Fill {
+            for db in self.bundles_in_use().await? {
+                if self.covers_bundle(db) && bundles.iter().all(|saved| saved.db != db) {
+                    bundles.push(BundleCollector::new(db, pass.keep()).finish().await.map_err(Error::Spool)?);
+                }
+            }
+        }
+        for saved in bundles {
+            match self.visit_bundle(&saved, pass).await {
+                Ok(visited) => tally.absorb(visited),
+                Err(KeyError::Cluster(error)) if is_refusal(&error) => {
+                    return Err(Error::NotChanged(format!(
+                        "database {} was not restored: {error}",
+                        saved.db
+                    )));
+                }
+                Err(error) => return Err(error.into_error(Error::Registers)),
+            }
+        }
+        Ok(())
+    }
+
+    fn covers_bundle(&self, db: u8) -> bool {
+        self.selection.prefix.is_none() && self.has_db(Some(db))
+    }
+
+    /// Those of the cluster that `--db` allows.
+    async fn bundles_in_use(&self) -> Result<Vec<u8>, Error> {
+        if self.summary.origin.registers_left_out {
+            return Ok(Vec::new());
+        }
+        let in_use = self.cluster.bundles_in_use().await.map_err(Error::Registers)?;
+        Ok(in_use.into_iter().filter(|db| self.has_db(Some(*db))).collect())
+    }
+
+    async fn visit_bundle(&self, saved: &IncomingBundle, pass: Pass) -> Result<Tally, KeyError> {
+        saved.check_types(&self.cluster).await?;
+        let found = OutgoingBundle::download(&self.cluster, saved.db).await?;
+        let mut tally = Tally::of_expired(saved.expired);
+        let count = |key, difference| {
+            let effect = match difference {
+                Difference::Same => Effect::Same,
+                Difference::Changed => Effect::Replace,
+                Difference::Missing => Effect::Add,
+                Difference::Extra => Effect::Delete,
+            };
+            tally.count(Name::new(Section::Registers(saved.db), key), effect);
+        };
+        bundle::compare(saved, &found, |saved, found| saved == found, count).await?;
+        match pass {
+            _ if tally.changes() == 0 => {}
+            Pass::Plan => {}
+            Pass::Overwrite => saved.store(&self.cluster, None).await?,
+            Pass::Fill if tally.only_adds() => saved.store(&self.cluster, Some(&found)).await?,
+            Pass::Fill => {
+                return Err(dkvs::Error::Usage("another client has written to it meanwhile".into()).into());
+            }
+        }
+        Ok(tally)
+    }
+}

@@ -1,0 +1,175 @@
+//! Reads one key, and gives it the state of the backup.
+//!
+//! The first put has the context of the get, so it replaces all siblings and tombstones. A corrupt key gives no
+//! context, so that put is blind. Further puts add the other siblings.
+//!
+//! Each write has an id, so a retry after an unknown outcome counts once. The id is random: a server ignores
+//! a put whose id one of the key's siblings has, such as one from an earlier import.
+
+use std::cell::LazyCell;
+use std::cmp::Reverse;
+
+use dkvs::register::{self, Kind, Register, RegisterError};
+use dkvs::{Bytes, Context};
+use dkvs_core::register::state::time_at;
+
+use super::compare::{self, Effect};
+use super::merge::Pair;
+use crate::cluster::{Cluster, create_collection, put, set, store_collection};
+use crate::error::{KeyError, plain};
+use crate::format::{Content, Holds, Name, RegisterLine, Value};
+use crate::large::{Keep, find};
+use crate::now_ms;
+use crate::verify::value_len;
+
+/// What a pass over the keys may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pass {
+    /// Writes nothing.
+    Plan,
+    /// Only adds. The cluster was empty, so nobody has agreed to lose what was written since.
+    Fill,
+    Overwrite,
+}
+
+impl Pass {
+    pub(super) fn keep(self) -> Keep {
+        if self == Self::Plan { Keep::Fingerprint } else { Keep::Elements }
+    }
+}
+
+pub(super) struct Visited {
+    pub(super) name: Name,
+    pub(super) outcome: Result<Effect, KeyError>,
+    /// Bytes of the values, in the file and in the cluster.
+    pub(super) len: usize,
+}
+
+/// The work on one key.
+struct Visit<'a> {
+    cluster: &'a Cluster,
+    pass: Pass,
+    key: &'a Bytes,
+    is_listed: bool,
+    len: usize,
+}
+
+pub(super) async fn visit(cluster: &Cluster, pass: Pass, Pair { name, saved, is_listed }: Pair) -> Visited {
+    let mut visit =
+        Visit { cluster, pass, key: &name.key, is_listed, len: saved.as_ref().map_or(0, value_len) };
+    let outcome = match (saved, name.db()) {
+        (Some(Holds::Siblings(values)), _) => visit.quorum_key(values).await.map_err(KeyError::from),
+        (Some(Holds::Collection(saved)), _) => visit.collection(saved).await.map_err(KeyError::from),
+        (Some(Holds::Register(saved)), _) => visit.register(saved.db, Some(saved)).await,
+        (None, None) => visit.quorum_key(Vec::new()).await.map_err(KeyError::from),
+        (None, Some(db)) => visit.register(db, None).await,
+    };
+    Visited { len: visit.len, name, outcome }
+}
+
+impl Visit<'_> {
+    async fn quorum_key(&mut self, mut saved: Vec<Value>) -> Result<Effect, dkvs::Error> {
+        let Self { cluster, pass, key, .. } = *self;
+        saved.sort_by_key(|value| Reverse(value.written));
+        if pass == Pass::Plan && !self.is_listed {
+            return Ok(compare::of_key(&saved, &[], now_ms()));
+        }
+        // A key that is not listed may have tombstones, which would hide an older value.
+        let (effect, mut context) = match cluster.get(key).await {
+            Ok(got) => {
+                self.len += got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();
+                (compare::of_key(&saved, got.versions(), now_ms()), Some(got.context().clone()))
+            }
+            Err(error) if error.is_corruption() => (compare::of_corrupt_key(&saved, now_ms()), None),
+            Err(error) => return Err(error),
+        };
+        let values = match (pass, effect) {
+            (Pass::Plan, _) | (_, Effect::Same | Effect::Gone | Effect::Kept) => return Ok(effect),
+            (Pass::Fill, Effect::Replace | Effect::Delete) => return Ok(Effect::Kept),
+            (_, Effect::Add | Effect::Replace) => saved,
+            (_, Effect::Delete) => vec![Value { content: Content::Deleted, written: None, expires: None }],
+        };
+        // Oldest first, which keeps the order also if a server replaces the timestamps by its own time.
+        for value in values.iter().rev() {
+            let mut put = put(cluster, key, value).named(rand::random());
+            if let Some(context) = &context {
+                put = put.context(context);
+            }
+            cluster.retry(|| put.clone()).await?;
+            context = Some(Context::default());
+        }
+        Ok(effect)
+    }
+
+    async fn collection(&mut self, saved: register::Value) -> Result<Effect, dkvs::Error> {
+        let Self { cluster, pass, key, .. } = *self;
+        let effect = match cluster.get(key).await {
+            Ok(got) => compare::of_collection(&saved, &got, now_ms()),
+            // An edit has to read the key, so a blind delete clears it first.
+            Err(error) if error.is_corruption() => {
+                self.quorum_key(Vec::new()).await.map(|_| Effect::Replace)?
+            }
+            Err(error) => return Err(error),
+        };
+        match (pass, effect) {
+            (Pass::Plan, _) | (_, Effect::Same | Effect::Gone | Effect::Kept) => Ok(effect),
+            (Pass::Fill, Effect::Replace | Effect::Delete) => Ok(Effect::Kept),
+            (Pass::Fill, Effect::Add) => {
+                Ok(if create_collection(cluster, key, saved).await? { effect } else { Effect::Kept })
+            }
+            // To store an expired value deletes the key.
+            (Pass::Overwrite, Effect::Add | Effect::Replace | Effect::Delete) => {
+                store_collection(cluster, key, saved).await.map(|()| effect)
+            }
+        }
+    }
+
+    async fn register(&mut self, db: u8, saved: Option<RegisterLine>) -> Result<Effect, KeyError> {
+        let cluster = self.cluster;
+        let register = cluster.client.register(db, self.key.clone());
+        // This fails in the plan, and so before the first write.
+        if saved.as_ref().is_some_and(|saved| saved.kind == Kind::STREAM) {
+            cluster.require_streams().await?;
+        }
+        let wanted = saved.as_ref().map(|saved| (saved.kind, &saved.value));
+        let found = if self.is_listed { cluster.retry(|| find(&register, wanted)).await? } else { None };
+        self.len += found.as_ref().map_or(0, |found| found.stored.value.len());
+        let effect = compare::of_register(saved.as_ref(), found.as_ref(), now_ms());
+        match (self.pass, effect, saved) {
+            (Pass::Plan, ..) | (_, Effect::Same | Effect::Gone | Effect::Kept, _) => Ok(effect),
+            (_, Effect::Add | Effect::Replace, Some(saved)) => {
+                Ok(if self.set(&register, &saved).await? { effect } else { Effect::Kept })
+            }
+            (_, Effect::Delete, _) | (_, _, None) => {
+                let delete = register.delete().id(cluster.client.operation_id());
+                cluster.retry(async || delete.clone().await.map_err(plain)).await?;
+                Ok(effect)
+            }
+        }
+    }
+
+    /// Returns false if the pass only adds, and the register has a value.
+    async fn set(&self, register: &Register, saved: &RegisterLine) -> Result<bool, KeyError> {
+        let RegisterLine { kind, ref value, version, expires, .. } = *saved;
+        // An id has its time, and an upload may take longer than servers remember ids.
+        let id = LazyCell::new(|| self.cluster.client.operation_id());
+        let write = async || {
+            let set = set(register, kind, value, expires).await?.above(version).id(*id);
+            let set = if self.pass == Pass::Fill { set.if_absent() } else { set };
+            match set.await {
+                Ok(_) => Ok(true),
+                Err(RegisterError::Conflict { .. }) => Ok(false),
+                Err(error) => Err(KeyError::Cluster(plain(error))),
+            }
+        };
+        match (self.cluster.retry(write).await, version.checked_sub(time_at(now_ms()))) {
+            // The server would blame the client's clock.
+            (Err(KeyError::Cluster(dkvs::Error::Refused { .. })), Some(ahead)) => Err(dkvs::Error::Usage(format!(
+                "its version {version} is a time {} s from now, and versions never go back: check the clocks, or \
+                 restore it then",
+                ahead / time_at(1_000)
+            )).into()),
+            (ended, _) => ended,
+        }
+    }
+}

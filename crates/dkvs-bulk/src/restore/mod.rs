@@ -1,0 +1,208 @@
+//! `restore`: makes the keys of a cluster equal to those of a backup.
+//!
+//! It reads the file three times: to verify it, to say what will change, and to change it. The last two passes merge
+//! the file with the cluster's listing, so memory does not grow with the keys. Nothing is carried from the plan to the
+//! last pass: each key is compared again right before it is written. So a restore can be repeated at any time.
+
+mod archive;
+
+mod merge;
+
+mod compare;
+
+mod key;
+
+mod bundle;
+
+mod tally;
+
+use dkvs::register::{DATABASES, Db0};
+use dkvs::{Bytes, Listing};
+use dkvs_core::item::ItemName;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use self::archive::Archive;
+pub use self::key::Pass;
+use self::merge::{Merge, Pair};
+use self::tally::Tally;
+use crate::DB0_IS_QUORUM;
+use crate::cluster::{Cluster, Window};
+use crate::error::Error;
+use crate::format::{Input, Section};
+use crate::terminal::{Progress, grouped, note, one_line, until_ctrl_c};
+use crate::verify::{MAY_LACK_KEYS, Summary, value_len};
+
+/// The keys to restore. A prefix leaves out all bundles.
+pub struct Selection {
+    pub prefix: Option<Bytes>,
+    pub db: Option<u8>,
+}
+
+/// A verified file, and the cluster that it goes to.
+pub struct Restore {
+    selection: Selection,
+    archive: Archive,
+    summary: Summary,
+    cluster: Cluster,
+}
+
+impl Restore {
+    /// Verifies the file before it awaits `cluster`, whose reads must find all writes.
+    pub async fn open<E: From<Error>>(
+        input: Input,
+        selection: Selection,
+        cluster: impl Future<Output = Result<Cluster, E>>,
+    ) -> Result<Self, E> {
+        let archive = Archive::open(input).await?;
+        let summary = archive.verify().await?;
+        if summary.origin.registers_left_out && selection.db.is_some() {
+            return Err(archive.bad("it was made without registers, so --db has nothing to restore").into());
+        }
+        let restore = Self { selection, archive, summary, cluster: cluster.await? };
+        restore.await_registers().await?;
+        restore.await_items().await?;
+        restore.await_bundles().await?;
+        restore.remark();
+        Ok(restore)
+    }
+
+    /// Counts what a restore would change, and writes nothing.
+    pub async fn plan(&self) -> Result<Tally, Error> {
+        let mut plan = Tally::default();
+        until_ctrl_c(self.walk(Pass::Plan, &mut plan)).await?;
+        plan.check_none_refused()?;
+        if plan.keys() == 0 && (self.selection.prefix.is_some() || self.selection.db.is_some()) {
+            return Err(Error::NotChanged(
+                "no key of the file or the cluster matches: check --prefix and --db".into(),
+            ));
+        }
+        Ok(plan)
+    }
+
+    pub async fn is_cluster_empty(&self) -> Result<bool, Error> {
+        let has_keys = self.cluster.has_keys(Listing::Keys).await? || self.cluster.has_items().await?;
+        Ok(!has_keys && self.cluster.databases_in_use().await.map_err(Error::Registers)?.is_empty())
+    }
+
+    pub async fn apply(&self, pass: Pass) -> Result<Tally, Error> {
+        let mut done = Tally::default();
+        match until_ctrl_c(self.walk(pass, &mut done)).await.and_then(|()| done.check_none_refused()) {
+            Ok(()) => Ok(done),
+            Err(cause) => Err(Error::PartlyRestored { cause: cause.into(), changed: done.changes() }),
+        }
+    }
+
+    pub fn in_words(&self, plan: &Tally) -> String {
+        format!("{} is {}. Restoring it will\n{}", self.archive.name(), self.summary.title(), plan.table())
+    }
+
+    /// Fails before the first write if the file has registers, and the cluster cannot take them.
+    async fn await_registers(&self) -> Result<(), Error> {
+        let Some(&db) = self.summary.databases.keys().find(|db| **db < DATABASES && self.has_db(Some(**db)))
+        else {
+            return Ok(());
+        };
+        self.cluster.require_registers(db).await.map_err(Error::Registers)
+    }
+
+    /// Likewise for items.
+    async fn await_items(&self) -> Result<(), Error> {
+        if self.summary.items > 0 && self.has_db(None) {
+            self.cluster.has_keys(Listing::Items).await?;
+        } else if !self.summary.origin.with_items && self.has_db(None) && self.cluster.has_items().await? {
+            note(
+                "the file is of an older release, which has no items, so those of the cluster stay as they are",
+            );
+        }
+        Ok(())
+    }
+
+    /// Says what a user may not expect.
+    fn remark(&self) {
+        let origin = &self.summary.origin;
+        let mode = self.cluster.client.redis_db0();
+        if origin.registers_left_out {
+            note("the file was made without registers and bundles, so those of the cluster stay as they are");
+        }
+        if origin.may_lack_keys {
+            note(&format!("{MAY_LACK_KEYS}, so quorum keys that it lacks stay as they are"));
+        }
+        if let Some(other) = origin.redis_db0.as_deref().filter(|other| *other != mode.name()).map(one_line) {
+            note(&format!(
+                "Redis database 0 was {other} in the backup, and is {} here. A restore does not change that: Redis \
+                 clients find their keys once all servers run with --redis-db0 {other}",
+                mode.name()
+            ));
+        } else if self.selection.db == Some(0) && mode == Db0::Quorum {
+            note(DB0_IS_QUORUM);
+        } else if self.selection.db == Some(0) && mode == Db0::Bundle {
+            note("--db 0 means registers, but in this cluster Redis database 0 is a bundle: use --db 16");
+        }
+    }
+
+    /// Whether the restore covers this database, or without one the quorum keys and items.
+    fn has_db(&self, db: Option<u8>) -> bool {
+        (self.selection.db.is_none() || self.selection.db == db)
+            && !(db.is_some() && self.summary.origin.registers_left_out)
+    }
+
+    fn covers(&self, Pair { name, saved, .. }: &Pair) -> bool {
+        let origin = &self.summary.origin;
+        let may_be_missed = match name.section() {
+            Section::Keys => origin.may_lack_keys,
+            Section::Items => origin.may_lack_keys || !origin.with_items,
+            Section::Registers(_) => false,
+        };
+        let key = ItemName::of(&name.key).map_or(&name.key[..], |item| item.partition_key);
+        self.has_db(name.db())
+            && key.starts_with(self.selection.prefix.as_deref().unwrap_or_default())
+            && (saved.is_some() || !may_be_missed)
+    }
+
+    /// The sections to list: those that may have keys and that the restore covers, in the order of the file.
+    async fn sections(&self) -> Result<Vec<Section>, Error> {
+        let mut sections = vec![Section::Keys];
+        if self.cluster.client.has_items() {
+            sections.push(Section::Items);
+        }
+        if !self.summary.origin.registers_left_out {
+            let in_use = self.cluster.databases_in_use().await.map_err(Error::Registers)?;
+            sections.extend(in_use.into_iter().map(Section::Registers));
+        }
+        sections.retain(|section| self.has_db(section.db()) && !section.is_bundle());
+        Ok(sections)
+    }
+
+    /// Visits each key of the file or the cluster that the restore covers, many of them concurrently.
+    async fn walk(&self, pass: Pass, tally: &mut Tally) -> Result<(), Error> {
+        let sections = if pass == Pass::Fill { Vec::new() } else { self.sections().await? };
+        let mut merge = Merge::new(self.archive.contents(pass.keep())?, &self.cluster, sections);
+        let mut progress = Progress::new(Some(self.archive.len()));
+        let mut window = Window::new();
+        let mut under_way = FuturesUnordered::new();
+        let mut is_merged = false;
+        let doing = if pass == Pass::Plan { "comparing" } else { "restoring" };
+        loop {
+            tokio::select! {
+                biased;
+                Some(visited) = under_way.next() => {
+                    let key::Visited { name, outcome, len } = visited;
+                    window.saw(len);
+                    tally.add(name, outcome, &progress)?;
+                }
+                pair = merge.next(), if !is_merged && window.has_capacity(under_way.len()) => match pair? {
+                    Some(pair) if self.covers(&pair) => {
+                        window.saw_unanswered(pair.saved.as_ref().map_or(0, value_len));
+                        under_way.push(key::visit(&self.cluster, pass, pair));
+                    }
+                    Some(_) => {}
+                    None => is_merged = true,
+                },
+                else => break,
+            }
+            progress.update(merge.file_bytes(), || format!("{doing}: {} keys", grouped(tally.keys())));
+        }
+        Box::pin(self.walk_bundles(merge, pass, tally, &mut progress)).await
+    }
+}

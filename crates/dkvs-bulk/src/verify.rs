@@ -1,0 +1,178 @@
+//! `verify`: reads a whole backup or export, and tells what it holds.
+
+use std::collections::BTreeMap;
+
+use dkvs_core::utc;
+use serde_json::json;
+
+use crate::bundle::BundleLines;
+use crate::error::Error;
+use crate::export::ago;
+use crate::format::{Content, Contents, Holds, Input, Origin, Section, Value, check_names};
+use crate::large::Keep;
+use crate::now_ms;
+use crate::terminal::{Progress, counted, grouped, note, one_line};
+
+pub(crate) const MAY_LACK_KEYS: &str =
+    "the file was read from too few owners, and may lack keys or their latest values";
+
+/// What a whole file holds.
+#[derive(Default)]
+pub struct Summary {
+    pub(crate) origin: Origin,
+    /// Registers by database.
+    pub(crate) databases: BTreeMap<u8, u64>,
+    /// The first line whose key does not come after the one before it.
+    pub(crate) out_of_order: Option<u64>,
+    pub(crate) items: u64,
+    has_checksum: bool,
+    /// Items and registers included.
+    keys: u64,
+    with_siblings: u64,
+    /// Bytes of keys and values.
+    bytes: u64,
+    file_bytes: u64,
+}
+
+pub async fn verify(input: Input) -> Result<Summary, Error> {
+    let name = input.name.clone();
+    let size = input.size;
+    summarize(Contents::new(&name, input.into_reader(), Keep::Names), size).await
+}
+
+/// Reads a file of `size` bytes to its end.
+pub(crate) async fn summarize(mut contents: Contents, size: Option<u64>) -> Result<Summary, Error> {
+    let mut summary = Summary::default();
+    let mut last = None;
+    let mut bundles = BundleLines::new(Keep::Names);
+    let mut progress = Progress::new(size);
+    while let Some((name, holds)) = contents.next().await? {
+        if let Err(error) = check_names(&name.key, &holds).await {
+            contents.reject(error)?;
+        }
+        summary.add(&name.key, &holds);
+        if last.as_ref().is_some_and(|last| !name.may_follow(last)) {
+            summary.out_of_order.get_or_insert(contents.line_number());
+        }
+        if let Holds::Register(line) = holds
+            && line.is_bundled()
+            && let Err(error) = bundles.push(name.key.clone(), line).await
+        {
+            contents.reject(error)?;
+        }
+        last = Some(name);
+        progress.update(contents.file_bytes(), || format!("verifying: {} keys", grouped(summary.keys)));
+    }
+    bundles.finish().await.map_err(|error| error.into_error(|reason| contents.bad(reason)))?;
+    let origin = contents.origin();
+    let has_checksum = contents.has_checksum();
+    let file_bytes = contents.file_bytes();
+    Ok(Summary { origin, has_checksum, file_bytes, ..summary })
+}
+
+/// Why a file cannot be restored, and what to do instead.
+pub(crate) fn out_of_order(number: u64) -> String {
+    format!(
+        "line {number}: the keys are not in the order of an export, which 'restore' needs. Load the file into an \
+         empty cluster with 'import', and make a backup of that"
+    )
+}
+
+/// Bytes of a key's values.
+pub(crate) fn value_len(holds: &Holds) -> usize {
+    let len = |value: &Value| if let Content::Value(bytes) = &value.content { bytes.len() } else { 0 };
+    match holds {
+        Holds::Siblings(values) => values.iter().map(len).sum(),
+        Holds::Collection(value) => value.bytes.len(),
+        Holds::Register(register) => register.value.len(),
+    }
+}
+
+impl Summary {
+    /// `a backup from 2025-12-18 16:52:59 UTC, 5 min ago`.
+    pub fn title(&self) -> String {
+        let what = if self.has_checksum { "a backup" } else { "an export" };
+        let Some(started) = self.origin.started else {
+            return format!("{what} that does not record its time");
+        };
+        let age = now_ms().checked_sub(started).map(|age| format!(", {}", ago(age)));
+        let time = utc::format(started).replace('T', " ").replace('Z', " UTC");
+        format!("{what} from {time}{}", age.unwrap_or_default())
+    }
+
+    /// Says on stderr what the file does not promise.
+    pub fn note_caveats(&self) {
+        if !self.has_checksum {
+            note("only a backup has a checksum of every byte: in an export, a changed byte may go unnoticed");
+        }
+        if self.origin.may_lack_keys {
+            note(MAY_LACK_KEYS);
+        }
+        if let Some(number) = self.out_of_order {
+            note(&out_of_order(number));
+        }
+    }
+
+    fn add(&mut self, key: &[u8], holds: &Holds) {
+        self.keys += 1;
+        self.bytes += (key.len() + value_len(holds)) as u64;
+        self.items += u64::from(holds.section(key) == Section::Items);
+        match holds {
+            Holds::Siblings(values) => self.with_siblings += u64::from(values.len() > 1),
+            Holds::Collection(_) => {}
+            Holds::Register(register) => *self.databases.entry(register.db).or_default() += 1,
+        }
+    }
+
+    fn registers(&self) -> u64 {
+        self.databases.values().sum()
+    }
+
+    pub fn rows(&self) -> Vec<Vec<String>> {
+        let by_database =
+            self.databases.iter().map(|(db, count)| format!("{} in database {db}", grouped(*count)));
+        let registers = match (self.origin.registers_left_out, self.databases.is_empty()) {
+            (true, _) => "left out, because the cluster had no majority".into(),
+            (false, true) => "0".into(),
+            (false, false) => by_database.collect::<Vec<_>>().join(", "),
+        };
+        let keys = format!(
+            "{}, {} with siblings",
+            grouped(self.keys - self.registers()),
+            grouped(self.with_siblings)
+        );
+        let bytes =
+            format!("{} of keys and values, {} in the file", grouped(self.bytes), grouped(self.file_bytes));
+        let servers = &self.origin.servers;
+        let cluster =
+            format!("{}: {}", counted(servers.len() as u64, "server"), one_line(&servers.join(", ")));
+        let rows = [
+            ("quorum keys", Some(keys)),
+            ("items", (self.items > 0).then(|| format!("{} of those", grouped(self.items)))),
+            ("registers", Some(registers)),
+            ("bytes", Some(bytes)),
+            ("cluster", (!servers.is_empty()).then_some(cluster)),
+            ("Redis database 0", self.origin.redis_db0.as_deref().map(one_line)),
+        ];
+        rows.into_iter().filter_map(|(name, text)| Some(vec![name.into(), text?])).collect()
+    }
+
+    pub fn json(&self) -> serde_json::Value {
+        json!({
+            "ok": true,
+            "is_backup": self.has_checksum,
+            "is_in_order": self.out_of_order.is_none(),
+            "may_lack_keys": self.origin.may_lack_keys,
+            "started": self.origin.started,
+            "keys": self.keys,
+            "with_siblings": self.with_siblings,
+            "items": self.items,
+            "registers": (!self.origin.registers_left_out).then(|| self.registers()),
+            "databases": self.databases,
+            "bytes": self.bytes,
+            "file_bytes": self.file_bytes,
+            "servers": self.origin.servers,
+            "redis_db0": self.origin.redis_db0,
+        })
+    }
+}
