@@ -32,7 +32,7 @@ use crate::observation::activity::Activity;
 use crate::observation::health::Monitor;
 use crate::observation::metrics::Metrics;
 use crate::requests::register::{Registers, check_name};
-use crate::shared::datacenters::turns::ALL_AFTER;
+use crate::shared::datacenters::stagger::ALL_AFTER;
 use crate::shared::exclusion::Exclusion;
 use crate::shared::kind::all_totals;
 use crate::shared::owners::Owners;

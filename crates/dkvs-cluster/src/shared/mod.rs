@@ -9,7 +9,7 @@
 //! | [`deadline`] | when a request or a call times out |
 //! | [`exclusion`] | why a server refuses all work |
 //! | [`kind`] | what the tasks need to know of quorum keys and of registers |
-//! | [`gc_turns`] | when this server leads tombstone GC, for either kind |
+//! | [`gc_schedule`] | when this server leads tombstone GC, for either kind |
 
 pub(crate) mod owners;
 
@@ -25,4 +25,4 @@ pub(crate) mod exclusion;
 
 pub(crate) mod kind;
 
-pub(crate) mod gc_turns;
+pub(crate) mod gc_schedule;

@@ -60,7 +60,7 @@ use self::exchanges::{ExchangePermits, Halt};
 use self::large::Rests;
 use self::transfer::RECORD_LEN;
 use crate::requests::register::Registers;
-use crate::shared::datacenters::turns::Turns;
+use crate::shared::datacenters::stagger::Turns;
 use crate::shared::kind::comparison;
 use crate::shared::owners::Owners;
 use crate::shared::peers::{CAPACITY_PAUSE, Transfer, another_question};

@@ -1,6 +1,6 @@
 //! The course of one round: whether the pair has its turn, which partitions rest, and how many go at once.
 //!
-//! A *far* peer is in another datacenter, and such pairs [take turns](crate::shared::datacenters::turns). A *distant*
+//! A *far* peer is in another datacenter, and such pairs [take turns](crate::shared::datacenters::stagger). A *distant*
 //! peer is far, or at least 20 ms away. Distant pairs keep more messages under way, as many as the window of their path
 //! allows.
 
@@ -12,7 +12,7 @@ use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
 use super::{AntiEntropyRound, CONFIRM_PAUSE, DISTANT_AT_ONCE, Halt, partition_of};
-use crate::shared::datacenters::turns::Turn;
+use crate::shared::datacenters::stagger::Turn;
 
 /// Nearby differing partitions are compared as one run of at most `RUN_MAX`. A run may bridge a gap of a few equal
 /// partitions, which are often empty.

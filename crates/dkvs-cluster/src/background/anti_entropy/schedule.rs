@@ -16,7 +16,7 @@ use super::large::Rests;
 use super::round::RoundEnd;
 use super::{AntiEntropyRound, Unwanted};
 use crate::requests::register::Registers;
-use crate::shared::datacenters::turns::Turns;
+use crate::shared::datacenters::stagger::Turns;
 use crate::shared::kind::is_trusted_in;
 use crate::shared::owners::Owners;
 

@@ -6,7 +6,7 @@ use dkvs_proto::message::reap::ReapKey;
 use dkvs_replica::storage_key_of;
 use dkvs_storage::StoreError;
 
-use crate::shared::gc_turns::batch_keys;
+use crate::shared::gc_schedule::batch_keys;
 use crate::shared::owners::Owners;
 
 /// A batch also ends at this many bytes for each key that it may have, so that long keys make no huge message.

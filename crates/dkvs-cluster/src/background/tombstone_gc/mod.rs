@@ -18,7 +18,7 @@
 //!
 //! The pause lasts about a minute, so a round must take all keys deleted during the previous one, possibly millions.
 //! They are pipelined in [`batches`]: the first batch's pause runs while later batches are being watched. In a large
-//! cluster, [turns](crate::shared::gc_turns) make rounds rarer and larger.
+//! cluster, [turns](crate::shared::gc_schedule) make rounds rarer and larger.
 //!
 //! Invariants:
 //! - A proof stays true: once no older value exists, none can appear. So a round may stop at any point, and the last
@@ -51,7 +51,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::batches::{PackedKeys, TombstoneScan, key_bytes};
 use crate::membership::rollback_detection;
-use crate::shared::gc_turns::{CALLS_AT_ONCE, GcTurns};
+use crate::shared::gc_schedule::{CALLS_AT_ONCE, GcTurns};
 use crate::shared::owners::Owners;
 use crate::shared::peers::another_question;
 

@@ -29,7 +29,7 @@ use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Registers;
-use crate::shared::gc_turns::{CALLS_AT_ONCE, GcTurns, batch_keys};
+use crate::shared::gc_schedule::{CALLS_AT_ONCE, GcTurns, batch_keys};
 
 /// Time between two sweeps while tombstone GC is off.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);

@@ -7,7 +7,7 @@
 //! - [`crate::requests::coordinator::outbox`] sends a put to the datacenters outside its scope, and never delays it.
 //! - [`crate::requests::coordinator::relay`] spreads what has crossed to the other owners of its datacenter.
 //! - [`crate::background::hinted_handoff`] delivers the hints for another datacenter in batches, through a relay too.
-//! - [`turns`] keeps pairs of anti-entropy from carrying the same record across.
+//! - [`stagger`] keeps pairs of anti-entropy from carrying the same record across.
 //! - [`lag`] tells how far another datacenter may be behind.
 //! - [`crate::membership::rollback_detection`] lets a started server send nothing across until a far one has confirmed
 //!   its disk.
@@ -15,6 +15,6 @@
 //! Placement is in [`dkvs_core::ring::datacenters`], and quorums are in [`dkvs_core::quorum::scope`]. Registers know no
 //! relays: their proposers talk to each owner.
 
-pub(crate) mod turns;
+pub(crate) mod stagger;
 
 pub(crate) mod lag;

@@ -14,7 +14,7 @@ mod hints;
 
 mod page_cache;
 
-mod page_turns;
+mod page_permits;
 
 use std::ops::Deref;
 

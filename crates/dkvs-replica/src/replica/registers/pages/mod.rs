@@ -11,11 +11,11 @@
 //!    meanwhile.
 //! 4. A register with more garbage than its descriptor counts has a row in the index, which only a sweep removes.
 //!
-//! [`source`] gives commands their pages, in [`turns`], and [`sizes`] lists the largest collections.
+//! [`source`] gives commands their pages, in [`permits`], and [`sizes`] lists the largest collections.
 
 pub(crate) mod source;
 
-pub(crate) mod turns;
+pub(crate) mod permits;
 
 pub(crate) mod pins;
 
@@ -37,9 +37,9 @@ use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Batch, Keyspace, Store, StoreError};
 
 use self::inventory::Inventories;
+use self::permits::PageTurns;
 use self::pins::Pin;
 use self::sweep::Marks;
-use self::turns::PageTurns;
 use crate::disk::collection::{PageKeys, size_class, sized_row, unswept_row};
 use crate::replica::{Replica, ReplicaState};
 

@@ -7,7 +7,7 @@ use dkvs_commands::tree::{PageCache, PageSource};
 use dkvs_proto::page::{Page, PageId};
 use dkvs_storage::{Keyspace, Store};
 
-use super::turns::PageTurn;
+use super::permits::PageTurn;
 use crate::disk::collection::{PageKeys, verified};
 use crate::replica::{Replica, ReplicaError};
 
