@@ -8,7 +8,7 @@
 //!   Done                                  ──> Done              all is on disk; the next peer may begin
 //! ```
 //! Two peers that own a partition together with this server never descend the tree at the same time, or both would send
-//! its records. Any peer may compare the root at any time. Peers in other datacenters take turns by themselves.
+//! its records. Any peer may compare the root at any time. Peers in other datacenters stagger their own rounds.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,7 @@
 //! The state is computed once a second and on each query, without waiting for the disk or a peer.
 //!
 //! Pings and small values travel by UDP, so a firewall that blocks TCP would go unnoticed until the first large value.
-//! The monitor therefore opens a TCP connection to its neighbors periodically, and to the other peers in turns.
+//! The monitor therefore opens a TCP connection to its neighbors periodically, and to the other peers round robin.
 //! A call that fails to connect proves nothing, because packet loss has the same effect. It only gets its peer probed
 //! within a second. A peer that seems blocked is probed each second, so that the state ends with its cause.
 //!
@@ -193,12 +193,12 @@ impl Monitor {
     /// file descriptor.
     async fn probe_tcp(&self, round: Option<usize>) {
         let peers = &self.owners.peers;
-        let in_turn = round.and_then(|round| peers.successors().nth(round % peers.ring.servers().len()));
+        let visited = round.and_then(|round| peers.successors().nth(round % peers.ring.servers().len()));
         let is_due = |&server: &_| {
             peers.work(server).has_failed_to_connect.take()
                 || self.published.is_tcp_blocked(peers.name(server))
                 || round.is_some() && peers.is_neighbor(server)
-                || Some(server) == in_turn
+                || Some(server) == visited
         };
         for server in peers.others().filter(is_due) {
             // An excluded server sends nothing.

@@ -1,10 +1,10 @@
 //! Decides when this server leads a round of tombstone GC, so that a delete takes as few messages in any cluster.
 //!
-//! A round calls every server, however few keys it has. So in a large cluster the leaders take turns, and each waits
-//! until it has several keys for each server. A few tombstones take little space, and can wait.
+//! A round calls every server, however few keys it has. So in a large cluster each leader has one *time slot* in a
+//! cycle, and waits until it has several keys for each server. A few tombstones take little space, and can wait.
 //!
 //! ```text
-//!   servers   a turn every   keys that fill a round   fewer keys wait for at most    (with the default interval)
+//!   servers   a slot every   keys that fill a round   fewer keys wait for at most    (with the default interval)
 //!   3         10 s           1                        10 s
 //!   30        70 s           240                      8 minutes
 //!   500       21 minutes     4,000                    2 days
@@ -22,30 +22,30 @@ pub(crate) const CALLS_AT_ONCE: usize = 32;
 
 /// One leader's schedule, for one kind of record.
 #[derive(Default)]
-pub(crate) struct GcTurns {
+pub(crate) struct GcSchedule {
     /// The number of the next interval in its cycle.
     interval: u32,
-    /// The turns that have to pass before a round may have few keys. The first round need not wait.
-    turns_to_wait: u32,
+    /// The time slots that have to pass before a round may have few keys. The first round need not wait.
+    slots_to_wait: u32,
 }
 
-impl GcTurns {
-    /// Call it once in each interval. Returns whether this server has the turn.
+impl GcSchedule {
+    /// Call it once in each interval. Returns whether it is this server's time slot.
     pub(crate) fn next_interval(&mut self, peers: &Peers) -> bool {
-        let has_turn = peers.has_turn(self.interval);
+        let has_time_slot = peers.has_time_slot(self.interval);
         self.interval = (self.interval + 1) % peers.intervals_per_cycle();
-        self.turns_to_wait = self.turns_to_wait.saturating_sub(has_turn.into());
-        has_turn
+        self.slots_to_wait = self.slots_to_wait.saturating_sub(has_time_slot.into());
+        has_time_slot
     }
 
-    /// The fewest keys that are worth a round at this turn.
+    /// The fewest keys that are worth a round in this time slot.
     pub(crate) fn keys_min(&self, peers: &Peers) -> usize {
-        if self.turns_to_wait == 0 { 1 } else { full_round(peers) }
+        if self.slots_to_wait == 0 { 1 } else { full_round(peers) }
     }
 
-    /// Notes a round that all servers have answered. A failed one is tried again at the next turn.
+    /// Notes a round that all servers have answered. A failed one is tried again in the next time slot.
     pub(crate) fn note_round(&mut self, peers: &Peers) {
-        self.turns_to_wait = peers.intervals_per_cycle();
+        self.slots_to_wait = peers.intervals_per_cycle();
     }
 }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`owners`] | one interface to local and remote copies |
 //! | [`peers`] | calls to other servers, and the failure detector |
-//! | [`datacenters`] | the lag of other datacenters, and the turns of anti-entropy with them |
+//! | [`datacenters`] | the lag of other datacenters, and the staggering of anti-entropy with them |
 //! | [`cluster_clock`] | the median of the servers' clocks |
 //! | [`deadline`] | when a request or a call times out |
 //! | [`exclusion`] | why a server refuses all work |

@@ -96,8 +96,8 @@ impl Fleet {
             Ok(())
         });
         let deletes = deletes.await?;
-        // The wait for the leader's turn is left out. It sends nothing, and the noise of its idle traffic would hide
-        // all.
+        // The wait for the leader's time slot is left out. It sends nothing, and the noise of its idle traffic would
+        // hide all.
         let before = self.until_round(leader).await?;
         let start = Instant::now();
         self.until_collected().await?;

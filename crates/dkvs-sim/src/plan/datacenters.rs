@@ -77,7 +77,7 @@ impl DatacenterPlan {
         }
     }
 
-    /// Clients take turns, and the auditor comes last.
+    /// Clients are placed round robin, and the auditor comes last.
     #[must_use]
     pub fn of_host(&self, host: Host) -> usize {
         self.of_servers

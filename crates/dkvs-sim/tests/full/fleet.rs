@@ -143,7 +143,7 @@ fn a_command_that_waits_for_its_key_holds_up_no_other_key() -> Result<()> {
 fn a_few_tombstones_wait_for_more_and_are_collected_in_the_end() -> Result<()> {
     const FEW_SERVERS: u16 = 13;
     // Three intervals of ten seconds.
-    const TURN: Duration = Duration::from_secs(30);
+    const CYCLE: Duration = Duration::from_secs(30);
     // The pause within a round.
     const ROUND: Duration = Duration::from_secs(70);
     run(FEW_SERVERS, async |fleet| {
@@ -157,17 +157,17 @@ fn a_few_tombstones_wait_for_more_and_are_collected_in_the_end() -> Result<()> {
             }
             let start = Instant::now();
             while client.status(&name(0)).await?.tombstones > 0 {
-                assert!(start.elapsed() < 4 * TURN + ROUND);
+                assert!(start.elapsed() < 4 * CYCLE + ROUND);
                 sleep(SECOND).await;
             }
             anyhow::Ok(start.elapsed())
         };
-        assert!(time_to_collect(1).await? < TURN + ROUND, "the first round does not wait");
+        assert!(time_to_collect(1).await? < CYCLE + ROUND, "the first round does not wait");
         assert!(
-            time_to_collect(8 * usize::from(FEW_SERVERS)).await? < TURN + ROUND,
+            time_to_collect(8 * usize::from(FEW_SERVERS)).await? < CYCLE + ROUND,
             "a full round does not wait"
         );
-        assert!(time_to_collect(1).await? > 2 * TURN + ROUND);
+        assert!(time_to_collect(1).await? > 2 * CYCLE + ROUND);
         Ok(())
     })
 }

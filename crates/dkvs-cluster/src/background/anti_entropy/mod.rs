@@ -60,7 +60,7 @@ use self::exchanges::{ExchangePermits, Halt};
 use self::large::Rests;
 use self::transfer::RECORD_LEN;
 use crate::requests::register::Registers;
-use crate::shared::datacenters::stagger::Turns;
+use crate::shared::datacenters::stagger::Stagger;
 use crate::shared::kind::comparison;
 use crate::shared::owners::Owners;
 use crate::shared::peers::{CAPACITY_PAUSE, Transfer, another_question};
@@ -87,7 +87,7 @@ const UNWANTED_MAX: usize = 1_024;
 /// Worst-case time for a pair to converge, if every entry differs. `None` if anti-entropy is disabled.
 pub(crate) fn takes_at_most(
     anti_entropy: &AntiEntropy,
-    turns: u32,
+    intervals_per_cycle: u32,
     entries: u64,
     bytes: u64,
 ) -> Option<Duration> {
@@ -97,7 +97,7 @@ pub(crate) fn takes_at_most(
     if interval.is_zero() {
         return None;
     }
-    Some(((interval + waits) * turns).saturating_add(moves))
+    Some(((interval + waits) * intervals_per_cycle).saturating_add(moves))
 }
 
 /// Digests of records that the peer refused permanently, so that they are not sent in every round.
@@ -125,7 +125,7 @@ struct AntiEntropyRound<'a> {
     exchange_lock: &'a Mutex<()>,
     server: ServerIndex,
     pair: &'a Pair,
-    turns: &'a Turns,
+    stagger: &'a Stagger,
     exchanges: ExchangePermits,
     unwanted: &'a RefCell<Unwanted>,
     rests: &'a Rests,

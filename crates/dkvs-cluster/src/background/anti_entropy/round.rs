@@ -1,6 +1,6 @@
-//! The course of one round: whether the pair has its turn, which partitions rest, and how many go at once.
+//! The course of one round: what the pair may compare, which partitions rest, and how many go at once.
 //!
-//! A *far* peer is in another datacenter, and such pairs [take turns](crate::shared::datacenters::stagger). A *distant*
+//! A *far* peer is in another datacenter, and such pairs [are staggered](crate::shared::datacenters::stagger). A *distant*
 //! peer is far, or at least 20 ms away. Distant pairs keep more messages under way, as many as the window of their path
 //! allows.
 
@@ -12,7 +12,7 @@ use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
 use super::{AntiEntropyRound, CONFIRM_PAUSE, DISTANT_AT_ONCE, Halt, partition_of};
-use crate::shared::datacenters::stagger::Turn;
+use crate::shared::datacenters::stagger::Extent;
 
 /// Nearby differing partitions are compared as one run of at most `RUN_MAX`. A run may bridge a gap of a few equal
 /// partitions, which are often empty.
@@ -47,23 +47,23 @@ impl AntiEntropyRound<'_> {
             self.pair.agreed();
             return Ok(RoundEnd::Agreed);
         }
-        let mut turn = self.turn().await?;
-        if matches!(turn, Turn::Nothing) {
+        let mut extent = self.extent().await?;
+        if matches!(extent, Extent::Nothing) {
             return Ok(RoundEnd::Later);
         }
         let _only_one = if let Some(held) = first { held } else { self.exchange_lock.lock().await };
-        if matches!(turn, Turn::All) {
+        if matches!(extent, Extent::All) {
             // The round that has held the lock may have begun to move records.
-            turn = self.turn().await?;
+            extent = self.extent().await?;
         }
-        let exchanged = match turn {
-            Turn::Nothing => return Ok(RoundEnd::Later),
-            Turn::Led(led) => {
+        let exchanged = match extent {
+            Extent::Nothing => return Ok(RoundEnd::Later),
+            Extent::Led(led) => {
                 self.exchange_all(&led).await?;
-                self.turns.has_led.set(true);
+                self.stagger.has_led.set(true);
                 return Ok(RoundEnd::Later);
             }
-            Turn::All => self.exchange_all(&self.pair.shared).await,
+            Extent::All => self.exchange_all(&self.pair.shared).await,
         };
         // Always release the peer. If this message is lost, the peer times out.
         let _ = self.ask(Compare::Done).await;
@@ -74,8 +74,12 @@ impl AntiEntropyRound<'_> {
         }
     }
 
-    async fn turn(&self) -> Result<Turn, Halt> {
-        Ok(if self.pair.is_far { self.turns.next(&self.owners.peers, self.server).await? } else { Turn::All })
+    async fn extent(&self) -> Result<Extent, Halt> {
+        Ok(if self.pair.is_far {
+            self.stagger.extent(&self.owners.peers, self.server).await?
+        } else {
+            Extent::All
+        })
     }
 
     /// Tells the lag of a datacenter that the peer has all that this server had when the round `began`.

@@ -16,7 +16,7 @@ use super::large::Rests;
 use super::round::RoundEnd;
 use super::{AntiEntropyRound, Unwanted};
 use crate::requests::register::Registers;
-use crate::shared::datacenters::stagger::Turns;
+use crate::shared::datacenters::stagger::Stagger;
 use crate::shared::kind::is_trusted_in;
 use crate::shared::owners::Owners;
 
@@ -43,7 +43,7 @@ pub(crate) struct AntiEntropySchedule {
 struct RoundMemory {
     unwanted: RefCell<Unwanted>,
     rests: Rests,
-    turns: Turns,
+    stagger: Stagger,
     has_failed: bool,
 }
 
@@ -65,16 +65,16 @@ impl AntiEntropySchedule {
         }
         let starts_periodic_rounds = peers.me < server;
         let extra_round = &peers.work(server).anti_entropy[kind];
-        let until_turn = || peers.until_turn(server, anti_entropy.interval.max(RETRY / 10));
+        let until_visit = || peers.until_visit(server, anti_entropy.interval.max(RETRY / 10));
         let mut needs_extra_round = is_partner || !extra_round.is_done.get() || self.is_lag_unknown();
         if !is_partner && peers.is_large() {
             let pause =
-                if needs_extra_round { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_turn() };
+                if needs_extra_round { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_visit() };
             needs_extra_round |= timeout(pause, extra_round.requested.notified()).await.is_ok();
         }
         let mut memory = RoundMemory::default();
         loop {
-            let mut pause = until_turn();
+            let mut pause = until_visit();
             extra_round.is_done.set(!needs_extra_round);
             if !is_trusted_in(kind, &owners.replica) {
                 pause = RETRY;
@@ -111,7 +111,7 @@ impl AntiEntropySchedule {
             exchange_lock: &self.exchange_lock,
             server: self.server,
             pair,
-            turns: &memory.turns,
+            stagger: &memory.stagger,
             // After a failed round, transfers go one at a time.
             exchanges: ExchangePermits::new(memory.has_failed),
             unwanted: &memory.unwanted,
@@ -125,7 +125,7 @@ impl AntiEntropySchedule {
             return Ok(ended);
         }
         if let Some(datacenter) = self.far_datacenter() {
-            memory.turns.has_led.set(false);
+            memory.stagger.has_led.set(false);
             round.note_compared(datacenter, began);
         }
         if self.owners.peers.is_partner(self.server) && !pair.is_settled.get() {

@@ -18,7 +18,7 @@
 //!
 //! The pause lasts about a minute, so a round must take all keys deleted during the previous one, possibly millions.
 //! They are pipelined in [`batches`]: the first batch's pause runs while later batches are being watched. In a large
-//! cluster, [turns](crate::shared::gc_schedule) make rounds rarer and larger.
+//! cluster, [time slots](crate::shared::gc_schedule) make rounds rarer and larger.
 //!
 //! Invariants:
 //! - A proof stays true: once no older value exists, none can appear. So a round may stop at any point, and the last
@@ -51,7 +51,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::batches::{PackedKeys, TombstoneScan, key_bytes};
 use crate::membership::rollback_detection;
-use crate::shared::gc_schedule::{CALLS_AT_ONCE, GcTurns};
+use crate::shared::gc_schedule::{CALLS_AT_ONCE, GcSchedule};
 use crate::shared::owners::Owners;
 use crate::shared::peers::another_question;
 
@@ -99,14 +99,14 @@ pub(crate) async fn run(
         return;
     }
     let mut after = None;
-    let mut turns = GcTurns::default();
+    let mut schedule = GcSchedule::default();
     let mut is_behind = false;
     loop {
         let is_due = is_behind || {
             sleep(interval).await;
-            turns.next_interval(&owners.peers)
+            schedule.next_interval(&owners.peers)
         };
-        let keys_min = if std::mem::take(&mut is_behind) { 1 } else { turns.keys_min(&owners.peers) };
+        let keys_min = if std::mem::take(&mut is_behind) { 1 } else { schedule.keys_min(&owners.peers) };
         owners.replica.in_use().expire();
         let are_all_up = || owners.peers.others().all(|server| owners.peers.is_up(server));
         if !is_due || !are_all_up() || !has_tombstones(&owners, keys_min).await {
@@ -117,7 +117,7 @@ pub(crate) async fn run(
         match round.run(&mut after).await {
             Ok(was_full) => {
                 is_behind = was_full;
-                turns.note_round(&owners.peers);
+                schedule.note_round(&owners.peers);
             }
             Err(halt) => tracing::debug!(%halt, "cannot remove deleted keys now"),
         }
@@ -239,7 +239,7 @@ impl GcRound<'_> {
         Ok((fenced, false))
     }
 
-    /// Under a light load, batches take turns at each server. More of them would only wait until they may go together.
+    /// Under a light load, each server runs one batch at a time. More of them would only wait until they may go together.
     fn batches_in_flight(&self) -> usize {
         if self.owners.replica.pieces.has_light_load() { BATCHES_IN_FLIGHT / 2 } else { BATCHES_IN_FLIGHT }
     }

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   all the time:   votes carry the counter, and a server tells each rise: to its neighbors within a second,
-//!                   and to the others in turns
+//!                   and to the others round robin
 //!   at the start:   ask all others for it ──> one knows a higher one: this server votes no more
 //! ```
 //! [`dkvs_core::membership::witnesses`] says whose answers a server waits for. It asks the rest when they return, and
@@ -35,7 +35,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Registers;
 use crate::membership::rollback_detection::witness::{Counter, check_own_disk, highest_seen};
-use crate::shared::peers::TURN_PINGS;
+use crate::shared::peers::ROUND_ROBIN_PINGS;
 
 const ASK_PAUSE: Duration = Duration::from_millis(50);
 
@@ -112,7 +112,7 @@ impl Registers {
         let tell = async |server| {
             let mut told = 0;
             if !close.contains(&server) && self.has_confirmed(server) {
-                sleep(peers.until_turn(server, self.config.ping_interval * TURN_PINGS)).await;
+                sleep(peers.until_visit(server, self.config.ping_interval * ROUND_ROBIN_PINGS)).await;
             }
             while self.owners.replica.voting() == Voting::Yes {
                 if peers.is_up(server) && self.seek_confirmation(server).await {
@@ -125,8 +125,12 @@ impl Registers {
                 }
                 let interval = self.config.ping_interval;
                 let is_urgent = close.contains(&server) || !self.has_confirmed(server);
-                sleep(if is_urgent { interval } else { peers.until_turn(server, interval * TURN_PINGS) })
-                    .await;
+                sleep(if is_urgent {
+                    interval
+                } else {
+                    peers.until_visit(server, interval * ROUND_ROBIN_PINGS)
+                })
+                .await;
             }
         };
         join_all_local(peers.others().map(tell)).await;

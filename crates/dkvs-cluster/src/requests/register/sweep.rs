@@ -29,7 +29,7 @@ use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Registers;
-use crate::shared::gc_schedule::{CALLS_AT_ONCE, GcTurns, batch_keys};
+use crate::shared::gc_schedule::{CALLS_AT_ONCE, GcSchedule, batch_keys};
 
 /// Time between two sweeps while tombstone GC is off.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);
@@ -68,10 +68,10 @@ impl Registers {
     pub(super) async fn sweep(self: &Rc<Self>) {
         let peers = &self.owners.peers;
         let interval = self.config.reap_interval;
-        let mut turns = GcTurns::default();
+        let mut schedule = GcSchedule::default();
         loop {
             sleep(if interval.is_zero() { SWEEP_PAUSE } else { interval }).await;
-            let has_turn = turns.next_interval(peers);
+            let has_time_slot = schedule.next_interval(peers);
             if self.owners.replica.register_totals() == Totals::default() {
                 continue;
             }
@@ -79,15 +79,15 @@ impl Registers {
             let is_proposer = |name: &Bytes| self.is_proposer(name);
             let expire = async |names: Vec<Bytes>| self.repropose(&names).await.iter().any(Option::is_some);
             self.for_each_due(Due::Expiring, self.expired_before(), is_proposer, expire).await;
-            let may_collect = !interval.is_zero() && has_turn && !peers.ring.is_changing();
+            let may_collect = !interval.is_zero() && has_time_slot && !peers.ring.is_changing();
             if may_collect && peers.others().all(|other| peers.is_up(other)) {
-                self.collect_all(now, &mut turns).await;
+                self.collect_all(now, &mut schedule).await;
             }
         }
     }
 
-    /// Collects the old tombstones whose first owner is this server, if they are enough for this turn.
-    async fn collect_all(self: &Rc<Self>, now: WallMs, turns: &mut GcTurns) {
+    /// Collects the old tombstones whose first owner is this server, if they are enough for this time slot.
+    async fn collect_all(self: &Rc<Self>, now: WallMs, schedule: &mut GcSchedule) {
         let peers = &self.owners.peers;
         let until =
             now.saturating_sub(u64::try_from(self.config.timeout_max.as_millis()).unwrap_or(u64::MAX));
@@ -100,8 +100,8 @@ impl Registers {
         };
         self.for_each_due(Due::Deleted, until, is_first, add_page).await;
         let rest = batch.take();
-        if rest.len() >= turns.keys_min(peers) && self.collect(rest, until).await {
-            turns.note_round(peers);
+        if rest.len() >= schedule.keys_min(peers) && self.collect(rest, until).await {
+            schedule.note_round(peers);
         }
     }
 

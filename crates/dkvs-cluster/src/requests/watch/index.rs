@@ -29,7 +29,7 @@ struct Watcher {
 #[derive(Default)]
 pub(super) struct Marks {
     marked: RefCell<BTreeSet<u64>>,
-    /// Keys take turns from here on, so that hot ones starve no other.
+    /// Keys are served round robin from here on, so that hot ones starve no other.
     cursor: Cell<u64>,
     news: Notify,
 }

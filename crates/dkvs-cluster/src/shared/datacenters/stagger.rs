@@ -1,4 +1,4 @@
-//! Orders the rounds of anti-entropy between two datacenters, so that a record crosses about once.
+//! Staggers the rounds of anti-entropy between two datacenters, so that a record crosses about once.
 //!
 //! With three owners on each side, nine pairs find the same difference, and hints may be on their way too. So a pair
 //! waits until neither of its servers has been [catching up](crate::shared::peers::far) for a while:
@@ -32,31 +32,31 @@ pub(crate) const ALL_AFTER: Duration = Duration::from_secs(6);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// What a far pair may compare now.
-pub(crate) enum Turn {
+pub(crate) enum Extent {
     Nothing,
     /// The partitions of which they are the first owners.
     Led(PartitionSet),
     All,
 }
 
-/// The turns of one far pair.
+/// How far one pair has come in these steps.
 #[derive(Default)]
-pub(crate) struct Turns {
+pub(crate) struct Stagger {
     /// Whether the led partitions were compared since the last complete round.
     pub(crate) has_led: Cell<bool>,
 }
 
-impl Turns {
-    pub(crate) async fn next(&self, peers: &Peers, far: ServerIndex) -> Result<Turn, OwnerAnswer> {
+impl Stagger {
+    pub(crate) async fn extent(&self, peers: &Peers, far: ServerIndex) -> Result<Extent, OwnerAnswer> {
         let ring = &peers.ring;
         let me = peers.me;
         let may_lead = me < far && !self.has_led.get();
         if may_lead && (is_in_new_datacenter(ring, me) || is_in_new_datacenter(ring, far)) {
-            return Ok(Turn::Led(led_partitions(ring, me, far)));
+            return Ok(Extent::Led(led_partitions(ring, me, far)));
         }
         let ours = peers.far.quiet_for().min(peers.unchanged_for(far));
         if ours < if may_lead { LEAD_AFTER } else { ALL_AFTER } {
-            return Ok(Turn::Nothing);
+            return Ok(Extent::Nothing);
         }
         let pair = ours.min(quiet_for(peers, far).await?);
         // Other pairs may still be moving the same records. In a large cluster, few of them share any.
@@ -67,11 +67,11 @@ impl Turns {
             all = theirs.into_iter().flatten().fold(pair, Duration::min);
         }
         Ok(if all >= ALL_AFTER {
-            Turn::All
+            Extent::All
         } else if pair >= LEAD_AFTER && may_lead {
-            Turn::Led(led_partitions(ring, me, far))
+            Extent::Led(led_partitions(ring, me, far))
         } else {
-            Turn::Nothing
+            Extent::Nothing
         })
     }
 }

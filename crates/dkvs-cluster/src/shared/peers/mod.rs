@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::failure_detector::outcome;
 use self::far::Far;
-pub(crate) use self::neighbors::TURN_PINGS;
+pub(crate) use self::neighbors::ROUND_ROBIN_PINGS;
 use self::pings::PingState;
 pub(crate) use self::transfer::Transfer;
 use self::window::Window;
@@ -66,7 +66,7 @@ pub(crate) struct Work {
     window: Window,
 }
 
-/// A round of anti-entropy that does not wait for its turn. One is due at the start, and it stays due on the next ring.
+/// A round of anti-entropy outside the round robin. One is due at the start, and it stays due on the next ring.
 #[derive(Debug, Default)]
 pub(crate) struct ExtraRound {
     pub(crate) requested: Notify,

@@ -1,4 +1,4 @@
-//! Whom a server visits when: its [neighbors](dkvs_core::membership::neighbors) often, and the others in turns.
+//! Whom a server visits when: its [neighbors](dkvs_core::membership::neighbors) often, and the others round robin.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +15,9 @@ use super::Peers;
 /// Work that needs all servers asks so many at once, beside the neighbors. All may start at the same moment.
 pub(super) const VISITS_MAX: usize = 8;
 
-/// Ping intervals in a turn. Anti-entropy has the same default, so all visits to a peer share one handshake.
-pub(crate) const TURN_PINGS: u32 = 10;
+/// Ping intervals in one interval of the round robin. Anti-entropy has the same default, so all visits to a peer share
+/// one handshake.
+pub(crate) const ROUND_ROBIN_PINGS: u32 = 10;
 
 /// The neighbors of a server. Older protocols spread no news of failures, so there all servers are neighbors.
 pub(super) fn of(ring: &Ring, server: ServerIndex) -> BTreeSet<ServerIndex> {
@@ -58,12 +59,12 @@ impl Peers {
     }
 
     /// Whether this server may call all others in the interval with this number.
-    pub(crate) fn has_turn(&self, interval: u32) -> bool {
+    pub(crate) fn has_time_slot(&self, interval: u32) -> bool {
         interval % self.intervals_per_cycle() == u32::from(self.me.number()) % self.intervals_per_cycle()
     }
 
-    /// The time until a peer's next turn, if a few peers are visited in each `interval`.
-    pub(crate) fn until_turn(&self, server: ServerIndex, interval: Duration) -> Duration {
+    /// The time until the round robin next visits a peer, if it visits a few in each `interval`.
+    pub(crate) fn until_visit(&self, server: ServerIndex, interval: Duration) -> Duration {
         if !self.is_large() {
             return interval;
         }
@@ -101,7 +102,7 @@ impl Peers {
         }
     }
 
-    /// Leaves distant peers to their turns. A new disk is in a new cluster, or a membership change fills it.
+    /// Leaves distant peers to the round robin. A new disk is in a new cluster, or a membership change fills it.
     pub(crate) fn skip_first_rounds(&self) {
         for work in self
             .others()

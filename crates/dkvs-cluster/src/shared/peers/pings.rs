@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   a neighbor   is pinged after each interval of silence
-//!   any other    when a call to it is overdue, when a neighbor disagrees about it, while it is down, and in its turn
+//!   any other    when a call to it is overdue, when a neighbor disagrees about it, while it is down, and round robin
 //! ```
 //! A server tells its neighbors whom it suspects. They look for themselves, and pass on only what they have seen. So
 //! news of a failure reaches all servers, and a false suspicion ends after one step.
@@ -20,7 +20,7 @@ use dkvs_proto::message::replica::Ask;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{Peers, TURN_PINGS};
+use super::{Peers, ROUND_ROBIN_PINGS};
 
 /// An answer is overdue after this part of a ping interval, unless the peer's round trips are longer.
 const OVERDUE_PART: u32 = 4;
@@ -127,7 +127,7 @@ impl Peers {
                 biased;
                 () = pings.ping_now.notified() => {}
                 () = self.until_doubted(server, next) => {}
-                () = sleep(self.until_turn(server, self.ping_interval * TURN_PINGS)) => {}
+                () = sleep(self.until_visit(server, self.ping_interval * ROUND_ROBIN_PINGS)) => {}
             }
             self.pace(server).await;
             if pings.is_reported.take() && self.is_up(server) {
@@ -136,7 +136,8 @@ impl Peers {
             }
             let began = Instant::now();
             self.ping(server).await;
-            // Many that are down take turns. One that returns calls this server, or a neighbor tells of it.
+            // Of many that are down, each is pinged less often. One that returns calls this server, or a neighbor
+            // tells of it.
             let intervals =
                 if self.is_up(server) { 1 } else { intervals_per_cycle(2 * self.suspects().len()) };
             next = began + self.ping_interval * intervals;

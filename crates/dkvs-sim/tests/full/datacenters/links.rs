@@ -53,7 +53,7 @@ fn anti_entropy_crosses_a_narrow_link() -> Result<()> {
             restart(fleet, EU..US).await?;
             sleep(20 * SECOND).await;
             let speed = speed_of_backlog(fleet, value_len).await?;
-            // It waits for its turn first, and sends hashes.
+            // It waits for a quiet time first, and sends hashes.
             assert!(speed > 0.6, "{speed:.2} with values of {value_len} bytes");
             Ok(())
         })?;

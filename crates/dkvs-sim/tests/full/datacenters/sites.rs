@@ -70,7 +70,7 @@ pub(crate) async fn restart(fleet: &mut Fleet, servers: Range<u16>) -> Result<()
     Ok(())
 }
 
-/// The bytes that cross for each byte of the values, until `us` has `keys` keys and anti-entropy has had its turn.
+/// The bytes that cross for each byte of the values, until `us` has `keys` keys and anti-entropy has run.
 pub(crate) async fn crossings(
     fleet: &Fleet,
     keys: usize,
