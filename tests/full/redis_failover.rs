@@ -177,7 +177,7 @@ impl Servers {
 }
 
 async fn clients_move_away(fault: Fault) {
-    let _turn = ONE_AT_A_TIME.lock().await;
+    let _guard = ONE_AT_A_TIME.lock().await;
     let mut servers = Servers::start(fault).await;
     let proxy = if has_tool("haproxy", &["-v"]) { Some(servers.haproxy().await) } else { None };
     let counters = servers.counters(fault, proxy.as_ref().map(|(_, address)| *address));
@@ -231,7 +231,7 @@ async fn clients_leave_a_server_that_is_cut_off() {
     };
     // The program may have to be built, and that may need the network.
     binary("dkvs-server");
-    let _turn = ONE_AT_A_TIME.lock().await;
+    let _guard = ONE_AT_A_TIME.lock().await;
     let status = sandbox.run(&namespaces, directory.path(), &[], Duration::from_secs(600)).unwrap();
     assert!(status.success(), "inside: {status}");
 }

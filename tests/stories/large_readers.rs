@@ -23,7 +23,7 @@ async fn read_all(register: &Register<Port>) -> PageReader {
 }
 
 #[test]
-fn a_long_read_goes_on_beside_a_slow_reader_that_has_the_turn() {
+fn a_long_read_goes_on_beside_a_slow_reader_that_has_the_permit() {
     play(layout(1, "A"), async |_, client| {
         client.set_page_memory(PageMemory::new(1 << 20, PageLimits::default()));
         let register = client.register(1, "k");
@@ -32,7 +32,7 @@ fn a_long_read_goes_on_beside_a_slow_reader_that_has_the_turn() {
         register.set_collection(&list).await.unwrap();
 
         let slow = read_all(&register).await;
-        let beside = timeout(LONG, read_all(&register)).await.expect("it does not wait for the turn");
+        let beside = timeout(LONG, read_all(&register)).await.expect("it does not wait for the permit");
         assert_eq!(beside.pages().len(), slow.pages().len());
     });
 }

@@ -23,7 +23,7 @@ pub struct FakeStore {
     disk: Disk,
     life: u64,
     /// Held by the current commit. Commits run one after the other, in the order of their calls.
-    turn: tokio::sync::Mutex<()>,
+    commit_lock: tokio::sync::Mutex<()>,
     /// Whether the present read has looked at the keyspace that the script holds.
     is_read_held: AtomicBool,
 }
@@ -47,7 +47,7 @@ impl FakeStore {
             Self {
                 disk: disk.clone(),
                 life: platter.life,
-                turn: Default::default(),
+                commit_lock: Default::default(),
                 is_read_held: false.into(),
             },
             start,
@@ -200,7 +200,7 @@ impl Store for FakeStore {
             std::future::pending::<()>().await;
         }
         self.wait_while(|platter| platter.script.are_commits_held).await;
-        let _turn = self.turn.lock().await;
+        let _guard = self.commit_lock.lock().await;
         let longest = self.begin(&batch, durability)?;
         self.take_up_to(longest).await;
         self.finish(&batch, durability)
@@ -215,7 +215,7 @@ impl Store for FakeStore {
     }
 
     async fn close(&self) -> Result<(), StoreError> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.commit_lock.lock().await;
         let Ok(mut platter) = self.platter() else { return Ok(()) };
         platter.check_poison()?;
         platter.flush();

@@ -25,7 +25,7 @@ use crate::request::{bytes_in_query, settings};
 /// The requests that a front end works on at once. Each may scan many keys, and applications must not wait for that.
 pub(crate) const AT_ONCE_MAX: usize = 2;
 
-/// How long the others wait for their turn.
+/// How long the others wait for a permit.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Servers that take longer are left out of the estimates.
@@ -67,7 +67,7 @@ pub(crate) async fn list(
             return Err(usage("a list takes prefix, not key: to open a key, add /value to the path"));
         };
         let prefix = bytes_in_query(&uri, "prefix").unwrap_or_default();
-        let _turn = await_turn(&front_end).await?;
+        let _permit = await_permit(&front_end).await?;
         let page = browser.list(&prefix, cursor.as_deref(), limit.unwrap_or(LIMIT_DEFAULT)).await;
         let page = page.map_err(|failure| error(&failure))?;
         let keys = Vec::from_iter(page.keys.iter().map(SummaryJson::of));
@@ -87,7 +87,7 @@ pub(crate) async fn open(
             return Err(usage("prefix is for lists: leave it out, or remove /value from the path"));
         };
         let key = bytes_in_query(&uri, "key").ok_or_else(|| usage("the parameter `key` is missing"))?;
-        let _turn = await_turn(&front_end).await?;
+        let _permit = await_permit(&front_end).await?;
         let page = browser.open(key, cursor.as_deref(), limit.unwrap_or(LIMIT_DEFAULT)).await;
         let page = page.map_err(|failure| error(&failure))?.ok_or_else(no_value)?;
         done(&front_end, contents_json(&page))
@@ -101,7 +101,7 @@ fn browser_in(front_end: &FrontEnd, uri: &Uri) -> Result<Browser, Early> {
     Ok(front_end.client.browse(space))
 }
 
-async fn await_turn(front_end: &FrontEnd) -> Result<Permit, Early> {
+async fn await_permit(front_end: &FrontEnd) -> Result<Permit, Early> {
     let busy =
         |_| refused(StatusCode::SERVICE_UNAVAILABLE, "refused", "too many others are browsing; try again");
     timeout(WAIT_MAX, front_end.browsers.take(1)).await.map_err(busy)

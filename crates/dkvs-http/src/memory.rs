@@ -29,7 +29,7 @@ pub(crate) struct ValueMemory {
     requests: Budget,
     overdraft: Budget,
     events: Budget,
-    event_turn: Arc<Mutex<()>>,
+    event_queue: Arc<Mutex<()>>,
 }
 
 /// The memory for the body of a request or a response, released on drop.
@@ -51,7 +51,7 @@ impl ValueMemory {
             requests: Budget::new(limit),
             overdraft: Budget::new(1),
             events: Budget::new(limit),
-            event_turn: Arc::default(),
+            event_queue: Arc::default(),
         }
     }
 
@@ -90,7 +90,7 @@ impl ValueMemory {
             return self.events.empty_permit();
         }
         let permit = self.events.take(len).await;
-        let _turn = self.event_turn.lock().await;
+        let _guard = self.event_queue.lock().await;
         yield_now().await;
         permit
     }

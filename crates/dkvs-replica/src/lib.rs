@@ -42,7 +42,7 @@ pub mod registers {
     pub use crate::disk::register::{Due, Trust, VoteNote, storage_key_of};
     pub use crate::replica::registers::acceptor::Promised;
     #[doc(hidden)]
-    pub use crate::replica::registers::pages::permits::PageTurn;
+    pub use crate::replica::registers::pages::permits::PagePermit;
     pub use crate::replica::registers::pages::pins::Pin;
     pub use crate::replica::registers::pages::source::PagesRead;
     pub use crate::replica::registers::pages::sweep::{Sweep, Swept};

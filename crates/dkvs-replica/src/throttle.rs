@@ -51,7 +51,7 @@ const IDLE_PIECE_LEN: usize = 1_024;
 /// Runs large background tasks one small chunk at a time, and serves clients between the chunks.
 #[derive(Debug)]
 pub struct Pieces {
-    turn: Mutex<()>,
+    queue: Mutex<()>,
     /// When the next chunk may begin, if clients are active.
     free_at: Cell<Instant>,
     asked: Cell<Option<Instant>>,
@@ -65,7 +65,7 @@ pub struct Pieces {
 impl Default for Pieces {
     fn default() -> Self {
         Self {
-            turn: Mutex::new(()),
+            queue: Mutex::new(()),
             free_at: Cell::new(Instant::now()),
             asked: Cell::new(None),
             period: Cell::new(Instant::now()),
@@ -120,24 +120,24 @@ impl Pieces {
 
     /// Runs a chunk of work after those queued before it.
     pub async fn next<A>(&self, work: impl Future<Output = A>) -> A {
-        let _turn = self.take_turn().await;
+        let _running = self.wait_in_queue().await;
         self.charge(work).await
     }
 
-    /// Like [`Pieces::next`], but the chunk begins at `latest` even if it is not its turn.
+    /// Like [`Pieces::next`], but the chunk begins at `latest` even if others are before it.
     pub(crate) async fn next_by<A>(&self, latest: Instant, work: impl Future<Output = A>) -> A {
         yield_now().await;
-        let _turn = timeout_at(latest, self.take_turn()).await;
+        let _running = timeout_at(latest, self.wait_in_queue()).await;
         self.charge(work).await
     }
 
-    async fn take_turn(&self) -> MutexGuard<'_, ()> {
-        let turn = self.turn.lock().await;
+    async fn wait_in_queue(&self) -> MutexGuard<'_, ()> {
+        let running = self.queue.lock().await;
         yield_now().await;
         if self.has_clients() && self.free_at.get() >= Instant::now() + PAUSE_MIN {
             sleep_until(self.free_at.get()).await;
         }
-        turn
+        running
     }
 
     /// Runs a chunk, and sets the pause after it.
@@ -151,7 +151,7 @@ impl Pieces {
         done
     }
 
-    /// Pauses after work that has run since `began` without a turn, as long as the clients' latency asks for.
+    /// Pauses after work that has run since `began` outside the queue, as long as the clients' latency asks for.
     pub async fn give_way(&self, began: Instant) {
         let pause = self.pause_for_latency(began).min(PAUSE_MAX);
         if self.has_clients() && pause >= PAUSE_MIN {
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_piece_waits_for_its_turn_no_longer_than_it_may() {
+    async fn a_piece_waits_in_the_queue_no_longer_than_it_may() {
         let pieces = Pieces::default();
         for (may_wait_ms, waits_ms) in [(10, 10), (500, 100)] {
             let start = Instant::now();

@@ -20,7 +20,7 @@ type Trees = [BTreeMap<Bytes, Bytes>; Keyspace::ALL.len()];
 pub struct MemoryStore {
     state: Mutex<MemoryState>,
     /// Held by each read and commit, so that a read sees a snapshot.
-    turn: Mutex<()>,
+    isolation: Mutex<()>,
     free_bytes: AtomicU64,
 }
 
@@ -43,7 +43,7 @@ impl MemoryStore {
     /// An empty store.
     #[must_use]
     pub fn new() -> Self {
-        Self { state: Mutex::default(), turn: Mutex::default(), free_bytes: AtomicU64::new(NO_LIMIT) }
+        Self { state: Mutex::default(), isolation: Mutex::default(), free_bytes: AtomicU64::new(NO_LIMIT) }
     }
 
     /// Sets the number of free bytes that the store reports. The store takes writes all the same.
@@ -61,8 +61,8 @@ impl MemoryStore {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn turn(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock().unwrap_or_else(PoisonError::into_inner)
+    fn isolate(&self) -> MutexGuard<'_, ()> {
+        self.isolation.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -116,14 +116,14 @@ impl Store for MemoryStore {
         A: Send + 'static,
         F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
-        let _turn = self.turn();
+        let _guard = self.isolate();
         self.lock().open()?;
         reading(self)
     }
 
     async fn commit(&self, batch: Batch, _durability: Durability) -> Result<(), StoreError> {
         batch.check()?;
-        let _turn = self.turn();
+        let _guard = self.isolate();
         let mut state = self.lock();
         let trees = state.open()?;
         for (keyspace, key, value) in batch {

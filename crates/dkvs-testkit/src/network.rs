@@ -50,7 +50,7 @@ pub struct Network {
     link_changes: Notify,
     bottleneck: Mutex<Option<Bottleneck>>,
     /// Lets connections into the bottleneck one after the other, for each direction.
-    turns: [tokio::sync::Mutex<()>; 2],
+    entry_locks: [tokio::sync::Mutex<()>; 2],
 }
 
 /// One wire that all far links share.
@@ -107,7 +107,7 @@ impl Network {
     }
 
     /// Leads all far links through one wire with this bandwidth in each direction. A datagram is lost if it would wait
-    /// for longer than `queue`. Connections take turns, and lose nothing.
+    /// for longer than `queue`. Connections queue for it, and lose nothing.
     pub fn narrow(&self, bytes_per_s: u32, queue: Duration) {
         *lock(&self.bottleneck) = Some(Bottleneck { bytes_per_s, queue, idle_at: [Instant::now(); 2] });
     }
@@ -175,7 +175,7 @@ impl Network {
 
     /// Takes the next bytes of a connection to the bottleneck. Returns them, and when they will have passed it.
     async fn pass_segment(&self, from: SocketAddr, to: SocketAddr, bytes: &mut Bytes) -> (Bytes, Instant) {
-        let _turn = self.turns[usize::from(from < to)].lock().await;
+        let _guard = self.entry_locks[usize::from(from < to)].lock().await;
         let len = bytes.len().min(SEGMENT_LEN);
         let queued = lock(&self.bottleneck).as_mut().map(|wire| (wire.enqueue(from, to, len), wire.queue));
         let Some((passed_at, queue)) = queued else { return (std::mem::take(bytes), Instant::now()) };

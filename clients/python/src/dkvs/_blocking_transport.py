@@ -61,25 +61,25 @@ class BlockingTransport:
 
     def _send(self, attempt: Attempt) -> Response | Failure:
         pool = self._pools()[attempt.server, attempt.lane]
-        turn = Turn(threading.Event())
+        ticket = Ticket(threading.Event())
         queued = time.monotonic()
         try:
-            pool.join(turn)
-            while not turn.has_come.wait(max(0.0, pool.progress.queue_seconds_left(attempt, queued))):
+            pool.join(ticket)
+            while not ticket.admitted.wait(max(0.0, pool.progress.queue_seconds_left(attempt, queued))):
                 if pool.progress.queue_seconds_left(attempt, queued) <= 0:
                     return Failure.full(attempt.lane)
             if pool.progress.has_fallen_silent(queued):
                 return Failure.behind_silence()
-            outcome = self._use_turn(attempt, pool, turn)
+            outcome = self._send_admitted(attempt, pool, ticket)
             pool.progress.note(outcome)
             return outcome
         finally:
-            pool.leave(turn)
+            pool.leave(ticket)
 
-    def _use_turn(self, attempt: Attempt, pool: "Pool", turn: "Turn") -> Response | Failure:
+    def _send_admitted(self, attempt: Attempt, pool: "Pool", ticket: "Ticket") -> Response | Failure:
         began = time.monotonic()
         try:
-            turn.connection = pool.take_idle() or self._connect(attempt)
+            ticket.connection = pool.take_idle() or self._connect(attempt)
         except OSError as error:
             if _is_callers_timeout(error, began + attempt.connect_seconds):
                 raise
@@ -88,13 +88,13 @@ class BlockingTransport:
         if self._servers.is_closed and attempt.lane is not Lane.LEASES:
             return Failure.closed()
         try:
-            response = _exchange(turn.connection, attempt)
+            response = _exchange(ticket.connection, attempt)
         except (OSError, HTTPException) as error:
             if _is_callers_timeout(error, began + attempt.silence_seconds):
                 raise
             return Failure.unanswered(error)
         if not self._servers.is_closed:
-            pool.keep_connection(turn)
+            pool.keep_connection(ticket)
         return response
 
     def _connect(self, attempt: Attempt) -> HTTPConnection:
@@ -111,10 +111,10 @@ class BlockingTransport:
 
 
 @dataclass(eq=False)
-class Turn:
+class Ticket:
     """The place of one attempt in a pool."""
 
-    has_come: threading.Event
+    admitted: threading.Event
     connection: HTTPConnection | None = None
 
 
@@ -127,32 +127,32 @@ class IdleConnection:
 class Pool:
     """The connections of one lane to one server.
 
-    Turns come in order. With `threading.Semaphore`, threads that call in a loop would starve those that wait.
+    Tickets are admitted in order. With `threading.Semaphore`, threads that call in a loop would starve those that wait.
     """
 
     def __init__(self, connections_max: int) -> None:
         self._connections_max = connections_max
         # A signal handler may use the client while its own thread has the lock.
         self._lock = threading.RLock()
-        self._waiting: deque[Turn] = deque()
-        self._running: set[Turn] = set()
+        self._waiting: deque[Ticket] = deque()
+        self._running: set[Ticket] = set()
         self.idle: deque[IdleConnection] = deque()
         self.progress = LaneProgress()
         weakref.finalize(self, _close_all, self.idle)
 
-    def join(self, turn: Turn) -> None:
+    def join(self, ticket: Ticket) -> None:
         with self._lock:
-            self._waiting.append(turn)
+            self._waiting.append(ticket)
             self._admit()
 
-    def leave(self, turn: Turn) -> None:
+    def leave(self, ticket: Ticket) -> None:
         with self._lock:
-            if turn in self._running:
-                self._running.remove(turn)
-            elif turn in self._waiting:
-                self._waiting.remove(turn)
-            if turn.connection is not None:
-                turn.connection.close()
+            if ticket in self._running:
+                self._running.remove(ticket)
+            elif ticket in self._waiting:
+                self._waiting.remove(ticket)
+            if ticket.connection is not None:
+                ticket.connection.close()
             self._admit()
 
     def take_idle(self) -> HTTPConnection | None:
@@ -169,26 +169,26 @@ class Pool:
                 return connection
             connection.close()
 
-    def keep_connection(self, turn: Turn) -> None:
-        connection = turn.connection
-        turn.connection = None
+    def keep_connection(self, ticket: Ticket) -> None:
+        connection = ticket.connection
+        ticket.connection = None
         if connection is not None and connection.sock is not None:
             self.idle.append(IdleConnection(connection, time.monotonic()))
 
     def interrupt(self) -> None:
         """Wakes the threads that wait for answers. Each then closes its own connection."""
         with self._lock:
-            for turn in self._running:
-                if (connection := turn.connection) and (sock := connection.sock):
+            for ticket in self._running:
+                if (connection := ticket.connection) and (sock := connection.sock):
                     with contextlib.suppress(OSError):
                         # `SSLSocket.shutdown` would take the TLS state from under the other thread.
                         socket.socket.shutdown(sock, socket.SHUT_RDWR)
 
     def _admit(self) -> None:
         while self._waiting and len(self._running) < self._connections_max:
-            turn = self._waiting.popleft()
-            self._running.add(turn)
-            turn.has_come.set()
+            ticket = self._waiting.popleft()
+            self._running.add(ticket)
+            ticket.admitted.set()
 
 
 def _exchange(connection: HTTPConnection, attempt: Attempt) -> Response:

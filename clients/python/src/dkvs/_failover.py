@@ -108,7 +108,7 @@ class Servers:
         """Returns a response with one of the request's `answers`."""
         failures: dict[Server, str] = {}
         try:
-            return (yield from self._ask_in_turn(request, failures))
+            return (yield from self._ask_with_failover(request, failures))
         except DkvsError:
             # Whatever has ended the request, an earlier copy may still count.
             if request.writes and request.may_have_run:
@@ -116,7 +116,7 @@ class Servers:
                 raise UnknownOutcomeError(message, request.headers.get(OPERATION)) from None
             raise
 
-    def _ask_in_turn(self, request: Request, failures: dict[Server, str]) -> Steps[Response]:
+    def _ask_with_failover(self, request: Request, failures: dict[Server, str]) -> Steps[Response]:
         # A closed client still tries once to free its locks.
         if not request.is_for_lease:
             self.check_open()
@@ -140,7 +140,7 @@ class Servers:
                         request.headers[OPERATION] = answer.header(OPERATION)
                         request.is_repeatable = True
                 request.may_have_run |= _may_have_run(answer)
-                self._turn_from(server)
+                self._fail_over_from(server)
                 self.check_open()
                 if time.monotonic() >= request.deadline or (request.may_have_run and not request.is_repeatable):
                     raise UnavailableError(_listed(failures))
@@ -150,7 +150,7 @@ class Servers:
             self.check_open()
             pause = min(2 * pause, LONGEST_PAUSE)
 
-    def _turn_from(self, server: Server) -> None:
+    def _fail_over_from(self, server: Server) -> None:
         current = self._current
         # Other requests may have moved on already.
         if self.all[current] is server:

@@ -47,7 +47,7 @@ impl Credit {
 }
 
 impl<T: Store> Replica<T> {
-    /// Runs some steps, and lets other work go first. They begin at `latest` even if it is not their turn.
+    /// Runs some steps, and lets other work go first. They begin at `latest` even if others are before them.
     pub(crate) async fn keep_up<A>(
         &self,
         steps: usize,

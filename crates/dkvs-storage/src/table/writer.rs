@@ -33,8 +33,8 @@ const SECTION_ENTRIES: usize = 4_096;
 pub(super) const SECTOR_LEN: u64 = 4 << 10;
 
 /// The writer yields its core after this long. Even at a low priority, it would keep it for milliseconds while a
-/// request's thread waits. But each yield may cost it a whole time slice, so shorter turns starve it on a busy machine.
-const TURN: Duration = Duration::from_micros(250);
+/// request's thread waits. But each yield may cost it a whole time slice, so shorter runs starve it on a busy machine.
+const YIELD_AFTER: Duration = Duration::from_micros(250);
 
 /// If it is dropped, the file is removed.
 pub(crate) struct TableWriter {
@@ -48,7 +48,7 @@ pub(crate) struct TableWriter {
     last_key: Vec<u8>,
     /// The entries in the open block.
     block_entries: usize,
-    turn_began: Instant,
+    yielded_at: Instant,
 }
 
 /// The section that takes the next entry.
@@ -70,7 +70,7 @@ impl TableWriter {
             held_key_list: Vec::new(),
             last_key: Vec::new(),
             block_entries: 0,
-            turn_began: Instant::now(),
+            yielded_at: Instant::now(),
         })
     }
 
@@ -92,9 +92,9 @@ impl TableWriter {
         }
 
         self.end_block();
-        if self.turn_began.elapsed() >= TURN {
+        if self.yielded_at.elapsed() >= YIELD_AFTER {
             std::thread::yield_now();
-            self.turn_began = Instant::now();
+            self.yielded_at = Instant::now();
         }
         if self.is_section_full() {
             self.end_section();

@@ -13,7 +13,7 @@ use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Effect, Outcome, Purpose};
 use dkvs_proto::page::{Descriptor, PageIds, total_len};
 use dkvs_replica::ReplicaError;
-use dkvs_replica::registers::PageTurn;
+use dkvs_replica::registers::PagePermit;
 
 use super::Registers;
 use super::backpressure::PROPOSAL_BYTES_MAX;
@@ -29,8 +29,8 @@ pub(super) struct AppliedBatch {
     /// The new pages, if the state is a large collection.
     pub(super) delta: Option<Delta>,
     entries: Vec<AppliedCommand>,
-    /// A batch with many new pages keeps its turn until it is decided, which bounds the memory of all such batches.
-    _turn: Option<PageTurn>,
+    /// A batch with many new pages keeps its permit until it is decided, which bounds the memory of all such batches.
+    _permit: Option<PagePermit>,
 }
 
 struct AppliedCommand {
@@ -87,14 +87,16 @@ impl Registers {
                     AppliedBatch::of(jobs.iter().map(Option::as_ref), proposal, clock, Some(runner))
                 }
             };
-            let (read, turn) =
-                replica.with_pages_in_turn(name, usize::MAX, prepare).await.map_err(ReplicaError::refusal)?;
+            let (read, permit) = replica
+                .with_pages_and_permit(name, usize::MAX, prepare)
+                .await
+                .map_err(ReplicaError::refusal)?;
             let made_len = read.result.delta.as_ref().map_or(0, |delta| total_len(&delta.pages));
-            let turn = Some(turn).filter(|_| read.is_complete && made_len > PROPOSAL_BYTES_MAX);
+            let permit = Some(permit).filter(|_| read.is_complete && made_len > PROPOSAL_BYTES_MAX);
             replica.load_register(name).await.map_err(ReplicaError::refusal)?;
             if !read.is_complete {
                 if root.is_some_and(|root| !replica.has_tree(name, root)) {
-                    // A rival has replaced the tree while this waited for its turn, so its pages are swept, not lost.
+                    // A rival has replaced the tree while this waited for a permit, so its pages are swept, not lost.
                     return Err(Refusal::Overloaded);
                 }
                 if read.unreadable == repaired || !self.repair_pages(name, read.unreadable.clone()).await {
@@ -105,7 +107,7 @@ impl Registers {
             }
             // No change may begin after its lease.
             if in_time() == in_time_before {
-                return self.check().map(|()| AppliedBatch { _turn: turn, ..read.result });
+                return self.check().map(|()| AppliedBatch { _permit: permit, ..read.result });
             }
         }
     }
@@ -158,7 +160,7 @@ impl AppliedBatch {
             purpose,
             delta,
             entries,
-            _turn: None,
+            _permit: None,
         }
     }
 

@@ -211,7 +211,7 @@ impl Registers {
     }
 
     /// Fails if the commands only add what this server's full disk refuses. A client that is refused tries each owner.
-    /// If each took the group's round for that, the deletes and the workers at the first one would hardly get a turn.
+    /// If each took the group's round for that, the deletes and the workers at the first one would hardly ever win.
     async fn refuse_before_round(&self, name: &Bytes, commands: &[QueuedCommand]) -> Result<(), Failure> {
         let replica = &self.owners.replica;
         let mut refusal = None;

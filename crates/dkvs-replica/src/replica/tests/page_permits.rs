@@ -1,4 +1,4 @@
-//! Work on pages takes turns on the store's threads.
+//! Work on pages needs a permit for the store's threads.
 
 use dkvs_commands::tree::PageSource;
 use dkvs_fake_disk::Disk;
@@ -12,9 +12,9 @@ fn a_third_long_command_waits_and_shorter_ones_pass_it() {
         let replica = open(&Disk::new(1)).await;
         let work = async |len| {
             let prepare = || move |source: &dyn PageSource| source.try_spend(len);
-            let (read, turn) = replica.with_pages_in_turn(b"k", usize::MAX, prepare).await.unwrap();
+            let (read, permit) = replica.with_pages_and_permit(b"k", usize::MAX, prepare).await.unwrap();
             assert!(read.is_complete && read.result);
-            turn
+            permit
         };
         let first = work(100 << 20).await;
         let _second = work(100 << 20).await;

@@ -93,7 +93,7 @@ fn an_entry_stays_in_memory_while_its_hints_are_read() {
 }
 
 #[test]
-fn under_a_light_load_a_step_takes_turns_with_other_background_work() {
+fn under_a_light_load_a_step_queues_with_other_background_work() {
     play(async {
         let life = open(&Disk::new(1)).await;
         life.pieces.client_asked();
@@ -122,7 +122,7 @@ fn the_tombstones_that_the_scrub_writes_again_earn_no_credit() {
 }
 
 #[test]
-fn only_writes_that_leave_a_tombstone_let_gc_skip_its_turn() {
+fn only_writes_that_leave_a_tombstone_let_gc_skip_the_queue() {
     play(async {
         for (body, waits) in [(value("v"), true), (Body::Tombstone, false)] {
             let life = open(&Disk::new(1)).await;

@@ -161,8 +161,8 @@ impl Coordinator {
         self.load_for(round).await?;
         let len = self.written_len(round);
         if len > SHORT_LEN {
-            let turn = times.deadline.run(lease, self.edit_bytes.take(len)).await;
-            round.turn = Some(turn.ok_or(Failure::Refused(Refusal::Overloaded))?);
+            let permit = times.deadline.run(lease, self.edit_bytes.take(len)).await;
+            round.permit = Some(permit.ok_or(Failure::Refused(Refusal::Overloaded))?);
         }
 
         let key = &round.name.key;

@@ -54,7 +54,7 @@ pub(super) struct EditRound {
     /// Its read begins after this.
     pub(super) began: Instant,
     /// What a round on a long record holds of the budget `edit_bytes`, until its edits are answered.
-    pub(super) turn: Option<Permit>,
+    pub(super) permit: Option<Permit>,
 }
 
 /// A round, and the owners of its key.
@@ -86,7 +86,7 @@ impl EditQueues {
                 commands <= COMMANDS_MAX
             };
             let edits = waiting.take(&name, fits);
-            EditRound { name, edits, began: Instant::now(), turn: None }
+            EditRound { name, edits, began: Instant::now(), permit: None }
         };
         self.ready.take().into_iter().map(round).collect()
     }

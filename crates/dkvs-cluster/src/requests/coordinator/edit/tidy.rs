@@ -104,7 +104,7 @@ impl Coordinator {
         let copies = replica.committed(key).entry().copies;
         let majorities = self.in_each_datacenter(key, copies, |n| n / 2 + 1)?;
         let all = self.in_each_datacenter(key, copies, |n| n);
-        let _turn = self.untidy.bytes.take(replica.newest_len(key).max(RECORD_LEN_MIN)).await;
+        let _permit = self.untidy.bytes.take(replica.newest_len(key).max(RECORD_LEN_MIN)).await;
 
         let began = Instant::now();
         let (held_by_all, read) = match all {

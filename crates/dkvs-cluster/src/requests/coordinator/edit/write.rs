@@ -109,7 +109,7 @@ impl Coordinator {
 
     /// Answers the edits of a round once its record has a quorum, or has missed it.
     fn requester(self: Rc<Self>, round: EditRound, replies: Vec<Replies>) -> Requester {
-        let EditRound { name, edits, turn, .. } = round;
+        let EditRound { name, edits, permit, .. } = round;
         Requester::Callback(Box::new(move |outcome| {
             for (edit, replies) in edits.into_iter().zip(replies) {
                 edit.reply.send(match (replies, &outcome) {
@@ -120,7 +120,7 @@ impl Coordinator {
                     (Some(_), Err(failure)) => ClientAnswer::Failed(failure.clone()),
                 });
             }
-            drop(turn);
+            drop(permit);
             self.end_round(name);
         }))
     }

@@ -37,7 +37,7 @@ struct Sweeps {
     /// Each returns its register.
     tasks: JoinSet<Bytes>,
     names: BTreeSet<Bytes>,
-    turns: Rc<Semaphore>,
+    permits: Rc<Semaphore>,
     /// The last name that was read from the index.
     cursor: Bytes,
 }
@@ -49,9 +49,9 @@ impl Registers {
             return;
         }
         let replica = &self.owners.replica;
-        let turns = Rc::new(Semaphore::new(WORKING_MAX));
+        let permits = Rc::new(Semaphore::new(WORKING_MAX));
         let mut sweeps =
-            Sweeps { tasks: JoinSet::new(), names: BTreeSet::new(), turns, cursor: Bytes::new() };
+            Sweeps { tasks: JoinSet::new(), names: BTreeSet::new(), permits, cursor: Bytes::new() };
         let mut has_news = true;
         loop {
             sleep(TICK).await;
@@ -89,13 +89,13 @@ impl Registers {
                 return Ok(is_from_start);
             }
             for name in names.into_iter().filter(|name| sweeps.names.insert(name.clone())) {
-                sweeps.tasks.spawn_local(self.clone().sweep_pages(name, sweeps.turns.clone()));
+                sweeps.tasks.spawn_local(self.clone().sweep_pages(name, sweeps.permits.clone()));
             }
         }
         Ok(false)
     }
 
-    async fn sweep_pages(self: Rc<Self>, name: Bytes, turns: Rc<Semaphore>) -> Bytes {
+    async fn sweep_pages(self: Rc<Self>, name: Bytes, permits: Rc<Semaphore>) -> Bytes {
         let replica = &self.owners.replica;
         let mut began = Instant::now();
         let mut has_tree = true;
@@ -103,7 +103,7 @@ impl Registers {
             let sweep = replica.begin_sweep(&name).await?;
             has_tree = sweep.has_tree();
             sleep(GRACE).await;
-            let _turn = turns.acquire().await;
+            let _permit = permits.acquire().await;
             began = Instant::now();
             replica.finish_sweep(sweep).await
         };

@@ -22,7 +22,7 @@ use crate::requests::register::{Registers, check_name};
 /// proposer.
 const DIRECT_LEN_MAX: usize = 16 << 20;
 
-/// So is one that has waited this long for its turn, so that repetitions do not pile up.
+/// So is one that has waited this long for a permit, so that repetitions do not pile up.
 const DIRECT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A prefetch only saves round trips, so it ends after this much work beside collecting pages.
@@ -74,8 +74,12 @@ impl Registers {
                 if is_stale { None } else { Some(read(source, &command, &mut slot)) }
             }
         };
-        let (read, _) =
-            self.owners.replica.with_pages_in_turn(name, len_max.min(DIRECT_LEN_MAX), prepare).await.ok()?;
+        let (read, _) = self
+            .owners
+            .replica
+            .with_pages_and_permit(name, len_max.min(DIRECT_LEN_MAX), prepare)
+            .await
+            .ok()?;
         if read.is_complete { read.result } else { None }
     }
 
@@ -98,7 +102,7 @@ impl Registers {
             move |source: &dyn PageSource| collect(source, &request)
         };
         let (read, _) =
-            replica.with_pages_in_turn(&name, usize::MAX, prepare).await.map_err(ReplicaError::refusal)?;
+            replica.with_pages_and_permit(&name, usize::MAX, prepare).await.map_err(ReplicaError::refusal)?;
         Ok(read.result)
     }
 

@@ -11,7 +11,7 @@
 //!    meanwhile.
 //! 4. A register with more garbage than its descriptor counts has a row in the index, which only a sweep removes.
 //!
-//! [`source`] gives commands their pages, in [`permits`], and [`sizes`] lists the largest collections.
+//! [`source`] gives commands their pages, [`permits`] limits that work, and [`sizes`] lists the largest collections.
 
 pub(crate) mod source;
 
@@ -37,7 +37,7 @@ use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Batch, Keyspace, Store, StoreError};
 
 use self::inventory::Inventories;
-use self::permits::PageTurns;
+use self::permits::PagePermits;
 use self::pins::Pin;
 use self::sweep::Marks;
 use crate::disk::collection::{PageKeys, size_class, sized_row, unswept_row};
@@ -48,7 +48,7 @@ const STAGED_LEN_MAX: usize = 4 << 20;
 
 pub(in crate::replica) struct Pages {
     pub(in crate::replica) cache: PageCache,
-    turns: PageTurns,
+    permits: PagePermits,
     /// Pages and rows of the index, for the next commit.
     pub(super) staged: Batch,
     /// The last commit that has any of them.
@@ -68,7 +68,7 @@ impl Pages {
     pub(super) fn new(cache_len_max: usize) -> Self {
         Self {
             cache: PageCache::new(cache_len_max),
-            turns: PageTurns::new(),
+            permits: PagePermits::new(),
             staged: Batch::new(),
             commit: 0,
             commit_len: 0,

@@ -1,6 +1,6 @@
 //! Limits the work on pages that runs on the store's threads at a time, and with that its memory.
 //!
-//! Nobody knows beforehand how long a command takes. So all work begins with a *turn* of the shortest class, and trades
+//! Nobody knows beforehand how long a command takes. So all work begins with a permit of the shortest class, and trades
 //! it for one of a longer class as it goes. If none is free, it gives up its thread and its pages, waits, and begins
 //! again. Short work thus never waits for the end of long work.
 
@@ -9,53 +9,53 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Together they leave 8 of the store's 32 threads to the reads of records.
-const CLASSES: [TurnClass; 3] = [
-    TurnClass { work_max: 2 << 20, turns: 16 },
-    TurnClass { work_max: 16 << 20, turns: 6 },
-    TurnClass { work_max: usize::MAX, turns: 2 },
+const CLASSES: [PermitClass; 3] = [
+    PermitClass { work_max: 2 << 20, permits: 16 },
+    PermitClass { work_max: 16 << 20, permits: 6 },
+    PermitClass { work_max: usize::MAX, permits: 2 },
 ];
 
-struct TurnClass {
+struct PermitClass {
     /// In bytes of pages.
     work_max: usize,
-    turns: usize,
+    permits: usize,
 }
 
-/// The free turns of each class. Its clones share them.
+/// The free permits of each class. Its clones share them.
 #[derive(Clone, Debug)]
-pub(super) struct PageTurns([Arc<Semaphore>; CLASSES.len()]);
+pub(super) struct PagePermits([Arc<Semaphore>; CLASSES.len()]);
 
 /// The right to a thread of the store, and to the memory for some work on pages.
 #[derive(Debug)]
-pub struct PageTurn {
-    turns: PageTurns,
+pub struct PagePermit {
+    pool: PagePermits,
     class: usize,
-    permit: OwnedSemaphorePermit,
-    /// The work for which no turn was free.
+    held: OwnedSemaphorePermit,
+    /// The work for which no permit was free.
     refused: Option<usize>,
 }
 
-impl PageTurns {
+impl PagePermits {
     pub(super) fn new() -> Self {
-        Self(CLASSES.map(|class| Arc::new(Semaphore::new(class.turns))))
+        Self(CLASSES.map(|class| Arc::new(Semaphore::new(class.permits))))
     }
 
-    /// Waits for a turn that covers this much work, first come, first served.
-    pub(super) async fn take(self, work: usize) -> PageTurn {
+    /// Waits for a permit that covers this much work, first come, first served.
+    pub(super) async fn take(self, work: usize) -> PagePermit {
         let class = class_of(work);
-        let permit = self.0[class].clone().acquire_owned().await.expect("nobody closes the semaphores");
-        PageTurn { turns: self, class, permit, refused: None }
+        let held = self.0[class].clone().acquire_owned().await.expect("nobody closes the semaphores");
+        PagePermit { pool: self, class, held, refused: None }
     }
 }
 
-impl PageTurn {
-    /// Whether the turn covers this much work, if necessary after a trade. A refusal is final.
+impl PagePermit {
+    /// Whether the permit covers this much work, if necessary after a trade. A refusal is final.
     pub(super) fn try_cover(&mut self, work: usize) -> bool {
         let class = class_of(work);
         if class > self.class && self.refused.is_none() {
-            match self.turns.0[class].clone().try_acquire_owned() {
-                Ok(permit) => {
-                    self.permit = permit;
+            match self.pool.0[class].clone().try_acquire_owned() {
+                Ok(held) => {
+                    self.held = held;
                     self.class = class;
                 }
                 Err(_) => self.refused = Some(work),

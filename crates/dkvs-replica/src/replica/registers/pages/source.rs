@@ -7,7 +7,7 @@ use dkvs_commands::tree::{PageCache, PageSource};
 use dkvs_proto::page::{Page, PageId};
 use dkvs_storage::{Keyspace, Store};
 
-use super::permits::PageTurn;
+use super::permits::PagePermit;
 use crate::disk::collection::{PageKeys, verified};
 use crate::replica::{Replica, ReplicaError};
 
@@ -30,7 +30,7 @@ struct LimitedSource<'a> {
     cache: &'a PageCache,
     read: &'a dyn Fn(PageId) -> Option<Page>,
     /// `None` on the event loop.
-    turn: Option<&'a RefCell<PageTurn>>,
+    permit: Option<&'a RefCell<PagePermit>>,
     len_max: usize,
     spent: Cell<usize>,
     is_complete: Cell<bool>,
@@ -58,7 +58,7 @@ impl<T: Store> Replica<T> {
 
     /// Runs `work` on a thread that may wait for the disk. It gets no more pages beyond `len_max` bytes.
     #[deprecated(
-        note = "it waits as long as the longest work that `len_max` allows: use `with_pages_in_turn`"
+        note = "it waits as long as the longest work that `len_max` allows: use `with_pages_and_permit`"
     )]
     pub async fn with_pages<A: Send + 'static>(
         &self,
@@ -67,21 +67,21 @@ impl<T: Store> Replica<T> {
         work: impl FnOnce(&dyn PageSource) -> A + Send + 'static,
     ) -> Result<PagesRead<A>, ReplicaError> {
         self.pages_committed().await?;
-        let turn = self.page_turn(len_max).await;
-        Ok(self.run_in_turn(turn, name, len_max, work).await?.0)
+        let permit = self.page_permit(len_max).await;
+        Ok(self.run_with_permit(permit, name, len_max, work).await?.0)
     }
 
     /// Runs work on a thread that may wait for the disk. It gets no more pages beyond `len_max` bytes.
     ///
-    /// `prepare` makes the work when its turn has come, and again if that has to wait for a longer turn. A caller whose
-    /// result takes much memory keeps the turn along with it.
+    /// `prepare` makes the work once it has a permit, and again if that had to wait for one of a longer class. A caller
+    /// whose result takes much memory keeps the permit along with it.
     #[doc(hidden)]
-    pub async fn with_pages_in_turn<A, W>(
+    pub async fn with_pages_and_permit<A, W>(
         &self,
         name: &[u8],
         len_max: usize,
         mut prepare: impl FnMut() -> W,
-    ) -> Result<(PagesRead<A>, PageTurn), ReplicaError>
+    ) -> Result<(PagesRead<A>, PagePermit), ReplicaError>
     where
         A: Send + 'static,
         W: FnOnce(&dyn PageSource) -> A + Send + 'static,
@@ -89,27 +89,27 @@ impl<T: Store> Replica<T> {
         self.pages_committed().await?;
         let mut known_work = 0;
         loop {
-            let turn = self.page_turn(known_work).await;
-            let (read, turn) = self.run_in_turn(turn, name, len_max, prepare()).await?;
-            match turn.refused() {
+            let permit = self.page_permit(known_work).await;
+            let (read, permit) = self.run_with_permit(permit, name, len_max, prepare()).await?;
+            match permit.refused() {
                 Some(work) => known_work = work,
-                None => return Ok((read, turn)),
+                None => return Ok((read, permit)),
             }
         }
     }
 
-    async fn page_turn(&self, work: usize) -> PageTurn {
-        let turns = self.state.borrow().registers.pages.turns.clone();
-        turns.take(work).await
+    async fn page_permit(&self, work: usize) -> PagePermit {
+        let permits = self.state.borrow().registers.pages.permits.clone();
+        permits.take(work).await
     }
 
-    async fn run_in_turn<A: Send + 'static>(
+    async fn run_with_permit<A: Send + 'static>(
         &self,
-        turn: PageTurn,
+        permit: PagePermit,
         name: &[u8],
         len_max: usize,
         work: impl FnOnce(&dyn PageSource) -> A + Send + 'static,
-    ) -> Result<(PagesRead<A>, PageTurn), ReplicaError> {
+    ) -> Result<(PagesRead<A>, PagePermit), ReplicaError> {
         let cache = self.state.borrow().registers.pages.cache.clone();
         let keys = PageKeys::of(name);
         let reading = self.read(move |contents| {
@@ -126,24 +126,25 @@ impl<T: Store> Replica<T> {
                 unreadable.borrow_mut().push(id);
                 None
             };
-            let turn = RefCell::new(turn);
-            let source = LimitedSource { turn: Some(&turn), ..LimitedSource::new(&cache, &read, len_max) };
+            let permit = RefCell::new(permit);
+            let source =
+                LimitedSource { permit: Some(&permit), ..LimitedSource::new(&cache, &read, len_max) };
             let result = work(&source);
             let read =
                 PagesRead { result, is_complete: source.is_complete.get(), unreadable: unreadable.take() };
-            failure.take().map_or(Ok((read, turn.into_inner(), has_corruption.get())), Err)
+            failure.take().map_or(Ok((read, permit.into_inner(), has_corruption.get())), Err)
         });
-        let (read, turn, has_corruption) = reading.await?;
+        let (read, permit, has_corruption) = reading.await?;
         if has_corruption {
             self.ask_for_sweep(name);
         }
-        Ok((read, turn))
+        Ok((read, permit))
     }
 }
 
 impl<'a> LimitedSource<'a> {
     fn new(cache: &'a PageCache, read: &'a dyn Fn(PageId) -> Option<Page>, len_max: usize) -> Self {
-        Self { cache, read, turn: None, len_max, spent: Cell::new(0), is_complete: Cell::new(true) }
+        Self { cache, read, permit: None, len_max, spent: Cell::new(0), is_complete: Cell::new(true) }
     }
 
     fn find(&self, id: PageId) -> Option<Page> {
@@ -162,7 +163,7 @@ impl<'a> LimitedSource<'a> {
     }
 
     fn allows(&self, work: usize) -> bool {
-        work <= self.len_max && self.turn.is_none_or(|turn| turn.borrow_mut().try_cover(work))
+        work <= self.len_max && self.permit.is_none_or(|permit| permit.borrow_mut().try_cover(work))
     }
 }
 

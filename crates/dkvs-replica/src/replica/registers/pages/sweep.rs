@@ -187,7 +187,7 @@ impl<T: Store> Replica<T> {
         loop {
             let began = Instant::now();
             self.pages_committed().await?;
-            let stored = self.read_in_turn(move |contents| scan(contents, keys, after)).await?;
+            let stored = self.read_for_sweep(move |contents| scan(contents, keys, after)).await?;
             // The rest of a long sweep may wait, unless it has to keep up with changes.
             if after.is_some() && !stored.is_empty() && !sweep.marks.borrow().leaves_garbage {
                 self.pieces.give_way(began).await;
@@ -246,7 +246,7 @@ impl<T: Store> Replica<T> {
             if ids.is_empty() {
                 return Ok(unreadable);
             }
-            let read = self.read_in_turn(move |contents| {
+            let read = self.read_for_sweep(move |contents| {
                 ids.into_iter().map(|id| Ok((id, keys.read(contents, id)?))).collect()
             });
             let read: Vec<_> = read.await?;
@@ -265,11 +265,11 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    async fn read_in_turn<A: Send + 'static>(
+    async fn read_for_sweep<A: Send + 'static>(
         &self,
         reading: impl FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     ) -> Result<A, StoreError> {
-        let _turn = self.sweep_reads.acquire().await;
+        let _permit = self.sweep_reads.acquire().await;
         self.read(reading).await
     }
 
