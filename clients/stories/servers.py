@@ -155,10 +155,10 @@ def siphash(data):
         return (word << bits | word >> 64 - bits) % 2**64
 
     def mix(rounds):
-        for a, b, bits, turn in [(0, 1, 13, 32), (2, 3, 16, 0), (0, 3, 21, 0), (2, 1, 17, 32)] * rounds:
+        for a, b, bits, rotation in [(0, 1, 13, 32), (2, 3, 16, 0), (0, 3, 21, 0), (2, 1, 17, 32)] * rounds:
             v[a] = (v[a] + v[b]) % 2**64
             v[b] = rotated(v[b], bits) ^ v[a]
-            v[a] = rotated(v[a], turn)
+            v[a] = rotated(v[a], rotation)
 
     for (word,) in struct.iter_unpack("<Q", data + bytes(7 - len(data) % 8) + bytes([len(data) % 256])):
         v[3] ^= word

@@ -219,8 +219,8 @@ struct Serving(Server<PlayedPort, Counting>);
 impl Serving {
     fn start(port: PlayedPort) -> Self {
         let server = Server::new(port, EndpointConfig::default(), 1, |_| Rc::new(Counting(Cell::new(0))));
-        let turns = server.clone();
-        spawn_local(async move { turns.run().await });
+        let event_loop = server.clone();
+        spawn_local(async move { event_loop.run().await });
         Self(server)
     }
 }

@@ -64,8 +64,8 @@ foreach ([...range(1, 20), FAILS_ONCE] as $number) {
 }
 $queues[0]->later(1, Record::class, 21);
 check(end($queues)->size(), 22);
-for ($turn = 0; $queues[0]->size() > 0; $turn++) {
-    $queues[$turn % count($queues)]->pop()?->fire();
+for ($round = 0; $queues[0]->size() > 0; $round++) {
+    $queues[$round % count($queues)]->pop()?->fire();
 }
 check(array_splice(Record::$runs, 0, 21), range(0, 20));
 sort(Record::$runs);

@@ -19,11 +19,11 @@ const KEYS: usize = 20;
 /// Writes and reads keys of its own until it must stop. Each get must find the value that was acknowledged last.
 async fn work(client: Client, number: usize, is_over: Arc<AtomicBool>, done: Arc<AtomicUsize>) {
     let key = |place: usize| format!("{number}/{place}");
-    let mut turn = 0;
+    let mut round = 0;
     while !is_over.load(Ordering::Relaxed) {
-        turn += 1;
+        round += 1;
         for place in 0..KEYS {
-            let value = Bytes::from(format!("{turn} of {}", key(place)));
+            let value = Bytes::from(format!("{round} of {}", key(place)));
             let context = client.get(key(place)).await.expect("a get").context().clone();
             client.put(key(place), value.clone()).context(&context).await.expect("a put");
             for _ in 0..4 {

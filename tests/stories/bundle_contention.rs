@@ -1,4 +1,4 @@
-//! Front ends that take turns at a bundle.
+//! Front ends that contend for a bundle.
 
 use std::time::Duration;
 

@@ -94,7 +94,7 @@ fn a_proposer_that_is_cut_off_does_not_answer_from_the_past() {
 
 #[test]
 fn a_state_that_a_read_has_shown_stays() {
-    // Reads take turns, so one of these begins with the owner that holds the abandoned proposal.
+    // Reads rotate over the owners, so one of these begins with the owner that holds the abandoned proposal.
     for earlier_reads in 0..3 {
         play(layout(3, "ABC"), async |stage, client| {
             let key = key_of("ABC");

@@ -1,7 +1,7 @@
 //! Throughput as one parameter varies. Each curve becomes a table on stdout and a plot in a file.
 //!
 //! All servers sync every write. A point that needs other data or settings has a cluster of its own, and these
-//! clusters take turns like the systems of the comparison.
+//! clusters alternate like the systems of the comparison.
 
 use std::io::Write;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::rounds::{Contender, Phases, Schedule};
 use dkvs_plot::digits::{exact, numbers};
 use dkvs_plot::plot::{Line, Plot};
 
-/// Sizes in a group take turns, and the groups run one after the other to save memory. 900 and 1,300 bytes lie on
+/// Sizes in a group alternate, and the groups run one after the other to save memory. 900 and 1,300 bytes lie on
 /// either side of the longest datagram.
 const VALUE_SIZES: [&[Data]; 3] = [
     &[

@@ -1,4 +1,4 @@
-//! The method of all measurements: systems take turns in short phases.
+//! The method of all measurements: systems alternate in short phases.
 //!
 //! ```text
 //!   warm-up   load 1: A . B . C .   load 2: A . B . C .        . waits for background work
@@ -78,11 +78,11 @@ impl Schedule {
         let mut results = vec![vec![Phases::new(); contenders.len()]; loads.len()];
         for round in 0..=self.rounds {
             for (&load, results) in loads.iter().zip(&mut results) {
-                let mut turns: Vec<_> = contenders.iter_mut().zip(results).collect();
+                let mut order: Vec<_> = contenders.iter_mut().zip(results).collect();
                 if round % 2 == 1 {
-                    turns.reverse();
+                    order.reverse();
                 }
-                for (contender, phases) in turns {
+                for (contender, phases) in order {
                     let time = if round == 0 { self.phase.min(WARM_UP_MAX) } else { self.phase };
                     let measured = contender.measure(round, load, time);
                     let measured = measured.with_context(|| format!("{}, {load}", contender.label))?;

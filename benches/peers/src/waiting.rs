@@ -62,7 +62,7 @@ pub(crate) fn contend<C: Contender>(
             let shared = shared.clone();
             workers.spawn_local(async move {
                 let (name, waits, is_held) = &*shared;
-                let mut turns = 0;
+                let mut grants = 0;
                 while start.elapsed() < time {
                     let begun = Instant::now();
                     let guard = contender.lock(name).await?;
@@ -71,13 +71,13 @@ pub(crate) fn contend<C: Contender>(
                     tokio::task::yield_now().await;
                     is_held.set(false);
                     contender.unlock(guard).await?;
-                    turns += 1;
+                    grants += 1;
                 }
-                Ok(turns)
+                Ok(grants)
             });
         }
-        let turns = workers.join_all().await.into_iter().collect::<Result<Vec<u64>>>()?;
-        let shares = turns.iter().copied().min().zip(turns.iter().copied().max());
+        let grants = workers.join_all().await.into_iter().collect::<Result<Vec<u64>>>()?;
+        let shares = grants.iter().copied().min().zip(grants.iter().copied().max());
         Ok(Sample { shares, ..Sample::new(&shared.1.borrow(), start.elapsed()) })
     })
 }

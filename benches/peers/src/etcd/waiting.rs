@@ -1,4 +1,4 @@
-//! etcd's watches, and its lock service. A contender keeps one lease for all its turns.
+//! etcd's watches, and its lock service. A contender keeps one lease for all its locks.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;

@@ -213,14 +213,14 @@ fn a_list_that_changes_between_its_pieces_is_never_copied_torn() {
     let mut writer = TcpStream::connect(("127.0.0.1", redis.port)).expect("Redis listens");
     writer.write_all(b"AUTH secret\r\nCLIENT REPLY OFF\r\n").expect("a login");
     wait_until(|| {
-        writer.write_all(b"LMOVE ring ring LEFT RIGHT\r\n").expect("a turn");
+        writer.write_all(b"LMOVE ring ring LEFT RIGHT\r\n").expect("a rotation");
         import.try_wait().expect("a status").is_some()
     });
     let ran = Ran::of(import.wait_with_output().expect("its output"));
     if ran.code != 0 {
         return ran.says(4, "which changed during each read");
     }
-    // One read has fallen between two turns.
+    // One read has fallen between two rotations.
     let got = cluster.run("register get --db 1 ring");
     let elements = std::collections::BTreeSet::from_iter(got.text().lines().skip(1));
     assert_eq!(elements.len(), 300);

@@ -95,7 +95,8 @@ impl Source for Metrics {
             "Requests to other servers that were sent again.",
             Value::count(&self.network.retransmitted),
         ));
-        let help = "Answers that asked their callers to slow down, because requests waited in line.";
+        let help =
+            "Answers that asked their callers to slow down, because requests waited in the admission queue.";
         metrics.push(Metric::new("busy_answers", help, Value::count(&self.network.busy)));
         let help =
             "Read barriers that were answered. Each confirms any number of reads from a front end's cache.";
@@ -104,7 +105,7 @@ impl Source for Metrics {
         metrics.push(Metric::new("read_barrier_resets", help, Value::count(&self.read_barrier_resets)));
         metrics.push(Metric::new(
             "turn_duration_seconds",
-            "Time of a turn of the server's thread. All requests wait during a turn.",
+            "Time of a tick of the server's event loop. All requests wait during a tick.",
             self.network.ticks_us.value(US),
         ));
         let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(to_f64(value)));

@@ -17,7 +17,7 @@ const escapeView = escape => make('span', { class: escape === '\\n' ? 'escape li
  * @param {number} length
  */
 function appendPortion(view, spelling, length) {
-  const parts = []; // Text and escapes take turns.
+  const parts = []; // Text and escapes alternate.
   let taken = 0;
   for (const [place, part] of spelling.split(ESCAPE, 2 * length).entries()) {
     if (taken >= length) break;

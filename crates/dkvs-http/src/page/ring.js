@@ -6,12 +6,12 @@ const CENTER = 220, RADIUS = 186;
 /** @type {any} The answer of /v2/ring. */
 let ring = null;
 
-const point = (turn, radius) => {
-  const angle = (turn - .25) * 2 * Math.PI;
+const point = (fraction, radius) => {
+  const angle = (fraction - .25) * 2 * Math.PI;
   return [CENTER + radius * Math.cos(angle), CENTER + radius * Math.sin(angle)].map(value => value.toFixed(2)).join(' ');
 };
 const arc = (from, to, radius) => `M${point(from, radius)}A${radius} ${radius} 0 ${to - from > .5 ? 1 : 0} 1 ${point(to, radius)}`;
-const turnOf = hex => parseInt(hex.slice(0, 8), 16) / 2 ** 32;
+const fractionOf = hex => parseInt(hex.slice(0, 8), 16) / 2 ** 32;
 
 /** A node serves the part of the ring that ends at its token. */
 function parts() {
@@ -21,7 +21,7 @@ function parts() {
     for (const { server, share } of ring.servers) found.get(server)?.push([from, from += share]);
     return found;
   }
-  const nodes = ring.nodes.map(node => [turnOf(node.token), node.server]);
+  const nodes = ring.nodes.map(node => [fractionOf(node.token), node.server]);
   let before = nodes.at(-1)[0] - 1;
   for (const [token, server] of nodes) {
     found.get(server)?.push([before, token]);
@@ -49,11 +49,11 @@ function drawRing() {
 
 /** Shows the place of the key, and the nodes of its owners: the first ones clockwise. */
 function drawWalk(position, owners) {
-  const walk = $('walk'), start = turnOf(position);
+  const walk = $('walk'), start = fractionOf(position);
   const tokens = owners.map(owner => {
     const own = ring.nodes.filter(node => node.server === owner.server);
     const next = own.find(node => node.token.slice(0, 4) >= position.slice(0, 4)) ?? own[0];
-    return next ? turnOf(next.token) : start;
+    return next ? fractionOf(next.token) : start;
   });
   walk.replaceChildren(
     make('path', { class: 'pin-line', d: `M${point(start, RADIUS - 15)}L${point(start, RADIUS + 22)}` }),

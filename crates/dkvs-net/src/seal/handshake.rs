@@ -99,7 +99,8 @@ impl Hello {
         datagram.push(u8::try_from(credential.name().len()).expect("names are short"));
         datagram.extend(credential.name().as_bytes());
         let mut noise = noise(credential, &datagram, ephemeral, true);
-        let message = write(&mut noise, me).expect("a message of fixed length, in its turn");
+        let message =
+            write(&mut noise, me).expect("a message of fixed length, in the order of the handshake");
         datagram.extend(message);
         Self { noise, datagram }
     }

@@ -1,4 +1,4 @@
-//! Each change of a key that merges sends its whole record. So records must stay short, and long ones take turns.
+//! Each change of a key that merges sends its whole record. So records must stay short, and long ones wait for permits.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //!   Propose ──> queue ──> proposer ──> votes ──> acceptor      here, and on the other owners
 //!   ReadRegisters ─────────────────────────────> acceptor
 //! ```
-//! - [`queue`] admits commands, and lines them up by key. Those that wait together share a proposal.
+//! - [`queue`] admits commands, and queues them by key. Those that wait together share a proposal.
 //! - [`proposer`] drives the two phases, [`apply`] runs the commands, and [`votes`] sends the phases in batches.
 //!   The answers to a phase collect in its [`ballot_box`].
 //! - [`backpressure`] paces long states, and [`overtime`] lets commands wait for slow owners.

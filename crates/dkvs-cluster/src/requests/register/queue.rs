@@ -1,4 +1,4 @@
-//! Admits commands, and lines them up by register.
+//! Admits commands, and queues them by register.
 //!
 //! Each register with commands has one task. It takes up to 32 of them, first come, first served, and decides them in
 //! one proposal. So a hot key costs one sync for 32 commands.

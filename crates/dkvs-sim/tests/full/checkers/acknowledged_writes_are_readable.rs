@@ -181,11 +181,11 @@ fn what_was_on_damaged_disks_only_may_be_gone_for_good() {
     twice("both copies").keeps(CLAIM);
     let between = Story::of("repaired in between").put(1).dot("A1").wipe('A').repaired().wipe('B').repaired();
     between.get("", "").breaks(CLAIM);
-    let in_turn = ['A', 'B', 'C'].into_iter().fold(
+    let sequential = ['A', 'B', 'C'].into_iter().fold(
         Story::of("all disks, each after the repair of the one before").put(1).dot("A1"),
         |story, letter| story.wipe(letter).repaired(),
     );
-    in_turn.get("", "").breaks(CLAIM);
+    sequential.get("", "").breaks(CLAIM);
     let same = Story::of("twice the same disk").put(1).dot("A1").wipe('A').wipe('A').repaired();
     same.get("", "").breaks(CLAIM);
 }

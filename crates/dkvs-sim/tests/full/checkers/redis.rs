@@ -42,7 +42,7 @@ fn history(kind: KeyUse, steps: &[Step]) -> History {
 }
 
 /// Calls at 0 ms, 100 ms and so on, which take 50 ms each.
-fn in_turn(kind: KeyUse, calls: &[(Request, Outcome)]) -> History {
+fn sequential(kind: KeyUse, calls: &[(Request, Outcome)]) -> History {
     let step = |(at, (request, outcome))| (at, at + 50, request, outcome);
     history(kind, &(0..).step_by(100).zip(calls.iter().cloned()).map(step).collect::<Vec<_>>())
 }
@@ -123,7 +123,7 @@ fn a_journal_shows_each_append_once_and_in_one_order() {
     ];
     for (histories, verdict) in [(&right[..], None), (&wrong[..], Some(JOURNALS))] {
         for calls in histories {
-            assert_eq!(broken(&in_turn(KeyUse::Journal, calls)), verdict, "{calls:?}");
+            assert_eq!(broken(&sequential(KeyUse::Journal, calls)), verdict, "{calls:?}");
         }
     }
 }
@@ -153,7 +153,7 @@ fn a_queue_gives_out_each_element_once_and_in_order() {
     ];
     for (histories, verdict) in [(&right[..], None), (&wrong[..], Some(QUEUES))] {
         for calls in histories {
-            assert_eq!(broken(&in_turn(KeyUse::Queue, calls)), verdict, "{calls:?}");
+            assert_eq!(broken(&sequential(KeyUse::Queue, calls)), verdict, "{calls:?}");
         }
     }
 }
@@ -166,15 +166,15 @@ fn concurrent_calls_have_any_order_unless_they_share_a_pipeline() {
         (KeyUse::Lock, [(Lock(1, 900), granted()), (Read, shows(&[]))], LOCKS),
     ];
     for (kind, calls, invariant) in table {
-        assert_eq!(broken(&at_once(in_turn(kind, &calls))), None);
-        assert_eq!(broken(&pipelined(in_turn(kind, &calls))), Some(invariant));
+        assert_eq!(broken(&at_once(sequential(kind, &calls))), None);
+        assert_eq!(broken(&pipelined(sequential(kind, &calls))), Some(invariant));
     }
 }
 
 #[test]
 fn a_register_may_go_back_once_a_majority_has_lost_its_votes() {
     for (lost_ms, verdict) in [(120, None), (200, Some(JOURNALS))] {
-        let mut history = in_turn(KeyUse::Journal, &[(Append(1), len(1)), (Read, shows(&[]))]);
+        let mut history = sequential(KeyUse::Journal, &[(Append(1), len(1)), (Read, shows(&[]))]);
         history.registers.lost.insert(name(), lost_ms * 1_000);
         assert_eq!(broken(&history), verdict);
     }
@@ -200,10 +200,10 @@ fn a_lock_has_one_holder_until_it_is_freed() {
     ];
     for (histories, verdict) in [(&right[..], None), (&wrong[..], Some(LOCKS))] {
         for calls in histories {
-            assert_eq!(broken(&in_turn(KeyUse::Lock, calls)), verdict, "{calls:?}");
+            assert_eq!(broken(&sequential(KeyUse::Lock, calls)), verdict, "{calls:?}");
         }
     }
-    assert_eq!(broken(&at_once(in_turn(KeyUse::Lock, &taken(&[second()])))), Some(LOCKS));
+    assert_eq!(broken(&at_once(sequential(KeyUse::Lock, &taken(&[second()])))), Some(LOCKS));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use dkvs_sim::history::registers::{Call, Census, Copies, Held, Name};
 use dkvs_sim::history::{ClockState, History};
 use dkvs_sim::invariants;
 
-use super::registers::{found, in_turn, set};
+use super::registers::{found, sequential, set};
 
 const SECOND: u64 = 1_000_000;
 
@@ -18,7 +18,7 @@ fn name() -> Name {
 /// Calls at 0 s, 10 s, 20 s and so on, which take 5 s each.
 fn history(calls: &[(Request, Outcome)]) -> History {
     let mut history = History { quiet_at: u64::MAX, ..History::default() };
-    for mut operation in in_turn(calls) {
+    for mut operation in sequential(calls) {
         (operation.called, operation.returned) = (operation.called * SECOND, operation.returned * SECOND);
         let deadline = operation.returned;
         let call = Call {

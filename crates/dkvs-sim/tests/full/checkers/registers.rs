@@ -19,7 +19,7 @@ pub(crate) fn found(number: i64, version: u64) -> Outcome {
 }
 
 /// Makes the calls one after the other, 10 apart.
-pub(crate) fn in_turn(calls: &[(Request, Outcome)]) -> Vec<Operation> {
+pub(crate) fn sequential(calls: &[(Request, Outcome)]) -> Vec<Operation> {
     let operation = |(called, &(request, outcome))| Operation {
         called,
         returned: called + 5,
@@ -109,18 +109,21 @@ fn each_wrong_history_is_rejected_and_its_right_twin_is_accepted() {
         ),
     ];
     for (claim, before, right, wrong) in cases {
-        let verdict = |last| check(&in_turn(&[before, &[last]].concat()));
+        let verdict = |last| check(&sequential(&[before, &[last]].concat()));
         assert_eq!(verdict(right), Ok(()), "{claim}");
         assert!(verdict(wrong).is_err(), "{claim}");
     }
-    assert!(check(&in_turn(&[expiring(16), (Get, Absent)])).is_err(), "nothing expires early");
-    assert!(check(&in_turn(&[one, (Get, found(101, 2)), add])).is_err(), "nothing happens before its call");
+    assert!(check(&sequential(&[expiring(16), (Get, Absent)])).is_err(), "nothing expires early");
+    assert!(
+        check(&sequential(&[one, (Get, found(101, 2)), add])).is_err(),
+        "nothing happens before its call"
+    );
 }
 
 #[test]
 fn calls_with_one_id_count_once() {
     let verdict = |first, again, then| {
-        let mut calls = in_turn(&[(Add(1), first), (Add(1), again), (Get, then)]);
+        let mut calls = sequential(&[(Add(1), first), (Add(1), again), (Get, then)]);
         (calls[0].id, calls[1].id) = (Some(7), Some(7));
         check(&calls).is_ok()
     };

@@ -13,21 +13,21 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{MOMENT, SECOND, next, stays_quiet};
 
 #[test]
-fn contenders_take_turns_in_the_order_of_their_arrival() -> Result<()> {
+fn contenders_get_the_lock_in_the_order_of_their_arrival() -> Result<()> {
     run(3, async |fleet| {
-        let turns = RefCell::new(Vec::new());
+        let grants = RefCell::new(Vec::new());
         let contend = async |number: u16| {
             sleep(MOMENT * number.into()).await;
             for _ in 0..2 {
                 let guard = fleet.client(number % 3).register(1, "lock").lock().await?;
-                turns.borrow_mut().push((number, guard.token(), Instant::now()));
+                grants.borrow_mut().push((number, guard.token(), Instant::now()));
                 sleep(SECOND).await;
                 guard.release().await?;
             }
             anyhow::Ok(())
         };
         try_join_all((0..50).map(contend)).await?;
-        for pair in turns.take().windows(2) {
+        for pair in grants.take().windows(2) {
             let ((first, token, from), (second, next_token, until)) = (pair[0], pair[1]);
             assert!(second == (first + 1) % 50 && token < next_token, "{pair:?}");
             assert!((SECOND..SECOND + MOMENT).contains(&(until - from)), "{pair:?}");

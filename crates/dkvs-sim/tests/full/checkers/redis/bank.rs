@@ -5,7 +5,7 @@ use dkvs_sim::history::bank::{BankKey, INBOX, Route, Snapshot, Step, Token};
 use dkvs_sim::history::redis::Request::Read;
 use dkvs_sim::history::redis::{Answer, KeyUse, Outcome, Request};
 
-use super::{broken, done, granted, history, in_turn, refused, unknown};
+use super::{broken, done, granted, history, refused, sequential, unknown};
 
 const ATOMIC: Option<&str> = Some("bundle_steps_are_atomic");
 const ONCE: Option<&str> = Some("bundle_steps_count_once");
@@ -15,7 +15,7 @@ const TRANSFER: Request = Request::Step(Step::Transfer(5, ROUTE));
 const ADD: Request = Request::Step(Step::Add(7, INBOX));
 
 fn verdict(calls: &[(Request, Outcome)]) -> Option<&'static str> {
-    broken(&in_turn(KeyUse::Bank, calls))
+    broken(&sequential(KeyUse::Bank, calls))
 }
 
 fn first_receipt() -> Outcome {
@@ -72,7 +72,7 @@ fn exec_aborts_exactly_after_a_write_of_the_watched_key() {
             (Request::Step(Step::Swap(ROUTE)), swap),
             (TRANSFER, exec),
         ];
-        let mut history = in_turn(KeyUse::Bank, &calls);
+        let mut history = sequential(KeyUse::Bank, &calls);
         history.registers.redis[2].connection = 0;
         broken(&history)
     };

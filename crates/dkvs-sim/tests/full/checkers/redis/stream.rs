@@ -6,7 +6,7 @@ use dkvs_sim::history::redis::{Answer, KeyUse, Outcome, Request, Token};
 use dkvs_sim::history::stream::GroupStep::{Ack, AutoClaim, Await, Claim, Create, Deliver};
 use dkvs_sim::history::stream::{Consumer, EntryId, GroupState, GroupStep, StreamEntry, StreamStep};
 
-use super::{at_once, broken, done, granted, history, in_turn, name, pipelined, refused, unknown};
+use super::{at_once, broken, done, granted, history, name, pipelined, refused, sequential, unknown};
 
 const IDS: Option<&str> = Some("stream_ids_grow");
 const MISSED: Option<&str> = Some("stream_readers_miss_nothing");
@@ -57,7 +57,7 @@ fn snapshot(state: GroupState) -> Exchange {
 
 /// These calls follow the additions of the entries 1 and 2.
 fn after_two(calls: &[Exchange]) -> History {
-    in_turn(KeyUse::Stream, &[&[(add(1), gets(&[1])), (add(2), gets(&[2]))], calls].concat())
+    sequential(KeyUse::Stream, &[&[(add(1), gets(&[1])), (add(2), gets(&[2]))], calls].concat())
 }
 
 fn verdict(calls: &[Exchange]) -> Option<&'static str> {
