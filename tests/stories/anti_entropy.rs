@@ -109,7 +109,7 @@ async fn a_damaged_record_is_repaired_and_the_servers_agree_again() {
     let damaged = cluster.servers()[1];
     let before = cluster.stored(damaged, &key(7)).await;
     cluster.damage_stopped(damaged, &key(7)).await;
-    eventually("the record to be mended", async || {
+    eventually("the record to be repaired", async || {
         (cluster.readable(damaged, &key(7)).await.as_ref() == Some(&before)).then_some(())
     })
     .await;

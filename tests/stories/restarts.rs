@@ -61,11 +61,11 @@ fn an_increment_waits_for_a_silent_coordinator_until_its_timeout() {
         let counter = stage.client().merging(key_of("ABC"));
         counter.add(1).await.unwrap();
         stage.link(CLIENT, "A", Link::Cut);
-        let mend = async {
+        let heal = async {
             sleep(4 * A_MOMENT).await;
             stage.link(CLIENT, "A", Link::Whole);
         };
-        assert_eq!(tokio::join!(counter.add(1), mend).0.unwrap(), 2);
+        assert_eq!(tokio::join!(counter.add(1), heal).0.unwrap(), 2);
     });
 }
 

@@ -84,8 +84,8 @@ class Lease {
   ) {}
 
   /** Returns the token. */
-  async take(patienceMs: number, signal?: AbortSignal): Promise<number> {
-    const end = performance.now() + patienceMs;
+  async take(waitMaxMs: number, signal?: AbortSignal): Promise<number> {
+    const end = performance.now() + waitMaxMs;
     do {
       const asked = performance.now();
       const waitMs = Math.min(POLL_MS, Math.max(0, end - asked));

@@ -36,7 +36,7 @@ export class Pool {
   }
 
   /** Waits for the permit to use one connection, and returns whether it has come. */
-  async acquire(patienceMs: number, signals: AbortSignal[]): Promise<boolean> {
+  async acquire(timeoutMs: number, signals: AbortSignal[]): Promise<boolean> {
     if (this.#permits > 0) {
       this.#permits--;
       return true;
@@ -47,7 +47,7 @@ export class Pool {
         this.#queue.delete(endWait);
         resolve(isAdmitted);
       };
-      const cancel = onTimeoutOrAbort(patienceMs, signals, () => endWait(false));
+      const cancel = onTimeoutOrAbort(timeoutMs, signals, () => endWait(false));
       this.#queue.add(endWait);
     });
   }

@@ -271,7 +271,7 @@ pub struct History {
     /// The initial values.
     pub given: Vec<Given>,
     /// Whether the run had a byzantine peer. Its keys are not in any operation, and nothing is promised for them.
-    pub has_mad_peer: bool,
+    pub has_byzantine_peer: bool,
     /// Reads that clients and front ends have answered from their caches.
     pub cache_hits: u64,
     /// Whether servers came and went. Then the owners are those at the end.

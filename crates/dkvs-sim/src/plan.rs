@@ -544,7 +544,7 @@ impl Plan {
     /// few sessions, a server cannot admit a new client until it may forget an old session, a minute after
     /// its last message.
     #[must_use]
-    pub fn patience(&self, longest: Duration) -> Duration {
+    pub fn wait_max(&self, longest: Duration) -> Duration {
         if self.scarcity.is_some() { longest + Duration::from_secs(120) } else { longest }
     }
 

@@ -235,7 +235,7 @@ impl Simulation {
         self.nemesis.heal_but_clocks(&mut self.world);
         let is_whole = |shared: &Shared| !shared.is_disk_lost.load(Ordering::Relaxed);
         // The replacement is a membership change, which may add many servers too.
-        let longest = shared.plan.patience(2 * WIND_UP + EXCHANGE * u32::from(shared.plan.servers));
+        let longest = shared.plan.wait_max(2 * WIND_UP + EXCHANGE * u32::from(shared.plan.servers));
         if !self.wait("the lost disk is replaced", longest, is_whole) {
             return false;
         }
@@ -257,7 +257,7 @@ impl Simulation {
         let plan = &self.shared.plan;
         let workers = plan.workers() + plan.register_workers() + plan.readers();
         let all_finished = |shared: &Shared| shared.finished.load(Ordering::Relaxed) >= workers;
-        let asked = self.shared.plan.patience(WIND_UP + EXCHANGE * u32::from(self.shared.plan.servers));
+        let asked = self.shared.plan.wait_max(WIND_UP + EXCHANGE * u32::from(self.shared.plan.servers));
         let is_settled = |shared: &Shared| shared.is_settled.load(Ordering::Relaxed);
         if self.shared.plan.members.is_some() && !self.wait("the servers stay", asked, is_settled) {
             return false;
@@ -271,7 +271,7 @@ impl Simulation {
         if !self.wait("clients finish", asked, all_finished) || !self.steps(timeout + HINTS_LATE) {
             return false;
         }
-        let asked = self.shared.plan.patience(WIND_UP);
+        let asked = self.shared.plan.wait_max(WIND_UP);
         if !self.until_none("progress", asked, undelivered) {
             return false;
         }
@@ -287,7 +287,7 @@ impl Simulation {
         }
         let sweep = self.shared.sweeps_wanted.fetch_add(1, Ordering::Relaxed) + 1;
         let is_swept = move |shared: &Shared| shared.sweeps_done.load(Ordering::Relaxed) >= sweep;
-        let asked = self.shared.plan.patience(WIND_UP);
+        let asked = self.shared.plan.wait_max(WIND_UP);
         self.wait("every key can be read with R = N", asked, is_swept)
     }
 
@@ -297,7 +297,7 @@ impl Simulation {
         let wanted =
             if self.shared.plan.watches { audits * usize::from(self.shared.plan.client_hosts) } else { 0 };
         let is_done = |shared: &Shared| shared.watch_audits_done.load(Ordering::Relaxed) >= wanted;
-        self.wait("watchers finish", self.shared.plan.patience(WIND_UP), is_done)
+        self.wait("watchers finish", self.shared.plan.wait_max(WIND_UP), is_done)
     }
 
     fn wait(&mut self, what: &str, longest: Duration, is_done: impl Fn(&Shared) -> bool) -> bool {
@@ -306,14 +306,14 @@ impl Simulation {
 
     /// Waits until servers have made all owners equal by themselves and no hint is left.
     fn owners_agree(&mut self) -> bool {
-        let longest = self.shared.plan.patience(WIND_UP) + self.scrub_takes();
+        let longest = self.shared.plan.wait_max(WIND_UP) + self.scrub_takes();
         self.until_none("owners_agree_with_nobody_reading", longest, disagreement)
     }
 
     /// Waits until the scrub has found all corruption, in runs that have one. Reads do not find it while the server has
     /// the record in memory.
     fn damage_goes(&mut self) -> bool {
-        let longest = self.shared.plan.patience(WIND_UP) + self.scrub_takes();
+        let longest = self.shared.plan.wait_max(WIND_UP) + self.scrub_takes();
         self.shared.plan.scrub.0 == 0 || self.until_none("no_damaged_record_stays", longest, unreadable)
     }
 
@@ -328,7 +328,7 @@ impl Simulation {
 
     /// Waits until servers have forgotten all tombstones, in runs where they do.
     fn tombstones_go(&mut self) -> bool {
-        let longest = self.shared.plan.patience(WIND_UP) + self.collection_takes();
+        let longest = self.shared.plan.wait_max(WIND_UP) + self.collection_takes();
         self.shared.plan.reap_interval.is_none() || self.until_none("tombstones_are_forgotten", longest, left)
     }
 

@@ -168,7 +168,7 @@ fn value_len(mix: &Mix, random: &mut StdRng) -> Option<usize> {
 pub(crate) async fn audit(shared: Arc<Shared>, host: Host) -> turmoil::Result {
     let mut worker = Worker::new(Recorded::start(shared.clone(), host, 0).await?);
     if shared.plan.byzantine {
-        shared.recorder.with(|history| history.has_mad_peer = true);
+        shared.recorder.with(|history| history.has_byzantine_peer = true);
         tokio::spawn(byzantine::run(shared.clone(), host));
     }
     if shared.plan.members.is_some() {

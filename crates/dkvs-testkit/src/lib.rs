@@ -61,7 +61,7 @@ pub async fn eventually<A, F: Future<Output = Option<A>>>(what: &str, attempt: i
 
 /// Like [`eventually`], with another deadline.
 pub async fn eventually_within<A, F: Future<Output = Option<A>>>(
-    patience: Duration,
+    wait_max: Duration,
     what: &str,
     attempt: impl Fn() -> F,
 ) -> A {
@@ -70,7 +70,7 @@ pub async fn eventually_within<A, F: Future<Output = Option<A>>>(
         if let Some(result) = attempt().await {
             return result;
         }
-        assert!(start.elapsed() < patience, "waited {patience:?} in vain for {what}");
+        assert!(start.elapsed() < wait_max, "waited {wait_max:?} in vain for {what}");
         // A look may read whole stores, so a long wait looks less often.
         tokio::time::sleep((start.elapsed() / 50).clamp(POLL, POLL_MAX)).await;
     }

@@ -78,8 +78,8 @@ impl Reader {
 
     async fn ask(&self, coordinator: usize, request: ClientRequest) -> Option<ClientAnswer> {
         let to = SocketAddr::new(Place::Server(coordinator).ip(), PORT);
-        let patience = CallOptions::until(Instant::now() + TIMEOUT);
-        match self.endpoint.call(to, &Request::Client(request), patience).await {
+        let options = CallOptions::until(Instant::now() + TIMEOUT);
+        match self.endpoint.call(to, &Request::Client(request), options).await {
             Ok(Answer::Client(answer)) => Some(answer),
             Ok(Answer::Replica(_) | Answer::Admin(_)) | Err(_) => None,
         }

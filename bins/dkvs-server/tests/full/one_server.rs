@@ -228,8 +228,8 @@ async fn a_changed_ring_is_refused_and_the_list_as_it_was_finds_all_keys() {
     fs::write(&ring, format!("# Ours\n\n{}  # that is all\n", lines.join(" \n"))).unwrap();
     let second = up(directory.path(), &again);
     assert!(!second.banner.contains("(new)") && !second.banner.contains("recovered"), "{}", second.banner);
-    let patience = Duration::from_secs(30);
-    let config = ClientConfig { timeout: patience, silence_max: patience, ..ClientConfig::default() };
+    let wait_max = Duration::from_secs(30);
+    let config = ClientConfig { timeout: wait_max, silence_max: wait_max, ..ClientConfig::default() };
     let client = Client::connect_with(&format!("127.0.0.1:{port}"), config).await.unwrap();
     assert_eq!(client.get("a").n(2).r(1).await.unwrap().latest().unwrap(), "1");
 }

@@ -1,7 +1,7 @@
 // Polls the status once a second. Its answer also tells what the credential may see.
 
 const POLL_PAUSE_MS = 1000;
-const STATUS_PATIENCE_MS = 5000;
+const STATUS_TIMEOUT_MS = 5000;
 /** The activity and the owners of the opened key are polled in one of this many rounds. */
 const DETAIL_ROUNDS = 3;
 
@@ -10,9 +10,9 @@ let lastHeardMs = 0;
 
 /** @param {AbortSignal} signal */
 async function loadStatus(signal) {
-  const status = await ask('v2/status', signal, STATUS_PATIENCE_MS);
+  const status = await ask('v2/status', signal, STATUS_TIMEOUT_MS);
   if (ring?.ring !== status.ring) {
-    ring = await ask('v2/ring', signal, STATUS_PATIENCE_MS);
+    ring = await ask('v2/ring', signal, STATUS_TIMEOUT_MS);
     addServers(status.servers);
     drawRing();
     loadOwners();

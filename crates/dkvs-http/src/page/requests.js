@@ -1,6 +1,6 @@
 // Asks the front end. All addresses are relative, because a proxy may serve it below a path.
 
-const PATIENCE_MS = 15_000;
+const TIMEOUT_MS = 15_000;
 
 /** A request without a good answer. */
 class Failure extends Error {
@@ -46,8 +46,8 @@ function withQuery(path, parameters) {
  * @param {string} path
  * @param {AbortSignal} signal
  */
-async function ask(path, signal, patienceMs = PATIENCE_MS) {
-  const options = { headers: authorization(), signal: AbortSignal.any([signal, AbortSignal.timeout(patienceMs)]) };
+async function ask(path, signal, timeoutMs = TIMEOUT_MS) {
+  const options = { headers: authorization(), signal: AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]) };
   const answer = await fetch(path, options).catch(() => null);
   const json = await answer?.json().catch(() => null);
   if (!answer || signal.aborted) throw new Failure('the server of this page does not answer');

@@ -219,7 +219,7 @@ impl<'a> Evidence<'a> {
     /// Whether the key belongs to a client, so that promises hold for it. The byzantine peer uses other keys.
     #[must_use]
     pub fn is_promised(&self, key: &str) -> bool {
-        !self.history.has_mad_peer || self.keys.contains_key(key)
+        !self.history.has_byzantine_peer || self.keys.contains_key(key)
     }
 }
 

@@ -34,13 +34,13 @@ const SILENCE_SHARE: u32 = 4;
 const LATE_MAX: Duration = Duration::from_secs(2);
 
 /// Returns how long a client waits for a sign of life.
-fn patience(plan: &Plan) -> Duration {
+fn failover_timeout(plan: &Plan) -> Duration {
     (plan.timeout / SILENCE_SHARE).min(plan.silence_max())
 }
 
 /// Draws a multiple of a client's failover timeout.
-fn patience_times(times: std::ops::Range<f64>, plan: &Plan, random: &mut StdRng) -> Duration {
-    patience(plan).mul_f64(random.random_range(times)).min(LATE_MAX)
+fn failover_timeouts(times: std::ops::Range<f64>, plan: &Plan, random: &mut StdRng) -> Duration {
+    failover_timeout(plan).mul_f64(random.random_range(times)).min(LATE_MAX)
 }
 
 /// Draws one or more faults a second in a run with late messages. Some of the other runs test refusals.
@@ -80,8 +80,8 @@ fn refusals(plan: &Plan, random: &mut StdRng) -> Vec<Strike> {
     let mut strikes = Vec::new();
     let mut at = QUIET;
     while at < plan.chaos_max() {
-        let restart = at + patience_times(0.1..0.6, plan, random);
-        let freed = restart + patience_times(1.0..4.0, plan, random);
+        let restart = at + failover_timeouts(0.1..0.6, plan, random);
+        let freed = restart + failover_timeouts(1.0..4.0, plan, random);
         strikes.extend(refused(plan, server, (at, restart, freed), random));
         at = freed + LATE_MAX.mul_f64(random.random_range(0.0..1.0));
     }
@@ -104,7 +104,7 @@ fn strike(at: Duration, fault: LateFault) -> Strike {
 
 /// A client's requests arrive after it has asked another server.
 fn held_up(plan: &Plan, server: Host, at: Duration, random: &mut StdRng) -> Vec<Strike> {
-    let lasts = patience_times(1.0..8.0, plan, random);
+    let lasts = failover_timeouts(1.0..8.0, plan, random);
     let client = client(plan, random);
     // Long values travel over TCP. Only a clogged link delays connections, and it does so both ways.
     let is_clogged = random.random_bool(0.4);
@@ -118,7 +118,7 @@ fn held_up(plan: &Plan, server: Host, at: Duration, random: &mut StdRng) -> Vec<
 /// Requests arrive once more after their client has asked another server, some before they expire and some
 /// after. They come from one client to one server, or from all clients to all servers.
 fn echoed(plan: &Plan, server: Host, at: Duration, random: &mut StdRng) -> Vec<Strike> {
-    let lasts = patience_times(0.1..1.5, plan, random);
+    let lasts = failover_timeouts(0.1..1.5, plan, random);
     if random.random_bool(0.5) {
         let servers = 0..usize::from(plan.servers);
         let links = clients(plan).flat_map(|client| servers.clone().map(move |server| (client, server)));
@@ -131,14 +131,14 @@ fn echoed(plan: &Plan, server: Host, at: Duration, random: &mut StdRng) -> Vec<S
 /// Connections to a server break for clients that have sent long values over them. These clients ask another
 /// server.
 fn broken(plan: &Plan, server: Host, at: Duration, random: &mut StdRng) -> Vec<Strike> {
-    let lasts = patience_times(0.5..8.0, plan, random);
+    let lasts = failover_timeouts(0.5..8.0, plan, random);
     let breaks = |client| Strike { at, lasts, fault: Fault::Late(LateFault::Broken(client, server)) };
     clients(plan).map(breaks).collect()
 }
 
 /// A put waits in a server for the disk. Its client hears nothing and asks another server.
 fn stuck(plan: &Plan, server: Host, at: Duration, random: &mut StdRng) -> Vec<Strike> {
-    let lasts = patience_times(2.0..8.0, plan, random);
+    let lasts = failover_timeouts(2.0..8.0, plan, random);
     let slow = Strike { at, lasts, fault: Fault::Disk(DiskFault::Slow(server, (lasts * 2).min(LATE_MAX))) };
     let deaf = clients(plan).map(|client| strike(at, LateFault::HeldUp(server, client, lasts)));
     std::iter::once(slow).chain(deaf).collect()
@@ -149,7 +149,7 @@ fn stuck(plan: &Plan, server: Host, at: Duration, random: &mut StdRng) -> Vec<St
 fn between(plan: &Plan, server: Host, client: Host, at: Duration, random: &mut StdRng) -> Vec<Strike> {
     let round_trip = (plan.latency.0 + plan.latency.1).max(Duration::from_millis(50));
     let mut some = |most: Duration| most.mul_f64(random.random_range(0.0..1.0));
-    let restart = at + some(patience(plan));
+    let restart = at + some(failover_timeout(plan));
     let answered = restart + some(round_trip * 4);
     let arrives = answered + some(plan.timeout.min(LATE_MAX));
     vec![

@@ -22,7 +22,7 @@ impl Simulation {
         self.shared.recorder.close_quorum_keys();
         let shared = self.shared.clone();
         let repairs = shared.plan.repair_interval.is_some();
-        let longest = shared.plan.patience(WIND_UP) + self.scrub_takes() + self.collection_takes();
+        let longest = shared.plan.wait_max(WIND_UP) + self.scrub_takes() + self.collection_takes();
         if !self.have_done(Task::Cure, "all members vote") || !self.audit_watches() {
             return false;
         }
@@ -48,7 +48,7 @@ impl Simulation {
         let plan = &self.shared.plan;
         let is_scrubbed = plan.scrub.0 > 0;
         let is_repaired = plan.repair_interval.is_some() && plan.redis.page_limits.is_some();
-        let longest = 2 * plan.patience(WIND_UP) + self.scrub_takes();
+        let longest = 2 * plan.wait_max(WIND_UP) + self.scrub_takes();
         let wrong_page = |shared: &Shared| {
             shared.members().find_map(|(server, parts)| {
                 Some(format!("server {server}: {}", parts.disk.wrong_page(is_scrubbed)?))
@@ -68,7 +68,7 @@ impl Simulation {
 
     fn have_done(&mut self, task: Task, what: &str) -> bool {
         *self.shared.register_task() = Some(task);
-        self.wait(what, self.shared.plan.patience(WIND_UP), |shared: &Shared| {
+        self.wait(what, self.shared.plan.wait_max(WIND_UP), |shared: &Shared| {
             shared.register_task().is_none()
         })
     }

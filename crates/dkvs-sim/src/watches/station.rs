@@ -105,7 +105,7 @@ impl Station {
         is_level: impl AsyncFn(Client<SimSocket>) -> Option<bool>,
     ) {
         self.audits[number].cancelled().await;
-        let end = Instant::now() + self.shared.plan.patience(CATCH_UP);
+        let end = Instant::now() + self.shared.plan.wait_max(CATCH_UP);
         let client = self.auditor.borrow().client().clone();
         while !is_level(client.clone()).await.is_some_and(|is_level| is_level || Instant::now() >= end) {
             sleep(LOOK_PAUSE).await;

@@ -8,7 +8,7 @@
 //! | a table with a corrupt block | it alone, but [not before](super::postponed) the block's keys are replaced |
 //!
 //! Most pages of a busy collection are deleted within seconds, so an early merge would copy them in vain. A tree of
-//! pages therefore gathers more tables and garbage, for as long as each flush adds to it.
+//! pages therefore accumulates more tables and garbage, for as long as each flush adds to it.
 //!
 //! A merge may take minutes, while flushes add tables. So it stops after each step for the much shorter merges that are
 //! due, and those do the same. Flushes wait if merges are too far in [`Debt`].
@@ -38,8 +38,8 @@ use crate::{Keyspace, StoreError};
 const SLACK: u64 = 1 << 20;
 
 /// A growing tree of pages is not merged before it has this many tables, or this much garbage.
-const GATHERED_TABLES_MAX: usize = 12;
-const GATHERED_GARBAGE_MAX: u64 = 64 << 20;
+const DEFERRED_TABLES_MAX: usize = 12;
+const DEFERRED_GARBAGE_MAX: u64 = 64 << 20;
 
 /// A merge takes about as long as reads need to pass this many times its bytes in removals.
 const SKIPS_PER_MERGE: u64 = 2;
@@ -127,7 +127,7 @@ impl<'a> Compactor<'a> {
         let mut budget = self.budget();
         for tree in 0..TREES {
             let version = self.engine.trees[tree].version();
-            if self.gathers_pages(tree, &version, budget) {
+            if self.defers_merges(tree, &version, budget) {
                 continue;
             }
             let taken = self.taken[tree];
@@ -149,12 +149,12 @@ impl<'a> Compactor<'a> {
     }
 
     /// Whether a tree's merges wait until more of its pages are dead.
-    fn gathers_pages(&self, tree: usize, version: &TreeVersion, budget: GarbageBudget) -> bool {
+    fn defers_merges(&self, tree: usize, version: &TreeVersion, budget: GarbageBudget) -> bool {
         let is_busy = !budget.is_quiet && self.engine.trees[tree].is_growing.load(Ordering::Relaxed);
-        let garbage_max = GATHERED_GARBAGE_MAX.min(budget.space_for_garbage(TREES));
+        let garbage_max = DEFERRED_GARBAGE_MAX.min(budget.space_for_garbage(TREES));
         keyspace_of(tree) == Keyspace::Pages
             && is_busy
-            && version.tables.len() < GATHERED_TABLES_MAX
+            && version.tables.len() < DEFERRED_TABLES_MAX
             && version.disk_bytes() < version.live_bytes() + garbage_max
     }
 

@@ -13,8 +13,8 @@ pub fn comparing(servers: u16) -> Plan {
 /// Waits until three servers, which own all keys, hold the same records of this number of keys.
 pub async fn converged(cluster: &Cluster<impl Host>, keys: usize) {
     // With many records, each one may wait longer, in particular on a busy machine.
-    let patience = 4 * PATIENCE + Duration::from_millis(20) * u32::try_from(keys).expect("the count fits");
-    eventually_within(patience, "all servers to hold the same", async || {
+    let wait_max = 4 * PATIENCE + Duration::from_millis(20) * u32::try_from(keys).expect("the count fits");
+    eventually_within(wait_max, "all servers to hold the same", async || {
         cluster.is_converged(keys).then_some(())
     })
     .await;

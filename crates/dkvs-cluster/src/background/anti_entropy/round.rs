@@ -1,8 +1,8 @@
 //! The course of one round: what the pair may compare, which partitions rest, and how many go at once.
 //!
-//! A *far* peer is in another datacenter, and such pairs [are staggered](crate::shared::datacenters::stagger). A *distant*
-//! peer is far, or at least 20 ms away. Distant pairs keep more messages under way, as many as the window of their path
-//! allows.
+//! A *far* peer is in another datacenter, and such pairs [are staggered](crate::shared::datacenters::stagger). A
+//! *distant* peer is far, or at least 20 ms away. Distant pairs keep more messages under way, as many as the window of
+//! their path allows.
 
 use dkvs_core::merkle::{LEAF_LEVEL, Node, PartitionSet};
 use dkvs_core::ring::position::{PARTITIONS, Partition};

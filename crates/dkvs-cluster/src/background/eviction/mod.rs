@@ -37,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 const STUCK_PAUSE: Duration = Duration::from_secs(2);
 
 /// How long a value is left to its first owner.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TAKEOVER_AFTER: Duration = Duration::from_secs(1);
 
 /// The most bytes that one pass chooses, and the deletes that it has under way.
 const PASS_LEN_MAX: u64 = 16 << 20;
@@ -98,7 +98,7 @@ impl Evictor {
         let left_before = std::mem::take(left);
         victims.retain(|victim| {
             let since = left_before.get(&victim.name).copied().unwrap_or_else(Instant::now);
-            let is_due = self.leads(victim) || since.elapsed() >= PATIENCE;
+            let is_due = self.leads(victim) || since.elapsed() >= TAKEOVER_AFTER;
             if !is_due {
                 // Its first owner has probably chosen it too, and one delete is enough.
                 left.insert(victim.name.clone(), since);

@@ -239,7 +239,7 @@ impl GcRound<'_> {
         Ok((fenced, false))
     }
 
-    /// Under a light load, each server runs one batch at a time. More of them would only wait until they may go together.
+    /// Under a light load, batches queue at each server. More of them would only wait until they may go together.
     fn batches_in_flight(&self) -> usize {
         if self.owners.replica.pieces.has_light_load() { BATCHES_IN_FLIGHT / 2 } else { BATCHES_IN_FLIGHT }
     }

@@ -25,7 +25,7 @@ use super::{CALL_LEN, Coordinator};
 use crate::shared::owners::{Relayed, len_of, without_digests};
 
 /// How long the answer waits for other owners after the relay's own commit.
-const PATIENCE: Duration = Duration::from_millis(50);
+const SPREAD_WAIT_MAX: Duration = Duration::from_millis(50);
 
 impl Coordinator {
     pub(crate) async fn relay(
@@ -49,8 +49,8 @@ impl Coordinator {
             Err(error) => return reply(Err(error.refusal())),
         };
         let relayed = RefCell::new(Relayed { holders: vec![owners.peers.me], missed });
-        let pass_on = |(owner, share)| self.pass_on(owner, share, options, &relayed);
-        let mut spread = pin!(maybe_done(join_all(shares.into_iter().map(pass_on))));
+        let forward_share = |(owner, share)| self.forward_share(owner, share, options, &relayed);
+        let mut spread = pin!(maybe_done(join_all(shares.into_iter().map(forward_share))));
         let mut own = pin!(replica.done(commit));
         let own = tokio::select! {
             biased;
@@ -61,7 +61,7 @@ impl Coordinator {
             biased;
             () = &mut spread => {}
             // Without the budget, the sender waits. That is backpressure.
-            () = sleep(PATIENCE), if permit.is_some() => {}
+            () = sleep(SPREAD_WAIT_MAX), if permit.is_some() => {}
         }
         let Relayed { holders, missed } = relayed.take();
         reply(
@@ -71,7 +71,7 @@ impl Coordinator {
         spread.await;
     }
 
-    async fn pass_on(
+    async fn forward_share(
         self: &Rc<Self>,
         owner: ServerIndex,
         share: Vec<Entry>,

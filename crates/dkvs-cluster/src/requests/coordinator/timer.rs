@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use crate::shared::deadline::Deadline;
 
 /// An owner may be silent for a quarter of the time. Then a stand-in may replace it, or a forwarded put fails over.
-const PATIENCE_SHARE: u32 = 4;
-const PATIENCE_MAX: Duration = Duration::from_millis(250);
+const SILENCE_SHARE: u32 = 4;
+const SILENCE_MAX: Duration = Duration::from_millis(250);
 
 /// The moments in the life of a request.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +46,7 @@ impl Times {
     pub(super) fn new(timeout_ms: u32, timeout_max: Duration, lease: &Lease) -> Self {
         let start = Instant::now();
         let deadline = Deadline::new(start, timeout_ms, timeout_max, lease);
-        let silence = (deadline.span() / PATIENCE_SHARE).min(PATIENCE_MAX);
+        let silence = (deadline.span() / SILENCE_SHARE).min(SILENCE_MAX);
         Self { start, impatient: start + silence, deadline }
     }
 }

@@ -4,7 +4,7 @@
 //!   a neighbor   is pinged after each interval of silence
 //!   any other    when a call to it is overdue, when a neighbor disagrees about it, while it is down, and round robin
 //! ```
-//! A server tells its neighbors whom it suspects. They look for themselves, and pass on only what they have seen. So
+//! A server tells its neighbors whom it suspects. They look for themselves, and forward only what they have seen. So
 //! news of a failure reaches all servers, and a false suspicion ends after one step.
 
 use std::cell::Cell;

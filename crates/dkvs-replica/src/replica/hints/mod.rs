@@ -30,7 +30,7 @@ use crate::replica::cache::Cache;
 const OPEN_PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 4 << 20 };
 
 /// The capacity of the hint cache.
-const CELLS_LEN_MAX: usize = 16 << 20;
+const CACHE_LEN_MAX: usize = 16 << 20;
 
 /// The hints stored for one target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl Hints {
     pub(crate) fn new(counted: Counted, others: Vec<Target>, bytes_max: u64) -> Self {
         let Counted { tallies, is_damaged } = counted;
         Self {
-            cache: Cache::new(CELLS_LEN_MAX, tallies.is_empty() && !is_damaged, partition_in),
+            cache: Cache::new(CACHE_LEN_MAX, tallies.is_empty() && !is_damaged, partition_in),
             bytes_max,
             uncounted: if is_damaged { others } else { Vec::new() },
             newest: tallies.clone(),

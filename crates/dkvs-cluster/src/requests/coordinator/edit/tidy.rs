@@ -32,7 +32,7 @@ use crate::requests::coordinator::get::QuorumGet;
 use crate::requests::coordinator::timer::Times;
 use crate::requests::coordinator::{Coordinator, unless_default};
 
-/// The chores of a key's edits gather for so long.
+/// The chores of a key's edits are coalesced for so long.
 const PAUSE: Duration = Duration::from_millis(500);
 
 const TIMEOUT_MS: u32 = 5_000;
