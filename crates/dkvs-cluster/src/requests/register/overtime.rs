@@ -13,7 +13,7 @@ use super::queue::{QueuedCommand, Request};
 type Refusals = [(ServerIndex, Refusal)];
 
 impl Registers {
-    /// Ends the commands whose time is up as `missed`. Returns the earliest deadline of the others.
+    /// Ends the commands whose time is up as `missed`. Returns the earliest deadline of the others, if any is left.
     pub(super) fn end_overdue(
         &self,
         name: &[u8],

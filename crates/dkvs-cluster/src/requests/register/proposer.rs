@@ -1,6 +1,21 @@
 //! Decides the commands for one register: carries out the steps of a [`Proposer`], until one attempt succeeds.
 //!
-//! The rules of Paxos are in [`dkvs_core::register::proposer`]. This file only moves votes and watches deadlines.
+//! The rules of Paxos are in [`dkvs_core::register::proposer`]. This file moves votes, watches deadlines and retries:
+//!
+//! | loop | repeats | ends |
+//! |---|---|---|
+//! | [`Registers::decide`] | attempts, after a [`Failure`] | with a decision, a final failure or the last deadline |
+//! | [`Registers::attempt`] | the steps of one proposer | with a quorum's answer, a refusal or the first deadline |
+//! | [`Registers::round`] | the pause after a rival's higher round | when this server may begin a round |
+//! | [`Registers::pull_base`] | short waits for a tree | when the pull ends, or no command waits any more |
+//!
+//! # Why a retry is safe
+//! - An attempt that fails before its second phase has stored only promises. Its results are dropped, and the next
+//!   attempt runs the commands anew, on the newest state.
+//! - After that, its proposal may be decided at any time, also by a rival. So the changes in it are marked as repeated.
+//!   The next attempt finds each in the [state's list](dkvs_core::register::state) and answers it again, or applies it
+//!   if the state lacks it. If the list cannot tell, the outcome is unknown.
+//! - A change that was proposed never ends as "nothing done": see [`Registers::end`].
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -56,58 +71,72 @@ struct OwnVote {
 
 impl Registers {
     /// Gives each command its outcome. If the last one reserves the register, returns that reservation.
+    ///
+    /// It makes attempts until one is decided, or no command is left. The module says why that is safe.
     pub(super) async fn decide(
         self: &Rc<Self>,
         name: &Bytes,
         mut commands: Vec<QueuedCommand>,
     ) -> Option<Hold> {
+        // The outcome of a command whose time runs out. After a missed quorum, it tells who has voted.
         let mut missed = Outcome::Late;
         let mut permit = None;
         let mut lost_roots = Vec::new();
         loop {
             let deadline = self.end_overdue(name, &mut commands, &missed)?;
-            let outcome =
-                match self.attempt(name, &mut commands, deadline, permit.is_some(), &lost_roots).await {
-                    Ok(hold) => return hold,
-                    Err(Failure::Outbid) => continue,
-                    Err(Failure::Lacks(root)) => {
-                        if !Box::pin(self.pull_base(name, root, &mut commands)).await {
-                            lost_roots.push(root);
-                        }
-                        continue;
+            let has_permit = permit.is_some();
+            // Rare paths are boxed, so that they do not enlarge every register's task.
+            let outcome = match self.attempt(name, &mut commands, deadline, has_permit, &lost_roots).await {
+                Ok(hold) => return hold,
+                // If a rival has ended the round, the next attempt begins with a random pause.
+                Err(Failure::Outbid) => continue,
+                Err(Failure::Lacks(root)) => {
+                    // Perhaps that state was never decided, and the other owners are a quorum without it.
+                    if !Box::pin(self.pull_base(name, root, &mut commands)).await {
+                        lost_roots.push(root);
                     }
-                    Err(Failure::Long(len)) => {
-                        // Boxed, so that this rare path does not enlarge every register's task.
-                        permit = Some(Box::pin(self.await_budget(name, len, &mut commands)).await?);
-                        continue;
-                    }
-                    Err(Failure::NoQuorum { outcome, is_final: false }) => {
-                        missed = outcome;
-                        continue;
-                    }
-                    Err(Failure::NoQuorum { outcome, is_final: true }) => outcome,
-                    Err(Failure::Refused(refusal)) => Outcome::Refused(refusal),
-                };
-            // A full disk that refuses the changes may still serve the reads beside them.
-            let is_change = |command: &QueuedCommand| matches!(command.job, Job::Change(_));
-            let changes_len = commands.iter().filter(|command| is_change(command)).count();
-            if changes_len > 1 && matches!(outcome, Outcome::Refused(Refusal::DiskFull { .. })) {
-                // It may also take some of the changes, such as a delete. Each needs its own share of the budget.
+                    continue;
+                }
+                Err(Failure::Long(len)) => {
+                    // The permit serves all further attempts, so a retry does not queue for the budget again.
+                    permit = Some(Box::pin(self.await_budget(name, len, &mut commands)).await?);
+                    continue;
+                }
+                // An attempt ends at the earliest deadline of its commands. The others still have time.
+                Err(Failure::NoQuorum { outcome, is_final: false }) => {
+                    missed = outcome;
+                    continue;
+                }
+                Err(Failure::NoQuorum { outcome, is_final: true }) => outcome,
+                Err(Failure::Refused(refusal)) => Outcome::Refused(refusal),
+            };
+            let is_full_here = matches!(outcome, Outcome::Refused(Refusal::DiskFull { .. }));
+            if is_full_here && commands.iter().filter(|command| command.is_change()).count() > 1 {
+                // The disk may take some changes alone, such as a delete. Each takes its own permit, and must not wait
+                // for this one. A call with one change does not come here, so the recursion ends.
                 permit = None;
-                for change in Vec::from_iter(commands.extract_if(.., |command| is_change(command))) {
+                for change in Vec::from_iter(commands.extract_if(.., |command| command.is_change())) {
                     Box::pin(self.decide(name, vec![change])).await;
                 }
-                continue;
-            }
-            let spares_reads = has_full_disk(&outcome) && changes_len > 0;
-            for command in commands.extract_if(.., |command| !spares_reads || is_change(command)) {
-                self.end(command, outcome.clone());
+            } else {
+                self.end_failed(&mut commands, &outcome);
             }
         }
     }
 
-    /// Takes out and answers all `commands`, or none. An owner that tells a state with one of the `lost_roots` counts
-    /// as failed: if that state was never decided, the others are a quorum without it.
+    /// Ends the commands of an attempt that has failed for good. But a full disk that refuses changes may still serve
+    /// the reads beside them, so those stay for one more try.
+    fn end_failed(&self, commands: &mut Vec<QueuedCommand>, outcome: &Outcome) {
+        let spares_reads = has_full_disk(outcome) && commands.iter().any(QueuedCommand::is_change);
+        for command in commands.extract_if(.., |command| !spares_reads || command.is_change()) {
+            self.end(command, outcome.clone());
+        }
+    }
+
+    /// Runs one [`Proposer`] to its end. Takes out and answers all `commands`, or none.
+    ///
+    /// An owner that tells a state with one of the `lost_roots` counts as failed. That loses no decided state: any
+    /// quorum of the others has an owner that has accepted it.
     async fn attempt(
         self: &Rc<Self>,
         name: &Bytes,
@@ -159,18 +188,17 @@ impl Registers {
                 ProposerStep::Accept(ballot) => {
                     let proposal = Accepted::new(ballot, &run.state);
                     let own_vote = self.accept_here(&run, group, name, &proposal)?;
+                    // The own disk has the proposal, so it may be decided even if no message leaves.
                     run.mark_proposed(commands);
                     settled = Some(summary(ballot, &run.state, &proposal));
                     refusals.clear();
                     if is_cut_off {
+                        // To give up early now would make the outcome unknown.
                         timer.as_mut().reset(deadline);
                     }
                     // Older servers know no purposes.
-                    let purpose = if peers.ring.features().speaks(REGISTER_CLOCKS_PROTOCOL) {
-                        run.purpose
-                    } else {
-                        None
-                    };
+                    let purpose =
+                        run.purpose.filter(|_| peers.ring.features().speaks(REGISTER_CLOCKS_PROTOCOL));
                     let phase = accept_phase(purpose, proposal.bytes().clone(), run.delta.take());
                     let vote = Vote { name: name.clone(), phase };
                     votes = Some(self.ask_owners(group, vote, Some(own_vote), deadline));
@@ -242,7 +270,8 @@ impl Registers {
         refusal.map_or(Ok(()), |refusal| Err(Failure::Refused(refusal)))
     }
 
-    /// Waits for this server's turn in the group, and loads the register.
+    /// This server's round in the group, once a pause after a refusal is over. Loads the register, and again after each
+    /// pause, in which it may have left the cache.
     async fn round(&self, name: &Bytes, group: &Group) -> Result<Round, Failure> {
         loop {
             self.load(name).await?;
@@ -287,7 +316,7 @@ impl Registers {
     }
 
     /// Waits while a tree is pulled, and ends the commands that another owner should take or whose time is up. Returns
-    /// `false` if no owner gives the tree.
+    /// `false` if the pull has failed.
     async fn pull_base(
         self: &Rc<Self>,
         name: &Bytes,

@@ -155,6 +155,10 @@ impl QueuedCommand {
         if let Job::Change(change) = &self.job { change.command.carried_len() } else { 0 }
     }
 
+    pub(super) fn is_change(&self) -> bool {
+        matches!(self.job, Job::Change(_))
+    }
+
     pub(super) fn is_reproposal(&self) -> bool {
         matches!(self.job, Job::Repropose)
     }
@@ -373,6 +377,8 @@ impl Registers {
     }
 
     /// Stores a command's outcome, and drops it. Dropping the last command of a request sends the answer.
+    ///
+    /// A change that was proposed may still take effect, so its client must not hear that nothing was done.
     pub(super) fn end(&self, command: QueuedCommand, mut outcome: Outcome) {
         if let Outcome::NoQuorum { was_proposed, .. } = &mut outcome {
             *was_proposed = command.was_proposed;
