@@ -239,7 +239,7 @@ fn apply(
                 is_crowded_out = runner.is_some_and(Runner::is_crowded_out);
                 ran
             };
-            // A change that fails leaves no trace, unless it is a repetition.
+            // A change that is crowded out must leave no trace, but a repetition is listed even if it fails.
             let before = if change.stamp.is_repeated { Some(proposal.clone()) } else { None };
             match proposal.apply_timed_by(timekeeper, change.stamp, change.condition, run) {
                 _ if is_crowded_out => {
@@ -253,6 +253,7 @@ fn apply(
                 Applied::Forgotten => Outcome::Forgotten,
             }
         }
+        // A release never waits in the queue, and a reproposal gets its outcome from the votes.
         Some(Job::Release(_) | Job::Repropose) => Outcome::Interrupted,
     };
     AppliedCommand { outcome, is_listed: false }

@@ -11,7 +11,7 @@
 //! - [`acceptor`] answers proposers and direct reads.
 //! - [`repropose`] has a state accepted again. That is the only repair: [`crate::background::anti_entropy`] and
 //!   [`sweep`] use it.
-//! - [`sweep`] expires values, collects tombstones and repairs corruption.
+//! - [`sweep`] expires values, collects tombstones and repairs corruption. [`evict`] deletes for eviction.
 //! - [`pages`] moves and collects the pages of large collections. [`bundles`] are such trees too.
 //! - [`rollback`] keeps a disk that has lost votes from casting more.
 //!

@@ -101,7 +101,7 @@ impl Registers {
         }
     }
 
-    /// Pulls a tree for this server's proposer, and waits a moment. Returns `false` if no owner gives it.
+    /// Pulls a tree for this server's proposer, and waits a moment. Returns `false` if the pull has failed.
     pub(in crate::requests::register) async fn await_tree(
         self: &Rc<Self>,
         name: &Bytes,

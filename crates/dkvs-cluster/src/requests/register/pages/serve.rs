@@ -57,7 +57,7 @@ impl Registers {
         self.owners.replica.with_pages_now(name, INLINE_LEN_MAX, |source| read(source, command, slot))
     }
 
-    /// The same on a thread of the store. `None` if it lacks a page, or needs too many.
+    /// The same on a thread of the store. `None` if it lacks a page, needs too many or has waited too long.
     pub(in crate::requests::register) async fn read_slowly(
         &self,
         name: &[u8],

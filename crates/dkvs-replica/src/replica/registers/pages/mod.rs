@@ -60,7 +60,7 @@ pub(in crate::replica) struct Pages {
     /// The sweeps under way.
     sweeps: BTreeMap<Bytes, Weak<RefCell<Marks>>>,
     inventories: Inventories,
-    /// Whether the index has changed since it was last asked for.
+    /// Whether the index has changed since the last [`Replica::take_page_news`].
     has_news: bool,
 }
 

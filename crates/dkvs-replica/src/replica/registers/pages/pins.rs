@@ -178,7 +178,7 @@ impl<T: Store> Replica<T> {
         pin.stored.set(Some(pin.used.get()));
         let state = &mut *self.state.borrow_mut();
         self.stage_pages(state, &pin.name, pages);
-        // No state may ever name these pages.
+        // Perhaps no state will ever name these pages, and then only a sweep frees them.
         self.stage_unswept(state, &pin.name);
         Ok(state.registers.pages.commit)
     }

@@ -11,7 +11,7 @@ use super::permits::PagePermit;
 use crate::disk::collection::{PageKeys, verified};
 use crate::replica::{Replica, ReplicaError};
 
-/// What a read of the page cache costs the event loop, counted in bytes of cached pages.
+/// The work of a page that is not in the [`PageCache`], beside its own bytes.
 const UNCACHED_COST: usize = 2 << 10;
 
 /// The result of work on a thread of the store.

@@ -107,7 +107,7 @@ impl Marks {
             Some(KeptAs::New) => self.kept.insert(id, KeptAs::Pinned),
             Some(KeptAs::Reachable | KeptAs::Pinned) => return false,
         };
-        // Leaves have no children to mark.
+        // A collection's leaves have no children. Those of a bundle's directory may, and their level is above 0.
         if id.level() > 0 {
             self.open.push(id);
         }
