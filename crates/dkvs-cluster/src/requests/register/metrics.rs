@@ -45,19 +45,16 @@ pub(crate) struct RegisterMetrics {
 
 impl RegisterMetrics {
     pub(crate) fn new() -> Self {
-        let [registers, tombstones, done, not_done, unknown, conflicts, refused_rounds] = Default::default();
-        let waiting = Gauge::new(WAITING_MAX);
-        let vote_bytes = Gauge::new(BYTES_MAX);
         Self {
-            registers,
-            tombstones,
-            done,
-            not_done,
-            unknown,
-            conflicts,
-            refused_rounds,
-            waiting,
-            vote_bytes,
+            registers: AtomicU64::new(0),
+            tombstones: AtomicU64::new(0),
+            done: AtomicU64::new(0),
+            not_done: AtomicU64::new(0),
+            unknown: AtomicU64::new(0),
+            conflicts: AtomicU64::new(0),
+            refused_rounds: AtomicU64::new(0),
+            waiting: Gauge::new(WAITING_MAX),
+            vote_bytes: Gauge::new(BYTES_MAX),
             proposal_bytes: Budget::new(PROPOSAL_BYTES_MAX),
             catch_ups: Budget::new(CATCH_UPS_MAX),
             backlog_bytes: Budget::new(BACKLOG_BYTES_MAX),

@@ -178,11 +178,11 @@ impl Registers {
     /// Takes a request. It is answered when all its commands have ended, or at its deadline.
     pub(crate) fn propose(
         self: &Rc<Self>,
-        Propose { passed_over, timeout_ms, orders: commands, .. }: Propose,
+        Propose { passed_over, timeout_ms, orders, .. }: Propose,
         lease: Lease,
         answer: impl FnOnce(Vec<Outcome>) + 'static,
     ) {
-        if commands.len() > ORDERS_MAX {
+        if orders.len() > ORDERS_MAX {
             return answer(Vec::new());
         }
         for outbox in passed_over.iter().filter_map(|owner| self.outboxes.get(owner.as_usize())) {
@@ -190,9 +190,9 @@ impl Registers {
         }
         let deadline = Deadline::new(Instant::now(), timeout_ms, self.config.timeout_max, &lease);
         let due = Cell::new(deadline.regular);
-        let outcomes = RefCell::new(vec![Outcome::Interrupted; commands.len()]);
+        let outcomes = RefCell::new(vec![Outcome::Interrupted; orders.len()]);
         let (_end, ended) = oneshot::channel();
-        let batch = batch_id(&commands);
+        let batch = batch_id(&orders);
         // Weak, because the queues keep this closure.
         let registers = Rc::downgrade(self);
         let answer = move |outcomes| {
@@ -216,16 +216,14 @@ impl Registers {
         if let Some(batch) = batch {
             self.batches.borrow_mut().insert(batch, Rc::downgrade(&request));
         }
-        let is_batch = commands.len() > 1;
+        let is_batch = orders.len() > 1;
         let now = self.confirmed_time().map(|time| time.now);
         let mut waits = false;
-        for (index, Order { name, action }) in commands.into_iter().enumerate() {
+        for (index, Order { name, action }) in orders.into_iter().enumerate() {
             match self.admit(&name, action, &request, now) {
                 Ok(job) => {
-                    waits |= self.enqueue(
-                        name,
-                        QueuedCommand { job, was_proposed: false, request: request.clone(), index },
-                    );
+                    let command = QueuedCommand { job, was_proposed: false, request: request.clone(), index };
+                    waits |= self.enqueue(name, command);
                 }
                 Err(outcome) => request.outcomes.borrow_mut()[index] = outcome,
             }

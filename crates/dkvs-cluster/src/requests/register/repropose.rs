@@ -90,10 +90,9 @@ impl Registers {
             batches.retain(|owners, _| owners[rank] == peers.me || peers.is_up(owners[rank]));
             let asked = batches.iter().flat_map(|(owners, indices)| {
                 indices.chunks(BATCH_LEN).map(async |indices| {
-                    let command =
-                        |&index: &usize| Order { name: names[index].clone(), action: Action::Settle };
-                    let commands = indices.iter().map(command).collect();
-                    (indices, self.submit_to(owners[rank], &owners[..rank], commands, time_max).await)
+                    let order = |&index: &usize| Order { name: names[index].clone(), action: Action::Settle };
+                    let orders = indices.iter().map(order).collect();
+                    (indices, self.submit_to(owners[rank], &owners[..rank], orders, time_max).await)
                 })
             });
             for (indices, outcomes) in join_all_local(asked).await {
@@ -156,23 +155,18 @@ impl Registers {
         }
     }
 
-    /// Gives commands to a proposer, as a client would.
+    /// Gives orders to a proposer, as a client would.
     pub(super) async fn submit_to(
         self: &Rc<Self>,
         owner: ServerIndex,
         before: &[ServerIndex],
-        commands: Vec<Order>,
+        orders: Vec<Order>,
         time_max: Duration,
     ) -> Vec<Outcome> {
         let peers = &self.owners.peers;
         let timeout_ms = u32::try_from(time_max.as_millis()).unwrap_or(u32::MAX);
-        let propose = Propose {
-            ring: peers.ring.id(),
-            owner,
-            passed_over: before.to_vec(),
-            timeout_ms,
-            orders: commands,
-        };
+        let propose =
+            Propose { ring: peers.ring.id(), owner, passed_over: before.to_vec(), timeout_ms, orders };
         if owner == peers.me {
             let (answer, answered) = oneshot::channel();
             self.propose(propose, Lease::unlimited(), |outcomes| drop(answer.send(outcomes)));

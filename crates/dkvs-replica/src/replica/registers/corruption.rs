@@ -80,19 +80,13 @@ impl<T: Store> Replica<T> {
         );
         self.change_promises(state, Promises::lose_state);
         state.registers.common.cache.hold(name);
-        state
-            .registers
-            .common
-            .tree
-            .committed([LeafChange { storage_key: storage_key_of(name), change: None }]);
+        let storage_key = storage_key_of(name);
+        let entry = listed_as(&storage_key);
+        state.registers.common.tree.committed([LeafChange { storage_key, change: None }]);
         self.tree_news.notify_one();
         state.corruption.count_finding(CacheKey::record(RecordKind::Register, name));
         state.corruption.registers_waiting += 1;
-        state.registers.listed.put(
-            Keyspace::RegistersDue,
-            listed_as(&storage_key_of(name)),
-            recoveries.to_be_bytes().to_vec(),
-        );
+        state.registers.listed.put(Keyspace::RegistersDue, entry, recoveries.to_be_bytes().to_vec());
         self.sync_next(state);
         self.register_damage_news.notify_one();
     }

@@ -21,11 +21,8 @@ impl Largest {
         let is_nearly_full = *len >= len_max as u64 / 4 * 3;
         let bundle = name.first().copied().filter(|_| is_bundle(name));
         let name = if is_nearly_full { name.split_first() } else { None };
-        Self {
-            len: *len,
-            nearly_full: name.map(|(db, key)| format!("{db}/{}", percent_encoded(key))),
-            bundle,
-        }
+        let nearly_full = name.map(|(db, key)| format!("{db}/{}", percent_encoded(key)));
+        Self { len: *len, nearly_full, bundle }
     }
 
     /// The reason for the server's health, if it is nearly full.

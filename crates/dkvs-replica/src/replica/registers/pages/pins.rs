@@ -120,14 +120,8 @@ impl<T: Store> Replica<T> {
 
     /// The pin of a tree that a pull or an upload has completed.
     pub fn whole_pin(&self, name: &Bytes, root: PageId) -> Option<Rc<Pin>> {
-        self.state
-            .borrow()
-            .registers
-            .pages
-            .pins
-            .get(&(name.clone(), root))
-            .filter(|pin| pin.has(root))
-            .cloned()
+        let pins = &self.state.borrow().registers.pages.pins;
+        pins.get(&(name.clone(), root)).filter(|pin| pin.has(root)).cloned()
     }
 
     /// Whether an upload or a pull has stored pages of this register within this time.
