@@ -6,6 +6,9 @@ use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;
+use dkvs_core::ring::groups::GroupId;
+use dkvs_proto::message::register::{Purpose, Voted};
+use dkvs_proto::register::Accepted;
 use dkvs_storage::{Store, StoreError};
 
 use crate::membership::{Seat, Views};
@@ -60,5 +63,23 @@ impl<T: Store> Replica<T> {
     #[deprecated(note = "use `repair_list`")]
     pub async fn damaged_places(&self, after: Option<Bytes>) -> Result<Vec<Bytes>, StoreError> {
         self.repair_list(after).await
+    }
+
+    /// The second phase of Paxos, without a purpose or pages.
+    #[deprecated(note = "use `accept_with`")]
+    pub fn accept(&self, group: GroupId, name: &Bytes, proposed: &Accepted) -> Result<u64, Voted> {
+        self.accept_with(None, group, name, proposed, None)
+    }
+
+    /// The second phase of Paxos, without pages.
+    #[deprecated(note = "use `accept_with`")]
+    pub fn accept_for(
+        &self,
+        purpose: Option<Purpose>,
+        group: GroupId,
+        name: &Bytes,
+        proposed: &Accepted,
+    ) -> Result<u64, Voted> {
+        self.accept_with(purpose, group, name, proposed, None)
     }
 }

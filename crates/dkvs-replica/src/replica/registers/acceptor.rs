@@ -119,29 +119,8 @@ impl<T: Store> Replica<T> {
         Ok(Promised { held, floor: registers.promises.highest().floor, commit })
     }
 
-    /// The second phase of Paxos. Returns the commit.
-    ///
-    /// # Errors
-    /// The answer of an acceptor that does not accept.
-    pub fn accept(&self, group: GroupId, name: &Bytes, proposed: &Accepted) -> Result<u64, Voted> {
-        self.accept_for(None, group, name, proposed)
-    }
-
-    /// Like [`Replica::accept`]. A state with a purpose may use the reserved disk space.
-    ///
-    /// # Errors
-    /// The answer of an acceptor that does not accept.
-    pub fn accept_for(
-        &self,
-        purpose: Option<Purpose>,
-        group: GroupId,
-        name: &Bytes,
-        proposed: &Accepted,
-    ) -> Result<u64, Voted> {
-        self.accept_with(purpose, group, name, proposed, None)
-    }
-
-    /// Like [`Replica::accept_for`], for a state that may come with new pages.
+    /// The second phase of Paxos, for a state that may come with new pages. Returns the commit. A state with a purpose
+    /// may use the reserved disk space.
     ///
     /// # Errors
     /// The answer of an acceptor that does not accept.
