@@ -64,7 +64,7 @@ impl ClientCore {
 
     /// While reads fill the cache, they all prefer the servers from this one on, so that hits need few barriers. Each
     /// front end begins behind its own server. Unless all servers own all keys, that would load them unevenly.
-    pub(crate) fn steady_turn(&self, snapshot: &Snapshot, local: &[ServerIndex]) -> Option<usize> {
+    pub(crate) fn steady_offset(&self, snapshot: &Snapshot, local: &[ServerIndex]) -> Option<usize> {
         let ring = &snapshot.ring;
         if !self.with_cache(|cache| cache.is_active())?
             || ring.group(Partition::new(0)).owners.len() < ring.servers().len()

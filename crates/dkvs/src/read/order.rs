@@ -21,9 +21,9 @@ pub(crate) struct OwnerOrder {
     pub(super) local: Owners,
     /// Whether one of them coordinates the puts of this client.
     pub(super) puts_locally: bool,
-    /// Counts the client's reads, so that the owners take turns.
-    pub(super) turn: usize,
-    /// Whether the turn is the [same for all reads](ClientCore::steady_turn) instead.
+    /// Where the round robin over the owners begins. It rises with each read of the client.
+    pub(super) offset: usize,
+    /// Whether the offset is the [same for all reads](ClientCore::steady_offset) instead.
     pub(super) is_steady: bool,
     pub(super) overdue: Vec<SocketAddr>,
 }
@@ -36,7 +36,7 @@ impl ClientCore {
     pub(crate) fn owner_order(&self, snapshot: &Snapshot) -> OwnerOrder {
         OwnerOrder {
             local: self.local_servers(snapshot),
-            turn: self.reads().fetch_add(1, Ordering::Relaxed),
+            offset: self.reads().fetch_add(1, Ordering::Relaxed),
             is_steady: false,
             puts_locally: self.puts_locally().load(Ordering::Relaxed),
             overdue: self.overdue(snapshot, QuorumKind::Read),
@@ -100,10 +100,10 @@ impl OwnerOrder {
         let (_, rest) = owners.split_at_mut(kept);
         if shares_owners {
             // All keys prefer the same servers, so a batch takes as few messages as it can.
-            let first = self.turn % servers;
+            let first = self.offset % servers;
             rest.sort_unstable_by_key(|owner| (owner.as_usize() < first, *owner));
         } else if !rest.is_empty() {
-            rest.rotate_left(self.turn % rest.len());
+            rest.rotate_left(self.offset % rest.len());
         }
         snapshot.nearest_first(&mut owners);
         if (quorum.r() > 1 || self.puts_locally)

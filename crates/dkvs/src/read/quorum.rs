@@ -6,9 +6,9 @@
 //!                                          not equal: a server coordinates the get, with read repair
 //! ```
 //! Equal digests mean equal records, so R owners hold the values that the get returns. The client merges and writes
-//! nothing. The nearest owners take turns, and one in the client's own process always comes first. An owner that fails
-//! is replaced by the next one. During a membership change, R owners of each layout must agree, and in the
-//! scope `each` R owners of each datacenter.
+//! nothing. Reads go round robin to the nearest owners, and one in the client's own process always comes first. An
+//! owner that fails is replaced by the next one. During a membership change, R owners of each layout must agree, and in
+//! the scope `each` R owners of each datacenter.
 
 use std::sync::Arc;
 
@@ -97,8 +97,8 @@ impl ClientCore {
         done: impl FnMut(usize, ReadOutcome),
     ) {
         let mut order = self.owner_order(snapshot);
-        if let Some(turn) = self.steady_turn(snapshot, &order.local) {
-            order = OwnerOrder { turn, is_steady: true, ..order };
+        if let Some(offset) = self.steady_offset(snapshot, &order.local) {
+            order = OwnerOrder { offset, is_steady: true, ..order };
         }
         let read = DirectRead {
             snapshot,

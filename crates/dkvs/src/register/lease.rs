@@ -142,19 +142,19 @@ impl Contender {
         asked + self.ttl - self.ttl / MARGIN_PART
     }
 
-    pub(super) fn hold(self, turn: Position) -> LockGuard {
+    pub(super) fn hold(self, granted: Position) -> LockGuard {
         let lease =
-            Arc::new(Lease { until: Mutex::new(self.end_after(turn.asked)), shortened: Notify::new() });
+            Arc::new(Lease { until: Mutex::new(self.end_after(granted.asked)), shortened: Notify::new() });
         let (hold, mut dropped) = oneshot::channel();
         let (tell, released) = oneshot::channel();
-        let guard = LockGuard { token: turn.version, lease: lease.clone(), hold, released };
+        let guard = LockGuard { token: granted.version, lease: lease.clone(), hold, released };
         self.register.client.clone().spawn(async move {
             tokio::select! {
                 biased;
                 _ = &mut dropped => {}
                 // The rest of the lease is the holder's time to stop.
                 () = lease.ended() => drop(dropped.await),
-                () = self.renew(&lease, turn.asked) => drop(dropped.await),
+                () = self.renew(&lease, granted.asked) => drop(dropped.await),
             }
             drop(tell.send(self.leave().await));
         });

@@ -126,11 +126,11 @@ impl LockCore {
         let mut joined = contender.run(&self.join(&contender, 0)).await?;
         let since = joined.version;
         while joined.standing != LockStanding::Holding {
-            let Ok(turn) = timeout_at(end, self.await_lease(&contender, joined)).await else {
+            let Ok(waited) = timeout_at(end, self.await_lease(&contender, joined)).await else {
                 return Ok(None);
             };
-            joined = match turn? {
-                turn if turn.standing == LockStanding::Holding => turn,
+            joined = match waited? {
+                granted if granted.standing == LockStanding::Holding => granted,
                 // The queue has expired with its holder.
                 _ => contender.run(&self.join(&contender, since)).await?,
             };
@@ -156,7 +156,7 @@ impl LockCore {
             let join = self.join(&contender, since);
             // The first attempt is not interrupted, or the departure could overtake it.
             let first = contender.run(&join).await;
-            let turn = async {
+            let waiting = async {
                 let joined = match first {
                     Err(error) if since > 0 && may_pass(&error) => persist(&contender, &join).await?,
                     joined => joined?,
@@ -166,12 +166,12 @@ impl LockCore {
             };
             let outcome = tokio::select! {
                 biased;
-                turn = turn => turn.map(Some),
+                waited = waiting => waited.map(Some),
                 () = &mut end => Ok(None),
             };
             match outcome {
-                Ok(Some(turn)) if turn.standing == LockStanding::Holding => {
-                    return Ok(Some(contender.hold(turn)));
+                Ok(Some(granted)) if granted.standing == LockStanding::Holding => {
+                    return Ok(Some(contender.hold(granted)));
                 }
                 // The queue has expired with its holder.
                 Ok(Some(_)) => contender.has_left = true,
@@ -196,7 +196,7 @@ impl LockCore {
         }
         loop {
             if last.standing == LockStanding::Waiting {
-                (last.standing, last.version) = self.await_turn(contender, last.version).await?;
+                (last.standing, last.version) = self.await_handover(contender, last.version).await?;
             }
             if last.standing == LockStanding::Holding && Instant::now() >= contender.renewal_after(last.asked)
             {
@@ -230,7 +230,11 @@ impl LockCore {
     }
 
     /// Returns when a contender that waited at `version` does so no more.
-    async fn await_turn(&self, contender: &Contender, version: u64) -> Result<(LockStanding, u64), Error> {
+    async fn await_handover(
+        &self,
+        contender: &Contender,
+        version: u64,
+    ) -> Result<(LockStanding, u64), Error> {
         let topic = self.register.topic(&Command::Lock(LockCommand::Standing(contender.id)), true);
         let waiting =
             State::Register(RegisterState { version, reply: LockStanding::Waiting.reply().encode() });

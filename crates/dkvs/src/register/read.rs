@@ -136,9 +136,9 @@ impl ClientCore {
     ) {
         let local = self.local_servers(snapshot);
         let mut servers = Vec::from_iter(snapshot.ring.servers().indices());
-        let next_turn = || self.reads().fetch_add(1, Ordering::Relaxed);
-        let turn = self.steady_turn(snapshot, &local).unwrap_or_else(next_turn) % servers.len();
-        servers.rotate_left(turn);
+        let next_offset = || self.reads().fetch_add(1, Ordering::Relaxed);
+        let offset = self.steady_offset(snapshot, &local).unwrap_or_else(next_offset) % servers.len();
+        servers.rotate_left(offset);
         servers.sort_by_key(|server| !local.contains(server));
         snapshot.nearest_first(&mut servers);
         snapshot.slow_last(&mut servers, &self.overdue(snapshot, QuorumKind::Read));

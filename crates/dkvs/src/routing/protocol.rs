@@ -86,13 +86,13 @@ impl ClientCore {
     ) -> Result<Arc<Snapshot>, Error> {
         let start = Instant::now();
         let mut has_answer = false;
-        let mut turn = 0;
+        let mut asked = 0;
         loop {
-            // The servers take turns, because one that is cut off may not have heard of the view.
+            // The servers are asked round robin, because one that is cut off may not have heard of the view.
             let known = self.snapshot();
             let servers = known.ring.servers();
-            let server = servers.indices().nth(turn % servers.len()).expect("a ring has a server");
-            turn += 1;
+            let server = servers.indices().nth(asked % servers.len()).expect("a ring has a server");
+            asked += 1;
             match timeout_at(deadline, self.outcome(&known, server, deadline)).await {
                 Ok(Outcome::Newer | Outcome::Same) => has_answer = true,
                 Ok(Outcome::Foreign) => {

@@ -38,7 +38,7 @@ impl ClientCore {
         topic: &Topic,
         current: Option<&State>,
     ) -> Result<Option<State>, Error> {
-        let _turn = self.watching().reads.acquire().await;
+        let _permit = self.watching().reads.acquire().await;
         if self.snapshot().view.is_none() {
             // A list of servers does not tell their protocol.
             self.refresh().await?;
