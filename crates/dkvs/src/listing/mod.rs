@@ -285,10 +285,10 @@ impl ClientCore {
         r: usize,
         listing: Listing,
     ) -> Result<Vec<Bytes>, Error> {
-        let key_if_exists = |((_, key), fingerprints): (ListCursor, Vec<EntryHash>)| async move {
+        let key_if_exists = |((_, key), digests): (ListCursor, Vec<EntryHash>)| async move {
             // An owner sends a digest of zero if only a read can tell whether the key counts.
-            let is_settled = fingerprints.len() == r
-                && fingerprints.iter().all(|hash| *hash == fingerprints[0] && *hash != EntryHash::ZERO);
+            let is_settled = digests.len() == r
+                && digests.iter().all(|hash| *hash == digests[0] && *hash != EntryHash::ZERO);
             let key =
                 if matches!(listing, Listing::Registers(_)) { key.slice(key.len().min(1)..) } else { key };
             if is_settled {
@@ -390,8 +390,8 @@ impl MergedLists {
     fn cut(&mut self) {
         if let Some(reached) = &self.reached {
             let mut beyond = self.keys.split_off(reached);
-            if let Some((position, fingerprints)) = beyond.remove_entry(reached) {
-                self.keys.insert(position, fingerprints);
+            if let Some((position, digests)) = beyond.remove_entry(reached) {
+                self.keys.insert(position, digests);
             }
         }
     }

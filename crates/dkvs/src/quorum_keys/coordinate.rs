@@ -193,9 +193,9 @@ where
                 || self.client.local_servers(snapshot).contains(&server)
         };
         // The server may only be busy. An edit has no other to save time for, and nor has a last attempt.
-        let is_patient = is_edit || !has_failover && is_worth_waiting();
+        let waits_out_silence = is_edit || !has_failover && is_worth_waiting();
         let options = CallOptions {
-            silence: if is_patient { None } else { Some(*silence) },
+            silence: if waits_out_silence { None } else { Some(*silence) },
             passed_on,
             is_short_only,
             ..CallOptions::until(deadline)

@@ -15,7 +15,7 @@ use crate::lock;
 /// Keys in a batch. With several batches, the results of one are used while servers work on the next.
 pub(crate) const BATCH_KEYS_MAX: usize = 112;
 
-/// The batches that have not left yet. Reads share one if their terms `T` are equal. A `W` receives a read's result.
+/// The batches that have not left yet. Reads share one if their options `T` are equal. A `W` gets a read's result.
 #[derive(Debug)]
 pub struct Coalescer<T, W> {
     open: Mutex<Vec<Batch<T, W>>>,
@@ -25,8 +25,8 @@ pub struct Coalescer<T, W> {
 /// Reads that travel together.
 #[derive(Debug)]
 pub struct Batch<T, W> {
-    /// The terms of all its reads.
-    pub terms: T,
+    /// The options of all its reads.
+    pub options: T,
     /// The keys, each once, in the order of their first reads.
     pub keys: Vec<Bytes>,
     /// The reads of each key.
@@ -43,14 +43,14 @@ impl<T, W> Default for Coalescer<T, W> {
 impl<T: PartialEq, W> Coalescer<T, W> {
     /// Adds a read. Returns true for the first one: the caller then spawns a task that calls [`Coalescer::take`].
     #[must_use]
-    pub fn add(&self, key: &Bytes, terms: T, waiter: W) -> bool {
+    pub fn add(&self, key: &Bytes, options: T, waiter: W) -> bool {
         let mut open = lock(&self.open);
         let is_first = open.is_empty();
-        let fits = |batch: &Batch<T, W>| batch.terms == terms && batch.keys.len() < BATCH_KEYS_MAX;
+        let fits = |batch: &Batch<T, W>| batch.options == options && batch.keys.len() < BATCH_KEYS_MAX;
         let found = open.iter().rposition(fits).unwrap_or_else(|| {
             let keys = Vec::with_capacity(16);
             let waiters = Vec::with_capacity(16);
-            open.push(Batch { terms, keys, waiters, indices: HashMap::with_capacity(BATCH_KEYS_MAX) });
+            open.push(Batch { options, keys, waiters, indices: HashMap::with_capacity(BATCH_KEYS_MAX) });
             open.len() - 1
         });
         let Batch { keys, waiters, indices, .. } = &mut open[found];

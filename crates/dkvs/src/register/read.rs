@@ -116,7 +116,7 @@ impl RegisterCore {
 
 impl ClientCore {
     async fn send_reads(self, batch: Batch<(Bytes, Duration), WaitingRead>) {
-        let Batch { terms: (command, _), keys, mut waiters, .. } = batch;
+        let Batch { options: (command, _), keys, mut waiters, .. } = batch;
         let Some(deadline) = waiters.iter().flatten().map(|(deadline, _)| *deadline).min() else { return };
         let done = |index: usize, direct: Direct| {
             // A caller may have stopped waiting.

@@ -134,9 +134,9 @@ impl FeedTask {
                 )
             };
             match self.placement.as_ref().map_or(FeedVerdict::Doubtful(PAUSE_MAX), judge) {
-                FeedVerdict::Doubtful(patience) => {
+                FeedVerdict::Doubtful(grace) => {
                     let pause = self.backoff.map_or(Duration::ZERO, |backoff| backoff.pause());
-                    break Some(Instant::now() + patience.max(pause));
+                    break Some(Instant::now() + grace.max(pause));
                 }
                 FeedVerdict::Replaced(next) => {
                     self.read_at = None;

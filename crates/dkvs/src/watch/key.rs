@@ -175,7 +175,7 @@ impl WatchedKey {
 impl Watcher for KeyWatcher {
     type Item = Got;
 
-    async fn begin(&mut self, patience: Duration) -> Result<(Subscription, Arc<State>), Error> {
+    async fn begin(&mut self, wait_max: Duration) -> Result<(Subscription, Arc<State>), Error> {
         let mut subscription = self.watched.subscribe()?;
         let Some(after) = &self.after else {
             let state = subscription.fresh().await?;
@@ -183,7 +183,7 @@ impl Watcher for KeyWatcher {
         };
         let seen = Seen { may_be_lost: true, ..Seen::of(after)? };
         // A read that fails says more than this timeout, so it gets its time first.
-        let time = patience + self.watched.client.timeout();
+        let time = wait_max + self.watched.client.timeout();
         let caught_up = timeout(time, self.watched.catch_up(&mut subscription, &seen)).await;
         let state = caught_up.map_err(|_| not_arrived(time))??;
         self.shown = Some(seen.counted_in(state.key()));

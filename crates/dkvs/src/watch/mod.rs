@@ -54,7 +54,7 @@ use crate::error::Error;
 const BEGIN_PAUSE: Duration = Duration::from_millis(500);
 
 /// How long a confirmation waits for the state that its reader has seen elsewhere.
-const CONFIRM_PATIENCE: Duration = Duration::from_secs(1);
+const CONFIRM_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The states of a key, as a [`Stream`]. It may skip states, but never misses the last one. It goes back only if all
 /// owners have lost a write, or if a wrong clock had expired a value.
@@ -73,10 +73,10 @@ pub(crate) trait Watcher: Send + 'static {
     type Item: Send + 'static;
 
     /// Subscribes, and returns the first state that is no older than the reader's. It may be cancelled or fail, and is
-    /// then called again. If it has to wait for such a state, it fails after `patience`.
+    /// then called again. If it has to wait for such a state, it fails after `wait_max`.
     fn begin(
         &mut self,
-        patience: Duration,
+        wait_max: Duration,
     ) -> impl Future<Output = Result<(Subscription, Arc<State>), Error>> + Send;
 
     /// The item for a state. `None` if the reader has it already.
@@ -161,15 +161,15 @@ impl<W: Watcher> Follower<W> {
                 let state = subscription.fresh().await?;
                 return self.watcher.show(&state);
             }
-            let first = self.begin(CONFIRM_PATIENCE).await?;
+            let first = self.begin(CONFIRM_WAIT_MAX).await?;
             if let Some(item) = self.watcher.show(&first)? {
                 return Ok(Some(item));
             }
         }
     }
 
-    async fn begin(&mut self, patience: Duration) -> Result<Arc<State>, Error> {
-        let (subscription, state) = self.watcher.begin(patience).await?;
+    async fn begin(&mut self, wait_max: Duration) -> Result<Arc<State>, Error> {
+        let (subscription, state) = self.watcher.begin(wait_max).await?;
         self.subscription = Some(subscription);
         Ok(state)
     }

@@ -71,7 +71,7 @@ impl Reads {
 
     async fn send(
         self: Arc<Self>,
-        Batch { terms: choice, keys, mut waiters, .. }: Batch<QuorumChoice, Reader>,
+        Batch { options: choice, keys, mut waiters, .. }: Batch<QuorumChoice, Reader>,
     ) {
         // Replies leave in the order of the keys, so later values must not take the budget that earlier ones wait for.
         // Once it runs short, long values are left to the reads below, which keep that order.
