@@ -72,8 +72,6 @@ use futures::future::BoxFuture;
 pub use dkvs_commands::{Class, Command, Reply, Slot};
 pub use dkvs_commands::{Collection, CommandError};
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::item::{ItemError, has_mark};
-use dkvs_core::limits::KEY_LEN_MAX;
 pub use dkvs_core::membership::view::{Db0, Features};
 pub use dkvs_core::register::bundle::BUNDLES;
 #[doc(hidden)]
@@ -109,6 +107,7 @@ use crate::client::Client;
 use crate::client::core::{ClientCore, NONSENSE};
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
+use crate::key_rules::check_key;
 
 /// A linearizable key. [`Client::register`] makes one, without a request.
 pub struct Register<S: Socket = Port> {
@@ -301,11 +300,9 @@ impl RegisterCore {
             return Ok(());
         }
         check_db(self.name[0])?;
-        match self.name.len() - 1 {
-            _ if has_mark(&self.name[1..]) => Err(ItemError::Mark.into()),
-            ..=KEY_LEN_MAX => Ok(()),
-            len => Err(Error::Usage(format!("the key has {len} bytes; at most {KEY_LEN_MAX} are allowed"))),
-        }
+        let key = &self.name[1..];
+        // Unlike a quorum key, it may be empty.
+        if key.is_empty() { Ok(()) } else { check_key(key) }
     }
 }
 
