@@ -213,7 +213,7 @@ impl ChangeCore {
                 Box::pin(self.register.upload_value(value)).await.map_err(|error| self.unless_sent(error))?;
             }
             let decided = self.register.change(&command, self.condition, self.id, self.above).await?;
-            if decided.reply.is_empty() {
+            if decided.is_conflict() {
                 return Err(RegisterError::Conflict {
                     version: Some(decided.version).filter(|version| *version > 0),
                 });

@@ -139,10 +139,14 @@ pub struct Versioned {
 }
 
 impl Versioned {
+    fn new(Value { kind, bytes, expires }: Value, version: u64) -> Self {
+        Self { value: bytes, kind, version, expires }
+    }
+
     /// From the reply to [`Command::Fetch`].
     fn of(version: u64, reply: Reply) -> Result<Option<Self>, Error> {
         let Reply::Whole(value) = reply else { return Err(unexpected(&reply)) };
-        Ok(value.map(|Value { kind, bytes, expires }| Self { value: bytes, kind, version, expires }))
+        Ok(value.map(|value| Self::new(value, version)))
     }
 
     /// The elements of a hash, list, set or sorted set. `None` for any other type. Read a stream with a Redis client.
@@ -181,13 +185,17 @@ impl RegisterError {
 /// The encoded result of a command that was decided.
 struct Decided {
     version: u64,
-    /// Empty after a conflict.
     reply: Bytes,
     /// The owner that has run the command.
     source: ProposerHint,
 }
 
 impl Decided {
+    /// Whether the condition of a change did not hold. There is no reply then.
+    fn is_conflict(&self) -> bool {
+        self.reply.is_empty()
+    }
+
     fn reply(&self) -> Result<Reply, Error> {
         Reply::decode(&self.reply).ok_or_else(nonsense)
     }

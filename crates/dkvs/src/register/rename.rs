@@ -206,8 +206,7 @@ impl Rename<'_> {
                     stamp: Stamp { sent_ms: source.client.wall_ms(), ..stamp },
                 };
                 let deleted = source.submit(delete, Instant::now(), false, Some(reserved.hint())).await?;
-                let is_conflict = deleted.decided()?.reply.is_empty();
-                return Ok(if is_conflict { None } else { Some(Renamed::Moved) });
+                return Ok(if deleted.decided()?.is_conflict() { None } else { Some(Renamed::Moved) });
             }
             Ok(Next::Again) => Ok(None),
             Ok(Next::End(renamed)) => Ok(Some(renamed)),
@@ -230,7 +229,7 @@ impl Rename<'_> {
         };
         let store = Command::Store { value: Some(value), ttl_ms: None };
         let stored = self.change_target(&store, condition).await?;
-        if stored.reply.is_empty() {
+        if stored.is_conflict() {
             return Ok(Next::End(if self.written.is_some() {
                 Renamed::OnlyCopied
             } else {
@@ -257,7 +256,7 @@ impl Rename<'_> {
             return Ok(Renamed::OnlyCopied);
         }
         let deleted = self.change_target(&Command::DELETE, Condition::Version(version)).await?;
-        Ok(if deleted.reply.is_empty() { Renamed::OnlyCopied } else { reason })
+        Ok(if deleted.is_conflict() { Renamed::OnlyCopied } else { reason })
     }
 }
 

@@ -50,7 +50,7 @@ impl Download {
         let value = slot.value?;
         let pieces = VecDeque::from([Piece::of(&value)?]);
         let flat_len = Descriptor::flat_len_of(&value);
-        Some(Self { stored: Self::versioned(value, version), flat_len, reader, read_at, pieces })
+        Some(Self { stored: Versioned::new(value, version), flat_len, reader, read_at, pieces })
     }
 
     /// How many entries a collection gives. `None` unless it has pages.
@@ -62,8 +62,8 @@ impl Download {
 
     /// The value of a bundle's key, in the form of a register's.
     #[must_use]
-    pub fn versioned(Value { kind, bytes, expires }: Value, version: u64) -> Versioned {
-        Versioned { value: bytes, kind, version, expires }
+    pub fn versioned(value: Value, version: u64) -> Versioned {
+        Versioned::new(value, version)
     }
 
     /// The next entries, one for each element or key. `None` after the last.

@@ -21,7 +21,6 @@ pub(super) mod largest;
 use dkvs_commands::transaction::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::register::Value;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_net::Socket;
 use dkvs_proto::page::Descriptor;
@@ -145,8 +144,7 @@ impl RegisterCore {
             let Opened { slot, version, reader, .. } = self.open().await?;
             let Some(mut value) = slot.value else { return Ok(None) };
             flatten(&mut value, &reader.fetch_all().await?).map_err(RegisterError::Rejected)?;
-            let Value { kind, bytes, expires } = value;
-            Ok(Some(Versioned { value: bytes, kind, version, expires }))
+            Ok(Some(Versioned::new(value, version)))
         })
     }
 }
