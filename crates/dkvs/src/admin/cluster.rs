@@ -233,10 +233,8 @@ impl ClientCore {
                 }
             }
         };
-        first_answer(members(snapshot), self.config().silence_max, deadline, ask).await.map_err(|in_vain| {
-            let in_vain = in_vain.into_iter().map(|(server, report)| (snapshot.name(server), report));
-            Error::Unavailable(no_server(in_vain.collect(), start))
-        })
+        let answer = first_answer(members(snapshot), self.config().silence_max, deadline, ask).await;
+        answer.map_err(|reports| snapshot.unavailable(reports, start))
     }
 
     pub(crate) async fn with_protocol(&self, protocol: u16, features: &str) -> Result<(), Error> {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::client::Client;
 use crate::client::core::ClientCore;
-use crate::error::{Error, OwnerReport, no_server};
+use crate::error::{Error, OwnerReport};
 use crate::routing::distance::NEAR;
 use crate::routing::home::Home;
 use crate::routing::snapshot::Snapshot;
@@ -75,8 +75,8 @@ impl ClientCore {
         };
         timeout_at(deadline, found).await.ok().flatten().ok_or_else(|| {
             let snapshot = self.snapshot();
-            let silent = probed(&snapshot).map(|(_, server)| (snapshot.name(server), OwnerReport::TimedOut));
-            Error::Unavailable(no_server(silent.collect(), start))
+            let silent = probed(&snapshot).map(|(_, server)| (server, OwnerReport::TimedOut));
+            snapshot.unavailable(silent.collect(), start)
         })
     }
 

@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::admin::request::call_admin_at;
 use crate::client::Client;
 use crate::client::core::{ClientCore, NONSENSE, silent};
-use crate::error::{Error, OwnerReport, in_words, no_server};
+use crate::error::{Error, OwnerReport, in_words};
 use crate::routing::snapshot::{Outcome, Reported, RingFetch, Snapshot};
 
 /// The pause before a retry when a server's view is stale.
@@ -92,11 +92,7 @@ impl ClientCore {
                     Ok(_) => return Ok(()),
                     Err(_) if foreign.get().is_some_and(|report| self.take_foreign(snapshot, report)) => {}
                     Err(_) if stranger.get().is_some() => return Ok(()),
-                    Err(in_vain) => {
-                        let in_vain =
-                            in_vain.into_iter().map(|(server, report)| (snapshot.name(server), report));
-                        return Err(Error::Unavailable(no_server(in_vain.collect(), start)));
-                    }
+                    Err(reports) => return Err(snapshot.unavailable(reports, start)),
                 }
             }
         })

@@ -14,7 +14,7 @@ use dkvs_core::membership::features::{
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::core::ClientCore;
-use crate::error::{Error, OwnerReport, no_server};
+use crate::error::{Error, OwnerReport};
 use crate::routing::snapshot::{Outcome, Snapshot};
 
 /// How often the client asks whether the cluster speaks it yet.
@@ -113,9 +113,8 @@ impl ClientCore {
             }
             let reason = match (has_answer, has_met) {
                 (false, _) => {
-                    let servers = snapshot.ring.servers().iter();
-                    let silent = servers.map(|entry| (entry.name.clone(), OwnerReport::TimedOut));
-                    return Err(Error::Unavailable(no_server(silent.collect(), start)));
+                    let silent = snapshot.ring.servers().indices().map(|at| (at, OwnerReport::TimedOut));
+                    return Err(snapshot.unavailable(silent.collect(), start));
                 }
                 (true, false) => {
                     "they need all servers to have met once: start the others, or upgrade older ones"

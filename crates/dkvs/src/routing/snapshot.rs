@@ -22,7 +22,7 @@ use dkvs_proto::message::admin::{RingReport, ScopedDefaults};
 use dkvs_proto::message::client as wire;
 use tokio::time::Instant;
 
-use crate::error::{Error, StandIn};
+use crate::error::{Error, OwnerReport, StandIn, no_server};
 use crate::lock;
 use crate::routing::distance::Distances;
 use crate::routing::home::Home;
@@ -280,6 +280,12 @@ impl Snapshot {
     pub(crate) fn names(&self, mut servers: Vec<ServerIndex>) -> Vec<ServerName> {
         servers.retain(|&server| self.knows(server));
         servers.into_iter().map(|server| self.name(server)).collect()
+    }
+
+    /// The error if none of these servers has answered since `start`.
+    pub(crate) fn unavailable(&self, reports: Vec<(ServerIndex, OwnerReport)>, start: Instant) -> Error {
+        let named = reports.into_iter().map(|(server, report)| (self.name(server), report));
+        Error::Unavailable(no_server(named.collect(), start))
     }
 
     pub(crate) fn stand_ins(&self, stand_ins: Vec<wire::StandIn>) -> Vec<StandIn> {

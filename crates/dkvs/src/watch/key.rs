@@ -26,7 +26,7 @@ use super::subscription::Subscription;
 use super::{Watch, Watcher};
 use crate::client::Client;
 use crate::client::core::{ClientCore, NONSENSE, silent};
-use crate::error::{Error, OwnerReport, in_words, no_server};
+use crate::error::{Error, OwnerReport, in_words};
 use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::context::Context;
 use crate::quorum_keys::got::Got;
@@ -164,10 +164,8 @@ impl WatchedKey {
             };
             Ok(is_valid)
         };
-        let is_valid = hedged(snapshot.best_first(), deadline, ask).await.map_err(|in_vain| {
-            let in_vain = in_vain.into_iter().map(|(server, report)| (snapshot.name(server), report));
-            Error::Unavailable(no_server(in_vain.collect(), start))
-        })?;
+        let answer = hedged(snapshot.best_first(), deadline, ask).await;
+        let is_valid = answer.map_err(|reports| snapshot.unavailable(reports, start))?;
         if is_valid { Ok(()) } else { Err(bad_context()) }
     }
 }
