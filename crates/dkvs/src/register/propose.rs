@@ -13,12 +13,12 @@ use std::time::Duration;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::quorum::route::RouteReply;
 use dkvs_core::register::partition_of;
+use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::CallError;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::Failure;
 use dkvs_proto::message::register::{Action, Order, Outcome};
-use smallvec::SmallVec;
 use tokio::time::{Instant, sleep_until};
 
 use super::shared::{Destination, ProposerAnswer, ProposerHint};
@@ -27,6 +27,7 @@ use crate::client::core::{NONSENSE, silent};
 use crate::error::{Error, ErrorKind, OVERLOADED, OwnerReport, QuorumKind, in_words};
 use crate::front_end::progress::OVERLOAD_PAUSE;
 use crate::lock;
+use crate::read::order::Owners;
 use crate::routing::failover::{Attempt, Attempts, Operation};
 use crate::routing::snapshot::Snapshot;
 
@@ -191,14 +192,9 @@ impl Operation for Submission<'_> {
 }
 
 impl Submission<'_> {
-    /// The first owner that has not failed, with suspects last.
     fn best_owner(&self) -> Option<ServerIndex> {
         let Route { snapshot, passed_over, .. } = &self.route;
-        let owners = &snapshot.ring.group(partition_of(&self.register.name)).owners;
-        let mut owners: SmallVec<[_; 8]> =
-            owners.iter().copied().filter(|owner| !passed_over.contains(owner)).collect();
-        snapshot.suspects_last(&mut owners);
-        owners.first().copied()
+        likely_proposer(snapshot, snapshot.ring.group(partition_of(&self.register.name)), passed_over)
     }
 
     /// Prepares the next attempt after one that has decided nothing.
@@ -389,6 +385,18 @@ impl Submission<'_> {
             attempts.report(server, report);
         }
     }
+}
+
+/// The first owner that is not passed over, with suspects last.
+pub(super) fn likely_proposer(
+    snapshot: &Snapshot,
+    group: &Group,
+    passed_over: &[ServerIndex],
+) -> Option<ServerIndex> {
+    let mut owners: Owners =
+        group.owners.iter().copied().filter(|owner| !passed_over.contains(owner)).collect();
+    snapshot.suspects_last(&mut owners);
+    owners.first().copied()
 }
 
 async fn pause(time: Duration, attempts: &Attempts) {

@@ -23,10 +23,10 @@ use dkvs_net::CallError;
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::register::{Action, Held, ReadRegisters};
-use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::propose::likely_proposer;
 use super::shared::{Direct, ProposerHint, WaitingRead};
 use super::{Decided, RegisterCore};
 use crate::client::core::ClientCore;
@@ -34,6 +34,7 @@ use crate::error::{Error, QuorumKind};
 use crate::front_end::cache::entry::{CACHED_LEN_MAX, CacheKey, Cached, Fill};
 use crate::read::coalesce::Batch;
 use crate::read::direct::{Copies, DirectRead, Question, Rules, Step, Told};
+use crate::read::order::Owners;
 use crate::routing::snapshot::Snapshot;
 
 static FETCH_TIMED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchTimed.encode());
@@ -67,7 +68,7 @@ struct RegisterRead<'a> {
     held: Option<(Held, ProposerHint)>,
     fill: Option<Box<Fill>>,
     /// The owners that were asked first. They are a quorum.
-    asked: SmallVec<[ServerIndex; 8]>,
+    asked: Owners,
 }
 
 impl RegisterCore {
@@ -176,11 +177,12 @@ impl<'a> Rules for RegisterRules<'a> {
     fn begin(&self, name: &Bytes, mut ask: impl FnMut(Question)) -> Result<RegisterRead<'a>, Direct> {
         let group = self.common_group.unwrap_or_else(|| self.snapshot.ring.group(partition_of(name)));
         // An expiry ends on time only if it counts from the proposer's own clock.
-        let proposer = if tells_time(self.command) { likely_proposer(self.snapshot, group) } else { None };
+        let proposer =
+            if tells_time(self.command) { likely_proposer(self.snapshot, group, &[]) } else { None };
         let others =
             self.servers.iter().filter(|&&server| group.owners.contains(&server) && Some(server) != proposer);
         let mut owners = proposer.iter().chain(others);
-        let mut asked = SmallVec::<[ServerIndex; 8]>::new();
+        let mut asked = Owners::new();
         for &owner in &mut owners {
             ask(Question { owner, with_values: asked.is_empty(), has_failover: true });
             asked.push(owner);
@@ -296,10 +298,4 @@ impl RegisterRules<'_> {
 /// Whether a transaction takes its time from this read.
 fn tells_time(command: &Bytes) -> bool {
     *command == *FETCH_TIMED || *command == *FETCH_STORED || *command == *FETCH_CLOCKED
-}
-
-fn likely_proposer(snapshot: &Snapshot, group: &Group) -> Option<ServerIndex> {
-    let mut owners = SmallVec::<[ServerIndex; 8]>::from_slice(&group.owners);
-    snapshot.suspects_last(&mut owners);
-    owners.first().copied()
 }
