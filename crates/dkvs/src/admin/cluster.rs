@@ -237,15 +237,6 @@ impl ClientCore {
         answer.map_err(|reports| snapshot.unavailable(reports, start))
     }
 
-    pub(crate) async fn with_protocol(&self, protocol: u16, features: &str) -> Result<(), Error> {
-        let is_spoken = || self.snapshot().ring.features().speaks(protocol);
-        if !is_spoken() {
-            self.refresh().await?;
-        }
-        let advice = "need all servers to have met, and to run this release: start or upgrade the others";
-        if is_spoken() { Ok(()) } else { Err(Error::Usage(format!("{features} {advice}"))) }
-    }
-
     /// Submits a command made for `epoch`. `is_done` tells from a later view whether the command took effect.
     pub(crate) async fn command(
         &self,

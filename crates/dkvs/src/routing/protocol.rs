@@ -49,6 +49,16 @@ impl ClientCore {
         self.speaking(BUNDLES_PROTOCOL, "the databases 16 to 31", deadline).await
     }
 
+    /// Unlike the functions above, it asks only once and does not wait.
+    pub(crate) async fn with_protocol(&self, protocol: u16, features: &str) -> Result<(), Error> {
+        let is_spoken = || self.snapshot().ring.features().speaks(protocol);
+        if !is_spoken() {
+            self.refresh().await?;
+        }
+        let advice = "need all servers to have met, and to run this release: start or upgrade the others";
+        if is_spoken() { Ok(()) } else { Err(Error::Usage(format!("{features} {advice}"))) }
+    }
+
     pub(crate) fn has_pages(&self) -> bool {
         self.snapshot().ring.features().speaks(PAGES_PROTOCOL)
     }
