@@ -116,7 +116,7 @@ impl ClientCore {
         awaits_quorum: bool,
         first_failure: &mut Option<Instant>,
     ) -> bool {
-        let may_pass = match error {
+        let is_transient = match error {
             Error::Unavailable(_) | Error::Unknown(_) => is_late || awaits_quorum,
             Error::Connect { .. } => awaits_quorum,
             Error::Refused { .. } => error.kind() == ErrorKind::Overloaded,
@@ -126,6 +126,6 @@ impl ClientCore {
             | Error::TooManySiblings { .. } => false,
         };
         let failing_for = first_failure.get_or_insert_with(Instant::now).elapsed();
-        may_pass && failing_for < self.timeout().saturating_mul(RETRY_TIMEOUTS)
+        is_transient && failing_for < self.timeout().saturating_mul(RETRY_TIMEOUTS)
     }
 }

@@ -31,7 +31,7 @@ pub struct LockGuard {
     lease: Arc<Lease>,
     /// Dropping it releases the lock.
     hold: oneshot::Sender<()>,
-    released: oneshot::Receiver<Result<Position, Error>>,
+    released: oneshot::Receiver<Result<LockAnswer, Error>>,
 }
 
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub(super) struct Contender {
 
 /// The answer to a contender's command.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Position {
+pub(super) struct LockAnswer {
     pub(super) standing: LockStanding,
     pub(super) version: u64,
     /// When the command left. The contender's lease begins later.
@@ -122,13 +122,13 @@ impl Contender {
         Self { id, register, ttl, has_left: true }
     }
 
-    pub(super) async fn run(&self, command: &LockCommand) -> Result<Position, Error> {
+    pub(super) async fn run(&self, command: &LockCommand) -> Result<LockAnswer, Error> {
         let asked = Instant::now();
         let ran = self.register.run(&Command::Lock(command.clone())).await?;
-        Ok(Position { standing: standing(&ran.result)?, version: ran.version, asked })
+        Ok(LockAnswer { standing: standing(&ran.result)?, version: ran.version, asked })
     }
 
-    pub(super) async fn leave(mut self) -> Result<Position, Error> {
+    pub(super) async fn leave(mut self) -> Result<LockAnswer, Error> {
         let left = self.run(&LockCommand::Leave(self.id)).await;
         self.has_left = true;
         left
@@ -142,7 +142,7 @@ impl Contender {
         asked + self.ttl - self.ttl / MARGIN_PART
     }
 
-    pub(super) fn hold(self, granted: Position) -> LockGuard {
+    pub(super) fn hold(self, granted: LockAnswer) -> LockGuard {
         let lease =
             Arc::new(Lease { until: Mutex::new(self.end_after(granted.asked)), shortened: Notify::new() });
         let (hold, mut dropped) = oneshot::channel();

@@ -14,7 +14,7 @@ use dkvs_net::{Port, Socket};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::lease::{Contender, LockGuard, Position, RETRY_PAUSE, not_a_lock, standing};
+use super::lease::{Contender, LockAnswer, LockGuard, RETRY_PAUSE, not_a_lock, standing};
 use super::{Register, RegisterCore, RegisterError, nonsense};
 use crate::error::{Error, too_many_waiters};
 use crate::watch::Watch;
@@ -158,7 +158,7 @@ impl LockCore {
             let first = contender.run(&join).await;
             let waiting = async {
                 let joined = match first {
-                    Err(error) if since > 0 && may_pass(&error) => persist(&contender, &join).await?,
+                    Err(error) if since > 0 && is_transient(&error) => persist(&contender, &join).await?,
                     joined => joined?,
                 };
                 since = if since > 0 { since } else { joined.version };
@@ -188,8 +188,8 @@ impl LockCore {
     async fn await_lease(
         &self,
         contender: &Contender,
-        mut last: Position,
-    ) -> Result<Position, RegisterError> {
+        mut last: LockAnswer,
+    ) -> Result<LockAnswer, RegisterError> {
         if last.standing == LockStanding::Outside {
             let conflict = RegisterError::Conflict { version: Some(last.version) };
             return Err(if self.waits { too_many_waiters("the lock").into() } else { conflict });
@@ -254,16 +254,16 @@ impl LockCore {
 }
 
 /// Repeats a command until an outage is over.
-async fn persist(contender: &Contender, command: &LockCommand) -> Result<Position, Error> {
+async fn persist(contender: &Contender, command: &LockCommand) -> Result<LockAnswer, Error> {
     loop {
         match contender.run(command).await {
-            Err(error) if may_pass(&error) => sleep(RETRY_PAUSE).await,
+            Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
             ran => return ran,
         }
     }
 }
 
-fn may_pass(error: &Error) -> bool {
+fn is_transient(error: &Error) -> bool {
     !matches!(error, Error::Usage(_) | Error::Refused { .. })
 }
 
