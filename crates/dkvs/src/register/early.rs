@@ -21,7 +21,7 @@ use super::usual_time::PAUSE_MAX;
 use crate::client::core::ClientCore;
 
 /// Who waits for a change. `None` once it has its outcome.
-pub(super) type Caller = Option<oneshot::Sender<ProposerAnswer>>;
+type Caller = Option<oneshot::Sender<ProposerAnswer>>;
 
 impl ClientCore {
     /// Awaits the `answer` to a message, and meanwhile tells those of its callers whose changes are decided.

@@ -35,8 +35,6 @@ mod snapshot;
 
 mod forecast;
 
-mod bundle;
-
 mod rename;
 
 mod pages;
@@ -207,6 +205,14 @@ impl<S: Socket> Client<S> {
     pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register<S> {
         // No key may reach the register that holds a bundle. Operations refuse the empty one there.
         let key = if BUNDLES.contains(&db) { Bytes::new() } else { key.into_bytes() };
+        Register { core: self.core.register(db, key), socket: PhantomData }
+    }
+
+    /// The register that holds all keys of database `db`, from 16 to 31: its [bundle](dkvs_core::register::bundle).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bundle(&self, db: u8) -> Register<S> {
+        let key = Bytes::copy_from_slice(&bundle_key(db));
         Register { core: self.core.register(db, key), socket: PhantomData }
     }
 

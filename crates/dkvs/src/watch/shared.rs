@@ -33,7 +33,7 @@ pub(super) struct Registry {
     pub(super) feeds: HashMap<Topic, Arc<Feed>>,
     pub(super) sessions: HashMap<Owner, SessionKeys>,
     /// Numbers sessions and their keys.
-    pub(super) last_id: u64,
+    last_id: u64,
 }
 
 pub(super) type Owner = (RingId, ServerIndex);

@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::register::{RegisterCore, rejected};
 
 /// Like an [`Upload`](super::upload::Upload). It takes all keys and then their expiries, in the order of the directory.
+/// Each method fails without a majority of the owners, which ends the upload.
 pub struct BundleUpload {
     client: ClientCore,
     receivers: Receivers,
@@ -29,10 +30,6 @@ pub struct BundleUpload {
     waiting_len: usize,
 }
 
-#[expect(
-    clippy::missing_errors_doc,
-    reason = "each fails without a majority of the owners, which ends the upload"
-)]
 impl BundleUpload {
     pub(super) async fn begin(register: &RegisterCore) -> Result<Self, Error> {
         register.await_feature().await?;
