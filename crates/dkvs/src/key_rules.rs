@@ -5,7 +5,7 @@ use dkvs_core::limits::KEY_LEN_MAX;
 
 use crate::error::Error;
 
-/// Checks a key. Every operation does so before it sends anything; call this to validate several keys up front.
+/// Checks a quorum key. Every operation does so before it sends anything; call this to validate several keys up front.
 ///
 /// # Errors
 /// [`Error::Usage`] if the key is empty or too long, or begins like the name of an [item](crate::items).

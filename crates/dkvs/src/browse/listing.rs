@@ -25,7 +25,7 @@ use crate::listing::{KeyPage, Listing};
 const SCANNED_MAX: usize = 50_000;
 const SCAN_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// It reads no further key after this time.
+/// A page reads no further key after this time.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The records of a page's first request. Later ones grow.

@@ -4,7 +4,7 @@
 //!
 //! # Invariants
 //! - It changes no value.
-//! - The work of a call depends neither on the number of keys nor on the size of a collection. A call that reaches a
+//! - The work for a page depends neither on the number of keys nor on the size of a collection. A call that reaches a
 //!   limit returns a shorter page, and a cursor that lies beyond the one that it was given.
 //!
 //! Keys lie in the order of their hashes, and there is no index. So a prefix is a filter on a scan.

@@ -68,7 +68,7 @@ impl std::fmt::Debug for ClientCore {
 }
 
 struct Inner {
-    /// The latest snapshot. Only the module `follow` replaces it.
+    /// The latest snapshot. Once operations may run, only the holder of `asked` replaces it.
     snapshot: RwLock<Arc<Snapshot>>,
     /// Held during a fetch of the ring, so that concurrent failures share one fetch.
     asked: tokio::sync::Mutex<Option<RingFetch>>,
@@ -79,7 +79,7 @@ struct Inner {
     write_window: Arc<Window>,
     client_id: u64,
     operations: AtomicU64,
-    /// Counts gets, to spread them over a key's owners round-robin.
+    /// Counts direct reads, to spread them over a key's owners round robin.
     reads: AtomicUsize,
     batching: Batching,
     hedges: HedgeBudget,

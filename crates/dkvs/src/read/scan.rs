@@ -167,7 +167,7 @@ impl<T> ScanProgress<T> {
 }
 
 impl ClientCore {
-    /// Asks one owner for its part of a listing or a range. The outer error means that the owner has another view.
+    /// Asks one server, such as an owner for its part of a scan. The outer error means that it has another view.
     pub(crate) async fn ask_owner(
         &self,
         snapshot: &Snapshot,

@@ -104,7 +104,7 @@ impl<S: Socket> Register<S> {
 }
 
 impl RegisterCore {
-    /// Has the proposer run a command with a short reply. Its version will be above `above`.
+    /// Lets the proposer run a command whose reply is short. The new version will be above `above`.
     pub(super) async fn change(
         &self,
         command: &Command,

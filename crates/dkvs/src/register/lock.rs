@@ -1,4 +1,4 @@
-//! Takes a lock: joins its queue, and watches the own standing in it. [`LockCommand`] has the rules of the queue.
+//! Takes a lock: joins its queue, and watches the contender's standing. [`LockCommand`] has the queue's rules.
 //!
 //! A release hands the lock to the next contender in the same change, and the owners tell only that one. So a handover
 //! takes one sync, however many wait.
@@ -150,6 +150,7 @@ impl LockCore {
     async fn until(self, end: impl Future<Output = ()>) -> Result<Option<LockGuard>, RegisterError> {
         self.check().await?;
         let mut end = pin!(end);
+        // The version of the first join. With it, the contender keeps its rank if it has to join again.
         let mut since = 0;
         loop {
             let mut contender = Contender::new(self.register.clone(), self.ttl);

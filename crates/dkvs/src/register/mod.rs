@@ -216,13 +216,13 @@ impl<S: Socket> Client<S> {
         Register { core: self.core.register(db, key), socket: PhantomData }
     }
 
-    /// Replaces the system's clock: by that of a front end's own server, or in a simulation.
+    /// Replaces the system's clock, as by that of a front end's own server. Only the first call counts.
     #[doc(hidden)]
     pub fn set_wall_clock(&self, clock: Arc<dyn Fn() -> WallMs + Send + Sync>) {
         self.core.registers().wall_clock.get_or_init(|| clock);
     }
 
-    /// Lets pages outlive their transactions. Only the first call counts.
+    /// Gives the client a cache of pages, and limits for its large readers. Only the first call counts.
     #[doc(hidden)]
     pub fn set_page_memory(&self, memory: PageMemory) {
         self.core.registers().page_memory.get_or_init(|| memory);

@@ -31,14 +31,16 @@ use crate::read::order::Owners;
 use crate::routing::failover::{Attempt, Attempts, Operation};
 use crate::routing::snapshot::Snapshot;
 
-/// The pause after all owners have failed, and that after other attempts in vain.
+/// The pause after all owners have failed.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
+
+/// The pause before the same proposer is asked again, or after two redirections in a row.
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
 
-/// No attempt begins in the last eighth of a timeout, while nothing was done.
+/// While nothing was done, no further attempt begins in the last eighth of a timeout.
 const LAST_SHARE: u32 = 8;
 
-/// A reservation ends by itself after this time.
+/// The longest wait for the release of a reservation, which would also end by itself.
 const RELEASE_MAX: Duration = Duration::from_millis(100);
 
 /// How long the client passes over an owner that others reach, and it does not.

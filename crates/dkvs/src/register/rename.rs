@@ -137,7 +137,7 @@ impl Rename<'_> {
         if self.source.name < self.target.name {
             hold *= 2;
         }
-        // One place for all steps, because changes that wait for the reservation may take all others.
+        // All steps share one permit, because changes that wait for the reservation may take all others.
         let window = self.source.client.window(QuorumKind::Write);
         let _permit = window.enter(Instant::now(), self.source.timeout).await?;
         for _ in 0..ATTEMPTS_MAX {

@@ -1,6 +1,8 @@
 //! Large collections in the client: reads of one version in several steps, and uploads.
 //!
-//! Pages never change. So once a descriptor is known to be decided, any owner may give its pages, at any later time.
+//! A large collection is a tree of [pages](dkvs_proto::page), and its register holds only a *descriptor*, which names
+//! the root. Pages never change. So once a descriptor is known to be decided, any owner may give its pages. Owners
+//! sweep away a tree that no register names, so long reads and uploads *pin* theirs, for ten seconds at a time.
 //!
 //! - [`reader`] fetches the pages that a command needs, or all of them.
 //! - [`download`] reads all entries in their order, and keeps none.
@@ -31,7 +33,7 @@ use self::reader::PageReader;
 use super::{Changed, Register, RegisterCore, RegisterError, Versioned, unexpected};
 use crate::error::Error;
 
-/// A register's value as it is stored, with the way to its pages.
+/// A register's value as it is stored, with a reader for its pages.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Opened {
@@ -125,7 +127,7 @@ impl RegisterCore {
         })
     }
 
-    /// Waits until the cluster has registers of this sort.
+    /// Waits until the cluster has registers, or bundles if this register holds one.
     async fn await_feature(&self) -> Result<(), Error> {
         let deadline = self.client.allow_for_start(Instant::now() + self.timeout);
         if is_bundle(&self.name) {

@@ -49,7 +49,7 @@ pub(in crate::register) struct Receivers {
 /// Where the pages of an upload come from.
 pub(in crate::register) enum UploadSource<'a> {
     Memory(PageMap),
-    /// Those of another register.
+    /// The owners of another register.
     Owners(&'a mut PageReader),
     /// The same, without the subtrees of the pages in the set. It adds the others to the set.
     Rest(&'a mut PageReader, &'a mut BTreeSet<PageId>),
