@@ -9,21 +9,19 @@
 //!
 //! Keys lie in the order of their hashes, and there is no index. So a prefix is a filter on a scan.
 
+// What a browser returns.
+mod contents;
 mod summary;
 
-mod contents;
-
+// Lists of keys.
 mod listing;
-
 mod ring_cursor;
 
+// One key of each kind. Those in registers are read through `version`.
 mod quorum_keys;
-
 mod registers;
-
-mod version;
-
 mod streams;
+mod version;
 
 use std::str::FromStr;
 

@@ -14,25 +14,21 @@
 //!   for states that differ only by what has expired.
 //! - A feed rests only while a read quorum of the owners tells its state, and none tells a later one.
 
-pub(crate) mod key;
-
+// The watchers of quorum keys. Those of registers are in `register/watch.rs`.
 mod cursor;
-
+pub(crate) mod key;
 pub(crate) mod subscription;
 
-mod feed;
-
-mod order;
-
+// Feeds, and the rules for their states.
 mod expiry;
-
-mod session;
-
-pub(crate) mod shared;
-
+mod feed;
+mod order;
+mod reads;
 pub(crate) mod state;
 
-mod reads;
+// The owners' sessions, and the registry of feeds and sessions.
+mod session;
+pub(crate) mod shared;
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -10,15 +10,11 @@
 //! - [`bundle_upload`] does that for all trees of a bundle.
 //! - [`largest`] lists the largest collections.
 
-pub(super) mod reader;
-
-pub(super) mod download;
-
-pub(super) mod upload;
-
 pub(super) mod bundle_upload;
-
+pub(super) mod download;
 pub(super) mod largest;
+pub(super) mod reader;
+pub(super) mod upload;
 
 use dkvs_commands::transaction::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
