@@ -17,47 +17,34 @@
 //! it at other owners until its timeout, and it takes effect once. To repeat it after an unknown outcome too, give it
 //! an [id](Change::id).
 
+// What programs call.
+mod admin;
 mod change;
-
+mod lease;
+mod lock;
+mod update;
 mod watch;
 
-mod lock;
-
-mod lease;
-
-mod counts;
-
-mod update;
-
-mod transaction;
-
-mod snapshot;
-
-mod forecast;
-
-mod rename;
-
-mod pages;
-
-mod page_memory;
-
-mod read;
-
-mod cached;
-
-mod propose;
-
-mod message;
-
+// The way of a command. A read asks the owners, and a change goes to the proposer in a `message`.
 mod early;
-
+mod id;
+mod message;
+mod propose;
+mod read;
+pub(crate) mod shared;
 mod usual_time;
 
-mod id;
+// Transactions, which run in the client on a copy of the value, and the pages of large collections.
+mod forecast;
+mod pages;
+mod snapshot;
+mod transaction;
 
-mod admin;
-
-pub(crate) mod shared;
+// What only front ends and tools need.
+mod cached;
+mod counts;
+mod page_memory;
+mod rename;
 
 use std::marker::PhantomData;
 use std::sync::Arc;
