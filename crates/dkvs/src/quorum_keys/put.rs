@@ -32,8 +32,6 @@ use crate::routing::snapshot::AttemptFields;
 /// The longest time to live of a value: 100 years.
 pub const TTL_MAX: Duration = Duration::from_millis(TTL_MS_MAX);
 
-const ONLY_VALUES_EXPIRE: &str = "a deletion does not expire";
-
 /// A put or a delete. Await it to send it.
 #[must_use = "an operation is sent when it is awaited"]
 #[derive(Debug)]
@@ -224,6 +222,20 @@ impl PutCore {
         Box::pin(self.send())
     }
 
+    fn expiry(&self) -> Result<Option<Expiry>, Error> {
+        let fault = match (self.ttl, self.expires_at) {
+            (None, None) => return Ok(None),
+            _ if matches!(self.body, PutBody::Tombstone) => "a deletion does not expire".into(),
+            (Some(ttl), _) => match u64::try_from(ttl.as_millis()) {
+                Ok(ttl_ms @ 1..=TTL_MS_MAX) => return Ok(Some(Expiry::After(ttl_ms))),
+                Ok(_) | Err(_) => format!("a value expires after 1 ms to 100 years, not {ttl:?}"),
+            },
+            (None, Some(time @ 0..=EXPIRES_MAX)) => return Ok(Some(Expiry::At(time))),
+            (None, Some(time)) => format!("a value expires up to {EXPIRES_MAX} ms after 1970, not at {time}"),
+        };
+        Err(Error::Usage(fault))
+    }
+
     async fn send(self) -> Result<Written, Error> {
         let start = Instant::now();
         self.client.check_key(&self.key)?;
@@ -236,11 +248,7 @@ impl PutCore {
                 )));
             }
         }
-        let expires = match (self.ttl, self.expires_at) {
-            (None, None) => None,
-            (Some(ttl), _) => Some(Expiry::After(check_ttl(ttl, &self.body)?)),
-            (None, Some(time)) => Some(Expiry::At(check_time(time, &self.body)?)),
-        };
+        let expires = self.expiry()?;
         let chosen = self.client.chosen(self.n, None, self.w);
         let put = wire::Put {
             // Placeholders: each attempt fills these in from its `AttemptFields`.
@@ -309,26 +317,4 @@ fn named(name: u128) -> OpId {
     let halves = [name >> u64::BITS, name & u128::from(u64::MAX)];
     let [client, sequence] = halves.map(|half| u64::try_from(half).expect("it has 64 bits"));
     OpId { client, sequence }
-}
-
-/// Checks a time to live, and converts it to milliseconds.
-fn check_ttl(ttl: Duration, body: &PutBody) -> Result<u64, Error> {
-    let usage = |text: String| Err(Error::Usage(text));
-    match (u64::try_from(ttl.as_millis()), body) {
-        (_, PutBody::Tombstone) => usage(ONLY_VALUES_EXPIRE.into()),
-        (Ok(ttl_ms @ 1..=TTL_MS_MAX), PutBody::Value(_) | PutBody::Merged(..)) => Ok(ttl_ms),
-        (_, PutBody::Value(_) | PutBody::Merged(..)) => {
-            usage(format!("a value expires after 1 ms to 100 years, not {ttl:?}"))
-        }
-    }
-}
-
-fn check_time(time: WallMs, body: &PutBody) -> Result<WallMs, Error> {
-    match (time, body) {
-        (_, PutBody::Tombstone) => Err(Error::Usage(ONLY_VALUES_EXPIRE.into())),
-        (0..=EXPIRES_MAX, PutBody::Value(_) | PutBody::Merged(..)) => Ok(time),
-        (_, PutBody::Value(_) | PutBody::Merged(..)) => {
-            Err(Error::Usage(format!("a value expires up to {EXPIRES_MAX} ms after 1970, not at {time}")))
-        }
-    }
 }
