@@ -307,20 +307,12 @@ impl ClientCore {
     }
 
     async fn exists(&self, key: &Bytes, listing: Listing) -> Result<bool, Error> {
+        let get = |client: &Self| client.get_within(key.clone(), Chosen::default(), None, self.timeout());
         Ok(match listing {
-            Listing::Keys | Listing::Items | Listing::PartitionKeys => self
-                .with_item_names()
-                .get_as(key.clone(), Chosen::default(), None)
-                .await?
-                .siblings()
-                .iter()
-                .any(Option::is_some),
-            Listing::LastWrites => self
-                .get_as(key.clone(), Chosen::default(), None)
-                .await?
-                .versions()
-                .first()
-                .is_some_and(|last| last.value.is_some()),
+            Listing::Keys | Listing::Items | Listing::PartitionKeys => {
+                get(&self.with_item_names()).await?.live() > 0
+            }
+            Listing::LastWrites => get(self).await?.last_write().is_some(),
             Listing::Registers(db) => {
                 self.register(db, key.clone()).run(&Command::FetchShort(0)).await?.result
                     != Reply::Whole(None)

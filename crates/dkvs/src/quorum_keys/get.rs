@@ -116,16 +116,6 @@ impl<S: Socket> Client<S> {
 
 impl ClientCore {
     /// A get for the library's own use. What `chosen` and `sloppy` leave open is as in any get of this client.
-    pub(crate) async fn get_as(
-        &self,
-        key: Bytes,
-        chosen: Chosen,
-        sloppy: Option<bool>,
-    ) -> Result<Got, Error> {
-        self.get_within(key, chosen, sloppy, self.timeout()).await
-    }
-
-    /// The same with a timeout of its own.
     pub(crate) fn get_within(
         &self,
         key: Bytes,

@@ -74,11 +74,7 @@ struct RegisterRead<'a> {
 impl RegisterCore {
     /// Runs a command that changes nothing.
     pub(super) fn read(&self, command: &Command) -> impl Future<Output = Result<Decided, Error>> {
-        self.read_encoded(self.client.encode_command(command))
-    }
-
-    pub(super) async fn read_encoded(&self, command: Bytes) -> Result<Decided, Error> {
-        self.read_since(Instant::now(), command).await
+        self.read_since(Instant::now(), self.client.encode_command(command))
     }
 
     /// The timeout counts from `began`.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_net::Socket;
 use dkvs_proto::message::watch::Interest;
+use tokio::time::Instant;
 
 use super::{Decided, Register, RegisterCore, Versioned, nonsense};
 use crate::error::Error;
@@ -82,7 +83,7 @@ impl RegisterCore {
     }
 
     pub(crate) async fn read_state(&self, command: Bytes) -> Result<RegisterState, Error> {
-        let Decided { version, reply, .. } = self.read_encoded(command).await?;
+        let Decided { version, reply, .. } = self.read_since(Instant::now(), command).await?;
         Ok(RegisterState { version, reply })
     }
 }

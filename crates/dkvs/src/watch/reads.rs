@@ -93,7 +93,7 @@ impl ClientCore {
     ) -> Result<Got, Error> {
         loop {
             let raised = raise(&self.snapshot(), chosen);
-            let got = self.get_as(key.clone(), raised, Some(false)).await;
+            let got = self.get_within(key.clone(), raised, Some(false), self.timeout()).await;
             if raised == raise(&self.snapshot(), chosen) {
                 return got;
             }
