@@ -362,7 +362,10 @@ impl MergedLists {
         for listed in lists {
             merged.add(listed, listing);
         }
-        merged.cut();
+        if let Some(reached) = &merged.reached {
+            // The keys beyond the end of the shortest list cannot be compared.
+            merged.keys.retain(|position, _| position <= reached);
+        }
         merged
     }
 
@@ -375,16 +378,6 @@ impl MergedLists {
             let position = (listing.partition_of(&key), key);
             self.reached =
                 Some(self.reached.take().map_or(position.clone(), |reached| reached.min(position)));
-        }
-    }
-
-    /// Drops the keys beyond the end of the shortest list.
-    fn cut(&mut self) {
-        if let Some(reached) = &self.reached {
-            let mut beyond = self.keys.split_off(reached);
-            if let Some((position, digests)) = beyond.remove_entry(reached) {
-                self.keys.insert(position, digests);
-            }
         }
     }
 }
