@@ -30,7 +30,8 @@ type Parser = fn(&str, &[Bytes]) -> Result<Command, ParseError>;
 /// A command for one register. It does not know the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Replies with the [whole](Reply::Whole) value.
+    /// Replies with the [whole](Reply::Whole) value, and makes a large collection flat for that. A plain get or watch
+    /// of a register sends it, and so do Redis commands that combine the values of several registers.
     Fetch,
     /// Replaces a value of any kind, or deletes it. Replies 1 if there was a value, and otherwise 0.
     Store {
@@ -52,6 +53,8 @@ pub enum Command {
     /// A Redis command for strings.
     String(StringCommand),
     /// Like [`Fetch`](Self::Fetch) for a value of at most this many bytes. Of a longer one it replies with the length.
+    /// Clients send it with 0 to learn only the version, or whether there is a value. The Redis front end also sends it
+    /// to learn whether a value is long before it reads that.
     FetchShort(u32),
     /// Stores a value of any kind, unless there is one. Replies 1 if it did, and otherwise 0.
     Create(#[serde(with = "optional_value")] Option<Value>),
@@ -59,11 +62,13 @@ pub enum Command {
     Collection(CollectionCommand),
     /// A Redis command for the bits of a string.
     Bits(BitCommand),
-    /// Replies with the whole value and the [time](Reply::Timed), for a transaction. Needs protocol 3.
+    /// Replies with the whole value and the [time](Reply::Timed). A transaction that works without pages begins with
+    /// it, as all do in a cluster below protocol 9. Needs protocol 3.
     FetchTimed,
     /// A command for a lock with a queue.
     Lock(LockCommand),
-    /// Like [`FetchTimed`](Self::FetchTimed), but a large collection comes as its descriptor. Needs protocol 9.
+    /// Like [`FetchTimed`](Self::FetchTimed), but a large collection comes as its descriptor. All other transactions on
+    /// a register begin with it, and so do clients that read a collection page by page. Needs protocol 9.
     FetchStored,
     /// Repeats the changes of a transaction on a large collection, all or none. Replies `OK`. Needs protocol 9.
     Replay {
@@ -75,9 +80,11 @@ pub enum Command {
     /// A *page commit*: stores the new pages that a client's transaction has made for a large collection or a bundle.
     /// Replies `OK`. Needs protocol 12.
     Graft(Box<PageCommit>),
-    /// Like [`FetchShort`](Self::FetchShort), but a large collection comes as its descriptor. Needs protocol 13.
+    /// Like [`FetchShort`](Self::FetchShort), but a large collection comes as its descriptor. A front end sends it to
+    /// fill its read cache. Needs protocol 13.
     FetchState(u32),
-    /// Like [`FetchStored`](Self::FetchStored), with the server's [clock](Reply::Clocked). Needs protocol 14.
+    /// Like [`FetchStored`](Self::FetchStored), with the server's [clock](Reply::Clocked). A transaction on a bundle
+    /// begins with it, because it has to expire the bundle's keys itself. Needs protocol 14.
     FetchClocked,
 }
 
@@ -219,7 +226,8 @@ impl Command {
         (is_collection || matches!(self, Self::Replay { .. })) && self.carried_len() <= UNPAGED_LEN_MAX
     }
 
-    /// Runs the command on `slot`, which holds a whole value. [`pages`](crate::pages) runs it on a descriptor.
+    /// Runs the command on `slot`, which holds a whole value. A [`Runner`](crate::pages::Runner) runs it on a
+    /// descriptor.
     pub fn run(&self, slot: &mut Slot) -> Reply {
         self.run_with(slot, None)
     }
