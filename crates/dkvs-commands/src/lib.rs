@@ -12,7 +12,9 @@
 //! - [`Command::run`] never panics, whatever was decoded.
 //! - Commands and replies travel between programs of different versions, so new variants go to the end of their enums.
 //!
-//! Each kind of value has a file with its own enum of commands, which parses, classifies and runs them.
+//! Each kind of value has a file with its own enum of commands, which parses, classifies and runs them. A large
+//! collection takes three layers: `tree/` is a B-tree of pages, `collections/` keeps hashes, lists, sets and streams in
+//! it, and `transaction/` runs commands on those and commits their pages. [`pages`] has the public names of all three.
 
 mod command;
 mod slot;

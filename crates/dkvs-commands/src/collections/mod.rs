@@ -3,6 +3,10 @@
 //! Commands see a collection as a [`table`] of entries at positions. Reads search the stored bytes, and a change lists
 //! what it removes and adds. A small collection is one [`flat`] value, which [`edit`] writes anew in one pass. A large
 //! one is [`paged`], and a change writes only the pages that it touches. A collection without elements is no value.
+//!
+//! Collections build on the [tree](crate::tree), and [transactions](crate::transaction) build on them. The commands on
+//! several keys of a bundle are the exception: [`across`], [`sort_across`], [`sources`] and [`blocking`] call a
+//! [`Bundle`](crate::transaction::Bundle), and lie here because they need the insides of the collections.
 
 mod command;
 mod several_keys;
@@ -42,7 +46,7 @@ pub use combine::Combination;
 pub use command::CollectionCommand;
 pub use flat::Element;
 pub(crate) use flat::partition_point;
-pub(crate) use paged::{Paged, flat_len};
+pub(crate) use paged::Paged;
 pub use plain::Collection;
 pub use several_keys::SeveralKeys;
 pub use sort_across::SortAcross;

@@ -360,7 +360,7 @@ fn score_of(key: u64) -> f64 {
 }
 
 /// The two forms differ by a fixed number of bytes for each entry.
-pub(crate) fn flat_len(kind: Kind, Child { count, len, .. }: Child) -> usize {
+pub(super) fn flat_len(kind: Kind, Child { count, len, .. }: Child) -> usize {
     let elements_len = match kind {
         Kind::LIST | Kind::STREAM => len + 4 * count,
         Kind::SET => len.saturating_sub(4 * count),

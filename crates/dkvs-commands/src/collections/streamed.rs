@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use dkvs_core::register::Kind;
-use dkvs_proto::page::key_of;
+use dkvs_proto::page::{Descriptor, Page, key_of};
 
 use super::flat::{Element, Flat, Number, has_index};
-use super::paged::{decode_entry, hashed_entry, insertion, ordered_entry};
+use super::paged::{decode_entry, flat_len, hashed_entry, insertion, ordered_entry};
 use super::plain::Collection;
 use crate::transaction::KeyRecord;
+use crate::tree::TreeBuilder;
 
 /// An order of a tree's entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +77,18 @@ impl<'a> Element<'a> {
     #[must_use]
     pub fn flat_len(self, kind: Kind) -> usize {
         self.stored_len(kind) + size_of::<Number>() * if has_index(kind) { 2 } else { 1 }
+    }
+}
+
+impl TreeBuilder {
+    /// Like [`into_root`](Self::into_root), with the descriptor of a collection of this kind.
+    #[must_use]
+    pub fn finish(self, kind: Kind) -> Option<(Descriptor, Vec<Vec<Page>>)> {
+        let (root, batches) = self.into_root()?;
+        let insertions = root.count as u64 / if kind == Kind::SORTED_SET { 2 } else { 1 };
+        let descriptor =
+            Descriptor { root, flat_len: flat_len(kind, root), insertions, garbage: 0, generation: 0 };
+        Some((descriptor, batches))
     }
 }
 

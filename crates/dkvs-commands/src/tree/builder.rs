@@ -3,12 +3,10 @@
 
 use std::borrow::Cow;
 
-use dkvs_core::register::Kind;
-use dkvs_proto::page::{Child, DIRECTORY_LEVEL, Descriptor, ENTRY_OVERHEAD, Page, PageIds};
+use dkvs_proto::page::{Child, DIRECTORY_LEVEL, ENTRY_OVERHEAD, Page, PageIds};
 
 use super::pager::{PageLimits, PageMap, Pager};
 use super::splice::pack;
-use crate::collections::flat_len;
 
 /// A tree whose entries arrive in their order. The children of the pages in a batch are all in earlier batches.
 #[derive(Debug)]
@@ -47,17 +45,7 @@ impl TreeBuilder {
         std::mem::take(&mut self.batches)
     }
 
-    /// The descriptor, and the remaining batches. The last has only the root. `None` without entries.
-    #[must_use]
-    pub fn finish(self, kind: Kind) -> Option<(Descriptor, Vec<Vec<Page>>)> {
-        let (root, batches) = self.into_root()?;
-        let insertions = root.count as u64 / if kind == Kind::SORTED_SET { 2 } else { 1 };
-        let descriptor =
-            Descriptor { root, flat_len: flat_len(kind, root), insertions, garbage: 0, generation: 0 };
-        Some((descriptor, batches))
-    }
-
-    /// Like [`finish`](Self::finish), for a tree that is no collection.
+    /// The root, and the remaining batches. The last has only the root. `None` without entries.
     #[must_use]
     pub fn into_root(mut self) -> Option<(Child, Vec<Vec<Page>>)> {
         let mut level = 0;
@@ -72,7 +60,7 @@ impl TreeBuilder {
         Some((root, self.batches))
     }
 
-    /// A full batch ends only when another entry follows. So no batch has the root before `finish`.
+    /// A full batch ends only when another entry follows. So no batch has the root before `into_root`.
     fn add(&mut self, level: u8, entry: Cow<'static, [u8]>) {
         match self.levels.get(usize::from(level)) {
             None => self.levels.push(Level::default()),
