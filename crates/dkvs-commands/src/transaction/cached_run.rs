@@ -11,10 +11,11 @@ use crate::reply::Reply;
 use crate::slot::Slot;
 use crate::tree::{PageCache, PageLimits, PageSource, Pager};
 
-/// In bytes of pages. It covers a few lookups, and a pipeline may have hundreds of such commands.
+/// The budget of one read, in bytes of pages. It covers only a few lookups, since a pipeline may have hundreds of
+/// reads.
 const WORK_MAX: usize = 32 << 10;
 
-/// What a missing page counts as.
+/// What a missing page counts as in that budget.
 const USUAL_PAGE_LEN: usize = 1 << 10;
 
 /// So many bytes around a missing leaf are fetched with it.
@@ -29,9 +30,9 @@ pub enum CachedRun {
     /// With the reply that an owner would give.
     Done(Reply),
     /// It needs the pages that [`pages_to_cache`] names.
-    Lacks,
-    /// More pages would not help.
-    TooMuchWork,
+    PageMiss,
+    /// It is too much work for the event loop, or has failed. More pages would not help, so an owner must answer.
+    OverBudget,
 }
 
 struct LimitedCache<'a> {
@@ -52,13 +53,13 @@ pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageC
     let reply = pager.guard(&mut slot, WORK_MAX, |slot| command.run_with(slot, Some(&pager)));
     let missing = pager.missing.take();
     if !missing.is_empty() && pages.is_some() && source.try_spend(missing.len() * USUAL_PAGE_LEN) {
-        return CachedRun::Lacks;
+        return CachedRun::PageMiss;
     }
     // An error may come from these narrow limits, so only an owner gives one.
-    if matches!(reply, Reply::Error(_)) { CachedRun::TooMuchWork } else { CachedRun::Done(reply) }
+    if matches!(reply, Reply::Error(_)) { CachedRun::OverBudget } else { CachedRun::Done(reply) }
 }
 
-/// What to fetch for a command that has [lacked](CachedRun::Lacks) pages, and for later ones like it.
+/// What to fetch for a command that has [missed](CachedRun::PageMiss) pages, and for later ones like it.
 #[must_use]
 pub fn pages_to_cache(command: &Command, value: &Value, pages: &PageCache) -> Miss {
     let pager = Pager::new(pages, PageLimits::default(), PageIds::default());

@@ -1,4 +1,4 @@
-//! Tells the transactions that work a queue off from those that fill it, for a nearly full disk.
+//! Tells the transactions that drain a queue from those that fill it. A nearly full disk admits the former longer.
 //!
 //! A job often grows before it ends: it gets a lock, a pending entry or a result. So the size alone does not tell, and
 //! owners see nothing else. The client has run the commands, and names their [`Effect`] in its commit.
@@ -10,8 +10,8 @@
 //! | writes a key with an expiry or a heartbeat, adds few bytes, and adds no job | `Lock` |
 //! | does anything else | `Put` |
 //!
-//! Jobs are added as in a [full bundle](super::Bundle::check_capacity): to a list, a stream or a sorted set, or as a new
-//! string or hash without an expiry.
+//! Jobs are added as in a [full bundle](super::Bundle::check_capacity): to a list, a stream or a sorted set, or as a
+//! new string or hash without an expiry.
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::{Kind, Value};
@@ -37,8 +37,11 @@ pub(super) struct EffectTally {
     removed_len: usize,
     listed_len: usize,
     lasting_len: usize,
+    /// It has deleted a key, or shrunk a collection.
     frees: bool,
+    /// It has changed a stream without adding to it.
     consumes: bool,
+    /// It has written a key with an expiry, or a heartbeat.
     locks: bool,
     adds_job: bool,
     adds_score: bool,

@@ -15,8 +15,8 @@ use crate::tree::{Pager, Tree};
 pub(super) const PREFETCH_COMMANDS_MAX: usize = 128;
 pub(super) const PREFETCH_LEN_MAX: usize = 32 << 10;
 
-/// Each of them may read so many bytes, and more for each byte of its arguments. That covers the paths of its lookups.
-/// Of a long range the client may have cached nearly all, and its next runs name the rest.
+/// Each of those commands may read so many bytes, and more for each byte of its arguments. That covers the paths of its
+/// lookups. Of a long range the client may have cached nearly all, and its next runs name the rest.
 const PATHS_LEN: usize = 16 << 10;
 const PATHS_LEN_PER_BYTE: usize = 256;
 
@@ -29,7 +29,8 @@ pub struct Miss {
     pub prefetch: Bytes,
 }
 
-/// The first commands that have missed a page.
+/// The first commands that have missed a page. A client learns only one level of a tree from each miss. So it sends
+/// these along, and the owner runs them to find the pages of all levels.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Prefetch {
     /// The value before the run.

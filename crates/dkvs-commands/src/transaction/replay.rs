@@ -22,6 +22,7 @@ impl ReplayLog {
     pub(super) fn push(&mut self, command: &Command, pager: &Pager<'_>) -> Result<(), CommandError> {
         let encoded = command.encode();
         let len = self.len + BULK_OVERHEAD + encoded.len();
+        // Without page commits nothing prunes the scratch pages, so they need a limit too.
         if len > UNPAGED_LEN_MAX || pager.made_len.get() > READ_LEN_MAX {
             return Err(CommandError::ChangeTooLarge);
         }

@@ -18,14 +18,15 @@ const READ_AHEAD_MAX: usize = 4 << 20;
 const WASTE_RATIO_MAX: usize = 3;
 const WASTE_MAX: usize = 128 << 20;
 
-/// All of such a tree costs less than the runs of a slow script would, so its waste has no limit.
+/// Fetching all of such a tree costs less than repeating a slow script, so its waste has no limit.
 const SMALL_TREE_LEN_MAX: usize = 1 << 20;
 
 /// Each further run with a page miss allows more waste: this many bytes for each page that it has to read again.
 const MISSED_RUNS_MANY: u32 = 64;
 const REPEATED_PAGE_LEN: usize = 4 << 10;
 
-/// What one transaction has fetched. It keeps these pages to its end, so it gets on even if the cache is too small.
+/// What one transaction has fetched. It keeps these pages to its end, so it makes progress even if the cache is too
+/// small.
 #[derive(Clone, Debug, Default)]
 pub struct FetchedPages {
     /// The pages.
@@ -46,7 +47,7 @@ pub struct RunPages {
     pub(super) limits: PageLimits,
     /// The pages that the run has read. Its page commit needs them again, whatever the cache evicts.
     pub(super) read: RefCell<PageMap>,
-    /// `None` once the run has asked for more.
+    /// The rest of the budget, in bytes of pages. `None` once the run is over budget.
     work_left: Cell<Option<usize>>,
 }
 
@@ -62,7 +63,7 @@ impl RunPages {
         Self { fetched, cache, ids, limits, read: RefCell::default(), work_left: Cell::new(Some(usize::MAX)) }
     }
 
-    /// For a run on an event loop, which may do as much work as so many bytes of pages are.
+    /// Gives a run on an event loop a budget of work, in bytes of pages.
     #[must_use]
     pub fn with_work_max(self, len: usize) -> Self {
         Self { work_left: Cell::new(Some(len)), ..self }

@@ -1,6 +1,7 @@
 //! A cache of pages, for owners and for front ends.
 //!
-//! An id names the same bytes for ever, so the cache needs no invalidation. It says nothing about what is stored.
+//! An id names the same bytes for ever, so the cache needs no invalidation. A cached page does not prove that any disk
+//! has it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,4 +1,7 @@
-//! The pages of one run: those that it reads, makes and misses.
+//! The pages of one *run*, which is one attempt at some commands: those that it reads, makes and misses.
+//!
+//! Reading a tree returns no errors. A page miss or a limit is noted here as a *fault*, and the command that has caused
+//! it is undone at its end. So the code of a command is the same for a flat value and for a tree.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +17,8 @@ use crate::slot::Slot;
 /// Most bytes of new pages in one proposal.
 pub(crate) const CHANGE_LEN_MAX: usize = 16 << 20;
 
-/// The same if a sorted set shrinks, since a range of scores is scattered over all pages of its names. Such a proposal
-/// still leaves room for others among the votes that may be under way to one owner.
+/// The same if a sorted set or a bundle shrinks, since a range of scores is scattered over all pages of the names. Such
+/// a proposal still leaves a part of the budget for votes that are under way to one owner.
 pub(crate) const SHRINKING_LEN_MAX: usize = 48 << 20;
 
 /// Most bytes that a transaction commits, as a flat collection or as commands.
@@ -85,16 +88,17 @@ pub(crate) struct Pager<'a> {
     source: &'a dyn PageSource,
     pub(crate) limits: PageLimits,
     pub(crate) ids: Cell<PageIds>,
+    /// The new pages. None of them is stored yet.
     pub(crate) made: RefCell<PageMap>,
     pub(crate) made_len: Cell<usize>,
     pub(crate) missing: RefCell<BTreeSet<PageId>>,
     /// A position in the first leaf that was missing.
     pub(crate) first_missed_leaf: Cell<Option<usize>>,
-    /// The first one of the present command.
+    /// The first fault of the present command.
     fault: Cell<Option<Fault>>,
-    /// Whether it has met a limit. Unlike one that only lacks pages, it then has no reason to go on.
+    /// Whether the command has met a limit. Unlike one that only lacks pages, it then has no reason to go on.
     is_stopped: Cell<bool>,
-    /// The bytes of pages that it may still read.
+    /// The bytes of stored pages that the command may still read.
     pub(crate) read_len_left: Cell<usize>,
     reply_len_max: Cell<usize>,
 }
@@ -254,7 +258,7 @@ impl<'a> Pager<'a> {
         self.made.replace(kept);
     }
 
-    /// Whether further commands should wait for the next proposal, and so keep most of its limit for themselves.
+    /// Whether further commands should wait for the next proposal. So each command finds most of the limit unused.
     pub(crate) fn is_full(&self) -> bool {
         self.made_len.get() > CHANGE_LEN_MAX / 4
     }

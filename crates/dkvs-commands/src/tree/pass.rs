@@ -1,4 +1,4 @@
-//! Goes through many entries of a [tree](super::read), without keeping the pages that it has left behind.
+//! A *pass* iterates over many entries of a [tree](super::read), without keeping the pages that it has left behind.
 //!
 //! After a page miss or an error, a pass visits no more entries. It still goes on, to name all missing pages that it
 //! can reach.
@@ -13,9 +13,9 @@ use crate::error::CommandError;
 pub(crate) enum Route<'a> {
     Forward(Range<usize>),
     Backward(Range<usize>),
-    /// They ascend.
+    /// Positions in ascending order.
     Listed(&'a [usize]),
-    /// They ascend, and none is empty.
+    /// Ranges in ascending order, of which none is empty.
     Ranges(&'a [Range<usize>]),
 }
 
@@ -49,7 +49,8 @@ impl Tree<'_> {
     /// Fails after a page miss or an error, also an earlier one of the same command.
     pub(crate) fn pass(&self, route: &Route<'_>, visit: Visitor<'_>) -> Result<(), CommandError> {
         if let Some(top) = self.top() {
-            // Such a pass never ends early with success. A front end would fill its memory before it met the limit.
+            // Callers visit all listed positions or fail, so the inner pages tell whether the pass is too long. Without
+            // this check, a front end would fill its memory with leaves before it met the limit.
             if matches!(route, Route::Listed(_)) && self.root.len > READ_LEN_MAX {
                 if self.leaves_len(top, 0, route) > READ_LEN_MAX {
                     return Err(CommandError::ReadTooLarge);

@@ -73,7 +73,7 @@ impl Node {
         })
     }
 
-    /// The last branch that `is_passed`, or else the first. `None` in a leaf.
+    /// The last branch for which `is_passed` holds, or else the first. `None` in a leaf.
     fn last_branch(&self, start: usize, is_passed: impl Fn(&Branch) -> bool) -> Option<Branch> {
         self.branches(start).take_while(|branch| branch.index == 0 || is_passed(branch)).last()
     }
@@ -84,6 +84,7 @@ impl<'a> Tree<'a> {
         Self { pager, root, top: LazyNode::new(), read_len: Cell::new(0) }
     }
 
+    /// Empty if its page is missing.
     pub(crate) fn entry(&self, position: usize) -> &[u8] {
         let entry = self.leaf(position).and_then(|(leaf, start)| leaf.entry(position - start));
         entry.unwrap_or_else(|| {
@@ -167,6 +168,7 @@ impl<'a> Tree<'a> {
         }
     }
 
+    /// Whether it has read so many pages that passes and splices no longer keep theirs.
     pub(crate) fn is_full(&self) -> bool {
         self.read_len.get() > KEPT_LEN_MAX
     }

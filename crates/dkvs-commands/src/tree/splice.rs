@@ -57,7 +57,7 @@ pub(crate) fn build(entries: impl Iterator<Item = Vec<u8>>, pager: &Pager<'_>) -
     build_from(0, entries, pager)
 }
 
-/// The same with leaves of this level.
+/// The same with leaves of this level, which tells a bundle's directory from a collection.
 pub(crate) fn build_from(
     level: u8,
     mut entries: impl Iterator<Item = Vec<u8>>,
@@ -230,7 +230,7 @@ impl<'a> Rewrite<'a> {
     }
 }
 
-/// The root above the entries of one level. A root with a single child gives way to that.
+/// The root above the entries of one level. A root with a single child is replaced by that child.
 fn root(mut level: u8, mut entries: Entries<'_>, pager: &Pager<'_>) -> Option<Child> {
     while is_leaf_level(level) || entries.len() > 1 {
         let mut parents = Entries::new();

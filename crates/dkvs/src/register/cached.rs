@@ -36,7 +36,7 @@ impl<S: Socket> Client<S> {
     pub fn run_on_hit(&self, hit: &Hit, command: &Command) -> Option<Reply> {
         match self.core.run_on(hit.register_state()?, command) {
             CachedRun::Done(reply) => Some(reply),
-            CachedRun::Lacks | CachedRun::TooMuchWork => None,
+            CachedRun::PageMiss | CachedRun::OverBudget => None,
         }
     }
 }
@@ -84,8 +84,8 @@ impl RegisterCore {
     fn run_here(&self, state: &RegisterState, command: &Command) -> Option<Changed<Reply>> {
         match self.client.run_on(state, command) {
             CachedRun::Done(result) => return Some(Changed { version: state.version, result }),
-            CachedRun::Lacks => self.fetch_for_later(state, command),
-            CachedRun::TooMuchWork => {}
+            CachedRun::PageMiss => self.fetch_for_later(state, command),
+            CachedRun::OverBudget => {}
         }
         None
     }

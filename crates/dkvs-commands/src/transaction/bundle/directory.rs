@@ -1,4 +1,6 @@
 //! Finds keys in a bundle's tree, and writes the changed ones back with one splice.
+//!
+//! The tree searches by the first eight bytes of an entry, its *tree key*. Several names may share one.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,7 +29,7 @@ pub(super) struct TouchedKey {
     pub(super) written_in: Option<usize>,
     /// Its entry in the tree. Without one, it is the empty range where that belongs.
     positions: Range<usize>,
-    /// The key of its expiry's entry in the tree.
+    /// The tree key of its expiry's entry in the tree.
     stored_expiry: Option<u64>,
 }
 
@@ -49,7 +51,7 @@ impl<'a> Directory<'a> {
         })
     }
 
-    /// The first position whose key is at least this.
+    /// The first position whose tree key is at least this.
     pub(super) fn seek(&self, key: u64) -> usize {
         self.tree.seek(&(0..self.tree.root.count), key)
     }
@@ -96,7 +98,7 @@ pub(super) fn write(
             splice.added.extend(new.map(|entry| (place(key_of(&entry), name), entry)));
         }
     }
-    // The names have come in their order, and this sort keeps that among equal keys.
+    // The names have come in their order, and this sort keeps that among equal tree keys.
     splice.added.sort_by_key(|(_, entry)| key_of(entry));
     match &directory {
         Some(directory) => splice.apply(&directory.tree, CHANGE_LEN_MAX),

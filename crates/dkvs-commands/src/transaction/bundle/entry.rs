@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const EXPIRY_FLAG: u8 = 0x40;
 const KIND_BITS: u8 = 0x3f;
 
-/// The kind of an entry without a value, which `WATCH` has made for its revision.
+/// The kind of an entry without a value, which `WATCH` has made so that an absent key has a revision.
 const PLACEHOLDER: Kind = Kind(0);
 
 /// A key of a bundle, without its name.
@@ -87,14 +87,14 @@ impl KeyRecord {
     }
 
     /// The name in an entry of either kind.
-    #[must_use]
-    pub fn name_in(entry: &[u8]) -> &[u8] {
+    pub(crate) fn name_in(entry: &[u8]) -> &[u8] {
         match Self::split(entry) {
             Some((name, ..)) => name,
             None => entry.get(size_of::<u64>() + 1..).unwrap_or_default(),
         }
     }
 
+    /// The first eight bytes of its expiry's entry.
     pub(super) fn expiry_key(&self) -> Option<u64> {
         let timeline = if self.is_placeholder() { Timeline::Placeholders } else { Timeline::Values };
         Some(timeline.key(self.value.expires?))

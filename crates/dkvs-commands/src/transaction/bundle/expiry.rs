@@ -54,7 +54,7 @@ impl Bundle<'_> {
     }
 }
 
-/// The names that one batch looks at.
+/// The first names on a timeline that expire before `time`: as many as one batch may purge.
 pub(super) fn first_due(directory: &Directory<'_>, timeline: Timeline, time: WallMs) -> Vec<Bytes> {
     let due = directory.due(timeline, time);
     if directory.tree.pager.has_fault() {

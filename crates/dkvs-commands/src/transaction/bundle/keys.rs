@@ -13,7 +13,7 @@ use crate::tree::{CHANGE_LEN_MAX, Pager, Tree, build};
 /// The watch of an absent key lasts at least this long. Its placeholder gets twice the time, so that few watches write.
 const ABSENT_WATCH_MS: u64 = 60_000;
 
-/// Stands for an absent key without a placeholder.
+/// The revision of an absent key without a placeholder.
 const ABSENT_REVISION: u64 = 0;
 
 impl Bundle<'_> {
@@ -86,7 +86,7 @@ impl Bundle<'_> {
 
     /// Deletes all keys.
     pub fn flush(&mut self) {
-        // Placeholders alone may stay, and their watches with them.
+        // A bundle without keys stays as it is, so the watches on its placeholders go on.
         if self.totals.key_count > 0 {
             self.replace_contents(None);
             self.growth.note_flush();

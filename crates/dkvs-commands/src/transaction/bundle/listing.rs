@@ -40,7 +40,7 @@ impl Bundle<'_> {
             if last >= keys_end {
                 return Ok((start..keys_end, 0));
             }
-            // A cursor cannot point between equal keys.
+            // A cursor cannot point between names with the same tree key.
             let next = directory.tree.key(last).ok_or(CommandError::Malformed)?.saturating_add(1);
             let end = directory.seek(next);
             Ok((start..end, if end < keys_end { next } else { 0 }))

@@ -22,6 +22,7 @@ use crate::tree::Pager;
 /// Most bytes of the pages that other front ends have written. Their lower levels may be of no use to this one.
 const YOUNGER_LEN_MAX: usize = 128 << 10;
 
+/// Owners of other versions read these, so new variants go to the end.
 #[derive(Serialize, Deserialize)]
 enum PrefetchItem {
     /// The pages that were made after this time.
