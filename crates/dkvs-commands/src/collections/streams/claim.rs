@@ -1,4 +1,9 @@
 //! `XCLAIM` and `XAUTOCLAIM`: a consumer takes over entries that have been pending for too long.
+//!
+//! - An entry moves only if it has been idle for the given time, and the claim restarts that time. So of two consumers
+//!   that claim it at once, only one gets it.
+//! - A claim counts as a delivery, unless it has `JUSTID` or sets the count with `RETRYCOUNT`.
+//! - A pending entry that was deleted or trimmed from the stream is dropped instead, whatever its idle time.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::entries::write_entry;
 use super::id::{IdRange, StreamId};
 use super::layout::{Group, Pending, split_id};
-use super::pending::{affordable, taken_count_max};
+use super::pending::{taken_count_max, within_read_limit};
 use super::records::first;
 use super::stream::Stream;
 use crate::collections::table::size;
@@ -20,14 +25,14 @@ use crate::reply::{Reply, Shape};
 use crate::words::{integer, is};
 
 /// `XAUTOCLAIM` looks at so many pending entries for each that it is asked for.
-const LOOKS_PER_CLAIM: usize = 10;
+const ATTEMPTS_PER_CLAIM: usize = 10;
 
-/// Its `COUNT` if it names none, and the highest that Redis takes.
-const USUAL_COUNT: usize = 100;
+/// The default of its `COUNT`, and the highest that Redis takes.
+const DEFAULT_COUNT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
-/// It stops when it has looked at so many bytes of entries. Its cursor then leads to the others.
-const LOOKED_LEN_MAX: usize = 8 << 20;
+/// `XAUTOCLAIM` stops when it has looked at so many bytes of entries. Its cursor then leads to the others.
+const SCANNED_LEN_MAX: usize = 8 << 20;
 
 /// A delivery that lies further in the future was stamped by a wrong clock.
 const AHEAD_MS_MAX: u64 = 1_000;
@@ -151,7 +156,7 @@ impl AutoClaim {
     ) -> Result<Self, ParseError> {
         let claimant =
             Claimant::new(consumer, number_or(idle, "Invalid min-idle-time argument for XAUTOCLAIM")?);
-        let mut claim = Self { claimant, ids: IdRange::parse(first, b"+")?, count: USUAL_COUNT };
+        let mut claim = Self { claimant, ids: IdRange::parse(first, b"+")?, count: DEFAULT_COUNT };
         while let Some(option) = options.split_off_first() {
             if is(option, "JUSTID") {
                 claim.claimant.wants_only_ids = true;
@@ -175,15 +180,15 @@ impl AutoClaim {
         let mut claimed = Vec::new();
         let mut shown = stream.new_reply();
         let mut deleted = Vec::new();
-        let mut looked_len = 0;
-        let looked_at = affordable(stream, first(&rest, count * LOOKS_PER_CLAIM))?;
-        for pending in stream.read_pending(group, looked_at)? {
-            if claimed.len() + deleted.len() == count || looked_len > LOOKED_LEN_MAX {
+        let mut scanned_len = 0;
+        let scanned = within_read_limit(stream, first(&rest, count * ATTEMPTS_PER_CLAIM))?;
+        for pending in stream.read_pending(group, scanned)? {
+            if claimed.len() + deleted.len() == count || scanned_len > SCANNED_LEN_MAX {
                 break;
             }
             rest.start += 1;
             let entry = stream.entry(pending.id)?;
-            looked_len += entry.map_or(0, <[u8]>::len);
+            scanned_len += entry.map_or(0, <[u8]>::len);
             match entry {
                 None => deleted.push(pending.id),
                 Some(_) if pending.idle_ms(stream.now) < claimant.idle_ms_min => {

@@ -10,7 +10,7 @@ use super::delivery::Delivery;
 use super::entries::{self, Addition, EntryRange, NewCounters};
 use super::groups::GroupChange;
 use super::id::{IdRange, StreamId};
-use super::info::Question;
+use super::info::InfoQuery;
 use super::pending::{self, PendingQuery};
 use super::records::Records;
 use super::stream::Stream;
@@ -29,7 +29,7 @@ pub(crate) enum StreamCommand {
     Backlog(Word),
     LastId,
     Range(EntryRange),
-    Info(Question),
+    Info(InfoQuery),
     Pending(Word, Option<PendingQuery>),
     Add(Addition),
     Trim(Trim),
@@ -50,7 +50,7 @@ impl StreamCommand {
             ("xrange", [first, last, options @ ..]) | ("xrevrange", [last, first, options @ ..]) => {
                 Self::Range(EntryRange::parse(IdRange::parse(first, last)?, name == "xrevrange", options)?)
             }
-            ("xinfo", [question, rest @ ..]) => Self::Info(Question::parse(question, rest)?),
+            ("xinfo", [query, rest @ ..]) => Self::Info(InfoQuery::parse(query, rest)?),
             ("xpending", [group]) => Self::Pending(group.into(), None),
             ("xpending", [group, query @ ..]) => {
                 Self::Pending(group.into(), Some(PendingQuery::parse(query)?))
@@ -95,7 +95,7 @@ impl StreamCommand {
     pub(in crate::collections) fn needs_time(&self) -> bool {
         match self {
             Self::Add(addition) => addition.needs_time(),
-            Self::Info(question) => matches!(question, Question::Consumers(_)),
+            Self::Info(query) => matches!(query, InfoQuery::Consumers(_)),
             Self::Pending(_, query) => query.is_some(),
             Self::Group(..) | Self::Deliver(..) | Self::Claim(..) | Self::AutoClaim(..) => true,
             Self::CountAfter(_) | Self::Backlog(_) | Self::LastId | Self::Range(_) => false,
@@ -127,7 +127,7 @@ impl StreamCommand {
             Self::Backlog(group) => Self::CountAfter(stream.group(group)?.last_delivered).run_on(stream),
             Self::LastId => Ok(Reply::Bulk(stream.counters()?.last_id.to_string().into())),
             Self::Range(range) => range.run(stream),
-            Self::Info(question) => question.run(stream),
+            Self::Info(query) => query.run(stream),
             Self::Pending(group, None) => pending::summarize(stream, stream.group(group)?),
             Self::Pending(group, Some(query)) => query.run(stream, stream.group(group)?),
             Self::Add(addition) => addition.run(stream),

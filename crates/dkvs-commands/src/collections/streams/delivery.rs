@@ -6,7 +6,7 @@ use super::entries::{list_entries, write_entry};
 use super::id::{IdRange, StreamId};
 use super::lag::Extent;
 use super::layout::{Consumer, Group, Pending, split_id};
-use super::pending::{affordable, taken_count_max};
+use super::pending::{taken_count_max, within_read_limit};
 use super::records::first;
 use super::stream::Stream;
 use crate::error::CommandError;
@@ -14,7 +14,7 @@ use crate::items::{Item, Word};
 use crate::reply::{Reply, Shape};
 
 /// Limits the entries of one delivery. Otherwise a consumer without `COUNT` would meet the limits of a change or
-/// a reply, and could never work off a long backlog.
+/// a reply, and could never drain a long backlog.
 const DELIVERY_LEN_MAX: usize = 8 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ impl Delivery {
         let held = stream.records.with_ids(consumer.section, IdRange::after(after))?;
         let mut reply = stream.new_reply();
         let wanted = first(&held, self.count.min(taken_count_max(consumer.name)));
-        for pending in stream.read_pending(group, affordable(stream, wanted)?)? {
+        for pending in stream.read_pending(group, within_read_limit(stream, wanted)?)? {
             if reply.len() > DELIVERY_LEN_MAX {
                 break;
             }

@@ -35,7 +35,7 @@ pub enum StreamElement {
 }
 
 /// An id that is serialized as its text.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct EntryId(StreamId);
 
@@ -85,7 +85,7 @@ pub struct StreamEncoder {
 /// Stands for a name, so that long names take no memory.
 type NameHash = u128;
 
-/// Those that are taken.
+/// The sections that are taken.
 #[derive(Default)]
 struct Sections(BTreeSet<Section>);
 
@@ -129,12 +129,6 @@ impl From<EntryId> for String {
     }
 }
 
-impl std::hash::Hash for EntryId {
-    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        (self.0.ms, self.0.sequence).hash(state);
-    }
-}
-
 impl StreamDecoder {
     /// The elements of a flat stream. `None` if the bytes are none.
     #[must_use]
@@ -162,7 +156,7 @@ impl StreamDecoder {
         } else if section == Section::STREAM && !is_by_name {
             decode_entry(record)?
         } else if is_head && record != section.head() {
-            // The head of a consumer has no payload.
+            // Only a group's head has a payload.
             let Group { name, last_delivered, entries_read, .. } = Group::decode(record)?;
             self.group = Some(section);
             StreamElement::Group {

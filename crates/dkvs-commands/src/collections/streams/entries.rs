@@ -85,7 +85,7 @@ impl Addition {
         let counters = stream.counters()?;
         let id = self.id.after(counters.last_id, stream.now)?;
         stream.put_counters(Counters { last_id: id, added: counters.added.saturating_add(1), ..counters })?;
-        let is_kept = self.trim.map_or(Ok(true), |trim| trim.make_room(stream, id))?;
+        let is_kept = self.trim.map_or(Ok(true), |trim| trim.run_before_adding(stream, id))?;
         let address = Section::STREAM.by_id(id);
         if stream.records.is_full(address.len() + self.fields.bytes().len()) {
             return Err(StreamError::Full.into());

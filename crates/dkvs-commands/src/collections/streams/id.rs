@@ -10,7 +10,7 @@ use crate::error::ParseError;
 const INVALID: ParseError = ParseError::Other("Invalid stream ID specified as stream command argument");
 
 /// Orders the entries of a stream.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct StreamId {
     /// A time in milliseconds, unless the producer has chosen the id.
     pub(super) ms: u64,

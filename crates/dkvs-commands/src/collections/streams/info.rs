@@ -18,7 +18,7 @@ use crate::reply::{Reply, Shape};
 use crate::words::{is, number};
 
 /// `FULL` lists so many entries of each kind, unless it has a `COUNT`.
-const USUAL_COUNT: usize = 10;
+const DEFAULT_COUNT: usize = 10;
 
 /// DKVS has no radix tree. Clients expect its size, so they get that of blocks with so many entries.
 const ENTRIES_PER_NODE: usize = 100;
@@ -27,7 +27,7 @@ const ENTRIES_PER_NODE: usize = 100;
 const NEVER: Item<'_> = Item::Integer(-1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum InfoQuery {
     Summary,
     /// With at most so many entries in each list.
     Full(usize),
@@ -44,14 +44,14 @@ struct Report<'s, 'a> {
 
 type Written = Result<(), CommandError>;
 
-impl Question {
+impl InfoQuery {
     pub(super) fn parse(subcommand: &[u8], words: &[Bytes]) -> Result<Self, ParseError> {
         Ok(match (&subcommand.to_ascii_lowercase()[..], words) {
             (b"stream", []) => Self::Summary,
-            (b"stream", [full]) if is(full, "FULL") => Self::Full(USUAL_COUNT),
+            (b"stream", [full]) if is(full, "FULL") => Self::Full(DEFAULT_COUNT),
             (b"stream", [full, option, count]) if is(full, "FULL") && is(option, "COUNT") => {
                 match number(count)? {
-                    ..0 => Self::Full(USUAL_COUNT),
+                    ..0 => Self::Full(DEFAULT_COUNT),
                     0 => Self::Full(usize::MAX),
                     count => Self::Full(size(count)),
                 }

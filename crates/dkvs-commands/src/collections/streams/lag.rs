@@ -1,7 +1,7 @@
 //! How far a group has read, and how far it lags behind, as `XINFO` tells it.
 //!
-//! Both count all entries that were ever added. `XDEL` leaves holes of unknown size, so a group that has one before it
-//! may not know either number. These are the cases of Redis, since monitoring tools expect them.
+//! Both count all entries that were ever added. `XDEL` leaves holes of unknown size, so a group that has one ahead of
+//! it may not know either number. These are the cases of Redis, since monitoring tools expect them.
 
 use std::cmp::Ordering;
 use std::ops::Range;

@@ -14,8 +14,9 @@
 //!   by name   20 bits section | 0 | 43 bits of the name's hash, odd | u64 length | name
 //!   by id     20 bits section | 1 | 43 bits of the id's time        | u64 time | u64 sequence
 //! ```
-//! Integers are big-endian, and have 64 bits in payloads. A tree searches by the first eight bytes, so it finds a record
-//! on one path, however many entries are pending. New entries lie beside the counters, so `XADD` writes one path too.
+//! Integers are big-endian, and have 64 bits in payloads. A tree searches by the first eight bytes, so it finds a
+//! record on one path, however many entries are pending. New entries lie beside the counters, so `XADD` writes one path
+//! too.
 
 use std::ops::Range;
 
@@ -29,7 +30,8 @@ use crate::error::CommandError;
 const SECTION_SHIFT: u32 = 44;
 const BY_ID: u64 = 1 << 43;
 
-/// Later times share a key with their neighbors. Only ids that producers choose have them before the year 2109.
+/// From this time on, neighboring milliseconds share their first eight bytes. Until the year 2109, only ids that
+/// producers choose are that high.
 const EXACT_MS_END: u64 = 1 << 42;
 
 /// A new group or consumer tries so many sections.
@@ -114,7 +116,7 @@ impl Section {
         self.0 << SECTION_SHIFT..(self.0 + 1) << SECTION_SHIFT
     }
 
-    /// Those of its records by name.
+    /// The first eight bytes of its records by name.
     pub(super) fn name_keys(self) -> Range<u64> {
         self.keys().start + 1..self.keys().start + BY_ID
     }

@@ -23,7 +23,8 @@ const WINDOW_MAX: usize = 1 << 16;
 const TAKEN_COUNT_MAX: usize = 10_000;
 const TAKEN_NAMES_LEN_MAX: usize = 2 << 20;
 
-/// A command may always read this many pending entries. It reads more only if their estimated bytes are within the limit.
+/// A command may always read this many pending entries. It reads more only if their estimated bytes are within the
+/// limit.
 const READ_COUNT_MIN: usize = 100;
 const READ_LEN_MAX: usize = 32 << 20;
 
@@ -112,7 +113,7 @@ pub(super) fn taken_count_max(consumer: &[u8]) -> usize {
 
 /// Shortens a range of pending ids until one command can read their entries. It estimates their bytes from the mean
 /// length of all entries between them, which the tree tells without reading them.
-pub(super) fn affordable(
+pub(super) fn within_read_limit(
     stream: &Stream<'_>,
     mut pending: Range<usize>,
 ) -> Result<Range<usize>, CommandError> {

@@ -160,7 +160,7 @@ pub(super) fn last(positions: &Range<usize>, count: usize) -> Range<usize> {
     positions.end - count.min(positions.len())..positions.end
 }
 
-/// By how many positions an address can lie behind a record of its section.
+/// An upper bound for the positions from a record to a later address in its section.
 fn distance(record: &[u8], address: &[u8]) -> usize {
     match (split_id(record), split_id(address)) {
         (Ok((from, _)), Ok((to, _))) if from.ms == to.ms => {

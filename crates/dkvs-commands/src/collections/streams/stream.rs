@@ -113,7 +113,8 @@ impl<'a> Stream<'a> {
         self.put_consumer(group, Consumer { active: Some(self.now), ..consumer })
     }
 
-    /// Takes a free section for a name in `parent`. A command may do that once.
+    /// Takes a free section for a name in `parent`. A command may do that only once, because it does not see its own
+    /// changes.
     pub(super) fn new_section(&mut self, parent: Section, name: &[u8]) -> Result<Section, CommandError> {
         for section in parent.candidates(name) {
             if self.records.get(&section.head())?.is_none() {
@@ -136,7 +137,7 @@ impl<'a> Stream<'a> {
         self.records.put(group.section.by_name(consumer.name), &consumer.payload())
     }
 
-    /// The group that a record of the stream names.
+    /// Follows a record by name in the stream's section to the head of its group.
     fn follow(&self, record: &[u8]) -> Result<Group<'a>, CommandError> {
         Group::decode(self.records.get(&Section::decode(record)?.head())?.unwrap_or_default())
     }

@@ -12,18 +12,18 @@ use crate::error::{CommandError, ParseError};
 use crate::reply::Reply;
 use crate::words::{is, not_negative};
 
-/// With `~`, entries go in blocks of this many, so that most additions leave the first pages alone. Fewer go if they
-/// have more than so many bytes.
+/// With `~`, entries go in blocks of this many, so that most additions leave the first pages alone. A part of a block
+/// goes too if it has more than so many bytes.
 const BLOCK_COUNT: usize = 100;
 const BLOCK_LEN_MAX: usize = 4 << 10;
 
 /// The `LIMIT` of a trim with `~` that names none.
-const USUAL_LIMIT: usize = 100 * BLOCK_COUNT;
+const DEFAULT_LIMIT: usize = 100 * BLOCK_COUNT;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Trim {
     kept: KeptEntries,
-    /// With `~`, the most entries that go.
+    /// The most entries that go, if the trim is rough (`~`). `None` for an exact one.
     rough_limit: Option<usize>,
 }
 
@@ -64,7 +64,11 @@ impl Trim {
     }
 
     /// Trims as if the stream had a `new` entry already. Returns whether that one stays.
-    pub(super) fn make_room(self, stream: &mut Stream<'_>, new: StreamId) -> Result<bool, CommandError> {
+    pub(super) fn run_before_adding(
+        self,
+        stream: &mut Stream<'_>,
+        new: StreamId,
+    ) -> Result<bool, CommandError> {
         let entries = stream.entries(IdRange::ALL)?;
         let count = self.count(stream, &entries, Some(new))?;
         stream.records.cut(first(&entries, count));
@@ -129,7 +133,7 @@ impl TrimOptions {
             (Some(1..), _) if self.kept.is_none() => return Err(ParseError::Other(NO_STRATEGY)),
             (Some(_), false) => return Err(ParseError::Other(NOT_ROUGH)),
             (None, false) => None,
-            (None, true) => Some(USUAL_LIMIT),
+            (None, true) => Some(DEFAULT_LIMIT),
             (Some(0), true) => Some(usize::MAX),
             (Some(limit), true) => Some(limit),
         };
