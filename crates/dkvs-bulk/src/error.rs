@@ -50,14 +50,34 @@ pub enum Error {
     },
 }
 
+/// Why a value from a file or from Redis was not taken. The caller adds where it is from.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InputError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error(transparent)]
+    Spool(#[from] io::Error),
+}
+
 impl Error {
-    /// The end of an import that has lost the cluster after so many keys.
-    pub(crate) fn stopped(error: dkvs::Error, keys: u64) -> Self {
+    /// Gives up one key or bundle, as if the cluster had refused it.
+    pub(crate) fn refusal(reason: impl Into<String>) -> Self {
+        Self::Cluster(dkvs::Error::Usage(reason.into()))
+    }
+
+    pub fn of_registers(self) -> Self {
+        if let Self::Cluster(error) = self { Self::Registers(error) } else { self }
+    }
+
+    /// As the end of an import after so many keys.
+    pub(crate) fn after(self, keys: u64) -> Self {
+        let Self::Cluster(error) = self else { return self };
         Self::Stopped { message: with_progress(&error.to_string(), keys), error: error.into() }
     }
 
-    /// The end of an operation after `error` for a quorum key, or for a register in `db`.
-    pub(crate) fn of_key(db: Option<u8>, key: &Bytes, error: dkvs::Error) -> Self {
+    /// As the end of an operation at a quorum key, or at a register in `db`.
+    pub(crate) fn at_key(self, db: Option<u8>, key: &Bytes) -> Self {
+        let Self::Cluster(error) = self else { return self };
         if error.is_corruption() {
             let message = format!("cannot read \"{}\": {error}. {}", key_text(key), cure(db));
             Self::Stopped { error: error.into(), message }
@@ -72,6 +92,38 @@ impl Error {
 impl From<dkvs::Error> for Error {
     fn from(error: dkvs::Error) -> Self {
         Self::Cluster(error)
+    }
+}
+
+impl From<RegisterError> for Error {
+    fn from(error: RegisterError) -> Self {
+        if let RegisterError::Failed(error) = error {
+            Self::Cluster(error)
+        } else {
+            Self::refusal(error.to_string())
+        }
+    }
+}
+
+/// For temporary files. An error of any other file must name that file.
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        Self::Spool(error)
+    }
+}
+
+impl InputError {
+    pub(crate) fn into_error(self, of_invalid: impl FnOnce(String) -> Error) -> Error {
+        match self {
+            Self::Invalid(reason) => of_invalid(reason),
+            Self::Spool(error) => Error::Spool(error),
+        }
+    }
+}
+
+impl From<String> for InputError {
+    fn from(reason: String) -> Self {
+        Self::Invalid(reason)
     }
 }
 
@@ -91,47 +143,6 @@ fn cure(db: Option<u8>) -> String {
              restore a backup"
         ),
     }
-}
-
-/// Why the work on one key has failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum KeyError {
-    #[error(transparent)]
-    Cluster(#[from] dkvs::Error),
-    /// The temporary file of a large collection has failed.
-    #[error(transparent)]
-    Spool(#[from] io::Error),
-}
-
-/// An error of which `Cluster::retry` can tell whether it may pass.
-pub trait RequestError {
-    fn of_cluster(&self) -> Option<&dkvs::Error>;
-}
-
-impl KeyError {
-    pub(crate) fn into_error(self, of_cluster: impl FnOnce(dkvs::Error) -> Error) -> Error {
-        match self {
-            Self::Cluster(error) => of_cluster(error),
-            Self::Spool(error) => Error::Spool(error),
-        }
-    }
-}
-
-impl RequestError for KeyError {
-    fn of_cluster(&self) -> Option<&dkvs::Error> {
-        if let Self::Cluster(error) = self { Some(error) } else { None }
-    }
-}
-
-impl RequestError for dkvs::Error {
-    fn of_cluster(&self) -> Option<&dkvs::Error> {
-        Some(self)
-    }
-}
-
-/// The library's general form of a register's error. Like a wrong call, a rejected command would fail again.
-pub(crate) fn plain(error: RegisterError) -> dkvs::Error {
-    if let RegisterError::Failed(error) = error { error } else { dkvs::Error::Usage(error.to_string()) }
 }
 
 pub(crate) fn may_pass(error: &dkvs::Error) -> bool {

@@ -81,7 +81,7 @@ impl<W: Write> Lister<'_, W> {
         let mut pages = self.cluster.client.browse(self.space).names().ready_chunks(PAGE_KEYS);
         while let Some(page) = pages.next().await {
             for name in page {
-                let name = name.map_err(|error| self.failure(error))?;
+                let name = name.map_err(|error| self.failure(error.into()))?;
                 self.add_name(&name)?;
             }
             self.end_page(&mut progress, 0)?;
@@ -137,8 +137,8 @@ impl<W: Write> Lister<'_, W> {
         self.out.finish()
     }
 
-    fn failure(&self, error: dkvs::Error) -> Failure {
-        if let Space::Database(_) = self.space { Failure::of_registers(error) } else { error.into() }
+    fn failure(&self, error: dkvs_bulk::Error) -> Failure {
+        if let Space::Database(_) = self.space { error.of_registers().into() } else { error.into() }
     }
 }
 

@@ -15,8 +15,7 @@ use dkvs_core::register::state::NO_TIMEKEEPER;
 
 use super::{OutgoingBundle, Pacer, unreadable_spool};
 use crate::cluster::Cluster;
-use crate::error::{KeyError, plain};
-use crate::format::LineError;
+use crate::error::{Error, InputError};
 use crate::large::{ImportedKey, Incoming, Keep, Payload, Sorted, SortedReader, Sorter};
 use crate::now_ms;
 use crate::terminal::key_text;
@@ -77,7 +76,7 @@ impl BundleCollector {
     }
 
     /// Servers do not look into an upload, so this checks what they would check in a command.
-    pub(crate) async fn push(&mut self, key: ImportedKey) -> Result<(), LineError> {
+    pub(crate) async fn push(&mut self, key: ImportedKey) -> Result<(), InputError> {
         let ImportedKey { key, kind, value, expires } = key;
         if kind == Kind::STRING && value.len() > VALUE_LEN_MAX {
             return Err(format!("{} has more than a string's {VALUE_LEN_MAX} bytes", key_text(&key)).into());
@@ -97,7 +96,7 @@ impl BundleCollector {
         };
         self.len_min += KEY_OVERHEAD_MIN + key.len() + value.len().saturating_sub(lengths * size_of::<u32>());
         if self.len_min > COLLECTION_LEN_MAX {
-            return Err(LineError::Mistake(format!(
+            return Err(InputError::Invalid(format!(
                 "the keys for database {} have more than a bundle's {COLLECTION_LEN_MAX} bytes: delete some, or use \
                  a database from 1 to 15",
                 self.db
@@ -146,7 +145,7 @@ impl BundleCollector {
     }
 
     /// Returns the number of its run.
-    async fn add_collection(&mut self, key: &[u8], large: &Incoming) -> Result<usize, LineError> {
+    async fn add_collection(&mut self, key: &[u8], large: &Incoming) -> Result<usize, InputError> {
         let mut pacer = Pacer::default();
         for entries in large.halves() {
             let mut reader = entries.reader()?;
@@ -164,7 +163,7 @@ impl BundleCollector {
 
 impl IncomingBundle {
     /// Fails if the cluster is too old for one of its values.
-    pub(crate) async fn check_types(&self, cluster: &Cluster) -> Result<(), dkvs::Error> {
+    pub(crate) async fn check_types(&self, cluster: &Cluster) -> Result<(), Error> {
         if self.has_streams { cluster.require_streams().await } else { Ok(()) }
     }
 
@@ -173,7 +172,7 @@ impl IncomingBundle {
         &self,
         cluster: &Cluster,
         snapshot: Option<&OutgoingBundle>,
-    ) -> Result<(), KeyError> {
+    ) -> Result<(), Error> {
         self.check_types(cluster).await?;
         let register = cluster.client.bundle(self.db);
         let version = snapshot.map(|snapshot| snapshot.version);
@@ -182,7 +181,7 @@ impl IncomingBundle {
         let write = async || {
             if self.key_count == 0 {
                 assert!(snapshot.is_none(), "only an operation that may delete keys empties a bundle");
-                return Ok(register.delete().id(*id).await.map(drop).map_err(plain)?);
+                return Ok(register.delete().id(*id).await.map(drop)?);
             }
             let set = register.set_encoded(Kind::BUNDLE, self.upload(&register).await?).id(*id);
             let set = match version {
@@ -190,7 +189,7 @@ impl IncomingBundle {
                 Some(None) => set.if_absent(),
                 None => set,
             };
-            set.await.map(drop).map_err(|error| KeyError::Cluster(self.explained(error)))
+            set.await.map(drop).map_err(|error| self.explained(error))
         };
         Box::pin(cluster.retry(write)).await
     }
@@ -199,7 +198,7 @@ impl IncomingBundle {
         IncomingKeys::of(&self.keys)
     }
 
-    async fn upload(&self, register: &Register) -> Result<Bytes, KeyError> {
+    async fn upload(&self, register: &Register) -> Result<Bytes, Error> {
         assert_eq!(self.keep, Keep::Elements, "an upload needs the values");
         let mut upload = register.begin_bundle_upload().await?;
         let mut keys = self.keys()?;
@@ -225,9 +224,9 @@ impl IncomingBundle {
         Ok(upload.finish().await?)
     }
 
-    fn explained(&self, error: RegisterError) -> dkvs::Error {
-        let RegisterError::Conflict { .. } = error else { return plain(error) };
-        dkvs::Error::Usage(format!(
+    fn explained(&self, error: RegisterError) -> Error {
+        let RegisterError::Conflict { .. } = error else { return error.into() };
+        Error::refusal(format!(
             "another client has written to database {} meanwhile: stop the programs that use it, and try again",
             self.db
         ))

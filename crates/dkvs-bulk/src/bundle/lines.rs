@@ -3,7 +3,8 @@
 use dkvs::Bytes;
 
 use super::{BundleCollector, IncomingBundle};
-use crate::format::{LineError, RegisterLine};
+use crate::error::InputError;
+use crate::format::RegisterLine;
 use crate::large::{ImportedKey, Keep};
 use crate::terminal::key_text;
 
@@ -19,7 +20,7 @@ impl BundleLines {
         Self { keep, sorted: Vec::new(), present: None }
     }
 
-    pub(crate) async fn push(&mut self, key: Bytes, line: RegisterLine) -> Result<(), LineError> {
+    pub(crate) async fn push(&mut self, key: Bytes, line: RegisterLine) -> Result<(), InputError> {
         let RegisterLine { db, kind, value, expires, .. } = line;
         if self.present.as_ref().is_some_and(|present| present.db != db) {
             self.end_bundle().await?;
@@ -35,12 +36,12 @@ impl BundleLines {
         self.sorted.is_empty() && self.present.is_none()
     }
 
-    pub(crate) async fn finish(mut self) -> Result<Vec<IncomingBundle>, LineError> {
+    pub(crate) async fn finish(mut self) -> Result<Vec<IncomingBundle>, InputError> {
         self.end_bundle().await?;
         Ok(self.sorted)
     }
 
-    async fn end_bundle(&mut self) -> Result<(), LineError> {
+    async fn end_bundle(&mut self) -> Result<(), InputError> {
         let Some(present) = self.present.take() else { return Ok(()) };
         let bundle = present.finish().await?;
         if let Some(key) = &bundle.repeated {

@@ -9,7 +9,7 @@ use dkvs_commands::transaction::KeyRecord;
 
 use super::{Pacer, unreadable_spool};
 use crate::cluster::Cluster;
-use crate::error::KeyError;
+use crate::error::Error;
 use crate::large::{Fetched, Outgoing, Sorted, SortedReader, Sorter};
 
 /// The keys that a bundle had at one moment.
@@ -35,9 +35,9 @@ pub(crate) struct OutgoingKey {
 }
 
 impl OutgoingBundle {
-    pub(crate) async fn download(cluster: &Cluster, db: u8) -> Result<Self, KeyError> {
+    pub(crate) async fn download(cluster: &Cluster, db: u8) -> Result<Self, Error> {
         let register = cluster.client.bundle(db);
-        let download = async || {
+        let download = async || -> Result<_, Error> {
             let mut spool = Sorter::new(None);
             let mut version = None;
             if let Some(mut download) = Download::of(register.open().await?) {

@@ -50,23 +50,23 @@ impl Cluster {
     }
 
     /// Lists up to the first key.
-    pub(crate) async fn has_keys(&self, listing: Listing) -> Result<bool, dkvs::Error> {
+    pub(crate) async fn has_keys(&self, listing: Listing) -> Result<bool, Error> {
         let pages = self.client.walk_keys(KeyWalk { records: PROBE_RECORDS, ..walk_of(listing) });
-        pages.try_any(|page| std::future::ready(!page.keys.is_empty())).await
+        Ok(pages.try_any(|page| std::future::ready(!page.keys.is_empty())).await?)
     }
 
     /// The view must be fresh.
-    pub(crate) async fn has_items(&self) -> Result<bool, dkvs::Error> {
+    pub(crate) async fn has_items(&self) -> Result<bool, Error> {
         Ok(self.client.has_items() && self.has_keys(Listing::Items).await?)
     }
 
     /// Fails unless a majority lists the registers of a database.
-    pub(crate) async fn require_registers(&self, db: u8) -> Result<(), dkvs::Error> {
+    pub(crate) async fn require_registers(&self, db: u8) -> Result<(), Error> {
         self.retry(|| self.client.register_keys(db, Partition::new(u16::MAX), PROBE_RECORDS)).await.map(drop)
     }
 
     /// The databases that have a register, and the bundles that have a key.
-    pub(crate) async fn databases_in_use(&self) -> Result<Vec<u8>, dkvs::Error> {
+    pub(crate) async fn databases_in_use(&self) -> Result<Vec<u8>, Error> {
         self.refresh().await?;
         if !self.client.has_registers() {
             return Ok(Vec::new());
@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     /// The bundles that have a key.
-    pub(crate) async fn bundles_in_use(&self) -> Result<Vec<u8>, dkvs::Error> {
+    pub(crate) async fn bundles_in_use(&self) -> Result<Vec<u8>, Error> {
         if !self.supports_bundles() {
             return Ok(Vec::new());
         }
@@ -85,7 +85,7 @@ impl Cluster {
         Ok(BUNDLES.zip(counts).filter(|(_, keys)| *keys > 0).map(|(db, _)| db).collect())
     }
 
-    async fn bundle_key_count(&self, db: u8) -> Result<u64, dkvs::Error> {
+    async fn bundle_key_count(&self, db: u8) -> Result<u64, Error> {
         let register = self.client.bundle(db);
         Ok(self.retry(|| register.open()).await?.key_count())
     }

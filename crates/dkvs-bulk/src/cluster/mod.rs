@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 use dkvs::register::BUNDLES;
 use dkvs::{Bytes, Client, Durability, Got};
 use dkvs_core::membership::features::{BUNDLES_PROTOCOL, STREAMS_PROTOCOL};
+use tokio::time::sleep;
 
 pub(crate) use self::listing::ListedKeys;
 pub use self::listing::PARTITIONS;
 pub(crate) use self::window::Window;
 pub(crate) use self::write::{create_collection, has_live, put, set, store_collection};
-use crate::error::{RequestError, may_pass};
+use crate::error::{Error, may_pass};
 
 /// How long a request is retried, as a multiple of the client's timeout.
 const RETRY_TIMEOUTS: u32 = 10;
@@ -35,7 +36,7 @@ pub struct Cluster {
 impl Cluster {
     /// Retries a request while too few servers answer. The time counts from the first failure, because a full pipe may
     /// block this thread for any time while a request is in flight.
-    pub async fn retry<T, E: RequestError, F>(&self, request: impl Fn() -> F) -> Result<T, E>
+    pub async fn retry<T, E: Into<Error>, F>(&self, request: impl Fn() -> F) -> Result<T, Error>
     where
         F: IntoFuture<Output = Result<T, E>>,
     {
@@ -46,22 +47,20 @@ impl Cluster {
             first_failure.get_or_insert_with(Instant::now).elapsed() < time_max
         };
         loop {
-            match request().await {
-                Err(error) if error.of_cluster().is_some_and(|error| may_pass(error) && has_time(error)) => {
-                    tokio::time::sleep(PAUSE).await;
-                }
+            match request().await.map_err(Into::into) {
+                Err(Error::Cluster(error)) if may_pass(&error) && has_time(&error) => sleep(PAUSE).await,
                 ended => return ended,
             }
         }
     }
 
     /// Fetches the view. A list of servers from a file does not tell what the cluster supports or holds.
-    pub async fn refresh(&self) -> Result<(), dkvs::Error> {
+    pub async fn refresh(&self) -> Result<(), Error> {
         self.retry(|| self.client.refresh()).await.map(drop)
     }
 
     /// Reads a quorum key or an item, also one that holds a collection.
-    pub(crate) async fn get(&self, key: &Bytes) -> Result<Got, dkvs::Error> {
+    pub(crate) async fn get(&self, key: &Bytes) -> Result<Got, Error> {
         self.retry(|| self.client.with_collections().get(key.clone())).await
     }
 
@@ -76,16 +75,15 @@ impl Cluster {
     }
 
     /// Waits a moment for a new cluster, and fails if it still cannot have bundles.
-    pub(crate) async fn require_bundles(&self) -> Result<(), dkvs::Error> {
-        if self.supports_bundles() {
-            Ok(())
-        } else {
-            self.client.bundle(BUNDLES.start).open().await.map(drop)
+    pub(crate) async fn require_bundles(&self) -> Result<(), Error> {
+        if !self.supports_bundles() {
+            self.client.bundle(BUNDLES.start).open().await?;
         }
+        Ok(())
     }
 
     /// Fails if the cluster cannot have streams. An older server would store one, but could not read it.
-    pub(crate) async fn require_streams(&self) -> Result<(), dkvs::Error> {
+    pub(crate) async fn require_streams(&self) -> Result<(), Error> {
         if !self.supports_streams() {
             // The read of any register waits for a new cluster, and brings the view up to date.
             let register = self.client.register(1, Bytes::new());
@@ -94,7 +92,7 @@ impl Cluster {
         if self.supports_streams() {
             return Ok(());
         }
-        Err(dkvs::Error::Usage(format!(
+        Err(Error::refusal(format!(
             "streams need protocol {STREAMS_PROTOCOL}: upgrade all servers, and let any membership change end"
         )))
     }

@@ -8,7 +8,7 @@ use dkvs::{Bytes, Got, Position, Put, Socket, WallMs};
 use dkvs_commands::{Command, Reply};
 
 use super::Cluster;
-use crate::error::KeyError;
+use crate::error::Error;
 use crate::format::{Content, Value};
 use crate::large::Payload;
 
@@ -35,7 +35,7 @@ pub(crate) async fn create_collection(
     cluster: &Cluster,
     key: &Bytes,
     value: register::Value,
-) -> Result<bool, dkvs::Error> {
+) -> Result<bool, Error> {
     Ok(edit(cluster, key, Command::Create(Some(value))).await? == Reply::Integer(1))
 }
 
@@ -44,16 +44,16 @@ pub(crate) async fn store_collection(
     cluster: &Cluster,
     key: &Bytes,
     value: register::Value,
-) -> Result<(), dkvs::Error> {
+) -> Result<(), Error> {
     edit(cluster, key, Command::Store { value: Some(value), ttl_ms: None }).await.map(drop)
 }
 
 /// Runs a command that is harmless if it runs twice.
-async fn edit(cluster: &Cluster, key: &Bytes, command: Command) -> Result<Reply, dkvs::Error> {
+async fn edit(cluster: &Cluster, key: &Bytes, command: Command) -> Result<Reply, Error> {
     let key = cluster.client.merging(key.clone()).durability(cluster.durability);
     let commands = [command];
     let reply = cluster.retry(|| key.run(&commands)).await?.replies.remove(0);
-    if let Reply::Error(error) = reply { Err(dkvs::Error::Usage(error.to_string())) } else { Ok(reply) }
+    if let Reply::Error(error) = reply { Err(Error::refusal(error.to_string())) } else { Ok(reply) }
 }
 
 /// The change that stores a value. It uploads a large collection, so each retry must call it again.
@@ -62,7 +62,7 @@ pub(crate) async fn set<S: Socket>(
     kind: Kind,
     value: &Payload,
     expires: Option<WallMs>,
-) -> Result<Change<S, ()>, KeyError> {
+) -> Result<Change<S, ()>, Error> {
     let set = register.set_encoded(kind, value.prepare(register).await?);
     Ok(match expires {
         Some(expires) => set.expires_at(expires),

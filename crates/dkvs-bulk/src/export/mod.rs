@@ -25,7 +25,7 @@ pub use self::backup::Backup;
 use self::target::Target;
 use crate::bundle::OutgoingBundle;
 use crate::cluster::{Cluster, PARTITIONS, Window};
-use crate::error::{Error, KeyError, may_pass, plain};
+use crate::error::{Error, may_pass};
 use crate::format::{Cursor, FORMAT_PARTS, FORMAT_STREAMS, Origin, Part, Section, line};
 use crate::large::{Fetched, Outgoing, StreamParts, fetch};
 use crate::terminal::{Progress, ctrl_c, grouped, note};
@@ -110,20 +110,22 @@ impl Export {
     pub async fn of(cluster: Cluster, accepts_minority: bool, op: &str) -> Result<Self, Error> {
         let databases = match cluster.databases_in_use().await {
             Ok(databases) => Some(databases),
-            Err(error) if accepts_minority && may_pass(&error) => {
+            Err(Error::Cluster(error)) if accepts_minority && may_pass(&error) => {
                 note(&format!(
                     "this {op} leaves out all registers and bundles, because they need a majority: {error}"
                 ));
                 None
             }
             Err(error) => {
-                if cluster.client.has_registers() && may_pass(&error) {
+                if cluster.client.has_registers()
+                    && matches!(&error, Error::Cluster(error) if may_pass(error))
+                {
                     note(&format!(
                         "bundles and registers need a majority of their servers; '{op} -r 1' saves the other keys \
                          without them",
                     ));
                 }
-                return Err(error.into());
+                return Err(error);
             }
         };
         let mut sections = vec![Section::Keys];
@@ -252,7 +254,7 @@ impl Export {
     }
 }
 
-async fn has_parts(cluster: &Cluster) -> Result<bool, dkvs::Error> {
+async fn has_parts(cluster: &Cluster) -> Result<bool, Error> {
     if !cluster.client.has_large_collections() {
         return Ok(false);
     }
@@ -324,14 +326,14 @@ async fn scan(
     Ok(())
 }
 
-async fn has_item_copies(cluster: &Cluster) -> Result<bool, dkvs::Error> {
+async fn has_item_copies(cluster: &Cluster) -> Result<bool, Error> {
     copies(cluster).try_any(|entry| ready(Section::of_quorum_key(&entry.key) == Section::Items)).await
 }
 
 /// The quorum keys and items on the cluster's only server, by partition.
-fn copies(cluster: &Cluster) -> impl Stream<Item = Result<Entry, dkvs::Error>> {
+fn copies(cluster: &Cluster) -> impl Stream<Item = Result<Entry, Error>> {
     let pages = stream::try_unfold(Some(None), move |after: Option<Option<Bytes>>| async move {
-        let Some(after) = after else { return Ok::<_, dkvs::Error>(None) };
+        let Some(after) = after else { return Ok::<_, Error>(None) };
         let page = cluster.retry(|| cluster.client.page(ServerIndex::new(0), after.clone())).await?;
         Ok(Some((stream::iter(page.entries).map(Ok), page.next.map(Some))))
     });
@@ -340,8 +342,7 @@ fn copies(cluster: &Cluster) -> impl Stream<Item = Result<Entry, dkvs::Error>> {
 
 async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Found, Error> {
     let Some(db) = db else {
-        let got = cluster.get(&key).await;
-        let got = got.map_err(|error| Error::of_key(None, &key, error))?;
+        let got = cluster.get(&key).await.map_err(|error| error.at_key(None, &key))?;
         let has_siblings = got.siblings().len() > 1;
         return Ok(Found::Whole(
             line::of_key(&key, &got).map(|line| Read { has_siblings, ..Read::single(line) }),
@@ -350,9 +351,9 @@ async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Found, Er
     let register = cluster.client.register(db, key.clone());
     let get = async || match register.get().await {
         Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => Ok(None),
-        got => got.map(Some).map_err(plain),
+        got => got.map(Some),
     };
-    let got = cluster.retry(get).await.map_err(|error| Error::of_key(Some(db), &key, error))?;
+    let got = cluster.retry(get).await.map_err(|error| error.at_key(Some(db), &key))?;
     let Some(got) = got else { return Ok(Found::Large(db, key)) };
     got.map(|got| Read::of_register(db, &key, &got)).transpose().map(Found::Whole)
 }
@@ -365,7 +366,7 @@ async fn read_large(
     take: impl FnMut(Read) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let register = cluster.client.register(db, key.clone());
-    let download = async || -> Result<_, KeyError> {
+    let download = async || -> Result<_, Error> {
         Ok(match fetch(&register).await? {
             Some(Fetched::Large(large)) => Some(Fetched::Large(Outgoing::download(large).await?)),
             Some(Fetched::Flat(got)) => Some(Fetched::Flat(got)),
@@ -375,7 +376,7 @@ async fn read_large(
     match cluster.retry(download).await {
         Ok(Some(value)) => lines_of(db, &key, value, take).await,
         Ok(None) => Ok(()),
-        Err(error) => Err(error.into_error(|error| Error::of_key(Some(db), &key, error))),
+        Err(error) => Err(error.at_key(Some(db), &key)),
     }
 }
 
@@ -385,10 +386,9 @@ async fn read_bundle(
     db: u8,
     mut take: impl FnMut(Read, u64) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let bundle = OutgoingBundle::download(cluster, db).await;
-    let bundle = bundle.map_err(|error| error.into_error(Error::Registers))?;
-    let mut keys = bundle.keys().map_err(Error::Spool)?;
-    while let Some(key) = keys.next().await.map_err(Error::Spool)? {
+    let bundle = OutgoingBundle::download(cluster, db).await.map_err(Error::of_registers)?;
+    let mut keys = bundle.keys()?;
+    while let Some(key) = keys.next().await? {
         lines_of(db, &key.name, key.value, |read| take(read, 0)).await?;
     }
     Ok(())
@@ -421,9 +421,9 @@ async fn lines_of(
         }
         return Ok(());
     }
-    let count = large.count_parts().await.map_err(Error::Spool)?;
-    let mut parts = large.parts().map_err(Error::Spool)?;
-    while let Some(elements) = parts.next().await.map_err(Error::Spool)? {
+    let count = large.count_parts().await?;
+    let mut parts = large.parts()?;
+    while let Some(elements) = parts.next().await? {
         let elements = Collection::of_elements(large.stored.kind, elements)
             .ok_or_else(|| Error::UnknownType(key.clone()))?;
         take_part(json!(Readable(&elements)), count)?;

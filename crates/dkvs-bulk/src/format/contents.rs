@@ -13,9 +13,9 @@ use super::blocks::{Block, read_blocks, trimmed};
 use super::checksum::Checked;
 use super::line::{Holds, Line};
 use super::origin::Origin;
-use super::parts::{Joiner, LineError};
+use super::parts::Joiner;
 use super::section::{Cursor, Section};
-use crate::error::Error;
+use crate::error::{Error, InputError};
 use crate::large::Keep;
 use crate::terminal::one_line;
 
@@ -106,12 +106,12 @@ impl Contents {
     }
 
     /// Takes an error of the last line. After a mistake, the next read fails.
-    pub(crate) fn reject(&mut self, error: LineError) -> Result<(), Error> {
+    pub(crate) fn reject(&mut self, error: InputError) -> Result<(), Error> {
         match error {
-            LineError::Mistake(reason) => {
+            InputError::Invalid(reason) => {
                 self.mistake = Some(format!("line {}: {}", self.number, one_line(&reason)));
             }
-            LineError::Spool(error) => return Err(Error::Spool(error)),
+            InputError::Spool(error) => return Err(Error::Spool(error)),
         }
         Ok(())
     }
@@ -139,7 +139,7 @@ impl Contents {
         Error::BadFile(format!("{}: {reason}", self.file))
     }
 
-    fn read_line(&mut self) -> Result<Option<(Name, Holds)>, LineError> {
+    fn read_line(&mut self) -> Result<Option<(Name, Holds)>, InputError> {
         let rest = &self.block.lines[self.offset..];
         let line = rest.split_inclusive(|&byte| byte == b'\n').next().unwrap_or(rest);
         self.offset += line.len();
@@ -158,14 +158,14 @@ impl Contents {
                 return Ok(Some((Name::new(holds.section(&key), key), holds)));
             }
             (Some(Line::Key { .. } | Line::End) | None, false, _) => {
-                return Err(LineError::Mistake(
+                return Err(InputError::Invalid(
                     "the first line of a backup or an export is missing, so nothing tells that the file is \
                             whole. 'import' takes such files"
                         .into(),
                 ));
             }
             (Some(Line::Start(_)), true, _) | (Some(Line::Key { .. } | Line::End) | None, true, true) => {
-                return Err(LineError::Mistake(
+                return Err(InputError::Invalid(
                     "the file has more than one export. Split it before this line".into(),
                 ));
             }

@@ -30,5 +30,5 @@ pub(crate) use self::contents::{Contents, Name};
 pub use self::line::name_json;
 pub(crate) use self::line::{Content, Holds, Line, Part, RegisterLine, Value, expiry_in_file};
 pub(crate) use self::origin::{FORMAT_PARTS, FORMAT_STREAMS, Origin};
-pub(crate) use self::parts::{Joiner, LineError, check_names};
+pub(crate) use self::parts::{Joiner, check_names};
 pub(crate) use self::section::{Cursor, Section};

@@ -6,15 +6,13 @@
 //! ```
 //! The lines follow each other, and count only as a whole.
 
-use std::io;
-
 use dkvs::Bytes;
 use dkvs::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs_commands::{Element, StreamElement};
 
 use super::line::{Holds, Line, Part, RegisterLine};
-use crate::error::Error;
-use crate::large::{CollectError, Collector, Keep, Payload, StreamCollector};
+use crate::error::InputError;
+use crate::large::{Collector, Keep, Payload, StreamCollector};
 use crate::terminal::key_text;
 
 /// Reads the lines of a file, and joins the parts of each collection.
@@ -36,32 +34,8 @@ enum Joined {
     Stream(Box<StreamCollector>),
 }
 
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum LineError {
-    /// What is wrong with the line.
-    #[error("{0}")]
-    Mistake(String),
-    #[error(transparent)]
-    Spool(#[from] io::Error),
-}
-
-impl LineError {
-    pub(crate) fn into_error(self, of_mistake: impl FnOnce(String) -> Error) -> Error {
-        match self {
-            Self::Mistake(reason) => of_mistake(reason),
-            Self::Spool(error) => Error::Spool(error),
-        }
-    }
-}
-
-impl From<String> for LineError {
-    fn from(mistake: String) -> Self {
-        Self::Mistake(mistake)
-    }
-}
-
 /// Fails if two parts of a large collection have the same name. That takes too long for [`Joiner::read`].
-pub(crate) async fn check_names(key: &[u8], holds: &Holds) -> Result<(), LineError> {
+pub(crate) async fn check_names(key: &[u8], holds: &Holds) -> Result<(), InputError> {
     if let Holds::Register(register) = holds
         && register.value.has_repeats().await?
     {
@@ -70,14 +44,14 @@ pub(crate) async fn check_names(key: &[u8], holds: &Holds) -> Result<(), LineErr
     Ok(())
 }
 
-fn repeated_name(key: &[u8]) -> LineError {
+fn repeated_name(key: &[u8]) -> InputError {
     format!("two parts of {} have the same field or member", key_text(key)).into()
 }
 
-fn stream_error(key: &[u8], error: CollectError) -> LineError {
+fn stream_error(key: &[u8], error: InputError) -> InputError {
     match error {
-        CollectError::Invalid(reason) => format!("{} is no valid stream: {reason}", key_text(key)).into(),
-        CollectError::Spool(error) => error.into(),
+        InputError::Invalid(reason) => format!("{} is no valid stream: {reason}", key_text(key)).into(),
+        InputError::Spool(error) => error.into(),
     }
 }
 
@@ -87,7 +61,7 @@ impl Joiner {
     }
 
     /// `None` for a part that is not the last, and for a line that raises the format.
-    pub(crate) fn read(&mut self, line: &[u8]) -> Result<Option<Line>, LineError> {
+    pub(crate) fn read(&mut self, line: &[u8]) -> Result<Option<Line>, InputError> {
         match Line::read(line)? {
             Line::Key { key, holds: Holds::Register(register @ RegisterLine { part: Some(part), .. }) } => {
                 self.add(key, register, part)
@@ -125,7 +99,7 @@ impl Joiner {
         key: Bytes,
         mut line: RegisterLine,
         Part(number, count): Part,
-    ) -> Result<Option<Line>, LineError> {
+    ) -> Result<Option<Line>, InputError> {
         let value = std::mem::replace(&mut line.value, Payload::Flat(Bytes::new()));
         let stream = std::mem::take(&mut line.stream);
         let continued =
@@ -170,7 +144,7 @@ impl Joined {
     }
 
     /// Adds a part, which has either a `value` or the elements of a `stream`.
-    fn add(&mut self, key: &[u8], value: &Payload, stream: &[StreamElement]) -> Result<(), LineError> {
+    fn add(&mut self, key: &[u8], value: &Payload, stream: &[StreamElement]) -> Result<(), InputError> {
         match self {
             Self::Collection(kind, collector) => {
                 let part = match value {
@@ -197,7 +171,7 @@ impl Joined {
         }
     }
 
-    fn finish(self, key: &[u8]) -> Result<Payload, LineError> {
+    fn finish(self, key: &[u8]) -> Result<Payload, InputError> {
         match self {
             Self::Collection(_, collector) => collector.finish()?.ok_or_else(|| repeated_name(key)),
             Self::Stream(collector) => collector.finish().map_err(|error| stream_error(key, error)),

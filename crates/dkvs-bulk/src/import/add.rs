@@ -13,7 +13,7 @@ use dkvs_core::register::state::time_at;
 
 use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
 use crate::cluster::{Cluster, create_collection, has_live, put, set};
-use crate::error::{KeyError, plain};
+use crate::error::Error;
 use crate::format::{Content, RegisterLine, Value};
 use crate::large::{Payload, fetch};
 
@@ -47,7 +47,7 @@ pub(super) async fn restore(
     key: &Bytes,
     mut values: Vec<Value>,
     now_ms: u64,
-) -> Result<Restored, dkvs::Error> {
+) -> Result<Restored, Error> {
     for value in &mut values {
         if value.expires.is_some_and(|expires| expires <= now_ms) {
             value.content = Content::Expired;
@@ -82,7 +82,7 @@ pub(super) async fn restore_collection(
     key: &Bytes,
     value: register::Value,
     now_ms: u64,
-) -> Result<Restored, dkvs::Error> {
+) -> Result<Restored, Error> {
     if value.expires.is_some_and(|expires| expires <= now_ms) {
         return Ok(Restored::Expired);
     }
@@ -94,9 +94,9 @@ pub(super) async fn restore_collection(
     if get().await?.last_write().is_some_and(is_same) { Ok(Restored::Known) } else { Err(no_siblings()) }
 }
 
-fn no_siblings() -> dkvs::Error {
-    dkvs::Error::Usage(
-        "the key has another value, and a key that merges has no siblings: delete it, or use restore".into(),
+fn no_siblings() -> Error {
+    Error::refusal(
+        "the key has another value, and a key that merges has no siblings: delete it, or use restore",
     )
 }
 
@@ -105,7 +105,7 @@ pub(super) async fn restore_register(
     key: &Bytes,
     RegisterLine { db, kind, value, version, expires, .. }: RegisterLine,
     now_ms: u64,
-) -> Result<Restored, KeyError> {
+) -> Result<Restored, Error> {
     if expires.is_some_and(|expires| expires <= now_ms) {
         return Ok(Restored::Expired);
     }
@@ -117,25 +117,24 @@ pub(super) async fn restore_register(
     if matches!(value, Payload::Large(_)) && cluster.retry(|| fetch(&register)).await?.is_some() {
         return Ok(Restored::Taken);
     }
-    let write = async || {
-        match set(&register, kind, &value, expires).await?.if_absent().above(version).await {
+    let write = async || match set(&register, kind, &value, expires).await?.if_absent().above(version).await {
         Ok(_) => Ok(Restored::Register),
         Err(RegisterError::Conflict { .. }) => Ok(Restored::Taken),
         // The server would blame the client's clock.
         Err(RegisterError::Failed(dkvs::Error::Refused { .. })) if version > time_at(now_ms) => {
-            Err(dkvs::Error::Usage(format!(
-                "its version {version} is a time {} s from now: import it then, or remove \"version\" from its line",
-                (version - time_at(now_ms)) / time_at(1_000)
-            )).into())
+            let seconds = (version - time_at(now_ms)) / time_at(1_000);
+            Err(Error::refusal(format!(
+                "its version {version} is a time {seconds} s from now: import it then, or remove \"version\" from \
+                 its line"
+            )))
         }
-        Err(error) => Err(KeyError::Cluster(plain(error))),
-    }
+        Err(error) => Err(Error::from(error)),
     };
     cluster.retry(write).await
 }
 
 /// Stores a bundle if that only adds keys, and returns their number.
-pub(super) async fn restore_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Result<u64, KeyError> {
+pub(super) async fn restore_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Result<u64, Error> {
     let db = saved.db;
     if saved.key_count == 0 {
         return Ok(0);
@@ -150,10 +149,10 @@ pub(super) async fn restore_bundle(cluster: &Cluster, saved: &IncomingBundle) ->
     };
     compare(saved, &found, |saved, found| saved == found, count).await?;
     if has_others {
-        return Err(KeyError::Cluster(dkvs::Error::Usage(format!(
+        return Err(Error::refusal(format!(
             "it has other keys or values, and a bundle is written only as a whole. To replace them, use 'restore \
              --db {db}', or run FLUSHDB first"
-        ))));
+        )));
     }
     if added > 0 {
         saved.store(cluster, Some(&found)).await?;

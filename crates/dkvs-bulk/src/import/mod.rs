@@ -13,10 +13,8 @@ use serde::Serialize;
 use self::add::{Restored, restore, restore_bundle, restore_collection, restore_register};
 use crate::bundle::{BundleLines, IncomingBundle};
 use crate::cluster::{Cluster, Window};
-use crate::error::{Error, KeyError, REFUSED_SHOWN, is_refusal};
-use crate::format::{
-    Block, Holds, Input, Joiner, Line, LineError, Section, check_names, read_blocks, trimmed,
-};
+use crate::error::{Error, InputError, REFUSED_SHOWN, is_refusal};
+use crate::format::{Block, Holds, Input, Joiner, Line, Section, check_names, read_blocks, trimmed};
 use crate::large::Keep;
 use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, note, one_line};
 use crate::{Report, now_ms};
@@ -107,8 +105,8 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
                         }
                         continue;
                     }
-                    Err(LineError::Mistake(reason)) => break 'file Some((number, reason)),
-                    Err(LineError::Spool(error)) => return Err(Error::Spool(error)),
+                    Err(InputError::Invalid(reason)) => break 'file Some((number, reason)),
+                    Err(InputError::Spool(error)) => return Err(Error::Spool(error)),
                 },
             };
             imported.saw(holds.section(&key));
@@ -161,7 +159,7 @@ async fn read_line(
     joiner: &mut Joiner,
     bundles: &mut BundleLines,
     line: &[u8],
-) -> Result<Option<Line>, LineError> {
+) -> Result<Option<Line>, InputError> {
     let line = joiner.read(line)?;
     if let Some(Line::Key { key, holds }) = &line {
         check_names(key, holds).await?;
@@ -200,12 +198,10 @@ async fn restore_key(
     cluster: &Cluster,
     key: dkvs::Bytes,
     holds: Holds,
-) -> (dkvs::Bytes, Result<Restored, KeyError>) {
+) -> (dkvs::Bytes, Result<Restored, Error>) {
     let restored = match holds {
-        Holds::Siblings(values) => restore(cluster, &key, values, now_ms()).await.map_err(KeyError::from),
-        Holds::Collection(value) => {
-            restore_collection(cluster, &key, value, now_ms()).await.map_err(KeyError::from)
-        }
+        Holds::Siblings(values) => restore(cluster, &key, values, now_ms()).await,
+        Holds::Collection(value) => restore_collection(cluster, &key, value, now_ms()).await,
         Holds::Register(register) => restore_register(cluster, &key, register, now_ms()).await,
     };
     (key, restored)
@@ -243,7 +239,7 @@ impl Imported {
     fn add(
         &mut self,
         key: dkvs::Bytes,
-        restored: Result<Restored, KeyError>,
+        restored: Result<Restored, Error>,
         progress: &Progress,
     ) -> Result<(), Error> {
         self.keys += 1;
@@ -261,16 +257,13 @@ impl Imported {
             Ok(Restored::Known) => self.known += 1,
             Ok(Restored::Expired) => self.expired += 1,
             Ok(Restored::Deleted) => self.deleted += 1,
-            Err(KeyError::Cluster(error)) if is_refusal(&error) => {
+            Err(Error::Cluster(error)) if is_refusal(&error) => {
                 self.refused += 1;
                 if self.refused <= REFUSED_SHOWN {
                     progress.note(&format!("{} was not imported: {error}", key_text(&key)));
                 }
             }
-            Err(KeyError::Spool(error)) => return Err(Error::Spool(error)),
-            Err(KeyError::Cluster(error)) => {
-                return Err(Error::stopped(error, self.keys - self.refused - 1));
-            }
+            Err(error) => return Err(error.after(self.keys - self.refused - 1)),
         }
         Ok(())
     }
@@ -279,7 +272,7 @@ impl Imported {
     fn add_bundle(
         &mut self,
         bundle: &IncomingBundle,
-        added: Result<u64, KeyError>,
+        added: Result<u64, Error>,
         progress: &Progress,
     ) -> Result<(), Error> {
         match added {
@@ -289,14 +282,11 @@ impl Imported {
                 self.registers += added;
                 self.known += bundle.key_count - added;
             }
-            Err(KeyError::Cluster(error)) if is_refusal(&error) => {
+            Err(Error::Cluster(error)) if is_refusal(&error) => {
                 self.refused += bundle.key_count;
                 progress.note(&format!("database {} was not imported: {error}", bundle.db));
             }
-            Err(error) => {
-                let keys = self.keys - self.refused;
-                return Err(error.into_error(|error| Error::stopped(error, keys)));
-            }
+            Err(error) => return Err(error.after(self.keys - self.refused)),
         }
         self.keys += bundle.key_count + bundle.expired;
         self.expired += bundle.expired;

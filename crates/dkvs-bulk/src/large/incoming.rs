@@ -9,7 +9,7 @@ use tokio::task::yield_now;
 
 use super::fingerprint::Fingerprint;
 use super::sort::{Sorted, Sorter};
-use crate::error::KeyError;
+use crate::error::Error;
 
 /// Other requests and Ctrl-C get their turn after this many bytes of entries.
 const STEP_LEN: usize = 1 << 20;
@@ -108,7 +108,7 @@ impl Payload {
     }
 
     /// The bytes for a change that follows at once. A large collection is uploaded, and gives its descriptor.
-    pub(crate) async fn prepare(&self, register: &Register<impl Socket>) -> Result<Bytes, KeyError> {
+    pub(crate) async fn prepare(&self, register: &Register<impl Socket>) -> Result<Bytes, Error> {
         match self {
             Self::Flat(bytes) => Ok(bytes.clone()),
             Self::Large(large) => Box::pin(large.upload(register)).await,
@@ -204,7 +204,7 @@ impl Incoming {
         [&self.ordered, &self.hashed]
     }
 
-    async fn upload(&self, register: &Register<impl Socket>) -> Result<Bytes, KeyError> {
+    async fn upload(&self, register: &Register<impl Socket>) -> Result<Bytes, Error> {
         let mut upload = register.begin_upload().await?;
         for entries in self.halves() {
             let mut reader = entries.reader()?;
@@ -213,7 +213,7 @@ impl Incoming {
             }
             // Servers do not look into the leaves of an upload.
             if reader.has_repeats {
-                return Err(dkvs::Error::Usage("the collection has a field or member twice".into()).into());
+                return Err(Error::refusal("the collection has a field or member twice"));
             }
         }
         Ok(upload.finish(self.fingerprint.kind).await?)

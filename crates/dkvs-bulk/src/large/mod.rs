@@ -25,5 +25,5 @@ pub(crate) use self::fingerprint::{Fingerprint, StreamHasher};
 pub(crate) use self::incoming::{Collector, ImportedKey, Incoming, Keep, Payload};
 pub(crate) use self::outgoing::{Fetched, Found, Outgoing, fetch, find};
 pub(crate) use self::sort::{Sorted, SortedReader, Sorter};
-pub(crate) use self::stream_collector::{CollectError, StreamCollector};
+pub(crate) use self::stream_collector::StreamCollector;
 pub(crate) use self::stream_parts::StreamParts;

@@ -9,7 +9,7 @@ use tokio::task::yield_now;
 use super::fingerprint::{Fingerprint, StreamHasher};
 use super::incoming::Payload;
 use super::sort::{Sorted, SortedReader, Sorter};
-use crate::error::{KeyError, plain};
+use crate::error::Error;
 
 /// A part ends after this many bytes.
 pub(super) const PART_LEN: usize = 512 << 10;
@@ -46,11 +46,11 @@ pub(crate) struct Parts<'a> {
     entries: Vec<Vec<u8>>,
 }
 
-pub(crate) async fn fetch(register: &Register) -> Result<Option<Fetched>, dkvs::Error> {
+pub(crate) async fn fetch(register: &Register) -> Result<Option<Fetched>, Error> {
     loop {
         match register.get().await {
             Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
-            got => return Ok(got.map_err(plain)?.map(Fetched::Flat)),
+            got => return Ok(got?.map(Fetched::Flat)),
         }
         // It may have shrunk between the two reads.
         if let Some(large) =
@@ -65,7 +65,7 @@ pub(crate) async fn fetch(register: &Register) -> Result<Option<Fetched>, dkvs::
 pub(crate) async fn find(
     register: &Register,
     wanted: Option<(Kind, &Payload)>,
-) -> Result<Option<Found>, KeyError> {
+) -> Result<Option<Found>, Error> {
     let Some(fetched) = fetch(register).await? else { return Ok(None) };
     Ok(Some(match (fetched, wanted) {
         // Equal streams may have different bytes.
@@ -88,7 +88,7 @@ pub(crate) async fn find(
 }
 
 impl Outgoing {
-    pub(crate) async fn download(mut large: Box<Download>) -> Result<Self, KeyError> {
+    pub(crate) async fn download(mut large: Box<Download>) -> Result<Self, Error> {
         let mut sorter = Self::sorter(large.stored.kind);
         while let Some(entries) = large.next_entries().await? {
             entries.iter().try_for_each(|entry| sorter.push(entry))?;

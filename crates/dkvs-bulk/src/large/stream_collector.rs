@@ -3,26 +3,17 @@
 //! A file or a Redis gives [elements](StreamElement). They become records, which are sorted and stored like the entries
 //! of any other collection. Servers do not look into such a value, so all checks are here.
 
-use std::io;
-
 use dkvs::register::Kind;
-use dkvs_commands::{Element, InvalidStream, StreamElement, StreamEncoder};
+use dkvs_commands::{Element, StreamElement, StreamEncoder};
 
 use super::{Collector, Keep, Payload, StreamHasher};
+use crate::error::InputError;
 
 /// Takes the elements of a stream of any size.
 pub(crate) struct StreamCollector {
     encoder: StreamEncoder,
     hasher: StreamHasher,
     records: Collector,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CollectError {
-    #[error(transparent)]
-    Invalid(#[from] InvalidStream),
-    #[error(transparent)]
-    Spool(#[from] io::Error),
 }
 
 impl StreamCollector {
@@ -39,16 +30,16 @@ impl StreamCollector {
         self.records.flat_len()
     }
 
-    pub(crate) fn push(&mut self, element: &StreamElement) -> Result<(), CollectError> {
-        for record in self.encoder.encode(element)? {
+    pub(crate) fn push(&mut self, element: &StreamElement) -> Result<(), InputError> {
+        for record in self.encoder.encode(element).map_err(|reason| reason.to_string())? {
             self.records.push(Element { name: &record, ..Element::default() })?;
         }
         self.hasher.add(element);
         Ok(())
     }
 
-    pub(crate) fn finish(self) -> Result<Payload, CollectError> {
-        self.encoder.finish()?;
+    pub(crate) fn finish(self) -> Result<Payload, InputError> {
+        self.encoder.finish().map_err(|reason| reason.to_string())?;
         let mut value = self.records.finish()?.expect("a whole stream has the record of its counters");
         if let Payload::Large(large) = &mut value {
             // That of the records would depend on their sections.

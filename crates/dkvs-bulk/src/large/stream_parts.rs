@@ -18,7 +18,7 @@ pub(crate) struct StreamParts<'a> {
 
 impl<'a> StreamParts<'a> {
     pub(crate) fn of(key: &'a dkvs::Bytes, stream: &'a Outgoing) -> Result<Self, Error> {
-        let records = stream.entries.reader().map_err(Error::Spool)?;
+        let records = stream.entries.reader()?;
         Ok(Self { key, records, decoder: StreamDecoder::default(), elements: Vec::new(), len: 0 })
     }
 
@@ -34,7 +34,7 @@ impl<'a> StreamParts<'a> {
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<StreamElement>>, Error> {
         // Other requests and Ctrl-C need their turn.
         yield_now().await;
-        while let Some(record) = self.records.next().map_err(Error::Spool)? {
+        while let Some(record) = self.records.next()? {
             let decoded = self.decoder.decode(&record).map_err(|_| Error::UnknownType(self.key.clone()))?;
             let Some(element) = decoded else { continue };
             let full = if self.len + record.len() > PART_LEN { self.end_part() } else { None };

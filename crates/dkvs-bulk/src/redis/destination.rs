@@ -4,7 +4,7 @@ use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs::{Bytes, ClientConfig, WallMs};
 
 use crate::cluster::{Cluster, put, set};
-use crate::error::{KeyError, plain};
+use crate::error::Error;
 use crate::format::{Content, Value};
 use crate::large::{ImportedKey, Payload, find};
 
@@ -83,7 +83,7 @@ impl Destination<'_> {
     }
 
     /// Writes a value with its expiry. Returns false if the cluster has it already, with about the same expiry.
-    pub(super) async fn write(self, entry: ImportedKey) -> Result<bool, KeyError> {
+    pub(super) async fn write(self, entry: ImportedKey) -> Result<bool, Error> {
         let ImportedKey { key, kind, value, expires } = entry;
         let cluster = self.cluster;
         if let Some(db) = self.db {
@@ -92,10 +92,7 @@ impl Destination<'_> {
             if found.is_some_and(|found| found.is_equal && is_same_time(expires, found.stored.expires)) {
                 return Ok(false);
             }
-            let write = async || {
-                let set = set(&register, kind, &value, expires).await?;
-                set.await.map_err(|error| KeyError::Cluster(plain(error)))
-            };
+            let write = async || set(&register, kind, &value, expires).await?.await.map_err(Error::from);
             cluster.retry(write).await?;
         } else {
             let Payload::Flat(value) = value else { unreachable!("quorum keys take only strings") };

@@ -20,7 +20,7 @@ use super::source::Source;
 use super::topology::Topology;
 use crate::bundle::{self, BundleCollector, Difference, IncomingBundle, OutgoingBundle};
 use crate::cluster::Cluster;
-use crate::error::{Error, KeyError, is_refusal, with_progress};
+use crate::error::{Error, is_refusal, with_progress};
 use crate::large::{ImportedKey, Keep};
 use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, note};
 use crate::{DB0_IS_QUORUM, Report};
@@ -120,7 +120,7 @@ async fn import(into: Destination<'_>, seed: &RedisServer, imported: &mut Import
     let begun = Instant::now();
     if let Some(db) = into.bundle() {
         // A cluster without bundles should say so before all keys are read.
-        into.cluster.require_bundles().await.map_err(Error::Registers)?;
+        into.cluster.require_bundles().await.map_err(Error::of_registers)?;
         imported.bundled = Some(BundleCollector::new(db, Keep::Elements));
     }
     let topology = Topology::find(seed).await?;
@@ -171,10 +171,10 @@ async fn import(into: Destination<'_>, seed: &RedisServer, imported: &mut Import
                 counted(imported.left_out.keys(), "key")
             )));
         }
-        let wanted = bundled.finish().await.map_err(Error::Spool)?;
+        let wanted = bundled.finish().await?;
         match imported.replace_bundle(&wanted, into).await {
-            Err(KeyError::Cluster(error)) if is_refusal(&error) => return Err(not_imported(error)),
-            ended => ended.map_err(|error| error.into_error(Error::Registers))?,
+            Err(Error::Cluster(error)) if is_refusal(&error) => return Err(not_imported(error)),
+            ended => ended.map_err(Error::of_registers)?,
         }
     }
     imported.seconds = begun.elapsed().as_secs_f64();
@@ -265,20 +265,16 @@ impl Imported {
             }
             return Ok(());
         }
-        let stopped = |error| Error::stopped(error, self.written + self.known);
         let written = stream::iter(entries).map(|entry| into.write(entry)).buffer_unordered(WRITES_MAX);
-        let written: Vec<bool> = written.try_collect().await.map_err(|error| error.into_error(stopped))?;
+        let written: Vec<bool> =
+            written.try_collect().await.map_err(|error| error.after(self.written + self.known))?;
         let new = written.iter().filter(|&&is_written| is_written).count() as u64;
         self.written += new;
         self.known += written.len() as u64 - new;
         Ok(())
     }
 
-    async fn replace_bundle(
-        &mut self,
-        wanted: &IncomingBundle,
-        into: Destination<'_>,
-    ) -> Result<(), KeyError> {
+    async fn replace_bundle(&mut self, wanted: &IncomingBundle, into: Destination<'_>) -> Result<(), Error> {
         let found = OutgoingBundle::download(into.cluster, wanted.db).await?;
         let mut added = Affected::default();
         let mut changed = Affected::default();
@@ -293,7 +289,7 @@ impl Imported {
         self.written += added.keys + changed.keys;
         self.deleted += extra.keys;
         let db = wanted.db;
-        let refuse = |reason| Err(KeyError::Cluster(dkvs::Error::Usage(reason)));
+        let refuse = |reason: String| Err(Error::refusal(reason));
         // More likely than a wish to delete all keys are a wrong URL, and a Redis that has restarted empty.
         if wanted.key_count == 0 && extra.keys > 0 {
             return refuse(format!(

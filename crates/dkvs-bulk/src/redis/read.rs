@@ -204,7 +204,7 @@ async fn collection(
     let len_max = into.value_len_max(kind);
     let mut elements = Collector::new(kind, Keep::Elements);
     let take = |element: Element<'_>| {
-        if elements.flat_len() > len_max { Ok(()) } else { elements.push(element).map_err(Error::Spool) }
+        if elements.flat_len() > len_max { Ok(()) } else { Ok(elements.push(element)?) }
     };
     let words = replies.array_of(key).await?;
     let has_long_element = replies.elements(kind, words.unwrap_or(0), take).await? > 0;
@@ -221,7 +221,7 @@ fn collected(elements: Collector, kind: Kind, into: Keyspace) -> Result<Option<C
     if elements.flat_len() > into.value_len_max(kind) {
         return Ok(Some(Content::Misfit(into.too_long(kind))));
     }
-    Ok(elements.finish().map_err(Error::Spool)?.map(|value| Content::Value(value, None)))
+    Ok(elements.finish()?.map(|value| Content::Value(value, None)))
 }
 
 async fn read_ttl_ms(replies: &mut Replies<'_>, key: &[u8]) -> Result<i64, Error> {
@@ -281,7 +281,7 @@ async fn collection_in_pieces(
 ) -> Result<Content, Error> {
     let mut elements = Collector::new(kind, Keep::Elements);
     let take = |part: Part<'_>| match part {
-        Part::Element(element) => elements.push(element).map_err(Error::Spool),
+        Part::Element(element) => Ok(elements.push(element)?),
         Part::Entry(_) => unreachable!("only streams have entries"),
     };
     let mut pieces = found.pieces(kind);

@@ -12,8 +12,8 @@ use super::from_reply::FromReply;
 use super::left_out::{CHANGED, LONG_ELEMENT};
 use super::peer::error_in;
 use super::replies::{Replies, ReplyStart};
-use crate::error::Error;
-use crate::large::{CollectError, Keep, StreamCollector};
+use crate::error::{Error, InputError};
+use crate::large::{Keep, StreamCollector};
 
 /// An entry in a reply.
 pub(super) struct ReceivedEntry {
@@ -237,10 +237,10 @@ fn required<T>(replies: &Replies<'_>, field: Option<T>) -> Result<T, Error> {
 }
 
 /// The reason to leave a stream out, unless the error ends the import.
-fn misfit_of(error: CollectError) -> Result<String, Error> {
+fn misfit_of(error: InputError) -> Result<String, Error> {
     match error {
-        CollectError::Invalid(reason) => Ok(format!("which are no valid streams ({reason})")),
-        CollectError::Spool(error) => Err(Error::Spool(error)),
+        InputError::Invalid(reason) => Ok(format!("which are no valid streams ({reason})")),
+        InputError::Spool(error) => Err(Error::Spool(error)),
     }
 }
 

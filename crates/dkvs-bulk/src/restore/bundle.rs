@@ -6,7 +6,7 @@ use super::key::Pass;
 use super::merge::Merge;
 use super::tally::Tally;
 use crate::bundle::{self, BundleCollector, BundleLines, Difference, IncomingBundle, OutgoingBundle};
-use crate::error::{Error, KeyError, is_refusal};
+use crate::error::{Error, is_refusal};
 use crate::format::{Holds, Name, Section};
 use crate::terminal::{Progress, grouped, note};
 
@@ -16,7 +16,7 @@ impl Restore {
         let saved = self.summary.databases.keys().copied().filter(|db| Section::Registers(*db).is_bundle());
         let saved: Vec<_> = saved.filter(|db| self.has_db(Some(*db))).collect();
         if saved.iter().any(|db| self.covers_bundle(*db)) {
-            self.cluster.require_bundles().await.map_err(Error::Registers)?;
+            self.cluster.require_bundles().await.map_err(Error::of_registers)?;
         }
         let in_use = self.bundles_in_use().await?;
         if self.selection.prefix.is_some() && !(saved.is_empty() && in_use.is_empty()) {
@@ -55,20 +55,20 @@ impl Restore {
         if self.summary.origin.with_bundles && pass != Pass::Fill {
             for db in self.bundles_in_use().await? {
                 if self.covers_bundle(db) && bundles.iter().all(|saved| saved.db != db) {
-                    bundles.push(BundleCollector::new(db, pass.keep()).finish().await.map_err(Error::Spool)?);
+                    bundles.push(BundleCollector::new(db, pass.keep()).finish().await?);
                 }
             }
         }
         for saved in bundles {
             match self.visit_bundle(&saved, pass).await {
                 Ok(visited) => tally.absorb(visited),
-                Err(KeyError::Cluster(error)) if is_refusal(&error) => {
+                Err(Error::Cluster(error)) if is_refusal(&error) => {
                     return Err(Error::NotChanged(format!(
                         "database {} was not restored: {error}",
                         saved.db
                     )));
                 }
-                Err(error) => return Err(error.into_error(Error::Registers)),
+                Err(error) => return Err(error.of_registers()),
             }
         }
         Ok(())
@@ -83,11 +83,11 @@ impl Restore {
         if self.summary.origin.registers_left_out {
             return Ok(Vec::new());
         }
-        let in_use = self.cluster.bundles_in_use().await.map_err(Error::Registers)?;
+        let in_use = self.cluster.bundles_in_use().await.map_err(Error::of_registers)?;
         Ok(in_use.into_iter().filter(|db| self.has_db(Some(*db))).collect())
     }
 
-    async fn visit_bundle(&self, saved: &IncomingBundle, pass: Pass) -> Result<Tally, KeyError> {
+    async fn visit_bundle(&self, saved: &IncomingBundle, pass: Pass) -> Result<Tally, Error> {
         saved.check_types(&self.cluster).await?;
         let found = OutgoingBundle::download(&self.cluster, saved.db).await?;
         let mut tally = Tally::of_expired(saved.expired);
@@ -106,9 +106,7 @@ impl Restore {
             Pass::Plan => {}
             Pass::Overwrite => saved.store(&self.cluster, None).await?,
             Pass::Fill if tally.only_adds() => saved.store(&self.cluster, Some(&found)).await?,
-            Pass::Fill => {
-                return Err(dkvs::Error::Usage("another client has written to it meanwhile".into()).into());
-            }
+            Pass::Fill => return Err(Error::refusal("another client has written to it meanwhile")),
         }
         Ok(tally)
     }

@@ -16,7 +16,7 @@ use dkvs_core::register::state::time_at;
 use super::compare::{self, Effect};
 use super::merge::Pair;
 use crate::cluster::{Cluster, create_collection, put, set, store_collection};
-use crate::error::{KeyError, plain};
+use crate::error::Error;
 use crate::format::{Content, Holds, Name, RegisterLine, Value};
 use crate::large::{Keep, find};
 use crate::now_ms;
@@ -40,7 +40,7 @@ impl Pass {
 
 pub(super) struct Visited {
     pub(super) name: Name,
-    pub(super) outcome: Result<Effect, KeyError>,
+    pub(super) outcome: Result<Effect, Error>,
     /// Bytes of the values, in the file and in the cluster.
     pub(super) len: usize,
 }
@@ -58,17 +58,17 @@ pub(super) async fn visit(cluster: &Cluster, pass: Pass, Pair { name, saved, is_
     let mut visit =
         Visit { cluster, pass, key: &name.key, is_listed, len: saved.as_ref().map_or(0, value_len) };
     let outcome = match (saved, name.db()) {
-        (Some(Holds::Siblings(values)), _) => visit.quorum_key(values).await.map_err(KeyError::from),
-        (Some(Holds::Collection(saved)), _) => visit.collection(saved).await.map_err(KeyError::from),
+        (Some(Holds::Siblings(values)), _) => visit.quorum_key(values).await,
+        (Some(Holds::Collection(saved)), _) => visit.collection(saved).await,
         (Some(Holds::Register(saved)), _) => visit.register(saved.db, Some(saved)).await,
-        (None, None) => visit.quorum_key(Vec::new()).await.map_err(KeyError::from),
+        (None, None) => visit.quorum_key(Vec::new()).await,
         (None, Some(db)) => visit.register(db, None).await,
     };
     Visited { len: visit.len, name, outcome }
 }
 
 impl Visit<'_> {
-    async fn quorum_key(&mut self, mut saved: Vec<Value>) -> Result<Effect, dkvs::Error> {
+    async fn quorum_key(&mut self, mut saved: Vec<Value>) -> Result<Effect, Error> {
         let Self { cluster, pass, key, .. } = *self;
         saved.sort_by_key(|value| Reverse(value.written));
         if pass == Pass::Plan && !self.is_listed {
@@ -80,7 +80,9 @@ impl Visit<'_> {
                 self.len += got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();
                 (compare::of_key(&saved, got.versions(), now_ms()), Some(got.context().clone()))
             }
-            Err(error) if error.is_corruption() => (compare::of_corrupt_key(&saved, now_ms()), None),
+            Err(Error::Cluster(error)) if error.is_corruption() => {
+                (compare::of_corrupt_key(&saved, now_ms()), None)
+            }
             Err(error) => return Err(error),
         };
         let values = match (pass, effect) {
@@ -101,12 +103,12 @@ impl Visit<'_> {
         Ok(effect)
     }
 
-    async fn collection(&mut self, saved: register::Value) -> Result<Effect, dkvs::Error> {
+    async fn collection(&mut self, saved: register::Value) -> Result<Effect, Error> {
         let Self { cluster, pass, key, .. } = *self;
         let effect = match cluster.get(key).await {
             Ok(got) => compare::of_collection(&saved, &got, now_ms()),
             // An edit has to read the key, so a blind delete clears it first.
-            Err(error) if error.is_corruption() => {
+            Err(Error::Cluster(error)) if error.is_corruption() => {
                 self.quorum_key(Vec::new()).await.map(|_| Effect::Replace)?
             }
             Err(error) => return Err(error),
@@ -124,7 +126,7 @@ impl Visit<'_> {
         }
     }
 
-    async fn register(&mut self, db: u8, saved: Option<RegisterLine>) -> Result<Effect, KeyError> {
+    async fn register(&mut self, db: u8, saved: Option<RegisterLine>) -> Result<Effect, Error> {
         let cluster = self.cluster;
         let register = cluster.client.register(db, self.key.clone());
         // This fails in the plan, and so before the first write.
@@ -142,14 +144,14 @@ impl Visit<'_> {
             }
             (_, Effect::Delete, _) | (_, _, None) => {
                 let delete = register.delete().id(cluster.client.operation_id());
-                cluster.retry(async || delete.clone().await.map_err(plain)).await?;
+                cluster.retry(|| delete.clone()).await?;
                 Ok(effect)
             }
         }
     }
 
     /// Returns false if the pass only adds, and the register has a value.
-    async fn set(&self, register: &Register, saved: &RegisterLine) -> Result<bool, KeyError> {
+    async fn set(&self, register: &Register, saved: &RegisterLine) -> Result<bool, Error> {
         let RegisterLine { kind, ref value, version, expires, .. } = *saved;
         // An id has its time, and an upload may take longer than servers remember ids.
         let id = LazyCell::new(|| self.cluster.client.operation_id());
@@ -159,16 +161,16 @@ impl Visit<'_> {
             match set.await {
                 Ok(_) => Ok(true),
                 Err(RegisterError::Conflict { .. }) => Ok(false),
-                Err(error) => Err(KeyError::Cluster(plain(error))),
+                Err(error) => Err(Error::from(error)),
             }
         };
         match (self.cluster.retry(write).await, version.checked_sub(time_at(now_ms()))) {
             // The server would blame the client's clock.
-            (Err(KeyError::Cluster(dkvs::Error::Refused { .. })), Some(ahead)) => Err(dkvs::Error::Usage(format!(
+            (Err(Error::Cluster(dkvs::Error::Refused { .. })), Some(ahead)) => Err(Error::refusal(format!(
                 "its version {version} is a time {} s from now, and versions never go back: check the clocks, or \
                  restore it then",
                 ahead / time_at(1_000)
-            )).into()),
+            ))),
             (ended, _) => ended,
         }
     }

@@ -82,7 +82,7 @@ impl Restore {
 
     pub async fn is_cluster_empty(&self) -> Result<bool, Error> {
         let has_keys = self.cluster.has_keys(Listing::Keys).await? || self.cluster.has_items().await?;
-        Ok(!has_keys && self.cluster.databases_in_use().await.map_err(Error::Registers)?.is_empty())
+        Ok(!has_keys && self.cluster.databases_in_use().await.map_err(Error::of_registers)?.is_empty())
     }
 
     pub async fn apply(&self, pass: Pass) -> Result<Tally, Error> {
@@ -103,7 +103,7 @@ impl Restore {
         else {
             return Ok(());
         };
-        self.cluster.require_registers(db).await.map_err(Error::Registers)
+        self.cluster.require_registers(db).await.map_err(Error::of_registers)
     }
 
     /// Likewise for items.
@@ -167,7 +167,7 @@ impl Restore {
             sections.push(Section::Items);
         }
         if !self.summary.origin.registers_left_out {
-            let in_use = self.cluster.databases_in_use().await.map_err(Error::Registers)?;
+            let in_use = self.cluster.databases_in_use().await.map_err(Error::of_registers)?;
             sections.extend(in_use.into_iter().map(Section::Registers));
         }
         sections.retain(|section| self.has_db(section.db()) && !section.is_bundle());

@@ -6,7 +6,7 @@ use dkvs_core::item::ItemName;
 use serde_json::json;
 
 use super::compare::Effect;
-use crate::error::{Error, KeyError, REFUSED_SHOWN, is_refusal};
+use crate::error::{Error, REFUSED_SHOWN, is_refusal};
 use crate::format::{Name, name_json};
 use crate::terminal::{Progress, counted, escaped, grouped, wrapped};
 
@@ -45,20 +45,18 @@ impl Tally {
     pub(super) fn add(
         &mut self,
         name: Name,
-        outcome: Result<Effect, KeyError>,
+        outcome: Result<Effect, Error>,
         progress: &Progress,
     ) -> Result<(), Error> {
         match outcome {
             Ok(effect) => self.count(name, effect),
-            Err(KeyError::Cluster(error)) if is_refusal(&error) => {
+            Err(Error::Cluster(error)) if is_refusal(&error) => {
                 self.refused += 1;
                 if self.refused <= REFUSED_SHOWN {
                     progress.note(&format!("{}: {error}", shown(&name)));
                 }
             }
-            Err(error) => {
-                return Err(error.into_error(|error| Error::of_key(name.db(), &name.key, error)));
-            }
+            Err(error) => return Err(error.at_key(name.db(), &name.key)),
         }
         Ok(())
     }
