@@ -7,11 +7,10 @@ use serde_json::json;
 
 use crate::bundle::BundleLines;
 use crate::error::Error;
-use crate::export::ago;
-use crate::format::{Content, Contents, Holds, Input, Origin, Section, Value, check_names};
+use crate::format::{Contents, Holds, Input, Origin, Section, check_names};
 use crate::large::Keep;
 use crate::now_ms;
-use crate::terminal::{Progress, counted, grouped, note, one_line};
+use crate::terminal::{Progress, ago, counted, grouped, note, one_line};
 
 pub(crate) const MAY_LACK_KEYS: &str =
     "the file was read from too few owners, and may lack keys or their latest values";
@@ -34,18 +33,13 @@ pub struct Summary {
     file_bytes: u64,
 }
 
+/// Reads a file to its end.
 pub async fn verify(input: Input) -> Result<Summary, Error> {
-    let name = input.name.clone();
-    let size = input.size;
-    summarize(Contents::new(&name, input.into_reader(), Keep::Names), size).await
-}
-
-/// Reads a file of `size` bytes to its end.
-pub(crate) async fn summarize(mut contents: Contents, size: Option<u64>) -> Result<Summary, Error> {
+    let mut progress = Progress::new(input.size);
+    let mut contents = Contents::new(input, Keep::Names);
     let mut summary = Summary::default();
     let mut last = None;
     let mut bundles = BundleLines::new(Keep::Names);
-    let mut progress = Progress::new(size);
     while let Some((name, holds)) = contents.next().await? {
         if let Err(error) = check_names(&name.key, &holds).await {
             contents.reject(error)?;
@@ -63,7 +57,7 @@ pub(crate) async fn summarize(mut contents: Contents, size: Option<u64>) -> Resu
         last = Some(name);
         progress.update(contents.file_bytes(), || format!("verifying: {} keys", grouped(summary.keys)));
     }
-    bundles.finish().await.map_err(|error| error.into_error(|reason| contents.bad(reason)))?;
+    bundles.finish().await.map_err(|error| error.into_error(|reason| contents.bad(&reason)))?;
     let origin = contents.origin();
     let has_checksum = contents.has_checksum();
     let file_bytes = contents.file_bytes();
@@ -76,16 +70,6 @@ pub(crate) fn out_of_order(number: u64) -> String {
         "line {number}: the keys are not in the order of an export, which 'restore' needs. Load the file into an \
          empty cluster with 'import', and make a backup of that"
     )
-}
-
-/// Bytes of a key's values.
-pub(crate) fn value_len(holds: &Holds) -> usize {
-    let len = |value: &Value| if let Content::Value(bytes) = &value.content { bytes.len() } else { 0 };
-    match holds {
-        Holds::Siblings(values) => values.iter().map(len).sum(),
-        Holds::Collection(value) => value.bytes.len(),
-        Holds::Register(register) => register.value.len(),
-    }
 }
 
 impl Summary {
@@ -115,7 +99,7 @@ impl Summary {
 
     fn add(&mut self, key: &[u8], holds: &Holds) {
         self.keys += 1;
-        self.bytes += (key.len() + value_len(holds)) as u64;
+        self.bytes += (key.len() + holds.value_len()) as u64;
         self.items += u64::from(holds.section(key) == Section::Items);
         match holds {
             Holds::Siblings(values) => self.with_siblings += u64::from(values.len() > 1),

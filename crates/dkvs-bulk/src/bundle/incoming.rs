@@ -13,12 +13,12 @@ use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
 use dkvs_core::register::state::NO_TIMEKEEPER;
 
-use super::{OutgoingBundle, Pacer, unreadable_spool};
+use super::{OutgoingBundle, unreadable_spool};
 use crate::cluster::Cluster;
 use crate::error::{Error, InputError};
-use crate::large::{ImportedKey, Incoming, Keep, Payload, Sorted, SortedReader, Sorter};
-use crate::now_ms;
+use crate::large::{ImportedKey, Incoming, Keep, Pacer, Payload, Sorted, SortedReader, Sorter};
 use crate::terminal::key_text;
+use crate::{has_expired, now_ms};
 
 const FLAT_TAG: u8 = 1;
 const LARGE_TAG: u8 = 2;
@@ -81,7 +81,7 @@ impl BundleCollector {
         if kind == Kind::STRING && value.len() > VALUE_LEN_MAX {
             return Err(format!("{} has more than a string's {VALUE_LEN_MAX} bytes", key_text(&key)).into());
         }
-        if expires.is_some_and(|expires| expires <= now_ms()) {
+        if has_expired(expires, now_ms()) {
             self.expired += 1;
             return Ok(());
         }

@@ -19,31 +19,10 @@ mod lines;
 
 mod compare;
 
-use tokio::task::yield_now;
-
 pub(crate) use self::compare::{Difference, compare};
 pub(crate) use self::incoming::{BundleCollector, IncomingBundle};
 pub(crate) use self::lines::BundleLines;
 pub(crate) use self::outgoing::OutgoingBundle;
-
-/// Ctrl-C gets its turn after this many bytes of entries.
-const STEP_LEN: usize = 1 << 20;
-
-/// Yields now and then in a long loop.
-#[derive(Default)]
-struct Pacer {
-    len: usize,
-}
-
-impl Pacer {
-    async fn passed(&mut self, entry: &[u8]) {
-        self.len += entry.len();
-        if self.len > STEP_LEN {
-            self.len = 0;
-            yield_now().await;
-        }
-    }
-}
 
 fn unreadable_spool() -> std::io::Error {
     std::io::Error::other("the entries of a bundle cannot be read back")

@@ -7,10 +7,10 @@ use dkvs::register::Download;
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
 
-use super::{Pacer, unreadable_spool};
+use super::unreadable_spool;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::large::{Fetched, Outgoing, Sorted, SortedReader, Sorter};
+use crate::large::{Fetched, Outgoing, Pacer, Sorted, SortedReader, Sorter};
 
 /// The keys that a bundle had at one moment.
 pub(crate) struct OutgoingBundle {

@@ -28,7 +28,7 @@ use crate::cluster::{Cluster, PARTITIONS, Window};
 use crate::error::{Error, may_pass};
 use crate::format::{Cursor, FORMAT_PARTS, FORMAT_STREAMS, Origin, Part, Section, line};
 use crate::large::{Fetched, Outgoing, StreamParts, fetch};
-use crate::terminal::{Progress, ctrl_c, grouped, note};
+use crate::terminal::{Progress, ago, ctrl_c, grouped, note};
 use crate::{Report, now_ms};
 
 /// A cluster, and what there is to export.
@@ -84,16 +84,6 @@ struct ExportedJson {
     /// When the first run began, in milliseconds since the Unix epoch.
     started: u64,
     seconds: f64,
-}
-
-/// `40 s ago`, `95 min ago`, `30 h ago`, `12 days ago`.
-pub(crate) fn ago(ms: u64) -> String {
-    match ms / 1_000 {
-        seconds @ ..120 => format!("{seconds} s ago"),
-        seconds @ ..7_200 => format!("{} min ago", seconds / 60),
-        seconds @ ..172_800 => format!("{} h ago", seconds / 3_600),
-        seconds => format!("{} days ago", seconds / 86_400),
-    }
 }
 
 impl Export {
@@ -170,7 +160,7 @@ impl Export {
             note(&format!(
                 "going on with {}, which has {part}, from an export that began {}. It may lack changes \
              since then; remove it to begin anew",
-                target.partial().display(),
+                target.partial.display(),
                 ago(now.saturating_sub(started)),
             ));
         }

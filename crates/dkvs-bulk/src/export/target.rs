@@ -25,7 +25,7 @@ const OTHER_FORMATS: [&str; 9] = ["zst", "xz", "bz2", "lz4", "zip", "7z", "tar",
 
 /// An unfinished file.
 pub(super) struct Target {
-    partial: PathBuf,
+    pub(super) partial: PathBuf,
     /// The final name. `None` for pipes and devices, which are written directly.
     whole: Option<PathBuf>,
     sink: Sink,
@@ -79,10 +79,6 @@ impl Target {
         partial.as_mut_os_string().push(PARTIAL);
         let (file, resume) = open_partial(&partial, origin, is_gzip)?;
         Ok((Self { partial, whole: Some(whole), sink: sink(file) }, resume))
-    }
-
-    pub(super) fn partial(&self) -> &Path {
-        &self.partial
     }
 
     /// Whether another run can resume the file. A gzip stream cannot be truncated at a line.

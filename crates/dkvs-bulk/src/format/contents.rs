@@ -2,14 +2,14 @@
 //!
 //! A restore deletes what the file lacks. So the keys end only after the last line and all checksums have been seen.
 
-use std::io::{self, Read};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dkvs::Bytes;
 use tokio::sync::mpsc;
 
-use super::blocks::{Block, read_blocks, trimmed};
+use super::blocks::{Block, Input, read_blocks, trimmed};
 use super::checksum::Checked;
 use super::line::{Holds, Line};
 use super::origin::Origin;
@@ -65,12 +65,11 @@ impl Name {
 }
 
 impl Contents {
-    /// `file` names the reader in errors.
-    pub(crate) fn new(file: &str, reader: impl Read + Send + 'static, keep: Keep) -> Self {
+    pub(crate) fn new(input: Input, keep: Keep) -> Self {
         let has_checksum = Arc::new(AtomicBool::new(false));
         Self {
-            file: file.into(),
-            blocks: read_blocks(Checked::new(reader, has_checksum.clone())),
+            file: input.name.clone(),
+            blocks: read_blocks(Checked::new(input.into_reader(), has_checksum.clone())),
             block: Block { lines: Vec::new(), first: 1, read: 0 },
             offset: 0,
             number: 0,
@@ -135,7 +134,7 @@ impl Contents {
         self.has_checksum.load(Ordering::Acquire)
     }
 
-    pub(crate) fn bad(&self, reason: String) -> Error {
+    pub(crate) fn bad(&self, reason: &str) -> Error {
         Error::BadFile(format!("{}: {reason}", self.file))
     }
 
@@ -174,7 +173,7 @@ impl Contents {
     }
 
     fn check_end(&self) -> Result<(), Error> {
-        Err(self.bad(match (&self.mistake, &self.origin, self.has_ended) {
+        Err(self.bad(&match (&self.mistake, &self.origin, self.has_ended) {
             (None, Some(_), true) => return Ok(()),
             (Some(mistake), ..) => mistake.clone(),
             (None, None, _) => "it is empty: the command that wrote it may have failed".into(),
@@ -186,7 +185,7 @@ impl Contents {
         if error.raw_os_error().is_some() && self.number == 0 {
             return Error::Usage(format!("cannot read {}: {error}", self.file));
         }
-        self.bad(if error.kind() == io::ErrorKind::UnexpectedEof {
+        self.bad(&if error.kind() == io::ErrorKind::UnexpectedEof {
             format!("it is cut off, or its end is corrupt. {OTHER_COPY}")
         } else if error.kind() == io::ErrorKind::InvalidInput {
             format!("it is corrupt: some bytes have changed since it was written. {OTHER_COPY}")

@@ -73,6 +73,16 @@ pub(crate) enum Holds {
 }
 
 impl Holds {
+    /// The bytes of its values.
+    pub(crate) fn value_len(&self) -> usize {
+        let len = |value: &Value| if let Content::Value(bytes) = &value.content { bytes.len() } else { 0 };
+        match self {
+            Self::Siblings(values) => values.iter().map(len).sum(),
+            Self::Collection(value) => value.bytes.len(),
+            Self::Register(register) => register.value.len(),
+        }
+    }
+
     pub(crate) fn section(&self, key: &[u8]) -> Section {
         match self {
             Self::Siblings(_) | Self::Collection(_) => Section::of_quorum_key(key),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::section::Section;
 
 /// The format of an export without registers, which every release reads.
-pub(crate) const FORMAT_KEYS: u32 = 1;
+pub(super) const FORMAT_KEYS: u32 = 1;
 
 /// The format that adds registers.
 const FORMAT_REGISTERS: u32 = 2;

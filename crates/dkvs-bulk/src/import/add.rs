@@ -14,8 +14,9 @@ use dkvs_core::register::state::time_at;
 use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
 use crate::cluster::{Cluster, create_collection, has_live, put, set};
 use crate::error::Error;
-use crate::format::{Content, RegisterLine, Value};
+use crate::format::{Content, Holds, RegisterLine, Value};
 use crate::large::{Payload, fetch};
+use crate::{has_expired, now_ms};
 
 /// The outcome for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,14 +43,22 @@ struct Missing {
     replaces: bool,
 }
 
-pub(super) async fn restore(
+pub(super) async fn restore_key(
     cluster: &Cluster,
-    key: &Bytes,
-    mut values: Vec<Value>,
-    now_ms: u64,
-) -> Result<Restored, Error> {
+    key: Bytes,
+    holds: Holds,
+) -> (Bytes, Result<Restored, Error>) {
+    let restored = match holds {
+        Holds::Siblings(values) => restore_siblings(cluster, &key, values).await,
+        Holds::Collection(value) => restore_collection(cluster, &key, value).await,
+        Holds::Register(register) => restore_register(cluster, &key, register).await,
+    };
+    (key, restored)
+}
+
+async fn restore_siblings(cluster: &Cluster, key: &Bytes, mut values: Vec<Value>) -> Result<Restored, Error> {
     for value in &mut values {
-        if value.expires.is_some_and(|expires| expires <= now_ms) {
+        if has_expired(value.expires, now_ms()) {
             value.content = Content::Expired;
         }
     }
@@ -77,21 +86,23 @@ pub(super) async fn restore(
     Ok(if has_live(&got) { Restored::Beside } else { Restored::Written })
 }
 
-pub(super) async fn restore_collection(
+async fn restore_collection(
     cluster: &Cluster,
     key: &Bytes,
     value: register::Value,
-    now_ms: u64,
 ) -> Result<Restored, Error> {
-    if value.expires.is_some_and(|expires| expires <= now_ms) {
+    if has_expired(value.expires, now_ms()) {
         return Ok(Restored::Expired);
     }
-    let get = async || cluster.get(key).await;
-    if !has_live(&get().await?) && create_collection(cluster, key, value.clone()).await? {
+    if !has_live(&cluster.get(key).await?) && create_collection(cluster, key, value.clone()).await? {
         return Ok(Restored::Written);
     }
     let is_same = |found: register::Value| found.kind == value.kind && found.bytes == value.bytes;
-    if get().await?.last_write().is_some_and(is_same) { Ok(Restored::Known) } else { Err(no_siblings()) }
+    if cluster.get(key).await?.last_write().is_some_and(is_same) {
+        Ok(Restored::Known)
+    } else {
+        Err(no_siblings())
+    }
 }
 
 fn no_siblings() -> Error {
@@ -100,13 +111,10 @@ fn no_siblings() -> Error {
     )
 }
 
-pub(super) async fn restore_register(
-    cluster: &Cluster,
-    key: &Bytes,
-    RegisterLine { db, kind, value, version, expires, .. }: RegisterLine,
-    now_ms: u64,
-) -> Result<Restored, Error> {
-    if expires.is_some_and(|expires| expires <= now_ms) {
+async fn restore_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Result<Restored, Error> {
+    let RegisterLine { db, kind, value, version, expires, .. } = line;
+    let now = now_ms();
+    if has_expired(expires, now) {
         return Ok(Restored::Expired);
     }
     if kind == Kind::STREAM {
@@ -121,8 +129,8 @@ pub(super) async fn restore_register(
         Ok(_) => Ok(Restored::Register),
         Err(RegisterError::Conflict { .. }) => Ok(Restored::Taken),
         // The server would blame the client's clock.
-        Err(RegisterError::Failed(dkvs::Error::Refused { .. })) if version > time_at(now_ms) => {
-            let seconds = (version - time_at(now_ms)) / time_at(1_000);
+        Err(RegisterError::Failed(dkvs::Error::Refused { .. })) if version > time_at(now) => {
+            let seconds = (version - time_at(now)) / time_at(1_000);
             Err(Error::refusal(format!(
                 "its version {version} is a time {seconds} s from now: import it then, or remove \"version\" from \
                  its line"

@@ -10,14 +10,14 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde::Serialize;
 
-use self::add::{Restored, restore, restore_bundle, restore_collection, restore_register};
+use self::add::{Restored, restore_bundle, restore_key};
+use crate::Report;
 use crate::bundle::{BundleLines, IncomingBundle};
 use crate::cluster::{Cluster, Window};
 use crate::error::{Error, InputError, REFUSED_SHOWN, is_refusal};
 use crate::format::{Block, Holds, Input, Joiner, Line, Section, check_names, read_blocks, trimmed};
 use crate::large::Keep;
 use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, note, one_line};
-use crate::{Report, now_ms};
 
 #[derive(Default, Serialize)]
 struct Imported {
@@ -192,19 +192,6 @@ fn unreadable(error: &io::Error) -> String {
     } else {
         error.to_string()
     }
-}
-
-async fn restore_key(
-    cluster: &Cluster,
-    key: dkvs::Bytes,
-    holds: Holds,
-) -> (dkvs::Bytes, Result<Restored, Error>) {
-    let restored = match holds {
-        Holds::Siblings(values) => restore(cluster, &key, values, now_ms()).await,
-        Holds::Collection(value) => restore_collection(cluster, &key, value, now_ms()).await,
-        Holds::Register(register) => restore_register(cluster, &key, register, now_ms()).await,
-    };
-    (key, restored)
 }
 
 /// Says so if the mode of Redis database 0 hides keys of the file from Redis clients.

@@ -18,7 +18,7 @@ pub(crate) struct Fingerprint {
 }
 
 /// Makes the fingerprint of a stream from its elements, so that neither sections nor the order of groups count.
-pub(crate) struct StreamHasher {
+pub(super) struct StreamHasher {
     fingerprint: Fingerprint,
     decoder: StreamDecoder,
     /// The hash of the last group's name.
@@ -65,11 +65,11 @@ impl Fingerprint {
 }
 
 impl StreamHasher {
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { fingerprint: Fingerprint::new(Kind::STREAM), decoder: StreamDecoder::default(), group: 0 }
     }
 
-    pub(crate) fn add(&mut self, element: &StreamElement) {
+    pub(super) fn add(&mut self, element: &StreamElement) {
         if let StreamElement::Group { name, .. } = element {
             self.group = HASHER.hash_one(name);
         }
@@ -88,7 +88,7 @@ impl StreamHasher {
         }
     }
 
-    pub(crate) fn finish(self) -> Fingerprint {
+    pub(super) fn finish(self) -> Fingerprint {
         self.fingerprint
     }
 }

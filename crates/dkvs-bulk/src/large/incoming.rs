@@ -5,14 +5,11 @@ use std::io;
 use dkvs::register::{Collection, Kind, Register, VALUE_LEN_MAX};
 use dkvs::{Bytes, Socket, WallMs};
 use dkvs_commands::{Element, EntryOrder, StreamEncoder};
-use tokio::task::yield_now;
 
+use super::Pacer;
 use super::fingerprint::Fingerprint;
 use super::sort::{Sorted, Sorter};
 use crate::error::Error;
-
-/// Other requests and Ctrl-C get their turn after this many bytes of entries.
-const STEP_LEN: usize = 1 << 20;
 
 /// A value on its way into a register.
 #[derive(Debug, PartialEq, Eq)]
@@ -96,13 +93,9 @@ impl Payload {
         let Self::Large(large) = self else { return Ok(false) };
         assert_ne!(large.keep, Keep::Fingerprint, "the check needs the names");
         let mut reader = large.hashed.reader()?;
-        let mut len = 0;
+        let mut pacer = Pacer::default();
         while let Some(entry) = reader.next()? {
-            len += entry.len();
-            if len > STEP_LEN {
-                len = 0;
-                yield_now().await;
-            }
+            pacer.passed(&entry).await;
         }
         Ok(reader.has_repeats)
     }

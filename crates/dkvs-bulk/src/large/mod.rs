@@ -21,9 +21,28 @@ mod fingerprint;
 
 mod sort;
 
-pub(crate) use self::fingerprint::{Fingerprint, StreamHasher};
+pub(crate) use self::fingerprint::Fingerprint;
 pub(crate) use self::incoming::{Collector, ImportedKey, Incoming, Keep, Payload};
 pub(crate) use self::outgoing::{Fetched, Found, Outgoing, fetch, find};
 pub(crate) use self::sort::{Sorted, SortedReader, Sorter};
 pub(crate) use self::stream_collector::StreamCollector;
 pub(crate) use self::stream_parts::StreamParts;
+
+/// A long loop yields after this many bytes of entries.
+const STEP_LEN: usize = 1 << 20;
+
+/// Yields now and then in a long loop, so that other requests go on and Ctrl-C is noticed.
+#[derive(Default)]
+pub(crate) struct Pacer {
+    len: usize,
+}
+
+impl Pacer {
+    pub(crate) async fn passed(&mut self, entry: &[u8]) {
+        self.len += entry.len();
+        if self.len > STEP_LEN {
+            self.len = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+}

@@ -6,7 +6,8 @@
 use dkvs::register::Kind;
 use dkvs_commands::{Element, StreamElement, StreamEncoder};
 
-use super::{Collector, Keep, Payload, StreamHasher};
+use super::fingerprint::StreamHasher;
+use super::{Collector, Keep, Payload};
 use crate::error::InputError;
 
 /// Takes the elements of a stream of any size.

@@ -7,15 +7,14 @@ use std::time::SystemTime;
 use tokio::sync::oneshot;
 
 use crate::error::Error;
-use crate::format::{Contents, Input};
-use crate::large::Keep;
-use crate::verify::{Summary, out_of_order, summarize};
+use crate::format::Input;
+use crate::verify::{Summary, out_of_order, verify};
 
 /// It stays open, so a newer backup that takes its name has no effect on the restore.
 pub(super) struct Archive {
-    name: String,
+    pub(super) name: String,
     file: File,
-    len: u64,
+    pub(super) len: u64,
     modified: Option<SystemTime>,
 }
 
@@ -36,17 +35,9 @@ impl Archive {
         Ok(Self { name, file, len, modified })
     }
 
-    pub(super) fn name(&self) -> &str {
-        &self.name
-    }
-
-    pub(super) fn len(&self) -> u64 {
-        self.len
-    }
-
     /// Fails unless the file is whole, and in order.
     pub(super) async fn verify(&self) -> Result<Summary, Error> {
-        let summary = summarize(self.contents(Keep::Names)?, Some(self.len)).await?;
+        let summary = verify(self.input()?).await?;
         match summary.out_of_order {
             Some(number) => Err(self.bad(&out_of_order(number))),
             None => Ok(summary),
@@ -54,14 +45,14 @@ impl Archive {
     }
 
     /// Reads from the start. All readers share one offset, so the one before must have reached the end.
-    pub(super) fn contents(&self, keep: Keep) -> Result<Contents, Error> {
+    pub(super) fn input(&self) -> Result<Input, Error> {
         let unreadable = |error: io::Error| self.bad(&error.to_string());
         if stamp(&self.file).map_err(unreadable)? != (self.len, self.modified) {
             return Err(self.bad("it has changed since it was verified"));
         }
         let mut file = self.file.try_clone().map_err(unreadable)?;
         file.rewind().map_err(unreadable)?;
-        Ok(Contents::new(&self.name, file, keep))
+        Ok(Input { name: self.name.clone(), size: Some(self.len), file: Some(file) })
     }
 
     pub(super) fn bad(&self, reason: &str) -> Error {

@@ -6,6 +6,7 @@ use dkvs::{Got, Version, WallMs, register};
 
 use crate::cluster::has_live;
 use crate::format::{Content, RegisterLine, Value, expiry_in_file};
+use crate::has_expired;
 use crate::large::Found;
 
 /// What a restore does to a key.
@@ -67,10 +68,6 @@ fn is_same_sibling(saved: &Value, found: &Version) -> bool {
     // A server replaces a timestamp from its future by its own time.
     let is_same_write = saved.written.is_none_or(|written| written >= found.written);
     (saved.is_equal(found) || has_expired_since) && saved.expires == found.expires && is_same_write
-}
-
-fn has_expired(expires: Option<WallMs>, now: WallMs) -> bool {
-    expires.is_some_and(|expires| expires <= now)
 }
 
 #[cfg(test)]

@@ -20,7 +20,6 @@ use crate::error::Error;
 use crate::format::{Content, Holds, Name, RegisterLine, Value};
 use crate::large::{Keep, find};
 use crate::now_ms;
-use crate::verify::value_len;
 
 /// What a pass over the keys may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +55,7 @@ struct Visit<'a> {
 
 pub(super) async fn visit(cluster: &Cluster, pass: Pass, Pair { name, saved, is_listed }: Pair) -> Visited {
     let mut visit =
-        Visit { cluster, pass, key: &name.key, is_listed, len: saved.as_ref().map_or(0, value_len) };
+        Visit { cluster, pass, key: &name.key, is_listed, len: saved.as_ref().map_or(0, Holds::value_len) };
     let outcome = match (saved, name.db()) {
         (Some(Holds::Siblings(values)), _) => visit.quorum_key(values).await,
         (Some(Holds::Collection(saved)), _) => visit.collection(saved).await,

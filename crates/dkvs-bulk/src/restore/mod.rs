@@ -29,9 +29,9 @@ use self::tally::Tally;
 use crate::DB0_IS_QUORUM;
 use crate::cluster::{Cluster, Window};
 use crate::error::Error;
-use crate::format::{Input, Section};
+use crate::format::{Contents, Holds, Input, Section};
 use crate::terminal::{Progress, grouped, note, one_line, until_ctrl_c};
-use crate::verify::{MAY_LACK_KEYS, Summary, value_len};
+use crate::verify::{MAY_LACK_KEYS, Summary};
 
 /// The keys to restore. A prefix leaves out all bundles.
 pub struct Selection {
@@ -94,7 +94,7 @@ impl Restore {
     }
 
     pub fn in_words(&self, plan: &Tally) -> String {
-        format!("{} is {}. Restoring it will\n{}", self.archive.name(), self.summary.title(), plan.table())
+        format!("{} is {}. Restoring it will\n{}", self.archive.name, self.summary.title(), plan.table())
     }
 
     /// Fails before the first write if the file has registers, and the cluster cannot take them.
@@ -177,8 +177,9 @@ impl Restore {
     /// Visits each key of the file or the cluster that the restore covers, many of them concurrently.
     async fn walk(&self, pass: Pass, tally: &mut Tally) -> Result<(), Error> {
         let sections = if pass == Pass::Fill { Vec::new() } else { self.sections().await? };
-        let mut merge = Merge::new(self.archive.contents(pass.keep())?, &self.cluster, sections);
-        let mut progress = Progress::new(Some(self.archive.len()));
+        let mut merge =
+            Merge::new(Contents::new(self.archive.input()?, pass.keep()), &self.cluster, sections);
+        let mut progress = Progress::new(Some(self.archive.len));
         let mut window = Window::new();
         let mut under_way = FuturesUnordered::new();
         let mut is_merged = false;
@@ -193,7 +194,7 @@ impl Restore {
                 }
                 pair = merge.next(), if !is_merged && window.has_capacity(under_way.len()) => match pair? {
                     Some(pair) if self.covers(&pair) => {
-                        window.saw_unanswered(pair.saved.as_ref().map_or(0, value_len));
+                        window.saw_unanswered(pair.saved.as_ref().map_or(0, Holds::value_len));
                         under_way.push(key::visit(&self.cluster, pass, pair));
                     }
                     Some(_) => {}

@@ -11,10 +11,11 @@ use std::io::{self, Write};
 
 pub use self::files::{check_path, read_file, read_limited};
 pub use self::interrupt::{INTERRUPTED_STATUS, ctrl_c, until_ctrl_c};
+pub(crate) use self::printable::ago;
 pub use self::printable::{
-    counted, escaped, for_terminal, is_control, key_text, keys_were, one_line, shell_word,
+    counted, escaped, for_terminal, grouped, is_control, key_text, keys_were, one_line, shell_word,
 };
-pub use self::progress::{Progress, grouped};
+pub use self::progress::Progress;
 pub use self::table::{aligned, stacked, wrapped};
 
 /// Writes a line to stderr. An error is ignored, as there is no other place to report it.

@@ -1,4 +1,4 @@
-//! Turns keys and values, which may hold any bytes, into text.
+//! Turns keys and values, which may hold any bytes, and numbers into text.
 
 use std::fmt::Write as _;
 
@@ -63,6 +63,29 @@ fn escape(bytes: &[u8], is_escaped: impl Fn(char) -> bool) -> String {
     text
 }
 
+/// Writes a number with commas between thousands: `1,234,567`.
+pub fn grouped(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// `40 s ago`, `95 min ago`, `30 h ago`, `12 days ago`.
+pub(crate) fn ago(ms: u64) -> String {
+    match ms / 1_000 {
+        seconds @ ..120 => format!("{seconds} s ago"),
+        seconds @ ..7_200 => format!("{} min ago", seconds / 60),
+        seconds @ ..172_800 => format!("{} h ago", seconds / 3_600),
+        seconds => format!("{} days ago", seconds / 86_400),
+    }
+}
+
 /// `1 server`, `2 servers`.
 pub fn counted(number: u64, thing: &str) -> String {
     format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
@@ -89,5 +112,11 @@ mod tests {
         ] {
             assert_eq!(escaped(bytes), line);
         }
+    }
+
+    #[test]
+    fn thousands_are_told_apart() {
+        let texts = [0, 999, 1_000, 12_345, 1_234_567].map(grouped);
+        assert_eq!(texts, ["0", "999", "1,000", "12,345", "1,234,567"]);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use dkvs::register::DATABASES;
+use dkvs::register::{DATABASES, Db0};
 use serde::Serialize;
 
 use super::commands::{Classes, Used};
@@ -26,12 +26,6 @@ pub(super) struct Verdict {
     /// The commands that import what fits.
     pub(super) next: Vec<String>,
 }
-
-const QUORUM: &str = "quorum";
-
-const ATOMIC: &str = "atomic";
-
-const BUNDLE: &str = "bundle";
 
 /// Commands that have no use on a single key.
 const ONLY_IN_BUNDLES: [&str; 3] = ["bitop", "blmove", "brpoplpush"];
@@ -66,7 +60,7 @@ impl Verdict {
 
     /// Whether a database is to become quorum keys. Then all its keys fit.
     pub(super) fn is_quorum(&self, number: i64) -> bool {
-        number == 0 && self.redis_db0 == Some(QUORUM)
+        number == 0 && self.redis_db0 == Some(Db0::Quorum.name())
     }
 
     /// The number by which applications will find a database, if it has a place.
@@ -137,7 +131,7 @@ impl Verdict {
                  more servers do not make faster. If each use stays on one key, registers do too"
             ));
         }
-        if self.redis_db0 == Some(BUNDLE) {
+        if self.redis_db0 == Some(Db0::Bundle.name()) {
             self.caveats.push(
                 "database 0 needs a bundle, and there are two ways. The steps below leave the application as it is, but \
                  hide quorum keys from Redis clients. Or start the servers without --redis-db0, import it with --db 16, \
@@ -171,7 +165,7 @@ impl Verdict {
             }
         };
         add(
-            self.redis_db0 == Some(QUORUM),
+            self.redis_db0 == Some(Db0::Quorum.name()),
             "SET with NX, XX, GET or KEEPTTL, as in locks, needs --redis-db0 atomic and an import with --db 0".into(),
         );
         add(
@@ -199,11 +193,11 @@ fn db0_mode(survey: &Survey, classes: &Classes<'_>, url: &RedisUrl) -> Option<&'
     let db0 =
         if survey.databases.is_empty() && url.database == 0 { &empty } else { survey.databases.get(&0)? };
     if !classes.one_key.is_empty() && db0.bundled_len <= bundles::LEN_MAX {
-        return Some(BUNDLE);
+        return Some(Db0::Bundle.name());
     }
     let needs_registers = db0.needs_registers || !classes.atomic.is_empty() || !classes.one_key.is_empty();
     let may_need_registers = survey.lacks_calls && db0.left_out.keys() == 0;
-    Some(if needs_registers || may_need_registers { ATOMIC } else { QUORUM })
+    Some(if needs_registers || may_need_registers { Db0::Atomic.name() } else { Db0::Quorum.name() })
 }
 
 fn names(commands: &[Used<'_>]) -> String {
