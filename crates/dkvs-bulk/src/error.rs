@@ -145,7 +145,7 @@ fn cure(db: Option<u8>) -> String {
     }
 }
 
-pub(crate) fn may_pass(error: &dkvs::Error) -> bool {
+pub(crate) fn is_transient(error: &dkvs::Error) -> bool {
     match error {
         dkvs::Error::Unavailable(_) | dkvs::Error::Unknown(_) | dkvs::Error::Connect { .. } => true,
         dkvs::Error::Refused { .. } => error.kind() == dkvs::ErrorKind::Overloaded,

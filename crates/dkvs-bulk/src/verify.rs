@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::bundle::BundleLines;
 use crate::error::Error;
-use crate::format::{Contents, Holds, Input, Origin, Section, check_names};
+use crate::format::{Contents, Header, Holds, Input, Section, check_names};
 use crate::large::Keep;
 use crate::now_ms;
 use crate::terminal::{Progress, ago, counted, grouped, note, one_line};
@@ -18,7 +18,7 @@ pub(crate) const MAY_LACK_KEYS: &str =
 /// What a whole file holds.
 #[derive(Default)]
 pub struct Summary {
-    pub(crate) origin: Origin,
+    pub(crate) header: Header,
     /// Registers by database.
     pub(crate) databases: BTreeMap<u8, u64>,
     /// The first line whose key does not come after the one before it.
@@ -58,10 +58,10 @@ pub async fn verify(input: Input) -> Result<Summary, Error> {
         progress.update(contents.file_bytes(), || format!("verifying: {} keys", grouped(summary.keys)));
     }
     bundles.finish().await.map_err(|error| error.into_error(|reason| contents.bad(&reason)))?;
-    let origin = contents.origin();
+    let header = contents.header();
     let has_checksum = contents.has_checksum();
     let file_bytes = contents.file_bytes();
-    Ok(Summary { origin, has_checksum, file_bytes, ..summary })
+    Ok(Summary { header, has_checksum, file_bytes, ..summary })
 }
 
 /// Why a file cannot be restored, and what to do instead.
@@ -76,7 +76,7 @@ impl Summary {
     /// `a backup from 2025-12-18 16:52:59 UTC, 5 min ago`.
     pub fn title(&self) -> String {
         let what = if self.has_checksum { "a backup" } else { "an export" };
-        let Some(started) = self.origin.started else {
+        let Some(started) = self.header.started else {
             return format!("{what} that does not record its time");
         };
         let age = now_ms().checked_sub(started).map(|age| format!(", {}", ago(age)));
@@ -89,7 +89,7 @@ impl Summary {
         if !self.has_checksum {
             note("only a backup has a checksum of every byte: in an export, a changed byte may go unnoticed");
         }
-        if self.origin.may_lack_keys {
+        if self.header.may_lack_keys {
             note(MAY_LACK_KEYS);
         }
         if let Some(number) = self.out_of_order {
@@ -115,7 +115,7 @@ impl Summary {
     pub fn rows(&self) -> Vec<Vec<String>> {
         let by_database =
             self.databases.iter().map(|(db, count)| format!("{} in database {db}", grouped(*count)));
-        let registers = match (self.origin.registers_left_out, self.databases.is_empty()) {
+        let registers = match (self.header.registers_left_out, self.databases.is_empty()) {
             (true, _) => "left out, because the cluster had no majority".into(),
             (false, true) => "0".into(),
             (false, false) => by_database.collect::<Vec<_>>().join(", "),
@@ -127,7 +127,7 @@ impl Summary {
         );
         let bytes =
             format!("{} of keys and values, {} in the file", grouped(self.bytes), grouped(self.file_bytes));
-        let servers = &self.origin.servers;
+        let servers = &self.header.servers;
         let cluster =
             format!("{}: {}", counted(servers.len() as u64, "server"), one_line(&servers.join(", ")));
         let rows = [
@@ -136,7 +136,7 @@ impl Summary {
             ("registers", Some(registers)),
             ("bytes", Some(bytes)),
             ("cluster", (!servers.is_empty()).then_some(cluster)),
-            ("Redis database 0", self.origin.redis_db0.as_deref().map(one_line)),
+            ("Redis database 0", self.header.redis_db0.as_deref().map(one_line)),
         ];
         rows.into_iter().filter_map(|(name, text)| Some(vec![name.into(), text?])).collect()
     }
@@ -146,17 +146,17 @@ impl Summary {
             "ok": true,
             "is_backup": self.has_checksum,
             "is_in_order": self.out_of_order.is_none(),
-            "may_lack_keys": self.origin.may_lack_keys,
-            "started": self.origin.started,
+            "may_lack_keys": self.header.may_lack_keys,
+            "started": self.header.started,
             "keys": self.keys,
             "with_siblings": self.with_siblings,
             "items": self.items,
-            "registers": (!self.origin.registers_left_out).then(|| self.registers()),
+            "registers": (!self.header.registers_left_out).then(|| self.registers()),
             "databases": self.databases,
             "bytes": self.bytes,
             "file_bytes": self.file_bytes,
-            "servers": self.origin.servers,
-            "redis_db0": self.origin.redis_db0,
+            "servers": self.header.servers,
+            "redis_db0": self.header.redis_db0,
         })
     }
 }

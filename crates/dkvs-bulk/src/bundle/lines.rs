@@ -12,28 +12,28 @@ use crate::terminal::key_text;
 pub(crate) struct BundleLines {
     keep: Keep,
     sorted: Vec<IncomingBundle>,
-    present: Option<BundleCollector>,
+    current: Option<BundleCollector>,
 }
 
 impl BundleLines {
     pub(crate) fn new(keep: Keep) -> Self {
-        Self { keep, sorted: Vec::new(), present: None }
+        Self { keep, sorted: Vec::new(), current: None }
     }
 
     pub(crate) async fn push(&mut self, key: Bytes, line: RegisterLine) -> Result<(), InputError> {
         let RegisterLine { db, kind, value, expires, .. } = line;
-        if self.present.as_ref().is_some_and(|present| present.db != db) {
+        if self.current.as_ref().is_some_and(|current| current.db != db) {
             self.end_bundle().await?;
         }
         if self.sorted.iter().any(|earlier| earlier.db == db) {
             return Err(format!("database {db} is a bundle: keep its lines together").into());
         }
-        let present = self.present.get_or_insert_with(|| BundleCollector::new(db, self.keep));
-        present.push(ImportedKey { key, kind, value, expires }).await
+        let current = self.current.get_or_insert_with(|| BundleCollector::new(db, self.keep));
+        current.push(ImportedKey { key, kind, value, expires }).await
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.sorted.is_empty() && self.present.is_none()
+        self.sorted.is_empty() && self.current.is_none()
     }
 
     pub(crate) async fn finish(mut self) -> Result<Vec<IncomingBundle>, InputError> {
@@ -42,8 +42,8 @@ impl BundleLines {
     }
 
     async fn end_bundle(&mut self) -> Result<(), InputError> {
-        let Some(present) = self.present.take() else { return Ok(()) };
-        let bundle = present.finish().await?;
+        let Some(current) = self.current.take() else { return Ok(()) };
+        let bundle = current.finish().await?;
         if let Some(key) = &bundle.repeated {
             return Err(
                 format!("database {} has the key {} twice: remove one", bundle.db, key_text(key)).into()

@@ -16,7 +16,7 @@ pub(crate) use self::listing::ListedKeys;
 pub use self::listing::PARTITIONS;
 pub(crate) use self::window::Window;
 pub(crate) use self::write::{create_collection, has_live, put, set, store_collection};
-use crate::error::{Error, may_pass};
+use crate::error::{Error, is_transient};
 
 /// How long a request is retried, as a multiple of the client's timeout.
 const RETRY_TIMEOUTS: u32 = 10;
@@ -48,7 +48,7 @@ impl Cluster {
         };
         loop {
             match request().await.map_err(Into::into) {
-                Err(Error::Cluster(error)) if may_pass(&error) && has_time(&error) => sleep(PAUSE).await,
+                Err(Error::Cluster(error)) if is_transient(&error) && has_time(&error) => sleep(PAUSE).await,
                 ended => return ended,
             }
         }

@@ -43,13 +43,13 @@ impl Window {
 
     /// Records how long a read has taken. The quickest has waited for nothing but the network.
     pub(crate) fn saw_read(&mut self, took: Duration) {
-        let on_the_way = usize::try_from(took.as_micros() / READ_TIME.as_micros()).unwrap_or(REQUESTS_MAX);
-        self.requests_max = self.requests_max.min(NEAR_READS.saturating_add(on_the_way));
+        let on_the_wire = usize::try_from(took.as_micros() / READ_TIME.as_micros()).unwrap_or(REQUESTS_MAX);
+        self.requests_max = self.requests_max.min(NEAR_READS.saturating_add(on_the_wire));
     }
 
-    pub(crate) fn has_capacity(&self, under_way: usize) -> bool {
+    pub(crate) fn has_capacity(&self, in_flight: usize) -> bool {
         let requests = (BYTES_MAX / self.len).min(REQUESTS_FIRST + self.answers).min(self.requests_max);
-        under_way < requests.max(1)
+        in_flight < requests.max(1)
     }
 }
 
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     fn capacity(window: &Window) -> usize {
-        (0..).find(|&under_way| !window.has_capacity(under_way)).unwrap()
+        (0..).find(|&in_flight| !window.has_capacity(in_flight)).unwrap()
     }
 
     #[test]

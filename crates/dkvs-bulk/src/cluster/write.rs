@@ -9,11 +9,11 @@ use dkvs_commands::{Command, Reply};
 
 use super::Cluster;
 use crate::error::Error;
-use crate::format::{Content, Value};
+use crate::format::{Content, Sibling};
 use crate::large::Payload;
 
 /// Builds the idempotent put of a value.
-pub(crate) fn put(cluster: &Cluster, key: &Bytes, value: &Value) -> Put {
+pub(crate) fn put(cluster: &Cluster, key: &Bytes, value: &Sibling) -> Put {
     let put = match &value.content {
         Content::Value(bytes) => cluster.client.put(key.clone(), bytes.clone()),
         Content::Expired => cluster.client.put(key.clone(), Bytes::new()),
@@ -74,7 +74,7 @@ pub(crate) fn has_live(got: &Got) -> bool {
     got.siblings().iter().any(Option::is_some)
 }
 
-impl Value {
+impl Sibling {
     /// A hash of everything that makes up this write.
     fn name(&self, key: &[u8]) -> u128 {
         let (kind, value): (u8, &[u8]) = match &self.content {
@@ -98,16 +98,16 @@ mod tests {
     #[test]
     fn different_writes_have_different_names() {
         let names = [
-            Value::live("a", 5).name(b"k"),
-            Value::live("a", 6).name(b"k"),
-            Value::live("b", 5).name(b"k"),
-            Value::live("a", 5).name(b"ka"),
-            Value::deleted(5).name(b"k"),
-            Value::live("", 5).name(b"k"),
+            Sibling::live("a", 5).name(b"k"),
+            Sibling::live("a", 6).name(b"k"),
+            Sibling::live("b", 5).name(b"k"),
+            Sibling::live("a", 5).name(b"ka"),
+            Sibling::deleted(5).name(b"k"),
+            Sibling::live("", 5).name(b"k"),
         ];
         for (index, name) in names.iter().enumerate() {
             assert!(!names[..index].contains(name), "{index}");
         }
-        assert_eq!(names[0], Value::live("a", 5).name(b"k"));
+        assert_eq!(names[0], Sibling::live("a", 5).name(b"k"));
     }
 }

@@ -11,12 +11,12 @@ use super::{Export, Exported};
 use crate::Report;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::format::{BackupWriter, Cursor, Origin};
+use crate::format::{BackupWriter, Cursor, Header};
 use crate::terminal::{grouped, note, until_ctrl_c};
 
 pub struct Backup {
     export: Export,
-    origin: Origin,
+    header: Header,
 }
 
 struct Saved {
@@ -29,8 +29,8 @@ impl Backup {
     pub async fn of(cluster: Cluster, accepts_minority: bool, started: WallMs) -> Result<Self, Error> {
         let redis_db0 = Some(cluster.client.redis_db0().name().into());
         let export = Export::of(cluster, accepts_minority, "backup").await?;
-        let origin = Origin { redis_db0, ..export.origin(started) };
-        Ok(Self { export, origin })
+        let header = Header { redis_db0, ..export.header(started) };
+        Ok(Self { export, header })
     }
 
     pub async fn to_stdout(&self, stdout: &mut dyn Write) -> Result<(), Error> {
@@ -42,7 +42,7 @@ impl Backup {
     }
 
     pub async fn to_file(&self, path: &Path) -> Result<Report<serde_json::Value>, Error> {
-        let mut target = Target::for_backup(path, &self.origin)?;
+        let mut target = Target::for_backup(path, &self.header)?;
         let saved = self.save(|bytes| target.write(bytes)).await;
         let saved =
             saved.and_then(|saved| target.finish().map(|()| saved)).inspect_err(|_| target.discard())?;
@@ -51,9 +51,9 @@ impl Backup {
             "keys": saved.exported.keys,
             "with_siblings": saved.exported.with_siblings,
             "items": saved.exported.items,
-            "registers": (!self.origin.registers_left_out).then_some(saved.exported.registers),
+            "registers": (!self.header.registers_left_out).then_some(saved.exported.registers),
             "file_bytes": saved.file_bytes,
-            "started": self.origin.started,
+            "started": self.header.started,
             "seconds": saved.exported.time.as_secs_f64(),
         });
         Ok(Report { words: saved.in_words(), json, refused: 0 })
@@ -66,7 +66,7 @@ impl Backup {
             file_bytes += bytes.len() as u64;
             write(&bytes)
         };
-        let lines = self.export.run(&self.origin, Cursor::FIRST, false, |line| write(packer.pack(line)));
+        let lines = self.export.run(&self.header, Cursor::FIRST, false, |line| write(packer.pack(line)));
         let exported = until_ctrl_c(lines).await?;
         write(packer.finish())?;
         Ok(Saved { exported, file_bytes })

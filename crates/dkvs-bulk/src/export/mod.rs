@@ -25,8 +25,8 @@ pub use self::backup::Backup;
 use self::target::Target;
 use crate::bundle::OutgoingBundle;
 use crate::cluster::{Cluster, PARTITIONS, Window};
-use crate::error::{Error, may_pass};
-use crate::format::{Cursor, FORMAT_PARTS, FORMAT_STREAMS, Origin, Part, Section, line};
+use crate::error::{Error, is_transient};
+use crate::format::{Cursor, FORMAT_PARTS, FORMAT_STREAMS, Header, Part, Section, line};
 use crate::large::{Fetched, Outgoing, StreamParts, fetch};
 use crate::terminal::{Progress, ago, ctrl_c, grouped, note};
 use crate::{Report, now_ms};
@@ -45,7 +45,7 @@ pub struct Export {
 }
 
 /// A line of a key that has been read.
-struct Read {
+struct KeyLine {
     line: Vec<u8>,
     has_siblings: bool,
     /// Whether it is a part of a collection, and more follow.
@@ -54,9 +54,9 @@ struct Read {
 }
 
 /// What the first read of a key has found.
-enum Found {
+enum FirstRead {
     /// `None` if the key was deleted since its page was read.
-    Whole(Option<Read>),
+    Whole(Option<KeyLine>),
     /// A collection above 1 MiB, with its database. To bound the memory, these are read one at a time.
     Large(u8, Bytes),
 }
@@ -100,7 +100,7 @@ impl Export {
     pub async fn of(cluster: Cluster, accepts_minority: bool, op: &str) -> Result<Self, Error> {
         let databases = match cluster.databases_in_use().await {
             Ok(databases) => Some(databases),
-            Err(Error::Cluster(error)) if accepts_minority && may_pass(&error) => {
+            Err(Error::Cluster(error)) if accepts_minority && is_transient(&error) => {
                 note(&format!(
                     "this {op} leaves out all registers and bundles, because they need a majority: {error}"
                 ));
@@ -108,7 +108,7 @@ impl Export {
             }
             Err(error) => {
                 if cluster.client.has_registers()
-                    && matches!(&error, Error::Cluster(error) if may_pass(error))
+                    && matches!(&error, Error::Cluster(error) if is_transient(error))
                 {
                     note(&format!(
                         "bundles and registers need a majority of their servers; '{op} -r 1' saves the other keys \
@@ -136,7 +136,7 @@ impl Export {
     /// On a terminal the lines take the place of the progress bar.
     pub async fn to_stdout(&self, stdout: &mut dyn Write, is_terminal: bool) -> Result<(), Error> {
         let write = |line: &[u8]| stdout.write_all(line).map_err(Error::Stdout);
-        let exported = self.run(&self.origin(now_ms()), Cursor::FIRST, is_terminal, write).await?;
+        let exported = self.run(&self.header(now_ms()), Cursor::FIRST, is_terminal, write).await?;
         stdout.flush().map_err(Error::Stdout)?;
         note(&exported.in_words(false));
         Ok(())
@@ -145,8 +145,8 @@ impl Export {
     /// Resumes a recent export that was interrupted.
     pub async fn to_file(&self, path: &Path) -> Result<Report<impl Serialize>, Error> {
         let now = now_ms();
-        let origin = self.origin(now);
-        let (mut target, resume) = Target::open(path, &origin)?;
+        let header = self.header(now);
+        let (mut target, resume) = Target::open(path, &header)?;
         let has_resumed = resume.len > 0;
         let started = resume.started.unwrap_or(now);
         if has_resumed {
@@ -166,7 +166,7 @@ impl Export {
         }
         let can_resume = target.can_resume();
         let exported = tokio::select! {
-            exported = self.run(&origin, resume.from, false, |line| target.write(line)) => exported,
+            exported = self.run(&header, resume.from, false, |line| target.write(line)) => exported,
             () = ctrl_c() => Err(Error::Interrupted { can_resume }),
         };
         // Keep the lines of a failed export too: the next run resumes after them.
@@ -181,28 +181,28 @@ impl Export {
         Ok(Report { words: exported.in_words(has_resumed), json, refused: 0 })
     }
 
-    fn origin(&self, started: u64) -> Origin {
-        let origin = Origin::of(&self.cluster.client.ring(), started, &self.sections);
+    fn header(&self, started: u64) -> Header {
+        let header = Header::of(&self.cluster.client.ring(), started, &self.sections);
         let quorum = self.cluster.client.quorum(None, None, None);
         let may_lack_keys =
             self.is_of_server || quorum.is_ok_and(|quorum| quorum.r() + quorum.w() <= quorum.n());
         let with_items = self.cluster.client.has_items();
-        let format = if self.has_parts { origin.format.max(FORMAT_PARTS) } else { origin.format };
+        let format = if self.has_parts { header.format.max(FORMAT_PARTS) } else { header.format };
         let with_bundles = !self.registers_left_out && self.cluster.supports_bundles();
-        Origin {
+        Header {
             format,
             registers_left_out: self.registers_left_out,
             may_lack_keys,
             with_items,
             with_bundles,
-            ..origin
+            ..header
         }
     }
 
     /// Passes the lines of the export to `write`, from this cursor on.
     async fn run(
         &self,
-        origin: &Origin,
+        header: &Header,
         from: Cursor,
         is_hidden: bool,
         mut write: impl FnMut(&[u8]) -> Result<(), Error>,
@@ -211,15 +211,15 @@ impl Export {
         let mut exported = Exported::default();
         let mut progress = Progress::new(Some(PARTITIONS * self.sections.len() as u64)).hidden_if(is_hidden);
         if from == Cursor::FIRST {
-            write(&line::start(origin))?;
+            write(&line::start(header))?;
         }
         let mut has_streams = false;
         for (before, &section) in (0..).zip(&self.sections).filter(|(_, section)| **section >= from.section) {
             let start = from.max(Cursor { section, ..Cursor::FIRST });
-            let take = |Read { line, has_siblings, has_more, is_stream }, done| {
+            let take = |KeyLine { line, has_siblings, has_more, is_stream }, done| {
                 if is_stream && !has_streams {
                     has_streams = true;
-                    write(&line::start(&origin.raised_to(FORMAT_STREAMS)))?;
+                    write(&line::start(&header.raised_to(FORMAT_STREAMS)))?;
                 }
                 if has_more {
                     return write(&line);
@@ -256,25 +256,25 @@ async fn has_parts(cluster: &Cluster) -> Result<bool, Error> {
 async fn read_all(
     cluster: &Cluster,
     Cursor { section, partition }: Cursor,
-    mut take: impl FnMut(Read, u64) -> Result<(), Error>,
+    mut take: impl FnMut(KeyLine, u64) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut pages = cluster.pages(section.listing(), vec![partition..=Partition::new(u16::MAX)]);
     let mut waiting = Vec::new().into_iter();
     let mut done = u64::from(partition.number());
-    let mut under_way = FuturesOrdered::new();
+    let mut in_flight = FuturesOrdered::new();
     // Reads that were completed early, because nothing polls them during that of a large collection.
     let mut ended = VecDeque::new();
     let mut window = Window::new();
     loop {
-        while window.has_capacity(under_way.len() + ended.len())
+        while window.has_capacity(in_flight.len() + ended.len())
             && let Some(key) = waiting.next()
         {
             let began = Instant::now();
-            under_way.push_back(read(cluster, section.db(), key).map(move |read| (read, began.elapsed())));
+            in_flight.push_back(read(cluster, section.db(), key).map(move |read| (read, began.elapsed())));
         }
         if waiting.len() == 0 {
             // While requests are in flight, take the next page only if it has already arrived.
-            let next = if under_way.is_empty() { pages.recv().await } else { pages.try_recv().ok() };
+            let next = if in_flight.is_empty() { pages.recv().await } else { pages.try_recv().ok() };
             if let Some(page) = next {
                 let page = page?;
                 done += page.partitions;
@@ -282,17 +282,17 @@ async fn read_all(
                 continue;
             }
         }
-        let next = if ended.is_empty() { under_way.next().await } else { ended.pop_front() };
+        let next = if ended.is_empty() { in_flight.next().await } else { ended.pop_front() };
         let Some((read, took)) = next else { return Ok(()) };
         window.saw_read(took);
         match read? {
-            Found::Whole(None) => {}
-            Found::Whole(Some(read)) => {
+            FirstRead::Whole(None) => {}
+            FirstRead::Whole(Some(read)) => {
                 window.saw(read.line.len());
                 take(read, done)?;
             }
-            Found::Large(db, key) => {
-                ended.extend(under_way.by_ref().collect::<Vec<_>>().await);
+            FirstRead::Large(db, key) => {
+                ended.extend(in_flight.by_ref().collect::<Vec<_>>().await);
                 Box::pin(read_large(cluster, db, key, |read| take(read, done))).await?;
             }
         }
@@ -303,14 +303,14 @@ async fn read_all(
 async fn scan(
     cluster: &Cluster,
     from: Cursor,
-    mut take: impl FnMut(Read, u64) -> Result<(), Error>,
+    mut take: impl FnMut(KeyLine, u64) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut copies = pin!(copies(cluster));
     while let Some(Entry { key, value, siblings, .. }) = copies.try_next().await? {
         let partition = Partition::of_key(&key);
         let is_plain = siblings > 0;
         if is_plain && Section::of_quorum_key(&key) == from.section && partition >= from.partition {
-            take(Read::single(line::of_value(&key, &value)), partition.number().into())?;
+            take(KeyLine::single(line::of_value(&key, &value)), partition.number().into())?;
         }
     }
     Ok(())
@@ -330,12 +330,12 @@ fn copies(cluster: &Cluster) -> impl Stream<Item = Result<Entry, Error>> {
     pages.try_flatten()
 }
 
-async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Found, Error> {
+async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<FirstRead, Error> {
     let Some(db) = db else {
         let got = cluster.get(&key).await.map_err(|error| error.at_key(None, &key))?;
         let has_siblings = got.siblings().len() > 1;
-        return Ok(Found::Whole(
-            line::of_key(&key, &got).map(|line| Read { has_siblings, ..Read::single(line) }),
+        return Ok(FirstRead::Whole(
+            line::of_key(&key, &got).map(|line| KeyLine { has_siblings, ..KeyLine::single(line) }),
         ));
     };
     let register = cluster.client.register(db, key.clone());
@@ -344,8 +344,8 @@ async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Found, Er
         got => got.map(Some),
     };
     let got = cluster.retry(get).await.map_err(|error| error.at_key(Some(db), &key))?;
-    let Some(got) = got else { return Ok(Found::Large(db, key)) };
-    got.map(|got| Read::of_register(db, &key, &got)).transpose().map(Found::Whole)
+    let Some(got) = got else { return Ok(FirstRead::Large(db, key)) };
+    got.map(|got| KeyLine::of_register(db, &key, &got)).transpose().map(FirstRead::Whole)
 }
 
 /// Passes the lines of a register that was found to be large to `take`.
@@ -353,7 +353,7 @@ async fn read_large(
     cluster: &Cluster,
     db: u8,
     key: Bytes,
-    take: impl FnMut(Read) -> Result<(), Error>,
+    take: impl FnMut(KeyLine) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let register = cluster.client.register(db, key.clone());
     let download = async || -> Result<_, Error> {
@@ -374,7 +374,7 @@ async fn read_large(
 async fn read_bundle(
     cluster: &Cluster,
     db: u8,
-    mut take: impl FnMut(Read, u64) -> Result<(), Error>,
+    mut take: impl FnMut(KeyLine, u64) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let bundle = OutgoingBundle::download(cluster, db).await.map_err(Error::of_registers)?;
     let mut keys = bundle.keys()?;
@@ -388,11 +388,11 @@ async fn lines_of(
     db: u8,
     key: &Bytes,
     value: Fetched<Outgoing>,
-    mut take: impl FnMut(Read) -> Result<(), Error>,
+    mut take: impl FnMut(KeyLine) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let large = match value {
         Fetched::Large(large) => large,
-        Fetched::Flat(got) => return take(Read::of_register(db, key, &got)?),
+        Fetched::Flat(got) => return take(KeyLine::of_register(db, key, &got)?),
     };
     let is_stream = large.stored.kind == Kind::STREAM;
     let mut number = 0;
@@ -401,7 +401,7 @@ async fn lines_of(
         // In a bundle, short collections come this way too.
         let part = (count > 1 || !Section::Registers(db).is_bundle()).then_some(Part(number, count));
         let line = line::of_part(db, key, &large.stored, Some(elements), part);
-        take(Read { has_more: number < count, is_stream, ..Read::single(line) })
+        take(KeyLine { has_more: number < count, is_stream, ..KeyLine::single(line) })
     };
     if is_stream {
         let count = StreamParts::of(key, &large)?.count().await?;
@@ -421,7 +421,7 @@ async fn lines_of(
     Ok(())
 }
 
-impl Read {
+impl KeyLine {
     /// The only line of a key with one value.
     fn single(line: Vec<u8>) -> Self {
         Self { line, has_siblings: false, has_more: false, is_stream: false }

@@ -10,7 +10,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 
 use dkvs::WallMs;
 
-use crate::format::{Cursor, Line, Origin, line};
+use crate::format::{Cursor, Header, Line, line};
 
 /// Bytes that are read at a time, from the end of the file. The amount doubles while it holds no whole line.
 const TAIL_LEN: u64 = 1 << 20;
@@ -44,7 +44,7 @@ impl ResumePoint {
 }
 
 /// Finds the resume point of a file. The inner `Err` says why it is not an export from this cluster.
-pub(super) fn resume_point(file: &mut File, origin: &Origin) -> io::Result<Result<ResumePoint, String>> {
+pub(super) fn resume_point(file: &mut File, header: &Header) -> io::Result<Result<ResumePoint, String>> {
     file.rewind()?;
     let mut first = Vec::new();
     BufReader::new(&mut *file).take(TAIL_LEN).read_until(b'\n', &mut first)?;
@@ -52,10 +52,10 @@ pub(super) fn resume_point(file: &mut File, origin: &Origin) -> io::Result<Resul
         return Ok(Ok(ResumePoint::BEGINNING));
     }
     let started = match Line::read(&first) {
-        Ok(Line::Start(theirs)) if theirs.is_same(origin) && !describes_rest(&theirs, origin) => {
+        Ok(Line::Start(theirs)) if theirs.is_same(header) && !describes_rest(&theirs, header) => {
             return Ok(Ok(ResumePoint::BEGINNING));
         }
-        Ok(Line::Start(theirs)) if theirs.is_same(origin) => theirs.started,
+        Ok(Line::Start(theirs)) if theirs.is_same(header) => theirs.started,
         Ok(Line::Start(_)) => return Ok(Err("it is from another cluster".into())),
         Ok(Line::Key { .. } | Line::End) | Err(_) => return Ok(Err("it is not from an export".into())),
     };
@@ -86,8 +86,8 @@ pub(super) fn resume_point(file: &mut File, origin: &Origin) -> io::Result<Resul
 
 /// Whether the first line of a file, which cannot be changed, also holds for the export that would go on with it. A
 /// restore deletes what a file lacks, so the line must not claim keys that this export leaves out.
-fn describes_rest(first: &Origin, rest: &Origin) -> bool {
-    let scope = |it: &Origin| [it.registers_left_out, it.may_lack_keys, it.with_items, it.with_bundles];
+fn describes_rest(first: &Header, rest: &Header) -> bool {
+    let scope = |it: &Header| [it.registers_left_out, it.may_lack_keys, it.with_items, it.with_bundles];
     first.format >= rest.format && scope(first) == scope(rest)
 }
 
@@ -130,17 +130,17 @@ mod tests {
     use super::*;
     use crate::format::Section;
 
-    fn origin(ring: &str, servers: &[&str]) -> Origin {
-        Origin {
+    fn header(ring: &str, servers: &[&str]) -> Header {
+        Header {
             format: 1,
             ring: ring.into(),
             servers: servers.iter().map(ToString::to_string).collect(),
-            ..Origin::default()
+            ..Header::default()
         }
     }
 
-    fn ours() -> Origin {
-        origin("0123456789abcdef", &["a:1", "b:1"])
+    fn ours() -> Header {
+        header("0123456789abcdef", &["a:1", "b:1"])
     }
 
     fn resume_point_in(content: &[u8]) -> Result<ResumePoint, String> {
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn an_export_begins_anew_if_it_would_save_other_kinds_of_keys() {
-        for first in [Origin { with_bundles: true, ..ours() }, Origin { may_lack_keys: true, ..ours() }] {
+        for first in [Header { with_bundles: true, ..ours() }, Header { may_lack_keys: true, ..ours() }] {
             let mut content = line::start(&first);
             for key in keys().0 {
                 writeln!(content, r#"{{"key":"{key}","value":"v"}}"#).unwrap();
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(resume_point_in(b"my notes"), Err("it is not from an export".into()));
         assert_eq!(resume_point_in(b"my notes\n"), Err("it is not from an export".into()));
         let other_ring =
-            |servers: &[&str]| resume_point_in(&line::start(&origin("fedcba9876543210", servers)));
+            |servers: &[&str]| resume_point_in(&line::start(&header("fedcba9876543210", servers)));
         assert_eq!(other_ring(&["c:1"]), Err("it is from another cluster".into()));
         assert_eq!(
             other_ring(&["b:1", "c:1"]),

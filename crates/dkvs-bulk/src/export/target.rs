@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 
 use super::resume::{ResumePoint, resume_point};
 use crate::error::Error;
-use crate::format::Origin;
+use crate::format::Header;
 use crate::terminal::{check_path, note, one_line};
 use crate::{now_ms, wall_ms};
 
@@ -38,10 +38,10 @@ enum Sink {
 
 impl Target {
     /// Opens the file that a recent export has left, or a new one.
-    pub(super) fn open(path: &Path, origin: &Origin) -> Result<(Self, ResumePoint), Error> {
+    pub(super) fn open(path: &Path, header: &Header) -> Result<(Self, ResumePoint), Error> {
         check_path(path).map_err(Error::Usage)?;
         let is_gzip = is_gzip(path)?;
-        Self::open_with(path, origin, is_gzip, |file| {
+        Self::open_with(path, header, is_gzip, |file| {
             if is_gzip {
                 Sink::Gzip(Box::new(GzEncoder::new(file, Compression::fast())))
             } else {
@@ -51,18 +51,18 @@ impl Target {
     }
 
     /// Opens a new file for a backup, whose bytes arrive compressed.
-    pub(super) fn for_backup(path: &Path, origin: &Origin) -> Result<Self, Error> {
+    pub(super) fn for_backup(path: &Path, header: &Header) -> Result<Self, Error> {
         check_path(path).map_err(Error::Usage)?;
         let extension = extension(path);
         if OTHER_FORMATS.contains(&extension.as_str()) {
             return Err(Error::Usage(format!("a backup is gzip, and no .{extension} file: name it .gz")));
         }
-        Ok(Self::open_with(path, origin, true, |file| Sink::Plain(BufWriter::new(file)))?.0)
+        Ok(Self::open_with(path, header, true, |file| Sink::Plain(BufWriter::new(file)))?.0)
     }
 
     fn open_with(
         path: &Path,
-        origin: &Origin,
+        header: &Header,
         is_gzip: bool,
         sink: impl Fn(File) -> Sink,
     ) -> Result<(Self, ResumePoint), Error> {
@@ -74,10 +74,10 @@ impl Target {
                 ResumePoint::BEGINNING,
             ));
         }
-        let whole = behind_links(path).map_err(failed)?;
+        let whole = resolve_links(path).map_err(failed)?;
         let mut partial = whole.clone();
         partial.as_mut_os_string().push(PARTIAL);
-        let (file, resume) = open_partial(&partial, origin, is_gzip)?;
+        let (file, resume) = open_partial(&partial, header, is_gzip)?;
         Ok((Self { partial, whole: Some(whole), sink: sink(file) }, resume))
     }
 
@@ -148,7 +148,7 @@ fn extension(path: &Path) -> String {
 }
 
 /// Resolves symbolic links, which a rename would replace. The target need not exist.
-fn behind_links(path: &Path) -> io::Result<PathBuf> {
+fn resolve_links(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
         if !path.is_symlink() {
@@ -160,7 +160,7 @@ fn behind_links(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Opens and locks the unfinished file, and truncates it at the resume point.
-fn open_partial(path: &Path, origin: &Origin, is_gzip: bool) -> Result<(File, ResumePoint), Error> {
+fn open_partial(path: &Path, header: &Header, is_gzip: bool) -> Result<(File, ResumePoint), Error> {
     let shown = path.display();
     let failed = |error| Error::File { path: path.into(), error };
     let mut options = OpenOptions::new();
@@ -176,7 +176,7 @@ fn open_partial(path: &Path, origin: &Origin, is_gzip: bool) -> Result<(File, Re
     let mut resume = if is_gzip && file.read_exact(&mut magic).is_ok() && magic == GZIP_MAGIC {
         ResumePoint::BEGINNING
     } else {
-        resume_point(&mut file, origin).map_err(failed)?.map_err(|reason| {
+        resume_point(&mut file, header).map_err(failed)?.map_err(|reason| {
             let reason = one_line(&reason);
             Error::Usage(format!("cannot go on with {shown}: {reason}. Remove it, or choose another name"))
         })?

@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 
 use super::blocks::{Block, Input, read_blocks, trimmed};
 use super::checksum::Checked;
+use super::header::Header;
 use super::line::{Holds, Line};
-use super::origin::Origin;
 use super::parts::Joiner;
 use super::section::{Cursor, Section};
 use crate::error::{Error, InputError};
@@ -38,7 +38,7 @@ pub(crate) struct Contents {
     /// The number of the last line that was read.
     number: u64,
     joiner: Joiner,
-    origin: Option<Origin>,
+    header: Option<Header>,
     has_ended: bool,
     /// What is wrong with a line. The rest is still read, because a wrong checksum would explain it better.
     mistake: Option<String>,
@@ -74,7 +74,7 @@ impl Contents {
             offset: 0,
             number: 0,
             joiner: Joiner::new(keep),
-            origin: None,
+            header: None,
             has_ended: false,
             mistake: None,
             has_checksum,
@@ -91,7 +91,7 @@ impl Contents {
                     Err(error) => self.reject(error)?,
                 }
             }
-            // The next block is mostly ready. Requests and Ctrl-C need their turn all the same.
+            // The next block is mostly ready. Without a yield, requests would stall and Ctrl-C go unnoticed.
             tokio::task::yield_now().await;
             match self.blocks.recv().await {
                 Some(Ok(block)) => {
@@ -116,8 +116,8 @@ impl Contents {
     }
 
     /// The first line, once a key or the end has been read.
-    pub(crate) fn origin(&self) -> Origin {
-        self.origin.clone().unwrap_or_default()
+    pub(crate) fn header(&self) -> Header {
+        self.header.clone().unwrap_or_default()
     }
 
     /// Bytes of the file that were read so far.
@@ -149,8 +149,8 @@ impl Contents {
         }
         // `None` is a part before the last, or raises the format. It may stand only where a key may.
         let line = self.joiner.read(line)?;
-        match (line, self.origin.is_some(), self.has_ended) {
-            (Some(Line::Start(origin)), false, _) => self.origin = Some(origin),
+        match (line, self.header.is_some(), self.has_ended) {
+            (Some(Line::Start(header)), false, _) => self.header = Some(header),
             (Some(Line::End), true, false) => self.has_ended = true,
             (None, true, false) => {}
             (Some(Line::Key { key, holds }), true, false) => {
@@ -173,7 +173,7 @@ impl Contents {
     }
 
     fn check_end(&self) -> Result<(), Error> {
-        Err(self.bad(&match (&self.mistake, &self.origin, self.has_ended) {
+        Err(self.bad(&match (&self.mistake, &self.header, self.has_ended) {
             (None, Some(_), true) => return Ok(()),
             (Some(mistake), ..) => mistake.clone(),
             (None, None, _) => "it is empty: the command that wrote it may have failed".into(),

@@ -29,8 +29,8 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::header::{FORMAT_KEYS, FORMAT_STREAMS, Header};
 use super::mistakes::{mistake, other_format};
-use super::origin::{FORMAT_KEYS, FORMAT_STREAMS, Origin};
 use super::section::Section;
 use super::text_fields::{bytes, text_or_base64};
 use super::{elements, line_limits};
@@ -58,7 +58,7 @@ const ONLY_PLAIN: &str = r#"has a plain value, and no "type", "elements", "versi
 /// A line of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Line {
-    Start(Origin),
+    Start(Header),
     Key { key: Bytes, holds: Holds },
     End,
 }
@@ -66,7 +66,7 @@ pub(crate) enum Line {
 /// The content of a key's line.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Holds {
-    Siblings(Vec<Value>),
+    Siblings(Vec<Sibling>),
     /// A hash, set or sorted set that merges.
     Collection(dkvs::register::Value),
     Register(RegisterLine),
@@ -75,7 +75,7 @@ pub(crate) enum Holds {
 impl Holds {
     /// The bytes of its values.
     pub(crate) fn value_len(&self) -> usize {
-        let len = |value: &Value| if let Content::Value(bytes) = &value.content { bytes.len() } else { 0 };
+        let len = |value: &Sibling| if let Content::Value(bytes) = &value.content { bytes.len() } else { 0 };
         match self {
             Self::Siblings(values) => values.iter().map(len).sum(),
             Self::Collection(value) => value.bytes.len(),
@@ -118,14 +118,14 @@ pub(crate) struct Part(pub(crate) usize, pub(crate) usize);
 
 /// A sibling in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Value {
+pub(crate) struct Sibling {
     pub(crate) content: Content,
     /// The time of its write. Files of other programs do not have it.
     pub(crate) written: Option<Hlc>,
     pub(crate) expires: Option<WallMs>,
 }
 
-impl Value {
+impl Sibling {
     pub(crate) fn is_live(&self) -> bool {
         matches!(self.content, Content::Value(_))
     }
@@ -140,7 +140,7 @@ impl Value {
 }
 
 #[cfg(test)]
-impl Value {
+impl Sibling {
     pub(crate) fn live(text: &'static str, written: u64) -> Self {
         Self { content: Content::Value(text.into()), written: Some(Hlc::from_bits(written)), expires: None }
     }
@@ -205,8 +205,8 @@ struct FieldsJson<'a> {
 }
 
 /// The first line of an export.
-pub(crate) fn start(origin: &Origin) -> Vec<u8> {
-    line(origin)
+pub(crate) fn start(header: &Header) -> Vec<u8> {
+    line(header)
 }
 
 /// Whether `bytes` may be a prefix of the first line.
@@ -321,15 +321,15 @@ impl Line {
             if let Ok(EndJson { dkvs_export_end: true }) = serde_json::from_slice(line) {
                 return Ok(Self::End);
             }
-            let origin: Origin = serde_json::from_slice(line).map_err(|error| error.to_string())?;
-            if !(FORMAT_KEYS..=FORMAT_STREAMS).contains(&origin.format) {
+            let header: Header = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+            if !(FORMAT_KEYS..=FORMAT_STREAMS).contains(&header.format) {
                 return Err(format!(
                     "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} to {FORMAT_STREAMS}: use a \
                      newer one",
-                    origin.format
+                    header.format
                 ));
             }
-            return Ok(Self::Start(origin));
+            return Ok(Self::Start(header));
         }
         // Serde would also take an array for the fields in their order.
         if !line.trim_ascii_start().starts_with(b"{") {
@@ -485,7 +485,7 @@ impl<'a> FieldsJson<'a> {
         self.kind.is_some() || self.elements.is_some() || self.version.is_some() || self.part.is_some()
     }
 
-    fn value(self) -> Result<Value, String> {
+    fn value(self) -> Result<Sibling, String> {
         if self.db.is_some() || self.has_name() || !self.siblings.is_empty() {
             return Err("a sibling has a \"db\", a \"key\" or \"siblings\" of its own".into());
         }
@@ -505,7 +505,7 @@ impl<'a> FieldsJson<'a> {
         let written = written.map(|(ms, counter)| {
             Hlc::from_bits(ms.saturating_mul(1 << COUNTER_BITS).saturating_add(counter.into()))
         });
-        Ok(Value { content, written, expires })
+        Ok(Sibling { content, written, expires })
     }
 }
 
@@ -524,7 +524,7 @@ fn check_expiry(expires: WallMs) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn key(text: &str) -> Result<(Bytes, Vec<Value>), String> {
+    fn key(text: &str) -> Result<(Bytes, Vec<Sibling>), String> {
         match Line::read(text.as_bytes())? {
             Line::Key { key, holds: Holds::Siblings(values) } => Ok((key, values)),
             line @ (Line::Start { .. } | Line::Key { .. } | Line::End) => panic!("{line:?}"),
@@ -533,7 +533,7 @@ mod tests {
 
     #[test]
     fn a_line_of_another_program_needs_a_key_and_a_value() {
-        let value = Value { content: Content::Value("v".into()), written: None, expires: None };
+        let value = Sibling { content: Content::Value("v".into()), written: None, expires: None };
         assert_eq!(key(r#"{"key":"k","value":"v"}"#), Ok(("k".into(), vec![value.clone()])));
         assert_eq!(key(r#"{ "value_base64": "dg==", "key_base64": "aw==" }"#), Ok(("k".into(), vec![value])));
     }
@@ -545,7 +545,7 @@ mod tests {
             r#"{"deleted":true},{"expires":3}]}"#
         ))
         .unwrap();
-        let value = |content, written, expires| Value { content, written, expires };
+        let value = |content, written, expires| Sibling { content, written, expires };
         let expected = [
             value(Content::Value("v".into()), Some(Hlc::from_bits((5 << 16) + 1)), Some(900_000_000_000)),
             value(Content::Deleted, None, None),
@@ -609,14 +609,14 @@ mod tests {
 
     #[test]
     fn the_first_and_the_last_line_are_read_back() {
-        let origin = Origin {
+        let header = Header {
             format: 2,
             ring: "ab".into(),
             servers: vec!["a:1".into()],
             started: Some(7),
-            ..Origin::default()
+            ..Header::default()
         };
-        assert_eq!(Line::read(&start(&origin)), Ok(Line::Start(origin)));
+        assert_eq!(Line::read(&start(&header)), Ok(Line::Start(header)));
         assert_eq!(Line::read(&end()), Ok(Line::End));
     }
 }

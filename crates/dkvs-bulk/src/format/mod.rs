@@ -10,7 +10,7 @@
 
 pub(crate) mod line;
 
-mod origin;
+mod header;
 mod section;
 
 mod elements;
@@ -27,8 +27,8 @@ pub use self::blocks::Input;
 pub(crate) use self::blocks::{Block, read_blocks, trimmed};
 pub(crate) use self::checksum::BackupWriter;
 pub(crate) use self::contents::{Contents, Name};
+pub(crate) use self::header::{FORMAT_PARTS, FORMAT_STREAMS, Header};
 pub use self::line::name_json;
-pub(crate) use self::line::{Content, Holds, Line, Part, RegisterLine, Value, expiry_in_file};
-pub(crate) use self::origin::{FORMAT_PARTS, FORMAT_STREAMS, Origin};
+pub(crate) use self::line::{Content, Holds, Line, Part, RegisterLine, Sibling, expiry_in_file};
 pub(crate) use self::parts::{Joiner, check_names};
 pub(crate) use self::section::{Cursor, Section};

@@ -69,7 +69,7 @@ impl Joiner {
             Line::Key { key, holds: Holds::Register(register) } if register.kind == Kind::STREAM => {
                 self.add(key, register, Part(1, 1))
             }
-            Line::Start(origin) if origin.continues => Ok(None),
+            Line::Start(header) if header.continues => Ok(None),
             // Other programs may write a large collection in one line.
             Line::Key { key, holds: Holds::Register(register) }
                 if register.kind != Kind::STRING && register.value.len() > VALUE_LEN_MAX =>

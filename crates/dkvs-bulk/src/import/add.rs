@@ -14,13 +14,13 @@ use dkvs_core::register::state::time_at;
 use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
 use crate::cluster::{Cluster, create_collection, has_live, put, set};
 use crate::error::Error;
-use crate::format::{Content, Holds, RegisterLine, Value};
+use crate::format::{Content, Holds, RegisterLine, Sibling};
 use crate::large::{Payload, fetch};
 use crate::{has_expired, now_ms};
 
 /// The outcome for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Restored {
+pub(super) enum Added {
     Written,
     /// Written, and the cluster had other values.
     Beside,
@@ -39,67 +39,59 @@ pub(super) enum Restored {
 /// The values to write, and whether they replace the deletions that the cluster has.
 #[derive(Debug, PartialEq, Eq)]
 struct Missing {
-    values: Vec<Value>,
+    values: Vec<Sibling>,
     replaces: bool,
 }
 
-pub(super) async fn restore_key(
-    cluster: &Cluster,
-    key: Bytes,
-    holds: Holds,
-) -> (Bytes, Result<Restored, Error>) {
-    let restored = match holds {
-        Holds::Siblings(values) => restore_siblings(cluster, &key, values).await,
-        Holds::Collection(value) => restore_collection(cluster, &key, value).await,
-        Holds::Register(register) => restore_register(cluster, &key, register).await,
+pub(super) async fn add_key(cluster: &Cluster, key: Bytes, holds: Holds) -> (Bytes, Result<Added, Error>) {
+    let added = match holds {
+        Holds::Siblings(values) => add_siblings(cluster, &key, values).await,
+        Holds::Collection(value) => add_collection(cluster, &key, value).await,
+        Holds::Register(register) => add_register(cluster, &key, register).await,
     };
-    (key, restored)
+    (key, added)
 }
 
-async fn restore_siblings(cluster: &Cluster, key: &Bytes, mut values: Vec<Value>) -> Result<Restored, Error> {
+async fn add_siblings(cluster: &Cluster, key: &Bytes, mut values: Vec<Sibling>) -> Result<Added, Error> {
     for value in &mut values {
         if has_expired(value.expires, now_ms()) {
             value.content = Content::Expired;
         }
     }
     if values.iter().all(|value| value.content == Content::Deleted) {
-        return Ok(Restored::Deleted);
+        return Ok(Added::Deleted);
     }
-    if !values.iter().any(Value::is_live) {
-        return Ok(Restored::Expired);
+    if !values.iter().any(Sibling::is_live) {
+        return Ok(Added::Expired);
     }
     let got = cluster.get(key).await?;
     if got.is_merged() {
         // A counter would add its shares to a sibling.
         let is_same =
-            |value: &Value| got.latest().is_some_and(|sum| value.content == Content::Value(sum.clone()));
-        return if values.iter().all(is_same) { Ok(Restored::Known) } else { Err(no_siblings()) };
+            |value: &Sibling| got.latest().is_some_and(|sum| value.content == Content::Value(sum.clone()));
+        return if values.iter().all(is_same) { Ok(Added::Known) } else { Err(no_siblings()) };
     }
     let Missing { values, replaces } = missing(values, got.versions());
     if values.is_empty() {
-        return Ok(Restored::Known);
+        return Ok(Added::Known);
     }
     for (index, value) in values.iter().enumerate() {
         let context = if replaces && index == 0 { got.context().clone() } else { Context::default() };
         cluster.retry(|| put(cluster, key, value).context(&context)).await?;
     }
-    Ok(if has_live(&got) { Restored::Beside } else { Restored::Written })
+    Ok(if has_live(&got) { Added::Beside } else { Added::Written })
 }
 
-async fn restore_collection(
-    cluster: &Cluster,
-    key: &Bytes,
-    value: register::Value,
-) -> Result<Restored, Error> {
+async fn add_collection(cluster: &Cluster, key: &Bytes, value: register::Value) -> Result<Added, Error> {
     if has_expired(value.expires, now_ms()) {
-        return Ok(Restored::Expired);
+        return Ok(Added::Expired);
     }
     if !has_live(&cluster.get(key).await?) && create_collection(cluster, key, value.clone()).await? {
-        return Ok(Restored::Written);
+        return Ok(Added::Written);
     }
     let is_same = |found: register::Value| found.kind == value.kind && found.bytes == value.bytes;
     if cluster.get(key).await?.last_write().is_some_and(is_same) {
-        Ok(Restored::Known)
+        Ok(Added::Known)
     } else {
         Err(no_siblings())
     }
@@ -111,11 +103,11 @@ fn no_siblings() -> Error {
     )
 }
 
-async fn restore_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Result<Restored, Error> {
+async fn add_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Result<Added, Error> {
     let RegisterLine { db, kind, value, version, expires, .. } = line;
     let now = now_ms();
     if has_expired(expires, now) {
-        return Ok(Restored::Expired);
+        return Ok(Added::Expired);
     }
     if kind == Kind::STREAM {
         cluster.require_streams().await?;
@@ -123,11 +115,11 @@ async fn restore_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) ->
     let register = cluster.client.register(db, key.clone());
     // The condition would fail only after the upload.
     if matches!(value, Payload::Large(_)) && cluster.retry(|| fetch(&register)).await?.is_some() {
-        return Ok(Restored::Taken);
+        return Ok(Added::Taken);
     }
     let write = async || match set(&register, kind, &value, expires).await?.if_absent().above(version).await {
-        Ok(_) => Ok(Restored::Register),
-        Err(RegisterError::Conflict { .. }) => Ok(Restored::Taken),
+        Ok(_) => Ok(Added::Register),
+        Err(RegisterError::Conflict { .. }) => Ok(Added::Taken),
         // The server would blame the client's clock.
         Err(RegisterError::Failed(dkvs::Error::Refused { .. })) if version > time_at(now) => {
             let seconds = (version - time_at(now)) / time_at(1_000);
@@ -142,7 +134,7 @@ async fn restore_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) ->
 }
 
 /// Stores a bundle if that only adds keys, and returns their number.
-pub(super) async fn restore_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Result<u64, Error> {
+pub(super) async fn add_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Result<u64, Error> {
     let db = saved.db;
     if saved.key_count == 0 {
         return Ok(0);
@@ -169,7 +161,7 @@ pub(super) async fn restore_bundle(cluster: &Cluster, saved: &IncomingBundle) ->
 }
 
 /// Compares the values of a file with those in the cluster.
-fn missing(mut values: Vec<Value>, found: &[Version]) -> Missing {
+fn missing(mut values: Vec<Sibling>, found: &[Version]) -> Missing {
     if !found.iter().any(|version| version.value.is_some()) {
         // The first put replaces all deletions, also those that the file has. So write everything, and begin
         // with a value.
@@ -199,14 +191,14 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_missing(values: &[Value], found: &[Version], expected: &[Value], replaces: bool) {
+    fn assert_missing(values: &[Sibling], found: &[Version], expected: &[Sibling], replaces: bool) {
         let expected = Missing { values: expected.to_vec(), replaces };
         assert_eq!(missing(values.to_vec(), found), expected);
     }
 
     #[test]
     fn only_values_that_the_cluster_lacks_are_written() {
-        let (a, b) = (Value::live("a", 5), Value::live("b", 6));
+        let (a, b) = (Sibling::live("a", 5), Sibling::live("b", 6));
         let file = [a.clone(), b.clone()];
         assert_missing(&file, &[], &file, true);
         assert_missing(&file, &[version(Some("a"), 5)], std::slice::from_ref(&b), false);
@@ -214,18 +206,18 @@ mod tests {
         assert_missing(&file, &[version(Some("c"), 5)], &file, false);
         assert_missing(std::slice::from_ref(&a), &[version(Some("a"), 9)], std::slice::from_ref(&a), false);
         assert_missing(std::slice::from_ref(&a), &[version(Some("a"), 4)], &[], false);
-        let equal = [Value::live("a", 5), Value::live("a", 6)];
+        let equal = [Sibling::live("a", 5), Sibling::live("a", 6)];
         assert_missing(&equal, &[version(Some("a"), 6)], std::slice::from_ref(&a), false);
-        let timeless = Value { written: None, ..a };
+        let timeless = Sibling { written: None, ..a };
         assert_missing(std::slice::from_ref(&timeless), &[version(Some("a"), 9)], &[], false);
     }
 
     #[test]
     fn deletions_are_replaced_and_come_back_if_the_file_has_them() {
-        let file = [Value::deleted(7), Value::live("a", 5)];
-        let value_first = [Value::live("a", 5), Value::deleted(7)];
+        let file = [Sibling::deleted(7), Sibling::live("a", 5)];
+        let value_first = [Sibling::live("a", 5), Sibling::deleted(7)];
         assert_missing(&file, &[version(None, 7)], &value_first, true);
-        assert_missing(&file, &[version(Some("a"), 5)], &[Value::deleted(7)], false);
+        assert_missing(&file, &[version(Some("a"), 5)], &[Sibling::deleted(7)], false);
         assert_missing(&file, &[version(None, 7), version(Some("a"), 5)], &[], false);
     }
 }

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde::Serialize;
 
-use self::add::{Restored, restore_bundle, restore_key};
+use self::add::{Added, add_bundle, add_key};
 use crate::Report;
 use crate::bundle::{BundleLines, IncomingBundle};
 use crate::cluster::{Cluster, Window};
@@ -58,7 +58,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     let mut blocks = read_blocks(input.into_reader());
     let mut imported = Imported::default();
     let mut window = Window::new();
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     // Exports may be concatenated, so each start line needs an end line.
     let mut starts = 0_u64;
     let mut ends = 0_u64;
@@ -69,8 +69,8 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
         // Keep polling requests while the next block is read, which may take longer than their timeouts.
         let block = tokio::select! {
             biased;
-            Some((key, restored)) = under_way.next() => {
-                imported.add(key, restored, &progress)?;
+            Some((key, added)) = in_flight.next() => {
+                imported.add(key, added, &progress)?;
                 continue;
             }
             block = blocks.recv() => block,
@@ -100,8 +100,8 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
                     Ok(None) => {
                         progress.update(read, || format!("{} keys", grouped(imported.keys)));
                         // Joining parts or sorting a bundle may take longer than the timeouts of other keys.
-                        while let Some((key, restored)) = under_way.next().await {
-                            imported.add(key, restored, &progress)?;
+                        while let Some((key, added)) = in_flight.next().await {
+                            imported.add(key, added, &progress)?;
                         }
                         continue;
                     }
@@ -111,18 +111,18 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
             };
             imported.saw(holds.section(&key));
             window.saw(line.len());
-            while !window.has_capacity(under_way.len())
-                && let Some((key, restored)) = under_way.next().await
+            while !window.has_capacity(in_flight.len())
+                && let Some((key, added)) = in_flight.next().await
             {
-                imported.add(key, restored, &progress)?;
+                imported.add(key, added, &progress)?;
             }
-            under_way.push(restore_key(cluster, key, holds));
+            in_flight.push(add_key(cluster, key, holds));
             progress.update(read, || format!("{} keys", grouped(imported.keys)));
         }
     };
     // Drain after a bad line too, so that the error can say what was imported.
-    while let Some((key, restored)) = under_way.next().await {
-        imported.add(key, restored, &progress)?;
+    while let Some((key, added)) = in_flight.next().await {
+        imported.add(key, added, &progress)?;
     }
     let keys = imported.keys - imported.refused;
     if (bad_line.is_some() || starts != ends) && !bundles.is_empty() {
@@ -141,7 +141,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     }
     let bad_end = |reason: String| bad_file(&name, last_number, &reason, keys);
     for bundle in bundles.finish().await.map_err(|error| error.into_error(bad_end))? {
-        imported.add_bundle(&bundle, Box::pin(restore_bundle(cluster, &bundle)).await, &progress)?;
+        imported.add_bundle(&bundle, Box::pin(add_bundle(cluster, &bundle)).await, &progress)?;
     }
     if starts == 0 && imported.keys == 0 {
         return Err(Error::BadFile(format!(
@@ -199,15 +199,15 @@ async fn note_hidden(cluster: &Cluster, modes: &[Db0]) {
     if modes.is_empty() || cluster.client.refresh().await.is_err() {
         return;
     }
-    let present = cluster.client.redis_db0().name();
-    for &mode in modes.iter().filter(|mode| mode.name() != present) {
+    let current = cluster.client.redis_db0().name();
+    for &mode in modes.iter().filter(|mode| mode.name() != current) {
         let effect = match mode {
             Db0::Quorum => "will not see the file's quorum keys",
             Db0::Atomic => "will not see the file's registers of database 0",
             Db0::Bundle => "find the file's keys of database 16 with SELECT 16, and not in database 0",
         };
         let needed = mode.name();
-        note(&format!("Redis clients {effect}: this cluster has --redis-db0 {present}, not {needed}"));
+        note(&format!("Redis clients {effect}: this cluster has --redis-db0 {current}, not {needed}"));
     }
 }
 
@@ -226,24 +226,24 @@ impl Imported {
     fn add(
         &mut self,
         key: dkvs::Bytes,
-        restored: Result<Restored, Error>,
+        added: Result<Added, Error>,
         progress: &Progress,
     ) -> Result<(), Error> {
         self.keys += 1;
-        match restored {
-            Ok(Restored::Written) => self.written += 1,
-            Ok(Restored::Beside) => {
+        match added {
+            Ok(Added::Written) => self.written += 1,
+            Ok(Added::Beside) => {
                 self.written += 1;
                 self.beside += 1;
             }
-            Ok(Restored::Register) => {
+            Ok(Added::Register) => {
                 self.written += 1;
                 self.registers += 1;
             }
-            Ok(Restored::Taken) => self.registers_skipped += 1,
-            Ok(Restored::Known) => self.known += 1,
-            Ok(Restored::Expired) => self.expired += 1,
-            Ok(Restored::Deleted) => self.deleted += 1,
+            Ok(Added::Taken) => self.registers_skipped += 1,
+            Ok(Added::Known) => self.known += 1,
+            Ok(Added::Expired) => self.expired += 1,
+            Ok(Added::Deleted) => self.deleted += 1,
             Err(Error::Cluster(error)) if is_refusal(&error) => {
                 self.refused += 1;
                 if self.refused <= REFUSED_SHOWN {

@@ -42,7 +42,7 @@ pub(crate) struct Outgoing {
 pub(crate) struct Parts<'a> {
     kind: Kind,
     reader: SortedReader<'a>,
-    /// Those of the present part.
+    /// Those of the current part.
     entries: Vec<Vec<u8>>,
 }
 
@@ -138,7 +138,7 @@ impl Outgoing {
 
 impl Parts<'_> {
     pub(crate) async fn next(&mut self) -> io::Result<Option<impl Iterator<Item = Element<'_>>>> {
-        // Other requests and Ctrl-C need their turn.
+        // Lets other requests go on, and Ctrl-C be noticed.
         yield_now().await;
         self.entries.clear();
         let kind = self.kind;

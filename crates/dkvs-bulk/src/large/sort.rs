@@ -26,7 +26,7 @@ pub(crate) struct Sorter {
     /// Without one, the entries stay as they come.
     order: Option<EntryOrder>,
     run_len_max: usize,
-    /// The entries of the present run.
+    /// The entries of the current run.
     bytes: Vec<u8>,
     places: Vec<Place>,
     file: BufWriter<SpooledTempFile>,

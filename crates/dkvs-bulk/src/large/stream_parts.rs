@@ -32,7 +32,7 @@ impl<'a> StreamParts<'a> {
 
     /// A long entry gets a part of its own, because its fields alone may be nearly as many as a line can have.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<StreamElement>>, Error> {
-        // Other requests and Ctrl-C need their turn.
+        // Lets other requests go on, and Ctrl-C be noticed.
         yield_now().await;
         while let Some(record) = self.records.next()? {
             let decoded = self.decoder.decode(&record).map_err(|_| Error::UnknownType(self.key.clone()))?;

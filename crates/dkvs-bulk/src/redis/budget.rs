@@ -39,7 +39,7 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// `memory` is the present section of that name, and `server` has the others.
+    /// `memory` is the current section of that name, and `server` has the others.
     pub(super) fn new(memory: &Info, settings: &Settings, server: &Info) -> Self {
         let number = |name| memory.number(name).map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         let maxmemory = number("maxmemory");

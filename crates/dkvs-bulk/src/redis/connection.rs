@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::from_reply::FromReply;
-use super::peer::{Peer, Setback, error_in, failed};
+use super::peer::{Peer, Transient, error_in, failed};
 use super::replies::Replies;
 use super::socket::{Certificates, RedisSocket, TlsFiles};
 use super::url::RedisUrl;
@@ -56,7 +56,8 @@ impl RedisServer {
         loop {
             let mut redis = self.open().await?;
             let Err(failure) = redis.log_in().await else { return Ok(redis) };
-            let (Some(Setback::Busy), Error::Redis(reason)) = (redis.peer.take_setback(), &failure) else {
+            let (Some(Transient::Busy), Error::Redis(reason)) = (redis.peer.take_transient(), &failure)
+            else {
                 return Err(failure);
             };
             let busy_since = busy_since.get_or_insert_with(|| {
@@ -157,7 +158,7 @@ impl Redis {
 
     /// Sends one command. Its error is a reply.
     pub(super) async fn reply_to(&self, command: &[&[u8]]) -> Result<Reply, Error> {
-        self.ask_all(&[command.to_vec()]).await?.pop().ok_or_else(|| self.peer.nonsense())
+        self.ask_all(&[command.to_vec()]).await?.pop().ok_or_else(|| self.peer.bad_reply())
     }
 
     /// Sends one command, which must succeed.

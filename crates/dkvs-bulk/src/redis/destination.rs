@@ -5,7 +5,7 @@ use dkvs::{Bytes, ClientConfig, WallMs};
 
 use crate::cluster::{Cluster, put, set};
 use crate::error::Error;
-use crate::format::{Content, Value};
+use crate::format::{Content, Sibling};
 use crate::large::{ImportedKey, Payload, find};
 
 /// Expiries this close count as equal, to allow for clock skew between Redis, this machine and the servers.
@@ -101,7 +101,7 @@ impl Destination<'_> {
             if matches!(got.versions(), [version] if is_equal(version.value.as_ref(), version.expires)) {
                 return Ok(false);
             }
-            let value = Value { content: Content::Value(value), written: None, expires };
+            let value = Sibling { content: Content::Value(value), written: None, expires };
             cluster.retry(|| put(cluster, &key, &value).context(got.context())).await?;
         }
         Ok(true)

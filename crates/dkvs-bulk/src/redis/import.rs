@@ -10,10 +10,10 @@ use serde::Serialize;
 
 use super::caveats;
 use super::connection::RedisServer;
-use super::content::Content;
 use super::destination::{Destination, Keyspace, is_same_time};
-use super::left_out::{LeftOut, RESTLESS};
+use super::left_out::{KEPT_CHANGING, LeftOut};
 use super::measure::{Measured, measure};
+use super::outcome::Outcome;
 use super::peer::failed;
 use super::read::{Wanted, read};
 use super::source::Source;
@@ -86,7 +86,7 @@ pub async fn import_redis(
     }
     // Without a database only strings were asked for, and scripts rely on status 0 then.
     let refused =
-        if into.db.is_some() { imported.left_out.keys() } else { imported.left_out.keys_for(RESTLESS) };
+        if into.db.is_some() { imported.left_out.keys() } else { imported.left_out.keys_for(KEPT_CHANGING) };
     imported.ok = refused == 0;
     Ok(Report { words: imported.in_words(), json: imported, refused })
 }
@@ -184,16 +184,16 @@ async fn import(into: Destination<'_>, seed: &RedisServer, imported: &mut Import
 /// Copies the keys of one Redis server.
 async fn copy(into: Destination<'_>, source: &mut Source, imported: &mut Imported) -> Result<(), Error> {
     let keyspace = into.keyspace();
-    let mut progress = Progress::new(source.persist(async |source| source.redis.size().await).await?);
+    let mut progress = Progress::new(source.retry(async |source| source.redis.size().await).await?);
     let mut seen = 0;
     let mut cursor = 0;
     loop {
-        let (next, keys) = source.persist(async |source| source.scan(cursor).await).await?;
+        let (next, keys) = source.retry(async |source| source.scan(cursor).await).await?;
         seen += keys.len() as u64;
-        let measured = source.persist(async |source| measure(source, &keys, keyspace).await).await?;
+        let measured = source.retry(async |source| measure(source, &keys, keyspace).await).await?;
         for batch in imported.batches(measured, keyspace) {
-            let contents = source.persist(async |source| read(source, &batch, keyspace).await).await?;
-            let entries = imported.entries(batch, contents);
+            let outcomes = source.retry(async |source| read(source, &batch, keyspace).await).await?;
+            let entries = imported.entries(batch, outcomes);
             source.keep_alive(imported.write(entries, into)).await?;
             progress.update(seen, || format!("{} keys", grouped(seen)));
         }
@@ -243,16 +243,16 @@ impl Imported {
     }
 
     /// Counts the keys that could not be read, and returns those that were. Keys that were deleted are skipped.
-    fn entries(&mut self, batch: Vec<Wanted>, contents: Vec<Content>) -> Vec<ImportedKey> {
+    fn entries(&mut self, batch: Vec<Wanted>, outcomes: Vec<Outcome>) -> Vec<ImportedKey> {
         let mut entries = Vec::with_capacity(batch.len());
-        for (Wanted { found, kind }, content) in batch.into_iter().zip(contents) {
-            match content {
-                Content::Value(value, expires) => {
+        for (Wanted { found, kind }, outcome) in batch.into_iter().zip(outcomes) {
+            match outcome {
+                Outcome::Value(value, expires) => {
                     entries.push(ImportedKey { key: found.key, kind, value, expires });
                 }
-                Content::Gone => {}
-                Content::Misfit(reason) => self.left_out.add(&reason, &found.key),
-                Content::Torn => self.left_out.add(RESTLESS, &found.key),
+                Outcome::Gone => {}
+                Outcome::Misfit(reason) => self.left_out.add(&reason, &found.key),
+                Outcome::Torn => self.left_out.add(KEPT_CHANGING, &found.key),
             }
         }
         entries

@@ -23,7 +23,7 @@ pub(super) const NO_MEMORY: &str = "for whose elements Redis has too little memo
                                     or client-output-buffer-limit)";
 
 /// The reason for a key that needs several commands, and never stayed the same between them.
-pub(super) const RESTLESS: &str =
+pub(super) const KEPT_CHANGING: &str =
     "which changed during each read (stop their writers, or give Redis the memory to send them at once)";
 
 pub(super) static NONE_LEFT_OUT: LeftOut = LeftOut(BTreeMap::new());

@@ -324,6 +324,6 @@ impl Probe<'_> {
         found.has_long_element = pieces.has_long_element;
         found.is_too_long = len > into.value_len_max(*kind);
         found.check_memory(budget);
-        pieces.state == Walk::GoesOn && !found.is_settled()
+        pieces.state == Walk::Unfinished && !found.is_settled()
     }
 }

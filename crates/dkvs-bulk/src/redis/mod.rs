@@ -12,45 +12,33 @@
 //! The source is often nearly full. So no pipeline asks for more than the `budget` allows, and a key that is longer
 //! comes in `pieces`.
 
-mod url;
-
-mod socket;
-
-mod connection;
-
-mod replies;
-
-mod from_reply;
-
-mod peer;
-
-mod topology;
-
-mod info;
-
-mod budget;
-
-mod source;
-
-mod pieces;
-
-mod measure;
-
-mod read;
-
-mod stream;
-
-mod content;
-
-mod left_out;
-
-mod caveats;
-
-mod destination;
-
+// The two operations.
+mod check;
 mod import;
 
-mod check;
+// What they share: the servers to scan, and what becomes of each key.
+mod caveats;
+mod destination;
+mod left_out;
+mod topology;
+
+// The reads from one server.
+mod budget;
+mod info;
+mod measure;
+mod outcome;
+mod pieces;
+mod read;
+mod source;
+mod stream;
+
+// The protocol.
+mod connection;
+mod from_reply;
+mod peer;
+mod replies;
+mod socket;
+mod url;
 
 pub use self::check::check_redis;
 pub use self::connection::RedisServer;

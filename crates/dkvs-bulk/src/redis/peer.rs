@@ -16,12 +16,12 @@ pub(super) const MOVING: &str =
 pub(super) const STALE: &str = "it is a replica that has lost its master, and may lack keys: import from the master, or \
                                 promote it with REPLICAOF NO ONE";
 
-/// The beginnings of the errors that pass by themselves.
-const PASSING: [&str; 3] = ["LOADING ", "BUSY ", "ERR max number of clients"];
+/// The beginnings of the errors that end by themselves.
+const TRANSIENT: [&str; 3] = ["LOADING ", "BUSY ", "ERR max number of clients"];
 
 /// A cause of a failure that a new connection may not meet.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Setback {
+pub(super) enum Transient {
     /// Redis loads its data, runs a long script, or has too many clients.
     Busy,
     Closed,
@@ -31,24 +31,24 @@ pub(super) enum Setback {
 pub(super) struct Peer {
     pub(super) url: RedisUrl,
     has_answered: Cell<bool>,
-    setback: Cell<Option<Setback>>,
+    transient: Cell<Option<Transient>>,
 }
 
 impl Peer {
     pub(super) fn new(url: RedisUrl) -> Self {
-        Self { url, has_answered: Cell::new(false), setback: Cell::new(None) }
+        Self { url, has_answered: Cell::new(false), transient: Cell::new(None) }
     }
 
-    /// The setback since the last call, if there was one.
-    pub(super) fn take_setback(&self) -> Option<Setback> {
-        self.setback.take()
+    /// The cause of a transient failure since the last call, if there was one.
+    pub(super) fn take_transient(&self) -> Option<Transient> {
+        self.transient.take()
     }
 
     /// Fails if an error reply is about the server as a whole. Callers would take it for the refusal of one command.
-    pub(super) fn screen(&self, error: &str) -> Result<(), Error> {
+    pub(super) fn check_error(&self, error: &str) -> Result<(), Error> {
         let error = error.trim_start_matches("EXECABORT Transaction discarded because of: ");
-        if PASSING.iter().any(|start| error.starts_with(start)) {
-            self.setback.set(Some(Setback::Busy));
+        if TRANSIENT.iter().any(|start| error.starts_with(start)) {
+            self.transient.set(Some(Transient::Busy));
             return Err(self.failed(&format!("it cannot serve us now: {error}")));
         }
         match error.split(' ').next() {
@@ -74,7 +74,7 @@ impl Peer {
     }
 
     pub(super) fn parse<A: FromReply>(&self, reply: Reply) -> Result<A, Error> {
-        A::from_reply(reply).ok_or_else(|| self.nonsense())
+        A::from_reply(reply).ok_or_else(|| self.bad_reply())
     }
 
     /// The failure for the first error among the replies about a key.
@@ -82,14 +82,14 @@ impl Peer {
         match replies.iter().find_map(error_in) {
             Some(reason) if reason.starts_with("MOVED ") || reason.starts_with("ASK ") => self.failed(MOVING),
             Some(reason) => self.failed(&format!("cannot read the key {}: {reason}", escaped(key))),
-            None => self.nonsense(),
+            None => self.bad_reply(),
         }
     }
 
     /// The failure for a connection that has ended.
     pub(super) fn ended(&self, error: &io::Error) -> Error {
         if self.has_answered.get() {
-            self.setback.set(Some(Setback::Closed));
+            self.transient.set(Some(Transient::Closed));
             self.failed(&format!(
                 "the connection has ended: {error}. If Redis still runs, its log may name a limit to raise, such as \
                  client-output-buffer-limit"
@@ -104,7 +104,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn nonsense(&self) -> Error {
+    pub(super) fn bad_reply(&self) -> Error {
         self.failed("it sent another reply than Redis would; is it a Redis server?")
     }
 

@@ -20,7 +20,7 @@ pub(super) const FRAMING_LEN: usize = 48;
 /// The length of unseen elements in a row that must not evict keys. The limit of 1 MiB would make most pieces tiny.
 const ELEMENT_LEN_FEARED: usize = 128 << 10;
 
-/// A piece of a scan is planned with room for so many of the longest element, because they may meet by chance.
+/// A piece of a scan has capacity for so many of the longest element, because they may meet by chance.
 const OUTLIERS: usize = 16;
 
 /// The most elements in the first piece.
@@ -54,13 +54,13 @@ pub(super) struct Pieces {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Walk {
-    GoesOn,
+    Unfinished,
     Ended,
     /// The key has another type now.
     Replaced,
 }
 
-pub(super) enum Part<'a> {
+pub(super) enum Received<'a> {
     Element(Element<'a>),
     Entry(ReceivedEntry),
 }
@@ -80,7 +80,7 @@ impl Pieces {
             longest_len,
             len: 0,
             has_long_element: false,
-            state: Walk::GoesOn,
+            state: Walk::Unfinished,
         }
     }
 
@@ -131,18 +131,18 @@ impl Pieces {
     pub(super) async fn read(
         &mut self,
         replies: &mut Replies<'_>,
-        take: &mut impl FnMut(Part<'_>) -> Result<(), Error>,
+        take: &mut impl FnMut(Received<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let Some(words) = replies.array_of(&self.key).await? else {
             self.state = Walk::Replaced;
             return Ok(());
         };
-        let goes_on = if self.kind == Kind::STREAM {
+        let has_more = if self.kind == Kind::STREAM {
             self.read_entries(replies, words, take).await?
         } else {
             self.read_elements(replies, words, take).await?
         };
-        self.state = if goes_on { Walk::GoesOn } else { Walk::Ended };
+        self.state = if has_more { Walk::Unfinished } else { Walk::Ended };
         self.count = PIECE_MAX.min(2 * self.count);
         Ok(())
     }
@@ -152,9 +152,9 @@ impl Pieces {
         &mut self,
         source: &Source,
         len_max: usize,
-        mut take: impl FnMut(Part<'_>) -> Result<(), Error>,
+        mut take: impl FnMut(Received<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        while self.state == Walk::GoesOn && self.len <= len_max {
+        while self.state == Walk::Unfinished && self.len <= len_max {
             self.plan(source.budget().await?);
             source
                 .redis
@@ -169,7 +169,7 @@ impl Pieces {
         &mut self,
         replies: &mut Replies<'_>,
         mut words: usize,
-        take: &mut impl FnMut(Part<'_>) -> Result<(), Error>,
+        take: &mut impl FnMut(Received<'_>) -> Result<(), Error>,
     ) -> Result<bool, Error> {
         let peer = replies.peer;
         if self.kind == Kind::LIST {
@@ -177,14 +177,14 @@ impl Pieces {
         } else if words == 2 {
             let next = peer.of_key(&self.key, replies.whole().await?)?;
             (self.cursor, words) =
-                next.zip(replies.array_of(&self.key).await?).ok_or_else(|| peer.nonsense())?;
+                next.zip(replies.array_of(&self.key).await?).ok_or_else(|| peer.bad_reply())?;
         } else {
-            return Err(peer.nonsense());
+            return Err(peer.bad_reply());
         }
         let kind = self.kind;
         let add = |element: Element<'_>| {
             self.add(element.flat_len(kind));
-            take(Part::Element(element))
+            take(Received::Element(element))
         };
         let skipped_len = replies.elements(kind, words, add).await?;
         if skipped_len > 0 {
@@ -199,7 +199,7 @@ impl Pieces {
         &mut self,
         replies: &mut Replies<'_>,
         count: usize,
-        take: &mut impl FnMut(Part<'_>) -> Result<(), Error>,
+        take: &mut impl FnMut(Received<'_>) -> Result<(), Error>,
     ) -> Result<bool, Error> {
         let mut next_id = None;
         for _ in 0..count {
@@ -207,7 +207,7 @@ impl Pieces {
             self.add(entry.len.saturating_add(StreamElement::ENTRY_OVERHEAD));
             self.has_long_element |= entry.is_too_long();
             next_id = entry.id.successor();
-            take(Part::Entry(entry))?;
+            take(Received::Entry(entry))?;
         }
         self.next_id = next_id.unwrap_or_default();
         Ok(count >= self.count && next_id.is_some())

@@ -13,12 +13,12 @@ use dkvs::register::Kind;
 use dkvs_commands::Element;
 use dkvs_resp::Reply;
 
-use super::content::Content;
 use super::destination::Keyspace;
 use super::left_out::{CHANGED, LONG_ELEMENT};
 use super::measure::Measured;
+use super::outcome::Outcome;
 use super::peer::{Peer, error_in};
-use super::pieces::{Part, Walk};
+use super::pieces::{Received, Walk};
 use super::replies::{Replies, ReplyStart};
 use super::source::Source;
 use super::stream::{StreamReader, read_stream};
@@ -43,18 +43,18 @@ enum Guard {
     Watch,
 }
 
-/// Returns the content of each key, in their order. It is [`Content::Torn`] only if all attempts were.
-pub(super) async fn read(source: &Source, keys: &[Wanted], into: Keyspace) -> Result<Vec<Content>, Error> {
-    let mut contents = Vec::from_iter(keys.iter().map(|_| Content::Torn));
+/// Returns the outcome of each key, in their order. It is [`Outcome::Torn`] only if all attempts were.
+pub(super) async fn read(source: &Source, keys: &[Wanted], into: Keyspace) -> Result<Vec<Outcome>, Error> {
+    let mut outcomes = Vec::from_iter(keys.iter().map(|_| Outcome::Torn));
     for attempt in 0..READS_MAX {
         let guard = if attempt == 0 { Guard::Transaction } else { Guard::Watch };
         let (torn, places): (Vec<_>, Vec<_>) =
-            keys.iter().zip(&mut contents).filter(|(_, content)| matches!(content, Content::Torn)).unzip();
-        for (place, content) in places.into_iter().zip(read_once(source, &torn, guard, into).await?) {
-            *place = content;
+            keys.iter().zip(&mut outcomes).filter(|(_, outcome)| matches!(outcome, Outcome::Torn)).unzip();
+        for (place, outcome) in places.into_iter().zip(read_once(source, &torn, guard, into).await?) {
+            *place = outcome;
         }
     }
-    Ok(contents)
+    Ok(outcomes)
 }
 
 /// The command that fetches a value of this type at once.
@@ -75,8 +75,8 @@ async fn read_once(
     mut keys: &[&Wanted],
     guard: Guard,
     into: Keyspace,
-) -> Result<Vec<Content>, Error> {
-    let mut contents = Vec::with_capacity(keys.len());
+) -> Result<Vec<Outcome>, Error> {
+    let mut outcomes = Vec::with_capacity(keys.len());
     while !keys.is_empty() {
         let budget = source.budget().await?;
         let mut len = 0_usize;
@@ -89,13 +89,13 @@ async fn read_once(
         // Pieces take long, so a key that was torn once would probably be again.
         let is_second_try_whole = guard == Guard::Watch && now[0].found.reply_len() <= budget.reply_len_max;
         if count == 0 && !is_second_try_whole && watch_for_pieces(source, &now[0].found).await? {
-            contents.push(Box::pin(read_in_pieces(source, now[0], into)).await?);
+            outcomes.push(Box::pin(read_in_pieces(source, now[0], into)).await?);
         } else {
-            contents.extend(read_whole(source, now, guard, into).await?);
+            outcomes.extend(read_whole(source, now, guard, into).await?);
         }
         keys = later;
     }
-    Ok(contents)
+    Ok(outcomes)
 }
 
 /// Reads the keys in one pipeline.
@@ -104,7 +104,7 @@ async fn read_whole(
     keys: &[&Wanted],
     guard: Guard,
     into: Keyspace,
-) -> Result<Vec<Content>, Error> {
+) -> Result<Vec<Outcome>, Error> {
     let mut commands = Vec::<Vec<&[u8]>>::new();
     for Wanted { found: Measured { key, .. }, kind } in keys {
         commands.push(if guard == Guard::Watch { vec![b"WATCH", key] } else { vec![b"MULTI"] });
@@ -115,14 +115,14 @@ async fn read_whole(
         commands.push(vec![b"EXEC"]);
     }
     let read_all = async |replies: &mut Replies<'_>| {
-        let mut contents = Vec::with_capacity(keys.len());
+        let mut outcomes = Vec::with_capacity(keys.len());
         for wanted in keys {
-            contents.push(match guard {
+            outcomes.push(match guard {
                 Guard::Transaction => in_transaction(replies, wanted, into).await?,
                 Guard::Watch => watched(replies, wanted, into).await?,
             });
         }
-        Ok(contents)
+        Ok(outcomes)
     };
     source.redis.exchange(&commands, read_all).await
 }
@@ -131,16 +131,16 @@ async fn in_transaction(
     replies: &mut Replies<'_>,
     wanted: &Wanted,
     into: Keyspace,
-) -> Result<Content, Error> {
+) -> Result<Outcome, Error> {
     let key = &wanted.found.key;
     if let Some(reason) = error_in(&replies.whole().await?) {
         if into.is_registers() {
             return Err(needs_multi(replies.peer, &reason));
         }
         // Without `MULTI` the two commands have run on their own, and `EXEC` has failed.
-        let content = value_and_expiry(replies, wanted, into).await?;
+        let outcome = value_and_expiry(replies, wanted, into).await?;
         replies.whole().await?;
-        return Ok(content);
+        return Ok(outcome);
     }
     let mut queued = replies.several(2).await?;
     let start = replies.start().await?;
@@ -149,24 +149,24 @@ async fn in_transaction(
     }
     queued.push(replies.rest(start).await?);
     match queued.iter().find_map(error_in) {
-        Some(reason) if reason.starts_with("OOM ") => Ok(Content::Torn),
+        Some(reason) if reason.starts_with("OOM ") => Ok(Outcome::Torn),
         Some(_) | None => Err(replies.peer.unreadable(key, &queued)),
     }
 }
 
-async fn watched(replies: &mut Replies<'_>, wanted: &Wanted, into: Keyspace) -> Result<Content, Error> {
+async fn watched(replies: &mut Replies<'_>, wanted: &Wanted, into: Keyspace) -> Result<Outcome, Error> {
     if let Some(reason) = error_in(&replies.whole().await?) {
         return Err(needs_watch(replies.peer, &wanted.found.key, &reason));
     }
-    let content = value_and_expiry(replies, wanted, into).await?;
-    if_unchanged(replies, &wanted.found.key, content).await
+    let outcome = value_and_expiry(replies, wanted, into).await?;
+    if_unchanged(replies, &wanted.found.key, outcome).await
 }
 
 /// Reads the replies to the empty transaction that ends a `WATCH`.
-async fn if_unchanged(replies: &mut Replies<'_>, key: &[u8], content: Content) -> Result<Content, Error> {
+async fn if_unchanged(replies: &mut Replies<'_>, key: &[u8], outcome: Outcome) -> Result<Outcome, Error> {
     match &replies.several(2).await?[..] {
-        [Reply::Status(_), Reply::Array(_)] => Ok(content),
-        [Reply::Status(_), Reply::Null] => Ok(Content::Torn),
+        [Reply::Status(_), Reply::Array(_)] => Ok(outcome),
+        [Reply::Status(_), Reply::Null] => Ok(Outcome::Torn),
         others => Err(replies.peer.unreadable(key, others)),
     }
 }
@@ -175,23 +175,23 @@ async fn value_and_expiry(
     replies: &mut Replies<'_>,
     wanted: &Wanted,
     into: Keyspace,
-) -> Result<Content, Error> {
+) -> Result<Outcome, Error> {
     let key = &wanted.found.key;
     // The time to live comes after the elements, which may take minutes.
     let ran_at = now_ms();
-    let content = match wanted.kind {
+    let outcome = match wanted.kind {
         Kind::STRING => string(replies, key, into).await?,
         Kind::STREAM => Box::pin(read_stream(replies, key, into)).await?,
         kind => collection(replies, key, kind, into).await?,
     };
-    Ok(content.expiring(ran_at, read_ttl_ms(replies, key).await?))
+    Ok(outcome.expiring(ran_at, read_ttl_ms(replies, key).await?))
 }
 
-async fn string(replies: &mut Replies<'_>, key: &[u8], into: Keyspace) -> Result<Content, Error> {
+async fn string(replies: &mut Replies<'_>, key: &[u8], into: Keyspace) -> Result<Outcome, Error> {
     Ok(match replies.peer.of_key::<Option<Bytes>>(key, replies.whole().await?)? {
-        Some(Some(value)) => Content::of_string(value, into),
-        Some(None) => Content::Gone,
-        None => Content::Misfit(CHANGED.into()),
+        Some(Some(value)) => Outcome::of_string(value, into),
+        Some(None) => Outcome::Gone,
+        None => Outcome::Misfit(CHANGED.into()),
     })
 }
 
@@ -200,7 +200,7 @@ async fn collection(
     key: &[u8],
     kind: Kind,
     into: Keyspace,
-) -> Result<Content, Error> {
+) -> Result<Outcome, Error> {
     let len_max = into.value_len_max(kind);
     let mut elements = Collector::new(kind, Keep::Elements);
     let take = |element: Element<'_>| {
@@ -209,19 +209,19 @@ async fn collection(
     let words = replies.array_of(key).await?;
     let has_long_element = replies.elements(kind, words.unwrap_or(0), take).await? > 0;
     Ok(match words {
-        Some(0) => Content::Gone,
-        None => Content::Misfit(CHANGED.into()),
-        Some(_) if has_long_element => Content::Misfit(LONG_ELEMENT.into()),
-        Some(_) => collected(elements, kind, into)?.ok_or_else(|| replies.peer.nonsense())?,
+        Some(0) => Outcome::Gone,
+        None => Outcome::Misfit(CHANGED.into()),
+        Some(_) if has_long_element => Outcome::Misfit(LONG_ELEMENT.into()),
+        Some(_) => collected(elements, kind, into)?.ok_or_else(|| replies.peer.bad_reply())?,
     })
 }
 
 /// `None` if there is no element, or one has come twice.
-fn collected(elements: Collector, kind: Kind, into: Keyspace) -> Result<Option<Content>, Error> {
+fn collected(elements: Collector, kind: Kind, into: Keyspace) -> Result<Option<Outcome>, Error> {
     if elements.flat_len() > into.value_len_max(kind) {
-        return Ok(Some(Content::Misfit(into.too_long(kind))));
+        return Ok(Some(Outcome::Misfit(into.too_long(kind))));
     }
-    Ok(elements.finish()?.map(|value| Content::Value(value, None)))
+    Ok(elements.finish()?.map(|value| Outcome::Value(value, None)))
 }
 
 async fn read_ttl_ms(replies: &mut Replies<'_>, key: &[u8]) -> Result<i64, Error> {
@@ -240,9 +240,9 @@ async fn watch_for_pieces(source: &Source, found: &Measured) -> Result<bool, Err
 }
 
 /// Reads a key that is being watched, and ends the watch.
-async fn read_in_pieces(source: &Source, wanted: &Wanted, into: Keyspace) -> Result<Content, Error> {
+async fn read_in_pieces(source: &Source, wanted: &Wanted, into: Keyspace) -> Result<Outcome, Error> {
     let key = &wanted.found.key;
-    let content = match wanted.kind {
+    let outcome = match wanted.kind {
         Kind::STRING => string_in_pieces(source, key, into).await?,
         Kind::STREAM => stream_in_pieces(source, &wanted.found, into).await?,
         kind => collection_in_pieces(source, &wanted.found, kind, into).await?,
@@ -250,12 +250,12 @@ async fn read_in_pieces(source: &Source, wanted: &Wanted, into: Keyspace) -> Res
     let commands: [Vec<&[u8]>; 3] = [vec![b"PTTL", key], vec![b"MULTI"], vec![b"EXEC"]];
     let read_end = async |replies: &mut Replies<'_>| {
         let ttl_ms = read_ttl_ms(replies, key).await?;
-        if_unchanged(replies, key, content.expiring(now_ms(), ttl_ms)).await
+        if_unchanged(replies, key, outcome.expiring(now_ms(), ttl_ms)).await
     };
     source.redis.exchange(&commands, read_end).await
 }
 
-async fn string_in_pieces(source: &Source, key: &[u8], into: Keyspace) -> Result<Content, Error> {
+async fn string_in_pieces(source: &Source, key: &[u8], into: Keyspace) -> Result<Outcome, Error> {
     let len_max = into.value_len_max(Kind::STRING);
     let mut value = Vec::new();
     loop {
@@ -264,11 +264,11 @@ async fn string_in_pieces(source: &Source, key: &[u8], into: Keyspace) -> Result
         let last = (value.len() + piece_len - 1).to_string();
         let reply = source.redis.reply_to(&[b"GETRANGE", key, first.as_bytes(), last.as_bytes()]).await?;
         let Some(piece) = source.redis.peer.of_key::<Bytes>(key, reply)? else {
-            return Ok(Content::Misfit(CHANGED.into()));
+            return Ok(Outcome::Misfit(CHANGED.into()));
         };
         value.extend_from_slice(&piece);
         if piece.len() < piece_len || value.len() > len_max {
-            return Ok(Content::of_string(value.into(), into));
+            return Ok(Outcome::of_string(value.into(), into));
         }
     }
 }
@@ -278,27 +278,27 @@ async fn collection_in_pieces(
     found: &Measured,
     kind: Kind,
     into: Keyspace,
-) -> Result<Content, Error> {
+) -> Result<Outcome, Error> {
     let mut elements = Collector::new(kind, Keep::Elements);
-    let take = |part: Part<'_>| match part {
-        Part::Element(element) => Ok(elements.push(element)?),
-        Part::Entry(_) => unreachable!("only streams have entries"),
+    let take = |part: Received<'_>| match part {
+        Received::Element(element) => Ok(elements.push(element)?),
+        Received::Entry(_) => unreachable!("only streams have entries"),
     };
     let mut pieces = found.pieces(kind);
     pieces.read_all(source, into.value_len_max(kind), take).await?;
     Ok(match pieces.state {
-        Walk::Replaced => Content::Misfit(CHANGED.into()),
-        _ if pieces.has_long_element => Content::Misfit(LONG_ELEMENT.into()),
-        Walk::GoesOn | Walk::Ended => collected(elements, kind, into)?.unwrap_or(Content::Torn),
+        Walk::Replaced => Outcome::Misfit(CHANGED.into()),
+        _ if pieces.has_long_element => Outcome::Misfit(LONG_ELEMENT.into()),
+        Walk::Unfinished | Walk::Ended => collected(elements, kind, into)?.unwrap_or(Outcome::Torn),
     })
 }
 
 /// Only the entries come in pieces. `WATCH` does not notice the changes of groups, so those come in one reply.
-async fn stream_in_pieces(source: &Source, found: &Measured, into: Keyspace) -> Result<Content, Error> {
+async fn stream_in_pieces(source: &Source, found: &Measured, into: Keyspace) -> Result<Outcome, Error> {
     let mut stream = StreamReader::new(into);
-    let take = |part: Part<'_>| match part {
-        Part::Entry(entry) => stream.push_entry(entry),
-        Part::Element(_) => unreachable!("streams have only entries"),
+    let take = |part: Received<'_>| match part {
+        Received::Entry(entry) => stream.push_entry(entry),
+        Received::Element(_) => unreachable!("streams have only entries"),
     };
     let mut pieces = found.pieces(Kind::STREAM);
     pieces.read_all(source, into.value_len_max(Kind::STREAM), take).await?;

@@ -24,7 +24,7 @@ pub(super) struct Replies<'a> {
     pub(super) peer: &'a Peer,
     reader: &'a mut (dyn AsyncBufRead + Unpin),
     line: Vec<u8>,
-    /// The memory that the present whole reply has announced so far.
+    /// The memory that the current whole reply has announced so far.
     whole_len: usize,
 }
 
@@ -80,7 +80,7 @@ impl<'a> Replies<'a> {
         // Another kind of server may never end its line.
         let mark = self.reader.read_u8().await.map_err(|error| peer.ended(&error))?;
         if !b"*$+-:".contains(&mark) {
-            return Err(peer.nonsense());
+            return Err(peer.bad_reply());
         }
         self.line.clear();
         self.line.push(mark);
@@ -89,9 +89,9 @@ impl<'a> Replies<'a> {
         if line.limit() > 0 && !self.line.ends_with(b"\n") {
             return Err(peer.ended(&std::io::ErrorKind::UnexpectedEof.into()));
         }
-        let start = ReplyStart::parse(&self.line).ok_or_else(|| peer.nonsense())?;
+        let start = ReplyStart::parse(&self.line).ok_or_else(|| peer.bad_reply())?;
         if let ReplyStart::Whole(Reply::Error(error)) = &start {
-            peer.screen(error)?;
+            peer.check_error(error)?;
         }
         Ok(start)
     }
@@ -101,7 +101,7 @@ impl<'a> Replies<'a> {
         match self.start().await? {
             ReplyStart::Array(len) => Ok(Some(len)),
             ReplyStart::Whole(error @ Reply::Error(_)) => self.peer.of_key(key, error),
-            ReplyStart::Whole(_) | ReplyStart::Bulk(_) => Err(self.peer.nonsense()),
+            ReplyStart::Whole(_) | ReplyStart::Bulk(_) => Err(self.peer.bad_reply()),
         }
     }
 
@@ -115,7 +115,7 @@ impl<'a> Replies<'a> {
     ) -> Result<usize, Error> {
         let width = if matches!(kind, Kind::HASH | Kind::SORTED_SET) { 2 } else { 1 };
         if !words.is_multiple_of(width) {
-            return Err(self.peer.nonsense());
+            return Err(self.peer.bad_reply());
         }
         let mut name = Vec::new();
         let mut second = Vec::new();
@@ -129,7 +129,7 @@ impl<'a> Replies<'a> {
             } else if kind == Kind::SORTED_SET {
                 self.word(&mut second).await?;
                 let score = str::from_utf8(&second).ok().and_then(|text| text.parse::<f64>().ok());
-                element.score = score.filter(|score| !score.is_nan()).ok_or_else(|| self.peer.nonsense())?;
+                element.score = score.filter(|score| !score.is_nan()).ok_or_else(|| self.peer.bad_reply())?;
             }
             if len > VALUE_LEN_MAX {
                 skipped_len += Element::default().flat_len(kind) + len;
@@ -143,7 +143,7 @@ impl<'a> Replies<'a> {
     async fn rest_at(&mut self, start: ReplyStart, depth: usize) -> Result<Reply, Error> {
         self.charge(&start)?;
         match start {
-            ReplyStart::Array(_) if depth >= DEPTH_MAX => Err(self.peer.nonsense()),
+            ReplyStart::Array(_) if depth >= DEPTH_MAX => Err(self.peer.bad_reply()),
             ReplyStart::Array(len) => Box::pin(self.array(len, depth + 1)).await.map(Reply::Array),
             ReplyStart::Bulk(len) => {
                 let mut bytes = Vec::with_capacity(len.min(VALUE_LEN_MAX));
@@ -180,7 +180,7 @@ impl<'a> Replies<'a> {
 
     /// Reads a string, and returns its length. One that no element can have is skipped.
     pub(super) async fn word(&mut self, into: &mut Vec<u8>) -> Result<usize, Error> {
-        let ReplyStart::Bulk(len) = self.start().await? else { return Err(self.peer.nonsense()) };
+        let ReplyStart::Bulk(len) = self.start().await? else { return Err(self.peer.bad_reply()) };
         into.clear();
         let read = if len > VALUE_LEN_MAX {
             copy_buf(&mut (&mut self.reader).take(len as u64), &mut sink()).await.map(drop)
@@ -197,7 +197,7 @@ impl<'a> Replies<'a> {
     async fn end_bulk(&mut self) -> Result<(), Error> {
         let mut end = [0; 2];
         self.reader.read_exact(&mut end).await.map_err(|error| self.peer.ended(&error))?;
-        if end == *b"\r\n" { Ok(()) } else { Err(self.peer.nonsense()) }
+        if end == *b"\r\n" { Ok(()) } else { Err(self.peer.bad_reply()) }
     }
 }
 

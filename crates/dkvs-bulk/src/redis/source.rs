@@ -1,4 +1,4 @@
-//! One Redis server for the length of a scan: its budget, its evictions, and a connection that outlasts setbacks.
+//! One Redis server for the length of a scan: its budget, its evictions, and a connection that outlasts transient failures.
 //!
 //! A cursor of `SCAN` means something only to the process that gave it. So a new connection goes on only if `run_id`
 //! proves that it leads to the same process.
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::budget::{Budget, FREE_MIN, WINDOW_LEN_MIN};
 use super::connection::Redis;
 use super::info::{Info, Settings};
-use super::peer::{STALE, Setback};
+use super::peer::{STALE, Transient};
 use crate::error::Error;
 
 /// The least `timeout` that Redis can have is a second.
@@ -92,25 +92,25 @@ impl Source {
     }
 
     /// Runs `step`, and repeats it on a new connection if Redis is busy or closes this one.
-    pub(super) async fn persist<T>(
+    pub(super) async fn retry<T>(
         &mut self,
         step: impl AsyncFn(&Self) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let mut attempts = 0;
         let mut was_closed = false;
         loop {
-            self.redis.peer.take_setback();
+            self.redis.peer.take_transient();
             let failure = match step(self).await {
                 Ok(result) => return Ok(result),
                 Err(failure) => failure,
             };
             attempts += 1;
-            let Some(setback) = self.redis.peer.take_setback() else { return Err(failure) };
+            let Some(transient) = self.redis.peer.take_transient() else { return Err(failure) };
             if attempts == ATTEMPTS_MAX || self.info.text("run_id").is_none() {
                 return Err(failure);
             }
             // The first time may have any cause. If it happens again, our replies are too long for some limit.
-            if setback == Setback::Closed && std::mem::replace(&mut was_closed, true) {
+            if transient == Transient::Closed && std::mem::replace(&mut was_closed, true) {
                 self.window_len_max = (self.window_len_max / 4).clamp(WINDOW_LEN_MIN, WINDOW_LEN_SHRUNK);
             }
             Box::pin(self.reconnect()).await?;
@@ -136,7 +136,7 @@ impl Source {
 
     /// Ends the scan, and returns the number of keys that Redis has evicted during it.
     pub(super) async fn finish(mut self) -> Result<u64, Error> {
-        let now = self.persist(async |source| Info::of(&source.redis, "default").await).await?;
+        let now = self.retry(async |source| Info::of(&source.redis, "default").await).await?;
         if now.text("master_link_status") == Some("down") {
             return Err(self.redis.peer.failed(STALE));
         }

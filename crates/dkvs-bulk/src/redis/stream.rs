@@ -6,10 +6,10 @@
 use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_commands::{EntryId, ReadableBuf, StreamElement};
 
-use super::content::Content;
 use super::destination::Keyspace;
 use super::from_reply::FromReply;
 use super::left_out::{CHANGED, LONG_ELEMENT};
+use super::outcome::Outcome;
 use super::peer::error_in;
 use super::replies::{Replies, ReplyStart};
 use crate::error::{Error, InputError};
@@ -42,11 +42,11 @@ pub(super) async fn read_stream(
     replies: &mut Replies<'_>,
     key: &[u8],
     into: Keyspace,
-) -> Result<Content, Error> {
+) -> Result<Outcome, Error> {
     match StreamReader::new(into).read_reply(replies, key).await? {
         // A server that does not take `COUNT 0` for all entries must not lose any.
-        Content::Torn => Err(replies.peer.nonsense()),
-        content @ (Content::Value(..) | Content::Gone | Content::Misfit(_)) => Ok(content),
+        Outcome::Torn => Err(replies.peer.bad_reply()),
+        content @ (Outcome::Value(..) | Outcome::Gone | Outcome::Misfit(_)) => Ok(content),
     }
 }
 
@@ -87,30 +87,30 @@ impl StreamReader {
     }
 
     /// After all entries were pushed, takes the groups and counters from a reply.
-    pub(super) async fn read_rest(mut self, replies: &mut Replies<'_>, key: &[u8]) -> Result<Content, Error> {
+    pub(super) async fn read_rest(mut self, replies: &mut Replies<'_>, key: &[u8]) -> Result<Outcome, Error> {
         self.has_entries = true;
         self.read_reply(replies, key).await
     }
 
-    async fn read_reply(mut self, replies: &mut Replies<'_>, key: &[u8]) -> Result<Content, Error> {
+    async fn read_reply(mut self, replies: &mut Replies<'_>, key: &[u8]) -> Result<Outcome, Error> {
         let words = match replies.start().await? {
             ReplyStart::Array(words) if words.is_multiple_of(2) => words,
-            ReplyStart::Array(_) | ReplyStart::Bulk(_) => return Err(replies.peer.nonsense()),
+            ReplyStart::Array(_) | ReplyStart::Bulk(_) => return Err(replies.peer.bad_reply()),
             ReplyStart::Whole(reply) => {
                 return match error_in(&reply) {
-                    Some(reason) if reason == "ERR no such key" => Ok(Content::Gone),
-                    Some(reason) if reason.starts_with("WRONGTYPE") => Ok(Content::Misfit(CHANGED.into())),
+                    Some(reason) if reason == "ERR no such key" => Ok(Outcome::Gone),
+                    Some(reason) if reason.starts_with("WRONGTYPE") => Ok(Outcome::Misfit(CHANGED.into())),
                     Some(_) | None => Err(replies.peer.unreadable(key, &[reply])),
                 };
             }
         };
         self.stream(replies, words / 2).await?;
         match self.misfit {
-            Some(reason) => Ok(Content::Misfit(reason)),
-            None if self.is_torn => Ok(Content::Torn),
+            Some(reason) => Ok(Outcome::Misfit(reason)),
+            None if self.is_torn => Ok(Outcome::Torn),
             None => match self.collector.finish() {
-                Ok(value) => Ok(Content::Value(value, None)),
-                Err(error) => misfit_of(error).map(Content::Misfit),
+                Ok(value) => Ok(Outcome::Value(value, None)),
+                Err(error) => misfit_of(error).map(Outcome::Misfit),
             },
         }
     }
@@ -181,7 +181,7 @@ impl StreamReader {
                 _ => skip(replies).await?,
             }
         }
-        if has_begun { Ok(()) } else { Err(replies.peer.nonsense()) }
+        if has_begun { Ok(()) } else { Err(replies.peer.bad_reply()) }
     }
 
     async fn pending(&mut self, replies: &mut Replies<'_>) -> Result<(), Error> {
@@ -233,7 +233,7 @@ impl StreamReader {
 }
 
 fn required<T>(replies: &Replies<'_>, field: Option<T>) -> Result<T, Error> {
-    field.ok_or_else(|| replies.peer.nonsense())
+    field.ok_or_else(|| replies.peer.bad_reply())
 }
 
 /// The reason to leave a stream out, unless the error ends the import.
@@ -250,7 +250,7 @@ async fn read<T: FromReply>(replies: &mut Replies<'_>) -> Result<T, Error> {
 }
 
 async fn read_id(replies: &mut Replies<'_>) -> Result<EntryId, Error> {
-    read::<String>(replies).await?.try_into().map_err(|_| replies.peer.nonsense())
+    read::<String>(replies).await?.try_into().map_err(|_| replies.peer.bad_reply())
 }
 
 /// Redis has nil or -1 for a number that it does not know.
@@ -269,18 +269,18 @@ async fn skip(replies: &mut Replies<'_>) -> Result<(), Error> {
 }
 
 async fn begin_array(replies: &mut Replies<'_>) -> Result<usize, Error> {
-    let ReplyStart::Array(count) = replies.start().await? else { return Err(replies.peer.nonsense()) };
+    let ReplyStart::Array(count) = replies.start().await? else { return Err(replies.peer.bad_reply()) };
     Ok(count)
 }
 
 async fn begin_tuple(replies: &mut Replies<'_>, count: usize) -> Result<(), Error> {
-    if begin_array(replies).await? == count { Ok(()) } else { Err(replies.peer.nonsense()) }
+    if begin_array(replies).await? == count { Ok(()) } else { Err(replies.peer.bad_reply()) }
 }
 
 /// Returns the number of its pairs.
 async fn begin_map(replies: &mut Replies<'_>) -> Result<usize, Error> {
     let words = begin_array(replies).await?;
-    if words.is_multiple_of(2) { Ok(words / 2) } else { Err(replies.peer.nonsense()) }
+    if words.is_multiple_of(2) { Ok(words / 2) } else { Err(replies.peer.bad_reply()) }
 }
 
 #[cfg(test)]
@@ -300,7 +300,7 @@ mod tests {
         reply.as_str().map_or(format!(":{reply}\r\n"), |text| format!("${}\r\n{text}\r\n", text.len()))
     }
 
-    async fn content(reply: &str) -> Result<Content, Error> {
+    async fn content(reply: &str) -> Result<Outcome, Error> {
         let peer = Peer::new(RedisUrl::read("redis://redis.invalid").unwrap());
         read_stream(&mut Replies::new(&peer, &mut reply.as_bytes()), b"k", Keyspace::REGISTERS).await
     }
@@ -315,7 +315,7 @@ mod tests {
         let mut reply =
             json!(["length", 1, "last-generated-id", "3-0", "entries", entries, "groups", [group]]);
         let text = encoded(&reply);
-        let Ok(Content::Value(Payload::Flat(bytes), _)) = content(&text).await else { panic!("no stream") };
+        let Ok(Outcome::Value(Payload::Flat(bytes), _)) = content(&text).await else { panic!("no stream") };
         let expected = json!([
             {"group": {"name": "g", "last_delivered_id": "1-0", "entries_read": null}},
             {"consumer": {"name": "c", "seen": 8, "active": 8}},
@@ -333,8 +333,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_that_was_deleted_or_replaced_does_not_end_the_import() {
-        assert!(matches!(content("-ERR no such key\r\n").await, Ok(Content::Gone)));
-        assert!(matches!(content("-WRONGTYPE no stream\r\n").await, Ok(Content::Misfit(_))));
+        assert!(matches!(content("-ERR no such key\r\n").await, Ok(Outcome::Gone)));
+        assert!(matches!(content("-WRONGTYPE no stream\r\n").await, Ok(Outcome::Misfit(_))));
         assert!(content("-NOPERM not allowed\r\n").await.is_err());
     }
 }

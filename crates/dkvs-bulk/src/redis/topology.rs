@@ -62,16 +62,16 @@ impl Topology {
     pub(super) async fn connect(&self, server: usize) -> Result<Redis, Error> {
         let Some(ours) = &self.masters else { return self.seed.connect().await };
         let Master { id, is_myself, address: (host, port), .. } = &ours[server];
-        let mut ways = Vec::new();
+        let mut candidates = Vec::new();
         if *is_myself {
             // Behind NAT, only the seed's address may lead to the seed.
-            ways.push(self.seed.clone());
+            candidates.push(self.seed.clone());
         }
         if !host.is_empty() {
-            ways.push(self.seed.at(host, *port));
+            candidates.push(self.seed.at(host, *port));
         }
-        for way in ways {
-            let redis = way.connect().await?;
+        for candidate in candidates {
+            let redis = candidate.connect().await?;
             let theirs = masters(&redis).await?.unwrap_or_default();
             // Only the two ends of a migration know of it.
             if !theirs.iter().map(|master| &master.slots).eq(ours.iter().map(|master| &master.slots)) {

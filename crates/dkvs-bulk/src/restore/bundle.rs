@@ -12,7 +12,7 @@ use crate::terminal::{Progress, grouped, note};
 
 impl Restore {
     /// Fails before the first write if the cluster cannot take the file's bundles, and names those that stay.
-    pub(super) async fn await_bundles(&self) -> Result<(), Error> {
+    pub(super) async fn check_bundles(&self) -> Result<(), Error> {
         let saved = self.summary.databases.keys().copied().filter(|db| Section::Registers(*db).is_bundle());
         let saved: Vec<_> = saved.filter(|db| self.has_db(Some(*db))).collect();
         if saved.iter().any(|db| self.covers_bundle(*db)) {
@@ -23,7 +23,7 @@ impl Restore {
             note(
                 "--prefix leaves out the databases 16 to 31: a bundle is restored only as a whole, as with --db 16",
             );
-        } else if !self.summary.origin.with_bundles && in_use.iter().any(|db| !saved.contains(db)) {
+        } else if !self.summary.header.with_bundles && in_use.iter().any(|db| !saved.contains(db)) {
             note(
                 "the file is of an older release, which has no bundles, so the databases 16 to 31 stay as they are",
             );
@@ -52,7 +52,7 @@ impl Restore {
             progress.update(merge.file_bytes(), || format!("reading bundles: {} keys", grouped(keys)));
         }
         let mut bundles = lines.finish().await.map_err(|error| error.into_error(bad))?;
-        if self.summary.origin.with_bundles && pass != Pass::Fill {
+        if self.summary.header.with_bundles && pass != Pass::Fill {
             for db in self.bundles_in_use().await? {
                 if self.covers_bundle(db) && bundles.iter().all(|saved| saved.db != db) {
                     bundles.push(BundleCollector::new(db, pass.keep()).finish().await?);
@@ -80,7 +80,7 @@ impl Restore {
 
     /// Those of the cluster that `--db` allows.
     async fn bundles_in_use(&self) -> Result<Vec<u8>, Error> {
-        if self.summary.origin.registers_left_out {
+        if self.summary.header.registers_left_out {
             return Ok(Vec::new());
         }
         let in_use = self.cluster.bundles_in_use().await.map_err(Error::of_registers)?;

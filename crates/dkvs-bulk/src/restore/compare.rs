@@ -5,7 +5,7 @@
 use dkvs::{Got, Version, WallMs, register};
 
 use crate::cluster::has_live;
-use crate::format::{Content, RegisterLine, Value, expiry_in_file};
+use crate::format::{Content, RegisterLine, Sibling, expiry_in_file};
 use crate::has_expired;
 use crate::large::Found;
 
@@ -24,13 +24,13 @@ pub(super) enum Effect {
 }
 
 /// `saved` and `found` have the latest sibling first. The order counts, because Redis clients see only the first.
-pub(super) fn of_key(saved: &[Value], found: &[Version], now: WallMs) -> Effect {
+pub(super) fn of_key(saved: &[Sibling], found: &[Version], now: WallMs) -> Effect {
     let is_equal = saved.len() == found.len() && saved.iter().zip(found).all(|(a, b)| is_same_sibling(a, b));
     effect(is_wanted(saved, now), found.iter().any(|version| version.value.is_some()), is_equal)
 }
 
 /// The cluster has the key, but cannot read it.
-pub(super) fn of_corrupt_key(saved: &[Value], now: WallMs) -> Effect {
+pub(super) fn of_corrupt_key(saved: &[Sibling], now: WallMs) -> Effect {
     if is_wanted(saved, now) { Effect::Replace } else { Effect::Delete }
 }
 
@@ -39,7 +39,7 @@ pub(super) fn of_collection(saved: &register::Value, found: &Got, now: WallMs) -
     effect(!has_expired(saved.expires, now), has_live(found), found.last_write().as_ref() == Some(saved))
 }
 
-fn is_wanted(saved: &[Value], now: WallMs) -> bool {
+fn is_wanted(saved: &[Sibling], now: WallMs) -> bool {
     saved.iter().any(|value| value.is_live() && !has_expired(value.expires, now))
 }
 
@@ -63,7 +63,7 @@ fn effect(is_wanted: bool, exists: bool, is_equal: bool) -> Effect {
     }
 }
 
-fn is_same_sibling(saved: &Value, found: &Version) -> bool {
+fn is_same_sibling(saved: &Sibling, found: &Version) -> bool {
     let has_expired_since = saved.content != Content::Deleted && found.has_expired();
     // A server replaces a timestamp from its future by its own time.
     let is_same_write = saved.written.is_none_or(|written| written >= found.written);
@@ -78,8 +78,8 @@ mod tests {
 
     const NOW: WallMs = 100;
 
-    fn saved(text: &'static str, written: u64, expires: Option<WallMs>) -> Value {
-        Value { content: Content::Value(text.into()), written: Some(Hlc::from_bits(written)), expires }
+    fn saved(text: &'static str, written: u64, expires: Option<WallMs>) -> Sibling {
+        Sibling { content: Content::Value(text.into()), written: Some(Hlc::from_bits(written)), expires }
     }
 
     fn found(text: Option<&'static str>, written: u64, expires: Option<WallMs>) -> Version {

@@ -17,7 +17,7 @@ use super::compare::{self, Effect};
 use super::merge::Pair;
 use crate::cluster::{Cluster, create_collection, put, set, store_collection};
 use crate::error::Error;
-use crate::format::{Content, Holds, Name, RegisterLine, Value};
+use crate::format::{Content, Holds, Name, RegisterLine, Sibling};
 use crate::large::{Keep, find};
 use crate::now_ms;
 
@@ -67,7 +67,7 @@ pub(super) async fn visit(cluster: &Cluster, pass: Pass, Pair { name, saved, is_
 }
 
 impl Visit<'_> {
-    async fn quorum_key(&mut self, mut saved: Vec<Value>) -> Result<Effect, Error> {
+    async fn quorum_key(&mut self, mut saved: Vec<Sibling>) -> Result<Effect, Error> {
         let Self { cluster, pass, key, .. } = *self;
         saved.sort_by_key(|value| Reverse(value.written));
         if pass == Pass::Plan && !self.is_listed {
@@ -88,7 +88,7 @@ impl Visit<'_> {
             (Pass::Plan, _) | (_, Effect::Same | Effect::Gone | Effect::Kept) => return Ok(effect),
             (Pass::Fill, Effect::Replace | Effect::Delete) => return Ok(Effect::Kept),
             (_, Effect::Add | Effect::Replace) => saved,
-            (_, Effect::Delete) => vec![Value { content: Content::Deleted, written: None, expires: None }],
+            (_, Effect::Delete) => vec![Sibling { content: Content::Deleted, written: None, expires: None }],
         };
         // Oldest first, which keeps the order also if a server replaces the timestamps by its own time.
         for value in values.iter().rev() {

@@ -19,14 +19,14 @@ pub(super) struct Pair {
 
 pub(super) struct Merge<'a> {
     contents: Contents,
-    listing: Listing<'a>,
+    listing: ClusterKeys<'a>,
     saved: Option<(Name, Holds)>,
     listed: Option<Name>,
     is_file_read: bool,
 }
 
 /// The keys of some sections of the cluster.
-struct Listing<'a> {
+struct ClusterKeys<'a> {
     cluster: &'a Cluster,
     sections: vec::IntoIter<Section>,
     section: Section,
@@ -39,7 +39,7 @@ impl<'a> Merge<'a> {
     pub(super) fn new(contents: Contents, cluster: &'a Cluster, sections: Vec<Section>) -> Self {
         let sections = sections.into_iter();
         let keys = Vec::new().into_iter();
-        let listing = Listing { cluster, sections, section: Section::Keys, pages: None, keys };
+        let listing = ClusterKeys { cluster, sections, section: Section::Keys, pages: None, keys };
         Self { contents, listing, saved: None, listed: None, is_file_read: false }
     }
 
@@ -80,7 +80,7 @@ impl<'a> Merge<'a> {
     }
 }
 
-impl Listing<'_> {
+impl ClusterKeys<'_> {
     async fn next(&mut self) -> Result<Option<Name>, Error> {
         loop {
             if let Some(key) = self.keys.next() {

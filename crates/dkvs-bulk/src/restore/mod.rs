@@ -56,13 +56,13 @@ impl Restore {
     ) -> Result<Self, E> {
         let archive = Archive::open(input).await?;
         let summary = archive.verify().await?;
-        if summary.origin.registers_left_out && selection.db.is_some() {
+        if summary.header.registers_left_out && selection.db.is_some() {
             return Err(archive.bad("it was made without registers, so --db has nothing to restore").into());
         }
         let restore = Self { selection, archive, summary, cluster: cluster.await? };
-        restore.await_registers().await?;
-        restore.await_items().await?;
-        restore.await_bundles().await?;
+        restore.check_registers().await?;
+        restore.check_items().await?;
+        restore.check_bundles().await?;
         restore.remark();
         Ok(restore)
     }
@@ -98,7 +98,7 @@ impl Restore {
     }
 
     /// Fails before the first write if the file has registers, and the cluster cannot take them.
-    async fn await_registers(&self) -> Result<(), Error> {
+    async fn check_registers(&self) -> Result<(), Error> {
         let Some(&db) = self.summary.databases.keys().find(|db| **db < DATABASES && self.has_db(Some(**db)))
         else {
             return Ok(());
@@ -107,10 +107,10 @@ impl Restore {
     }
 
     /// Likewise for items.
-    async fn await_items(&self) -> Result<(), Error> {
+    async fn check_items(&self) -> Result<(), Error> {
         if self.summary.items > 0 && self.has_db(None) {
             self.cluster.has_keys(Listing::Items).await?;
-        } else if !self.summary.origin.with_items && self.has_db(None) && self.cluster.has_items().await? {
+        } else if !self.summary.header.with_items && self.has_db(None) && self.cluster.has_items().await? {
             note(
                 "the file is of an older release, which has no items, so those of the cluster stay as they are",
             );
@@ -120,15 +120,15 @@ impl Restore {
 
     /// Says what a user may not expect.
     fn remark(&self) {
-        let origin = &self.summary.origin;
+        let header = &self.summary.header;
         let mode = self.cluster.client.redis_db0();
-        if origin.registers_left_out {
+        if header.registers_left_out {
             note("the file was made without registers and bundles, so those of the cluster stay as they are");
         }
-        if origin.may_lack_keys {
+        if header.may_lack_keys {
             note(&format!("{MAY_LACK_KEYS}, so quorum keys that it lacks stay as they are"));
         }
-        if let Some(other) = origin.redis_db0.as_deref().filter(|other| *other != mode.name()).map(one_line) {
+        if let Some(other) = header.redis_db0.as_deref().filter(|other| *other != mode.name()).map(one_line) {
             note(&format!(
                 "Redis database 0 was {other} in the backup, and is {} here. A restore does not change that: Redis \
                  clients find their keys once all servers run with --redis-db0 {other}",
@@ -144,14 +144,14 @@ impl Restore {
     /// Whether the restore covers this database, or without one the quorum keys and items.
     fn has_db(&self, db: Option<u8>) -> bool {
         (self.selection.db.is_none() || self.selection.db == db)
-            && !(db.is_some() && self.summary.origin.registers_left_out)
+            && !(db.is_some() && self.summary.header.registers_left_out)
     }
 
     fn covers(&self, Pair { name, saved, .. }: &Pair) -> bool {
-        let origin = &self.summary.origin;
+        let header = &self.summary.header;
         let may_be_missed = match name.section() {
-            Section::Keys => origin.may_lack_keys,
-            Section::Items => origin.may_lack_keys || !origin.with_items,
+            Section::Keys => header.may_lack_keys,
+            Section::Items => header.may_lack_keys || !header.with_items,
             Section::Registers(_) => false,
         };
         let key = ItemName::of(&name.key).map_or(&name.key[..], |item| item.partition_key);
@@ -166,7 +166,7 @@ impl Restore {
         if self.cluster.client.has_items() {
             sections.push(Section::Items);
         }
-        if !self.summary.origin.registers_left_out {
+        if !self.summary.header.registers_left_out {
             let in_use = self.cluster.databases_in_use().await.map_err(Error::of_registers)?;
             sections.extend(in_use.into_iter().map(Section::Registers));
         }
@@ -181,21 +181,21 @@ impl Restore {
             Merge::new(Contents::new(self.archive.input()?, pass.keep()), &self.cluster, sections);
         let mut progress = Progress::new(Some(self.archive.len));
         let mut window = Window::new();
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut is_merged = false;
         let doing = if pass == Pass::Plan { "comparing" } else { "restoring" };
         loop {
             tokio::select! {
                 biased;
-                Some(visited) = under_way.next() => {
+                Some(visited) = in_flight.next() => {
                     let key::Visited { name, outcome, len } = visited;
                     window.saw(len);
                     tally.add(name, outcome, &progress)?;
                 }
-                pair = merge.next(), if !is_merged && window.has_capacity(under_way.len()) => match pair? {
+                pair = merge.next(), if !is_merged && window.has_capacity(in_flight.len()) => match pair? {
                     Some(pair) if self.covers(&pair) => {
                         window.saw_unanswered(pair.saved.as_ref().map_or(0, Holds::value_len));
-                        under_way.push(key::visit(&self.cluster, pass, pair));
+                        in_flight.push(key::visit(&self.cluster, pass, pair));
                     }
                     Some(_) => {}
                     None => is_merged = true,

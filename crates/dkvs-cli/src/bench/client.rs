@@ -196,8 +196,8 @@ async fn keep_rate(shared: &Shared, clients: &[Rc<Client>], start: Instant) {
     let Shared { schedule, next, due, op, common, .. } = shared;
     let permits_max = u32::try_from(clients.len() * op.outstanding()).unwrap_or(u32::MAX);
     let permits = Arc::new(Semaphore::new(permits_max as usize));
-    for (turn, client) in clients.iter().cycle().cloned().enumerate() {
-        if turn % (BURST_MAX + BURST_EACH_MAX * clients.len()) == 0 {
+    for (index, client) in clients.iter().cycle().cloned().enumerate() {
+        if index % (BURST_MAX + BURST_EACH_MAX * clients.len()) == 0 {
             yield_now().await;
         }
         let permit = permits.clone().acquire_owned().await;

@@ -119,15 +119,15 @@ impl Survey {
     /// Adds the keys of the selected database.
     async fn add_keys(&mut self, source: &mut Source, needs: &mut Needs) -> Result<(), Error> {
         let number = source.redis.peer.url.database;
-        let mut progress = Progress::new(source.persist(async |source| source.redis.size().await).await?);
+        let mut progress = Progress::new(source.retry(async |source| source.redis.size().await).await?);
         let mut seen = 0;
         let mut cursor = 0;
         loop {
-            let (next, keys) = source.persist(async |source| source.scan(cursor).await).await?;
+            let (next, keys) = source.retry(async |source| source.scan(cursor).await).await?;
             seen += keys.len() as u64;
-            let budget = source.persist(async |source| source.budget().await).await?;
+            let budget = source.retry(async |source| source.budget().await).await?;
             for found in
-                source.persist(async |source| measure(source, &keys, Keyspace::REGISTERS).await).await?
+                source.retry(async |source| measure(source, &keys, Keyspace::REGISTERS).await).await?
             {
                 self.databases.entry(number).or_default().add(&found);
                 if let Ok(kind) = found.fit(Keyspace::REGISTERS).or_else(|_| found.fit(Keyspace::Quorum)) {

@@ -20,12 +20,12 @@ pub(crate) const FORMAT_PARTS: u32 = 4;
 /// The format that adds the databases 16 to 31.
 const FORMAT_BUNDLES: u32 = 5;
 
-/// The format that adds streams. An export [raises](Origin::raised_to) its format when it meets the first.
+/// The format that adds streams. An export [raises](Header::raised_to) its format when it meets the first.
 pub(crate) const FORMAT_STREAMS: u32 = 6;
 
 /// The format, the cluster and the time of an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Origin {
+pub(crate) struct Header {
     #[serde(rename = "dkvs_export")]
     pub(crate) format: u32,
     pub(crate) ring: String,
@@ -54,7 +54,7 @@ pub(crate) struct Origin {
     pub(crate) continues: bool,
 }
 
-impl Origin {
+impl Header {
     /// The format is the oldest that can hold the `sections`.
     pub(crate) fn of(ring: &Ring, started: WallMs, sections: &[Section]) -> Self {
         let format = |section: &Section| match section {

@@ -9,7 +9,7 @@ use crate::large::Payload;
 /// What `PTTL` replies for a key that does not exist.
 const GONE: i64 = -2;
 
-pub(super) enum Content {
+pub(super) enum Outcome {
     Value(Payload, Option<WallMs>),
     Gone,
     /// The reason why it is left out. It may have changed since it was measured.
@@ -18,7 +18,7 @@ pub(super) enum Content {
     Torn,
 }
 
-impl Content {
+impl Outcome {
     pub(super) fn of_string(value: Bytes, into: Keyspace) -> Self {
         if value.len() > into.value_len_max(Kind::STRING) {
             return Self::Misfit(into.too_long(Kind::STRING));
