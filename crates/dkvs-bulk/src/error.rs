@@ -1,4 +1,4 @@
-//! Why an operation has failed, or the work on one key.
+//! Why an operation, or its work on one key, has failed.
 
 use std::io;
 use std::path::PathBuf;
@@ -145,6 +145,7 @@ fn cure(db: Option<u8>) -> String {
     }
 }
 
+/// Whether the request may succeed later, as after a restart of servers.
 pub(crate) fn is_transient(error: &dkvs::Error) -> bool {
     match error {
         dkvs::Error::Unavailable(_) | dkvs::Error::Unknown(_) | dkvs::Error::Connect { .. } => true,

@@ -1,7 +1,8 @@
 //! Moves all data of a DKVS cluster: export and backup, import from a file or from Redis, and restore.
 //!
-//! This crate serves `dkvs-cli` only. Its items are hidden, and any release may change them. It does not know the command
-//! line: the caller opens the cluster, passes plain options, asks the user, and prints the answer.
+//! This crate serves `dkvs-cli` only. Its items are hidden, and any release may change them. It does not know the
+//! command line: the caller opens the cluster, passes plain options, asks the user, and prints the answer. Only
+//! remarks and progress go to stderr from here, through `terminal`.
 //!
 //! ```text
 //!   export    listing ──> gets ──> lines ──> file

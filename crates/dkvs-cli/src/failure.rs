@@ -57,7 +57,7 @@ impl From<Exit> for ExitCode {
 /// Why an operation failed: a message for people, a kind for programs, and an exit status.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The command is wrong. No operation was sent.
+    /// The command is wrong, or a file that it names.
     #[error("{0}")]
     Usage(String),
     /// The command is well formed, but does not suit the value of its quorum key. Nothing was changed.
@@ -134,7 +134,7 @@ pub(crate) enum Failure {
     /// The library failed. Only after [`dkvs::Error::Unknown`] may something have been written.
     #[error("{}", with_advice(_0))]
     Client(dkvs::Error),
-    /// A membership change or a restore was refused. Nothing has changed.
+    /// A membership change, a restore or an import was refused. Nothing has changed, unless this is a `cause`.
     #[error("{0}")]
     NotChanged(String),
     /// A membership change may have begun.

@@ -30,13 +30,13 @@ impl Window {
         Self { answers: 0, len: 1, requests_max: REQUESTS_MAX }
     }
 
-    /// Records the length of a value.
+    /// Records the length of a value, and widens the window by one request.
     pub(crate) fn saw(&mut self, len: usize) {
         self.answers += 1;
         self.len = len.max(self.len - self.len / REQUESTS_MAX).max(1);
     }
 
-    /// Records the length of a value that is about to be sent. Only an answer widens the window.
+    /// Records the length of a value that is about to be sent, and does not widen the window.
     pub(crate) fn saw_unanswered(&mut self, len: usize) {
         self.len = self.len.max(len);
     }

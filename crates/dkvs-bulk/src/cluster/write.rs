@@ -1,7 +1,7 @@
 //! The writes that imports and restores share.
 //!
-//! A put with an unknown outcome is retried, and may be applied twice. So each put has a name derived from its key and
-//! value, and servers collapse writes of the same name into one.
+//! A put with an unknown outcome is retried, and may be applied twice. So each put has a name, by default
+//! derived from its key and value, and writes of the same name collapse into one.
 
 use dkvs::register::{self, Change, Kind, Register};
 use dkvs::{Bytes, Got, Position, Put, Socket, WallMs};

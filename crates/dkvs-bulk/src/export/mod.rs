@@ -1,6 +1,7 @@
 //! `export`: writes all keys with their siblings, then the items, the registers and the bundles, one line for each.
 //!
-//! The first line names the format, so the export first looks for those. Without any, older clients can read it.
+//! The first line names the oldest format that can hold them, so that older clients can read most files.
+//! Therefore the export first looks for items, registers, bundles and large collections.
 
 mod backup;
 mod resume;

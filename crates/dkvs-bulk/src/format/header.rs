@@ -1,11 +1,11 @@
-//! The first line of an export, which says where the file comes from.
+//! The first line of an export, which says what the file holds and where it comes from.
 
 use dkvs::{Ring, WallMs};
 use serde::{Deserialize, Serialize};
 
 use super::section::Section;
 
-/// The format of an export without registers, which every release reads.
+/// The format of an export with only quorum keys, which every release reads.
 pub(super) const FORMAT_KEYS: u32 = 1;
 
 /// The format that adds registers.

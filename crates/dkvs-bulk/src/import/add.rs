@@ -1,4 +1,4 @@
-//! Writes the siblings of an imported key that the cluster lacks.
+//! Writes what the cluster lacks of an imported key.
 //!
 //! The key is read first. A value that the cluster has with the same timestamp is skipped, so importing a line is
 //! idempotent. The other values are written with an empty context, and become siblings. The only thing replaced is a

@@ -1,4 +1,4 @@
-//! `import` from a file: restores the keys of an export, many of them concurrently.
+//! `import` from a file: adds the keys of an export, many of them concurrently.
 
 mod add;
 

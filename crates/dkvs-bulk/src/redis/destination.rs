@@ -1,4 +1,4 @@
-//! Writes a value from Redis over the cluster's value, unless the two are equal.
+//! Where the keys of a Redis go: the limits there, and the write that replaces a value unless it is equal.
 
 use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs::{Bytes, ClientConfig, WallMs};

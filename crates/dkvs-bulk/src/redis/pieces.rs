@@ -42,7 +42,7 @@ pub(super) struct Pieces {
     element_len: usize,
     /// The number of elements so far.
     seen: usize,
-    /// The most that the collection may hold in elements longer than that. It is 0 if an earlier walk has seen all.
+    /// The most bytes that may lie in elements longer than expected. It is 0 if an earlier walk has seen all.
     pub(super) unseen_len: usize,
     /// The longest element so far.
     pub(super) longest_len: usize,
