@@ -4,10 +4,10 @@ use std::io::Write;
 use std::path::Path;
 
 use dkvs::WallMs;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::Export;
 use super::target::Target;
-use super::{Export, Exported};
 use crate::Report;
 use crate::cluster::Cluster;
 use crate::error::Error;
@@ -17,11 +17,6 @@ use crate::terminal::{grouped, note, until_ctrl_c};
 pub struct Backup {
     export: Export,
     header: Header,
-}
-
-struct Saved {
-    exported: Exported,
-    file_bytes: u64,
 }
 
 impl Backup {
@@ -37,29 +32,17 @@ impl Backup {
         // Other operations succeed when their reader closes the pipe, but half a backup is none.
         let failed = |error| Error::File { path: "stdout".into(), error };
         let write = |bytes: &[u8]| stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(failed);
-        note(&self.save(write).await?.in_words());
+        note(&self.save(write).await?.words);
         Ok(())
     }
 
-    pub async fn to_file(&self, path: &Path) -> Result<Report<serde_json::Value>, Error> {
+    pub async fn to_file(&self, path: &Path) -> Result<Report<Value>, Error> {
         let mut target = Target::for_backup(path, &self.header)?;
         let saved = self.save(|bytes| target.write(bytes)).await;
-        let saved =
-            saved.and_then(|saved| target.finish().map(|()| saved)).inspect_err(|_| target.discard())?;
-        let json = json!({
-            "ok": true,
-            "keys": saved.exported.keys,
-            "with_siblings": saved.exported.with_siblings,
-            "items": saved.exported.items,
-            "registers": (!self.header.registers_left_out).then_some(saved.exported.registers),
-            "file_bytes": saved.file_bytes,
-            "started": self.header.started,
-            "seconds": saved.exported.time.as_secs_f64(),
-        });
-        Ok(Report { words: saved.in_words(), json, refused: 0 })
+        saved.and_then(|saved| target.finish().map(|()| saved)).inspect_err(|_| target.discard())
     }
 
-    async fn save(&self, mut write: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<Saved, Error> {
+    async fn save(&self, mut write: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<Report<Value>, Error> {
         let mut packer = BackupWriter::new();
         let mut file_bytes = 0;
         let mut write = |bytes: Vec<u8>| {
@@ -69,12 +52,17 @@ impl Backup {
         let lines = self.export.run(&self.header, Cursor::FIRST, false, |line| write(packer.pack(line)));
         let exported = until_ctrl_c(lines).await?;
         write(packer.finish())?;
-        Ok(Saved { exported, file_bytes })
-    }
-}
-
-impl Saved {
-    fn in_words(&self) -> String {
-        format!("{}; the backup has {} bytes", self.exported.in_words(false), grouped(self.file_bytes))
+        let json = json!({
+            "ok": true,
+            "keys": exported.keys,
+            "with_siblings": exported.with_siblings,
+            "items": exported.items,
+            "registers": exported.registers,
+            "file_bytes": file_bytes,
+            "started": self.header.started,
+            "seconds": exported.seconds,
+        });
+        let words = format!("{}; the backup has {} bytes", exported.in_words(), grouped(file_bytes));
+        Ok(Report { words, json, refused: 0 })
     }
 }

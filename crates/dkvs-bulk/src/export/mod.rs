@@ -12,7 +12,7 @@ use std::future::ready;
 use std::io::Write;
 use std::path::Path;
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dkvs::register::{Collection, CommandError, Kind, RegisterError, VALUE_LEN_MAX, Versioned};
 use dkvs::{Bytes, Entry, Partition, ServerIndex};
@@ -62,17 +62,8 @@ enum FirstRead {
     Large(u8, Bytes),
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize)]
 struct Exported {
-    keys: u64,
-    with_siblings: u64,
-    items: u64,
-    registers: u64,
-    time: Duration,
-}
-
-#[derive(Serialize)]
-struct ExportedJson {
     ok: bool,
     /// Keys that this run has written. An interrupted run before may have written others.
     keys: u64,
@@ -125,13 +116,8 @@ impl Export {
         }
         sections.extend(databases.iter().flatten().copied().map(Section::Registers));
         let has_parts = sections.iter().any(|section| section.db().is_some()) && has_parts(&cluster).await?;
-        Ok(Self {
-            cluster,
-            sections,
-            registers_left_out: databases.is_none(),
-            is_of_server: false,
-            has_parts,
-        })
+        let registers_left_out = databases.is_none();
+        Ok(Self { cluster, sections, registers_left_out, is_of_server: false, has_parts })
     }
 
     /// On a terminal the lines take the place of the progress bar.
@@ -139,7 +125,7 @@ impl Export {
         let write = |line: &[u8]| stdout.write_all(line).map_err(Error::Stdout);
         let exported = self.run(&self.header(now_ms()), Cursor::FIRST, is_terminal, write).await?;
         stdout.flush().map_err(Error::Stdout)?;
-        note(&exported.in_words(false));
+        note(&exported.in_words());
         Ok(())
     }
 
@@ -160,7 +146,7 @@ impl Export {
             };
             note(&format!(
                 "going on with {}, which has {part}, from an export that began {}. It may lack changes \
-             since then; remove it to begin anew",
+                 since then; remove it to begin anew",
                 target.partial.display(),
                 ago(now.saturating_sub(started)),
             ));
@@ -174,28 +160,19 @@ impl Export {
         target.flush()?;
         let exported = exported?;
         target.finish()?;
-        let Exported { keys, with_siblings, items, registers, time } = exported;
-        let registers = (!self.registers_left_out).then_some(registers);
-        let seconds = time.as_secs_f64();
-        let json =
-            ExportedJson { ok: true, keys, with_siblings, items, registers, has_resumed, started, seconds };
-        Ok(Report { words: exported.in_words(has_resumed), json, refused: 0 })
+        let exported = Exported { has_resumed, started, ..exported };
+        Ok(Report { words: exported.in_words(), json: exported, refused: 0 })
     }
 
     fn header(&self, started: u64) -> Header {
         let header = Header::of(&self.cluster.client.ring(), started, &self.sections);
         let quorum = self.cluster.client.quorum(None, None, None);
-        let may_lack_keys =
-            self.is_of_server || quorum.is_ok_and(|quorum| quorum.r() + quorum.w() <= quorum.n());
-        let with_items = self.cluster.client.has_items();
-        let format = if self.has_parts { header.format.max(FORMAT_PARTS) } else { header.format };
-        let with_bundles = !self.registers_left_out && self.cluster.supports_bundles();
         Header {
-            format,
+            format: if self.has_parts { header.format.max(FORMAT_PARTS) } else { header.format },
             registers_left_out: self.registers_left_out,
-            may_lack_keys,
-            with_items,
-            with_bundles,
+            may_lack_keys: self.is_of_server || quorum.is_ok_and(|it| it.r() + it.w() <= it.n()),
+            with_items: self.cluster.client.has_items(),
+            with_bundles: !self.registers_left_out && self.cluster.supports_bundles(),
             ..header
         }
     }
@@ -214,6 +191,7 @@ impl Export {
         if from == Cursor::FIRST {
             write(&line::start(header))?;
         }
+        let mut registers = 0;
         let mut has_streams = false;
         for (before, &section) in (0..).zip(&self.sections).filter(|(_, section)| **section >= from.section) {
             let start = from.max(Cursor { section, ..Cursor::FIRST });
@@ -228,7 +206,7 @@ impl Export {
                 exported.keys += 1;
                 exported.with_siblings += u64::from(has_siblings);
                 exported.items += u64::from(section == Section::Items);
-                exported.registers += u64::from(section.db().is_some());
+                registers += u64::from(section.db().is_some());
                 progress.update(before * PARTITIONS + done, || format!("{} keys", grouped(exported.keys)));
                 write(&line)
             };
@@ -241,7 +219,8 @@ impl Export {
             }
         }
         write(&line::end())?;
-        Ok(Exported { time: begun.elapsed(), ..exported })
+        let registers = (!self.registers_left_out).then_some(registers);
+        Ok(Exported { ok: true, registers, seconds: begun.elapsed().as_secs_f64(), ..exported })
     }
 }
 
@@ -309,6 +288,7 @@ async fn scan(
     let mut copies = pin!(copies(cluster));
     while let Some(Entry { key, value, siblings, .. }) = copies.try_next().await? {
         let partition = Partition::of_key(&key);
+        // A server lists a collection that merges without siblings, and without its elements.
         let is_plain = siblings > 0;
         if is_plain && Section::of_quorum_key(&key) == from.section && partition >= from.partition {
             take(KeyLine::single(line::of_value(&key, &value)), partition.number().into())?;
@@ -434,14 +414,14 @@ impl KeyLine {
 }
 
 impl Exported {
-    fn in_words(&self, has_resumed: bool) -> String {
-        let more = if has_resumed { " more" } else { "" };
-        let parts =
-            [(self.with_siblings, "with siblings"), (self.items, "items"), (self.registers, "registers")];
+    fn in_words(&self) -> String {
+        let more = if self.has_resumed { " more" } else { "" };
+        let registers = self.registers.unwrap_or(0);
+        let parts = [(self.with_siblings, "with siblings"), (self.items, "items"), (registers, "registers")];
         let parts = parts.iter().filter(|(count, _)| *count > 0);
         let parts: String =
             parts.map(|(count, what)| format!(", {} of them {what}", grouped(*count))).collect();
         let comma = if parts.is_empty() { "" } else { "," };
-        format!("{}{more} keys{parts}{comma} in {:.1} s", grouped(self.keys), self.time.as_secs_f64())
+        format!("{}{more} keys{parts}{comma} in {:.1} s", grouped(self.keys), self.seconds)
     }
 }
