@@ -46,7 +46,7 @@ pub async fn verify(input: Input) -> Result<Summary, Error> {
         }
         summary.add(&name.key, &holds);
         if last.as_ref().is_some_and(|last| !name.may_follow(last)) {
-            summary.out_of_order.get_or_insert(contents.line_number());
+            summary.out_of_order.get_or_insert(contents.line_number);
         }
         if let Holds::Register(line) = holds
             && line.is_bundled()

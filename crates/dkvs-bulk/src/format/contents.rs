@@ -36,7 +36,7 @@ pub(crate) struct Contents {
     /// Where the next line begins in `block`.
     offset: usize,
     /// The number of the last line that was read.
-    number: u64,
+    pub(crate) line_number: u64,
     joiner: Joiner,
     header: Option<Header>,
     has_ended: bool,
@@ -72,7 +72,7 @@ impl Contents {
             blocks: read_blocks(Checked::new(input.into_reader(), has_checksum.clone())),
             block: Block { lines: Vec::new(), first: 1, read: 0 },
             offset: 0,
-            number: 0,
+            line_number: 0,
             joiner: Joiner::new(keep),
             header: None,
             has_ended: false,
@@ -108,7 +108,7 @@ impl Contents {
     pub(crate) fn reject(&mut self, error: InputError) -> Result<(), Error> {
         match error {
             InputError::Invalid(reason) => {
-                self.mistake = Some(format!("line {}: {}", self.number, one_line(&reason)));
+                self.mistake = Some(format!("line {}: {}", self.line_number, one_line(&reason)));
             }
             InputError::Spool(error) => return Err(Error::Spool(error)),
         }
@@ -125,10 +125,6 @@ impl Contents {
         self.block.read
     }
 
-    pub(crate) fn line_number(&self) -> u64 {
-        self.number
-    }
-
     /// Whether the file has ended with the right trailer.
     pub(crate) fn has_checksum(&self) -> bool {
         self.has_checksum.load(Ordering::Acquire)
@@ -142,7 +138,7 @@ impl Contents {
         let rest = &self.block.lines[self.offset..];
         let line = rest.split_inclusive(|&byte| byte == b'\n').next().unwrap_or(rest);
         self.offset += line.len();
-        self.number += 1;
+        self.line_number += 1;
         let line = trimmed(line);
         if line.is_empty() {
             return Ok(None);
@@ -177,12 +173,12 @@ impl Contents {
             (None, Some(_), true) => return Ok(()),
             (Some(mistake), ..) => mistake.clone(),
             (None, None, _) => "it is empty: the command that wrote it may have failed".into(),
-            (None, Some(_), false) => format!("it is cut off after line {}. {OTHER_COPY}", self.number),
+            (None, Some(_), false) => format!("it is cut off after line {}. {OTHER_COPY}", self.line_number),
         }))
     }
 
     fn unreadable(&self, error: &io::Error) -> Error {
-        if error.raw_os_error().is_some() && self.number == 0 {
+        if error.raw_os_error().is_some() && self.line_number == 0 {
             return Error::Usage(format!("cannot read {}: {error}", self.file));
         }
         self.bad(&if error.kind() == io::ErrorKind::UnexpectedEof {

@@ -17,9 +17,10 @@ pub(crate) struct Fingerprint {
     sum: u64,
 }
 
-/// Makes the fingerprint of a stream from its elements, so that neither sections nor the order of groups count.
-pub(super) struct StreamHasher {
-    fingerprint: Fingerprint,
+/// Makes a fingerprint from stored elements. A stream is decoded, so that neither the layout of its records nor the
+/// order of its groups counts.
+pub(super) struct Fingerprinter {
+    pub(super) fingerprint: Fingerprint,
     decoder: StreamDecoder,
     /// The hash of the last group's name.
     group: u64,
@@ -32,18 +33,13 @@ impl Fingerprint {
 
     /// That of an encoded collection. A string counts as one element.
     pub(crate) fn of_flat(kind: Kind, bytes: &[u8]) -> Self {
-        let mut fingerprint = Self::new(kind);
+        let mut hasher = Fingerprinter::new(kind);
         let elements = if kind == Kind::STRING { None } else { Element::all_of(kind, bytes) };
         match elements {
-            Some(records) if kind == Kind::STREAM => {
-                let mut hasher = StreamHasher::new();
-                hasher.add_records(records);
-                return hasher.finish();
-            }
-            Some(elements) => elements.for_each(|element| fingerprint.add(element)),
-            None => fingerprint.add(Element { name: bytes, value: &[], score: 0.0 }),
+            Some(elements) => hasher.add_stored(elements),
+            None => hasher.fingerprint.add(Element { name: bytes, value: &[], score: 0.0 }),
         }
-        fingerprint
+        hasher.fingerprint
     }
 
     /// All of it in one number.
@@ -64,12 +60,12 @@ impl Fingerprint {
     }
 }
 
-impl StreamHasher {
-    pub(super) fn new() -> Self {
-        Self { fingerprint: Fingerprint::new(Kind::STREAM), decoder: StreamDecoder::default(), group: 0 }
+impl Fingerprinter {
+    pub(super) fn new(kind: Kind) -> Self {
+        Self { fingerprint: Fingerprint::new(kind), decoder: StreamDecoder::default(), group: 0 }
     }
 
-    pub(super) fn add(&mut self, element: &StreamElement) {
+    pub(super) fn add_decoded(&mut self, element: &StreamElement) {
         if let StreamElement::Group { name, .. } = element {
             self.group = HASHER.hash_one(name);
         }
@@ -77,18 +73,17 @@ impl StreamHasher {
         self.fingerprint.add_hash_of((is_of_group.then_some(self.group), element));
     }
 
-    pub(super) fn add_records<'a>(&mut self, records: impl Iterator<Item = Element<'a>>) {
-        for record in records {
+    pub(super) fn add_stored<'a>(&mut self, elements: impl Iterator<Item = Element<'a>>) {
+        if self.fingerprint.kind != Kind::STREAM {
+            return elements.for_each(|element| self.fingerprint.add(element));
+        }
+        for record in elements {
             match self.decoder.decode(record.name) {
-                Ok(Some(element)) => self.add(&element),
+                Ok(Some(element)) => self.add_decoded(&element),
                 Ok(None) => {}
                 // A malformed stream equals no saved one, so a restore replaces it.
                 Err(_) => self.fingerprint.add(record),
             }
         }
-    }
-
-    pub(super) fn finish(self) -> Fingerprint {
-        self.fingerprint
     }
 }

@@ -6,7 +6,7 @@ use dkvs::register::{CommandError, Download, Kind, Register, RegisterError, VALU
 use dkvs_commands::{Element, EntryOrder};
 use tokio::task::yield_now;
 
-use super::fingerprint::{Fingerprint, StreamHasher};
+use super::fingerprint::{Fingerprint, Fingerprinter};
 use super::incoming::Payload;
 use super::sort::{Sorted, SortedReader, Sorter};
 use crate::error::Error;
@@ -121,18 +121,11 @@ impl Outgoing {
 
     pub(crate) async fn fingerprint(&self) -> io::Result<Fingerprint> {
         let mut parts = self.parts()?;
-        if self.stored.kind == Kind::STREAM {
-            let mut hasher = StreamHasher::new();
-            while let Some(records) = parts.next().await? {
-                hasher.add_records(records);
-            }
-            return Ok(hasher.finish());
-        }
-        let mut fingerprint = Fingerprint::new(self.stored.kind);
+        let mut hasher = Fingerprinter::new(self.stored.kind);
         while let Some(elements) = parts.next().await? {
-            elements.for_each(|element| fingerprint.add(element));
+            hasher.add_stored(elements);
         }
-        Ok(fingerprint)
+        Ok(hasher.fingerprint)
     }
 }
 

@@ -6,14 +6,14 @@
 use dkvs::register::Kind;
 use dkvs_commands::{Element, StreamElement, StreamEncoder};
 
-use super::fingerprint::StreamHasher;
+use super::fingerprint::Fingerprinter;
 use super::{Collector, Keep, Payload};
 use crate::error::InputError;
 
 /// Takes the elements of a stream of any size.
 pub(crate) struct StreamCollector {
     encoder: StreamEncoder,
-    hasher: StreamHasher,
+    hasher: Fingerprinter,
     records: Collector,
 }
 
@@ -21,7 +21,7 @@ impl StreamCollector {
     pub(crate) fn new(keep: Keep) -> Self {
         Self {
             encoder: StreamEncoder::default(),
-            hasher: StreamHasher::new(),
+            hasher: Fingerprinter::new(Kind::STREAM),
             records: Collector::new(Kind::STREAM, keep),
         }
     }
@@ -35,7 +35,7 @@ impl StreamCollector {
         for record in self.encoder.encode(element).map_err(|reason| reason.to_string())? {
             self.records.push(Element { name: &record, ..Element::default() })?;
         }
-        self.hasher.add(element);
+        self.hasher.add_decoded(element);
         Ok(())
     }
 
@@ -43,8 +43,8 @@ impl StreamCollector {
         self.encoder.finish().map_err(|reason| reason.to_string())?;
         let mut value = self.records.finish()?.expect("a whole stream has the record of its counters");
         if let Payload::Large(large) = &mut value {
-            // That of the records would depend on their sections.
-            large.fingerprint = self.hasher.finish();
+            // That of the records would depend on their layout.
+            large.fingerprint = self.hasher.fingerprint;
         }
         Ok(value)
     }

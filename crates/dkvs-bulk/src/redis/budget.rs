@@ -73,6 +73,16 @@ impl Budget {
             refuses_transactions: !evicts && free < FREE_MIN,
         }
     }
+
+    /// How many of the first replies with these lengths fit into the window.
+    pub(super) fn fitting(self, lens: impl Iterator<Item = usize>) -> usize {
+        let mut sum = 0_usize;
+        let fits = |len: &usize| {
+            sum = sum.saturating_add(*len);
+            sum <= self.window_len
+        };
+        lens.take_while(fits).count()
+    }
 }
 
 /// The lower of the hard and the soft limit in `normal HARD SOFT SECONDS slave …`.

@@ -47,7 +47,7 @@ impl RedisServer {
 
     /// The same login at another server.
     pub(super) fn at(&self, host: &str, port: u16) -> Self {
-        Self { url: self.url.at(host, port), certificates: self.certificates.clone() }
+        Self { url: RedisUrl { host: host.into(), port, ..self.url.clone() }, ..self.clone() }
     }
 
     /// Logs in, and selects the database of the URL. It waits for a Redis that is busy.

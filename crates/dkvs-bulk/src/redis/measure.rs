@@ -267,13 +267,8 @@ async fn probe_all(source: &Source, probes: Vec<Probe<'_>>, into: Keyspace) -> R
     let mut waiting = VecDeque::from(probes);
     while !waiting.is_empty() {
         let budget = source.budget().await?;
-        let mut len = 0_usize;
         let planned = waiting.iter_mut().take(PROBES_MAX).map(|probe| probe.pieces.plan(budget));
-        let fitting = planned.take_while(|piece_len| {
-            len = len.saturating_add(*piece_len);
-            len <= budget.window_len
-        });
-        let count = fitting.count().max(1);
+        let count = budget.fitting(planned).max(1);
         let probes = Vec::from_iter(waiting.drain(..count));
         let commands = Vec::from_iter(probes.iter().map(|probe| probe.pieces.command()));
         let read_pieces = async |replies: &mut Replies<'_>| {

@@ -79,12 +79,7 @@ async fn read_once(
     let mut outcomes = Vec::with_capacity(keys.len());
     while !keys.is_empty() {
         let budget = source.budget().await?;
-        let mut len = 0_usize;
-        let fitting = keys.iter().take_while(|wanted| {
-            len = len.saturating_add(wanted.found.reply_len());
-            len <= budget.window_len
-        });
-        let count = fitting.count();
+        let count = budget.fitting(keys.iter().map(|wanted| wanted.found.reply_len()));
         let (now, later) = keys.split_at(count.max(1));
         // Pieces take long, so a key that was torn once would probably be again.
         let is_second_try_whole = guard == Guard::Watch && now[0].found.reply_len() <= budget.reply_len_max;

@@ -67,11 +67,6 @@ impl RedisUrl {
         Some(Self { host, port, database, names_database, is_tls, user, password })
     }
 
-    /// The same login at another server.
-    pub(super) fn at(&self, host: &str, port: u16) -> Self {
-        Self { host: host.into(), port, ..self.clone() }
-    }
-
     /// The URL of a database, for a command that the user is to type. A placeholder stands for the login.
     pub(super) fn example(&self, database: i64) -> String {
         let login = match (&self.user, &self.password) {
