@@ -5,8 +5,9 @@
 //!   put KEY @FILE      the file's bytes    put KEY @@x     the text "@x"
 //! ```
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -23,14 +24,14 @@ pub(crate) enum ValueArg {
 }
 
 impl ValueArg {
-    pub(crate) fn read(text: OsString) -> Result<Self, String> {
-        let bytes = bytes(text)?;
-        Ok(match bytes.as_ref() {
+    pub(crate) fn read(text: OsString) -> Self {
+        let bytes = Bytes::from(text.into_vec());
+        match bytes.as_ref() {
             b"-" => Self::Stdin,
             [b'@', b'@', ..] => Self::Text(bytes.slice(1..)),
-            [b'@', file @ ..] => Self::File(path(file)?),
+            [b'@', file @ ..] => Self::File(OsStr::from_bytes(file).into()),
             _ => Self::Text(bytes),
-        })
+        }
     }
 }
 
@@ -40,32 +41,6 @@ pub(crate) fn load(value: &ValueArg, len_max: usize) -> Result<Bytes, Failure> {
         ValueArg::File(file) => read_file(file, len_max).map_err(Failure::Usage),
         ValueArg::Stdin => read_limited(io::stdin().lock(), "stdin", len_max).map_err(Failure::Usage),
     }
-}
-
-/// An argument's bytes: any on Unix, UTF-8 elsewhere.
-#[cfg(unix)]
-#[expect(clippy::unnecessary_wraps, reason = "on other platforms it can fail")]
-pub(crate) fn bytes(text: OsString) -> Result<Bytes, String> {
-    use std::os::unix::ffi::OsStringExt;
-    Ok(text.into_vec().into())
-}
-
-/// An argument's bytes: any on Unix, UTF-8 elsewhere.
-#[cfg(not(unix))]
-pub(crate) fn bytes(text: OsString) -> Result<Bytes, String> {
-    text.into_string().map(Bytes::from).map_err(|_| "it is not valid Unicode".into())
-}
-
-#[cfg(unix)]
-#[expect(clippy::unnecessary_wraps, reason = "on other platforms it can fail")]
-fn path(bytes: &[u8]) -> Result<PathBuf, String> {
-    use std::os::unix::ffi::OsStrExt;
-    Ok(std::ffi::OsStr::from_bytes(bytes).into())
-}
-
-#[cfg(not(unix))]
-fn path(bytes: &[u8]) -> Result<PathBuf, String> {
-    std::str::from_utf8(bytes).map(PathBuf::from).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -88,7 +63,7 @@ mod tests {
             ("@@@a", text("@@a")),
             ("a@b", text("a@b")),
         ] {
-            assert_eq!(ValueArg::read(argument.into()), Ok(expected), "{argument}");
+            assert_eq!(ValueArg::read(argument.into()), expected, "{argument}");
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The output file of an export or a backup. It has a temporary name until it is complete and durable.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use dkvs_core::text::GZIP_MAGIC;
@@ -164,10 +165,8 @@ fn open_partial(path: &Path, header: &Header, is_gzip: bool) -> Result<(File, Re
     let shown = path.display();
     let failed = |error| Error::File { path: path.into(), error };
     let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false);
     // The file holds all data of the cluster, so only its owner may read it.
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.read(true).write(true).create(true).truncate(false).mode(0o600);
     let mut file = options.open(path).map_err(failed)?;
     if file.try_lock().is_err() {
         return Err(Error::Usage(format!("another export or backup is writing {shown}")));
@@ -187,8 +186,7 @@ fn open_partial(path: &Path, header: &Header, is_gzip: bool) -> Result<(File, Re
         resume = ResumePoint::BEGINNING;
     }
     // A file that was there already keeps its mode when it is opened. Some file systems have no modes.
-    #[cfg(unix)]
-    let _ = file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600));
+    let _ = file.set_permissions(Permissions::from_mode(0o600));
     file.set_len(resume.len).map_err(failed)?;
     file.seek(SeekFrom::Start(resume.len)).map_err(failed)?;
     Ok((file, resume))

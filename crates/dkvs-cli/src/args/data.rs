@@ -21,7 +21,7 @@ pub(crate) enum DataOp {
         #[arg(value_parser = bytes())]
         key: Bytes,
         /// TEXT, @FILE, - for stdin, or @@TEXT for a text that starts with @
-        #[arg(value_parser = OsStringValueParser::new().try_map(ValueArg::read))]
+        #[arg(value_parser = OsStringValueParser::new().map(ValueArg::read))]
         value: ValueArg,
         /// Replace exactly the values that a get found; get --json and get --verbose show the context. Without it,
         /// the put replaces all acknowledged values

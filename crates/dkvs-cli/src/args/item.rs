@@ -50,7 +50,7 @@ pub(crate) enum ItemCommand {
         #[command(flatten)]
         item: ItemKeys,
         /// TEXT, @FILE, - for stdin, or @@TEXT for a text that starts with @
-        #[arg(value_parser = OsStringValueParser::new().try_map(ValueArg::read))]
+        #[arg(value_parser = OsStringValueParser::new().map(ValueArg::read))]
         value: ValueArg,
         /// Replace exactly the values that a get or a range found; --json shows the context
         #[arg(long, value_name = "HEX")]

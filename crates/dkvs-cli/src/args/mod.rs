@@ -25,6 +25,7 @@ mod numbers;
 mod help;
 
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -45,7 +46,6 @@ use self::numbers::{any_database, count, timeout};
 use self::register::RegisterOp;
 use self::wait::{LockOp, WatchOp};
 use crate::failure::Failure;
-use crate::input;
 use crate::output::escape_arguments;
 
 /// The client of DKVS, a leaderless, replicated, durable key-value store
@@ -427,7 +427,7 @@ fn scope() -> impl TypedValueParser<Value = Scope> {
 }
 
 fn bytes() -> impl TypedValueParser<Value = Bytes> {
-    OsStringValueParser::new().try_map(|text: OsString| input::bytes(text))
+    OsStringValueParser::new().map(|text: OsString| Bytes::from(text.into_vec()))
 }
 
 #[cfg(test)]

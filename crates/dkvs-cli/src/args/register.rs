@@ -60,7 +60,7 @@ pub(crate) enum RegisterCommand {
         #[arg(value_parser = bytes())]
         key: Bytes,
         /// TEXT, @FILE, - for stdin, or @@TEXT for a text that starts with @; up to 1 MiB
-        #[arg(value_parser = OsStringValueParser::new().try_map(ValueArg::read))]
+        #[arg(value_parser = OsStringValueParser::new().map(ValueArg::read))]
         value: ValueArg,
         /// Let the value expire after this time: 500ms, 30s, 5m, 1h, 7d, or seconds without a unit
         #[arg(long, value_name = "D", value_parser = ttl, allow_hyphen_values = true)]

@@ -158,7 +158,6 @@ fn history_file() -> Option<PathBuf> {
     let state = state.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?.join("dkvs");
     // The history has keys and values. The line editor creates its file with mode 600.
     let mut builder = std::fs::DirBuilder::new();
-    #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     builder.recursive(true).create(&state).ok()?;
     Some(state.join("history"))
