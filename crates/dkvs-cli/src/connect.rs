@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use dkvs::register::Db0;
 use dkvs::{
-    Client, ClientConfig, Context, Durability, Get, KeyPage, Keys, MergingKey, OwnerReport, Partition, Put,
-    Quorum, QuorumKind, ServerList, servers,
+    Client, ClientConfig, Context, Durability, Get, Keys, MergingKey, OwnerReport, Put, Quorum, QuorumKind,
+    ServerList, servers,
 };
 use dkvs_bulk::terminal::{check_path, counted, note};
 use dkvs_core::limits::RECORD_LEN_MAX;
@@ -32,9 +32,6 @@ const CONNECT_DEFAULT: &str = "127.0.0.1:1234";
 
 /// Longest servers file. The largest ring fits, with a comment on every line.
 const SERVERS_LEN_MAX: u64 = 1 << 20;
-
-/// Records that servers scan for a page of keys. Such a page takes a few milliseconds.
-const PAGE_RECORDS: usize = 4_096;
 
 /// A client, with the options of the command line applied.
 pub(crate) struct Cluster {
@@ -129,18 +126,6 @@ pub(crate) fn copies(client: &Client) -> usize {
 impl From<Cluster> for dkvs_bulk::Cluster {
     fn from(Cluster { client, durability }: Cluster) -> Self {
         Self { client, durability }
-    }
-}
-
-/// Lists a page of the registers of a database, or without one of the quorum keys.
-pub(crate) async fn key_page(
-    client: &Client,
-    db: Option<u8>,
-    from: Partition,
-) -> Result<KeyPage, dkvs::Error> {
-    match db {
-        Some(db) => client.register_keys(db, from, PAGE_RECORDS).await,
-        None => client.keys(from, PAGE_RECORDS).await,
     }
 }
 

@@ -19,13 +19,16 @@ use tokio::runtime::Runtime;
 
 use super::words::{Line, quoted};
 use crate::args::{self, Common, is_key};
-use crate::connect::{Cluster, key_page};
+use crate::connect::Cluster;
 
 /// The time limit of a search for keys. In a large cluster it finds only some.
 const KEYS_TIME: Duration = Duration::from_millis(300);
 
 /// Keys that are offered, at most.
 const KEYS_MAX: usize = 100;
+
+/// Records that servers scan for a page of keys. Such a page takes a few milliseconds.
+const PAGE_RECORDS: usize = 4_096;
 
 /// Knows the command line, and the keys of the cluster.
 pub(super) struct Completion {
@@ -117,7 +120,11 @@ impl Completion {
             while let Some(from) = next
                 && found.len() < KEYS_MAX
             {
-                let Ok(page) = key_page(&cluster.client, db, from).await else { return };
+                let page = match db {
+                    Some(db) => cluster.client.register_keys(db, from, PAGE_RECORDS).await,
+                    None => cluster.client.keys(from, PAGE_RECORDS).await,
+                };
+                let Ok(page) = page else { return };
                 let texts = page.keys.iter().filter_map(|key| std::str::from_utf8(key).ok());
                 found.extend(
                     texts.filter(|key| key.starts_with(prefix) && can_be_typed(key)).map(str::to_owned),
