@@ -8,7 +8,6 @@ use bytes::Bytes;
 use dkvs_commands::{Command, ParseError};
 use smallvec::SmallVec;
 
-use super::handlers::bundled::{self, CallTerms};
 use super::plan::{Finish, Plan, Step};
 use super::spec::{Answer, Spec};
 use crate::failure::Failure;
@@ -17,29 +16,24 @@ use crate::machine;
 use crate::reply_budget::VALUES_LEN_MAX;
 use crate::session::Session;
 
-/// With at most so many words, a command that only looks keys up or moves an element needs no worker.
+/// With at most so many words, a [quick](Spec::is_quick) command needs no worker.
 const QUICK_WORDS_MAX: usize = 16;
-const QUICK: [&str; 13] = [
-    "dbsize",
-    "del",
-    "exists",
-    "lmove",
-    "mget",
-    "mset",
-    "msetnx",
-    "rename",
-    "renamenx",
-    "rpoplpush",
-    "smove",
-    "touch",
-    "unlink",
-];
+
+/// What a command in a transaction knows of its caller.
+#[derive(Clone, Copy)]
+pub(crate) struct CallContext {
+    /// As the client has named it.
+    pub(crate) db: u8,
+    pub(crate) seed: u64,
+    pub(crate) may_write: bool,
+    pub(crate) may_flush: bool,
+}
 
 /// A command as a job. A transaction may run several times, and each run uses up a plan, so it keeps the words.
 pub(crate) struct CallJob {
     spec: &'static Spec,
     words: Vec<Bytes>,
-    terms: CallTerms,
+    context: CallContext,
 }
 
 impl CallJob {
@@ -47,8 +41,8 @@ impl CallJob {
     pub(crate) fn of(session: &Session, db: u8, spec: &'static Spec, words: Vec<Bytes>) -> Job {
         let may_write = session.may_write();
         let may_flush = session.front_end().config.flush;
-        let terms = CallTerms { db, seed: machine::random(), may_write, may_flush };
-        Job::Script(Arc::new(Self { spec, words, terms }))
+        let context = CallContext { db, seed: machine::random(), may_write, may_flush };
+        Job::Script(Arc::new(Self { spec, words, context }))
     }
 
     /// The job for any command on the keys of a bundle. A plain job comes with the finish of its plan.
@@ -58,7 +52,7 @@ impl CallJob {
         spec: &'static Spec,
         words: &[Bytes],
     ) -> Result<(Job, Option<Finish>), Failure> {
-        if bundled::handler(spec).is_none()
+        if spec.in_bundle.is_none()
             && let Some(planner) = spec.planner()
             && let Plan { steps, finish } = planner(words)?
             && let Ok([Step { key, command, count }]) = steps.into_inner()
@@ -76,11 +70,11 @@ impl ScriptRun for CallJob {
     }
 
     fn is_quick(&self) -> bool {
-        self.words.len() <= QUICK_WORDS_MAX && QUICK.contains(&self.spec.name)
+        self.spec.is_quick && self.words.len() <= QUICK_WORDS_MAX
     }
 
     fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
-        match call(self.spec, &self.words, self.terms, copy) {
+        match call(self.spec, &self.words, self.context, copy) {
             Err(failure) if failure.is_limit() => Err(failure),
             answer => Ok(Returned {
                 answer,
@@ -92,11 +86,11 @@ impl ScriptRun for CallJob {
 }
 
 /// Runs a command whose keys are all in `copy`.
-pub(crate) fn call(spec: &Spec, words: &[Bytes], terms: CallTerms, copy: &mut WorkingCopy<'_>) -> Answer {
-    if let Some((bundle, handler)) = copy.bundle().zip(bundled::handler(spec)) {
-        return handler(bundle, words, terms);
+pub(crate) fn call(spec: &Spec, words: &[Bytes], context: CallContext, copy: &mut WorkingCopy<'_>) -> Answer {
+    if let Some((bundle, handler)) = copy.bundle().zip(spec.in_bundle) {
+        return handler(bundle, words, context);
     }
-    run_plan(spec.planner().ok_or(ParseError::Unknown)?(words)?, terms.seed, copy)
+    run_plan(spec.planner().ok_or(ParseError::Unknown)?(words)?, context.seed, copy)
 }
 
 pub(crate) fn run_plan(plan: Plan, seed: u64, copy: &mut WorkingCopy<'_>) -> Answer {

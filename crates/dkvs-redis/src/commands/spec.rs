@@ -3,11 +3,14 @@
 use bytes::Bytes;
 use dkvs::Operation;
 use dkvs_auth::Role;
+use dkvs_commands::pages::Bundle;
 use dkvs_commands::{Support, integer, is};
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
 use futures::future::BoxFuture;
 
+use crate::commands::call::CallContext;
+use crate::commands::handlers::bundled;
 use crate::commands::plan::Plan;
 use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
@@ -33,6 +36,10 @@ pub(crate) struct Spec {
     pub(crate) flags: Flags,
     pub(crate) keys: KeyPositions,
     pub(crate) run: Execution,
+    /// Takes the place of its handler in a bundle.
+    pub(crate) in_bundle: Option<BundleHandler>,
+    /// Whether it only looks keys up or moves an element, so that with few arguments it needs no worker.
+    pub(crate) is_quick: bool,
     pub(crate) subcommands: &'static [Spec],
     pub(crate) runs_before_auth: bool,
     pub(crate) runs_while_listening: bool,
@@ -106,6 +113,7 @@ pub(crate) enum Handler {
 
 pub(crate) type Start = fn(&Caller, &[Bytes]) -> Result<Running, Failure>;
 pub(crate) type Planner = fn(&[Bytes]) -> Result<Plan, Failure>;
+pub(crate) type BundleHandler = fn(&mut Bundle<'_>, &[Bytes], CallContext) -> Answer;
 
 /// How a command is ordered against the others in its pipeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +148,8 @@ pub(super) const fn row(
         flags,
         keys,
         run,
+        in_bundle: None,
+        is_quick: false,
         subcommands: &[],
         runs_before_auth: false,
         runs_while_listening: false,
@@ -224,8 +234,16 @@ impl Spec {
         Self { runs_while_listening: true, ..self }
     }
 
+    pub(super) const fn in_bundle(self, handler: BundleHandler) -> Self {
+        Self { in_bundle: Some(handler), ..self }
+    }
+
+    pub(super) const fn quick(self) -> Self {
+        Self { is_quick: true, ..self }
+    }
+
     pub(super) const fn blocks(self) -> Self {
-        Self { is_blocking: true, ..self }
+        Self { is_blocking: true, ..self.in_bundle(bundled::pop_at_once) }
     }
 
     pub(super) const fn never_queued(self) -> Self {

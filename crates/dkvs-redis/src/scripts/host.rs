@@ -10,8 +10,7 @@ use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
 use super::Invocation;
-use crate::commands::call::{call, run_plan};
-use crate::commands::handlers::bundled::CallTerms;
+use crate::commands::call::{CallContext, call, run_plan};
 use crate::commands::handlers::{pubsub, server};
 use crate::commands::lookup::checked;
 use crate::commands::spec::{Answer, Execution, Spec};
@@ -124,7 +123,7 @@ impl<'a, 'p> Host<'a, 'p> {
             return run_plan(plan, seed, self.copy);
         }
         let may_write = !is_read_only && role.is_none_or(|role| role >= Role::Write);
-        call(spec, words, CallTerms { db, seed, may_write, may_flush }, self.copy)
+        call(spec, words, CallContext { db, seed, may_write, may_flush }, self.copy)
     }
 
     fn check(&self, words: &[Bytes]) -> Result<&'static Spec, Failure> {

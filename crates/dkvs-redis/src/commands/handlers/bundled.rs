@@ -9,50 +9,17 @@ use dkvs_resp::Reply;
 use super::copy::CopyRequest;
 use super::flush::check_flush;
 use super::listing::{KEYS_MAX, ScanRequest, too_many_keys};
-use super::streams;
 use super::values::{pairs, with_key};
+use crate::commands::call::CallContext;
 use crate::commands::plan::answer;
-use crate::commands::spec::{Answer, Spec};
+use crate::commands::spec::Answer;
 use crate::failure::Failure;
 
 /// Most bytes that `BITOP` reads.
 const BITOP_LEN_MAX: usize = 64 << 20;
 
-/// What a command in a transaction knows of its caller.
-#[derive(Clone, Copy)]
-pub(crate) struct CallTerms {
-    /// As the client has named it.
-    pub(crate) db: u8,
-    pub(crate) seed: u64,
-    pub(crate) may_write: bool,
-    pub(crate) may_flush: bool,
-}
-
-type BundleHandler = fn(&mut Bundle<'_>, &[Bytes], CallTerms) -> Answer;
-
-pub(crate) fn handler(spec: &Spec) -> Option<BundleHandler> {
-    Some(match spec.name {
-        _ if spec.is_blocking => pop_at_once,
-        "lmove" | "rpoplpush" | "smove" | "lmpop" | "zmpop" | "zrangestore" => across,
-        "sunion" | "sinter" | "sdiff" | "sintercard" | "sunionstore" | "sinterstore" | "sdiffstore" => across,
-        "zunion" | "zinter" | "zdiff" | "zintercard" | "zunionstore" | "zinterstore" | "zdiffstore" => across,
-        "sort" | "sort_ro" => sort,
-        "xreadgroup" => |bundle, words, _| streams::read_in(bundle, words),
-        "rename" | "renamenx" => rename,
-        "copy" => copy,
-        "msetnx" => msetnx,
-        "bitop" => bitop,
-        "scan" => scan,
-        "keys" => keys,
-        "randomkey" => |bundle, _, terms| Ok(bundle.random_key(terms.seed)?.map_or(Reply::Null, Reply::Bulk)),
-        "dbsize" => |bundle, _, _| Ok(Reply::Integer(bundle.count()?.cast_signed())),
-        "flushdb" => flushdb,
-        _ => return None,
-    })
-}
-
 /// `BLPOP` and its kin in a script or a transaction, where they do not block.
-fn pop_at_once(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+pub(crate) fn pop_at_once(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let pop = BlockingPop::parse(&words[0], &words[1..])?;
     for key in &pop.keys {
         if bundle.has(key)? {
@@ -67,24 +34,25 @@ fn pop_at_once(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer
     Ok(if pop.is_move() { Reply::Null } else { Reply::NullArray })
 }
 
-fn across(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+/// The moves, pops and combinations of collections that have several keys.
+pub(crate) fn across(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
     match bundle.run_across(&words[0], &words[1..])? {
         (popped, Some(key)) => Ok(with_key(key.clone(), answer(&popped)?, true)),
         (reply, None) => answer(&reply),
     }
 }
 
-fn sort(bundle: &mut Bundle<'_>, words: &[Bytes], terms: CallTerms) -> Answer {
+pub(crate) fn sort(bundle: &mut Bundle<'_>, words: &[Bytes], context: CallContext) -> Answer {
     let name = if is(&words[0], "SORT") { "sort" } else { "sort_ro" };
     match SortAcross::parse(name, &words[1], &words[2..])? {
         // The table lets readers sort.
-        Some(sort) if sort.writes() && !terms.may_write => Err(Failure::forbidden("sort|store")),
+        Some(sort) if sort.writes() && !context.may_write => Err(Failure::forbidden("sort|store")),
         Some(sort) => answer(&sort.run(bundle)?),
         None => answer(&bundle.run(&words[1], &Command::parse(&words[0], &words[2..])?)),
     }
 }
 
-fn rename(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+pub(crate) fn rename(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let replaces = is(&words[0], "RENAME");
     let is_taken = bundle.has(&words[2])?;
     if !bundle.has(&words[1])? {
@@ -96,8 +64,8 @@ fn rename(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
     Ok(if replaces { Reply::OK } else { Reply::Integer((!is_taken).into()) })
 }
 
-fn copy(bundle: &mut Bundle<'_>, words: &[Bytes], terms: CallTerms) -> Answer {
-    let CopyRequest { from, to, replaces } = CopyRequest::parse(terms.db, words)?;
+pub(crate) fn copy(bundle: &mut Bundle<'_>, words: &[Bytes], context: CallContext) -> Answer {
+    let CopyRequest { from, to, replaces } = CopyRequest::parse(context.db, words)?;
     if to.db != from.db {
         return Err(CopyRequest::BEYOND_BUNDLE);
     }
@@ -108,7 +76,7 @@ fn copy(bundle: &mut Bundle<'_>, words: &[Bytes], terms: CallTerms) -> Answer {
     Ok(Reply::Integer(copies.into()))
 }
 
-fn msetnx(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+pub(crate) fn msetnx(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let pairs = pairs(words)?;
     for key in pairs.keys() {
         if bundle.has(key)? {
@@ -122,7 +90,7 @@ fn msetnx(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
 }
 
 /// `BITOP AND|OR|XOR|NOT destination key [key …]`: a shorter string counts as filled up with zeros.
-fn bitop(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+pub(crate) fn bitop(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let (start, combine): (u8, fn(u8, u8) -> u8) = match &words[1].to_ascii_uppercase()[..] {
         b"AND" => (u8::MAX, |a, b| a & b),
         b"OR" => (0, |a, b| a | b),
@@ -150,7 +118,7 @@ fn bitop(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
     Ok(Reply::count(len))
 }
 
-fn scan(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+pub(crate) fn scan(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let request = ScanRequest::parse(words)?;
     let mut found = Vec::new();
     let next = bundle.scan(request.cursor, request.count.min(KEYS_MAX), |key, kind| {
@@ -162,7 +130,7 @@ fn scan(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
     Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(found)]))
 }
 
-fn keys(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
+pub(crate) fn keys(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let pattern = &words[1];
     if glob::is_plain(pattern) {
         return Ok(Reply::Array(if bundle.has(pattern)? {
@@ -181,8 +149,16 @@ fn keys(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallTerms) -> Answer {
     if found.len() > KEYS_MAX { Err(too_many_keys()) } else { Ok(Reply::Array(found)) }
 }
 
-fn flushdb(bundle: &mut Bundle<'_>, words: &[Bytes], terms: CallTerms) -> Answer {
-    check_flush(terms.may_flush, words)?;
+pub(crate) fn randomkey(bundle: &mut Bundle<'_>, _: &[Bytes], context: CallContext) -> Answer {
+    Ok(bundle.random_key(context.seed)?.map_or(Reply::Null, Reply::Bulk))
+}
+
+pub(crate) fn dbsize(bundle: &mut Bundle<'_>, _: &[Bytes], _: CallContext) -> Answer {
+    Ok(Reply::Integer(bundle.count()?.cast_signed()))
+}
+
+pub(crate) fn flushdb(bundle: &mut Bundle<'_>, words: &[Bytes], context: CallContext) -> Answer {
+    check_flush(context.may_flush, words)?;
     bundle.flush();
     Ok(Reply::OK)
 }

@@ -5,6 +5,7 @@ use dkvs_commands::transaction::Bundle;
 use dkvs_commands::{Command, CommandError, Reply as StepReply, StreamError, StreamRead};
 use dkvs_resp::Reply;
 
+use crate::commands::call::CallContext;
 use crate::commands::plan::{Plan, Step, answer};
 use crate::commands::spec::Answer;
 use crate::failure::{Failure, FailureKind};
@@ -49,7 +50,7 @@ pub(crate) fn read(arguments: &[Bytes]) -> Result<Plan, Failure> {
 }
 
 /// The same for `XREADGROUP` in a bundle. It delivers nothing unless all streams have the group.
-pub(super) fn read_in(bundle: &mut Bundle<'_>, words: &[Bytes]) -> Answer {
+pub(crate) fn read_group(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let read = StreamRead::parse(&words[0], &words[1..])?;
     for (index, key) in read.keys.iter().enumerate() {
         step_answer(&read, key, &bundle.run(key, &read.backlog(index)?))?;

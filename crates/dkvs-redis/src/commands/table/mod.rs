@@ -6,6 +6,9 @@
 //! ```
 //! The usage gives the arity: arguments in brackets are optional. The flags give the role, and what the command counts
 //! as in the metrics. [`columns`] has the words, and [`Spec`]'s methods say where a command is an exception.
+//!
+//! A handler's plan serves registers and bundles alike. Only a command that can do more in a bundle, where one step
+//! reaches all keys, names a second handler with `.in_bundle(…)`.
 
 mod collections;
 mod columns;

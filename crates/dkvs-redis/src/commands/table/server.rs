@@ -2,8 +2,8 @@
 
 use super::columns::*;
 use crate::commands::handlers::{
-    config, connection, counts, flush, info, introspection, pubsub, scripting, sentinel, server, slow_log,
-    values,
+    bundled, config, connection, counts, flush, info, introspection, pubsub, scripting, sentinel, server,
+    slow_log, values,
 };
 
 #[rustfmt::skip]
@@ -147,11 +147,13 @@ pub(super) const SERVER: &[Spec] = &[
         "Describes the commands for programs").arity(-1),
     family("config", CONFIG_SUBCOMMANDS, Subcommand, "Has commands about settings"),
     row("dbsize", "", READ, NONE, Keys(All, Database(counts::dbsize)),
-        "Counts the keys of the database. Over 10,000 it is an estimate").counts_as(Operation::List),
+        "Counts the keys of the database. Over 10,000 it is an estimate").counts_as(Operation::List)
+        .in_bundle(bundled::dbsize).quick(),
     row("flushall", "[ASYNC|SYNC]", WRITE, NONE, Keys(All, Own(flush::flushall)),
         "Deletes all keys, if redis_flush allows it").role(Role::Admin).counts_as(Operation::Delete),
     row("flushdb", "[ASYNC|SYNC]", WRITE, NONE, Keys(All, Database(flush::flushdb)),
-        "Deletes the keys of the database, if redis_flush allows it").role(Role::Admin).counts_as(Operation::Delete),
+        "Deletes the keys of the database, if redis_flush allows it").role(Role::Admin).counts_as(Operation::Delete)
+        .in_bundle(bundled::flushdb),
     family("function", FUNCTION_SUBCOMMANDS, Subcommand, "Has commands about functions"),
     row("info", "[section ...]", TALK, NONE, Keys(All, Own(info::info)), "Describes the server and its load"),
     family("latency", LATENCY_SUBCOMMANDS, Subcommand,

@@ -29,7 +29,8 @@ pub(super) const STREAM: &[Spec] = &[
     read("xread", "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]", READ_BLOCKING,
         "Lists the entries after these ids, or waits for some"),
     read("xreadgroup", "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id \
-        [id ...]", BLOCKING_COUNTED, "Gives a consumer new entries for the id >, and else its pending ones"),
+        [id ...]", BLOCKING_COUNTED, "Gives a consumer new entries for the id >, and else its pending ones")
+        .in_bundle(streams::read_group),
     row("xrevrange", "key end start [COUNT count]", READ_ALL, FIRST, READS, "Is XRANGE from the last entry back"),
     row("xsetid", "key last-id [ENTRIESADDED count] [MAXDELETEDID id]", WRITE_NEW, FIRST, CHANGES,
         "Sets the id above which new entries must lie"),
