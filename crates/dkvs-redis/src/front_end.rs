@@ -25,7 +25,7 @@ use crate::keyspace::atomic::Registers;
 use crate::keyspace::backpressure::Backpressure;
 use crate::keyspace::blocked::Blocked;
 use crate::keyspace::databases::Databases;
-use crate::keyspace::quorum::{Edits, Reads, Writes};
+use crate::keyspace::quorum::{Edits, QuorumClient, Reads, Writes};
 use crate::machine;
 use crate::machine::workers::Workers;
 use crate::peers::Peers;
@@ -39,7 +39,8 @@ const OPERATION_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub(crate) struct FrontEnd {
     pub(crate) cluster: Client,
-    pub(crate) backpressure: Arc<Backpressure>,
+    pub(crate) backpressure: Backpressure,
+    pub(crate) quorum_client: Arc<QuorumClient>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) writes: Arc<Writes>,
     pub(crate) edits: Arc<Edits>,
@@ -76,24 +77,24 @@ impl FrontEnd {
     pub(crate) fn new(cluster: Client, config: Config) -> Self {
         let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
         let cluster = prepared(&cluster, &config);
-        let timeout = cluster.timeout();
-        let backpressure = Arc::new(Backpressure::new(cluster.clone(), timeout, budget.clone()));
+        let backpressure = Backpressure::new(cluster.timeout(), budget.clone());
+        let quorum_client = Arc::new(QuorumClient::new(cluster.clone(), backpressure.clone()));
         let workers = Arc::<Workers>::default();
         let registers = Arc::new(Registers::new(
             cluster.clone(),
             backpressure.clone(),
-            budget.clone(),
             workers.clone(),
             machine::page_memory(),
         ));
         let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
         let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());
-        let reads = Reads::new(backpressure.clone(), budget.clone());
+        let reads = Reads::new(quorum_client.clone(), budget.clone());
         Self {
-            writes: Writes::new(backpressure.clone(), reads.clone(), cluster.value_len_max()),
-            edits: Edits::new(backpressure.clone(), cluster.value_len_max()),
+            writes: Writes::new(quorum_client.clone(), reads.clone(), cluster.value_len_max()),
+            edits: Edits::new(quorum_client.clone(), cluster.value_len_max()),
             reads,
             backpressure,
+            quorum_client,
             databases: Databases::new(cluster.clone(), config.db0).into(),
             cluster,
             registers,
@@ -122,18 +123,14 @@ impl FrontEnd {
     /// The same front end, for the thread whose client is `cluster`.
     pub(crate) fn with_client(&self, cluster: Client) -> Self {
         let cluster = prepared(&cluster, &self.config);
-        let backpressure = self.backpressure.with_cluster(cluster.clone());
-        let reads = Reads::new(backpressure.clone(), self.budget.clone());
+        let quorum_client = self.quorum_client.with_thread(cluster.clone());
+        let reads = Reads::new(quorum_client.clone(), self.budget.clone());
         Self {
-            writes: self.writes.with_thread(backpressure.clone(), reads.clone()),
-            edits: self.edits.with_thread(backpressure.clone()),
-            registers: self.registers.with_thread(
-                cluster.clone(),
-                backpressure.clone(),
-                self.workers.clone(),
-            ),
+            writes: self.writes.with_thread(quorum_client.clone(), reads.clone()),
+            edits: self.edits.with_thread(quorum_client.clone()),
+            registers: self.registers.with_thread(cluster.clone(), self.workers.clone()),
             reads,
-            backpressure,
+            quorum_client,
             cluster,
             ..self.clone()
         }

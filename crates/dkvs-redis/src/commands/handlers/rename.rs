@@ -53,8 +53,8 @@ fn move_value(
             return Ok(false);
         }
         let _charge = reply_budget::charge(&front_end.budget, value.bytes.len());
-        let turn = front_end.backpressure.write_turn(value.bytes.len()).await;
-        let timeout = turn.as_ref().map(|turn| turn.timeout);
+        let permit = front_end.backpressure.admit_write(value.bytes.len()).await;
+        let timeout = permit.as_ref().map(|permit| permit.timeout);
         let [source, target] = [from, to].map(|name| name.register(&front_end.cluster, timeout));
         match source.rename(&value, &target, replaces).await? {
             Renamed::Moved => Ok(true),

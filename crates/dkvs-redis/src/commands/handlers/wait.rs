@@ -70,7 +70,7 @@ pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
 async fn confirm(caller: &Caller, key: &Bytes, wanted: usize, deadline: Option<Instant>) -> Option<usize> {
     let choice = QuorumChoice { r: Some(wanted), ..caller.quorum_choice };
     let read = async {
-        while caller.front_end.backpressure.clone().get(key.clone(), choice).await.is_err() {
+        while caller.front_end.quorum_client.clone().get(key.clone(), choice).await.is_err() {
             tokio::time::sleep(PAUSE).await;
         }
     };

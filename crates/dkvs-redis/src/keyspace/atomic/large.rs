@@ -19,7 +19,7 @@ impl Registers {
         name: &RegisterName,
         command: &Command,
     ) -> Result<Changed<Reply>, Failure> {
-        let _turn = self.long_reads.acquire().await;
+        let _permit = self.long_reads.acquire().await;
         reply_budget::admit(&self.budget).await?;
         let mut opened = name.register(&self.cluster, None).open().await?;
         loop {

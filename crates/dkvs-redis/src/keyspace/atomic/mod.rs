@@ -56,11 +56,11 @@ const READ_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Registers {
     cluster: Client,
-    backpressure: Arc<Backpressure>,
+    backpressure: Backpressure,
     /// The budget of replies.
     budget: Budget,
     work_queue: Arc<WorkQueue>,
-    /// The turns of long reads, each of which may hold many pages.
+    /// The permits of long reads, each of which may hold many pages.
     long_reads: Semaphore,
     arrivals: Arc<Arrivals>,
     forecasts: Arc<Mutex<Forecasts>>,
@@ -75,16 +75,15 @@ pub(crate) type Charged<A> = (A, Option<Permit>);
 impl Registers {
     pub(crate) fn new(
         cluster: Client,
-        backpressure: Arc<Backpressure>,
-        budget: Budget,
+        backpressure: Backpressure,
         workers: Arc<Workers>,
         page_memory: PageMemory,
     ) -> Self {
         cluster.set_page_memory(page_memory.clone());
         Self {
             cluster,
+            budget: backpressure.replies.clone(),
             backpressure,
-            budget,
             work_queue: WorkQueue::new(workers),
             long_reads: Semaphore::new(large::LONG_READS_MAX),
             arrivals: Arc::default(),
@@ -95,18 +94,13 @@ impl Registers {
     }
 
     /// The same queues of transactions and the same pages, for another thread.
-    pub(crate) fn with_thread(
-        &self,
-        cluster: Client,
-        backpressure: Arc<Backpressure>,
-        workers: Arc<Workers>,
-    ) -> Arc<Self> {
+    pub(crate) fn with_thread(&self, cluster: Client, workers: Arc<Workers>) -> Arc<Self> {
         let arrivals = self.arrivals.clone();
         let forecasts = self.forecasts.clone();
         Arc::new(Self {
             arrivals,
             forecasts,
-            ..Self::new(cluster, backpressure, self.budget.clone(), workers, self.page_memory.clone())
+            ..Self::new(cluster, self.backpressure.clone(), workers, self.page_memory.clone())
         })
     }
 
@@ -165,8 +159,8 @@ impl Registers {
         } else if returns_value(command) {
             self.read_value(name, command).await?
         } else {
-            let turn = self.backpressure.write_turn(command.carried_len()).await;
-            name.register(&self.cluster, turn.as_ref().map(|turn| turn.timeout)).run(command).await?
+            let permit = self.backpressure.admit_write(command.carried_len()).await;
+            name.register(&self.cluster, permit.as_ref().map(|permit| permit.timeout)).run(command).await?
         };
         let is_too_long = matches!(ran.result, Reply::Error(CommandError::ReplyTooLong));
         // Boxed, so that this rare path does not enlarge every command's future.
@@ -187,8 +181,9 @@ impl Registers {
             return Ok(read);
         }
         let Reply::Integer(len) = read.result else { return Ok(read) };
-        let turn = self.backpressure.read_turn(usize::try_from(len).unwrap_or(0).min(VALUE_LEN_MAX)).await?;
-        Ok(name.register(&self.cluster, Some(turn.timeout)).run(command).await?)
+        let permit =
+            self.backpressure.admit_read(usize::try_from(len).unwrap_or(0).min(VALUE_LEN_MAX)).await?;
+        Ok(name.register(&self.cluster, Some(permit.timeout)).run(command).await?)
     }
 }
 

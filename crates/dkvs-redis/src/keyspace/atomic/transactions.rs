@@ -29,7 +29,7 @@ use super::undecided::Undecided;
 use super::working_copy::Unfinished;
 use super::{Charged, FETCH_SHORT, Registers};
 use crate::failure::{Failure, FailureKind};
-use crate::keyspace::backpressure::Turn;
+use crate::keyspace::backpressure::LongPermit;
 use crate::lock;
 use crate::reply_budget;
 use crate::requests::RegisterName;
@@ -162,12 +162,12 @@ impl Registers {
 
     /// The outcomes of a prefix of `queue`, after at most one write.
     async fn decide(&self, name: &RegisterName, queue: &mut VecDeque<QueuedTransaction>) -> Vec<Outcome> {
-        let turn = match self.wait_for_memory(name, queue).await {
-            Ok(turn) => turn,
+        let permit = match self.wait_for_memory(name, queue).await {
+            Ok(permit) => permit,
             Err(failure) => return vec![Err(failure); queue.len()],
         };
         let forecast = lock(&self.forecasts).take(name);
-        let timeout = turn.as_ref().map(|turn| turn.timeout);
+        let timeout = permit.as_ref().map(|permit| permit.timeout);
         let mut transaction = name.register(&self.cluster, timeout).transaction(forecast).with_pages();
         let mut overruns = 0;
         loop {
@@ -257,7 +257,7 @@ impl Registers {
         &self,
         name: &RegisterName,
         queue: &VecDeque<QueuedTransaction>,
-    ) -> Result<Option<Turn>, Failure> {
+    ) -> Result<Option<LongPermit>, Failure> {
         if self.budget.is_overdrawn()
             && matches!(name.register(&self.cluster, None).run(&FETCH_SHORT).await?.result, Reply::Integer(_))
         {
@@ -265,7 +265,7 @@ impl Registers {
         }
         let jobs = queue.iter().flat_map(|queued| &queued.transaction.jobs);
         let len = jobs.map(Job::carried_len).fold(self.transacted_len.get(), usize::max);
-        Ok(self.backpressure.write_turn(len).await)
+        Ok(self.backpressure.admit_write(len).await)
     }
 
     /// Runs a prefix of `queue`, on a worker if that may take long.

@@ -13,9 +13,9 @@ use dkvs_core::key_queue::KeyQueue;
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use tokio::sync::oneshot;
 
+use super::client::QuorumClient;
 use super::waiting::QueueName;
 use crate::failure::Failure;
-use crate::keyspace::backpressure::Backpressure;
 use crate::lock;
 use crate::requests::QuorumChoice;
 
@@ -24,7 +24,7 @@ const SHARED_LEN_MAX: usize = 64 << 10;
 
 /// Sends edits to the cluster.
 pub(crate) struct Edits {
-    backpressure: Arc<Backpressure>,
+    client: Arc<QuorumClient>,
     /// A value that is too long has its whole edit refused, so it must not share one.
     shared_len_max: usize,
     waiting: Arc<Mutex<KeyQueue<QueueName, WaitingCommands>>>,
@@ -33,21 +33,17 @@ pub(crate) struct Edits {
 /// The commands of one client, which stay together.
 struct WaitingCommands {
     commands: Vec<Command>,
-    client: oneshot::Sender<Result<Edited, Failure>>,
+    caller: oneshot::Sender<Result<Edited, Failure>>,
 }
 
 impl Edits {
-    pub(crate) fn new(backpressure: Arc<Backpressure>, value_len_max: usize) -> Arc<Self> {
-        Arc::new(Self {
-            backpressure,
-            shared_len_max: value_len_max.min(SHARED_LEN_MAX),
-            waiting: Arc::default(),
-        })
+    pub(crate) fn new(client: Arc<QuorumClient>, value_len_max: usize) -> Arc<Self> {
+        Arc::new(Self { client, shared_len_max: value_len_max.min(SHARED_LEN_MAX), waiting: Arc::default() })
     }
 
     /// The same queues, for another thread.
-    pub(crate) fn with_thread(&self, backpressure: Arc<Backpressure>) -> Arc<Self> {
-        Arc::new(Self { backpressure, waiting: self.waiting.clone(), ..*self })
+    pub(crate) fn with_thread(&self, client: Arc<QuorumClient>) -> Arc<Self> {
+        Arc::new(Self { client, waiting: self.waiting.clone(), ..*self })
     }
 
     /// Starts the commands, whether or not the future is polled.
@@ -57,9 +53,9 @@ impl Edits {
         choice: QuorumChoice,
         commands: Vec<Command>,
     ) -> impl Future<Output = Result<Edited, Failure>> + use<> {
-        let (client, edited) = oneshot::channel();
+        let (caller, edited) = oneshot::channel();
         let name = QueueName { key, choice };
-        let was_idle = lock(&self.waiting).push(name.clone(), WaitingCommands { commands, client });
+        let was_idle = lock(&self.waiting).push(name.clone(), WaitingCommands { commands, caller });
         if was_idle {
             tokio::spawn(self.clone().serve(name));
         }
@@ -84,7 +80,7 @@ impl Edits {
 
     async fn send(&self, name: &QueueName, round: &[WaitingCommands]) -> Result<Edited, Failure> {
         let commands: Vec<_> = round.iter().flat_map(|waiting| &waiting.commands).cloned().collect();
-        Ok(self.backpressure.edit(&name.key, name.choice, &commands).await?)
+        Ok(self.client.edit(&name.key, name.choice, &commands).await?)
     }
 
     /// Takes as many as fit an edit. If nobody waits, it releases the key.
@@ -111,7 +107,7 @@ fn has_overfilled(edited: &Edited) -> bool {
 
 /// Gives each client the replies to its own commands.
 fn tell(round: impl IntoIterator<Item = WaitingCommands>, mut edited: Result<Edited, Failure>) {
-    for WaitingCommands { commands, client } in round {
+    for WaitingCommands { commands, caller } in round {
         let own = match &mut edited {
             Ok(Edited { replies, acked }) => {
                 Ok(Edited { replies: replies.drain(..commands.len()).collect(), acked: *acked })
@@ -119,6 +115,6 @@ fn tell(round: impl IntoIterator<Item = WaitingCommands>, mut edited: Result<Edi
             Err(failure) => Err(failure.clone()),
         };
         // A connection may have ended meanwhile.
-        drop(client.send(own));
+        drop(caller.send(own));
     }
 }

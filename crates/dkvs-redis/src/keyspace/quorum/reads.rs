@@ -10,9 +10,9 @@ use dkvs_commands::CommandError;
 use dkvs_metrics::{Budget, Permit};
 use tokio::sync::oneshot;
 
+use super::client::{QuorumClient, len};
 use super::waiting::{Outcome, answered, tell};
 use crate::failure::Failure;
-use crate::keyspace::backpressure::{Backpressure, len};
 use crate::reply_budget::{FREE_LEN_MAX, charge};
 use crate::requests::QuorumChoice;
 
@@ -24,7 +24,7 @@ pub(crate) struct Fetched {
 
 /// Sends reads to the cluster.
 pub(crate) struct Reads {
-    backpressure: Arc<Backpressure>,
+    client: Arc<QuorumClient>,
     budget: Budget,
     waiting: Coalescer<QuorumChoice, Reader>,
 }
@@ -40,8 +40,8 @@ impl Deref for Fetched {
 }
 
 impl Reads {
-    pub(crate) fn new(backpressure: Arc<Backpressure>, budget: Budget) -> Arc<Self> {
-        Arc::new(Self { backpressure, budget, waiting: Coalescer::default() })
+    pub(crate) fn new(client: Arc<QuorumClient>, budget: Budget) -> Arc<Self> {
+        Arc::new(Self { client, budget, waiting: Coalescer::default() })
     }
 
     /// Reads of a key that start in the same generation share one result.
@@ -80,10 +80,10 @@ impl Reads {
                 tell(waiters[index].drain(..), Ok::<_, Failure>(self.fetched(got)));
             }
         };
-        self.backpressure.get_many(keys.clone(), choice, found).await;
+        self.client.get_many(keys.clone(), choice, found).await;
         for (key, readers) in keys.into_iter().zip(waiters).filter(|(_, readers)| !readers.is_empty()) {
             let reads = self.clone();
-            let getting = self.backpressure.clone().get(key, choice);
+            let getting = self.client.clone().get(key, choice);
             tokio::spawn(async move { tell(readers, getting.await.map(|got| reads.fetched(got))) });
         }
     }

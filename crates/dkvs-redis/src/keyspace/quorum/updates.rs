@@ -13,10 +13,10 @@ use bytes::Bytes;
 use dkvs::Got;
 use tokio::sync::oneshot;
 
+use super::client::QuorumClient;
 use super::reads::{Fetched, Reads, expires, shown};
 use super::waiting::{Outcome, QueueName, tell};
 use crate::failure::Failure;
-use crate::keyspace::backpressure::Backpressure;
 use crate::requests::{Change, Expiry};
 
 const NOT_MATCHING: Failure = Failure::fixed(
@@ -69,7 +69,7 @@ struct AppliedUpdate {
 
 /// Answers a non-empty prefix of `updates` with one read and at most one write.
 pub(super) async fn run_some(
-    backpressure: &Arc<Backpressure>,
+    client: &Arc<QuorumClient>,
     reads: &Arc<Reads>,
     name: &QueueName,
     updates: &mut VecDeque<Update>,
@@ -80,12 +80,12 @@ pub(super) async fn run_some(
     };
     let stored = match shown(&got) {
         Some(_) => KeyState::Present { expires: expires(&got) },
-        None if backpressure.has_far_writers() => KeyState::MissingHere,
+        None if client.has_far_writers() => KeyState::MissingHere,
         None => KeyState::Missing,
     };
 
     let (applied, last_action) = apply_prefix(stored, updates);
-    let written = write(backpressure, name, &got, last_action).await;
+    let written = write(client, name, &got, last_action).await;
 
     for (update, AppliedUpdate { seen, action }) in updates.drain(..applied.len()).zip(applied) {
         let has_changed = action != UpdateAction::Keep;
@@ -128,7 +128,7 @@ fn apply_prefix(mut state: KeyState, updates: &VecDeque<Update>) -> (Vec<Applied
 
 /// Returns how many owners have acknowledged the action, or `None` if it needs no write.
 async fn write(
-    backpressure: &Arc<Backpressure>,
+    client: &Arc<QuorumClient>,
     name: &QueueName,
     got: &Got,
     action: UpdateAction,
@@ -138,7 +138,7 @@ async fn write(
         // Only an edit can change the expiry of a counter or a collection. A put would replace it.
         return Err(NOT_MATCHING);
     }
-    let written = backpressure.put(change, name.choice).await?;
+    let written = client.put(change, name.choice).await?;
     Ok(Some(written.acked().len()))
 }
 

@@ -15,17 +15,17 @@ use futures::future::Either;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use super::client::QuorumClient;
 use super::reads::Reads;
 use super::updates::{self, Update, UpdateAction, Updated};
 use super::waiting::{Outcome, QueueName, answered, tell};
 use crate::failure::Failure;
-use crate::keyspace::backpressure::Backpressure;
 use crate::lock;
 use crate::requests::{Change, QuorumChoice};
 
 /// Sends writes to the cluster.
 pub(crate) struct Writes {
-    backpressure: Arc<Backpressure>,
+    client: Arc<QuorumClient>,
     reads: Arc<Reads>,
     value_len_max: usize,
     waiting: Arc<Mutex<KeyQueue<QueueName, WriteOrUpdate>>>,
@@ -49,13 +49,13 @@ struct Write {
 }
 
 impl Writes {
-    pub(crate) fn new(backpressure: Arc<Backpressure>, reads: Arc<Reads>, value_len_max: usize) -> Arc<Self> {
-        Arc::new(Self { backpressure, reads, value_len_max, waiting: Arc::default() })
+    pub(crate) fn new(client: Arc<QuorumClient>, reads: Arc<Reads>, value_len_max: usize) -> Arc<Self> {
+        Arc::new(Self { client, reads, value_len_max, waiting: Arc::default() })
     }
 
     /// The same queues, for another thread. A key's queue is served by the thread that has found it empty.
-    pub(crate) fn with_thread(&self, backpressure: Arc<Backpressure>, reads: Arc<Reads>) -> Arc<Self> {
-        Arc::new(Self { backpressure, reads, waiting: self.waiting.clone(), ..*self })
+    pub(crate) fn with_thread(&self, client: Arc<QuorumClient>, reads: Arc<Reads>) -> Arc<Self> {
+        Arc::new(Self { client, reads, waiting: self.waiting.clone(), ..*self })
     }
 
     /// Writes a key. A change without a context starts at once, and continues even if the future is dropped.
@@ -67,7 +67,7 @@ impl Writes {
         // A value that is too long must get its error, even if a later write would replace it.
         let is_too_long = change.value.as_ref().is_some_and(|value| value.len() > self.value_len_max);
         if change.context.is_some() || is_too_long {
-            let putting = self.backpressure.put(change, choice);
+            let putting = self.client.put(change, choice);
             return Either::Right(async { Ok(Arc::new(putting.await?)) });
         }
         let (writer, written) = oneshot::channel();
@@ -103,7 +103,7 @@ impl Writes {
             }
             while !round.updates.is_empty() {
                 // Boxed, to keep the future of a plain write small.
-                Box::pin(updates::run_some(&self.backpressure, &self.reads, &name, &mut round.updates)).await;
+                Box::pin(updates::run_some(&self.client, &self.reads, &name, &mut round.updates)).await;
             }
             if lock(&self.waiting).try_release(&name) {
                 return;
@@ -122,7 +122,7 @@ impl Writes {
         let is_deletion = |write: &Write| write.change.value.is_none();
         let alike = writes.iter().take_while(|write| is_deletion(write) == is_deletion(&writes[0])).count();
         let Write { change, writer } = writes.remove(alike - 1);
-        let written = self.backpressure.put(change, choice).await;
+        let written = self.client.put(change, choice).await;
         // A refusal may be specific to this value, so the earlier writes stay queued.
         let is_refused = matches!(written, Err(Error::Usage(_) | Error::Refused { .. }));
         let replaced = writes.drain(..if is_refused { 0 } else { alike - 1 });

@@ -1,0 +1,170 @@
+//! Sends the gets, puts and edits of quorum keys to the cluster, under [backpressure](crate::keyspace::backpressure).
+//!
+//! A value's length is unknown until it is read. A batch fetches values in memory of up to 256 KiB, and counts as long
+//! as recent ones were. Of the keys that it leaves, a few at a time are fetched outright. The rest ask for [short
+//! values only](dkvs::Get::if_short), and wait for a permit if theirs is long, so short values never queue behind
+//! long ones.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::{Client, Edited, Error, Got, Written};
+use dkvs_commands::Command;
+use dkvs_metrics::{Budget, LenEstimate};
+use tokio::time::{Instant, sleep};
+
+use crate::failure::Failure;
+use crate::keyspace::backpressure::{BYTES_MAX, Backpressure, SHORT_LEN};
+use crate::lock;
+use crate::requests::{Call, Change, QuorumChoice};
+
+/// Each batch counts as at least this long.
+const BATCH_LEN_MIN: usize = BYTES_MAX / 64;
+
+/// Attempts at an operation with a long value while the servers are unavailable, and the pause between them.
+const TRIES: u32 = 3;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Each thread has its own.
+pub(crate) struct QuorumClient {
+    cluster: Client,
+    backpressure: Backpressure,
+    /// For the batches in flight, of all threads.
+    batches: Budget,
+    /// The mean length of the values in recent batches.
+    batched_len: LenEstimate,
+    read_queue: tokio::sync::Mutex<()>,
+    recent_len: LenEstimate,
+    /// When the last value beyond [`SHORT_LEN`] arrived.
+    long_at: Mutex<Option<Instant>>,
+}
+
+impl QuorumClient {
+    pub(crate) fn new(cluster: Client, backpressure: Backpressure) -> Self {
+        Self {
+            cluster,
+            backpressure,
+            batches: Budget::new(BYTES_MAX),
+            batched_len: LenEstimate::new(0),
+            read_queue: tokio::sync::Mutex::default(),
+            recent_len: LenEstimate::new(0),
+            long_at: Mutex::default(),
+        }
+    }
+
+    /// The same budgets, for another thread.
+    pub(crate) fn with_thread(&self, cluster: Client) -> Arc<Self> {
+        Arc::new(Self { batches: self.batches.clone(), ..Self::new(cluster, self.backpressure.clone()) })
+    }
+
+    pub(crate) async fn get(self: Arc<Self>, key: Bytes, choice: QuorumChoice) -> Result<Got, Failure> {
+        let began = Instant::now();
+        let get = || choice.get(&self.cluster, key.clone());
+        let first = match self.backpressure.try_admit_read() {
+            Some(_permit) => get().await.inspect(|got| self.saw(got)).map(Some),
+            None => get().if_short().await,
+        };
+        match first {
+            Ok(Some(got)) => return Ok(got),
+            Ok(None) => {}
+            // A server that is reading many long values from disk may time out before it can report the length.
+            Err(Error::Unavailable(_)) if self.has_long_since(began) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let send = || async {
+            let admitted = {
+                // Estimate the length at the head of the queue, when the earlier reads have refined the estimate.
+                let _head = self.read_queue.lock().await;
+                self.backpressure.admit_read(self.recent_len.get()).await
+            };
+            match admitted {
+                Ok(permit) => get().timeout(permit.timeout).await.inspect(|got| self.saw(got)).map(Ok),
+                Err(failure) => Ok(Err(failure)),
+            }
+        };
+        // Boxed, to keep the future of a short read small.
+        Box::pin(retry(send)).await?
+    }
+
+    /// Reads a batch, if the budget has space for as many values of the recent length. Otherwise each key is left to
+    /// [`get`](Self::get).
+    pub(super) async fn get_many(
+        &self,
+        keys: Vec<Bytes>,
+        choice: QuorumChoice,
+        mut found: impl FnMut(usize, Got) + Send,
+    ) {
+        let count = keys.len();
+        let mut total_len = 0;
+        let expected = self.batched_len.get().saturating_mul(count).clamp(BATCH_LEN_MIN, BYTES_MAX);
+        let Some(_permit) = self.batches.try_take(expected) else { return };
+        if self.backpressure.replies.is_overdrawn() {
+            return;
+        }
+        let found = |index, got| {
+            total_len += len(&got);
+            found(index, got);
+        };
+        choice.scoped(&self.cluster).try_get_each(keys, choice.n, choice.r, found).await;
+        self.batched_len.saw(total_len / count.max(1));
+    }
+
+    pub(super) fn put(self: &Arc<Self>, change: Change, choice: QuorumChoice) -> Call<'static, Written> {
+        let len = change.value.as_ref().map_or(0, Bytes::len);
+        if len <= SHORT_LEN {
+            return choice.put(&self.cluster, change).into_future();
+        }
+        let this = self.clone();
+        Box::pin(async move {
+            let _permit = this.backpressure.admit_write(len).await;
+            let timeout = this.backpressure.timeout;
+            retry(|| choice.put(&this.cluster, change.clone()).timeout(timeout).into_future()).await
+        })
+    }
+
+    /// Sends commands for a key that merges, once.
+    pub(super) async fn edit(
+        &self,
+        key: &Bytes,
+        choice: QuorumChoice,
+        commands: &[Command],
+    ) -> Result<Edited, Error> {
+        let permit = self.backpressure.admit_write(commands.iter().map(Command::carried_len).sum()).await;
+        let timeout = permit.as_ref().map_or_else(|| self.cluster.timeout(), |permit| permit.timeout);
+        choice.merging(&self.cluster, key.clone()).timeout(timeout).run(commands).await
+    }
+
+    /// Whether clients in other datacenters may have written what no read here finds yet.
+    pub(super) fn has_far_writers(&self) -> bool {
+        self.cluster.ring().datacenters().len() > 1
+    }
+
+    fn saw(&self, got: &Got) {
+        let len = len(got);
+        self.recent_len.saw(len);
+        if len > SHORT_LEN {
+            *lock(&self.long_at) = Some(Instant::now());
+        }
+    }
+
+    fn has_long_since(&self, time: Instant) -> bool {
+        lock(&self.long_at).is_some_and(|long_at| long_at + self.backpressure.timeout >= time)
+    }
+}
+
+/// Bytes of all values of a key.
+pub(super) fn len(got: &Got) -> usize {
+    got.siblings().iter().flatten().map(Bytes::len).sum()
+}
+
+/// Retries an operation as long as it has certainly had no effect.
+async fn retry<A, F: Future<Output = Result<A, Error>>>(send: impl Fn() -> F) -> Result<A, Error> {
+    for _ in 1..TRIES {
+        match send().await {
+            Err(Error::Unavailable(report)) if !report.has_full_disk() => sleep(PAUSE).await,
+            ended => return ended,
+        }
+    }
+    send().await
+}
