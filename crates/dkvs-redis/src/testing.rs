@@ -18,7 +18,7 @@ use crate::config::Config;
 pub use crate::connection::transport::ByteStream;
 use crate::connection::transport::Transport;
 use crate::front_end::FrontEnd;
-use crate::keyspace::atomic::{ScriptRun, WorkingCopy};
+use crate::keyspace::atomic::{Procedure, WorkingCopy};
 use crate::listener::{Accepted, serve_all};
 use crate::machine;
 pub use crate::machine::Machine;

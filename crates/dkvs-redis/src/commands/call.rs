@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use super::plan::{Finish, Plan, Step};
 use super::spec::{Answer, Spec};
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Job, Returned, ScriptRun, WorkingCopy};
+use crate::keyspace::atomic::{Job, Procedure, Returned, WorkingCopy};
 use crate::machine;
 use crate::reply_budget::VALUES_LEN_MAX;
 use crate::session::Session;
@@ -42,7 +42,7 @@ impl CallJob {
         let may_write = session.may_write();
         let may_flush = session.front_end().config.flush;
         let context = CallContext { db, seed: machine::random(), may_write, may_flush };
-        Job::Script(Arc::new(Self { spec, words, context }))
+        Job::Procedure(Arc::new(Self { spec, words, context }))
     }
 
     /// The job for any command on the keys of a bundle. A plain job comes with the finish of its plan.
@@ -64,7 +64,7 @@ impl CallJob {
     }
 }
 
-impl ScriptRun for CallJob {
+impl Procedure for CallJob {
     fn carried_len(&self) -> usize {
         self.words.iter().map(Bytes::len).max().unwrap_or(0)
     }

@@ -90,7 +90,7 @@ pub(crate) fn enqueue(
 pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Finish>) -> Answer {
     match done {
         Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
-        Done::Script(returned) => finish_script(front_end, returned).await,
+        Done::Procedure(returned) => finish_script(front_end, returned).await,
         Done::Revisions(_) | Done::Popped(..) => {
             unreachable!("`WATCH` and blocking pops make their own replies")
         }

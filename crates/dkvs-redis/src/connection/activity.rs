@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::Connection;
 use crate::commands::spec::{Execution, Spec};
-use crate::keyspace::atomic::ScriptRun;
+use crate::keyspace::atomic::Procedure;
 use crate::keyspace::databases::Keyspace;
 use crate::machine::time;
 use crate::slow_log::ranking::{Blame, Candidate};
@@ -74,7 +74,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn blame_script(&self, script: &dyn ScriptRun) -> Blame {
+    pub(super) fn blame_script(&self, script: &dyn Procedure) -> Blame {
         if self.session.front_end().slow_log.is_slow(script.run_time()) {
             Blame::Cause
         } else {

@@ -199,7 +199,7 @@ impl Connection {
         tokio::select! {
             biased;
             () = self.until_gone() => Err(End::Closed),
-            turn = waiter.turn(), if !time_left.is_zero() => Ok(Some(turn)),
+            turn = waiter.woken(), if !time_left.is_zero() => Ok(Some(turn)),
             () = sleep(time_left) => Ok(None),
         }
     }

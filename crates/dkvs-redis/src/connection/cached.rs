@@ -33,7 +33,7 @@ impl Connection {
         // An earlier command on the key may write or read a newer value. Earlier hits are confirmed with this one.
         let conflicts = |earlier: &UnderWay| match earlier.stage {
             Stage::Held(_) | Stage::Running(_) => {
-                earlier.footprint.is_barrier() || earlier.footprint.shares_key(footprint)
+                earlier.footprint.is_exclusive() || earlier.footprint.shares_key(footprint)
             }
             Stage::Cached(_) | Stage::Done(_) => false,
         };

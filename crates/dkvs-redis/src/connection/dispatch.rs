@@ -325,7 +325,9 @@ impl Connection {
         let trace = Trace { script: Some(invocation.clone()), ..Trace::of(arguments) };
         let keyspace = self.script_keyspace(&invocation).await;
         if let Some(db) = keyspace.as_ref().ok().and_then(|keyspace| keyspace.bundle()) {
-            return self.start_in_bundle(spec, db, Ok((Job::Script(invocation), None)), begun, trace).await;
+            return self
+                .start_in_bundle(spec, db, Ok((Job::Procedure(invocation), None)), begun, trace)
+                .await;
         }
         // A register's queue keeps its scripts in order. Any other script waits for the whole pipeline.
         let key = if matches!(keyspace, Ok(Keyspace::Atomic(_))) { invocation.only_key() } else { None };

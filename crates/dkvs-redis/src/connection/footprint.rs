@@ -63,7 +63,7 @@ impl Footprint {
     }
 
     /// Whether it keeps its order with commands on any key.
-    pub(crate) fn is_barrier(&self) -> bool {
+    pub(crate) fn is_exclusive(&self) -> bool {
         matches!(self.access, Access::All | Access::Publish)
     }
 

@@ -71,7 +71,8 @@ impl Connection {
                 let Some(other) = self.under_way.iter().find(|other| other.excludes(footprint)) else {
                     return Ok(false);
                 };
-                if can_wait && !footprint.is_barrier() && !other.footprint.is_barrier() && self.may_hold() {
+                if can_wait && !footprint.is_exclusive() && !other.footprint.is_exclusive() && self.may_hold()
+                {
                     return Ok(true);
                 }
             }

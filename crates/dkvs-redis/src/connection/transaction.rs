@@ -30,7 +30,7 @@ use crate::commands::plan::{Finish, Plan, Step};
 use crate::commands::spec::{Answer, Execution};
 use crate::connection::multi::Queued;
 use crate::failure::{Failure, FailureKind};
-use crate::keyspace::atomic::{Done, Job, ScriptRun, Watched};
+use crate::keyspace::atomic::{Done, Job, Procedure, Watched};
 use crate::keyspace::databases::Keyspace;
 use crate::requests::RegisterName;
 use crate::scripts::eval::parse_eval;
@@ -123,10 +123,10 @@ async fn take_jobs(parts: Vec<(ExecStep, Queued)>) -> (Vec<Job>, Vec<(ReplySourc
 }
 
 /// The Lua scripts of a step, with their places in it.
-fn scripts_in(parts: &[(ExecStep, Queued)]) -> Vec<(usize, Arc<dyn ScriptRun>)> {
+fn scripts_in(parts: &[(ExecStep, Queued)]) -> Vec<(usize, Arc<dyn Procedure>)> {
     let mut scripts = Vec::new();
     for (index, (part, queued)) in parts.iter().enumerate() {
-        if let ExecStep::Job(_, Job::Script(script), _) = part
+        if let ExecStep::Job(_, Job::Procedure(script), _) = part
             && matches!(queued.spec.run, Execution::Script)
         {
             scripts.push((index, script.clone()));
@@ -216,7 +216,7 @@ impl Connection {
             } else {
                 parse_eval(&self.session, *db, spec, arguments)
                     .await
-                    .map(|script| (Job::Script(script), None))
+                    .map(|script| (Job::Procedure(script), None))
             };
             let step = |(job, finish)| ExecStep::Job(RegisterName::of_bundle(bundle), job, finish);
             return job.map_or_else(ExecStep::Wrong, step);
@@ -224,7 +224,7 @@ impl Connection {
         let (key, job, finish) = if matches!(spec.run, Execution::Script) {
             match parse_eval(&self.session, *db, spec, arguments).await {
                 Ok(invocation) => match invocation.only_key() {
-                    Some(key) => (key.clone(), Job::Script(invocation), None),
+                    Some(key) => (key.clone(), Job::Procedure(invocation), None),
                     None => return if invocation.has_keys() { ExecStep::Alone } else { ExecStep::Keyless },
                 },
                 Err(failure) => return ExecStep::Wrong(failure),
@@ -266,7 +266,7 @@ impl Connection {
                     CallJob::of(&self.session, db, spec, arguments.clone()),
                     None,
                 ),
-                Job::Command { .. } | Job::Script(_) | Job::Watch { .. } | Job::Pop(..) | Job::Flush => {
+                Job::Command { .. } | Job::Procedure(_) | Job::Watch { .. } | Job::Pop(..) | Job::Flush => {
                     ExecStep::Job(RegisterName { db, key }, job, finish)
                 }
             },

@@ -14,7 +14,7 @@ use super::footprint::Footprint;
 use crate::commands::execute::{begin, begin_in_line};
 use crate::commands::spec::{Answer, Handler, Running, Spec};
 use crate::failure::Failure;
-use crate::keyspace::atomic::ScriptRun;
+use crate::keyspace::atomic::Procedure;
 use crate::keyspace::databases::Keyspace;
 use crate::scripts::Invocation;
 use crate::session::Caller;
@@ -37,7 +37,7 @@ pub(super) struct Trace {
     /// Empty while a [`Held`] has them.
     pub(super) arguments: Vec<Bytes>,
     pub(super) script: Option<Arc<Invocation>>,
-    /// How long the connection has waited for it before its turn.
+    /// How long the connection has waited for it before it was the oldest.
     pub(super) waited: Duration,
 }
 
@@ -63,8 +63,8 @@ impl Trace {
         Self { arguments, ..Self::default() }
     }
 
-    /// The command's time, given the wait at its turn. A slow script may end together with an earlier command that
-    /// shares its transaction, so its own run counts in any case.
+    /// The command's time, given the wait once it was the oldest. A slow script may end together with an earlier
+    /// command that shares its transaction, so its own run counts in any case.
     pub(super) fn time(&self, wait: Duration) -> Duration {
         (self.waited + wait).max(self.script.as_ref().map_or(Duration::ZERO, |script| script.run_time()))
     }
@@ -83,10 +83,10 @@ impl UnderWay {
     /// Whether a later command has to wait for this one.
     pub(super) fn excludes(&self, later: &Footprint) -> bool {
         match self.stage {
-            Stage::Cached(_) if self.is_confirmed_hit() => later.is_barrier(),
-            Stage::Held(_) | Stage::Cached(_) => later.is_barrier() || self.footprint.shares_key(later),
+            Stage::Cached(_) if self.is_confirmed_hit() => later.is_exclusive(),
+            Stage::Held(_) | Stage::Cached(_) => later.is_exclusive() || self.footprint.shares_key(later),
             Stage::Running(_) => self.footprint.excludes(later),
-            Stage::Done(_) => later.is_barrier(),
+            Stage::Done(_) => later.is_exclusive(),
         }
     }
 

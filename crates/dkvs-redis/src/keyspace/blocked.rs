@@ -1,6 +1,6 @@
 //! The clients that wait for elements of a key, longest first.
 //!
-//! A key's queue has one watch, of the number of its elements. It calls as many clients as there are elements for, so a
+//! A key's queue has one watch, of the number of its elements. It wakes as many clients as there are elements for, so a
 //! push wakes one of a thousand. Front ends do not know each other's queues: their first clients race.
 //!
 //! A stream has a queue for each group, and one for each id after which `XREAD` waits. Those count its new entries.
@@ -25,14 +25,14 @@ use crate::requests::RegisterName;
 /// Most keys that one command waits for, since each has a watch.
 pub(crate) const KEYS_MAX: usize = 1_024;
 
-/// The memory for all turns in queues, and about what one takes apart from its key.
-const TURN_BYTES_MAX: usize = 64 << 20;
-const TURN_LEN: usize = 512;
+/// The memory for all entries in queues, and about what one takes apart from its key.
+const WAITER_BYTES_MAX: usize = 64 << 20;
+const WAITER_LEN: usize = 512;
 
 pub(crate) struct Blocked {
     queues: Mutex<BTreeMap<QueueName, WaiterQueue>>,
     tickets: AtomicU64,
-    turn_bytes: Budget,
+    waiter_bytes: Budget,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,31 +48,31 @@ pub(crate) struct Wanted {
     lengths: Vec<(Bytes, Command)>,
     /// How many elements it takes from the others.
     count: usize,
-    /// Whether it is also called if that command fails. A consumer must learn that its group is gone.
+    /// Whether it is also woken if that command fails. A consumer must learn that its group is gone.
     wakes_on_error: bool,
 }
 
 struct WaiterQueue {
     /// By ticket.
-    turns: BTreeMap<u64, WaiterTurn>,
+    waiters: BTreeMap<u64, QueuedWaiter>,
     /// The elements of the key, or why the watch cannot tell.
     len: Result<usize, Failure>,
     watch: AbortHandle,
 }
 
 /// One client's wait for one key.
-struct WaiterTurn {
+struct QueuedWaiter {
     count: usize,
-    is_called: bool,
-    bell: Arc<Notify>,
+    is_woken: bool,
+    notify: Arc<Notify>,
 }
 
-/// One client's turns in the queues of its keys, until it is dropped.
+/// One client's entries in the queues of its keys, until it is dropped.
 pub(crate) struct Waiter {
     blocked: Arc<Blocked>,
     names: Vec<QueueName>,
     ticket: u64,
-    bell: Arc<Notify>,
+    notify: Arc<Notify>,
     _bytes: Permit,
 }
 
@@ -92,7 +92,11 @@ impl Wanted {
 
 impl Default for Blocked {
     fn default() -> Self {
-        Self { queues: Mutex::default(), tickets: AtomicU64::new(0), turn_bytes: Budget::new(TURN_BYTES_MAX) }
+        Self {
+            queues: Mutex::default(),
+            tickets: AtomicU64::new(0),
+            waiter_bytes: Budget::new(WAITER_BYTES_MAX),
+        }
     }
 }
 
@@ -105,7 +109,7 @@ impl Blocked {
     /// How many clients wait for such elements of a key.
     pub(crate) fn claimed(&self, register: &RegisterName, pop: &BlockingPop) -> usize {
         let name = QueueName { register: register.clone(), length: pop.length().encode() };
-        lock(&self.queues).get(&name).map_or(0, |queue| queue.turns.len())
+        lock(&self.queues).get(&name).map_or(0, |queue| queue.waiters.len())
     }
 
     pub(crate) fn join(
@@ -115,14 +119,14 @@ impl Blocked {
         db: u8,
         ticket: u64,
     ) -> Result<Waiter, Failure> {
-        let lens = lengths.iter().map(|(key, length)| TURN_LEN + key.len() + length.carried_len());
-        let _bytes = self.turn_bytes.try_take(lens.sum());
+        let lens = lengths.iter().map(|(key, length)| WAITER_LEN + key.len() + length.carried_len());
+        let _bytes = self.waiter_bytes.try_take(lens.sum());
         let _bytes = _bytes.ok_or(Failure::of(
             FailureKind::Unavailable,
             "TRYAGAIN overloaded: too many are waiting; try again later",
         ))?;
         let mut names = Vec::with_capacity(lengths.len());
-        let bell = Arc::<Notify>::default();
+        let notify = Arc::<Notify>::default();
         let mut queues = lock(&self.queues);
         for (key, length) in lengths {
             let name = QueueName { register: RegisterName { db, key }, length: length.encode() };
@@ -130,13 +134,13 @@ impl Blocked {
                 let lengths = registers.watch_reply(name.register.clone(), length);
                 let watch =
                     tokio::spawn(self.clone().follow(name.clone(), lengths, wakes_on_error)).abort_handle();
-                WaiterQueue { turns: BTreeMap::new(), len: Ok(0), watch }
+                WaiterQueue { waiters: BTreeMap::new(), len: Ok(0), watch }
             });
-            queue.turns.insert(ticket, WaiterTurn { count, is_called: false, bell: bell.clone() });
-            queue.call();
+            queue.waiters.insert(ticket, QueuedWaiter { count, is_woken: false, notify: notify.clone() });
+            queue.wake();
             names.push(name);
         }
-        Ok(Waiter { blocked: self.clone(), names, ticket, bell, _bytes })
+        Ok(Waiter { blocked: self.clone(), names, ticket, notify, _bytes })
     }
 
     async fn follow(
@@ -158,43 +162,43 @@ impl Blocked {
                 Ok(_) => Ok(0),
                 Err(failure) => Err(failure),
             };
-            queue.call();
+            queue.wake();
         }
     }
 }
 
 impl WaiterQueue {
-    /// Calls the clients for which there are elements. After a failure, each that leaves calls the next one.
-    fn call(&mut self) {
+    /// Wakes the clients for which there are elements. After a failure, each that leaves wakes the next one.
+    fn wake(&mut self) {
         let mut left = *self.len.as_ref().unwrap_or(&1);
-        for turn in self.turns.values_mut() {
+        for waiter in self.waiters.values_mut() {
             if left == 0 {
                 break;
             }
-            left = left.saturating_sub(turn.count);
-            turn.is_called = true;
-            turn.bell.notify_one();
+            left = left.saturating_sub(waiter.count);
+            waiter.is_woken = true;
+            waiter.notify.notify_one();
         }
     }
 }
 
 impl Waiter {
     /// Waits until some key should have elements for this client, and returns the first such key.
-    pub(crate) async fn turn(&self) -> Result<RegisterName, Failure> {
+    pub(crate) async fn woken(&self) -> Result<RegisterName, Failure> {
         loop {
-            let called = |name: &QueueName| {
+            let woken = |name: &QueueName| {
                 let mut queues = lock(&self.blocked.queues);
-                let WaiterQueue { turns, len, .. } = queues.get_mut(name)?;
-                let is_called = std::mem::take(&mut turns.get_mut(&self.ticket)?.is_called);
-                if !is_called || *len == Ok(0) {
+                let WaiterQueue { waiters, len, .. } = queues.get_mut(name)?;
+                let is_woken = std::mem::take(&mut waiters.get_mut(&self.ticket)?.is_woken);
+                if !is_woken || *len == Ok(0) {
                     return None;
                 }
                 Some(len.clone().map(|_| name.register.clone()))
             };
-            if let Some(turn) = self.names.iter().find_map(called) {
-                return turn;
+            if let Some(key) = self.names.iter().find_map(woken) {
+                return key;
             }
-            self.bell.notified().await;
+            self.notify.notified().await;
         }
     }
 }
@@ -204,9 +208,9 @@ impl Drop for Waiter {
         let mut queues = lock(&self.blocked.queues);
         for name in &self.names {
             let Some(queue) = queues.get_mut(name) else { continue };
-            queue.turns.remove(&self.ticket);
-            queue.call();
-            if queue.turns.is_empty() {
+            queue.waiters.remove(&self.ticket);
+            queue.wake();
+            if queue.waiters.is_empty() {
                 queue.watch.abort();
                 queues.remove(name);
             }

@@ -15,7 +15,7 @@ use super::outbox::{Outbox, Way};
 use super::{Peers, count, number};
 
 /// How long a carrier's answer waits for the other front ends' numbers of receivers.
-const PATIENCE: Duration = Duration::from_millis(200);
+const DIRECT_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// The outboxes that take a message for one far datacenter.
 pub(super) fn ways<'a>(there: &'a [Arc<Outbox>], topic: &Topic, now: Instant) -> Vec<(&'a Arc<Outbox>, Way)> {
@@ -39,7 +39,7 @@ pub(super) fn spread(peers: &Arc<Peers>, messages: Vec<Published>) -> impl Futur
     join_all(messages.into_iter().map(|message| {
         let near = by_distance.near.iter().filter(|outbox| outbox.interest().may_want(&message.topic, now));
         let elsewhere =
-            timeout_at(now + PATIENCE, count(&mut near.map(|outbox| (outbox, Way::Direct)), &message));
+            timeout_at(now + DIRECT_WAIT_MAX, count(&mut near.map(|outbox| (outbox, Way::Direct)), &message));
         let here = peers.subscriptions.deliver(message);
         async move { number(here + elsewhere.await.unwrap_or(0)) }
     }))

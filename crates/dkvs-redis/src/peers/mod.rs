@@ -194,7 +194,7 @@ impl Peers {
         probes::of_interval(&self.follow_ring(), interval, self.subscriptions.has_failover_listeners());
     }
 
-    /// Probes the front ends whose turn has not come yet, so that their addresses are soon known.
+    /// Probes the front ends that the round robin has not reached yet, so that their addresses are soon known.
     pub(crate) fn discover(self: &Arc<Self>) {
         self.follow_ring()
             .iter()

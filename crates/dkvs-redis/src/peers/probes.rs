@@ -1,8 +1,8 @@
 //! Which other front ends are probed when.
 //!
-//! In a small cluster all are probed all the time. In a larger one the neighbors take turns, and so do the rest, more
-//! slowly. Each server that is found down, or up again, has a few more probed at once. So a single failure costs a few
-//! probes, and a network partition is known within seconds.
+//! In a small cluster all are probed all the time. In a larger one the neighbors are probed round robin, and so are the
+//! rest, more slowly. Each server that is found down, or up again, has a few more probed at once. So a single failure
+//! costs a few probes, and a network partition is known within seconds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::outbox::{Outbox, Peer};
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A distant server that seemed well is probed once in so many intervals.
-const TURN_INTERVALS: u64 = 5;
+const DISTANT_INTERVALS: u64 = 5;
 
 /// Requests the probes of the interval with this number.
 pub(super) fn of_interval(outboxes: &[Arc<Outbox>], interval: u64, wants_all: bool) {
@@ -26,7 +26,7 @@ pub(super) fn of_interval(outboxes: &[Arc<Outbox>], interval: u64, wants_all: bo
     oldest(outboxes, 1, |outbox| is_amiss(outbox.peer()));
     if interval == 0 {
         oldest(outboxes, NEIGHBORS_MAX, Outbox::is_neighbor);
-    } else if interval.is_multiple_of(TURN_INTERVALS) {
+    } else if interval.is_multiple_of(DISTANT_INTERVALS) {
         oldest(outboxes, 1, |_| true);
     }
 }

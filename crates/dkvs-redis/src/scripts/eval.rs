@@ -61,7 +61,7 @@ pub(crate) fn eval(
     invocation: Arc<Invocation>,
 ) -> Result<Running, Failure> {
     if let (Keyspace::Atomic(db), Some(key)) = (keyspace, invocation.only_key()) {
-        return enqueue(caller, RegisterName { db, key: key.clone() }, Job::Script(invocation), None);
+        return enqueue(caller, RegisterName { db, key: key.clone() }, Job::Procedure(invocation), None);
     }
     let caller = caller.clone();
     start(async move {
@@ -71,7 +71,7 @@ pub(crate) fn eval(
             (Keyless::Returned(returned), _) => finish_script(front_end, returned).await,
             (Keyless::Touched(_), Keyspace::Quorum) => Err(front_end.refuse("EVAL")),
             (Keyless::Touched(key), Keyspace::Atomic(db)) => {
-                enqueue(&caller, RegisterName { db, key }, Job::Script(invocation), None)?.await
+                enqueue(&caller, RegisterName { db, key }, Job::Procedure(invocation), None)?.await
             }
         }
     })

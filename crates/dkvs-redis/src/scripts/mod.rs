@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use self::host::Host;
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Returned, ScriptRun, WorkingCopy};
+use crate::keyspace::atomic::{Procedure, Returned, WorkingCopy};
 use crate::lock;
 use crate::machine::time;
 use crate::pubsub::Subscriptions;
@@ -80,7 +80,7 @@ impl Invocation {
     }
 }
 
-impl ScriptRun for Invocation {
+impl Procedure for Invocation {
     fn carried_len(&self) -> usize {
         self.arguments.iter().map(Bytes::len).max().unwrap_or(0)
     }

@@ -49,7 +49,7 @@ pub(crate) enum Job {
         /// How often the client's reply will have its result, as in `MGET a a`.
         count: usize,
     },
-    Script(Arc<dyn ScriptRun>),
+    Procedure(Arc<dyn Procedure>),
     /// Finds the marks of these keys of a bundle.
     Watch {
         keys: Vec<Bytes>,
@@ -61,9 +61,9 @@ pub(crate) enum Job {
     Flush,
 }
 
-/// A script with its arguments, or a command of several steps.
-pub(crate) trait ScriptRun: Send + Sync {
-    /// The length of the longest argument, which the script may store.
+/// Code that runs several commands on the working copy: a script with its arguments, or a command such as `LMOVE`.
+pub(crate) trait Procedure: Send + Sync {
+    /// The length of the longest argument, which it may store.
     fn carried_len(&self) -> usize;
 
     /// Whether it may run without a worker, because the pages that it touches show all of its work.
@@ -76,11 +76,11 @@ pub(crate) trait ScriptRun: Send + Sync {
         Duration::ZERO
     }
 
-    /// Runs the script on the register with this `key`. After an error, the caller must undo its changes.
+    /// Runs it on the register with this `key`. After an error, the caller must undo its changes.
     fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure>;
 }
 
-/// A script's result.
+/// A procedure's result.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Returned {
     /// An error here undoes nothing.
@@ -113,7 +113,7 @@ pub(super) type Results = Option<Vec<Done>>;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Done {
     Command(Reply),
-    Script(Returned),
+    Procedure(Returned),
     Revisions(Revisions),
     /// With the key that had the elements.
     Popped(Bytes, Reply),
@@ -130,7 +130,7 @@ impl Done {
     pub(crate) fn reply_len(&self) -> usize {
         match self {
             Self::Command(reply) | Self::Popped(_, reply) => reply.carried_len(),
-            Self::Script(returned) => returned.reply_len(),
+            Self::Procedure(returned) => returned.reply_len(),
             Self::Revisions(_) => 0,
         }
     }
@@ -141,7 +141,7 @@ impl Done {
             Self::Command(reply) | Self::Popped(_, reply) => {
                 matches!(reply, Reply::Bulk(_)) || reply.carried_len() > 0
             }
-            Self::Script(returned) => returned.answer.as_ref().is_ok_and(has_string),
+            Self::Procedure(returned) => returned.answer.as_ref().is_ok_and(has_string),
             Self::Revisions(_) => false,
         }
     }
@@ -222,7 +222,7 @@ impl Job {
     pub(super) fn carried_len(&self) -> usize {
         match self {
             Self::Command { command, .. } => command.carried_len(),
-            Self::Script(invocation) => invocation.carried_len(),
+            Self::Procedure(procedure) => procedure.carried_len(),
             Self::Watch { .. } | Self::Pop(..) | Self::Flush => 0,
         }
     }
@@ -231,7 +231,7 @@ impl Job {
     fn may_have_written(&self, done: &Done) -> bool {
         match self {
             Self::Command { command, .. } => command.class() != Class::Read,
-            Self::Script(_) => matches!(done, Done::Script(returned) if returned.may_have_written),
+            Self::Procedure(_) => matches!(done, Done::Procedure(returned) if returned.may_have_written),
             Self::Pop(..) => done.has_data(),
             Self::Watch { .. } => false,
             Self::Flush => true,
@@ -245,11 +245,11 @@ impl Job {
                 let len = reply.carried_len() * count;
                 Ok((Done::Command(reply), len))
             }
-            Self::Script(invocation) => {
-                let returned = invocation.run(key, copy)?;
+            Self::Procedure(procedure) => {
+                let returned = procedure.run(key, copy)?;
                 let messages = returned.messages.iter().map(|message| message.payload.len());
                 let len = returned.reply_len() + messages.sum::<usize>();
-                Ok((Done::Script(returned), len))
+                Ok((Done::Procedure(returned), len))
             }
             Self::Watch { keys, may_write } => {
                 let watch = if *may_write { Bundle::watch } else { Bundle::watch_for_reads };

@@ -37,7 +37,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use self::forecasts::Forecasts;
-pub(crate) use self::jobs::{Done, Job, Returned, Revisions, ScriptRun, Watched};
+pub(crate) use self::jobs::{Done, Job, Procedure, Returned, Revisions, Watched};
 use self::transactions::Arrivals;
 use self::work_queue::WorkQueue;
 pub(crate) use self::working_copy::WorkingCopy;
@@ -134,12 +134,12 @@ impl Registers {
             return register.watch_reply(&read).err_into().boxed();
         }
         let registers = self.clone();
-        let read_again = move |_| registers.clone().read_patiently(name.clone(), read.clone());
+        let read_again = move |_| registers.clone().read_with_retries(name.clone(), read.clone());
         register.watch_reply(&Command::FetchShort(0)).err_into().and_then(read_again).boxed()
     }
 
     /// Like a watch, it outlasts an outage.
-    async fn read_patiently(self: Arc<Self>, name: RegisterName, read: Command) -> Result<Reply, Failure> {
+    async fn read_with_retries(self: Arc<Self>, name: RegisterName, read: Command) -> Result<Reply, Failure> {
         loop {
             match self.run(name.clone(), read.clone()).await {
                 Err(failure) if failure.may_pass() => sleep(READ_PAUSE).await,

@@ -224,7 +224,7 @@ impl Registers {
                     age: undecided_since.elapsed(),
                 };
                 self.take_arrivals(name, queue);
-                undecided.answer_impatient(queue, &mut outcomes);
+                undecided.fail_those_not_waiting(queue, &mut outcomes);
                 if outcomes.is_empty() {
                     return outcomes;
                 }
@@ -291,7 +291,7 @@ impl Registers {
             has_streams: self.has_streams(),
         };
         let cost = |job: &Job| {
-            if matches!(job, Job::Script(script) if !script.is_quick()) {
+            if matches!(job, Job::Procedure(procedure) if !procedure.is_quick()) {
                 usize::MAX
             } else {
                 JOB_LEN + value_len + job.carried_len()

@@ -34,7 +34,7 @@ pub(super) struct Undecided<'a> {
 impl Undecided<'_> {
     /// Fails the transactions that wait no longer, and removes them. `outcomes` are those of the commit's transactions,
     /// which are a prefix of `queue`. None is left if nobody waits for the commit.
-    pub(super) fn answer_impatient(
+    pub(super) fn fail_those_not_waiting(
         &self,
         queue: &mut VecDeque<QueuedTransaction>,
         outcomes: &mut Vec<Outcome>,
