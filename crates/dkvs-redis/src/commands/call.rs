@@ -1,17 +1,15 @@
 //! Runs a whole Redis command on the working copy of a transaction, for a script or as a job of its own.
 //!
-//! A command with one step needs none of this: it is a plain job, and its reply is made after the commit.
-
-use std::sync::Arc;
+//! A command with one step needs none of this: it is a plain [job](super::job), and its reply is made after the commit.
 
 use bytes::Bytes;
-use dkvs_commands::{Command, ParseError};
+use dkvs_commands::ParseError;
 use smallvec::SmallVec;
 
-use super::plan::{Finish, Plan, Step};
+use super::plan::{Plan, Step};
 use super::spec::{Answer, Spec};
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Job, Procedure, Returned, WorkingCopy};
+use crate::keyspace::atomic::{Procedure, Returned, WorkingCopy};
 use crate::machine;
 use crate::reply_budget::VALUES_LEN_MAX;
 use crate::session::Session;
@@ -29,42 +27,24 @@ pub(crate) struct CallContext {
     pub(crate) may_flush: bool,
 }
 
-/// A command as a job. A transaction may run several times, and each run uses up a plan, so it keeps the words.
-pub(crate) struct CallJob {
+/// A command as a procedure. A transaction may run several times, and each run uses up a plan, so it keeps the words.
+pub(super) struct Call {
     spec: &'static Spec,
     words: Vec<Bytes>,
     context: CallContext,
 }
 
-impl CallJob {
+impl Call {
     /// `db` is the database as the client has named it.
-    pub(crate) fn of(session: &Session, db: u8, spec: &'static Spec, words: Vec<Bytes>) -> Job {
+    pub(super) fn new(session: &Session, db: u8, spec: &'static Spec, words: &[Bytes]) -> Self {
         let may_write = session.may_write();
         let may_flush = session.front_end().config.flush;
         let context = CallContext { db, seed: machine::random(), may_write, may_flush };
-        Job::Procedure(Arc::new(Self { spec, words, context }))
-    }
-
-    /// The job for any command on the keys of a bundle. A plain job comes with the finish of its plan.
-    pub(crate) fn in_bundle(
-        session: &Session,
-        db: u8,
-        spec: &'static Spec,
-        words: &[Bytes],
-    ) -> Result<(Job, Option<Finish>), Failure> {
-        if spec.in_bundle.is_none()
-            && let Some(planner) = spec.planner()
-            && let Plan { steps, finish } = planner(words)?
-            && let Ok([Step { key, command, count }]) = steps.into_inner()
-            && command != Command::Fetch
-        {
-            return Ok((Job::Command { key, command, count }, Some(finish)));
-        }
-        Ok((Self::of(session, db, spec, words.to_vec()), None))
+        Self { spec, words: words.to_vec(), context }
     }
 }
 
-impl Procedure for CallJob {
+impl Procedure for Call {
     fn carried_len(&self) -> usize {
         self.words.iter().map(Bytes::len).max().unwrap_or(0)
     }

@@ -4,36 +4,41 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::{Class, Command, Reply as StepReply, Slot};
-use dkvs_resp::Reply;
 use futures::future::Either;
 use futures::{FutureExt, StreamExt, stream};
 
+use super::job::RegisterJob;
 use super::merging;
 use super::tasks::{BESIDE_MAX, all_written, check_keys, each, start};
-use crate::commands::plan::{Finish, Plan, Step};
-use crate::commands::spec::{Answer, Handler, Running, Spec};
+use crate::commands::plan::{Finish, Plan, Step, finished};
+use crate::commands::spec::{Handler, Running, Spec};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::atomic::{Charged, Done, Job, Returned};
+use crate::keyspace::atomic::Charged;
 use crate::keyspace::databases::Keyspace;
 use crate::keyspace::quorum::Fetched;
 use crate::machine::time;
 use crate::reply_budget::ReplyValues;
 use crate::requests::RegisterName;
-use crate::session::Caller;
+use crate::session::{Caller, Session};
 
-/// A worker makes the reply from items with more bytes.
-const INLINE_ITEMS_LEN_MAX: usize = 512 << 10;
-
-/// Starts a command, whether or not the result is polled.
+/// Starts a command, whether or not the result is polled. If it `should_transact`, a command on one register joins the
+/// transactions of that key. Otherwise it goes straight to the proposer, which saves a round trip.
 pub(crate) fn begin(
-    caller: &Caller,
-    spec: &Spec,
+    session: &Session,
+    spec: &'static Spec,
     handler: Handler,
     keyspace: Keyspace,
     arguments: &[Bytes],
+    should_transact: bool,
 ) -> Result<Running, Failure> {
+    let caller = &session.caller;
+    let transact = || {
+        let job = RegisterJob::of_command(session, caller.db, keyspace, spec, arguments)?;
+        Ok(job.ok_or_else(|| Failure::needs_bundle(spec.name))?.enqueue(caller))
+    };
     match (handler, keyspace) {
+        (_, Keyspace::Bundle(_)) => transact(),
         // `SET`, `EXPIRE` and the like on a key that merges.
         (Handler::Both(plan, plain), Keyspace::Quorum)
             if merging::is_edit(&caller.front_end, spec, arguments) =>
@@ -52,80 +57,18 @@ pub(crate) fn begin(
             run(caller, keyspace, plan)
         }
         (Handler::Sequence(_), Keyspace::Quorum) => Err(caller.front_end.refuse(&spec.name.to_uppercase())),
-        (Handler::Sequence(start), Keyspace::Atomic(db)) => start(caller, db, arguments),
-        (Handler::Reads(plan), _) | (Handler::Both(plan, _) | Handler::Atomic(plan), Keyspace::Atomic(_)) => {
-            run(caller, keyspace, plan(arguments)?)
+        (Handler::Sequence(start), Keyspace::Registers(db)) => start(caller, db, arguments),
+        (Handler::Reads(planner), Keyspace::Quorum) => run(caller, keyspace, planner(arguments)?),
+        (
+            Handler::Reads(planner) | Handler::Both(planner, _) | Handler::Atomic(planner),
+            Keyspace::Registers(_),
+        ) => {
+            if should_transact {
+                return transact();
+            }
+            let plan = planner(arguments)?;
+            if plan.is_sequence() { transact() } else { run(caller, keyspace, plan) }
         }
-    }
-}
-
-/// Starts a command on one register as a transaction, behind the earlier transactions of that key.
-pub(crate) fn begin_in_line(
-    caller: &Caller,
-    db: u8,
-    Plan { mut steps, finish }: Plan,
-) -> Result<Running, Failure> {
-    let Step { key, command, count } = steps.remove(0);
-    enqueue(caller, RegisterName { db, key: key.clone() }, Job::Command { key, command, count }, Some(finish))
-}
-
-/// Queues a job as a transaction of its own. A command needs its plan's `finish`. A script's messages leave when the
-/// connection takes the reply, and so in the order of its pipeline.
-pub(crate) fn enqueue(
-    caller: &Caller,
-    name: RegisterName,
-    job: Job,
-    finish: Option<Finish>,
-) -> Result<Running, Failure> {
-    caller.note_register_change();
-    let front_end = caller.front_end.clone();
-    let transaction = front_end.registers.run_pipelined(name, job, Some(caller.client_id));
-    Ok(Box::pin(async move {
-        let (done, _charge) = transaction.await?;
-        reply_of(&front_end, done, finish).await
-    }))
-}
-
-/// The client's reply for a job that is done.
-pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Finish>) -> Answer {
-    match done {
-        Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
-        Done::Procedure(returned) => finish_script(front_end, returned).await,
-        Done::Revisions(_) | Done::Popped(..) => {
-            unreachable!("`WATCH` and blocking pops make their own replies")
-        }
-    }
-}
-
-/// Publishes a script's messages at once. The result is its reply, once they have arrived.
-pub(crate) fn finish_script(
-    front_end: &FrontEnd,
-    returned: Returned,
-) -> impl Future<Output = Result<Reply, Failure>> + use<> {
-    // The script's writes are done, so a message that finds no room is lost: delivery is at most once.
-    let sent: Vec<_> =
-        returned.messages.into_iter().filter_map(|message| front_end.publish(message).ok()).collect();
-    async move {
-        futures::future::join_all(sent).await;
-        returned.answer
-    }
-}
-
-/// Makes a plan's reply, on a worker if that may take long: `LCS`, `SINTER` and the like combine whole values, and a
-/// long reply may have millions of items.
-pub(crate) async fn finished(
-    front_end: &FrontEnd,
-    finish: Finish,
-    replies: impl AsRef<[StepReply]> + Send + 'static,
-) -> Answer {
-    let takes_long = |reply: &StepReply| {
-        matches!(reply, StepReply::Whole(Some(_)))
-            || matches!(reply, StepReply::Items(_, items) if items.bytes().len() > INLINE_ITEMS_LEN_MAX)
-    };
-    if replies.as_ref().iter().any(takes_long) {
-        Box::pin(front_end.workers.run(move || finish(replies.as_ref()))).await?
-    } else {
-        finish(replies.as_ref())
     }
 }
 
@@ -171,7 +114,7 @@ fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, F
     Ok(match keyspace {
         // The step is under way, and needs no task.
         Keyspace::Quorum => Box::pin(async move { finished(&front_end, finish, step.await?.0).await }),
-        Keyspace::Atomic(_) => start_steps(front_end, finish, step),
+        Keyspace::Registers(_) | Keyspace::Bundle(_) => start_steps(front_end, finish, step),
     })
 }
 
@@ -220,7 +163,7 @@ pub(crate) fn run_step(
             let got = caller.get(&key);
             Either::Left(async move { Ok((command.run(&mut slot(&*got.await?)), None)) })
         }
-        Keyspace::Atomic(db) => {
+        Keyspace::Registers(db) | Keyspace::Bundle(db) => {
             let registers = caller.front_end.registers.clone();
             // Boxed, to keep the future of a quorum read small.
             Either::Right(async move { registers.run(RegisterName { db, key }, command).await }.boxed())

@@ -2,9 +2,12 @@
 //!
 //! ```text
 //!   request ──lookup──> a row of the table ──execute──> its handler ──> a plan, or a task ──> keyspace
+//!                                                                          └──> a job ──> a transaction
 //! ```
-//! A new command is a row in [`table`] and a handler. If it works on the value of one key, its handler is an arm in a
-//! parser of the crate `dkvs-commands`, and otherwise a function in [`handlers`].
+//! A new command is a row in [`table`] and one function:
+//! - If existing commands on single keys add up to it, a function in [`handlers`] lists them as a [`plan`]. That serves
+//!   registers and bundles, scripts and `MULTI`, and needs no change of the servers.
+//! - A new operation on a value belongs to the crate `dkvs-commands`. Servers run those too, so it needs a new protocol.
 
 pub(crate) mod lookup;
 
@@ -16,6 +19,8 @@ pub(crate) mod spec;
 
 pub(crate) mod execute;
 pub(crate) mod merging;
+
+pub(crate) mod job;
 
 pub(crate) mod call;
 

@@ -1,7 +1,8 @@
 //! A Redis command as commands on single keys.
 //!
-//! A plan says what to run and how to make the reply, but not where. Its steps run concurrently on registers, in order
-//! within a transaction, on the results of quorum reads, or as edits of keys that merge.
+//! A plan says what to run and how to make the reply, but not where. Its steps run in order within a transaction, if
+//! one register has all their keys. Otherwise they run concurrently: on registers, on the results of quorum reads, or as
+//! edits of keys that merge.
 
 use std::collections::HashMap;
 use std::iter;
@@ -12,12 +13,16 @@ use dkvs_resp::{Grouping, Packed, Reply};
 use smallvec::{SmallVec, smallvec};
 
 use crate::failure::Failure;
+use crate::front_end::FrontEnd;
 
 /// A reply with more items stays packed until it is sent.
 const UNPACKED_ITEMS_MAX: usize = 1_024;
 
+/// A worker makes the reply from items with more bytes.
+const INLINE_ITEMS_LEN_MAX: usize = 512 << 10;
+
 pub(crate) struct Plan {
-    /// No two have the same key, unless `XREAD` names a stream twice.
+    /// Each has another key, or all have the same one. Only `XREAD` may mix the two.
     pub(crate) steps: SmallVec<[Step; 1]>,
     pub(crate) finish: Finish,
 }
@@ -68,7 +73,18 @@ impl Plan {
 
     /// Whether it needs no agreement.
     pub(crate) fn merges(&self) -> bool {
-        self.steps.iter().all(|step| step.command.merges())
+        !self.is_sequence() && self.steps.iter().all(|step| step.command.merges())
+    }
+
+    /// The key, if all steps have the same.
+    pub(crate) fn only_key(&self) -> Option<&Bytes> {
+        let key = &self.steps.first()?.key;
+        self.steps.iter().all(|step| step.key == key).then_some(key)
+    }
+
+    /// Whether it has several steps on one key, between which no other client may come.
+    pub(crate) fn is_sequence(&self) -> bool {
+        self.steps.len() > 1 && self.only_key().is_some()
     }
 
     pub(crate) fn is_read(&self) -> bool {
@@ -92,6 +108,24 @@ impl Distinct {
         };
         let indices = keys.iter().map(index_of).collect();
         Self { names, counts, indices }
+    }
+}
+
+/// Makes a plan's reply, on a worker if that may take long: `LCS`, `SINTER` and the like combine whole values, and a
+/// long reply may have millions of items.
+pub(crate) async fn finished(
+    front_end: &FrontEnd,
+    finish: Finish,
+    replies: impl AsRef<[StepReply]> + Send + 'static,
+) -> Result<Reply, Failure> {
+    let takes_long = |reply: &StepReply| {
+        matches!(reply, StepReply::Whole(Some(_)))
+            || matches!(reply, StepReply::Items(_, items) if items.bytes().len() > INLINE_ITEMS_LEN_MAX)
+    };
+    if replies.as_ref().iter().any(takes_long) {
+        Box::pin(front_end.workers.run(move || finish(replies.as_ref()))).await?
+    } else {
+        finish(replies.as_ref())
     }
 }
 

@@ -97,7 +97,6 @@ impl Connection {
         };
         let client_name = words::shortened(&self.session.client.about().name);
         let db = self.session.caller.db;
-        let keyspace = if db == 0 { front_end.databases.db0() } else { Some(Keyspace::Atomic(db)) };
         let command = SlowCommand {
             time_ms: 0,
             duration_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
@@ -111,7 +110,7 @@ impl Connection {
             command,
             name: spec.name,
             first_key: keys_of(spec, arguments).next().map(|key| words::shortened(key)),
-            bundle: keyspace.and_then(Keyspace::bundle),
+            bundle: front_end.databases.keyspace(db).and_then(Keyspace::bundle),
             end: Instant::now(),
             blame: Blame::Unknown,
         }))
@@ -138,7 +137,7 @@ impl Connection {
         }
         match self.db0.as_ref()?.as_ref().ok()? {
             Keyspace::Quorum => Some(KeySpace::Keys),
-            Keyspace::Atomic(db) => Some(KeySpace::Database(*db)),
+            Keyspace::Registers(db) | Keyspace::Bundle(db) => Some(KeySpace::Database(*db)),
         }
     }
 }

@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep};
 
 use super::pipeline::outcome;
 use super::{Connection, End};
-use crate::commands::execute::finished;
 use crate::commands::handlers::values::with_key;
 use crate::commands::plan::answer;
+use crate::commands::plan::finished;
 use crate::commands::spec::Spec;
 use crate::failure::Failure;
 use crate::keyspace::blocked::{KEYS_MAX, Waiter, Wanted};
@@ -95,7 +95,7 @@ impl Connection {
         }
         match self.keyspace(self.session.caller.db).await? {
             keyspace if pop.is_move() && keyspace.bundle().is_none() => Err(Failure::needs_bundle(spec.name)),
-            Keyspace::Atomic(db) => Ok((pop, db)),
+            Keyspace::Registers(db) | Keyspace::Bundle(db) => Ok((pop, db)),
             Keyspace::Quorum => Err(self.session.front_end().refuse(&spec.name.to_uppercase())),
         }
     }

@@ -95,7 +95,8 @@ impl Connection {
                 let answer = answer(spec, arguments, |command| Some(command.run(&mut Slot::new(value, 0))))?;
                 Some((hit, answer))
             }
-            Keyspace::Atomic(db) => {
+            Keyspace::Bundle(_) => None,
+            Keyspace::Registers(db) => {
                 let hit = cluster.find_register(*db, key)?;
                 let answer = answer(spec, arguments, |command| cluster.run_on_hit(&hit, command))?;
                 Some((hit, answer))

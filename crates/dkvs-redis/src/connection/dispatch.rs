@@ -12,22 +12,17 @@ use super::io::WRITE_LEN;
 use super::pacing::pace_commands;
 use super::under_way::{CachedRead, Held, Stage, Trace, UnderWay};
 use super::{Connection, End};
-use crate::commands::call::CallJob;
-use crate::commands::execute::enqueue;
+use crate::commands::job::RegisterJob;
 use crate::commands::lookup::checked;
-use crate::commands::plan::Finish;
 use crate::commands::spec::{Access, Answer, Execution, Handler, Spec};
 use crate::commands::table::COMMANDS;
 use crate::commands::{merging, missing};
 use crate::connection::footprint::Footprint;
 use crate::connection::multi::Queue;
 use crate::failure::Failure;
-use crate::keyspace::atomic::Job;
 use crate::keyspace::databases::Keyspace;
 use crate::peers::drain::WhileDraining;
-use crate::requests::RegisterName;
-use crate::scripts::Invocation;
-use crate::scripts::eval::{eval, parse_eval};
+use crate::scripts::eval::{parse_eval, start_keyless};
 use crate::session::Replies;
 
 impl Connection {
@@ -130,7 +125,7 @@ impl Connection {
     /// The keys of database `db`.
     pub(super) async fn keyspace(&mut self, db: u8) -> Result<Keyspace, Failure> {
         if db != 0 {
-            return Ok(Keyspace::Atomic(db));
+            return Ok(Keyspace::numbered(db));
         }
         let databases = &self.session.front_end().databases;
         let db0 = match self.db0.take().or_else(|| databases.db0().map(Ok)) {
@@ -143,15 +138,6 @@ impl Connection {
     /// The keys that a command works on while `db` is selected.
     async fn keyspace_of(&mut self, spec: &Spec, db: u8) -> Result<Keyspace, Failure> {
         if spec.uses_database() { self.keyspace(db).await } else { Ok(Keyspace::Quorum) }
-    }
-
-    /// The keys that a script may touch. In a bundle it need not declare any.
-    pub(super) async fn script_keyspace(&mut self, invocation: &Invocation) -> Result<Keyspace, Failure> {
-        match self.keyspace(invocation.db).await {
-            Ok(keyspace) if keyspace.bundle().is_some() => Ok(keyspace),
-            keyspace if invocation.has_keys() => keyspace,
-            Ok(_) | Err(_) => Ok(Keyspace::Quorum),
-        }
     }
 
     /// Forgets the watched key, and returns the commands since `MULTI`.
@@ -235,28 +221,27 @@ impl Connection {
             Some(_) | None => Instant::now(),
         };
         let mut keyspace = self.keyspace_of(spec, self.session.caller.db).await;
-        if let Some(db) = keyspace.as_ref().ok().and_then(|keyspace| keyspace.bundle()) {
-            let job = CallJob::in_bundle(&self.session, self.session.caller.db, spec, &arguments);
-            return Box::pin(self.start_in_bundle(spec, db, job, begun, Trace::of(arguments))).await;
-        }
         if access == Access::Publish
             && let Err(failure) = Box::pin(self.session.front_end().peers.check_protocol()).await
         {
             keyspace = Err(failure);
         }
-        let access = match keyspace {
+        let mut footprint = match keyspace {
+            // The bundle's queue keeps its commands in order, so none waits for another here.
+            Ok(Keyspace::Bundle(_)) => Footprint::of(Access::Replace, None),
             // Commands on a register run one after the other, unless they share a transaction.
-            Ok(Keyspace::Atomic(_)) if access != Access::All => Access::Change,
+            Ok(Keyspace::Registers(_)) if access != Access::All => {
+                Footprint::new(spec, Access::Change, &arguments)
+            }
             // Edits keep their order in the key's queue. These two may be mere reads, which do not pass there.
             Ok(Keyspace::Quorum)
                 if merging::is_edit(self.session.front_end(), spec, &arguments)
                     && !matches!(spec.name, "getex" | "bitfield") =>
             {
-                Access::Replace
+                Footprint::new(spec, Access::Replace, &arguments)
             }
-            Ok(_) | Err(_) => access,
+            Ok(_) | Err(_) => Footprint::new(spec, access, &arguments),
         };
-        let mut footprint = Footprint::new(spec, access, &arguments);
         let held = Held { handler, keyspace, arguments };
         while !self.has_free_slot() {
             self.retire().await?;
@@ -285,27 +270,9 @@ impl Connection {
         if self.make_way(&mut footprint, true).await? {
             self.push(spec, footprint, Stage::Held(Box::new(held)), begun, Trace::default());
         } else {
-            let running = held.start(&self.session.caller, spec, &footprint);
+            let running = held.start(&self.session, spec, &footprint);
             self.push(spec, footprint, Stage::Running(running), begun, Trace::of(held.arguments));
         }
-        Ok(())
-    }
-
-    /// The bundle's queue keeps its commands in order, so none waits for another here.
-    async fn start_in_bundle(
-        &mut self,
-        spec: &'static Spec,
-        db: u8,
-        job: Result<(Job, Option<Finish>), Failure>,
-        begun: Instant,
-        trace: Trace,
-    ) -> Result<(), End> {
-        let mut footprint = Footprint::of(Access::Replace, None);
-        self.make_way(&mut footprint, false).await?;
-        let name = RegisterName::of_bundle(db);
-        let running = job.and_then(|(job, finish)| enqueue(&self.session.caller, name, job, finish));
-        let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
-        self.push(spec, footprint, Stage::Running(running), begun, trace);
         Ok(())
     }
 
@@ -323,17 +290,22 @@ impl Connection {
             }
         };
         let trace = Trace { script: Some(invocation.clone()), ..Trace::of(arguments) };
-        let keyspace = self.script_keyspace(&invocation).await;
-        if let Some(db) = keyspace.as_ref().ok().and_then(|keyspace| keyspace.bundle()) {
-            return self
-                .start_in_bundle(spec, db, Ok((Job::Procedure(invocation), None)), begun, trace)
-                .await;
-        }
+        let keyspace = match self.keyspace(db).await {
+            // Such a script runs even while database 0 has no mode.
+            Err(_) if !invocation.has_keys() => Ok(Keyspace::Quorum),
+            keyspace => keyspace,
+        };
+        let job = keyspace.as_ref().ok().and_then(|keyspace| RegisterJob::of_script(*keyspace, &invocation));
         // A register's queue keeps its scripts in order. Any other script waits for the whole pipeline.
-        let key = if matches!(keyspace, Ok(Keyspace::Atomic(_))) { invocation.only_key() } else { None };
-        let mut footprint = Footprint::of(if key.is_some() { Access::Replace } else { Access::All }, key);
+        let mut footprint = match &job {
+            Some(job) => Footprint::of(Access::Replace, [&job.register.key]),
+            None => Footprint::of(Access::All, None),
+        };
         self.make_way(&mut footprint, false).await?;
-        let running = keyspace.and_then(|keyspace| eval(&self.session.caller, keyspace, invocation));
+        let running = match job {
+            Some(job) => Ok(job.enqueue(&self.session.caller)),
+            None => keyspace.and_then(|keyspace| start_keyless(&self.session.caller, keyspace, invocation)),
+        };
         let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
         self.push(spec, footprint, Stage::Running(running), begun, trace);
         Ok(())

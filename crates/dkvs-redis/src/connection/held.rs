@@ -24,7 +24,7 @@ impl Connection {
         self.confirm_hits().await;
         self.end_wave().await;
         let commands = self.under_way.make_contiguous();
-        let caller = &self.session.caller;
+        let session = &self.session;
         for index in 0..commands.len() {
             let (earlier, [command, later @ ..]) = commands.split_at_mut(index) else { continue };
             let Stage::Held(held) = &mut command.stage else { continue };
@@ -37,9 +37,9 @@ impl Connection {
                     footprint.join();
                 }
             }
-            footprint.begin_in(caller.front_end.reads.generation());
+            footprint.begin_in(session.front_end().reads.generation());
             if !earlier.iter().any(|other| other.excludes(footprint)) {
-                let running = held.start(caller, command.spec, footprint);
+                let running = held.start(session, command.spec, footprint);
                 command.trace.arguments = std::mem::take(&mut held.arguments);
                 command.stage = Stage::Running(running);
             }

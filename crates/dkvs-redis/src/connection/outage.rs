@@ -29,11 +29,7 @@ impl Connection {
     /// A cluster that is too old for bundles has none, and its error says so.
     fn is_in_bundle(&self) -> bool {
         let front_end = self.session.front_end();
-        let keyspace = match self.session.caller.db {
-            0 => front_end.databases.db0(),
-            db => Some(Keyspace::Atomic(db)),
-        };
-        keyspace.and_then(Keyspace::bundle).is_some()
+        matches!(front_end.databases.keyspace(self.session.caller.db), Some(Keyspace::Bundle(_)))
             && front_end.cluster.ring().features().speaks(BUNDLES_PROTOCOL)
     }
 

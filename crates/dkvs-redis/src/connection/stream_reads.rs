@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::pipeline::outcome;
 use super::{Connection, End};
-use crate::commands::execute::finished;
 use crate::commands::handlers::streams::{is_enough, reply_to};
+use crate::commands::plan::finished;
 use crate::commands::spec::Spec;
 use crate::failure::Failure;
 use crate::keyspace::atomic::Registers;
@@ -92,7 +92,7 @@ impl Connection {
             )));
         }
         match self.keyspace(self.session.caller.db).await? {
-            Keyspace::Atomic(db) => {
+            Keyspace::Registers(db) | Keyspace::Bundle(db) => {
                 Ok(StreamReader { read, db, registers: self.session.front_end().registers.clone() })
             }
             Keyspace::Quorum => Err(self.session.front_end().refuse(&spec.name.to_uppercase())),

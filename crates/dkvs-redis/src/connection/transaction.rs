@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::{BlockingPop, Class, Command, CommandError};
+use dkvs_commands::{BlockingPop, Class, Command};
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_resp::Reply;
 use tokio::time::Instant;
@@ -22,12 +22,11 @@ use super::activity::LONG_REPLY_LEN;
 use super::pacing::pace_commands;
 use super::pipeline::outcome;
 use super::{Connection, End};
-use crate::commands::call::CallJob;
-use crate::commands::execute::reply_of;
 use crate::commands::handlers::pubsub;
 use crate::commands::handlers::scripting::load_script;
+use crate::commands::job::{RegisterJob, reply_of};
 use crate::commands::plan::{Finish, Plan, Step};
-use crate::commands::spec::{Answer, Execution};
+use crate::commands::spec::{Answer, Execution, Spec};
 use crate::connection::multi::Queued;
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::atomic::{Done, Job, Procedure, Watched};
@@ -48,8 +47,8 @@ const AFTER_OUTAGE: Failure = Failure::of(
 
 /// What a queued command does.
 enum ExecStep {
-    /// It works on this register. A command comes with the finish of its plan.
-    Job(RegisterName, Job, Option<Finish>),
+    /// It works on one register.
+    Job(RegisterJob),
     /// It works on this key that merges.
     Edit(Bytes, Command, Finish),
     /// Its arguments are wrong.
@@ -69,7 +68,7 @@ enum ReplySource {
 
 impl ExecStep {
     fn name(&self) -> Option<&RegisterName> {
-        if let Self::Job(name, ..) = self { Some(name) } else { None }
+        if let Self::Job(job) = self { Some(&job.register) } else { None }
     }
 }
 
@@ -109,7 +108,7 @@ async fn take_jobs(parts: Vec<(ExecStep, Queued)>) -> (Vec<Job>, Vec<(ReplySourc
     let mut sources = Vec::with_capacity(parts.len());
     for (part, queued) in parts {
         let source = match part {
-            ExecStep::Job(_, job, finish) => {
+            ExecStep::Job(RegisterJob { job, finish, .. }) => {
                 jobs.push(job);
                 ReplySource::Job(finish)
             }
@@ -126,7 +125,7 @@ async fn take_jobs(parts: Vec<(ExecStep, Queued)>) -> (Vec<Job>, Vec<(ReplySourc
 fn scripts_in(parts: &[(ExecStep, Queued)]) -> Vec<(usize, Arc<dyn Procedure>)> {
     let mut scripts = Vec::new();
     for (index, (part, queued)) in parts.iter().enumerate() {
-        if let ExecStep::Job(_, Job::Procedure(script), _) = part
+        if let ExecStep::Job(RegisterJob { job: Job::Procedure(script), .. }) = part
             && matches!(queued.spec.run, Execution::Script)
         {
             scripts.push((index, script.clone()));
@@ -208,77 +207,54 @@ impl Connection {
         if let Some(failure) = keyless_failure {
             return ExecStep::Wrong(failure);
         }
-        if (spec.uses_database() || matches!(spec.run, Execution::Script))
-            && let Some(bundle) = self.keyspace(*db).await.ok().and_then(Keyspace::bundle)
-        {
-            let job = if spec.uses_database() {
-                CallJob::in_bundle(&self.session, *db, spec, arguments)
-            } else {
-                parse_eval(&self.session, *db, spec, arguments)
-                    .await
-                    .map(|script| (Job::Procedure(script), None))
-            };
-            let step = |(job, finish)| ExecStep::Job(RegisterName::of_bundle(bundle), job, finish);
-            return job.map_or_else(ExecStep::Wrong, step);
-        }
-        let (key, job, finish) = if matches!(spec.run, Execution::Script) {
-            match parse_eval(&self.session, *db, spec, arguments).await {
-                Ok(invocation) => match invocation.only_key() {
-                    Some(key) => (key.clone(), Job::Procedure(invocation), None),
-                    None => return if invocation.has_keys() { ExecStep::Alone } else { ExecStep::Keyless },
-                },
+        if matches!(spec.run, Execution::Script) {
+            let invocation = match parse_eval(&self.session, *db, spec, arguments).await {
+                Ok(invocation) => invocation,
                 Err(failure) => return ExecStep::Wrong(failure),
-            }
-        } else {
-            match spec.planner().map(|plan| plan(arguments)) {
-                Some(Ok(Plan { steps, finish })) => match steps.into_inner() {
-                    Ok([Step { key, command, count }]) => {
-                        (key.clone(), Job::Command { key, command, count }, Some(finish))
-                    }
-                    Err(_) => return ExecStep::Alone,
-                },
-                // It tries several keys one after the other.
-                Some(Err(_))
-                    if spec.is_blocking
-                        && BlockingPop::parse(&arguments[0], &arguments[1..])
-                            .is_ok_and(|pop| !pop.is_move()) =>
-                {
-                    return ExecStep::Alone;
-                }
-                // Plans have the limits of registers.
-                Some(Err(failure))
-                    if failure.is_limit() && self.keyspace(*db).await == Ok(Keyspace::Quorum) =>
-                {
-                    return ExecStep::Alone;
-                }
-                Some(Err(failure)) => return ExecStep::Wrong(failure),
-                None => return if spec.operation().is_some() { ExecStep::Alone } else { ExecStep::Keyless },
-            }
+            };
+            let keyspace = self.keyspace(*db).await.ok();
+            return match keyspace.and_then(|keyspace| RegisterJob::of_script(keyspace, &invocation)) {
+                Some(job) => ExecStep::Job(job),
+                None if invocation.has_keys() => ExecStep::Alone,
+                None => ExecStep::Keyless,
+            };
+        }
+        if !spec.uses_database() {
+            return if spec.operation().is_some() { ExecStep::Alone } else { ExecStep::Keyless };
+        }
+        let keyspace = match self.keyspace(*db).await {
+            Ok(Keyspace::Quorum) => return self.quorum_part(spec, arguments),
+            Ok(keyspace) => keyspace,
+            Err(_) => return ExecStep::Alone,
         };
-        match self.keyspace(*db).await {
-            Ok(Keyspace::Atomic(db)) => match job {
-                Job::Command { command, .. } if command.is_too_long() => {
-                    ExecStep::Wrong(CommandError::TooLong.into())
-                }
-                // `LCS`, `SUNION` and their kin can meet a limit in their reply, so they make it before the commit.
-                Job::Command { command: Command::Fetch, .. } => ExecStep::Job(
-                    RegisterName { db, key },
-                    CallJob::of(&self.session, db, spec, arguments.clone()),
-                    None,
-                ),
-                Job::Command { .. } | Job::Procedure(_) | Job::Watch { .. } | Job::Pop(..) | Job::Flush => {
-                    ExecStep::Job(RegisterName { db, key }, job, finish)
-                }
-            },
-            Ok(Keyspace::Quorum) => match (job, finish) {
-                (Job::Command { command, count: 1, .. }, Some(finish))
+        match RegisterJob::of_command(&self.session, *db, keyspace, spec, arguments) {
+            Ok(Some(job)) => ExecStep::Job(job),
+            Ok(None) => ExecStep::Alone,
+            // A pop has no plan for several registers, because it tries them one after the other.
+            Err(_)
+                if spec.is_blocking
+                    && BlockingPop::parse(&arguments[0], &arguments[1..]).is_ok_and(|pop| !pop.is_move()) =>
+            {
+                ExecStep::Alone
+            }
+            Err(failure) => ExecStep::Wrong(failure),
+        }
+    }
+
+    /// Among quorum keys, only those that merge can take several commands in one step.
+    fn quorum_part(&self, spec: &Spec, arguments: &[Bytes]) -> ExecStep {
+        match spec.planner().map(|planner| planner(arguments)) {
+            Some(Ok(Plan { steps, finish })) => match steps.into_inner() {
+                Ok([Step { key, command, count: 1 }])
                     if command.merges() && self.session.front_end().merges(&key) =>
                 {
                     ExecStep::Edit(key, command, finish)
                 }
-                _ => ExecStep::Alone,
+                Ok(_) | Err(_) => ExecStep::Alone,
             },
-            Err(_) => ExecStep::Alone,
+            // Plans have the limits of registers, which do not count here.
+            Some(Err(failure)) if !failure.is_limit() => ExecStep::Wrong(failure),
+            Some(Err(_)) | None => ExecStep::Alone,
         }
     }
 

@@ -11,13 +11,13 @@ use dkvs_resp::Version;
 use tokio::time::Instant;
 
 use super::footprint::Footprint;
-use crate::commands::execute::{begin, begin_in_line};
+use crate::commands::execute::begin;
 use crate::commands::spec::{Answer, Handler, Running, Spec};
 use crate::failure::Failure;
 use crate::keyspace::atomic::Procedure;
 use crate::keyspace::databases::Keyspace;
 use crate::scripts::Invocation;
-use crate::session::Caller;
+use crate::session::Session;
 
 /// A command whose reply is not written yet.
 pub(super) struct UnderWay {
@@ -107,18 +107,14 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// Whether it can run as a transaction of its register.
+    /// Whether a pipeline may choose to run it as a transaction of its register.
     pub(super) fn may_join(&self, spec: &Spec) -> bool {
-        matches!(self.keyspace, Ok(Keyspace::Atomic(_))) && spec.planner().is_some()
+        matches!(self.keyspace, Ok(Keyspace::Registers(_))) && spec.planner().is_some()
     }
 
-    pub(super) fn start(&self, caller: &Caller, spec: &Spec, footprint: &Footprint) -> Running {
-        let running = self.keyspace.clone().and_then(|keyspace| match (keyspace, spec.planner()) {
-            (Keyspace::Atomic(db), Some(plan)) if footprint.has_joined() => {
-                begin_in_line(caller, db, plan(&self.arguments)?)
-            }
-            _ => begin(caller, spec, self.handler, keyspace, &self.arguments),
-        });
-        running.unwrap_or_else(|failure| Box::pin(ready(Err(failure))))
+    pub(super) fn start(&self, session: &Session, spec: &'static Spec, footprint: &Footprint) -> Running {
+        let begin =
+            |keyspace| begin(session, spec, self.handler, keyspace, &self.arguments, footprint.has_joined());
+        self.keyspace.clone().and_then(begin).unwrap_or_else(|failure| Box::pin(ready(Err(failure))))
     }
 }

@@ -23,7 +23,7 @@ impl Connection {
         let db = match self.keyspace(self.session.caller.db).await {
             Ok(Keyspace::Quorum) if is_one_key => return Err(self.session.front_end().refuse("WATCH")),
             Ok(Keyspace::Quorum) => return Err(several_keys()),
-            Ok(Keyspace::Atomic(db)) => Ok(db),
+            Ok(Keyspace::Registers(db) | Keyspace::Bundle(db)) => Ok(db),
             Err(failure) => Err(failure),
         };
         // A client may send `EXEC` before it reads an error here, so that must not run unguarded.

@@ -32,17 +32,21 @@ const VOTE_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keyspace {
     Quorum,
-    /// The registers of this namespace, or the keys of this bundle.
-    Atomic(u8),
+    /// Each key is a register, in the namespace with this number.
+    Registers(u8),
+    /// All keys are in one register, the bundle with this number.
+    Bundle(u8),
 }
 
 impl Keyspace {
+    /// The keys of any database but 0.
+    pub(crate) fn numbered(db: u8) -> Self {
+        if BUNDLES.contains(&db) { Self::Bundle(db) } else { Self::Registers(db) }
+    }
+
     /// The database, if it is a bundle.
     pub(crate) fn bundle(self) -> Option<u8> {
-        match self {
-            Self::Atomic(db) if BUNDLES.contains(&db) => Some(db),
-            Self::Atomic(_) | Self::Quorum => None,
-        }
+        if let Self::Bundle(db) = self { Some(db) } else { None }
     }
 }
 
@@ -103,9 +107,14 @@ impl Databases {
         }
         Some(match mode {
             Db0::Quorum => Keyspace::Quorum,
-            Db0::Atomic => Keyspace::Atomic(0),
-            Db0::Bundle => Keyspace::Atomic(BUNDLES.start),
+            Db0::Atomic => Keyspace::Registers(0),
+            Db0::Bundle => Keyspace::Bundle(BUNDLES.start),
         })
+    }
+
+    /// The keys of any database, if the front end can serve it now.
+    pub(crate) fn keyspace(&self, db: u8) -> Option<Keyspace> {
+        if db == 0 { self.db0() } else { Some(Keyspace::numbered(db)) }
     }
 
     /// Like [`Databases::db0`], but waits briefly for a view that is about to be decided.

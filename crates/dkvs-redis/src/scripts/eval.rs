@@ -6,8 +6,8 @@ use bytes::Bytes;
 use dkvs_lua::SHA_LEN;
 
 use super::{Invocation, Keyless};
-use crate::commands::execute::{enqueue, finish_script};
 use crate::commands::handlers::scripting::{load_script, split_eval};
+use crate::commands::job::{RegisterJob, finish_script};
 use crate::commands::spec::{Running, Spec};
 use crate::commands::tasks::start;
 use crate::failure::Failure;
@@ -54,15 +54,12 @@ pub(crate) async fn parse_eval(
     }))
 }
 
-/// Starts a script. With one register it joins that key's transactions at once.
-pub(crate) fn eval(
+/// Starts a script whose register is not known. Its first run has no key, and ends at the first one that it touches.
+pub(crate) fn start_keyless(
     caller: &Caller,
     keyspace: Keyspace,
     invocation: Arc<Invocation>,
 ) -> Result<Running, Failure> {
-    if let (Keyspace::Atomic(db), Some(key)) = (keyspace, invocation.only_key()) {
-        return enqueue(caller, RegisterName { db, key: key.clone() }, Job::Procedure(invocation), None);
-    }
     let caller = caller.clone();
     start(async move {
         let front_end = &caller.front_end;
@@ -70,8 +67,9 @@ pub(crate) fn eval(
         match (front_end.workers.run(move || first.run_keyless()).await??, keyspace) {
             (Keyless::Returned(returned), _) => finish_script(front_end, returned).await,
             (Keyless::Touched(_), Keyspace::Quorum) => Err(front_end.refuse("EVAL")),
-            (Keyless::Touched(key), Keyspace::Atomic(db)) => {
-                enqueue(&caller, RegisterName { db, key }, Job::Procedure(invocation), None)?.await
+            (Keyless::Touched(key), Keyspace::Registers(db) | Keyspace::Bundle(db)) => {
+                let register = RegisterName { db, key };
+                RegisterJob { register, job: Job::Procedure(invocation), finish: None }.enqueue(&caller).await
             }
         }
     })

@@ -51,12 +51,10 @@ pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Runni
     let front_end = caller.front_end.clone();
     caller.note_register_change();
     start(async move {
-        let keyspace =
-            if to.db == 0 { front_end.databases.await_db0().await? } else { Keyspace::Atomic(to.db) };
-        if keyspace == Keyspace::Quorum {
-            return Err(front_end.refuse("COPY"));
-        } else if keyspace.bundle().is_some() {
-            return Err(CopyRequest::BEYOND_BUNDLE);
+        match if to.db == 0 { front_end.databases.await_db0().await? } else { Keyspace::numbered(to.db) } {
+            Keyspace::Quorum => return Err(front_end.refuse("COPY")),
+            Keyspace::Bundle(_) => return Err(CopyRequest::BEYOND_BUNDLE),
+            Keyspace::Registers(_) => {}
         }
         // This only saves a copy in vain: the write checks again that the destination is free.
         if !replaces

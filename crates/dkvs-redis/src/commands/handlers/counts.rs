@@ -104,7 +104,9 @@ async fn kept_count(caller: &Caller, keyspace: Keyspace) -> Option<u64> {
     }
     match keyspace {
         Keyspace::Quorum => Some(quorum_keys(caller).await),
-        Keyspace::Atomic(db) => cluster.register_counts(COUNTING_MAX).await?.get(usize::from(db)).copied(),
+        Keyspace::Registers(db) | Keyspace::Bundle(db) => {
+            cluster.register_counts(COUNTING_MAX).await?.get(usize::from(db)).copied()
+        }
     }
 }
 
@@ -157,7 +159,8 @@ async fn sample_registers(caller: &Caller) {
             let caller = &caller;
             let first = u8::from(caller.front_end.cluster.redis_db0() == Db0::Quorum);
             let counts = (first..DATABASES).map(|db| async move {
-                if let Ok(count) = count(sample(caller, Keyspace::Atomic(db)), SAMPLE_MIN, ready(None)).await
+                if let Ok(count) =
+                    count(sample(caller, Keyspace::Registers(db)), SAMPLE_MIN, ready(None)).await
                 {
                     caller.front_end.register_counts[usize::from(db)].store(count, Ordering::Relaxed);
                 }

@@ -59,7 +59,7 @@ pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, 
         let db0 = caller.front_end.databases.await_db0().await?;
         let others = 1..if cluster.has_registers() { DATABASES } else { 1 };
         let bundles = if has_bundles() { BUNDLES } else { 0..0 };
-        let others = others.chain(bundles).map(Keyspace::Atomic).filter(|other| *other != db0);
+        let others = others.chain(bundles).map(Keyspace::numbered).filter(|other| *other != db0);
         let keyspaces: Vec<_> = others.chain([db0]).collect();
         all_written(each(keyspaces, |keyspace| flush(&caller, keyspace)).await)?;
         Ok(Reply::OK)
@@ -82,23 +82,27 @@ pub(super) fn check_flush(is_allowed: bool, arguments: &[Bytes]) -> Result<(), F
 }
 
 async fn flush(caller: &Caller, keyspace: Keyspace) -> Result<(), Failure> {
-    if let Some(db) = keyspace.bundle() {
-        caller.note_register_change();
-        caller.front_end.registers.run_job(RegisterName::of_bundle(db), Job::Flush).await?;
-        return Ok(());
-    }
+    let listing = match keyspace {
+        // Also the keys that `GET` does not find, but that have an older sibling.
+        Keyspace::Quorum => Listing::Keys,
+        Keyspace::Registers(db) => Listing::Registers(db),
+        Keyspace::Bundle(db) => {
+            caller.note_register_change();
+            return caller
+                .front_end
+                .registers
+                .run_job(RegisterName::of_bundle(db), Job::Flush)
+                .await
+                .map(drop);
+        }
+    };
     let flush = Flush { caller, keyspace, may_have_deleted: false.into(), has_failed: false.into() };
-    let ended = flush.run().await;
+    let ended = flush.run(listing).await;
     if flush.may_have_deleted.into_inner() { ended.map_err(Failure::after_others) } else { ended }
 }
 
 impl Flush<'_> {
-    async fn run(&self) -> Result<(), Failure> {
-        let listing = match self.keyspace {
-            // Also the keys that `GET` does not find, but that have an older sibling.
-            Keyspace::Quorum => Listing::Keys,
-            Keyspace::Atomic(db) => Listing::Registers(db),
-        };
+    async fn run(&self, listing: Listing) -> Result<(), Failure> {
         let mut pages = self.caller.front_end.cluster.walk_keys(KeyWalk::of(listing));
         while let Some(page) = pages.next().await {
             each(page?.keys, |key| self.retry_delete(key)).await.into_iter().collect::<Result<(), _>>()?;

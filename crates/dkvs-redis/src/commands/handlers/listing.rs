@@ -163,7 +163,7 @@ pub(crate) fn randomkey(caller: &Caller, keyspace: Keyspace, _: &[Bytes]) -> Res
 pub(super) fn pages(caller: &Caller, keyspace: Keyspace, from: Partition, records: usize) -> KeyPages {
     let listing = match keyspace {
         Keyspace::Quorum => Listing::LastWrites,
-        Keyspace::Atomic(db) => Listing::Registers(db),
+        Keyspace::Registers(db) | Keyspace::Bundle(db) => Listing::Registers(db),
     };
     caller.front_end.cluster.walk_keys(KeyWalk { from, records, ..KeyWalk::of(listing) })
 }

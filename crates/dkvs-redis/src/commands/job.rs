@@ -1,0 +1,112 @@
+//! Makes a command or a script into a job for the [transactions](crate::keyspace::atomic) of one register.
+//!
+//! A pipeline and `EXEC` both ask here. A bundle is one register, so all its commands have a job.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_commands::{Command, CommandError};
+use dkvs_resp::Reply;
+
+use super::call::Call;
+use super::plan::{Finish, Plan, Step, finished};
+use super::spec::{Answer, Running, Spec};
+use crate::failure::Failure;
+use crate::front_end::FrontEnd;
+use crate::keyspace::atomic::{Done, Job, Returned};
+use crate::keyspace::databases::Keyspace;
+use crate::requests::RegisterName;
+use crate::scripts::Invocation;
+use crate::session::{Caller, Session};
+
+/// A job, with the register that it runs on.
+pub(crate) struct RegisterJob {
+    pub(crate) register: RegisterName,
+    pub(crate) job: Job,
+    /// Makes the reply of a [`Job::Command`], after the commit. A procedure makes its own.
+    pub(crate) finish: Option<Finish>,
+}
+
+impl RegisterJob {
+    /// `None` if no one register has all keys of the command. `db` is the database as the client has named it.
+    pub(crate) fn of_command(
+        session: &Session,
+        db: u8,
+        keyspace: Keyspace,
+        spec: &'static Spec,
+        words: &[Bytes],
+    ) -> Result<Option<Self>, Failure> {
+        let procedure = |register| {
+            let job = Job::Procedure(Arc::new(Call::new(session, db, spec, words)));
+            Ok(Some(Self { register, job, finish: None }))
+        };
+        let (register, Plan { steps, finish }) = match (keyspace, spec.planner()) {
+            (Keyspace::Bundle(db), Some(planner)) if spec.in_bundle.is_none() => {
+                (RegisterName::of_bundle(db), planner(words)?)
+            }
+            (Keyspace::Bundle(db), _) => return procedure(RegisterName::of_bundle(db)),
+            (Keyspace::Registers(db), Some(planner)) => {
+                let plan = planner(words)?;
+                let Some(key) = plan.only_key() else { return Ok(None) };
+                (RegisterName { db, key: key.clone() }, plan)
+            }
+            (Keyspace::Registers(_), None) | (Keyspace::Quorum, _) => return Ok(None),
+        };
+        match steps.into_inner() {
+            Ok([Step { command, .. }]) if command.is_too_long() => Err(CommandError::TooLong.into()),
+            // `LCS`, `SUNION` and their kin can meet a limit in their reply, so they make it before the commit.
+            Ok([Step { command: Command::Fetch, .. }]) | Err(_) => procedure(register),
+            Ok([Step { key, command, count }]) => {
+                Ok(Some(Self { register, job: Job::Command { key, command, count }, finish: Some(finish) }))
+            }
+        }
+    }
+
+    /// `None` if the script's register is not known before it runs. In a bundle it need not declare any key.
+    pub(crate) fn of_script(keyspace: Keyspace, invocation: &Arc<Invocation>) -> Option<Self> {
+        let register = match keyspace {
+            Keyspace::Bundle(db) => RegisterName::of_bundle(db),
+            Keyspace::Registers(db) => RegisterName { db, key: invocation.only_key()?.clone() },
+            Keyspace::Quorum => return None,
+        };
+        Some(Self { register, job: Job::Procedure(invocation.clone()), finish: None })
+    }
+
+    /// Queues it as a transaction of its own, behind the earlier ones of its register. A script's messages leave when
+    /// the connection takes the reply, and so in the order of its pipeline.
+    pub(crate) fn enqueue(self, caller: &Caller) -> Running {
+        let Self { register, job, finish } = self;
+        caller.note_register_change();
+        let front_end = caller.front_end.clone();
+        let transaction = front_end.registers.run_pipelined(register, job, Some(caller.client_id));
+        Box::pin(async move {
+            let (done, _charge) = transaction.await?;
+            reply_of(&front_end, done, finish).await
+        })
+    }
+}
+
+/// The client's reply for a job that is done.
+pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Finish>) -> Answer {
+    match done {
+        Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
+        Done::Procedure(returned) => finish_script(front_end, returned).await,
+        Done::Revisions(_) | Done::Popped(..) => {
+            unreachable!("`WATCH` and blocking commands make their own replies")
+        }
+    }
+}
+
+/// Publishes a script's messages at once. The result is its reply, once they have arrived.
+pub(crate) fn finish_script(
+    front_end: &FrontEnd,
+    returned: Returned,
+) -> impl Future<Output = Result<Reply, Failure>> + use<> {
+    // The script's writes are done, so a message that finds no room is lost: delivery is at most once.
+    let sent: Vec<_> =
+        returned.messages.into_iter().filter_map(|message| front_end.publish(message).ok()).collect();
+    async move {
+        futures::future::join_all(sent).await;
+        returned.answer
+    }
+}
