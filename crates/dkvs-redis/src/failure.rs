@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::fmt::Display;
 
 use dkvs::{Error, ErrorKind, QuorumKind};
-use dkvs_commands::{CommandError, ParseError, SEVERAL_KEYS_CURE};
+use dkvs_commands::{CommandError, ParseError, Reply as StepReply, SEVERAL_KEYS_CURE};
 use dkvs_metrics::Outcome;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
@@ -179,6 +179,16 @@ impl Failure {
     /// for Redis do not expect such an error, so it undoes their whole script or transaction.
     pub(crate) fn is_limit(&self) -> bool {
         matches!(self.kind, FailureKind::Refused(RefusalReason::Limit | RefusalReason::SeveralKeys))
+    }
+
+    /// Makes a failure of a reply that reports a [limit](Self::is_limit), and passes any other.
+    pub(crate) fn unless_limit(reply: StepReply) -> Result<StepReply, Self> {
+        if let StepReply::Error(error) = reply
+            && Self::from(error).is_limit()
+        {
+            return Err(error.into());
+        }
+        Ok(reply)
     }
 
     pub(crate) fn text(&self) -> &str {

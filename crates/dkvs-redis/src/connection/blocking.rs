@@ -1,33 +1,57 @@
-//! `BLPOP` and its kin: tries the keys in order, and then waits in their [queues](crate::keyspace::blocked).
+//! The commands that wait for data: `BLPOP` and its kin, `XREAD` and `XREADGROUP`.
 //!
-//! The pop itself is an ordinary change of a register, so each element goes to one client. It is never abandoned, not
-//! even at the timeout. If its client leaves meanwhile, the elements are [put back](crate::keyspace::popped).
+//! ```text
+//!   try ──nothing──> join the queues of the keys ──> wait ──woken──> try again ──> reply
+//!                                                     ^──────nothing─────┘
+//! ```
+//! Each try is an ordinary step: a [pop](crate::keyspace::pops) or a [read of streams](crate::keyspace::stream_reads).
+//! So each element goes to one client, whoever is woken. A [queue](crate::keyspace::blocked) counts what its key has
+//! when it is made and after each change, so a write between the first try and the join is not missed.
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dkvs::register::BUNDLES;
-use dkvs_commands::{BlockingPop, Reply as StepReply};
+use dkvs_commands::{BlockingPop, Reply as StepReply, StreamRead};
 use dkvs_resp::Reply;
 use tokio::time::{Instant, sleep};
 
 use super::pipeline::outcome;
 use super::{Connection, End};
+use crate::commands::handlers::streams::reply_to;
 use crate::commands::handlers::values::with_key;
-use crate::commands::plan::answer;
-use crate::commands::plan::finished;
-use crate::commands::spec::Spec;
+use crate::commands::plan::{answer, finished};
+use crate::commands::spec::{Answer, Spec};
 use crate::failure::Failure;
-use crate::keyspace::blocked::{KEYS_MAX, Waiter, Wanted};
+use crate::keyspace::blocked::{KEYS_MAX, Wanted};
 use crate::keyspace::databases::Keyspace;
-use crate::keyspace::popped::Popped;
+use crate::keyspace::pops::Popped;
+use crate::keyspace::stream_reads;
 use crate::requests::RegisterName;
 
-/// The result of a blocking pop; `None` if it has found no elements.
-type Taken = Result<Option<Popped>, Failure>;
+/// A command that may wait, in its database.
+struct Blocking {
+    command: BlockingCommand,
+    db: u8,
+    is_bundle: bool,
+}
+
+enum BlockingCommand {
+    Pop(BlockingPop),
+    Read(StreamRead),
+}
+
+/// What ends a command, other than a failure or its timeout.
+enum Found {
+    Elements(Box<Popped>),
+    /// The replies of the streams.
+    Entries(Vec<StepReply>),
+}
+
+/// The result of a try; `None` if it has found nothing.
+type Tried = Result<Option<Found>, Failure>;
 
 impl Connection {
-    pub(super) async fn blocking_pop(
+    pub(super) async fn run_blocking(
         &mut self,
         spec: &'static Spec,
         arguments: Vec<Bytes>,
@@ -35,172 +59,190 @@ impl Connection {
         // The steps around the wait are boxed, to keep a waiting client small.
         Box::pin(self.flush_pipeline()).await?;
         let begun = Instant::now();
-        let (pop, db) = match Box::pin(self.parse_pop(spec, &arguments)).await {
-            Ok(parsed) => parsed,
+        let mut blocking = match Box::pin(self.parse_blocking(spec, &arguments)).await {
+            Ok(blocking) => blocking,
             Err(failure) => return Box::pin(self.answer_to(spec.name, Err(failure))).await,
         };
-        let front_end = self.session.caller.front_end.clone();
-        let ticket = front_end.blocked.ticket();
-        self.session.caller.note_register_change();
-        let mut taken = Box::pin(self.take_first(&pop, db)).await?;
+        let ticket = self.session.front_end().blocked.ticket();
+        if spec.may_write(&arguments) {
+            self.session.caller.note_register_change();
+        }
+        let mut tried = Box::pin(self.try_once(&mut blocking, None)).await?;
         // The wait is no latency.
         let took = begun.elapsed();
         let slow = self.if_slow(spec, &arguments, took);
         // They would keep the input buffer alive during the wait.
         drop(arguments);
-        if matches!(taken, Ok(None)) && !self.session.caller.is_in_exec {
+        if matches!(tried, Ok(None))
+            && !self.session.caller.is_in_exec
+            && let Some(timeout) = blocking.command.timeout()
+        {
             self.write().await?;
-            taken = self.await_elements(&pop, db, ticket, begun).await?;
+            tried = self.wait_and_try(&mut blocking, ticket, begun, timeout).await?;
         }
         if let Some(command) = slow {
             self.log_slow(*command);
         }
-        Box::pin(self.deliver_popped(spec, &pop, taken, took)).await
+        Box::pin(self.reply_to_blocking(spec, blocking.command, tried, took)).await
     }
 
-    async fn deliver_popped(
+    async fn parse_blocking(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<Blocking, Failure> {
+        let command = BlockingCommand::parse(spec, arguments)?;
+        match self.keyspace(self.session.caller.db).await? {
+            Keyspace::Bundle(db) => Ok(Blocking { command, db, is_bundle: true }),
+            Keyspace::Registers(_) | Keyspace::Quorum if command.is_move() => {
+                Err(Failure::needs_bundle(spec.name))
+            }
+            Keyspace::Registers(db) => Ok(Blocking { command, db, is_bundle: false }),
+            Keyspace::Quorum => Err(self.session.front_end().refuse(&spec.name.to_uppercase())),
+        }
+    }
+
+    /// `woken_by` is the key whose queue has woken the client, and `None` for the first try.
+    async fn try_once(&mut self, blocking: &mut Blocking, woken_by: Option<Bytes>) -> Result<Tried, End> {
+        let Blocking { db, is_bundle, .. } = *blocking;
+        let front_end = self.session.caller.front_end.clone();
+        match &mut blocking.command {
+            BlockingCommand::Pop(pop) => {
+                // As in Redis, a value of another type is an error at first, but nothing to wake up for.
+                let ends = if woken_by.is_none() { Popped::is_final } else { Popped::has_elements };
+                let claimed =
+                    |key: &Bytes| front_end.blocked.claimed(RegisterName { db, key: key.clone() }, pop);
+                let claims = match woken_by {
+                    // A newcomer leaves an element for each client that waits already.
+                    None => pop.keys.iter().map(|key| (key.clone(), claimed(key))).collect(),
+                    Some(key) => vec![(key, 0)],
+                };
+                let popping = Popped::take_first(&front_end.registers, db, is_bundle, pop, claims);
+                let popped = self.unless_closed(popping).await?;
+                Ok(popped.map(|popped| popped.filter(ends).map(Box::new).map(Found::Elements)))
+            }
+            BlockingCommand::Read(read) => {
+                let replies = stream_reads::try_read(&front_end.registers, db, is_bundle, read).await;
+                Ok(replies.map(|replies| replies.map(Found::Entries)))
+            }
+        }
+    }
+
+    /// Ends the connection if its client leaves before the pop has ended.
+    async fn unless_closed<A>(&mut self, popping: impl Future<Output = A>) -> Result<A, End> {
+        // The rest of an `EXEC` must run in any case.
+        if self.session.caller.is_in_exec {
+            return Ok(popping.await);
+        }
+        tokio::select! {
+            biased;
+            () = self.until_closed() => Err(End::Asked),
+            popped = popping => Ok(popped),
+        }
+    }
+
+    /// The timeout ends only a wait, never a try: its result may be the only record of what it has taken.
+    async fn wait_and_try(
+        &mut self,
+        blocking: &mut Blocking,
+        ticket: u64,
+        begun: Instant,
+        timeout: Duration,
+    ) -> Result<Tried, End> {
+        let front_end = self.session.caller.front_end.clone();
+        let _blocked = front_end.config.metrics.blocked.charge(1);
+        let join = |wanted| front_end.blocked.join(&front_end.registers, wanted, blocking.db, ticket);
+        let waiter = match blocking.command.wanted().and_then(join) {
+            Ok(waiter) => waiter,
+            Err(failure) => return Ok(Err(failure)),
+        };
+        loop {
+            if self.input.is_empty() {
+                // A client may wait for hours, and needs no buffer meanwhile.
+                self.input = BytesMut::new();
+            }
+            let time_left = timeout.saturating_sub(begun.elapsed());
+            let woken = tokio::select! {
+                biased;
+                () = self.until_gone() => return Err(End::Closed),
+                woken = waiter.woken(), if !time_left.is_zero() => woken,
+                () = sleep(time_left) => return Ok(Ok(None)),
+            };
+            let tried = match woken {
+                Ok(key) => Box::pin(self.try_once(blocking, Some(key))).await?,
+                Err(failure) => Err(failure),
+            };
+            if !matches!(tried, Ok(None)) {
+                return Ok(tried);
+            }
+        }
+    }
+
+    async fn reply_to_blocking(
         &mut self,
         spec: &Spec,
-        pop: &BlockingPop,
-        taken: Taken,
+        command: BlockingCommand,
+        mut tried: Tried,
         took: Duration,
     ) -> Result<(), End> {
-        let answer = match &taken {
-            Ok(Some(moved)) if pop.is_move() => answer(&moved.reply),
-            Ok(Some(Popped { name, reply, .. })) => {
-                let finish = Box::new(|replies: &[StepReply]| answer(&replies[0]));
-                let elements = finished(self.session.front_end(), finish, [reply.clone()]).await;
-                elements.map(|elements| with_key(name.key.clone(), elements, pop.count.is_some()))
-            }
-            Ok(None) if pop.is_move() && self.session.caller.is_in_exec => Ok(Reply::Null),
-            Ok(None) => Ok(Reply::NullArray),
-            Err(failure) => Err(failure.clone()),
-        };
+        let answer = self.answer_of(command, &mut tried).await;
         if let Some(operation) = spec.operation() {
             self.session.front_end().config.metrics.answered(operation, outcome(&answer), took);
         }
         self.answer_to(spec.name, answer).await?;
-        // Whatever follows in the pipeline, these elements exist nowhere else.
-        self.write().await?;
-        if let Ok(Some(popped)) = taken {
+        if let Ok(Some(Found::Elements(popped))) = tried {
+            // Whatever follows in the pipeline, these elements exist nowhere else.
+            self.write().await?;
             popped.delivered();
         }
         Ok(())
     }
 
-    async fn parse_pop(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<(BlockingPop, u8), Failure> {
-        let pop = BlockingPop::parse(&arguments[0], &arguments[1..])?;
-        if pop.keys.len() > KEYS_MAX {
-            return Err(Failure::limit(format_args!("a blocking pop cannot have more than {KEYS_MAX} keys")));
-        }
-        match self.keyspace(self.session.caller.db).await? {
-            keyspace if pop.is_move() && keyspace.bundle().is_none() => Err(Failure::needs_bundle(spec.name)),
-            Keyspace::Registers(db) | Keyspace::Bundle(db) => Ok((pop, db)),
-            Keyspace::Quorum => Err(self.session.front_end().refuse(&spec.name.to_uppercase())),
-        }
-    }
-
-    /// Pops from the first key that has elements, beyond those for the clients that wait already.
-    async fn take_first(&mut self, pop: &BlockingPop, db: u8) -> Result<Taken, End> {
-        if BUNDLES.contains(&db) {
-            let front_end = self.session.front_end();
-            let claimed =
-                |key: &Bytes| front_end.blocked.claimed(&RegisterName { db, key: key.clone() }, pop);
-            let claims = pop.keys.iter().map(|key| (key.clone(), claimed(key))).collect();
-            let taking = Popped::take_first(front_end.registers.clone(), db, pop.clone(), claims);
-            return Ok(self.unless_closed(taking).await?.map(|popped| Some(popped).filter(Popped::is_final)));
-        }
-        for key in &pop.keys {
-            let name = RegisterName { db, key: key.clone() };
-            match self.is_claimed(&name, pop).await {
-                Ok(true) => continue,
-                Ok(false) => {}
-                Err(failure) => return Ok(Err(failure)),
-            }
-            match self.take(name, pop).await? {
-                Ok(popped) if !popped.is_final() => {}
-                taken => return Ok(taken.map(Some)),
-            }
-        }
-        Ok(Ok(None))
-    }
-
-    /// Whether a key has no more elements than clients that wait for them.
-    async fn is_claimed(&mut self, name: &RegisterName, pop: &BlockingPop) -> Result<bool, Failure> {
+    async fn answer_of(&mut self, command: BlockingCommand, tried: &mut Tried) -> Answer {
         let front_end = self.session.front_end();
-        let claimed = front_end.blocked.claimed(name, pop);
-        if claimed == 0 {
-            return Ok(false);
-        }
-        let (len, _) = front_end.registers.run(name.clone(), pop.length()).await?;
-        Ok(matches!(len, StepReply::Integer(len) if usize::try_from(len).is_ok_and(|len| len <= claimed)))
-    }
-
-    /// Pops from one key.
-    async fn take(&mut self, name: RegisterName, pop: &BlockingPop) -> Result<Result<Popped, Failure>, End> {
-        let registers = self.session.front_end().registers.clone();
-        if name.is_bundled() {
-            self.unless_closed(Popped::take_first(registers, name.db, pop.clone(), vec![(name.key, 0)])).await
-        } else {
-            self.unless_closed(Popped::take(registers, name, pop.clone())).await
-        }
-    }
-
-    /// Ends the connection if its client leaves before the pop has ended.
-    async fn unless_closed<A>(&mut self, taking: impl Future<Output = A>) -> Result<A, End> {
-        // The rest of an `EXEC` must run in any case.
-        if self.session.caller.is_in_exec {
-            return Ok(taking.await);
-        }
-        tokio::select! {
-            biased;
-            () = self.until_closed() => Err(End::Asked),
-            taken = taking => Ok(taken),
-        }
-    }
-
-    async fn await_elements(
-        &mut self,
-        pop: &BlockingPop,
-        db: u8,
-        ticket: u64,
-        begun: Instant,
-    ) -> Result<Taken, End> {
-        let front_end = self.session.caller.front_end.clone();
-        let _blocked = front_end.config.metrics.blocked.charge(1);
-        let waiter = match front_end.blocked.join(&front_end.registers, Wanted::elements(pop), db, ticket) {
-            Ok(waiter) => waiter,
-            Err(failure) => return Ok(Err(failure)),
-        };
-        let timeout = pop.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
-        while let Some(turn) = self.await_turn(&waiter, timeout.saturating_sub(begun.elapsed())).await? {
-            let name = match turn {
-                Ok(name) => name,
-                Err(failure) => return Ok(Err(failure)),
-            };
-            match Box::pin(self.take(name, pop)).await? {
-                // As in Redis, a value of another type is nothing to wake up for.
-                Ok(popped) if !popped.has_elements() => {}
-                taken => return Ok(taken.map(Some)),
+        match (tried, command) {
+            (Err(failure), _) => Err(failure.clone()),
+            (Ok(Some(Found::Elements(moved))), command) if command.is_move() => answer(&moved.reply),
+            (Ok(Some(Found::Elements(popped))), BlockingCommand::Pop(pop)) => {
+                let finish = Box::new(|replies: &[StepReply]| answer(&replies[0]));
+                let elements = finished(front_end, finish, [popped.reply.clone()]).await?;
+                Ok(with_key(popped.name.key.clone(), elements, pop.count.is_some()))
             }
+            (Ok(Some(Found::Entries(replies))), BlockingCommand::Read(read)) => {
+                let finish = Box::new(move |replies: &[StepReply]| reply_to(&read, replies));
+                finished(front_end, finish, std::mem::take(replies)).await
+            }
+            (Ok(_), command) if command.is_move() && self.session.caller.is_in_exec => Ok(Reply::Null),
+            (Ok(_), _) => Ok(Reply::NullArray),
         }
-        Ok(Ok(None))
+    }
+}
+
+impl BlockingCommand {
+    fn parse(spec: &Spec, arguments: &[Bytes]) -> Result<Self, Failure> {
+        let too_many = |what| Failure::limit(format_args!("{what} cannot have more than {KEYS_MAX} keys"));
+        if spec.reads_streams {
+            let read = StreamRead::parse(&arguments[0], &arguments[1..])?;
+            if read.keys.len() > KEYS_MAX { Err(too_many("a read of streams")) } else { Ok(Self::Read(read)) }
+        } else {
+            let pop = BlockingPop::parse(&arguments[0], &arguments[1..])?;
+            if pop.keys.len() > KEYS_MAX { Err(too_many("a blocking pop")) } else { Ok(Self::Pop(pop)) }
+        }
     }
 
-    /// Waits until this client is called. `None` once no time is left.
-    pub(super) async fn await_turn(
-        &mut self,
-        waiter: &Waiter,
-        time_left: Duration,
-    ) -> Result<Option<Result<RegisterName, Failure>>, End> {
-        if self.input.is_empty() {
-            self.input = BytesMut::new();
-        }
-        tokio::select! {
-            biased;
-            () = self.until_gone() => Err(End::Closed),
-            turn = waiter.woken(), if !time_left.is_zero() => Ok(Some(turn)),
-            () = sleep(time_left) => Ok(None),
+    fn is_move(&self) -> bool {
+        matches!(self, Self::Pop(pop) if pop.is_move())
+    }
+
+    /// `None` for a read without `BLOCK`.
+    fn timeout(&self) -> Option<Duration> {
+        let ms = match self {
+            Self::Pop(pop) => pop.timeout_ms.unwrap_or(0),
+            Self::Read(read) => read.block_ms?,
+        };
+        Some(if ms == 0 { Duration::MAX } else { Duration::from_millis(ms) })
+    }
+
+    fn wanted(&self) -> Result<Wanted, Failure> {
+        match self {
+            Self::Pop(pop) => Ok(Wanted::elements(pop)),
+            Self::Read(read) => Wanted::entries(read),
         }
     }
 }

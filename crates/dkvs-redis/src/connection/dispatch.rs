@@ -149,8 +149,9 @@ impl Connection {
 
     pub(super) async fn execute(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) -> Result<(), End> {
         match spec.run {
-            Execution::Keys(..) if spec.is_blocking => Box::pin(self.blocking_pop(spec, arguments)).await,
-            Execution::Keys(..) if spec.reads_streams => Box::pin(self.read_streams(spec, arguments)).await,
+            Execution::Keys(..) if spec.is_blocking || spec.reads_streams => {
+                Box::pin(self.run_blocking(spec, arguments)).await
+            }
             Execution::Keys(access, handler) => self.start(spec, access, handler, arguments).await,
             // Boxed, to keep the future of other commands small.
             Execution::Script => Box::pin(self.start_script(spec, arguments)).await,

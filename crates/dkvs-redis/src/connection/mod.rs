@@ -5,7 +5,7 @@
 //! ```
 //! [`io`] moves the bytes, [`dispatch`] decides what a command does, and [`pipeline`] keeps the replies in order.
 //! [`watch`] runs `WATCH`, [`transaction`] `EXEC`, and [`subscribe`] the commands of subscribers. The commands that
-//! wait for data are in [`blocking`] and [`stream_reads`].
+//! wait for data are in [`blocking`].
 
 mod dispatch;
 
@@ -22,8 +22,6 @@ mod under_way;
 mod subscribe;
 
 mod blocking;
-
-mod stream_reads;
 
 mod transaction;
 

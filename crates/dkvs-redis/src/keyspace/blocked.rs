@@ -107,8 +107,8 @@ impl Blocked {
     }
 
     /// How many clients wait for such elements of a key.
-    pub(crate) fn claimed(&self, register: &RegisterName, pop: &BlockingPop) -> usize {
-        let name = QueueName { register: register.clone(), length: pop.length().encode() };
+    pub(crate) fn claimed(&self, register: RegisterName, pop: &BlockingPop) -> usize {
+        let name = QueueName { register, length: pop.length().encode() };
         lock(&self.queues).get(&name).map_or(0, |queue| queue.waiters.len())
     }
 
@@ -184,7 +184,7 @@ impl WaiterQueue {
 
 impl Waiter {
     /// Waits until some key should have elements for this client, and returns the first such key.
-    pub(crate) async fn woken(&self) -> Result<RegisterName, Failure> {
+    pub(crate) async fn woken(&self) -> Result<Bytes, Failure> {
         loop {
             let woken = |name: &QueueName| {
                 let mut queues = lock(&self.blocked.queues);
@@ -193,7 +193,7 @@ impl Waiter {
                 if !is_woken || *len == Ok(0) {
                     return None;
                 }
-                Some(len.clone().map(|_| name.register.clone()))
+                Some(len.clone().map(|_| name.register.key.clone()))
             };
             if let Some(key) = self.names.iter().find_map(woken) {
                 return key;

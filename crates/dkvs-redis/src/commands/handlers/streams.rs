@@ -9,7 +9,7 @@ use crate::commands::call::CallContext;
 use crate::commands::plan::{Plan, Step, answer};
 use crate::commands::spec::Answer;
 use crate::failure::{Failure, FailureKind};
-use crate::reply_budget::VALUES_LEN_MAX;
+use crate::keyspace::stream_reads::read_copy;
 
 const NO_GROUP: StepReply = StepReply::Error(CommandError::Stream(StreamError::NoGroup));
 
@@ -50,46 +50,26 @@ pub(crate) fn read(arguments: &[Bytes]) -> Result<Plan, Failure> {
 }
 
 /// The same for `XREADGROUP` in a bundle. It delivers nothing unless all streams have the group.
-pub(crate) fn read_group(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
+pub(crate) fn read_group(copy: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let read = StreamRead::parse(&words[0], &words[1..])?;
-    for (index, key) in read.keys.iter().enumerate() {
-        step_answer(&read, key, &bundle.run(key, &read.backlog(index)?))?;
-    }
-    let mut replies = Vec::new();
-    let mut len = 0;
-    for (index, key) in read.keys.iter().enumerate() {
-        let reply = bundle.run(key, &read.step(index)?);
-        len += reply.carried_len();
-        replies.push(reply);
-        if is_enough(len) {
-            break;
-        }
-    }
-    reply_to(&read, &replies)
-}
-
-/// Whether a read with so many bytes of entries leaves its further streams to the next one.
-pub(crate) fn is_enough(len: usize) -> bool {
-    len > VALUES_LEN_MAX / 2
+    reply_to(&read, &read_copy(copy, &read)?)
 }
 
 /// Makes the reply from those of the steps.
 pub(crate) fn reply_to(read: &StreamRead, replies: &[StepReply]) -> Answer {
     let mut streams = Vec::new();
     for (key, reply) in read.keys.iter().zip(replies) {
-        let entries = step_answer(read, key, reply)?;
+        let entries = match &read.group {
+            Some(group) if *reply == NO_GROUP => {
+                return Err(no_group(key, group, " in XREADGROUP with GROUP option"));
+            }
+            Some(_) | None => answer(reply)?,
+        };
         if read.shows(reply) {
             streams.push((Reply::Bulk(key.clone()), entries));
         }
     }
     Ok(if streams.is_empty() { Reply::NullArray } else { Reply::NestedMap(streams) })
-}
-
-fn step_answer(read: &StreamRead, key: &[u8], reply: &StepReply) -> Answer {
-    match &read.group {
-        Some(group) if *reply == NO_GROUP => Err(no_group(key, group, " in XREADGROUP with GROUP option")),
-        Some(_) | None => answer(reply),
-    }
 }
 
 fn no_group(key: &[u8], group: &[u8], place: &str) -> Failure {

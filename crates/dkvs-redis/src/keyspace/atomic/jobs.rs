@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::transaction::Bundle;
-use dkvs_commands::{BlockingPop, Class, Command, Reply};
+use dkvs_commands::{BlockingPop, Class, Command, Reply, StreamRead};
 use dkvs_proto::message::front_end::Published;
 use tokio::sync::oneshot;
 
 use super::Charged;
 use super::working_copy::WorkingCopy;
 use crate::failure::Failure;
+use crate::keyspace::stream_reads::read_copy;
 use crate::reply_budget::VALUES_LEN_MAX;
 
 /// Jobs that run in one step.
@@ -57,6 +58,8 @@ pub(crate) enum Job {
     },
     /// Pops from the first of these keys of a bundle that has more than so many elements.
     Pop(Box<BlockingPop>, Vec<(Bytes, usize)>),
+    /// Reads streams of a bundle.
+    ReadStreams(Box<StreamRead>),
     /// Deletes all keys of a bundle.
     Flush,
 }
@@ -117,6 +120,7 @@ pub(crate) enum Done {
     Revisions(Revisions),
     /// With the key that had the elements.
     Popped(Bytes, Reply),
+    Streams(Vec<Reply>),
 }
 
 impl Returned {
@@ -131,6 +135,7 @@ impl Done {
         match self {
             Self::Command(reply) | Self::Popped(_, reply) => reply.carried_len(),
             Self::Procedure(returned) => returned.reply_len(),
+            Self::Streams(replies) => replies.iter().map(Reply::carried_len).sum(),
             Self::Revisions(_) => 0,
         }
     }
@@ -142,6 +147,7 @@ impl Done {
                 matches!(reply, Reply::Bulk(_)) || reply.carried_len() > 0
             }
             Self::Procedure(returned) => returned.answer.as_ref().is_ok_and(has_string),
+            Self::Streams(_) => self.reply_len() > 0,
             Self::Revisions(_) => false,
         }
     }
@@ -223,7 +229,7 @@ impl Job {
         match self {
             Self::Command { command, .. } => command.carried_len(),
             Self::Procedure(procedure) => procedure.carried_len(),
-            Self::Watch { .. } | Self::Pop(..) | Self::Flush => 0,
+            Self::Watch { .. } | Self::Pop(..) | Self::ReadStreams(_) | Self::Flush => 0,
         }
     }
 
@@ -233,6 +239,7 @@ impl Job {
             Self::Command { command, .. } => command.class() != Class::Read,
             Self::Procedure(_) => matches!(done, Done::Procedure(returned) if returned.may_have_written),
             Self::Pop(..) => done.has_data(),
+            Self::ReadStreams(read) => read.group.is_some(),
             Self::Watch { .. } => false,
             Self::Flush => true,
         }
@@ -258,6 +265,11 @@ impl Job {
                 Ok((Done::Revisions(keys.iter().map(with_revision).collect::<Result<_, _>>()?), 0))
             }
             Self::Pop(pop, claims) => pop_first(bundle_of(copy), pop, claims),
+            Self::ReadStreams(read) => {
+                let done = Done::Streams(read_copy(copy, read)?);
+                let len = done.reply_len();
+                Ok((done, len))
+            }
             Self::Flush => {
                 bundle_of(copy).flush();
                 Ok((Done::Command(Reply::Ok), 0))

@@ -1,4 +1,4 @@
-//! The elements of a blocking pop, between their key and their client.
+//! One try of a blocking pop, and its elements on their way to the client.
 //!
 //! They exist nowhere else. So they go back to their key unless they are delivered, however their connection ends.
 
@@ -10,7 +10,7 @@ use dkvs_metrics::Permit;
 use tokio::runtime::Handle;
 
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Done, Job, Registers};
+use crate::keyspace::atomic::{Charged, Done, Job, Registers};
 use crate::requests::RegisterName;
 
 /// The result of a pop. Dropping it puts its elements back.
@@ -24,34 +24,57 @@ pub(crate) struct Popped {
 }
 
 impl Popped {
-    /// Pops from one key. That goes on if the future is dropped, since only its result tells what to put back.
-    pub(crate) fn take(
-        registers: Arc<Registers>,
-        name: RegisterName,
-        pop: BlockingPop,
-    ) -> impl Future<Output = Result<Self, Failure>> {
-        let task = tokio::spawn(async move {
-            let (reply, _charge) = registers.run(name.clone(), pop.pop()).await?;
-            Ok(Self { name, reply, pop, is_delivered: false, registers, _charge })
-        });
-        async { task.await.map_err(|_| Failure::STOPPING)? }
+    /// Pops from the first of these keys that has more elements than are claimed for others. In a bundle that is one
+    /// step. Registers are tried one after the other.
+    pub(crate) async fn take_first(
+        registers: &Arc<Registers>,
+        db: u8,
+        is_bundle: bool,
+        pop: &BlockingPop,
+        claims: Vec<(Bytes, usize)>,
+    ) -> Result<Option<Self>, Failure> {
+        if is_bundle {
+            let running =
+                registers.run_job(RegisterName::of_bundle(db), Job::Pop(Box::new(pop.clone()), claims));
+            let popping = async {
+                let (Done::Popped(key, reply), charge) = running.await? else {
+                    unreachable!("the job is a pop")
+                };
+                Ok((key, (reply, charge)))
+            };
+            return Self::guard(registers.clone(), db, pop.clone(), popping).await.map(Some);
+        }
+        for (key, claimed) in claims {
+            let name = RegisterName { db, key: key.clone() };
+            if claimed > 0
+                && let (Reply::Integer(len), _) = registers.run(name.clone(), pop.length()).await?
+                && usize::try_from(len).is_ok_and(|len| len <= claimed)
+            {
+                continue;
+            }
+            let command = pop.pop();
+            let own = registers.clone();
+            let popping = async move { Ok((key, own.run(name, command).await?)) };
+            let popped = Self::guard(registers.clone(), db, pop.clone(), popping).await?;
+            if popped.is_final() {
+                return Ok(Some(popped));
+            }
+        }
+        Ok(None)
     }
 
-    /// The same in a bundle, for the first key that has more elements than are claimed.
-    pub(crate) fn take_first(
+    /// Lets a pop go on if its caller stops waiting, since only its result tells what to put back.
+    async fn guard(
         registers: Arc<Registers>,
         db: u8,
         pop: BlockingPop,
-        claims: Vec<(Bytes, usize)>,
-    ) -> impl Future<Output = Result<Self, Failure>> {
-        let popping = registers.run_job(RegisterName::of_bundle(db), Job::Pop(Box::new(pop.clone()), claims));
+        popping: impl Future<Output = Result<(Bytes, Charged<Reply>), Failure>> + Send + 'static,
+    ) -> Result<Self, Failure> {
         let task = tokio::spawn(async move {
-            let (Done::Popped(key, reply), _charge) = popping.await? else {
-                unreachable!("the job is a pop")
-            };
+            let (key, (reply, _charge)) = popping.await?;
             Ok(Self { name: RegisterName { db, key }, reply, pop, is_delivered: false, registers, _charge })
         });
-        async { task.await.map_err(|_| Failure::STOPPING)? }
+        task.await.map_err(|_| Failure::STOPPING)?
     }
 
     /// Whether it ends its command.
