@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs::{Client, Socket};
 use dkvs_commands::Slot;
+use dkvs_commands::transaction::WorkingCopy;
 use dkvs_lua::Script;
 use dkvs_metrics::Budget;
 use dkvs_resp::{Reply, Version};
@@ -17,8 +18,9 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 pub use crate::connection::transport::ByteStream;
 use crate::connection::transport::Transport;
+use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::atomic::{Procedure, WorkingCopy};
+use crate::keyspace::atomic::Procedure;
 use crate::listener::{Accepted, serve_all};
 use crate::machine;
 pub use crate::machine::Machine;
@@ -69,8 +71,8 @@ pub fn run_script(
         seed: 0,
         subscriptions: Arc::new(Subscriptions::new(Budget::new(0), String::new())),
     };
-    let mut copy = WorkingCopy::new(slot.clone(), None);
+    let mut copy = WorkingCopy::of_register(slot.clone(), None);
     let returned = invocation.run(key, &mut copy);
-    *slot = copy.finish().expect("a copy without pages misses none").0;
+    (*slot, _) = copy.finish().expect("a copy without pages misses none").map_err(Failure::from)?;
     Ok(returned?.answer.unwrap_or_else(Into::into))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::pages::PageLimits;
-use dkvs_commands::transaction::{Bundle, FetchedPages, RunPages};
+use dkvs_commands::transaction::{FetchedPages, RunPages, WorkingCopy};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::Value;
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, Reading};
@@ -28,22 +28,22 @@ struct Database {
 }
 
 impl Database {
-    fn try_batch<T>(&mut self, code: impl Fn(&mut Bundle<'_>) -> T) -> Result<T, CommandError> {
+    fn try_batch<T>(&mut self, code: impl Fn(&mut WorkingCopy<'_>) -> T) -> Result<T, CommandError> {
         let Self { owner, fetched, .. } = self;
         let clock = Reading { now: self.now, earliest: self.now, timekeeper: self.timekeeper + 1 };
         *fetched = FetchedPages::default();
         loop {
             let pages =
                 RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits);
-            let mut bundle = Bundle::new(owner.value.clone(), clock, &pages);
+            let mut bundle = WorkingCopy::of_bundle(owner.value.clone(), clock, &pages);
             bundle.purge()?;
             bundle.savepoint();
             let result = code(&mut bundle);
             let capacity = bundle.check_capacity();
-            bundle.settle()?;
             match bundle.finish() {
-                Ok((slot, _)) if !slot.is_changed => return Ok(result),
-                Ok((slot, changes)) => {
+                Ok(Err(error)) => return Err(error),
+                Ok(Ok((slot, _))) if !slot.is_changed => return Ok(result),
+                Ok(Ok((slot, changes))) => {
                     capacity?;
                     let reply = owner.run(&Command::decode(&changes.into_commit(&slot).encode()).unwrap());
                     return if let Reply::Error(error) = reply { Err(error) } else { Ok(result) };
@@ -59,7 +59,7 @@ impl Database {
         }
     }
 
-    fn batch<T>(&mut self, code: impl Fn(&mut Bundle<'_>) -> T) -> T {
+    fn batch<T>(&mut self, code: impl Fn(&mut WorkingCopy<'_>) -> T) -> T {
         self.try_batch(code).unwrap()
     }
 
@@ -80,11 +80,11 @@ fn name(key: &str) -> Bytes {
     key.to_owned().into()
 }
 
-fn run(bundle: &mut Bundle<'_>, key: &str, line: &str) -> Reply {
+fn run(bundle: &mut WorkingCopy<'_>, key: &str, line: &str) -> Reply {
     bundle.run(&name(key), &parse(line).unwrap())
 }
 
-fn list(bundle: &mut Bundle<'_>) -> Vec<Bytes> {
+fn list(bundle: &mut WorkingCopy<'_>) -> Vec<Bytes> {
     let mut names = Vec::new();
     let mut cursor = 0;
     loop {
@@ -107,7 +107,7 @@ type Step = (&'static str, usize, usize);
 const LINES: &str = "RPUSH a b c d e f|RPUSH g h i|LPOP 2|LRANGE 0 -1|LRANGE 0 -1|SET v|SET v PX 3|PEXPIRE 2|\
     PERSIST|PTTL|DEL|ZADD 1 a 2 b 3 c|ZPOPMIN|rename|copy|list|watch|flush";
 
-fn step_in_bundle(bundle: &mut Bundle<'_>, &(line, key, other): &Step) -> String {
+fn step_in_bundle(bundle: &mut WorkingCopy<'_>, &(line, key, other): &Step) -> String {
     let [from, to] = [key, other].map(|number| name(&format!("k{number}")));
     match line {
         "list" => return format!("{:?}", list(bundle)),

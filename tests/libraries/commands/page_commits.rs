@@ -3,23 +3,23 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{PageLimits, TreeTransaction};
-use dkvs_commands::transaction::{FetchedPages, RunPages};
-use dkvs_commands::{Collection, CommandError, Reply, Slot};
+use dkvs_commands::pages::PageLimits;
+use dkvs_commands::transaction::{FetchedPages, RunPages, WorkingCopy};
+use dkvs_commands::{Collection, Command, CommandError, Reply, Slot};
 use dkvs_proto::page::Descriptor;
 
 use super::collections::parse;
 use super::pages::{Owner, names, prepare};
 
-fn run(transaction: &mut TreeTransaction<'_>, slot: &mut Slot, line: &str) -> Reply {
-    transaction.run(&parse(line).unwrap(), slot)
+fn run(copy: &mut WorkingCopy<'_>, line: &str) -> Reply {
+    copy.run(&Bytes::new(), &parse(line).unwrap())
 }
 
 #[test]
 fn a_page_commit_is_refused_on_any_other_tree_than_its_snapshot() {
     let snapshot = Owner::with(&Collection::List(names(5_000).collect()));
     for line in ["LSET 0 new", "PEXPIRE 9"] {
-        let page_commit = prepare(&snapshot, |transaction, slot| run(transaction, slot, line)).commit;
+        let page_commit = prepare(&snapshot, |copy| run(copy, line)).commit;
         assert_eq!(snapshot.clone().run(&page_commit), Reply::Ok);
         for rival in ["RPUSH a", "DEL", "SET text"] {
             let mut owner = snapshot.clone();
@@ -38,17 +38,17 @@ fn a_page_commit_is_refused_on_any_other_tree_than_its_snapshot() {
 #[test]
 fn a_new_collection_gets_pages_during_its_transaction_and_a_rollback_keeps_them() {
     let mut owner = Owner::default();
-    let prepared = prepare(&owner, |transaction, slot| {
+    let prepared = prepare(&owner, |copy| {
         for number in 0..1_000 {
-            run(transaction, slot, &format!("HSET {number} kept"));
+            run(copy, &format!("HSET {number} kept"));
         }
-        assert!(Descriptor::root_of(slot.value.as_ref()).is_some());
-        let savepoint = transaction.savepoint();
-        let mut undone = slot.clone();
+        let stored = copy.run(&Bytes::new(), &Command::FetchStored);
+        assert!(matches!(stored, Reply::Timed(value, _) if Descriptor::root_of(value.as_ref()).is_some()));
+        copy.savepoint();
         for number in 0..3_000 {
-            run(transaction, &mut undone, &format!("HSET {number} undone"));
+            run(copy, &format!("HSET {number} undone"));
         }
-        transaction.roll_back(savepoint);
+        copy.roll_back();
     });
     assert_eq!(owner.run(&prepared.commit), Reply::Ok);
     assert_eq!([owner.ask("HLEN"), owner.ask("HGET 7")], [Reply::Integer(1_000), Reply::Bulk("kept".into())]);
@@ -60,12 +60,8 @@ fn lookups_fetch_little_more_than_they_touch_even_if_each_depends_on_the_last() 
     let owner = Owner::with(&Collection::Hash(names(2_000).map(|name| (name, value.clone())).collect()));
     let lookups = || (0..30).map(|number| format!("HSTRLEN element:{number:012}"));
     let found = Reply::Integer(5_000);
-    let independent = prepare(&owner, |transaction, slot| {
-        lookups().filter(|line| run(transaction, slot, line) == found).count()
-    });
-    let chained = prepare(&owner, |transaction, slot| {
-        lookups().take_while(|line| run(transaction, slot, line) == found).count()
-    });
+    let independent = prepare(&owner, |copy| lookups().filter(|line| run(copy, line) == found).count());
+    let chained = prepare(&owner, |copy| lookups().take_while(|line| run(copy, line) == found).count());
     assert!(independent.fetched.missed_runs < 10, "{}", independent.fetched.missed_runs);
     for prepared in [independent, chained] {
         assert_eq!(prepared.result, 30);
@@ -77,9 +73,9 @@ fn lookups_fetch_little_more_than_they_touch_even_if_each_depends_on_the_last() 
 fn lookups_that_stop_at_nil_soon_have_all_of_a_small_tree() {
     let value = Bytes::from(vec![0; 60]);
     let owner = Owner::with(&Collection::Hash(names(6_000).map(|name| (name, value.clone())).collect()));
-    let prepared = prepare(&owner, |transaction, slot| {
+    let prepared = prepare(&owner, |copy| {
         let lookups = (0..300).map(|number| format!("HGET element:{number:012}"));
-        lookups.take_while(|line| run(transaction, slot, line) != Reply::Nil).count()
+        lookups.take_while(|line| run(copy, line) != Reply::Nil).count()
     });
     assert_eq!(prepared.result, 300);
     assert!(prepared.fetched.missed_runs < 16, "{}", prepared.fetched.missed_runs);
@@ -89,9 +85,9 @@ fn lookups_that_stop_at_nil_soon_have_all_of_a_small_tree() {
 fn many_scattered_lookups_that_stop_at_nil_do_not_need_a_run_each() {
     let value = Bytes::from(vec![0; 900]);
     let owner = Owner::with(&Collection::Hash(names(8_000).map(|name| (name, value.clone())).collect()));
-    let prepared = prepare(&owner, |transaction, slot| {
+    let prepared = prepare(&owner, |copy| {
         let lookups = (0..1_000).map(|number| format!("HGET element:{number:012}"));
-        lookups.take_while(|line| run(transaction, slot, line) != Reply::Nil).count()
+        lookups.take_while(|line| run(copy, line) != Reply::Nil).count()
     });
     assert_eq!(prepared.result, 1_000);
     assert!(prepared.fetched.missed_runs < 200, "{}", prepared.fetched.missed_runs);
@@ -101,9 +97,7 @@ fn many_scattered_lookups_that_stop_at_nil_do_not_need_a_run_each() {
 fn a_loop_that_pops_until_nil_needs_far_fewer_runs_than_the_list_has_leaves() {
     let owner = Owner::with(&Collection::List(vec![Bytes::from(vec![0; 900]); 1_000]));
     for pop in ["LPOP", "RPOP"] {
-        let prepared = prepare(&owner, |transaction, slot| {
-            (0..).take_while(|_| run(transaction, slot, pop) != Reply::Nil).count()
-        });
+        let prepared = prepare(&owner, |copy| (0..).take_while(|_| run(copy, pop) != Reply::Nil).count());
         assert_eq!(prepared.result, 1_000);
         assert!(prepared.fetched.missed_runs < 30, "{pop}: {}", prepared.fetched.missed_runs);
     }
@@ -115,7 +109,7 @@ fn a_run_on_an_event_loop_gives_up_a_search_but_not_a_push() {
     for (line, is_over_budget) in [("LPUSH a", false), ("LREM 0 a", true)] {
         let fetched = FetchedPages { pages: Arc::new(owner.pages.clone()), ..FetchedPages::default() };
         let pages = RunPages::new(fetched, None, None, PageLimits::default()).with_work_max(100_000);
-        run(&mut TreeTransaction::on(Some(&pages)), &mut Slot::new(owner.value.clone(), 0), line);
+        run(&mut WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), Some(&pages)), line);
         assert_eq!(pages.is_over_budget(), is_over_budget, "{line}");
     }
 }

@@ -12,7 +12,7 @@ use proptest::test_runner::RngSeed;
 use super::bulks;
 use super::collections::parse;
 use dkvs_commands::pages::{PageLimits, PageMap, Runner, TreeTransaction, flatten, paginate};
-use dkvs_commands::transaction::{FetchedPages, RunPages};
+use dkvs_commands::transaction::{FetchedPages, RunPages, WorkingCopy};
 use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 
 /// A register with all pages that it has ever had.
@@ -93,19 +93,16 @@ pub(super) struct Prepared<T> {
     pub(super) fetched: FetchedPages,
 }
 
-pub(super) fn prepare<T>(
-    owner: &Owner,
-    code: impl Fn(&mut TreeTransaction<'_>, &mut Slot) -> T,
-) -> Prepared<T> {
+pub(super) fn prepare<T>(owner: &Owner, code: impl Fn(&mut WorkingCopy<'_>) -> T) -> Prepared<T> {
     let mut fetched = FetchedPages::default();
     loop {
         let pages =
             RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits);
-        let mut transaction = TreeTransaction::on(Some(&pages));
-        let mut slot = Slot::new(owner.value.clone(), 0);
-        let result = code(&mut transaction, &mut slot);
-        let miss = match transaction.finish() {
-            Ok(changes) => {
+        let mut copy = WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), Some(&pages));
+        let result = code(&mut copy);
+        let miss = match copy.finish() {
+            Ok(finished) => {
+                let (slot, changes) = finished.unwrap();
                 let commit = Command::decode(&changes.into_commit(&slot).encode()).unwrap();
                 return Prepared { result, commit, fetched };
             }
@@ -176,8 +173,8 @@ proptest! {
             prop_assert_eq!(&server.flat(), &flat.value);
             prop_assert_eq!(&client.flat(), &flat.value);
 
-            let prepared = prepare(&committer, |transaction, slot| {
-                Vec::from_iter(commands.iter().map(|command| transaction.run(command, slot)))
+            let prepared = prepare(&committer, |copy| {
+                Vec::from_iter(commands.iter().map(|command| copy.run(&bytes::Bytes::new(), command)))
             });
             prop_assert!(!matches!(committer.run(&prepared.commit), Reply::Error(_)));
             prop_assert_eq!(&prepared.result, &replies);

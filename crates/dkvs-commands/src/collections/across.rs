@@ -1,4 +1,4 @@
-//! Commands that read some keys of a [bundle](Bundle) and change others, as short sequences of steps on single keys.
+//! Commands that read some keys of a [bundle](WorkingCopy) and change others, as short sequences of steps on single keys.
 //!
 //! Each checks the kinds of all its keys before its first change, so that an error changes nothing.
 
@@ -17,10 +17,10 @@ use crate::error::{CommandError, LONG_REPLY_LEN_MAX, ParseError};
 use crate::items::{Item, Items};
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::transaction::Bundle;
+use crate::transaction::WorkingCopy;
 use crate::tree::CHANGE_LEN_MAX;
 
-impl Bundle<'_> {
+impl WorkingCopy<'_> {
     /// Runs a command that [`SeveralKeys`](super::SeveralKeys) knows. `LMPOP` and `ZMPOP` also return their key.
     ///
     /// # Errors

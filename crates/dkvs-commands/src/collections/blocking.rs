@@ -9,7 +9,7 @@ use crate::double::{self, double_text};
 use crate::error::ParseError;
 use crate::items::{Item, Items};
 use crate::reply::Reply;
-use crate::transaction::Bundle;
+use crate::transaction::WorkingCopy;
 
 /// Limits for the elements that one command puts back. They keep it within those for arguments and for new pages.
 const UNDO_COUNT_MAX: usize = 1_000;
@@ -85,7 +85,7 @@ impl BlockingPop {
     /// # Errors
     /// Those of Redis, and at a limit.
     #[doc(hidden)]
-    pub fn run_in(&self, bundle: &mut Bundle<'_>, key: &Bytes) -> Result<Reply, ParseError> {
+    pub fn run_in(&self, bundle: &mut WorkingCopy<'_>, key: &Bytes) -> Result<Reply, ParseError> {
         match &self.target {
             Some((target, to)) => bundle.move_element(key, self.end, target, *to),
             None => Ok(bundle.try_run(key, &self.pop())?),

@@ -12,7 +12,7 @@ use crate::command::Command;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX, ParseError};
 use crate::items::{BULK_OVERHEAD, Item, Items};
 use crate::reply::{Reply, Shape};
-use crate::transaction::Bundle;
+use crate::transaction::WorkingCopy;
 use crate::tree::CHANGE_LEN_MAX;
 
 /// Most bytes of keys that one command looks up. Each counts with its memory in the run.
@@ -55,7 +55,7 @@ impl<'a> SortAcross<'a> {
     ///
     /// # Errors
     /// Those of Redis, and at a limit.
-    pub fn run(mut self, bundle: &mut Bundle<'_>) -> Result<Reply, ParseError> {
+    pub fn run(mut self, bundle: &mut WorkingCopy<'_>) -> Result<Reply, ParseError> {
         let value = bundle.flat_value(self.key, SOURCES_LEN_MAX)?;
         let table = Table::of(value.as_ref(), &[Kind::LIST, Kind::SET, Kind::SORTED_SET])?.checked()?;
         let sorted = self.sorted(bundle, table)?;
@@ -77,7 +77,11 @@ impl<'a> SortAcross<'a> {
         Ok(Reply::length(results.len()))
     }
 
-    fn sorted<'t>(&mut self, bundle: &mut Bundle<'_>, table: Table<'t>) -> Result<Vec<&'t [u8]>, ParseError> {
+    fn sorted<'t>(
+        &mut self,
+        bundle: &mut WorkingCopy<'_>,
+        table: Table<'t>,
+    ) -> Result<Vec<&'t [u8]>, ParseError> {
         let mut names: Vec<_> = table.all()?.map(|element| element.name).collect();
         if !self.sort.keeps_order {
             let weighted = names.into_iter().map(|name| self.weigh(bundle, name));
@@ -94,7 +98,11 @@ impl<'a> SortAcross<'a> {
         Ok(names)
     }
 
-    fn weigh<'t>(&mut self, bundle: &mut Bundle<'_>, name: &'t [u8]) -> Result<Weighted<'t>, ParseError> {
+    fn weigh<'t>(
+        &mut self,
+        bundle: &mut WorkingCopy<'_>,
+        name: &'t [u8],
+    ) -> Result<Weighted<'t>, ParseError> {
         let text = self.look_up(bundle, self.others.by.map_or(&b"#"[..], |by| by), name)?;
         if self.sort.is_textual {
             return Ok(Weighted { score: 0.0, text, name });
@@ -106,7 +114,7 @@ impl<'a> SortAcross<'a> {
     /// The element takes the place of the pattern's first `*`. What follows `->` is a field, and `#` is the element.
     fn look_up(
         &mut self,
-        bundle: &mut Bundle<'_>,
+        bundle: &mut WorkingCopy<'_>,
         pattern: &[u8],
         element: &[u8],
     ) -> Result<Option<Bytes>, ParseError> {

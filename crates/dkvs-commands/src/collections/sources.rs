@@ -12,14 +12,14 @@ use super::flat::{Element, Flat, set_order};
 use super::paged::Paged;
 use super::table::Table;
 use crate::error::CommandError;
-use crate::transaction::Bundle;
+use crate::transaction::WorkingCopy;
 use crate::tree::Pager;
 
 /// Lookups pay in a source that is this many times as long as the pivot. They also serve where the sources are too
 /// long to be read.
 const LOOKUP_RATIO_MIN: usize = 8;
 
-impl Bundle<'_> {
+impl WorkingCopy<'_> {
     /// The values of `keys`, as far as they matter to the combination. That learns their full counts.
     pub(super) fn sources(
         &mut self,

@@ -10,13 +10,15 @@
 //! | writes a key with an expiry or a heartbeat, adds few bytes, and adds no job | `Lock` |
 //! | does anything else | `Put` |
 //!
-//! Jobs are added as in a [full bundle](super::Bundle::check_capacity): to a list, a stream or a sorted set, or as a
-//! new string or hash without an expiry.
+//! Jobs are added as in a [full bundle](WorkingCopy::check_capacity): to a list, a stream or a sorted set, or as a new
+//! string or hash without an expiry.
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::Descriptor;
+
+use super::{KeyRecord, WorkingCopy};
 
 /// The most bytes that a lock or a heartbeat adds.
 const LOCK_LEN_MAX: usize = 4 << 10;
@@ -26,9 +28,40 @@ const LOCK_LEN_MAX: usize = 4 << 10;
 const LOCK_TTL_MS_MAX: u64 = 3_600_000;
 const LASTING_LEN_MAX: usize = 256;
 
+impl WorkingCopy<'_> {
+    /// What the present transaction does to the disk. `None` if it has at most deleted expired keys, or given a register
+    /// the value that it had.
+    #[must_use]
+    pub fn effect(&self) -> Option<Effect> {
+        if self.undo.contents.is_some() {
+            return Some(Effect::Removal);
+        }
+        let is_expired = |record: &KeyRecord| {
+            self.is_bundle
+                && record.value.expires.is_some_and(|time| self.clock.has_passed(time, record.timekeeper))
+        };
+        let mut tally = None;
+        for (name, key) in &self.undo.keys {
+            let before = key.record.as_ref().filter(|record| !is_expired(record)).map(|record| &record.value);
+            let after = self.contents.touched[name].record.as_ref().map(|record| &record.value);
+            // In a bundle, also a key that has come and gone is a write: its watchers must notice.
+            if before != after || self.is_bundle && (before.is_some() || self.growth.has_set) {
+                tally
+                    .get_or_insert_with(|| EffectTally::new(self.has_run_xadd, self.clock.now))
+                    .note(name, before, after);
+            }
+        }
+        match tally?.effect() {
+            // Only in a bundle does a lock belong to a job.
+            Effect::Lock if !self.is_bundle => Some(Effect::Put),
+            effect @ (Effect::Removal | Effect::Job | Effect::Lock | Effect::Put) => Some(effect),
+        }
+    }
+}
+
 /// Sums up the keys that one transaction has written.
 #[derive(Default)]
-pub(super) struct EffectTally {
+struct EffectTally {
     has_run_xadd: bool,
     now: WallMs,
     len_before: usize,
@@ -50,12 +83,12 @@ pub(super) struct EffectTally {
 }
 
 impl EffectTally {
-    pub(super) fn new(has_run_xadd: bool, now: WallMs) -> Self {
+    fn new(has_run_xadd: bool, now: WallMs) -> Self {
         Self { has_run_xadd, now, adds_job: has_run_xadd, ..Self::default() }
     }
 
     /// Counts a key, with its values before and after the transaction.
-    pub(super) fn note(&mut self, name: &[u8], before: Option<&Value>, after: Option<&Value>) {
+    fn note(&mut self, name: &[u8], before: Option<&Value>, after: Option<&Value>) {
         let len =
             |value: Option<&Value>| value.map_or(0, |value| name.len() + Descriptor::flat_len_of(value));
         let change = len(after).cmp(&len(before));
@@ -89,7 +122,7 @@ impl EffectTally {
         }
     }
 
-    pub(super) fn effect(&self) -> Effect {
+    fn effect(&self) -> Effect {
         // A worker lists the job that it runs in a sorted set, along with its heartbeat.
         let adds_job = self.adds_job || self.adds_score && !self.renews;
         // A move lists only what it has removed. A producer may also remove something, such as a marker.

@@ -13,6 +13,8 @@
 
 mod runner;
 
+mod working_copy;
+
 mod tree_transaction;
 
 mod page_commit;
@@ -31,7 +33,7 @@ mod replay;
 
 mod cached_run;
 
-pub use self::bundle::{Bundle, KeyRecord, younger_pages};
+pub use self::bundle::{KeyRecord, describe_bundle, younger_pages};
 pub use self::cached_run::{CachedRun, pages_to_cache, run_cached};
 pub use self::miss::Miss;
 pub use self::owner_prefetch::prefetch;
@@ -39,3 +41,4 @@ pub use self::page_commit::PageCommit;
 pub use self::run_pages::{FetchedPages, RunPages};
 pub use self::runner::{Runner, flatten, paginate};
 pub use self::tree_transaction::{Changes, TreeTransaction};
+pub use self::working_copy::WorkingCopy;

@@ -1,20 +1,13 @@
-//! Runs the commands of a transaction in a client, and makes its commit.
+//! The pages of one run in a client: it runs commands on values that may be trees, and makes the commit of the new pages.
 //!
-//! That is a [page commit](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the commands.
-//!
-//! A command that lacks a page has a *page miss*. It answers as if its key were absent, and the run goes on, so that
-//! one request can fetch the pages of many commands. Such a run ends in a [`Miss`], and none of its replies may be
-//! used.
+//! That is a [page commit](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the commands. The
+//! values themselves are the caller's, usually a [`WorkingCopy`](super::WorkingCopy).
 
-use std::cell::{Cell, RefCell};
-
-use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
 use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Child, Descriptor, PageId, PageIds};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::effect::EffectTally;
 use super::miss::{Miss, PREFETCH_COMMANDS_MAX, Prefetch, read_ahead};
 use super::page_commit::PageCommit;
 use super::replay::ReplayLog;
@@ -35,20 +28,15 @@ pub struct TreeTransaction<'a> {
     /// `None` in a cluster without pages.
     pager: Option<Pager<'a>>,
     pages: Option<&'a RunPages>,
-    /// The value after the last command, and at the last savepoint. `None` also before the first command.
-    value: Option<Value>,
-    saved: RefCell<Option<Value>>,
     /// The bytes of new pages that were left when they were last pruned.
     pruned_len: usize,
     /// Only without page commits.
     replay: ReplayLog,
-    /// From the first command on.
+    /// The value that the first command has found, and the commands that have missed a page.
     prefetch: Option<Prefetch>,
     has_last_missed: bool,
     /// After a page miss, the commands since the last one that has missed a further page.
     since_miss: usize,
-    /// Since the last savepoint.
-    has_run_xadd: Cell<bool>,
 }
 
 /// What a run has done to a large collection.
@@ -69,36 +57,19 @@ impl<'a> TreeTransaction<'a> {
         Self { pager, ..Self::default() }
     }
 
-    /// Like [`new`](Self::new), but with a cache and page commits. It can roll back only to its latest savepoint.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn on(pages: Option<&'a RunPages>) -> Self {
-        let pager = pages.map(|pages| Pager::new(pages, pages.limits, pages.ids.unwrap_or_default()));
-        Self { pager, pages, ..Self::default() }
-    }
-
-    /// Like [`Command::run`], for any collection.
+    /// Like [`Command::run`], for any collection. After a page miss it replies as if the key were absent.
     pub fn run(&mut self, command: &Command, slot: &mut Slot) -> Reply {
-        self.has_last_missed = false;
         self.prefetch.get_or_insert_with(|| Prefetch::new(slot.value.clone()));
-        if let Err(error) = self.drop_replaced_pages() {
-            return Reply::Error(error);
-        }
-        let reply = self.run_on(command, slot);
-        self.value = slot.value.clone();
+        let missed_before = self.missed();
+        let reply = self.apply(command, slot);
+        self.note_misses(missed_before, || Some(Descriptor::of(slot.value.as_ref()?)?.root));
         if self.has_last_missed
             && let Some(prefetch) = &mut self.prefetch
         {
             prefetch.offer(command);
+            return command.run(&mut Slot::new(None, slot.now));
         }
         reply
-    }
-
-    /// Whether any command has missed a page. The run then goes on only to find the others that it needs.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_missed(&self) -> bool {
-        self.missed() > 0
     }
 
     /// Whether the last command has missed a page. Its reply means nothing then.
@@ -114,14 +85,6 @@ impl<'a> TreeTransaction<'a> {
         self.has_last_missed
     }
 
-    /// Whether the run has gone on too long after a page miss without finding a further one. A script must then stop:
-    /// false replies may keep it in a loop.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_over_budget_after_miss(&self) -> bool {
-        self.since_miss >= PREFETCH_COMMANDS_MAX
-    }
-
     /// Whether further transactions should wait for the next commit.
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -131,30 +94,11 @@ impl<'a> TreeTransaction<'a> {
     /// A point to [roll back](Self::roll_back) to.
     #[must_use]
     pub fn savepoint(&self) -> usize {
-        self.saved.replace(self.value.clone());
-        self.has_run_xadd.set(false);
         self.replay.count()
-    }
-
-    /// The effect of the commands since the last savepoint, which have led from `before` to `after`. `None` if those
-    /// are equal.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn effect(&self, before: Option<&Value>, after: Option<&Value>) -> Option<Effect> {
-        // The time matters only to locks.
-        let mut tally = self.effect_tally(0);
-        tally.note(&[], before, after);
-        match tally.effect() {
-            _ if before == after => None,
-            // Only in a bundle does a lock belong to a job.
-            Effect::Lock => Some(Effect::Put),
-            effect @ (Effect::Removal | Effect::Job | Effect::Put) => Some(effect),
-        }
     }
 
     /// Forgets the changes since a savepoint. The caller goes back to its slot of that time.
     pub fn roll_back(&mut self, savepoint: usize) {
-        self.value = self.saved.borrow().clone();
         self.replay.truncate(savepoint);
     }
 
@@ -162,24 +106,20 @@ impl<'a> TreeTransaction<'a> {
     ///
     /// # Errors
     /// If it has missed a page.
-    pub fn finish(mut self) -> Result<Changes, Miss> {
-        let Some(prefetch) = self.prefetch.take() else { return Ok(Changes::default()) };
+    pub fn finish(self) -> Result<Changes, Miss> {
         if self.has_missed() {
-            return Err(prefetch.into_miss(self.into_missing()));
+            return Err(self.into_miss());
         }
-        let value = self.value.take();
-        Ok(self.into_changes(prefetch.snapshot.as_ref(), value))
+        Ok(Changes { replay: self.replay, ..Changes::default() })
     }
 }
 
-/// The steps of a run, for one value or for the many of a bundle.
+/// What a working copy needs beyond that.
 impl<'a> TreeTransaction<'a> {
-    pub(super) fn run_on(&mut self, command: &Command, slot: &mut Slot) -> Reply {
-        *self.has_run_xadd.get_mut() |= matches!(command, Command::Collection(it) if it.adds_entry());
-        let missed_before = self.missed();
-        let reply = self.apply(command, slot);
-        self.note_misses(missed_before, || Some(Descriptor::of(slot.value.as_ref()?)?.root));
-        if self.has_last_missed { command.run(&mut Slot::new(None, slot.now)) } else { reply }
+    /// Like [`new`](Self::new), but with a cache and page commits.
+    pub(super) fn on(pages: Option<&'a RunPages>) -> Self {
+        let pager = pages.map(|pages| Pager::new(pages, pages.limits, pages.ids.unwrap_or_default()));
+        Self { pager, pages, ..Self::default() }
     }
 
     /// Does other work than a command, within the same limits. `None` if it misses a page of the tree below `root`.
@@ -197,15 +137,17 @@ impl<'a> TreeTransaction<'a> {
         if self.has_last_missed { Ok(None) } else { result.map(Some) }
     }
 
-    /// Begins a transaction in a bundle. After a page miss, it gets a new budget to find its own missing pages.
-    pub(super) fn begin_transaction(&mut self) {
-        self.since_miss = 0;
-        self.has_run_xadd.set(false);
+    pub(super) fn has_missed(&self) -> bool {
+        self.missed() > 0
     }
 
-    /// An empty tally for the present transaction.
-    pub(super) fn effect_tally(&self, now: WallMs) -> EffectTally {
-        EffectTally::new(self.has_run_xadd.get(), now)
+    pub(super) fn is_over_budget_after_miss(&self) -> bool {
+        self.since_miss >= PREFETCH_COMMANDS_MAX
+    }
+
+    /// Lets the next transaction of the batch find its own missing pages.
+    pub(super) fn renew_budget_after_miss(&mut self) {
+        self.since_miss = 0;
     }
 
     /// A number that no other run makes, with all but certainty.
@@ -215,7 +157,9 @@ impl<'a> TreeTransaction<'a> {
 
     /// Now and then drops the new pages that none of `roots` reaches. Fails if the others fit no commit.
     pub(super) fn keep_only(&mut self, roots: impl Iterator<Item = PageId>) -> Result<(), CommandError> {
+        // The proposer makes all pages of a replay again, so its limit counts the replaced ones too.
         if let Some(pager) = &self.pager
+            && self.pages_for_commit().is_some()
             && pager.made_len.get() > self.slack()
         {
             pager.keep_only(roots);
@@ -225,6 +169,10 @@ impl<'a> TreeTransaction<'a> {
             self.pruned_len = pager.made_len.get();
         }
         Ok(())
+    }
+
+    pub(super) fn into_miss(mut self) -> Miss {
+        self.prefetch.take().unwrap_or_else(|| Prefetch::new(None)).into_miss(self.into_missing())
     }
 
     pub(super) fn into_missing(self) -> Vec<PageId> {
@@ -260,20 +208,6 @@ impl<'a> TreeTransaction<'a> {
         });
         slot.is_changed |= was_changed;
         reply
-    }
-
-    /// Fails if the other new pages are too many for a commit.
-    fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
-        let slack = self.slack();
-        if let Some(pager) = &self.pager
-            && self.pages_for_commit().is_some()
-            && pager.made_len.get() > slack
-        {
-            let snapshot = self.prefetch.as_ref().and_then(|prefetch| prefetch.snapshot.as_ref());
-            pager.prune(self.saved.borrow().as_ref().or(snapshot), self.value.as_ref(), slack)?;
-            self.pruned_len = pager.made_len.get();
-        }
-        Ok(())
     }
 
     /// New pages are pruned beyond so many bytes. The doubling keeps that work in proportion to that of the commands.

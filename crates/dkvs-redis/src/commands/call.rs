@@ -4,12 +4,13 @@
 
 use bytes::Bytes;
 use dkvs_commands::ParseError;
+use dkvs_commands::transaction::WorkingCopy;
 use smallvec::SmallVec;
 
 use super::plan::{Plan, Step};
 use super::spec::{Answer, Spec};
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Procedure, Returned, WorkingCopy};
+use crate::keyspace::atomic::{Procedure, Returned};
 use crate::machine;
 use crate::reply_budget::VALUES_LEN_MAX;
 use crate::session::Session;
@@ -67,8 +68,8 @@ impl Procedure for Call {
 
 /// Runs a command whose keys are all in `copy`.
 pub(crate) fn call(spec: &Spec, words: &[Bytes], context: CallContext, copy: &mut WorkingCopy<'_>) -> Answer {
-    if let Some((bundle, handler)) = copy.bundle().zip(spec.in_bundle) {
-        return handler(bundle, words, context);
+    if let Some(handler) = spec.in_bundle.filter(|_| copy.is_bundle()) {
+        return handler(copy, words, context);
     }
     run_plan(spec.planner().ok_or(ParseError::Unknown)?(words)?, context.seed, copy)
 }
@@ -77,7 +78,7 @@ pub(crate) fn run_plan(plan: Plan, seed: u64, copy: &mut WorkingCopy<'_>) -> Ans
     let mut replies = SmallVec::<[_; 1]>::new();
     let mut len = 0;
     for Step { key, command, count } in plan.steps {
-        let reply = copy.run_within_limits(&key, &command.seeded(seed))?;
+        let reply = Failure::unless_limit(copy.run(&key, &command.seeded(seed)))?;
         len += reply.carried_len() * count;
         if len > VALUES_LEN_MAX && !replies.is_empty() {
             return Err(Failure::limit(format_args!("the values have more than {VALUES_LEN_MAX} bytes")));

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dkvs::Operation;
 use dkvs_auth::Role;
-use dkvs_commands::pages::Bundle;
+use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{Support, integer, is};
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
@@ -113,7 +113,7 @@ pub(crate) enum Handler {
 
 pub(crate) type Start = fn(&Caller, &[Bytes]) -> Result<Running, Failure>;
 pub(crate) type Planner = fn(&[Bytes]) -> Result<Plan, Failure>;
-pub(crate) type BundleHandler = fn(&mut Bundle<'_>, &[Bytes], CallContext) -> Answer;
+pub(crate) type BundleHandler = fn(&mut WorkingCopy<'_>, &[Bytes], CallContext) -> Answer;
 
 /// How a command is ordered against the others in its pipeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

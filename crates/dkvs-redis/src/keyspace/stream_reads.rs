@@ -6,11 +6,12 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{Command, ParseError, Reply, StreamRead};
 use dkvs_net::join::join_all;
 
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Done, Job, Registers, WorkingCopy};
+use crate::keyspace::atomic::{Done, Job, Registers};
 use crate::reply_budget::VALUES_LEN_MAX;
 use crate::requests::RegisterName;
 

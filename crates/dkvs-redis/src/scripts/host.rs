@@ -1,10 +1,11 @@
-//! `redis.call`: runs a script's commands on the copy of its key, with the caller's role.
+//! `redis.call`: runs a script's commands on the working copy, with the caller's role.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_commands::StreamRead;
+use dkvs_commands::transaction::WorkingCopy;
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
@@ -15,7 +16,7 @@ use crate::commands::handlers::{pubsub, server};
 use crate::commands::lookup::checked;
 use crate::commands::spec::{Answer, Execution, Spec};
 use crate::failure::{Failure, FailureKind};
-use crate::keyspace::atomic::{Returned, WorkingCopy};
+use crate::keyspace::atomic::Returned;
 use crate::keyspace::databases;
 use crate::pubsub::{MESSAGE_LEN_MAX, message_len};
 
@@ -79,9 +80,9 @@ impl<'a, 'p> Host<'a, 'p> {
 
     fn run(&mut self, words: &[Bytes]) -> Answer {
         let spec = self.check(words)?;
-        if spec.planner().is_some() || spec.uses_database() && self.copy.bundle().is_some() {
+        if spec.planner().is_some() || spec.uses_database() && self.copy.is_bundle() {
             let answer = self.run_on_keys(spec, words);
-            if self.copy.tree_transaction().is_over_budget_after_miss() {
+            if self.copy.is_over_budget_after_miss() {
                 return Err(self
                     .refusal
                     .insert(Failure::other("the script runs again with more pages"))
@@ -101,7 +102,7 @@ impl<'a, 'p> Host<'a, 'p> {
             _ if matches!(spec.run, Execution::Keys(..)) && !spec.flags.names.contains(&"noscript")
                 || spec.name == "select" =>
             {
-                if self.copy.bundle().is_some() {
+                if self.copy.is_bundle() {
                     return Err(self.refusal.insert(Failure::ACROSS_DATABASES).clone());
                 }
                 beyond_its_key(format_args!("{} reaches beyond that key", spec.name.to_uppercase()))
@@ -116,7 +117,7 @@ impl<'a, 'p> Host<'a, 'p> {
         let Invocation { db, seed, role, is_read_only, may_flush, .. } = *self.invocation;
         let seed = seed.wrapping_add(self.calls);
         if let Some(planner) = spec.planner()
-            && self.copy.bundle().is_none()
+            && !self.copy.is_bundle()
         {
             let plan = planner(words)?;
             plan.steps.iter().try_for_each(|step| self.touch(&step.key))?;
@@ -205,7 +206,7 @@ impl dkvs_lua::Host for Host<'_, '_> {
     }
 
     fn has_page_miss(&self) -> bool {
-        self.copy.tree_transaction().has_missed()
+        self.copy.has_missed()
     }
 
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {

@@ -16,13 +16,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_commands::Slot;
+use dkvs_commands::transaction::WorkingCopy;
 use dkvs_lua::{Sandbox, Script};
 use dkvs_resp::Version;
 use tokio::time::Instant;
 
 use self::host::Host;
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Procedure, Returned, WorkingCopy};
+use crate::keyspace::atomic::{Procedure, Returned};
 use crate::lock;
 use crate::machine::time;
 use crate::pubsub::Subscriptions;
@@ -63,7 +64,7 @@ impl Invocation {
 
     /// Runs the script until it touches a key. Only for workers.
     pub(crate) fn run_keyless(&self) -> Result<Keyless, Failure> {
-        let mut copy = WorkingCopy::new(Slot::new(None, time::now().unsigned_abs()), None);
+        let mut copy = WorkingCopy::of_register(Slot::new(None, time::now().unsigned_abs()), None);
         let mut host = Host::new(self, None, &mut copy);
         let returned = self.run_in(&mut host);
         host.touched.map_or(returned.map(Keyless::Returned), |key| Ok(Keyless::Touched(key)))

@@ -3,11 +3,12 @@
 //! An element may have a megabyte, so a count alone bounds little. A read therefore begins with one element, and
 //! doubles its count until [`READ_LEN_MAX`] bytes are fetched. At most about half of those are then of no use.
 
+use std::future::ready;
+
 use bytes::Bytes;
-use dkvs_commands::transaction::{Bundle, Miss, TreeTransaction};
-use dkvs_commands::{Command, CommandError, Reply};
+use dkvs_commands::transaction::{RunPages, WorkingCopy};
+use dkvs_commands::{Command, Reply};
 use dkvs_core::register::bundle::BUNDLES;
-use dkvs_core::register::state::Reading;
 
 use super::{READ_LEN_MAX, wrong_cursor};
 use crate::client::Client;
@@ -17,7 +18,6 @@ use crate::register::{Opened, rejected};
 /// Later changes do not show in it.
 pub(super) struct RegisterVersion {
     opened: Opened,
-    is_bundle: bool,
 }
 
 /// Some keys of a bundle.
@@ -26,23 +26,17 @@ pub(super) struct DirectoryPart {
     pub(super) next: Option<u64>,
 }
 
-/// Why a run has no result.
-enum Setback {
-    Missed(Miss),
-    Failed(Error),
-}
-
 /// Reads up to so many elements.
-type Run<'a, T> = &'a (dyn Fn(&RegisterVersion, usize) -> Result<T, Setback> + Sync);
+type Read<'a, T> = &'a (dyn Fn(&mut WorkingCopy<'_>, usize) -> Result<T, Error> + Sync);
 
 impl RegisterVersion {
     /// Reads the register that holds `key`.
     pub(super) async fn read(client: &Client, db: u8, key: &Bytes) -> Result<Self, Error> {
-        let is_bundle = BUNDLES.contains(&db);
-        let register = if is_bundle { client.bundle(db) } else { client.register(db, key.clone()) };
+        let register =
+            if BUNDLES.contains(&db) { client.bundle(db) } else { client.register(db, key.clone()) };
         let mut opened = register.open().await?;
         opened.reader.bypass_cache();
-        Ok(Self { opened, is_bundle })
+        Ok(Self { opened })
     }
 
     pub(super) fn fetched_len(&self) -> usize {
@@ -61,71 +55,56 @@ impl RegisterVersion {
         count: usize,
         command_for: &(dyn Fn(usize) -> Result<Command, Error> + Sync),
     ) -> Result<Reply, Error> {
-        self.run(count, &|version, count| {
-            version.try_command(key, &command_for(count).map_err(Setback::Failed)?)
+        self.run(count, &|copy, count| {
+            let reply = copy.run(key, &command_for(count)?);
+            if let Reply::Error(error) = reply { Err(rejected(error)) } else { Ok(reply) }
         })
         .await
     }
 
     /// Like `SCAN` in a bundle.
     pub(super) async fn scan(&mut self, cursor: u64, count: usize) -> Result<DirectoryPart, Error> {
-        let scan = |bundle: &mut Bundle<'_>, count| {
+        self.run(count, &|copy, count| {
             let mut keys = Vec::new();
-            let next = bundle.scan(cursor, count, |key, _| {
+            let visit = |key: &[u8], _| {
                 keys.push(Bytes::copy_from_slice(key));
                 true
-            })?;
+            };
+            let next = copy.scan(cursor, count, visit).map_err(rejected)?;
             Ok(DirectoryPart { keys, next: if next == 0 { None } else { Some(next) } })
-        };
-        self.run(count, &|version, count| version.try_in_bundle(|bundle| scan(bundle, count))).await
+        })
+        .await
     }
 
-    async fn run<T>(&mut self, count_max: usize, run: Run<'_, T>) -> Result<T, Error> {
+    async fn run<T>(&mut self, count_max: usize, read: Read<'_, T>) -> Result<T, Error> {
         let mut count = 1;
-        let mut shorter = None;
-        loop {
-            match run(self, count) {
-                Ok(result) if count >= count_max => return Ok(result),
-                Ok(result) => {
-                    shorter = Some(result);
-                    count = count_max.min(2 * count);
-                }
-                Err(Setback::Missed(miss)) => match shorter {
-                    Some(result) if self.fetched_len() >= READ_LEN_MAX => return Ok(result),
-                    Some(_) | None => self.opened.reader.fetch_first(miss).await?,
-                },
-                // A command also fails if it can tell that its reply would be too long.
-                Err(Setback::Failed(error)) => return shorter.ok_or(error),
+        let mut result = self.run_within(None, count, read).await?;
+        while count < count_max {
+            count = count_max.min(2 * count);
+            match self.run_within(Some(READ_LEN_MAX), count, read).await {
+                Ok(longer) => result = longer,
+                // The pages are too many, or the command can tell that its reply would be too long.
+                Err(Error::Usage(_)) => break,
+                Err(error) => return Err(error),
             }
         }
+        Ok(result)
     }
 
-    fn try_command(&self, key: &Bytes, command: &Command) -> Result<Reply, Setback> {
-        let reply = if self.is_bundle {
-            self.try_in_bundle(|bundle| Ok(bundle.run(key, command)))?
-        } else {
-            let pages = self.opened.reader.run_pages();
-            let mut tree_transaction = TreeTransaction::on(Some(&pages));
-            let reply = tree_transaction.run(command, &mut self.opened.slot.clone());
-            tree_transaction.finish().map_err(Setback::Missed)?;
-            reply
+    async fn run_within<T>(
+        &mut self,
+        len_max: Option<usize>,
+        count: usize,
+        read: Read<'_, T>,
+    ) -> Result<T, Error> {
+        let snapshot = self.opened.snapshot();
+        let run = |pages: RunPages| {
+            let mut copy = snapshot.working_copy(Some(&pages));
+            let result = read(&mut copy, count);
+            ready(copy.discard().map(|()| result))
         };
-        if let Reply::Error(error) = reply { Err(Setback::Failed(rejected(error))) } else { Ok(reply) }
-    }
-
-    /// A run deletes the expired keys that it meets. Nothing commits that.
-    fn try_in_bundle<T>(
-        &self,
-        work: impl FnOnce(&mut Bundle<'_>) -> Result<T, CommandError>,
-    ) -> Result<T, Setback> {
-        let Opened { slot, reader, read_at, .. } = &self.opened;
-        let pages = reader.run_pages();
-        let mut bundle = Bundle::new(slot.value.clone(), Reading::anonymous(*read_at), &pages);
-        let result = work(&mut bundle);
-        if bundle.tree_transaction().has_missed() {
-            bundle.finish().map_err(Setback::Missed)?;
-        }
-        result.map_err(|error| Setback::Failed(rejected(error)))
+        self.opened.reader.set_len_max(len_max);
+        self.opened.reader.run(run).await?
     }
 }
 

@@ -1,5 +1,6 @@
 //! The copy of a register that a [transaction](super::transaction) gets.
 
+use dkvs_commands::transaction::{RunPages, WorkingCopy};
 use dkvs_commands::tree::PageLimits;
 use dkvs_commands::{Reply, Slot};
 use dkvs_core::register::state::Reading;
@@ -11,7 +12,6 @@ use crate::error::Error;
 
 /// What a transaction runs on: a register as of one version.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RegisterSnapshot {
     /// The value and the time.
     pub slot: Slot,
@@ -21,6 +21,21 @@ pub struct RegisterSnapshot {
     pub is_guess: bool,
     /// For a bundle, whose keys expire in its transactions: more about the slot's time.
     pub clock: Reading,
+    /// Whether the register is a bundle.
+    pub is_bundle: bool,
+}
+
+impl RegisterSnapshot {
+    /// Begins a run. `pages` is `None` in a cluster without pages, which has no bundles.
+    #[must_use]
+    pub fn working_copy<'a>(&self, pages: Option<&'a RunPages>) -> WorkingCopy<'a> {
+        match pages {
+            Some(pages) if self.is_bundle => {
+                WorkingCopy::of_bundle(self.slot.value.clone(), self.clock, pages)
+            }
+            Some(_) | None => WorkingCopy::of_register(self.slot.clone(), pages),
+        }
+    }
 }
 
 /// The value and the time in an owner's reply.

@@ -25,11 +25,9 @@
 //! - The proposer ends an expiry without grace only if it told the time from which that counts.
 
 use std::marker::PhantomData;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::transaction::{Changes, Miss, RunPages};
-use dkvs_commands::tree::PageMap;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::membership::features::{EFFECTS_PROTOCOL, REGISTER_CLOCKS_PROTOCOL};
 use dkvs_core::register::Value;
@@ -137,8 +135,7 @@ impl RegisterCore {
 }
 
 impl<S: Socket> Transaction<S> {
-    /// Lets a large collection come as its descriptor. Commands must then run in a `TreeTransaction`, on
-    /// [`run_pages`](Self::run_pages).
+    /// Lets a large collection come as its descriptor. Commands must then go through [`run`](Self::run).
     #[must_use]
     pub fn with_pages(self) -> Self {
         Self { core: self.core.with_pages(), ..self }
@@ -161,7 +158,7 @@ impl<S: Socket> Transaction<S> {
         self.end_with(slot, Changes::default()).await
     }
 
-    /// Like [`end`](Self::end), for a run in a `TreeTransaction`.
+    /// Like [`end`](Self::end), for a run on a working copy.
     ///
     /// # Errors
     /// As for `end`.
@@ -169,25 +166,15 @@ impl<S: Socket> Transaction<S> {
         self.core.end(slot, changes).await
     }
 
-    /// The pages for one run on the present snapshot.
-    #[must_use]
-    pub fn run_pages(&self) -> Option<RunPages> {
-        self.core.run_pages()
-    }
-
-    /// The pages that were fetched so far.
-    #[deprecated(note = "use `run_pages`, which has the cache and page commits")]
-    #[must_use]
-    pub fn pages(&self) -> Option<Arc<PageMap>> {
-        Some(self.core.run.as_ref()?.reader.as_ref()?.pages())
-    }
-
-    /// Fetches pages, so that the run can be repeated on its snapshot. Returns `false` if it needs a new one.
+    /// Runs `code` on the present snapshot until it misses no page. Returns `None` if it needs a new snapshot for that.
     ///
     /// # Errors
-    /// If no owner gives them. Nothing was done.
-    pub async fn fetch(&mut self, miss: Miss) -> Result<bool, Error> {
-        self.core.fetch(miss).await
+    /// If no owner gives the pages. Nothing was done.
+    pub async fn run<T, F: Future<Output = Result<T, Miss>>>(
+        &mut self,
+        code: impl FnMut(Option<RunPages>) -> F,
+    ) -> Result<Option<T>, Error> {
+        self.core.run(code).await
     }
 
     /// Whether the outcome of the last run is unknown, and [`repeat`](Self::repeat) may yet learn it.
@@ -216,25 +203,24 @@ impl TransactionCore {
         Self { takes_pages: true, ..self }
     }
 
-    pub(super) fn run_pages(&self) -> Option<RunPages> {
-        Some(self.run.as_ref()?.reader.as_ref()?.run_pages())
-    }
-
-    pub(super) async fn fetch(&mut self, miss: Miss) -> Result<bool, Error> {
+    pub(super) async fn run<T, F: Future<Output = Result<T, Miss>>>(
+        &mut self,
+        mut code: impl FnMut(Option<RunPages>) -> F,
+    ) -> Result<Option<T>, Error> {
         let run = self.run.as_mut().ok_or_else(nonsense)?;
-        if run.timekeeper.is_none() {
-            // The tree of a guess may be long gone.
-            return Ok(false);
-        }
-        let reader = run.reader.as_mut().ok_or_else(nonsense)?;
-        match reader.fetch(miss).await {
+        let (Some(reader), Some(_)) = (&mut run.reader, run.timekeeper) else {
+            // The tree of a guess may be long gone, so nothing is fetched for it.
+            let pages = run.reader.as_ref().map(|reader| reader.run_pages());
+            return Ok(code(pages).await.ok());
+        };
+        match reader.run(|pages| code(Some(pages))).await {
             // The owners may have swept the snapshot away while this client was held up.
             Err(Error::Unavailable(_)) if self.runs == 0 => {
                 self.runs += 1;
                 self.start = Instant::now();
-                Ok(false)
+                Ok(None)
             }
-            fetched => fetched.map(|()| true),
+            ran => ran.map(Some),
         }
     }
 
@@ -264,8 +250,13 @@ impl TransactionCore {
                     }
                 };
             let slot = Slot::new(value, clock.now);
-            let snapshot =
-                RegisterSnapshot { slot, clock, version: run.version, is_guess: run.timekeeper.is_none() };
+            let snapshot = RegisterSnapshot {
+                slot,
+                clock,
+                version: run.version,
+                is_guess: run.timekeeper.is_none(),
+                is_bundle: is_bundle(&self.register.name),
+            };
             if has_pages {
                 let new = || Box::new(PageReader::new(self.register.clone(), None));
                 let reader = run.reader.insert(self.reader.take().unwrap_or_else(new));

@@ -3,13 +3,13 @@
 use std::future::ready;
 
 use bytes::Bytes;
-use dkvs_commands::transaction::{Changes, TreeTransaction};
+use dkvs_commands::transaction::{Changes, RunPages};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_net::Socket;
 
 use super::transaction::TransactionCore;
-use super::{Changed, Forecast, Register, RegisterCore, RegisterError};
+use super::{Changed, Forecast, Register, RegisterCore, RegisterError, rejected};
 use crate::error::Error;
 
 impl<S: Socket> Register<S> {
@@ -60,27 +60,18 @@ impl RegisterCore {
     /// Runs a change whose reply may be long.
     pub(super) async fn run_in_transaction(&self, command: &Command) -> Result<Changed<Reply>, Error> {
         let mut transaction = self.contended().with_pages();
-        let mut snapshot = transaction.read().await?;
         loop {
-            let mut slot = snapshot.slot.clone();
-            let (result, finished) = {
-                let pages = transaction.run_pages();
-                let mut tree_transaction = TreeTransaction::on(pages.as_ref());
-                (tree_transaction.run(command, &mut slot), tree_transaction.finish())
+            let snapshot = transaction.read().await?;
+            let run = |pages: Option<RunPages>| {
+                let mut copy = snapshot.working_copy(pages.as_ref());
+                let reply = copy.run(&self.name, command);
+                ready(copy.finish().map(|finished| (reply, finished)))
             };
-            match finished {
-                Err(miss) => {
-                    if transaction.fetch(miss).await? {
-                        continue;
-                    }
-                }
-                Ok(changes) => {
-                    if let Some(version) = transaction.end(slot, changes).await? {
-                        return Ok(Changed { version, result });
-                    }
-                }
+            let Some((result, finished)) = transaction.run(run).await? else { continue };
+            let (slot, changes) = finished.map_err(rejected)?;
+            if let Some(version) = transaction.end(slot, changes).await? {
+                return Ok(Changed { version, result });
             }
-            snapshot = transaction.read().await?;
         }
     }
 

@@ -10,42 +10,41 @@
 //! | 1 GiB | grows the bundle at all | the proposer has this limit for each register |
 
 use dkvs_core::register::{Kind, Value};
-use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::Descriptor;
 
-use super::{Bundle, KeyRecord};
 use crate::command::Command;
 use crate::error::CommandError;
+use crate::transaction::WorkingCopy;
 use crate::tree::PageLimits;
 
 /// Each of the two reserves is the limit divided by this.
 const RESERVE_DIVISOR: usize = 32;
 
 /// What the present transaction does to the size.
-pub(super) struct Growth {
+pub(in crate::transaction) struct Growth {
     /// How many times a reserve still fits the bundle.
     reserves_left: usize,
     /// It has done what the bundle is too full for.
     adds_work: bool,
     frees: bool,
     /// A command has written a key.
-    has_set: bool,
+    pub(in crate::transaction) has_set: bool,
 }
 
 impl Growth {
-    pub(super) fn new(len: usize, limits: PageLimits) -> Self {
+    pub(in crate::transaction) fn new(len: usize, limits: PageLimits) -> Self {
         let len_max = limits.collection_len_max;
         let reserves_left = len_max.saturating_sub(len) / (len_max / RESERVE_DIVISOR).max(1);
         Self { reserves_left, adds_work: false, frees: false, has_set: false }
     }
 
-    pub(super) fn reset(&mut self) {
+    pub(in crate::transaction) fn reset(&mut self) {
         self.adds_work = false;
         self.frees = false;
         self.has_set = false;
     }
 
-    pub(super) fn note(&mut self, before: Option<&Value>, after: Option<&Value>) {
+    pub(in crate::transaction) fn note(&mut self, before: Option<&Value>, after: Option<&Value>) {
         let change = after.map(Descriptor::flat_len_of).cmp(&before.map(Descriptor::flat_len_of));
         self.has_set = true;
         self.frees |= change.is_lt();
@@ -59,17 +58,17 @@ impl Growth {
     }
 
     /// Consumers lengthen a stream too, with pending entries. So only the command tells a producer.
-    pub(super) fn note_change(&mut self, command: &Command) {
+    pub(in crate::transaction) fn note_change(&mut self, command: &Command) {
         self.adds_work |=
             self.reserves_left == 0 && matches!(command, Command::Collection(it) if it.adds_entry());
     }
 
-    pub(super) fn note_flush(&mut self) {
+    pub(in crate::transaction) fn note_flush(&mut self) {
         self.frees = true;
     }
 }
 
-impl Bundle<'_> {
+impl WorkingCopy<'_> {
     /// Ends a transaction.
     ///
     /// # Errors
@@ -77,28 +76,5 @@ impl Bundle<'_> {
     pub fn check_capacity(&self) -> Result<(), CommandError> {
         let Growth { adds_work, frees, .. } = self.growth;
         if adds_work && !frees { Err(CommandError::BundleFull) } else { Ok(()) }
-    }
-
-    /// What the present transaction does to the disk. `None` if it has at most deleted expired keys.
-    #[must_use]
-    pub fn effect(&self) -> Option<Effect> {
-        if self.undo.contents.is_some() {
-            return Some(Effect::Removal);
-        }
-        let is_live = |record: &&KeyRecord| {
-            record.value.expires.is_none_or(|expires| !self.clock.has_passed(expires, record.timekeeper))
-        };
-        let mut tally = None;
-        for (name, key) in &self.undo.keys {
-            let before = key.record.as_ref().filter(is_live).map(|record| &record.value);
-            let after = self.contents.touched[name].record.as_ref().map(|record| &record.value);
-            // Also a key that has come and gone is a write: its watchers must notice.
-            if before.is_some() || after.is_some() || self.growth.has_set {
-                tally
-                    .get_or_insert_with(|| self.tree_transaction.effect_tally(self.clock.now))
-                    .note(name, before, after);
-            }
-        }
-        tally.map(|tally| tally.effect())
     }
 }

@@ -19,14 +19,14 @@ pub(super) struct Directory<'a> {
 }
 
 /// The keys that a run has looked up, by name.
-pub(super) type TouchedKeys = BTreeMap<Bytes, TouchedKey>;
+pub(in crate::transaction) type TouchedKeys = BTreeMap<Bytes, TouchedKey>;
 
 #[derive(Clone, Default)]
-pub(super) struct TouchedKey {
+pub(in crate::transaction) struct TouchedKey {
     /// As the run has left it so far.
-    pub(super) record: Option<KeyRecord>,
+    pub(in crate::transaction) record: Option<KeyRecord>,
     /// The number of the transaction that has written it last, if any has.
-    pub(super) written_in: Option<usize>,
+    pub(in crate::transaction) written_in: Option<usize>,
     /// Its entry in the tree. Without one, it is the empty range where that belongs.
     positions: Range<usize>,
     /// The tree key of its expiry's entry in the tree.

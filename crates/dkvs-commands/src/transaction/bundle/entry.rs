@@ -100,7 +100,7 @@ impl KeyRecord {
         Some(timeline.key(self.value.expires?))
     }
 
-    pub(super) fn len_max(&self, name: &[u8]) -> usize {
+    pub(in crate::transaction) fn len_max(&self, name: &[u8]) -> usize {
         4 * size_of::<u64>() + 3 + name.len() + self.value.bytes.len()
     }
 

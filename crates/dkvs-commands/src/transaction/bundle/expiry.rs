@@ -4,10 +4,10 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
 
-use super::Bundle;
 use super::directory::Directory;
 use super::entry::{KeyRecord, Timeline, order};
 use crate::error::CommandError;
+use crate::transaction::WorkingCopy;
 
 /// Limits for what one batch removes from each timeline. It has to read those keys.
 const PURGED_COUNT_MAX: usize = 256;
@@ -17,7 +17,7 @@ const PURGED_LEN_MAX: usize = 1 << 20;
 /// lateness of one that goes by the cluster's time.
 const FRESH_MS: u64 = 3 * EXPIRY_GRACE_MS;
 
-impl Bundle<'_> {
+impl WorkingCopy<'_> {
     /// Deletes the first keys and placeholders that have expired. It uses the time if any is due.
     ///
     /// # Errors

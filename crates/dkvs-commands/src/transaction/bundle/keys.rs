@@ -4,9 +4,9 @@ use bytes::Bytes;
 use dkvs_core::register::Value;
 use dkvs_proto::page::Descriptor;
 
-use super::Bundle;
 use super::entry::KeyRecord;
 use crate::error::CommandError;
+use crate::transaction::WorkingCopy;
 use crate::transaction::runner::paginate_if_long;
 use crate::tree::{CHANGE_LEN_MAX, Pager, Tree, build};
 
@@ -16,7 +16,7 @@ const ABSENT_WATCH_MS: u64 = 60_000;
 /// The revision of an absent key without a placeholder.
 const ABSENT_REVISION: u64 = 0;
 
-impl Bundle<'_> {
+impl WorkingCopy<'_> {
     /// The revision that a key keeps until its next write. An absent key gets a placeholder for that.
     pub fn watch(&mut self, name: &Bytes) -> Result<u64, CommandError> {
         let needed_until = self.clock.now + ABSENT_WATCH_MS;
@@ -25,7 +25,7 @@ impl Bundle<'_> {
                 return Ok(record.revision);
             }
             Some(placeholder) => placeholder.revision,
-            None => self.tree_transaction.unique_number(),
+            None => self.tree.unique_number(),
         };
         self.uses_time = true;
         self.write(name, Some(KeyRecord::placeholder(revision, needed_until + ABSENT_WATCH_MS)))?;
@@ -58,7 +58,7 @@ impl Bundle<'_> {
             return Ok(());
         };
         self.write(from, None)?;
-        self.write(to, Some(KeyRecord { revision: self.tree_transaction.unique_number(), ..record }))
+        self.write(to, Some(KeyRecord { revision: self.tree.unique_number(), ..record }))
     }
 
     /// Copies a key's value to another key, if it has one.
@@ -78,7 +78,7 @@ impl Bundle<'_> {
             return Ok(());
         }
         if let Some(value) = &mut value {
-            self.tree_transaction.attempt(None, |pager| paginate_if_long(value, pager))?;
+            self.tree.attempt(None, |pager| paginate_if_long(value, pager))?;
         }
         self.set(name, value)?;
         self.drop_replaced_pages()

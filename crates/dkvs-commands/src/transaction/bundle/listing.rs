@@ -7,15 +7,15 @@ use bytes::Bytes;
 use dkvs_core::register::Kind;
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, NO_TIMEKEEPER};
 
-use super::Bundle;
 use super::entry::{KeyRecord, Timeline};
 use crate::error::CommandError;
+use crate::transaction::WorkingCopy;
 use crate::tree::Route;
 
 /// `RANDOMKEY` looks at so many entries first, and doubles that while none is a key.
 const SAMPLE_COUNT: usize = 4;
 
-impl Bundle<'_> {
+impl WorkingCopy<'_> {
     /// The number of keys. It leaves out those whose expiry and grace are over, even before they are purged.
     pub fn count(&mut self) -> Result<u64, CommandError> {
         self.begin_listing()?;
@@ -58,7 +58,7 @@ impl Bundle<'_> {
         let mut found = None;
         let mut count = SAMPLE_COUNT;
         for mut rest in [first..keys_end, 0..first] {
-            while found.is_none() && !rest.is_empty() && !self.tree_transaction.has_missed() {
+            while found.is_none() && !rest.is_empty() && !self.tree.has_missed() {
                 let end = rest.end.min(rest.start + count);
                 self.visit(rest.start..end, |name, _| {
                     found = Some(Bytes::copy_from_slice(name));
@@ -74,7 +74,7 @@ impl Bundle<'_> {
     fn begin_listing(&mut self) -> Result<(), CommandError> {
         self.uses_time = true;
         self.drop_replaced_pages()?;
-        self.settle()
+        self.write_directory()
     }
 
     /// Expired keys may be too many to delete here. So they are left out, once they are over by any server's clock.

@@ -37,7 +37,7 @@ enum PrefetchItem {
 
 /// Encoded items, as many as fit a request.
 #[derive(Default)]
-pub(super) struct BundlePrefetch {
+pub(in crate::transaction) struct BundlePrefetch {
     encoded: Vec<Bytes>,
     len: usize,
 }
@@ -51,13 +51,13 @@ impl BundlePrefetch {
         self.offer(&PrefetchItem::Key(name.into()));
     }
 
-    pub(super) fn offer_command(&mut self, name: &Bytes, command: &Command) {
+    pub(in crate::transaction) fn offer_command(&mut self, name: &Bytes, command: &Command) {
         if matches!(command, Command::Collection(_)) {
             self.offer(&PrefetchItem::Command(name.into(), command.clone()));
         }
     }
 
-    pub(super) fn into_miss(self, snapshot: Option<Value>, ids: Vec<PageId>) -> Miss {
+    pub(in crate::transaction) fn into_miss(self, snapshot: Option<Value>, ids: Vec<PageId>) -> Miss {
         Prefetch { snapshot, commands: self.encoded }.into_miss(ids)
     }
 

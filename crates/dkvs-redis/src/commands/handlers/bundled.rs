@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs::register::Value;
-use dkvs_commands::transaction::Bundle;
+use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{BlockingPop, Command, CommandError, SortAcross, StringCommand, glob, is};
 use dkvs_resp::Reply;
 
@@ -19,7 +19,7 @@ use crate::failure::Failure;
 const BITOP_LEN_MAX: usize = 64 << 20;
 
 /// `BLPOP` and its kin in a script or a transaction, where they do not block.
-pub(crate) fn pop_at_once(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
+pub(crate) fn pop_at_once(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let pop = BlockingPop::parse(&words[0], &words[1..])?;
     for key in &pop.keys {
         if bundle.has(key)? {
@@ -35,14 +35,14 @@ pub(crate) fn pop_at_once(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallConte
 }
 
 /// The moves, pops and combinations of collections that have several keys.
-pub(crate) fn across(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
+pub(crate) fn across(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     match bundle.run_across(&words[0], &words[1..])? {
         (popped, Some(key)) => Ok(with_key(key.clone(), answer(&popped)?, true)),
         (reply, None) => answer(&reply),
     }
 }
 
-pub(crate) fn sort(bundle: &mut Bundle<'_>, words: &[Bytes], context: CallContext) -> Answer {
+pub(crate) fn sort(bundle: &mut WorkingCopy<'_>, words: &[Bytes], context: CallContext) -> Answer {
     let name = if is(&words[0], "SORT") { "sort" } else { "sort_ro" };
     match SortAcross::parse(name, &words[1], &words[2..])? {
         // The table lets readers sort.
@@ -52,7 +52,7 @@ pub(crate) fn sort(bundle: &mut Bundle<'_>, words: &[Bytes], context: CallContex
     }
 }
 
-pub(crate) fn rename(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
+pub(crate) fn rename(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let replaces = is(&words[0], "RENAME");
     let is_taken = bundle.has(&words[2])?;
     if !bundle.has(&words[1])? {
@@ -64,7 +64,7 @@ pub(crate) fn rename(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -
     Ok(if replaces { Reply::OK } else { Reply::Integer((!is_taken).into()) })
 }
 
-pub(crate) fn copy(bundle: &mut Bundle<'_>, words: &[Bytes], context: CallContext) -> Answer {
+pub(crate) fn copy(bundle: &mut WorkingCopy<'_>, words: &[Bytes], context: CallContext) -> Answer {
     let CopyRequest { from, to, replaces } = CopyRequest::parse(context.db, words)?;
     if to.db != from.db {
         return Err(CopyRequest::BEYOND_BUNDLE);
@@ -76,7 +76,7 @@ pub(crate) fn copy(bundle: &mut Bundle<'_>, words: &[Bytes], context: CallContex
     Ok(Reply::Integer(copies.into()))
 }
 
-pub(crate) fn msetnx(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
+pub(crate) fn msetnx(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let pairs = pairs(words)?;
     for key in pairs.keys() {
         if bundle.has(key)? {
@@ -90,7 +90,7 @@ pub(crate) fn msetnx(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -
 }
 
 /// `BITOP AND|OR|XOR|NOT destination key [key …]`: a shorter string counts as filled up with zeros.
-pub(crate) fn bitop(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
+pub(crate) fn bitop(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let (start, combine): (u8, fn(u8, u8) -> u8) = match &words[1].to_ascii_uppercase()[..] {
         b"AND" => (u8::MAX, |a, b| a & b),
         b"OR" => (0, |a, b| a | b),
@@ -118,7 +118,7 @@ pub(crate) fn bitop(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) ->
     Ok(Reply::count(len))
 }
 
-pub(crate) fn scan(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
+pub(crate) fn scan(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let request = ScanRequest::parse(words)?;
     let mut found = Vec::new();
     let next = bundle.scan(request.cursor, request.count.min(KEYS_MAX), |key, kind| {
@@ -130,7 +130,7 @@ pub(crate) fn scan(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> 
     Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(found)]))
 }
 
-pub(crate) fn keys(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> Answer {
+pub(crate) fn keys(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let pattern = &words[1];
     if glob::is_plain(pattern) {
         return Ok(Reply::Array(if bundle.has(pattern)? {
@@ -149,15 +149,15 @@ pub(crate) fn keys(bundle: &mut Bundle<'_>, words: &[Bytes], _: CallContext) -> 
     if found.len() > KEYS_MAX { Err(too_many_keys()) } else { Ok(Reply::Array(found)) }
 }
 
-pub(crate) fn randomkey(bundle: &mut Bundle<'_>, _: &[Bytes], context: CallContext) -> Answer {
+pub(crate) fn randomkey(bundle: &mut WorkingCopy<'_>, _: &[Bytes], context: CallContext) -> Answer {
     Ok(bundle.random_key(context.seed)?.map_or(Reply::Null, Reply::Bulk))
 }
 
-pub(crate) fn dbsize(bundle: &mut Bundle<'_>, _: &[Bytes], _: CallContext) -> Answer {
+pub(crate) fn dbsize(bundle: &mut WorkingCopy<'_>, _: &[Bytes], _: CallContext) -> Answer {
     Ok(Reply::Integer(bundle.count()?.cast_signed()))
 }
 
-pub(crate) fn flushdb(bundle: &mut Bundle<'_>, words: &[Bytes], context: CallContext) -> Answer {
+pub(crate) fn flushdb(bundle: &mut WorkingCopy<'_>, words: &[Bytes], context: CallContext) -> Answer {
     check_flush(context.may_flush, words)?;
     bundle.flush();
     Ok(Reply::OK)

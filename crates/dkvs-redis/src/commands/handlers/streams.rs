@@ -1,7 +1,7 @@
 //! The [plans](Plan) of the commands on streams that have several keys, or whose errors name a group.
 
 use bytes::Bytes;
-use dkvs_commands::transaction::Bundle;
+use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{Command, CommandError, Reply as StepReply, StreamError, StreamRead};
 use dkvs_resp::Reply;
 

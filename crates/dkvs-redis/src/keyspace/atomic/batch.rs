@@ -1,11 +1,11 @@
-//! Runs a batch of transactions on one copy of their register.
+//! Runs a batch of transactions on one working copy of their register.
 //!
-//! The copy was read at some moment, and has that moment's time. For a transaction that was waiting by then, both are
-//! current. For a *latecomer* both are from the past. It may still run, because a commit proves that the value has not
-//! changed since. So:
+//! A command's read and its time must lie between its arrival and its reply. The snapshot was read at some moment, and
+//! has that moment's time. For a transaction that was waiting by then, both are current. For a *latecomer* both are from
+//! the past. It may still run, because a commit proves that the value has not changed since. So:
 //!
 //! - A latecomer counts only in a batch that changes the value.
-//! - The run of a latecomer that uses the time is thrown away. It runs again on the next copy.
+//! - The run of a latecomer that uses the time is thrown away. It runs again on the next snapshot.
 //!
 //! A transaction that reaches a [limit](Failure::is_limit) is undone as a whole. Some limits apply to the whole write,
 //! so only the first transaction of a batch fails for one. Any other runs again, as the first of the next batch.
@@ -13,15 +13,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_commands::Slot;
-use dkvs_commands::transaction::{Changes, RunPages};
-use dkvs_core::register::state::Reading;
+use bytes::Bytes;
+use dkvs::register::RegisterSnapshot;
+use dkvs_commands::transaction::{Changes, Miss, RunPages, WorkingCopy};
+use dkvs_commands::{CommandError, Slot};
 use dkvs_proto::message::register::Effect;
 use tokio::time::Instant;
 
-use super::jobs::{Outcome, Transaction};
-use super::working_copy::{Unfinished, WorkingCopy};
-use crate::requests::RegisterName;
+use super::jobs::{Job, Outcome, Transaction};
+use crate::failure::Failure;
 
 /// No further transaction joins a write once this many jobs have run, their replies have this many bytes, or this much
 /// time has passed.
@@ -29,14 +29,19 @@ pub(super) const JOBS_MAX: usize = 4_096;
 const REPLIES_LEN_MAX: usize = 16 << 20;
 const TIME_MAX: Duration = Duration::from_millis(10);
 
+/// A batch runs on the front end's own thread if it has no script, and touches at most this many bytes.
+const INLINE_LEN_MAX: usize = 1 << 20;
+
+/// What a job counts as, beside the bytes that it touches.
+const JOB_LEN: usize = 4 << 10;
+
 /// Transactions that may share a write.
 pub(super) struct Batch {
-    pub(super) name: RegisterName,
-    /// The version and the time of the copy.
-    pub(super) version: u64,
-    pub(super) clock: Reading,
+    /// The register's key.
+    pub(super) key: Bytes,
+    pub(super) snapshot: RegisterSnapshot,
     pub(super) transactions: Vec<Arc<Transaction>>,
-    /// How many of them are older than the copy. The others are latecomers.
+    /// How many of them are older than the snapshot. The others are latecomers.
     pub(super) older_len: usize,
     /// Whether it repeats a failed transaction, which must then get only its own error.
     pub(super) is_alone: bool,
@@ -50,18 +55,22 @@ pub(super) struct Ran {
     pub(super) changes: Changes,
     /// For a prefix of the transactions. It is empty only if all are latecomers.
     pub(super) outcomes: Vec<Outcome>,
+    pub(super) took: Duration,
     pub(super) has_used_time: bool,
-    /// See [`Bundle::has_fresh_expiry`](dkvs_commands::transaction::Bundle::has_fresh_expiry).
+    /// Whether its only changes are deletions of a bundle's expired keys, so that the replies hold without a commit.
+    pub(super) has_only_read: bool,
+    /// See [`WorkingCopy::has_fresh_expiry`].
     pub(super) has_fresh_expiry: bool,
 }
 
 impl Batch {
-    /// `pages` is `None` in a cluster without pages.
-    pub(super) fn run(&self, slot: Slot, pages: Option<&RunPages>) -> Result<Ran, Unfinished> {
-        let mut copy = match pages {
-            Some(pages) if self.name.is_bundled() => WorkingCopy::of_bundle(slot, self.clock, pages),
-            Some(_) | None => WorkingCopy::new(slot, pages),
-        };
+    /// `pages` is `None` in a cluster without pages. The inner error is a limit that the changes have met together.
+    pub(super) fn run(
+        &self,
+        pages: Option<&RunPages>,
+        began: Instant,
+    ) -> Result<Result<Ran, CommandError>, Miss> {
+        let mut copy = self.snapshot.working_copy(pages);
         copy.has_streams = self.has_streams;
         let mut has_used_time = !self.is_alone && self.purge(&mut copy);
         let start = Instant::now();
@@ -72,15 +81,11 @@ impl Batch {
         for (index, transaction) in self.transactions.iter().enumerate() {
             let is_latecomer = index >= self.older_len;
             // If the older ones only read, they must not wait for a write.
-            if is_latecomer
-                && self.older_len > 0
-                && !copy.is_changed()
-                && !copy.tree_transaction().has_missed()
-            {
+            if is_latecomer && self.older_len > 0 && !copy.is_changed() && !copy.has_missed() {
                 break;
             }
             copy.savepoint();
-            let outcome = transaction.run(&self.name.key, &mut copy, self.version);
+            let outcome = transaction.run(&self.key, &mut copy, self.snapshot.version);
             let uses_time = copy.take_time_use();
             has_used_time |= uses_time;
             if is_latecomer && uses_time {
@@ -89,7 +94,7 @@ impl Batch {
             }
             if let Err(failure) = &outcome {
                 copy.roll_back();
-                if index > 0 && failure.is_limit() && !copy.tree_transaction().has_missed() {
+                if index > 0 && failure.is_limit() && !copy.has_missed() {
                     break;
                 }
             }
@@ -107,34 +112,71 @@ impl Batch {
                 break;
             }
         }
-        let has_fresh_expiry = copy.bundle().is_some_and(|bundle| bundle.has_fresh_expiry());
-        let (slot, mut changes) = copy.finish()?;
-        changes.effect = effect;
-        if !slot.is_changed {
-            outcomes.truncate(self.older_len);
-        }
-        Ok(Ran { slot, changes, outcomes, has_used_time, has_fresh_expiry })
+        let has_fresh_expiry = copy.has_fresh_expiry();
+        let has_only_read = copy.is_bundle() && self.older_len > 0 && effect.is_none();
+        Ok(copy.finish()?.map(|(slot, mut changes)| {
+            changes.effect = effect;
+            if !slot.is_changed {
+                outcomes.truncate(self.older_len);
+            }
+            Ran {
+                slot,
+                changes,
+                outcomes,
+                took: began.elapsed(),
+                has_used_time,
+                has_only_read,
+                has_fresh_expiry,
+            }
+        }))
     }
 
-    /// Deletes some expired keys of a bundle. Returns whether any is due, so that the next copy should have the time.
-    fn purge(&self, copy: &mut WorkingCopy<'_>) -> bool {
-        let Some(bundle) = copy.bundle() else { return false };
-        // If all are latecomers, the time is only a guess.
-        if bundle.purge().is_err() || self.older_len == 0 {
-            bundle.roll_back();
+    /// The result if the batch could not run at all. Its first transaction fails.
+    pub(super) fn failed(&self, failure: Failure) -> Ran {
+        Ran {
+            slot: self.snapshot.slot.clone(),
+            changes: Changes::default(),
+            outcomes: vec![Err(failure)],
+            took: Duration::ZERO,
+            has_used_time: false,
+            has_only_read: false,
+            has_fresh_expiry: false,
         }
-        bundle.take_time_use()
+    }
+
+    /// How many bytes of pages it may touch on the front end's own thread. `None` if it needs a worker in any case.
+    pub(super) fn inline_work_left(&self) -> Option<usize> {
+        let mut jobs = self.transactions.iter().flat_map(|transaction| &transaction.jobs);
+        jobs.try_fold(INLINE_LEN_MAX, |left, job| {
+            if matches!(job, Job::Procedure(procedure) if !procedure.is_quick()) {
+                return None;
+            }
+            left.checked_sub(JOB_LEN + self.value_len() + job.carried_len())
+        })
+    }
+
+    pub(super) fn value_len(&self) -> usize {
+        self.snapshot.slot.value.as_ref().map_or(0, |value| value.bytes.len())
+    }
+
+    /// Deletes some expired keys of a bundle. Returns whether any is due, so that the next snapshot should have the time.
+    fn purge(&self, copy: &mut WorkingCopy<'_>) -> bool {
+        // If all are latecomers, the time is only a guess.
+        if copy.purge().is_err() || self.older_len == 0 {
+            copy.roll_back();
+        }
+        copy.take_time_use()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use dkvs::register::{VALUE_LEN_MAX, Value};
     use dkvs_commands::{Command, Reply, StringCommand};
+    use dkvs_core::register::state::Reading;
 
     use super::*;
-    use crate::keyspace::atomic::{Done, Job, Watched};
+    use crate::keyspace::atomic::{Done, Watched};
     use crate::reply_budget::VALUES_LEN_MAX;
 
     const INCR: Command = Command::Add { by: 1, ttl_ms: None };
@@ -150,18 +192,22 @@ mod tests {
     }
 
     fn run(transactions: Vec<Arc<Transaction>>, older_len: usize, value: Option<Value>) -> Ran {
-        let name = RegisterName { db: 1, key: Bytes::new() };
-        Batch {
-            name,
+        let snapshot = RegisterSnapshot {
+            slot: Slot::new(value, 0),
             version: 7,
+            is_guess: false,
             clock: Reading::anonymous(0),
+            is_bundle: false,
+        };
+        let batch = Batch {
+            key: Bytes::new(),
+            snapshot,
             transactions,
             older_len,
             is_alone: false,
             has_streams: true,
-        }
-        .run(Slot::new(value, 0), None)
-        .unwrap()
+        };
+        batch.run(None, Instant::now()).unwrap().unwrap()
     }
 
     // With paused time, no batch ends because the machine is slow.

@@ -1,17 +1,16 @@
-//! A transaction and its jobs: what they do to the copy of their register.
+//! A transaction and its jobs: what they do to the working copy of their register.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::transaction::Bundle;
+use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{BlockingPop, Class, Command, Reply, StreamRead};
 use dkvs_proto::message::front_end::Published;
 use tokio::sync::oneshot;
 
 use super::Charged;
-use super::working_copy::WorkingCopy;
 use crate::failure::Failure;
 use crate::keyspace::stream_reads::read_copy;
 use crate::reply_budget::VALUES_LEN_MAX;
@@ -51,7 +50,7 @@ pub(crate) enum Job {
         count: usize,
     },
     Procedure(Arc<dyn Procedure>),
-    /// Finds the marks of these keys of a bundle.
+    /// Finds the revisions of these keys of a bundle.
     Watch {
         keys: Vec<Bytes>,
         may_write: bool,
@@ -170,8 +169,8 @@ impl Transaction {
     /// `version` is that of the slot before any transaction changed it. After an error, the caller must undo its
     /// changes.
     pub(super) fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>, version: u64) -> Outcome {
-        // In a void run the jobs have to name their pages, whatever the watch seems to say.
-        if !self.is_unchanged(copy, version)? && !copy.tree_transaction().has_missed() {
+        // After a page miss the jobs have to name their pages, whatever the watch seems to say.
+        if !self.is_unchanged(copy, version)? && !copy.has_missed() {
             return Ok((None, 0));
         }
         let mut results = Vec::with_capacity(self.jobs.len());
@@ -187,10 +186,8 @@ impl Transaction {
             results.push(done);
         }
         // Elements that go back to their key exist nowhere else.
-        if !self.must_be_known
-            && let Some(bundle) = copy.bundle()
-        {
-            bundle.check_capacity()?;
+        if !self.must_be_known {
+            copy.check_capacity()?;
         }
         Ok((Some(results), replies_len))
     }
@@ -215,7 +212,7 @@ impl Transaction {
             Some(Watched::Revisions(revisions)) => {
                 let mut all_hold = true;
                 for (key, revision) in revisions {
-                    all_hold &= bundle_of(copy).has_revision(key, *revision)?;
+                    all_hold &= copy.has_revision(key, *revision)?;
                 }
                 Ok(all_hold)
             }
@@ -233,7 +230,7 @@ impl Job {
         }
     }
 
-    /// The marks that `WATCH` leaves, and the expired keys that a read deletes, mean nothing to the client.
+    /// The placeholders that `WATCH` leaves, and the expired keys that a read deletes, mean nothing to the client.
     fn may_have_written(&self, done: &Done) -> bool {
         match self {
             Self::Command { command, .. } => command.class() != Class::Read,
@@ -248,7 +245,7 @@ impl Job {
     fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<(Done, usize), Failure> {
         match self {
             Self::Command { key, command, count } => {
-                let reply = copy.run_within_limits(key, command)?;
+                let reply = Failure::unless_limit(copy.run(key, command))?;
                 let len = reply.carried_len() * count;
                 Ok((Done::Command(reply), len))
             }
@@ -259,19 +256,18 @@ impl Job {
                 Ok((Done::Procedure(returned), len))
             }
             Self::Watch { keys, may_write } => {
-                let watch = if *may_write { Bundle::watch } else { Bundle::watch_for_reads };
-                let with_revision =
-                    |key: &Bytes| watch(bundle_of(copy), key).map(|revision| (key.clone(), revision));
+                let watch = if *may_write { WorkingCopy::watch } else { WorkingCopy::watch_for_reads };
+                let with_revision = |key: &Bytes| watch(copy, key).map(|revision| (key.clone(), revision));
                 Ok((Done::Revisions(keys.iter().map(with_revision).collect::<Result<_, _>>()?), 0))
             }
-            Self::Pop(pop, claims) => pop_first(bundle_of(copy), pop, claims),
+            Self::Pop(pop, claims) => pop_first(copy, pop, claims),
             Self::ReadStreams(read) => {
                 let done = Done::Streams(read_copy(copy, read)?);
                 let len = done.reply_len();
                 Ok((done, len))
             }
             Self::Flush => {
-                bundle_of(copy).flush();
+                copy.flush();
                 Ok((Done::Command(Reply::Ok), 0))
             }
         }
@@ -279,22 +275,18 @@ impl Job {
 }
 
 fn pop_first(
-    bundle: &mut Bundle<'_>,
+    copy: &mut WorkingCopy<'_>,
     pop: &BlockingPop,
     claims: &[(Bytes, usize)],
 ) -> Result<(Done, usize), Failure> {
     for (key, claimed) in claims {
-        let length = bundle.run(key, &pop.length());
+        let length = copy.run(key, &pop.length());
         let Reply::Integer(count) = length else { return Ok((Done::Popped(key.clone(), length), 0)) };
         if usize::try_from(count).is_ok_and(|count| count > *claimed) {
-            let reply = pop.run_in(bundle, key)?;
+            let reply = pop.run_in(copy, key)?;
             let len = reply.carried_len();
             return Ok((Done::Popped(key.clone(), reply), len));
         }
     }
     Ok((Done::Popped(Bytes::new(), Reply::NilArray), 0))
-}
-
-fn bundle_of<'c, 'p>(copy: &'c mut WorkingCopy<'p>) -> &'c mut Bundle<'p> {
-    copy.bundle().expect("only the transactions of a bundle have such work")
 }

@@ -1,10 +1,10 @@
 //! Work on large collections that is too much for one request: long replies, and copies.
 
 use dkvs::register::{Changed, Value};
+use dkvs_commands::transaction::RunPages;
 use dkvs_commands::{Command, Reply};
 
-use super::working_copy::Unfinished;
-use super::{Charged, Registers, WorkingCopy};
+use super::{Charged, Registers};
 use crate::failure::Failure;
 use crate::reply_budget;
 use crate::requests::RegisterName;
@@ -22,22 +22,20 @@ impl Registers {
         let _permit = self.long_reads.acquire().await;
         reply_budget::admit(&self.budget).await?;
         let mut opened = name.register(&self.cluster, None).open().await?;
-        loop {
-            let pages = opened.reader.run_pages();
-            let slot = opened.slot.clone();
-            let command = command.clone();
+        let snapshot = opened.snapshot();
+        let run = |pages: RunPages| {
+            let snapshot = snapshot.clone();
             let key = name.key.clone();
-            let run = move || {
-                let mut copy = WorkingCopy::new(slot, Some(&pages));
+            let command = command.clone();
+            let ran = self.work_queue.run(move || {
+                let mut copy = snapshot.working_copy(Some(&pages));
                 let reply = copy.run(&key, &command);
-                copy.finish().map(|_| reply)
-            };
-            match self.work_queue.run(run).await? {
-                Ok(reply) => return Ok(opened.with_result(reply)),
-                Err(Unfinished::PageMiss(miss)) => opened.reader.fetch(miss).await?,
-                Err(Unfinished::Refused(error)) => return Err(error.into()),
-            }
-        }
+                copy.discard().map(|()| reply)
+            });
+            async { ran.await.map_or_else(|failure| Ok(Err(failure)), |ran| ran.map(Ok)) }
+        };
+        let reply = opened.reader.run(run).await??;
+        Ok(opened.with_result(reply))
     }
 
     /// Reads a value so that a command can store it under the name `to`. The pages of a large collection are copied

@@ -9,13 +9,13 @@
 
 mod transactions;
 
+mod decide;
+
 mod batch;
 
 mod jobs;
 
 mod undecided;
-
-mod working_copy;
 
 mod large;
 
@@ -40,7 +40,6 @@ use self::forecasts::Forecasts;
 pub(crate) use self::jobs::{Done, Job, Procedure, Returned, Revisions, Watched};
 use self::transactions::Arrivals;
 use self::work_queue::WorkQueue;
-pub(crate) use self::working_copy::WorkingCopy;
 use crate::failure::Failure;
 use crate::keyspace::backpressure::{Backpressure, SHORT_LEN};
 use crate::machine::workers::Workers;
@@ -50,6 +49,9 @@ use crate::requests::RegisterName;
 /// Reads a value if it is short, and otherwise its length.
 #[allow(clippy::cast_possible_truncation, reason = "the constant fits")]
 const FETCH_SHORT: Command = Command::FetchShort(SHORT_LEN as u32);
+
+/// Before a commit is tried again, because some failures return at once.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Between the attempts of a read for blocked clients.
 const READ_PAUSE: Duration = Duration::from_millis(100);

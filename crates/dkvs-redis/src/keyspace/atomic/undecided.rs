@@ -7,10 +7,15 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use dkvs::register::Transaction;
 use dkvs::{Error, QuorumReport};
+use dkvs_net::Socket;
+use tokio::time::{Instant, sleep};
 
 use super::jobs::{Outcome, QueuedTransaction, Stake};
+use super::{RETRY_PAUSE, Registers};
 use crate::failure::{Failure, FailureKind};
+use crate::requests::RegisterName;
 
 /// In a bundle, an unknown outcome closes the connection, after which many libraries send the write again. Waiting this
 /// long keeps it from counting twice in a short outage.
@@ -21,24 +26,53 @@ const BEHIND_UNDECIDED: Failure = Failure::of(
     "TRYAGAIN an earlier command on this key or bundle still waits for its owners",
 );
 
+/// The new version after a commit, or `None` after a conflict.
+type Ended = Result<Option<u64>, Error>;
+
 /// A commit that may take effect now, later or never.
-pub(super) struct Undecided<'a> {
-    pub(super) report: &'a QuorumReport,
+struct Undecided<'a> {
+    report: &'a QuorumReport,
     /// Whether sending it again may still tell.
-    pub(super) can_be_learned: bool,
-    pub(super) is_bundled: bool,
+    can_be_learned: bool,
+    is_bundled: bool,
     /// The time since its first attempt has failed.
-    pub(super) age: Duration,
+    age: Duration,
+}
+
+impl Registers {
+    /// Sends a commit again while its outcome is unknown. `None` once nobody waits for it. `outcomes` are those of the
+    /// commit's transactions, which are a prefix of `queue`.
+    pub(super) async fn await_outcome(
+        &self,
+        name: &RegisterName,
+        transaction: &mut Transaction<impl Socket>,
+        mut ended: Ended,
+        queue: &mut VecDeque<QueuedTransaction>,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Option<Ended> {
+        let since = Instant::now();
+        while let Err(Error::Unknown(report)) = &ended {
+            let undecided = Undecided {
+                report,
+                can_be_learned: transaction.is_undecided(),
+                is_bundled: name.is_bundled(),
+                age: since.elapsed(),
+            };
+            self.take_arrivals(name, queue);
+            undecided.fail_those_not_waiting(queue, outcomes);
+            if outcomes.is_empty() {
+                return None;
+            }
+            sleep(RETRY_PAUSE).await;
+            ended = transaction.repeat().await;
+        }
+        Some(ended)
+    }
 }
 
 impl Undecided<'_> {
-    /// Fails the transactions that wait no longer, and removes them. `outcomes` are those of the commit's transactions,
-    /// which are a prefix of `queue`. None is left if nobody waits for the commit.
-    pub(super) fn fail_those_not_waiting(
-        &self,
-        queue: &mut VecDeque<QueuedTransaction>,
-        outcomes: &mut Vec<Outcome>,
-    ) {
+    /// Fails the transactions that wait no longer, and removes them and their outcomes.
+    fn fail_those_not_waiting(&self, queue: &mut VecDeque<QueuedTransaction>, outcomes: &mut Vec<Outcome>) {
         let behind = queue.split_off(outcomes.len());
         let waits = |queued: &QueuedTransaction, outcome: &Outcome| {
             self.is_worth_waiting(queued.transaction.stake(outcome)) && !queued.caller.is_closed()

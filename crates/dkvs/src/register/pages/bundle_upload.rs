@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use dkvs_commands::CommandError;
-use dkvs_commands::transaction::{Bundle, KeyRecord, paginate};
+use dkvs_commands::transaction::{KeyRecord, describe_bundle, paginate};
 use dkvs_commands::tree::{PageLimits, TreeBuilder};
 use dkvs_core::register::Kind;
 use dkvs_proto::message::pages::PAGES_LEN_MAX;
@@ -81,7 +81,7 @@ impl BundleUpload {
         self.flush().await?;
         let (root, batches) = self.directory.into_root().ok_or_else(|| rejected(CommandError::Malformed))?;
         self.receivers.write_last(self.pin, root.id, batches).await?;
-        Ok(Bundle::describe(root, self.keys).bytes)
+        Ok(describe_bundle(root, self.keys).bytes)
     }
 
     /// Children must come before their parents.

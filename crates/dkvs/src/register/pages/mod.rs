@@ -20,13 +20,14 @@ use dkvs_commands::transaction::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::bundle::is_bundle;
+use dkvs_core::register::state::Reading;
 use dkvs_net::Socket;
 use dkvs_proto::page::Descriptor;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use self::reader::PageReader;
-use super::{Changed, Register, RegisterCore, RegisterError, Versioned, unexpected};
+use super::{Changed, Register, RegisterCore, RegisterError, RegisterSnapshot, Versioned, unexpected};
 use crate::error::Error;
 
 /// A register's value as it is stored, with a reader for its pages.
@@ -48,6 +49,18 @@ impl Opened {
     #[must_use]
     pub fn key_count(&self) -> u64 {
         self.slot.value.as_ref().and_then(Descriptor::of).map_or(0, |descriptor| descriptor.key_count())
+    }
+
+    /// What to run commands on, with the pages of its [reader](PageReader::run).
+    #[must_use]
+    pub fn snapshot(&self) -> RegisterSnapshot {
+        RegisterSnapshot {
+            slot: self.slot.clone(),
+            version: self.version,
+            is_guess: false,
+            clock: Reading::anonymous(self.read_at),
+            is_bundle: is_bundle(&self.reader.register.name),
+        }
     }
 
     /// The result of a read of this version.

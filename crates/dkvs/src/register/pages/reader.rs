@@ -49,9 +49,11 @@ const TRIES: usize = 3;
 /// The pages of one tree that were fetched so far.
 #[derive(Debug)]
 pub struct PageReader {
-    register: RegisterCore,
+    pub(super) register: RegisterCore,
     root: Option<PageId>,
     fetched: FetchedPages,
+    /// With so many bytes of pages it fetches no more.
+    len_max: usize,
     large_turn: Option<OwnedSemaphorePermit>,
     beside_turn: Vec<Permit>,
     began: Instant,
@@ -66,6 +68,7 @@ impl PageReader {
             register,
             root: Descriptor::root_of(value),
             fetched: FetchedPages::default(),
+            len_max: FETCHED_LEN_MAX,
             large_turn: None,
             beside_turn: Vec::new(),
             began: Instant::now(),
@@ -78,7 +81,26 @@ impl PageReader {
     pub(in crate::register) fn move_to(&mut self, value: Option<&Value>) {
         self.root = Descriptor::root_of(value);
         self.began = Instant::now();
+    }
+
+    /// Runs `code` until it misses no page, and fetches what each run has missed. That ends, because the tree never
+    /// changes and each fetch brings more of it.
+    ///
+    /// # Errors
+    /// As for [`fetch`](Self::fetch).
+    pub async fn run<T, F: Future<Output = Result<T, Miss>>>(
+        &mut self,
+        mut code: impl FnMut(RunPages) -> F,
+    ) -> Result<T, Error> {
         self.fetched.missed_runs = 0;
+        loop {
+            let miss = match code(self.run_pages()).await {
+                Ok(result) => return Ok(result),
+                Err(miss) => miss,
+            };
+            self.fetched.missed_runs += 1;
+            self.fetch(miss).await?;
+        }
     }
 
     /// The pages that it has fetched. Drop them before the next fetch, or that has to copy them.
@@ -88,8 +110,7 @@ impl PageReader {
     }
 
     /// Like [`pages`](Self::pages), with the client's cache and with ids for new pages. Each run needs its own.
-    #[must_use]
-    pub fn run_pages(&self) -> RunPages {
+    pub(in crate::register) fn run_pages(&self) -> RunPages {
         let client = &self.register.client;
         let has_page_commits = client.snapshot().ring.features().speaks(PAGE_COMMITS_PROTOCOL);
         let ids = if has_page_commits { Some(client.page_ids()) } else { None };
@@ -107,6 +128,11 @@ impl PageReader {
         self.bypasses_cache = true;
     }
 
+    /// Lets further fetches fail once it has so many bytes. `None` is the usual limit.
+    pub(crate) fn set_len_max(&mut self, len_max: Option<usize>) {
+        self.len_max = len_max.unwrap_or(FETCHED_LEN_MAX);
+    }
+
     pub(crate) fn fetched_len(&self) -> usize {
         self.fetched.len
     }
@@ -122,7 +148,6 @@ impl PageReader {
     /// If no owner gives a page, or the pages are too many.
     pub fn fetch(&mut self, Miss { ids, mut prefetch }: Miss) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            self.fetched.missed_runs += 1;
             for ids in ids.chunks(IDS_MAX) {
                 loop {
                     let lacking: Vec<_> =
@@ -130,20 +155,22 @@ impl PageReader {
                     if lacking.is_empty() {
                         break;
                     }
-                    self.fetch_first(Miss { ids: lacking, prefetch: std::mem::take(&mut prefetch) }).await?;
+                    self.fetch_some(&lacking, std::mem::take(&mut prefetch)).await?;
                 }
             }
             Ok(())
         })
     }
 
-    /// Fetches as many of the missed pages as one answer has.
-    pub(crate) async fn fetch_first(&mut self, Miss { mut ids, prefetch }: Miss) -> Result<(), Error> {
-        ids.truncate(IDS_MAX);
-        let mut pages = self.ask(&ids, prefetch).await?;
+    /// Fetches as many of these pages as one answer has.
+    async fn fetch_some(&mut self, ids: &[PageId], prefetch: Bytes) -> Result<(), Error> {
+        if self.fetched.len >= self.len_max {
+            return Err(rejected(CommandError::ReadTooLarge));
+        }
+        let mut pages = self.ask(ids, prefetch).await?;
         pages.retain(|page| !self.fetched.pages.contains_key(&page.id()));
         let added_len = total_len(&pages);
-        self.keep(pages)?;
+        self.keep(pages);
         self.await_turn_if_large(added_len).await
     }
 
@@ -215,18 +242,14 @@ impl PageReader {
         Err(Error::Unavailable(no_server(reports, start)))
     }
 
-    fn keep(&mut self, pages: Vec<Page>) -> Result<(), Error> {
+    fn keep(&mut self, pages: Vec<Page>) {
         self.fetched.len += total_len(&pages);
-        if self.fetched.len > FETCHED_LEN_MAX {
-            return Err(rejected(CommandError::ReadTooLarge));
-        }
         if self.fetched.len <= SMALL_LEN_MAX
             && let Some(memory) = self.memory()
         {
             memory.cache.insert(&pages);
         }
         Arc::make_mut(&mut self.fetched.pages).extend(pages.into_iter().map(|page| (page.id(), page)));
-        Ok(())
     }
 
     async fn await_turn_if_large(&mut self, added_len: usize) -> Result<(), Error> {

@@ -1,0 +1,309 @@
+//! The keys of one register, as a batch of transactions has changed them so far.
+//!
+//! A [bundle](super::bundle) has many keys, in a directory. Any other register is the case with one key, whose value is
+//! the register's own. Both keep the keys that commands have touched in a map, and an undo log back to the last
+//! savepoint.
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::Value;
+use dkvs_core::register::state::Reading;
+use dkvs_proto::page::{Child, Descriptor};
+
+use super::bundle::{BundlePrefetch, Growth, KeyRecord, TouchedKey, TouchedKeys, describe_bundle};
+use super::miss::Miss;
+use super::run_pages::RunPages;
+use super::tree_transaction::{Changes, TreeTransaction};
+use crate::command::Command;
+use crate::error::{CommandError, StreamError};
+use crate::reply::Reply;
+use crate::slot::Slot;
+use crate::tree::{CHANGE_LEN_MAX, PageLimits, Pager};
+
+/// The name in the map of the one key of a register that is no bundle.
+static ONLY_KEY: Bytes = Bytes::new();
+
+/// One run of a batch. A key whose pages are missing seems absent, and the run then ends in a [`Miss`].
+pub struct WorkingCopy<'a> {
+    /// Whether all servers know streams. Otherwise commands for them are refused.
+    pub has_streams: bool,
+    pub(super) is_bundle: bool,
+    /// The register's value before the run.
+    snapshot: Option<Value>,
+    pub(super) clock: Reading,
+    /// Runs the commands of all keys, and has their new and their missing pages.
+    pub(super) tree: TreeTransaction<'a>,
+    pub(super) contents: Contents,
+    pub(super) totals: Totals,
+    /// Counts the savepoints.
+    transaction_number: usize,
+    pub(super) undo: Undo,
+    pub(super) growth: Growth,
+    /// Since the last savepoint.
+    pub(super) has_run_xadd: bool,
+    pub(super) prefetch: BundlePrefetch,
+    pub(super) uses_time: bool,
+    pub(super) has_fresh_expiry: bool,
+}
+
+/// A bundle's directory, and the keys that override it.
+pub(super) struct Contents {
+    pub(super) root: Option<Child>,
+    pub(super) touched: TouchedKeys,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Totals {
+    /// Without placeholders.
+    pub(super) key_count: u64,
+    /// The bytes of the entries that wait for the splice.
+    written_len: usize,
+    pub(super) is_changed: bool,
+}
+
+/// The way back to the last savepoint.
+#[derive(Default)]
+pub(super) struct Undo {
+    totals: Totals,
+    tree_savepoint: usize,
+    /// The keys that were written since, as they were before.
+    pub(super) keys: Vec<(Bytes, TouchedKey)>,
+    /// The first contents that were replaced as a whole. Later writes need no record.
+    pub(super) contents: Option<Contents>,
+}
+
+impl<'a> WorkingCopy<'a> {
+    /// For a register with one key. `pages` is `None` in a cluster without pages.
+    #[must_use]
+    pub fn of_register(slot: Slot, pages: Option<&'a RunPages>) -> Self {
+        let mut key = TouchedKey::default();
+        key.record = slot.value.clone().map(|value| KeyRecord { value, revision: 0, timekeeper: 0 });
+        let mut copy = Self::new(false, slot.value, Reading::anonymous(slot.now), pages);
+        copy.contents.touched.insert(ONLY_KEY.clone(), key);
+        copy
+    }
+
+    /// `snapshot` is the value of the bundle's register.
+    #[must_use]
+    pub fn of_bundle(snapshot: Option<Value>, clock: Reading, pages: &'a RunPages) -> Self {
+        Self::new(true, snapshot, clock, Some(pages))
+    }
+
+    fn new(is_bundle: bool, snapshot: Option<Value>, clock: Reading, pages: Option<&'a RunPages>) -> Self {
+        let directory = snapshot.as_ref().filter(|_| is_bundle).and_then(Descriptor::of);
+        let root = directory.map(|directory| directory.root);
+        let totals = Totals { key_count: directory.map_or(0, |it| it.key_count()), ..Totals::default() };
+        let limits = pages.map_or_else(PageLimits::default, |pages| pages.limits);
+        Self {
+            has_streams: true,
+            is_bundle,
+            snapshot,
+            clock,
+            tree: TreeTransaction::on(pages),
+            contents: Contents { root, touched: TouchedKeys::new() },
+            totals,
+            transaction_number: 0,
+            undo: Undo { totals, ..Undo::default() },
+            growth: Growth::new(root.map_or(0, |root| root.len), limits),
+            has_run_xadd: false,
+            prefetch: BundlePrefetch::default(),
+            uses_time: false,
+            has_fresh_expiry: false,
+        }
+    }
+
+    /// Like [`Command::run`], on one key. Outside a bundle, the caller has checked that `name` is the register's.
+    pub fn run(&mut self, name: &Bytes, command: &Command) -> Reply {
+        self.try_run(name, command).unwrap_or_else(Reply::Error)
+    }
+
+    /// Begins a transaction.
+    pub fn savepoint(&mut self) {
+        self.transaction_number += 1;
+        self.undo = Undo { totals: self.totals, tree_savepoint: self.tree.savepoint(), ..Undo::default() };
+        self.growth.reset();
+        self.has_run_xadd = false;
+        self.tree.renew_budget_after_miss();
+    }
+
+    /// Undoes the present transaction.
+    pub fn roll_back(&mut self) {
+        let Undo { totals, tree_savepoint, keys, contents } = std::mem::take(&mut self.undo);
+        if let Some(contents) = contents {
+            self.contents = contents;
+        }
+        self.contents.touched.extend(keys);
+        self.totals = totals;
+        self.tree.roll_back(tree_savepoint);
+        self.savepoint();
+    }
+
+    /// The time at which the snapshot was read.
+    pub fn use_time(&mut self) -> WallMs {
+        self.uses_time = true;
+        self.clock.now
+    }
+
+    /// Whether a result since the last call has depended on that time.
+    pub fn take_time_use(&mut self) -> bool {
+        std::mem::take(&mut self.uses_time)
+    }
+
+    /// Whether commands may have any keys.
+    #[must_use]
+    pub fn is_bundle(&self) -> bool {
+        self.is_bundle
+    }
+
+    /// Whether the run needs a commit.
+    #[must_use]
+    pub fn is_changed(&self) -> bool {
+        self.totals.is_changed
+    }
+
+    /// Whether further transactions should wait for the next commit.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.tree.is_full() || self.totals.written_len > CHANGE_LEN_MAX / 4
+    }
+
+    /// Whether any command has missed a page. The run then goes on only to find the others that it needs.
+    #[must_use]
+    pub fn has_missed(&self) -> bool {
+        self.tree.has_missed()
+    }
+
+    /// Whether the transaction has gone on too long after a page miss without finding a further one. A script must then
+    /// stop: false replies may keep it in a loop.
+    #[must_use]
+    pub fn is_over_budget_after_miss(&self) -> bool {
+        self.tree.is_over_budget_after_miss()
+    }
+
+    /// Ends the run, with the register's new value. The inner error is a limit that the changes have met together.
+    ///
+    /// # Errors
+    /// If it has missed a page.
+    pub fn finish(mut self) -> Result<Result<(Slot, Changes), CommandError>, Miss> {
+        let written = self.write_directory();
+        if self.has_missed() {
+            return Err(self.into_miss());
+        }
+        Ok(written.map(|()| self.into_changes()))
+    }
+
+    /// Ends a run that only reads. Nothing commits the deletion of the expired keys that it has met.
+    ///
+    /// # Errors
+    /// If it has missed a page.
+    pub fn discard(self) -> Result<(), Miss> {
+        if self.has_missed() { Err(self.into_miss()) } else { Ok(()) }
+    }
+
+    /// Like [`run`](Self::run), with errors apart from the other replies.
+    pub(crate) fn try_run(&mut self, name: &Bytes, command: &Command) -> Result<Reply, CommandError> {
+        if !self.has_streams && command.is_for_streams() {
+            return Err(StreamError::NotUpgraded.into());
+        }
+        self.uses_time |= command.needs_time();
+        self.has_run_xadd |= matches!(command, Command::Collection(it) if it.adds_entry());
+        self.drop_replaced_pages()?;
+        let name = if self.is_bundle { name } else { &ONLY_KEY };
+        let mut slot = Slot::new(self.value(name)?, self.clock.now);
+        let reply = self.tree.run(command, &mut slot);
+        if self.tree.has_last_missed() || !self.contents.touched.contains_key(name) {
+            // The command or the lookup of its key has missed a page, so the reply is made up.
+            self.prefetch.offer_command(name, command);
+        } else if slot.is_changed {
+            self.growth.note_change(command);
+            self.set(name, slot.value)?;
+        }
+        if let Reply::Error(error) = reply { Err(error) } else { Ok(reply) }
+    }
+
+    /// A flat value, or a descriptor.
+    pub(crate) fn value(&mut self, name: &Bytes) -> Result<Option<Value>, CommandError> {
+        Ok(self.record(name)?.filter(|record| !record.is_placeholder()).map(|record| record.value))
+    }
+
+    /// Runs `work` on the pages of a key's value. `None` if it has no value.
+    pub(crate) fn inspect<A>(
+        &mut self,
+        name: &Bytes,
+        work: impl FnOnce(Value, &Pager<'_>) -> Result<A, CommandError>,
+    ) -> Result<Option<A>, CommandError> {
+        let Some(value) = self.value(name)? else { return Ok(None) };
+        self.tree.attempt(None, |pager| work(value, pager))
+    }
+
+    /// Gives a touched key a new value, and so a new revision.
+    pub(super) fn set(&mut self, name: &Bytes, value: Option<Value>) -> Result<(), CommandError> {
+        let before = self.contents.touched.get(name).and_then(|key| key.record.as_ref());
+        let before = before.filter(|record| !record.is_placeholder());
+        self.growth.note(before.map(|record| &record.value), value.as_ref());
+        let record = value.map(|value| {
+            let kept = before.filter(|before| before.value.expires == value.expires);
+            let timekeeper = kept.map_or(self.clock.timekeeper, |before| before.timekeeper);
+            KeyRecord { value, revision: self.tree.unique_number(), timekeeper }
+        });
+        self.write(name, record)
+    }
+
+    pub(super) fn write(&mut self, name: &Bytes, record: Option<KeyRecord>) -> Result<(), CommandError> {
+        // Only a run with a page miss writes a key that it could not look up.
+        let Some(key) = self.contents.touched.get_mut(name) else { return Ok(()) };
+        let len = |record: &Option<KeyRecord>| record.as_ref().map_or(0, |record| record.len_max(name));
+        let count =
+            |record: &Option<KeyRecord>| record.iter().filter(|it| !it.is_placeholder()).count() as u64;
+        let replaced_len = if key.written_in.is_some() { len(&key.record) } else { 0 };
+        let written_len = self.totals.written_len + len(&record) - replaced_len;
+        if written_len > CHANGE_LEN_MAX {
+            return Err(CommandError::ChangeTooLarge);
+        }
+        if key.written_in != Some(self.transaction_number) && self.undo.contents.is_none() {
+            self.undo.keys.push((name.clone(), key.clone()));
+        }
+        let key_count = (self.totals.key_count + count(&record)).saturating_sub(count(&key.record));
+        self.totals = Totals { key_count, written_len, is_changed: true };
+        key.record = record;
+        key.written_in = Some(self.transaction_number);
+        Ok(())
+    }
+
+    pub(super) fn replace_contents(&mut self, root: Option<Child>) {
+        let replaced = std::mem::replace(&mut self.contents, Contents { root, touched: TouchedKeys::new() });
+        self.undo.contents.get_or_insert(replaced);
+        self.totals.written_len = 0;
+    }
+
+    /// Keeps the new pages that a key has now, or had at the savepoint.
+    pub(super) fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
+        let contents = self.undo.contents.iter().chain([&self.contents]);
+        let keys = contents.clone().flat_map(|contents| contents.touched.values());
+        let keys = keys.chain(self.undo.keys.iter().map(|(_, key)| key));
+        let collections = keys.filter_map(|key| Descriptor::root_of(Some(&key.record.as_ref()?.value)));
+        self.tree.keep_only(collections.chain(contents.filter_map(|contents| Some(contents.root?.id))))
+    }
+
+    /// An owner prefetches for a register by running the commands that have missed. For a bundle it needs their keys too.
+    fn into_miss(self) -> Miss {
+        if self.is_bundle {
+            self.prefetch.into_miss(self.snapshot, self.tree.into_missing())
+        } else {
+            self.tree.into_miss()
+        }
+    }
+
+    fn into_changes(mut self) -> (Slot, Changes) {
+        if !self.totals.is_changed {
+            return (Slot::new(self.snapshot, self.clock.now), Changes::default());
+        }
+        let value = if self.is_bundle {
+            self.contents.root.map(|root| describe_bundle(root, self.totals.key_count))
+        } else {
+            self.contents.touched.remove(&ONLY_KEY).and_then(|key| key.record).map(|record| record.value)
+        };
+        let changes = self.tree.into_changes(self.snapshot.as_ref(), value.clone());
+        (Slot { value, is_changed: true, now: self.clock.now }, changes)
+    }
+}

@@ -1,0 +1,207 @@
+//! Takes one batch from its snapshot to its commit.
+//!
+//! Three things make it try again. None can give a transaction its effect twice, because a run changes only a working
+//! copy, and no reply leaves before the commit is decided.
+//!
+//! | after | it repeats | in | until |
+//! |---|---|---|---|
+//! | a page miss | the run, on the same snapshot | [`dkvs::register::PageReader::run`] | it has all its pages |
+//! | a conflict | the read and the run | [`Registers::decide`] | a reservation holds the other writers back |
+//! | an unknown outcome | the same commit, which counts once | [`Registers::await_outcome`] | nobody waits for it |
+//!
+//! A fetch of pages or a commit may fail for the sake of one transaction, at a limit, a lost page or a full disk. Those
+//! that have shared it then run one at a time, so each gets only its own error.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs::register::RegisterSnapshot;
+use dkvs::{Error, ErrorKind};
+use dkvs_commands::transaction::{Miss, RunPages};
+use dkvs_commands::{CommandError, Reply};
+use tokio::time::{Instant, sleep};
+
+use super::batch::{Batch, JOBS_MAX, Ran};
+use super::jobs::{Job, Outcome, QueuedTransaction};
+use super::{FETCH_SHORT, Registers};
+use crate::failure::{Failure, FailureKind};
+use crate::keyspace::backpressure::LongPermit;
+use crate::requests::RegisterName;
+use crate::{lock, reply_budget};
+
+/// Between the reads of a key that has just expired, while a full disk refuses its deletion.
+const EXPIRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// No reservation covers a longer run, so beside another writer it never commits. In a bundle all other keys would
+/// wait behind it, so it fails after a few tries.
+const RESERVED_RUN_MAX: Duration = Duration::from_secs(2);
+const OVERRUNS_MAX: usize = 2;
+
+const OUTPACED: Failure = Failure::of(
+    FailureKind::Conflict,
+    "TRYAGAIN nothing was done: the step takes over 2 s, and other servers change its database meanwhile. Split it",
+);
+
+impl Registers {
+    /// The outcomes of a prefix of `queue`, after at most one write. The rest stay for the next call, so without any
+    /// outcome all run again.
+    pub(super) async fn decide(
+        &self,
+        name: &RegisterName,
+        queue: &mut VecDeque<QueuedTransaction>,
+    ) -> Vec<Outcome> {
+        let permit = match self.wait_for_memory(name, queue).await {
+            Ok(permit) => permit,
+            Err(failure) => return vec![Err(failure); queue.len()],
+        };
+        let forecast = lock(&self.forecasts).take(name);
+        let timeout = permit.as_ref().map(|permit| permit.timeout);
+        let mut transaction = name.register(&self.cluster, timeout).transaction(forecast).with_pages();
+        let mut overruns = 0;
+        loop {
+            self.take_arrivals(name, queue);
+            // A read is current only for those that have arrived before it begins. So only they fail with it.
+            let before_read = queue.len();
+            let snapshot = match transaction.read().await {
+                Ok(snapshot) => snapshot,
+                Err(error) => return vec![Err(error.into()); before_read],
+            };
+            // The latecomers may still share the commit, which saves them a sync.
+            self.take_arrivals(name, queue);
+            let batch = Arc::new(self.next_batch(name, queue, snapshot, before_read));
+            let ran = match transaction.run(|pages| self.run_batch(batch.clone(), pages)).await {
+                Ok(Some(Ok(ran))) => ran,
+                // The snapshot was a guess, or is too old to fetch pages for.
+                Ok(None) => continue,
+                Ok(Some(Err(limit))) => {
+                    return fail_or_separate(&batch, queue, batch.transactions.len(), limit);
+                }
+                Err(error) => return fail_or_separate(&batch, queue, batch.transactions.len(), error),
+            };
+            let Ran { slot, changes, mut outcomes, took, has_used_time, has_only_read, has_fresh_expiry } =
+                ran;
+            overruns += usize::from(batch.snapshot.is_bundle && took > RESERVED_RUN_MAX);
+
+            let ended = transaction.end_with(slot, changes).await;
+            if has_only_read && is_for_full_disk(&ended) {
+                // Only expired keys were to be deleted. They may stay once no server can take them for live.
+                if !has_fresh_expiry {
+                    outcomes.truncate(batch.older_len);
+                    return outcomes;
+                }
+                // Until then this reader waits. In a shared batch, it first gets one of its own below.
+                if batch.is_alone {
+                    sleep(EXPIRY_PAUSE).await;
+                    return Vec::new();
+                }
+            }
+            let Some(ended) = self.await_outcome(name, &mut transaction, ended, queue, &mut outcomes).await
+            else {
+                return Vec::new();
+            };
+            match ended {
+                Ok(Some(_)) => {
+                    // The next batch probably needs the time too, which a guess lacks.
+                    let forecast = transaction.into_forecast();
+                    let forecast = if has_used_time { forecast.without_guess() } else { forecast };
+                    lock(&self.forecasts).put(name, forecast);
+                    return outcomes;
+                }
+                Ok(None) if overruns >= OVERRUNS_MAX && outcomes.len() == 1 => return vec![Err(OUTPACED)],
+                Ok(None) if overruns >= OVERRUNS_MAX => {
+                    return fail_or_separate(&batch, queue, outcomes.len(), OUTPACED);
+                }
+                // The snapshot was out of date, so the batch runs again.
+                Ok(None) => {}
+                // The commit was too large, or the disk takes only some kinds of writes.
+                Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::DiskFull) => {
+                    return fail_or_separate(&batch, queue, outcomes.len(), error);
+                }
+                // The owners are away, so each would meet the same error alone.
+                Err(error) => return vec![Err(error.into()); outcomes.len()],
+            }
+        }
+    }
+
+    /// Waits until long values may be read and written.
+    async fn wait_for_memory(
+        &self,
+        name: &RegisterName,
+        queue: &VecDeque<QueuedTransaction>,
+    ) -> Result<Option<LongPermit>, Failure> {
+        if self.budget.is_overdrawn()
+            && matches!(name.register(&self.cluster, None).run(&FETCH_SHORT).await?.result, Reply::Integer(_))
+        {
+            reply_budget::admit(&self.budget).await?;
+        }
+        let jobs = queue.iter().flat_map(|queued| &queued.transaction.jobs);
+        let len = jobs.map(Job::carried_len).fold(self.transacted_len.get(), usize::max);
+        Ok(self.backpressure.admit_write(len).await)
+    }
+
+    fn next_batch(
+        &self,
+        name: &RegisterName,
+        queue: &VecDeque<QueuedTransaction>,
+        snapshot: RegisterSnapshot,
+        before_read: usize,
+    ) -> Batch {
+        let is_alone = queue[0].is_alone;
+        let shared = queue.iter().take(if is_alone { 1 } else { JOBS_MAX });
+        let batch = Batch {
+            key: name.key.clone(),
+            transactions: shared.map(|queued| queued.transaction.clone()).collect(),
+            // A guess is from before all of them.
+            older_len: if snapshot.is_guess { 0 } else { before_read },
+            snapshot,
+            is_alone,
+            has_streams: self.has_streams(),
+        };
+        self.transacted_len.saw(batch.value_len());
+        batch
+    }
+
+    /// Runs a batch once, on a worker if that may take long.
+    async fn run_batch(
+        &self,
+        batch: Arc<Batch>,
+        mut pages: Option<RunPages>,
+    ) -> Result<Result<Ran, CommandError>, Miss> {
+        let began = Instant::now();
+        if let Some(work_left) = batch.inline_work_left() {
+            // Only the run itself can tell how many pages it touches.
+            pages = pages.map(|pages| pages.with_work_max(work_left));
+            let ran = batch.run(pages.as_ref(), began);
+            if !pages.as_ref().is_some_and(RunPages::is_over_budget) {
+                return ran;
+            }
+            pages = pages.map(|pages| pages.with_work_max(usize::MAX));
+        }
+        let shared = batch.clone();
+        let ran = self.work_queue.run(move || shared.run(pages.as_ref(), began)).await;
+        ran.unwrap_or_else(|failure| Ok(Ok(batch.failed(failure))))
+    }
+}
+
+fn is_for_full_disk(ended: &Result<Option<u64>, Error>) -> bool {
+    matches!(ended, Err(Error::Unavailable(report) | Error::Unknown(report)) if report.has_full_disk())
+}
+
+/// Handles an error after which the first `len` transactions have had no effect. If they are several, none has an
+/// outcome yet, and each runs again alone.
+fn fail_or_separate(
+    batch: &Batch,
+    queue: &mut VecDeque<QueuedTransaction>,
+    len: usize,
+    error: impl Into<Failure>,
+) -> Vec<Outcome> {
+    // In a bundle, even one may have shared its batch with a purge.
+    if len == 1 && (batch.is_alone || !batch.snapshot.is_bundle) {
+        return vec![Err(error.into())];
+    }
+    for queued in queue.iter_mut().take(len) {
+        queued.is_alone = true;
+    }
+    Vec::new()
+}
