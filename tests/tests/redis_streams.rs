@@ -68,6 +68,34 @@ async fn a_read_of_several_streams_delivers_nothing_if_one_lacks_the_group() {
 }
 
 #[tokio::test]
+async fn in_a_bundle_a_read_of_many_streams_sees_a_script_whole_or_not_at_all() {
+    const STREAMS: usize = 40;
+    const ENTRIES: usize = 30;
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let write = async {
+        let mut writer = front_end.select(16).await;
+        for id in 1..=ENTRIES {
+            let add = format!("EVAL \"for s = 1, {STREAMS} do redis.call('xadd',s,{id},'f','v') end\" 0");
+            assert_eq!(writer.ask(&add).await, "nil");
+        }
+    };
+    let read = async {
+        let mut reader = front_end.select(16).await;
+        let keys = String::from_iter((1..=STREAMS).map(|key| format!(" {key}")));
+        let mut seen = 0;
+        while seen < ENTRIES {
+            let reply =
+                reader.ask(&format!("XREAD STREAMS{keys}{}", format!(" {seen}").repeat(STREAMS))).await;
+            let count = reply.matches("[f, v]").count();
+            assert_eq!(count % STREAMS, 0, "{reply}");
+            seen += count / STREAMS;
+        }
+    };
+    tokio::join!(write, read);
+}
+
+#[tokio::test]
 async fn a_long_list_of_entries_stays_nested() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
