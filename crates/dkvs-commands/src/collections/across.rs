@@ -1,4 +1,4 @@
-//! Commands that read some keys of a [bundle](WorkingCopy) and change others, as short sequences of steps on single keys.
+//! Commands that read some keys of a bundle and change others, as short sequences of steps on single keys.
 //!
 //! Each checks the kinds of all its keys before its first change, so that an error changes nothing.
 

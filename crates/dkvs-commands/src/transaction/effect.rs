@@ -29,8 +29,8 @@ const LOCK_TTL_MS_MAX: u64 = 3_600_000;
 const LASTING_LEN_MAX: usize = 256;
 
 impl WorkingCopy<'_> {
-    /// What the present transaction does to the disk. `None` if it has at most deleted expired keys, or given a register
-    /// the value that it had.
+    /// What the present transaction does to the disk. `None` if it has at most deleted expired keys, or given a
+    /// register the value that it had.
     #[must_use]
     pub fn effect(&self) -> Option<Effect> {
         if self.undo.contents.is_some() {

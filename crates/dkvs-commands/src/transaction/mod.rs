@@ -1,17 +1,66 @@
-//! Runs commands on values that may be [trees](crate::tree) of pages.
+//! Transactions on a register whose value may be a [tree](crate::tree) of pages.
 //!
-//! - A server runs commands with a [`Runner`].
-//! - A transaction runs them in a client, with a [`TreeTransaction`] over a cache of pages. It sends its new pages in a
-//!   *page commit*, which the proposer checks and passes on to the owners.
+//! A transaction is optimistic. A front end runs it on a *snapshot* of the register, and then asks the proposer to
+//! store the result if the register's version is still the same. Pages never change, so a snapshot is only a
+//! *descriptor*, which names the root. Reading needs no locks, and a run that does not count needs no cleanup.
 //!
-//! The register's value is only a *descriptor*, which names the root. An `HSET` in a large hash takes these steps:
-//! 1. [`Runner::change`] runs the command with a `Pager`, which reads stored pages and collects new ones.
-//! 2. `set` in `collections/hashes.rs` looks up the field, and lists what to remove and to add, as for a small hash.
-//! 3. `Paged::apply` in `collections/paged.rs` encodes that as entries of the tree.
-//! 4. `Splice::apply` copies the leaf and the path to it. The new root goes into a new descriptor.
-//! 5. [`Runner::finish`] returns the new pages, which the proposer sends to the owners along with the descriptor.
-
-mod runner;
+//! # One script, from start to commit
+//!
+//! A worker takes a job from a queue in a bundle, where all keys share one tree:
+//!
+//! ```lua
+//! local id = redis.call('RPOPLPUSH', 'wait', 'active')
+//! if id then redis.call('HSET', 'job:' .. id, 'worker', ARGV[1]) end
+//! return id
+//! ```
+//!
+//! **The snapshot.** The front end reads the descriptor from a majority of the owners, and gets version 7. It has all
+//! pages of that tree in its cache, except for the tail of the long list `wait`.
+//!
+//! ```text
+//!   version 7 ──> root ──┬──> leaf A: active, wait ──> list ──┬──> head: 99 … 70
+//!                        └──> leaf B: job:41                  └──> tail: 69 … 41     not cached
+//! ```
+//!
+//! **The page miss.** The script runs on a [`WorkingCopy`] of the snapshot. `RPOPLPUSH` finds `wait` in leaf A, but not
+//! the tail. A run never waits for the network, so the command notes the page's id, and replies as if the list were
+//! absent. The script goes on with that false nil, because its further commands may name more missing pages. Its result
+//! is thrown away: [`WorkingCopy::finish`] returns a [`Miss`]. The front end fetches the tail from any owner, which
+//! also sends the pages that the same commands would miss next ([`prefetch`]).
+//!
+//! **The second run** has the same snapshot and the same random seed, so it asks for the tail again, and now pops 41.
+//! The pop copies the tail and the path to it. The short values `active` and `job:41` change only in the working copy's
+//! map. `finish` writes the three keys to copies of their leaves, under a new root. Nobody else can see any of this
+//! yet.
+//!
+//! ```text
+//!   proposed ───> root' ─┬──> leaf A' ──> list' ──┬──> head              shared with version 7
+//!                        └──> leaf B'             └──> tail': 69 … 42
+//! ```
+//!
+//! **The conflict.** The front end sends the five new pages as a [`PageCommit`], on the condition that the version is
+//! still 7. But a producer has pushed job 100 through another front end, which has made version 8. The proposer stores
+//! nothing. The two changes have touched different leaves of the list, but the version alone decides: in one register,
+//! any two writers conflict.
+//!
+//! **The commit.** The front end now *reserves* the register. The proposer tells it version 8, and holds other changes
+//! back for a moment, so a slow script cannot starve. The front end fetches the pages that the producer has written.
+//! Its tail and leaf B are still valid, since version 8 shares them. The third run pops 41 again, and its page commit
+//! becomes version 9 once a majority of the owners has synced it. Only then does the worker get `41`.
+//!
+//! The script has run three times, and has taken effect once. So a script may do nothing outside its working copy: its
+//! reply and its messages wait for the commit. A run that changes nothing needs no commit, and counts as of its
+//! snapshot.
+//!
+//! # Who does what
+//!
+//! This crate only runs commands. The client library reads, fetches, reserves and commits
+//! (`dkvs/src/register/transaction.rs`). The Redis front end runs all transactions that wait for a register as one
+//! batch, each from a [savepoint](WorkingCopy::savepoint), so that they share a commit
+//! (`dkvs-redis/src/keyspace/atomic/`).
+//!
+//! A single command on a register needs none of this. It goes to the proposer, which has all pages, and runs it with a
+//! [`Runner`].
 
 mod working_copy;
 
@@ -32,6 +81,8 @@ mod owner_prefetch;
 mod replay;
 
 mod cached_run;
+
+mod runner;
 
 pub use self::bundle::{KeyRecord, describe_bundle, younger_pages};
 pub use self::cached_run::{CachedRun, pages_to_cache, run_cached};

@@ -1,4 +1,11 @@
 //! Runs commands in a server, and gives each collection the form that fits its size.
+//!
+//! An `HSET` in a large hash takes these steps:
+//! 1. [`Runner::change`] runs the command with a `Pager`, which reads stored pages and collects new ones.
+//! 2. `set` in `collections/hashes.rs` looks up the field, and lists what to remove and to add, as for a small hash.
+//! 3. `Paged::apply` in `collections/paged.rs` encodes that as entries of the tree.
+//! 4. `Splice::apply` copies the leaf and the path to it. The new root goes into a new descriptor.
+//! 5. [`Runner::finish`] returns the new pages, which the proposer sends to the owners along with the descriptor.
 
 use std::cell::Cell;
 

@@ -1,4 +1,5 @@
-//! The pages of one run in a client: it runs commands on values that may be trees, and makes the commit of the new pages.
+//! The pages of one run in a client: it runs commands on values that may be trees, and makes the commit of the new
+//! pages.
 //!
 //! That is a [page commit](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the commands. The
 //! values themselves are the caller's, usually a [`WorkingCopy`](super::WorkingCopy).

@@ -285,7 +285,8 @@ impl<'a> WorkingCopy<'a> {
         self.tree.keep_only(collections.chain(contents.filter_map(|contents| Some(contents.root?.id))))
     }
 
-    /// An owner prefetches for a register by running the commands that have missed. For a bundle it needs their keys too.
+    /// An owner prefetches for a register by running the commands that have missed. For a bundle it needs their keys
+    /// too.
     fn into_miss(self) -> Miss {
         if self.is_bundle {
             self.prefetch.into_miss(self.snapshot, self.tree.into_missing())

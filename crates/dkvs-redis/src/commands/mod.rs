@@ -7,7 +7,8 @@
 //! A new command is a row in [`table`] and one function:
 //! - If existing commands on single keys add up to it, a function in [`handlers`] lists them as a [`plan`]. That serves
 //!   registers and bundles, scripts and `MULTI`, and needs no change of the servers.
-//! - A new operation on a value belongs to the crate `dkvs-commands`. Servers run those too, so it needs a new protocol.
+//! - A new operation on a value belongs to the crate `dkvs-commands`. Servers run those too, so it needs a new
+//!   protocol.
 
 pub(crate) mod lookup;
 

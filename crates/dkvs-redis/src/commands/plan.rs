@@ -1,8 +1,8 @@
 //! A Redis command as commands on single keys.
 //!
 //! A plan says what to run and how to make the reply, but not where. Its steps run in order within a transaction, if
-//! one register has all their keys. Otherwise they run concurrently: on registers, on the results of quorum reads, or as
-//! edits of keys that merge.
+//! one register has all their keys. Otherwise they run concurrently: on registers, on the results of quorum reads, or
+//! as edits of keys that merge.
 
 use std::collections::HashMap;
 use std::iter;

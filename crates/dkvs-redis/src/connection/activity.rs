@@ -1,9 +1,9 @@
 //! Tells the front end which keys a connection's commands name, and which commands were slow.
 //!
-//! The commands of a pipeline overlap, and their ends are seen only in order. So each is charged with the time for which
-//! it held up its connection: from its start, or from the end of the connection's previous wait if that was later.
-//! That would hide a costly command behind a cheap one of the same transaction. So a slow script has at least the time
-//! of its run, and a long reply all the time since the previous long one.
+//! The commands of a pipeline overlap, and their ends are seen only in order. So each is charged with the time for
+//! which it held up its connection: from its start, or from the end of the connection's previous wait if that was
+//! later. That would hide a costly command behind a cheap one of the same transaction. So a slow script has at least
+//! the time of its run, and a long reply all the time since the previous long one.
 
 use std::time::Duration;
 

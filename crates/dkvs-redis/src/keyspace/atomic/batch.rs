@@ -1,8 +1,8 @@
 //! Runs a batch of transactions on one working copy of their register.
 //!
 //! A command's read and its time must lie between its arrival and its reply. The snapshot was read at some moment, and
-//! has that moment's time. For a transaction that was waiting by then, both are current. For a *latecomer* both are from
-//! the past. It may still run, because a commit proves that the value has not changed since. So:
+//! has that moment's time. For a transaction that was waiting by then, both are current. For a *latecomer* both are
+//! from the past. It may still run, because a commit proves that the value has not changed since. So:
 //!
 //! - A latecomer counts only in a batch that changes the value.
 //! - The run of a latecomer that uses the time is thrown away. It runs again on the next snapshot.
@@ -159,7 +159,8 @@ impl Batch {
         self.snapshot.slot.value.as_ref().map_or(0, |value| value.bytes.len())
     }
 
-    /// Deletes some expired keys of a bundle. Returns whether any is due, so that the next snapshot should have the time.
+    /// Deletes some expired keys of a bundle. Returns whether any is due, so that the next snapshot should have the
+    /// time.
     fn purge(&self, copy: &mut WorkingCopy<'_>) -> bool {
         // If all are latecomers, the time is only a guess.
         if copy.purge().is_err() || self.older_len == 0 {

@@ -1,8 +1,8 @@
 //! Decides who waits when the outcome of a commit is unknown.
 //!
 //! The transactions of a batch share one commit, but each has its own [stake](Stake) in it. A client that waits cannot
-//! fail over, so it waits only if an error would cost it more. Then its whole pipeline waits: many libraries discard all
-//! replies of a pipeline if one is an error. The transactions of other clients fail meanwhile.
+//! fail over, so it waits only if an error would cost it more. Then its whole pipeline waits: many libraries discard
+//! all replies of a pipeline if one is an error. The transactions of other clients fail meanwhile.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
