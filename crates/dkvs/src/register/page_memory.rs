@@ -8,7 +8,7 @@ use dkvs_metrics::Budget;
 use dkvs_proto::page::PageId;
 use tokio::sync::Semaphore;
 
-const BESIDE_TURN_LEN_MAX: usize = 64 << 20;
+const SHARED_LEN_MAX: usize = 64 << 20;
 
 /// Few, since they are wasted where collections do not fit the cache.
 const BACKGROUND_FETCHES_MAX: usize = 4;
@@ -19,9 +19,9 @@ pub struct PageMemory {
     pub(super) cache: PageCache,
     pub(super) limits: PageLimits,
     /// Only one reader at a time may keep pages up to the limit of a transaction.
-    pub(super) large_turn: Arc<Semaphore>,
+    pub(super) large_permit: Arc<Semaphore>,
     /// What the other large readers share meanwhile.
-    pub(super) beside_turn: Budget,
+    pub(super) shared_budget: Budget,
     /// Fetches of the pages that reads from the cache have lacked.
     pub(super) background_fetches: Budget,
     /// For each bundle, the last root that a transaction has read or written.
@@ -35,8 +35,8 @@ impl PageMemory {
         Self {
             cache: PageCache::new(cache_len_max),
             limits,
-            large_turn: Arc::new(Semaphore::new(1)),
-            beside_turn: Budget::new(BESIDE_TURN_LEN_MAX),
+            large_permit: Arc::new(Semaphore::new(1)),
+            shared_budget: Budget::new(SHARED_LEN_MAX),
             background_fetches: Budget::new(BACKGROUND_FETCHES_MAX),
             bundle_roots: Arc::default(),
         }

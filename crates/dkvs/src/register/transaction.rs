@@ -242,7 +242,7 @@ impl TransactionCore {
                         Reading::anonymous(self.register.client.wall_ms()),
                         TransactionRun::new(version, None),
                     ),
-                    (SnapshotSource::Read, _) if self.has_third_protocol() => {
+                    (SnapshotSource::Read, _) if self.has_register_clocks() => {
                         self.read_directly(has_pages).await?
                     }
                     (SnapshotSource::Read | SnapshotSource::Reservation | SnapshotSource::Guess(_), _) => {
@@ -404,7 +404,7 @@ impl TransactionCore {
             && client.snapshot().ring.features().speaks(EFFECTS_PROTOCOL)
         {
             Action::CommitFor { command, version: run.version, stamp, has_your_time: false, effect }
-        } else if self.has_third_protocol() {
+        } else if self.has_register_clocks() {
             Action::Commit { command, version: run.version, stamp, has_your_time: false }
         } else {
             Action::Change { command, condition: Condition::Unchanged(run.version), stamp }
@@ -476,7 +476,7 @@ impl TransactionCore {
         Ok(!self.permit.insert(permit).is_only())
     }
 
-    fn has_third_protocol(&self) -> bool {
+    fn has_register_clocks(&self) -> bool {
         self.register.client.snapshot().ring.features().speaks(REGISTER_CLOCKS_PROTOCOL)
     }
 }

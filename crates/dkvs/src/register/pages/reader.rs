@@ -31,7 +31,7 @@ use crate::routing::snapshot::Snapshot;
 /// Owners keep a replaced tree for two seconds. A reader that is older than this has them keep it longer.
 const PIN_AFTER: Duration = Duration::from_millis(200);
 
-/// A reader that waits for its turn renews its pin this often.
+/// A reader that waits for memory renews its pin this often.
 const PIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// A reader that keeps more bytes than this is *large*. It needs a share of memory, and bypasses the cache.
@@ -54,8 +54,8 @@ pub struct PageReader {
     fetched: FetchedPages,
     /// With so many bytes of pages it fetches no more.
     len_max: usize,
-    large_turn: Option<OwnedSemaphorePermit>,
-    beside_turn: Vec<Permit>,
+    large_permit: Option<OwnedSemaphorePermit>,
+    shares: Vec<Permit>,
     began: Instant,
     /// The owner that has answered last, and so has the pin.
     source: Option<ServerName>,
@@ -69,8 +69,8 @@ impl PageReader {
             root: Descriptor::root_of(value),
             fetched: FetchedPages::default(),
             len_max: FETCHED_LEN_MAX,
-            large_turn: None,
-            beside_turn: Vec::new(),
+            large_permit: None,
+            shares: Vec::new(),
             began: Instant::now(),
             source: None,
             bypasses_cache: false,
@@ -171,7 +171,7 @@ impl PageReader {
         pages.retain(|page| !self.fetched.pages.contains_key(&page.id()));
         let added_len = total_len(&pages);
         self.keep(pages);
-        self.await_turn_if_large(added_len).await
+        self.await_memory_if_large(added_len).await
     }
 
     /// If this is a busy bundle, fetches the pages that other front ends have just written. The run will probably need
@@ -252,23 +252,23 @@ impl PageReader {
         Arc::make_mut(&mut self.fetched.pages).extend(pages.into_iter().map(|page| (page.id(), page)));
     }
 
-    async fn await_turn_if_large(&mut self, added_len: usize) -> Result<(), Error> {
-        if self.fetched.len <= SMALL_LEN_MAX || self.large_turn.is_some() {
+    async fn await_memory_if_large(&mut self, added_len: usize) -> Result<(), Error> {
+        if self.fetched.len <= SMALL_LEN_MAX || self.large_permit.is_some() {
             return Ok(());
         }
         let Some((memory, root)) = self.memory().cloned().zip(self.root) else { return Ok(()) };
-        if memory.large_turn.available_permits() == 0
-            && let Some(share) = memory.beside_turn.try_take(added_len)
+        if memory.large_permit.available_permits() == 0
+            && let Some(share) = memory.shared_budget.try_take(added_len)
         {
-            // The holder of the turn may be slow.
-            self.beside_turn.push(share);
+            // The holder of the permit may be slow.
+            self.shares.push(share);
             return Ok(());
         }
-        let mut waiting = pin!(memory.large_turn.acquire_owned());
+        let mut waiting = pin!(memory.large_permit.acquire_owned());
         loop {
-            if let Ok(turn) = timeout(PIN_PAUSE, &mut waiting).await {
-                self.large_turn = turn.ok();
-                self.beside_turn.clear();
+            if let Ok(permit) = timeout(PIN_PAUSE, &mut waiting).await {
+                self.large_permit = permit.ok();
+                self.shares.clear();
                 return Ok(());
             }
             self.ask(&[root], Bytes::new()).await?;
