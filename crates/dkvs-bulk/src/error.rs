@@ -22,32 +22,24 @@ pub enum Error {
     BadFile(String),
     /// The Redis to import from does not answer as it should.
     Redis(String),
+    /// A request has failed.
     Cluster(dkvs::Error),
     /// The same for registers, where no smaller quorum would help.
     Registers(dkvs::Error),
     /// An error of the cluster, with a message that tells how to go on.
-    Stopped {
-        error: Box<dkvs::Error>,
-        message: String,
-    },
+    Explained { error: Box<dkvs::Error>, message: String },
     /// A restore has ended after it had changed at least so many keys.
-    PartlyRestored {
-        cause: Box<Error>,
-        changed: u64,
-    },
+    PartlyRestored { cause: Box<Error>, changed: u64 },
     /// This release cannot decode the register with this key.
     UnknownType(Bytes),
     /// A file cannot be written.
-    File {
-        path: PathBuf,
-        error: io::Error,
-    },
+    File { path: PathBuf, error: io::Error },
     /// A temporary file cannot be made, written or read.
     Spool(io::Error),
+    /// An export cannot be written to stdout.
     Stdout(io::Error),
-    Interrupted {
-        can_resume: bool,
-    },
+    /// The user has pressed Ctrl-C.
+    Interrupted { can_resume: bool },
 }
 
 /// Why a value from a file or from Redis was not taken. The caller adds where it is from.
@@ -72,7 +64,7 @@ impl Error {
     /// As the end of an import after so many keys.
     pub(crate) fn after(self, keys: u64) -> Self {
         let Self::Cluster(error) = self else { return self };
-        Self::Stopped { message: with_progress(&error.to_string(), keys), error: error.into() }
+        Self::Explained { message: with_progress(&error.to_string(), keys), error: error.into() }
     }
 
     /// As the end of an operation at a quorum key, or at a register in `db`.
@@ -80,7 +72,7 @@ impl Error {
         let Self::Cluster(error) = self else { return self };
         if error.is_corruption() {
             let message = format!("cannot read \"{}\": {error}. {}", key_text(key), cure(db));
-            Self::Stopped { error: error.into(), message }
+            Self::Explained { error: error.into(), message }
         } else if db.is_some() {
             Self::Registers(error)
         } else {

@@ -252,7 +252,7 @@ impl fmt::Display for Source {
 pub(crate) fn with_source(failure: Failure, common: &Common) -> Failure {
     match (failure, Source::of(common)) {
         (Failure::Client(error), Ok(from)) if is_about_ring(&error) => {
-            Failure::Ring { error: error.into(), from: from.to_string() }
+            Failure::of_ring(error, &from.to_string())
         }
         (failure, _) => failure,
     }

@@ -110,9 +110,6 @@ pub(crate) enum Failure {
     /// No server told the client its ring. No operation was sent.
     #[error("{}", no_ring(*named_by, report))]
     NoRing { named_by: Option<&'static str>, report: QuorumReport },
-    /// The ring is wrong, or none of its servers answers. Perhaps it comes from the wrong source.
-    #[error("{}", wrong_ring(error, from))]
-    Ring { error: Box<dkvs::Error>, from: String },
     /// No server answered an inspection.
     #[error("no server answered")]
     NobodyAnswered,
@@ -165,9 +162,9 @@ pub(crate) enum Failure {
     /// Some keys of an import were refused, or do not fit.
     #[error("{} not imported", keys_were(*.0))]
     NotAllImported(u64),
-    /// An error of the cluster has ended the work on many keys. The message tells how to go on.
+    /// An error of the library, with a message that adds its likely cause or how to go on.
     #[error("{message}")]
-    Stopped { error: Box<dkvs::Error>, message: String },
+    Explained { error: Box<dkvs::Error>, message: String },
     /// A restore has ended before the last key, or some keys were refused.
     #[error(
         "{cause}. The restore is incomplete, {}: remove the cause, and run it again with --yes",
@@ -207,12 +204,6 @@ fn no_ring(named_by: Option<&str>, report: &QuorumReport) -> String {
 /// A server with a cluster key does not answer unauthenticated callers, not even with a refusal.
 const IS_SILENT: &str = "A cluster with a key answers only if DKVS_CREDENTIAL has a valid credential, of a \
     secret that is not dropped";
-
-fn wrong_ring(error: &dkvs::Error, from: &str) -> String {
-    let hint =
-        if let dkvs::Error::WrongRing { .. } = error { String::new() } else { format!(". {IS_SILENT}") };
-    format!("{error}; the client has its list of servers from {from}{hint}")
-}
 
 /// Whether the reads of this process wait for several datacenters.
 pub(crate) static READS_CROSS: AtomicBool = AtomicBool::new(false);
@@ -285,7 +276,7 @@ impl From<dkvs_bulk::Error> for Failure {
             Error::Redis(text) => Self::Redis(text),
             Error::Cluster(error) => error.into(),
             Error::Registers(error) => Self::of_registers(error),
-            Error::Stopped { error, message } => Self::Stopped { error, message },
+            Error::Explained { error, message } => Self::Explained { error, message },
             Error::PartlyRestored { cause, changed } => {
                 Self::PartlyRestored { cause: Box::new(Self::from(*cause)), changed }
             }
@@ -309,11 +300,19 @@ impl Failure {
         error.into()
     }
 
+    /// The ring is wrong, or none of its servers answers. Perhaps it comes `from` the wrong source.
+    pub(crate) fn of_ring(error: dkvs::Error, from: &str) -> Self {
+        let hint =
+            if let dkvs::Error::WrongRing { .. } = error { String::new() } else { format!(". {IS_SILENT}") };
+        let message = format!("{error}; the client has its list of servers from {from}{hint}");
+        Self::Explained { error: error.into(), message }
+    }
+
     /// A word for programs, and the exit status.
     pub(crate) fn class(&self) -> (&'static str, Exit) {
         match self {
             Self::Client(error) => client_class(error),
-            Self::Ring { error, .. } | Self::Stopped { error, .. } => client_class(error),
+            Self::Explained { error, .. } => client_class(error),
             Self::PartlyRestored { cause, .. }
             | Self::PartlyDeleted { cause, .. }
             | Self::WithHint { cause, .. } => cause.class(),

@@ -215,13 +215,12 @@ impl<W: Write> Output<W> {
             | Failure::OutOfRange { .. }
             | Failure::TooLong { .. }
             | Failure::NoRing { .. }
-            | Failure::Ring { .. }
             | Failure::Client(_)
             | Failure::Interrupted { .. }
             | Failure::Terminal(_)
             | Failure::File { .. }
             | Failure::BadFile(_)
-            | Failure::Stopped { .. }
+            | Failure::Explained { .. }
             | Failure::PartlyRestored { .. }
             | Failure::PartlyDeleted { .. }
             | Failure::Redis(_)
