@@ -186,9 +186,8 @@ async fn copy(into: Destination<'_>, source: &mut Source, imported: &mut Importe
     let keyspace = into.keyspace();
     let mut progress = Progress::new(source.retry(async |source| source.redis.size().await).await?);
     let mut seen = 0;
-    let mut cursor = 0;
-    loop {
-        let (next, keys) = source.retry(async |source| source.scan(cursor).await).await?;
+    let mut cursor = Some(0);
+    while let Some(keys) = source.next_page(&mut cursor).await? {
         seen += keys.len() as u64;
         let measured = source.retry(async |source| measure(source, &keys, keyspace).await).await?;
         for batch in imported.batches(measured, keyspace) {
@@ -197,11 +196,8 @@ async fn copy(into: Destination<'_>, source: &mut Source, imported: &mut Importe
             source.keep_alive(imported.write(entries, into)).await?;
             progress.update(seen, || format!("{} keys", grouped(seen)));
         }
-        if next == 0 {
-            return Ok(());
-        }
-        cursor = next;
     }
+    Ok(())
 }
 
 fn not_imported(reason: impl std::fmt::Display) -> Error {

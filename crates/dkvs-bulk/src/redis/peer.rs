@@ -13,8 +13,8 @@ use crate::terminal::{escaped, one_line};
 pub(super) const MOVING: &str =
     "slots of this Redis Cluster are moving, so keys could be missed: import when resharding is over";
 
-pub(super) const STALE: &str = "it is a replica that has lost its master, and may lack keys: import from the master, or \
-                                promote it with REPLICAOF NO ONE";
+pub(super) const STALE: &str = "it is a replica that has lost its master, and may lack keys: import from the master, \
+                                or promote it with REPLICAOF NO ONE";
 
 /// The beginnings of the errors that end by themselves.
 const TRANSIENT: [&str; 3] = ["LOADING ", "BUSY ", "ERR max number of clients"];

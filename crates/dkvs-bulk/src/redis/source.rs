@@ -79,8 +79,16 @@ impl Source {
         Ok(Budget { window_len: budget.window_len.min(self.window_len_max), ..budget })
     }
 
+    /// The next page of the selected database. `cursor` begins as `Some(0)`, and is `None` after the last page.
+    pub(super) async fn next_page(&mut self, cursor: &mut Option<u64>) -> Result<Option<Vec<Bytes>>, Error> {
+        let Some(from) = *cursor else { return Ok(None) };
+        let (next, keys) = self.retry(async |source| source.scan(from).await).await?;
+        *cursor = (next != 0).then_some(next);
+        Ok(Some(keys))
+    }
+
     /// The next cursor, and some keys.
-    pub(super) async fn scan(&self, cursor: u64) -> Result<(u64, Vec<Bytes>), Error> {
+    async fn scan(&self, cursor: u64) -> Result<(u64, Vec<Bytes>), Error> {
         let count = (self.budget().await?.window_len / self.name_len.get()).clamp(1, SCAN_COUNT_MAX);
         let (next, keys): (u64, Vec<Bytes>) = self
             .redis

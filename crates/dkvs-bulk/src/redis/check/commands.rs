@@ -9,7 +9,8 @@ use serde::Serialize;
 use crate::terminal::one_line;
 
 /// The check's own commands, which an earlier run has left in the statistics. All work in DKVS.
-const OWN: &str = "auth dbsize hlen hscan llen lrange scan scard select sscan strlen type xinfo|groups xlen xrange zcard zscan";
+const OWN: &str = "auth dbsize hlen hscan llen lrange scan scard select sscan strlen type \
+                   xinfo|groups xlen xrange zcard zscan";
 
 /// The commands of replicas, monitors and administrators. A name stands for its subcommands too.
 const NOT_OF_APPLICATIONS: &str = "\

@@ -121,9 +121,8 @@ impl Survey {
         let number = source.redis.peer.url.database;
         let mut progress = Progress::new(source.retry(async |source| source.redis.size().await).await?);
         let mut seen = 0;
-        let mut cursor = 0;
-        loop {
-            let (next, keys) = source.retry(async |source| source.scan(cursor).await).await?;
+        let mut cursor = Some(0);
+        while let Some(keys) = source.next_page(&mut cursor).await? {
             seen += keys.len() as u64;
             let budget = source.retry(async |source| source.budget().await).await?;
             for found in
@@ -135,10 +134,6 @@ impl Survey {
                 }
             }
             progress.update(seen, || format!("{} keys of database {number}", grouped(seen)));
-            if next == 0 {
-                break;
-            }
-            cursor = next;
         }
         if let Some(Database { hashes_with_field_expiries: hashes, .. }) = self.databases.get_mut(&number) {
             *hashes = hashes.saturating_add(source.info.hashes_with_field_expiries(number));

@@ -14,7 +14,7 @@ use crate::terminal::{counted, grouped, stacked};
 const WIDTH: usize = 100;
 
 #[derive(Serialize)]
-struct CheckJson<'a> {
+pub struct CheckJson<'a> {
     masters: Option<usize>,
     databases: Vec<DatabaseJson<'a>>,
     commands: Option<Classes<'a>>,
@@ -34,12 +34,8 @@ impl Check {
         self.verdict.fits()
     }
 
-    pub fn json(&self) -> impl Serialize {
-        self.fields()
-    }
-
     pub fn text(&self) -> String {
-        let CheckJson { masters, databases, commands, verdict } = self.fields();
+        let CheckJson { masters, databases, commands, verdict } = self.json();
         let cluster =
             masters.map(|masters| format!("A Redis Cluster with {}.", counted(masters as u64, "master")));
         let paragraphs = [
@@ -54,7 +50,7 @@ impl Check {
         Vec::from_iter(paragraphs).join("\n\n")
     }
 
-    fn fields(&self) -> CheckJson<'_> {
+    pub fn json(&self) -> CheckJson<'_> {
         let Self { survey, verdict } = self;
         let databases = survey.databases.iter().map(|(&db, database)| {
             let left_out = if verdict.is_quorum(db) { &NONE_LEFT_OUT } else { &database.left_out };

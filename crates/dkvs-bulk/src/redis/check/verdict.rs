@@ -133,9 +133,9 @@ impl Verdict {
         }
         if self.redis_db0 == Some(Db0::Bundle.name()) {
             self.caveats.push(
-                "database 0 needs a bundle, and there are two ways. The steps below leave the application as it is, but \
-                 hide quorum keys from Redis clients. Or start the servers without --redis-db0, import it with --db 16, \
-                 and select database 16 in the application"
+                "database 0 needs a bundle, and there are two ways. The steps below leave the application as it is, \
+                 but hide quorum keys from Redis clients. Or start the servers without --redis-db0, import it with \
+                 --db 16, and select database 16 in the application"
                     .into(),
             );
         }
@@ -159,30 +159,25 @@ impl Verdict {
         for (&number, database) in &survey.databases {
             self.caveats.extend(caveats::of_field_expiries(database.hashes_with_field_expiries, number));
         }
-        let mut add = |applies: bool, caveat: String| {
-            if applies {
-                self.caveats.push(caveat);
-            }
-        };
-        add(
-            self.redis_db0 == Some(Db0::Quorum.name()),
-            "SET with NX, XX, GET or KEEPTTL, as in locks, needs --redis-db0 atomic and an import with --db 0".into(),
-        );
-        add(
-            survey.lacks_calls,
-            "the commands are not checked, because Redis refuses INFO commandstats".into(),
-        );
-        add(
-            survey.is_replica,
-            "this is a replica, so check its master for the commands of applications".into(),
-        );
-        add(
-            survey.evicted_keys > 0,
-            format!(
+        if self.is_quorum(0) {
+            self.caveats.push(
+                "SET with NX, XX, GET or KEEPTTL, as in locks, needs --redis-db0 atomic and an import with --db 0"
+                    .into(),
+            );
+        }
+        if survey.lacks_calls {
+            self.caveats.push("the commands are not checked, because Redis refuses INFO commandstats".into());
+        }
+        if survey.is_replica {
+            self.caveats
+                .push("this is a replica, so check its master for the commands of applications".into());
+        }
+        if survey.evicted_keys > 0 {
+            self.caveats.push(format!(
                 "Redis has evicted {} keys: give the keys of a cache an expiry, and name it in evict_from",
                 grouped(survey.evicted_keys)
-            ),
-        );
+            ));
+        }
     }
 }
 
