@@ -52,8 +52,7 @@ pub use bits::BitCommand;
 pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys};
 #[doc(hidden)]
 pub use collections::{
-    Element, EntryId, EntryOrder, InvalidStream, SortAcross, StreamDecoder, StreamElement, StreamEncoder,
-    StreamRead,
+    Element, EntryId, EntryOrder, InvalidStream, StreamDecoder, StreamElement, StreamEncoder, StreamRead,
 };
 pub use command::Command;
 pub use double::{Double, double_text};

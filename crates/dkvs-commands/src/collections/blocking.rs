@@ -8,8 +8,6 @@ use crate::command::Command;
 use crate::double::{self, double_text};
 use crate::error::ParseError;
 use crate::items::{Item, Items};
-use crate::reply::Reply;
-use crate::transaction::WorkingCopy;
 
 /// Limits for the elements that one command puts back. They keep it within those for arguments and for new pages.
 const UNDO_COUNT_MAX: usize = 1_000;
@@ -27,9 +25,9 @@ pub struct BlockingPop {
     pub count: Option<usize>,
     /// Whether it is for sorted sets, and not for lists.
     pub is_sorted: bool,
-    end: End,
+    pub(crate) end: End,
     /// Where a move puts its element.
-    target: Option<(Bytes, End)>,
+    pub(crate) target: Option<(Bytes, End)>,
 }
 
 impl BlockingPop {
@@ -78,18 +76,6 @@ impl BlockingPop {
     #[must_use]
     pub fn is_move(&self) -> bool {
         self.target.is_some()
-    }
-
-    /// Takes its elements from one key of a bundle. A move replies with its element alone.
-    ///
-    /// # Errors
-    /// Those of Redis, and at a limit.
-    #[doc(hidden)]
-    pub fn run_in(&self, bundle: &mut WorkingCopy<'_>, key: &Bytes) -> Result<Reply, ParseError> {
-        match &self.target {
-            Some((target, to)) => bundle.move_element(key, self.end, target, *to),
-            None => Ok(bundle.try_run(key, &self.pop())?),
-        }
     }
 
     /// Counts the elements of one key.

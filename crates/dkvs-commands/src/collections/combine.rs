@@ -17,7 +17,7 @@ use crate::slot::Slot;
 use crate::words::{integer, is};
 
 /// Bounds the work, which grows with the bytes of all sources. A key counts each time that it is named.
-pub(super) const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
+pub(crate) const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
 
 /// `SUNION`, `ZINTERCARD` and their kin, without their keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct Combination {
     options: Result<Options, CommandError>,
     /// How many members each source has, if some come cut down.
     #[serde(skip)]
-    pub(super) full_counts: Vec<usize>,
+    pub(crate) full_counts: Vec<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ impl Combination {
         self.reply(values.iter().copied(), ITEMS_LEN_MAX)
     }
 
-    pub(super) fn reply<'a>(&self, values: impl Iterator<Item = Option<&'a Value>>, len_max: usize) -> Reply {
+    pub(crate) fn reply<'a>(&self, values: impl Iterator<Item = Option<&'a Value>>, len_max: usize) -> Reply {
         let reply = self.members(values).and_then(|(members, options)| match options.counts {
             Some(0) => Ok(Reply::length(members.len())),
             Some(limit) => Ok(Reply::length(members.len().min(limit))),
@@ -92,7 +92,7 @@ impl Combination {
     }
 
     /// Among sources of these lengths, a short one that has all members of the result. A union has none.
-    pub(super) fn pivot(&self, lens: &[usize]) -> Option<usize> {
+    pub(crate) fn pivot(&self, lens: &[usize]) -> Option<usize> {
         match self.operator {
             Operator::Union => None,
             Operator::Intersection => (0..lens.len()).min_by_key(|index| lens[*index]),
@@ -118,7 +118,7 @@ impl Combination {
     }
 
     /// The result as a flat value, and the number of its members.
-    pub(super) fn value<'a>(
+    pub(crate) fn value<'a>(
         &self,
         values: impl Iterator<Item = Option<&'a Value>>,
         len_max: usize,
@@ -130,7 +130,7 @@ impl Combination {
     }
 
     /// The kinds of sources. The first is that of the result.
-    pub(super) fn kinds(&self) -> &'static [Kind] {
+    pub(crate) fn kinds(&self) -> &'static [Kind] {
         if self.has_scores { &[Kind::SORTED_SET, Kind::SET] } else { &[Kind::SET] }
     }
 

@@ -32,7 +32,7 @@ pub struct CollectionCommand {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Operation {
+pub(crate) enum Operation {
     Hash(HashCommand),
     List(ListCommand),
     Set(SetCommand),
@@ -199,7 +199,7 @@ impl CollectionCommand {
 }
 
 impl Operation {
-    pub(super) fn into_command(self) -> Result<Command, ParseError> {
+    pub(crate) fn into_command(self) -> Result<Command, ParseError> {
         let command = Command::Collection(CollectionCommand { operation: Box::new(self), seed: 0 });
         if command.is_too_long() { Err(CommandError::ArgumentsTooLong.into()) } else { Ok(command) }
     }

@@ -17,9 +17,9 @@ use crate::slot::Slot;
 use crate::tree::{Pager, UNPAGED_LEN_MAX};
 use crate::work::WorkBudget;
 
-pub(super) struct Draft<'a> {
+pub(crate) struct Draft<'a> {
     /// The collection before the command. It is empty if the key has no value.
-    pub(super) table: Table<'a>,
+    pub(crate) table: Table<'a>,
     pub(super) budget: WorkBudget<'a>,
     /// The new flat value or descriptor. `Some(None)` if the last element is gone.
     written: Option<Option<Bytes>>,
@@ -30,7 +30,7 @@ pub(super) struct Draft<'a> {
 
 impl Draft<'_> {
     /// Runs `command` on the collection in `slot`, which must be of one of `kinds`, and stores what it has written.
-    pub(super) fn with(
+    pub(crate) fn with(
         slot: &mut Slot,
         pager: Option<&Pager<'_>>,
         kinds: &[Kind],

@@ -37,7 +37,7 @@ const INTEGER_LEN_MAX: usize = 20;
 
 /// A view of a flat collection.
 #[derive(Clone, Copy)]
-pub(super) struct Flat<'a> {
+pub(crate) struct Flat<'a> {
     pub(super) kind: Kind,
     pub(super) ends: &'a [Number],
     pub(super) index: &'a [Number],
@@ -61,7 +61,7 @@ impl<'a> Flat<'a> {
     }
 
     /// Encodes elements that are in the order of their kind. `None` if there are none.
-    pub(super) fn encode(
+    pub(crate) fn encode(
         kind: Kind,
         elements: impl IntoIterator<Item = Element<'a>>,
         len_max: usize,
@@ -150,7 +150,7 @@ impl<'a> Flat<'a> {
 }
 
 impl<'a> Element<'a> {
-    pub(super) fn named(name: &'a [u8]) -> Self {
+    pub(crate) fn named(name: &'a [u8]) -> Self {
         Self { name, ..Self::default() }
     }
 
@@ -163,7 +163,7 @@ impl<'a> Element<'a> {
     }
 
     /// The order of a sorted set.
-    pub(super) fn by_score(&self, other: &Self) -> Ordering {
+    pub(crate) fn by_score(&self, other: &Self) -> Ordering {
         self.stored_score().total_cmp(&other.stored_score()).then_with(|| self.name.cmp(other.name))
     }
 
@@ -209,7 +209,7 @@ pub(super) fn has_index(kind: Kind) -> bool {
 }
 
 /// The key by which a set orders its members.
-pub(super) fn set_order(member: &[u8]) -> Result<i64, &[u8]> {
+pub(crate) fn set_order(member: &[u8]) -> Result<i64, &[u8]> {
     Some(member).filter(|member| member.len() <= INTEGER_LEN_MAX).and_then(integer).ok_or(member)
 }
 

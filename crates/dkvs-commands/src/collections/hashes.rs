@@ -17,7 +17,7 @@ use crate::reply::{Class, Reply, Shape};
 use crate::words::{integer, number};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum HashCommand {
+pub(crate) enum HashCommand {
     Get(Word),
     GetMany(Items),
     Exists(Word),

@@ -25,7 +25,7 @@ const GAPS_MAX: usize = CHANGE_LEN_MAX / ENTRY_OVERHEAD;
 const POSITIONS_TOO_MANY: usize = ITEMS_LEN_MAX / size_of::<i64>();
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum ListCommand {
+pub(crate) enum ListCommand {
     Len,
     /// Redis reports an index that is no integer only if there is a list.
     Get(Option<i64>),
@@ -56,14 +56,14 @@ pub(super) enum ListCommand {
 
 /// The head or tail of a list, or the lowest or highest scores of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum End {
+pub(crate) enum End {
     First,
     Last,
 }
 
 /// The options of `LPOS`. A limit of 0 is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Search {
+pub(crate) struct Search {
     rank: i64,
     count: Option<usize>,
     compared_max: usize,

@@ -4,41 +4,37 @@
 //! what it removes and adds. A small collection is one [`flat`] value, which [`edit`] writes anew in one pass. A large
 //! one is [`paged`], and a change writes only the pages that it touches. A collection without elements is no value.
 //!
-//! Collections build on the [tree](crate::tree), and [transactions](crate::transaction) build on them. The commands on
-//! several keys of a bundle are the exception: [`across`], [`sort_across`], [`sources`] and [`blocking`] call a
-//! [`Bundle`](crate::transaction::Bundle), and lie here because they need the insides of the collections.
+//! Collections build on the [tree](crate::tree), and [transactions](crate::transaction) build on them.
 
-mod command;
-mod several_keys;
-
-mod across;
-mod sort_across;
-mod sources;
+pub(crate) mod command;
+pub(crate) mod several_keys;
 
 mod hashes;
-mod lists;
-mod sets;
-mod sorted_sets;
+pub(crate) mod lists;
+pub(crate) mod sets;
+pub(crate) mod sorted_sets;
 mod streams;
 
+pub(crate) mod bundle;
+
 mod blocking;
-mod combine;
+pub(crate) mod combine;
 mod random;
-mod ranges;
+pub(crate) mod ranges;
 mod scan;
-mod sort;
+pub(crate) mod sort;
 
 mod copies;
-mod draft;
+pub(crate) mod draft;
 mod edit;
-mod flat;
+pub(crate) mod flat;
 pub(crate) mod members;
 mod paged;
 mod plain;
 mod removal;
 mod shown;
 mod streamed;
-mod table;
+pub(crate) mod table;
 mod whole;
 
 pub use blocking::BlockingPop;
@@ -49,7 +45,6 @@ pub(crate) use flat::partition_point;
 pub(crate) use paged::Paged;
 pub use plain::Collection;
 pub use several_keys::SeveralKeys;
-pub use sort_across::SortAcross;
 pub use streamed::EntryOrder;
 pub use streams::{EntryId, InvalidStream, StreamDecoder, StreamElement, StreamEncoder, StreamRead};
 pub(crate) use whole::whole;

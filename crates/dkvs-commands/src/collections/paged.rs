@@ -88,7 +88,7 @@ impl<'a> Paged<'a> {
         Flat::encode(self.kind, elements, self.descriptor.flat_len)?.ok_or(CommandError::Malformed)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.descriptor.root.count / if self.kind == Kind::SORTED_SET { 2 } else { 1 }
     }
 
@@ -171,7 +171,7 @@ impl<'a> Paged<'a> {
         }
     }
 
-    pub(super) fn find(&self, name: &[u8]) -> Option<Element<'_>> {
+    pub(crate) fn find(&self, name: &[u8]) -> Option<Element<'_>> {
         self.lookup(name).map(|(_, element)| element)
     }
 

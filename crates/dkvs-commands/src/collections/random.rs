@@ -17,7 +17,7 @@ use crate::tree::Route;
 use crate::words::{is, negatable};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Sample {
+pub(crate) struct Sample {
     /// A negative count allows repetitions. Without a count, the reply is no list.
     count: Option<i64>,
     /// `WITHVALUES` or `WITHSCORES`.

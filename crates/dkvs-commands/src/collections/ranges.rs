@@ -15,7 +15,7 @@ use crate::words::{is, number};
 
 /// The arguments of `ZRANGE` and its kin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Selection {
+pub(crate) struct Selection {
     bounds: Bounds,
     is_reversed: bool,
     /// With `count`, the `LIMIT`. A negative offset selects nothing.
@@ -112,7 +112,7 @@ impl Selection {
         }
     }
 
-    pub(super) fn positions(&self, set: Table<'_>) -> Range<usize> {
+    pub(crate) fn positions(&self, set: Table<'_>) -> Range<usize> {
         // `part` counts from the end of `whole` at which the reply begins.
         let (whole, part) = match &self.bounds {
             Bounds::Ranks(first, last) => (0..set.len(), set.span(*first, *last)),

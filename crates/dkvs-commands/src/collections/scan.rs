@@ -36,7 +36,7 @@ const SMALL_LEN_MAX: usize = 32 << 10;
 const SHORT_LEN_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Scan {
+pub(crate) enum Scan {
     Uncounted(Options),
     /// Redis reports wrong options only if there is a collection.
     Wrong(CommandError),
@@ -45,7 +45,7 @@ pub(super) enum Scan {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Options {
+pub(crate) struct Options {
     pattern: Option<Word>,
     /// `NOVALUES`.
     has_only_names: bool,

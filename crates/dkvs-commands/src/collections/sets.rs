@@ -15,7 +15,7 @@ use crate::reply::{Class, Reply, Shape};
 use crate::words::pop_count;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum SetCommand {
+pub(crate) enum SetCommand {
     Has(Word),
     HasMany(Items),
     Len,

@@ -28,7 +28,7 @@ pub enum SeveralKeys<'a> {
 }
 
 /// Such a command, whether or not its keys are the same.
-pub(super) enum KeysCommand<'a> {
+pub(crate) enum KeysCommand<'a> {
     Read(&'a [Bytes], Combination),
     /// `operation` is what it does if all keys are the same.
     Change {
@@ -59,7 +59,7 @@ impl<'a> SeveralKeys<'a> {
 }
 
 impl<'a> KeysCommand<'a> {
-    pub(super) fn parse(name: &[u8], arguments: &'a [Bytes]) -> Result<Self, ParseError> {
+    pub(crate) fn parse(name: &[u8], arguments: &'a [Bytes]) -> Result<Self, ParseError> {
         let name = &String::from_utf8_lossy(name).to_ascii_lowercase()[..];
         let list_move = |from, to| Operation::List(ListCommand::Move { from, to });
         let store = |sources: &[Bytes], options| {

@@ -17,14 +17,14 @@ use crate::tree::Route;
 use crate::words::{is, number};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Sort {
-    pub(super) is_descending: bool,
+pub(crate) struct Sort {
+    pub(crate) is_descending: bool,
     /// `ALPHA`: by bytes, as Redis does in the C locale.
-    pub(super) is_textual: bool,
+    pub(crate) is_textual: bool,
     /// `BY` with a pattern that names no keys, such as `nosort`.
-    pub(super) keeps_order: bool,
-    pub(super) offset: usize,
-    pub(super) count: Option<usize>,
+    pub(crate) keeps_order: bool,
+    pub(crate) offset: usize,
+    pub(crate) count: Option<usize>,
 }
 
 /// A copy of an element that may be in the reply.
@@ -35,14 +35,14 @@ struct Candidate {
 
 /// The options that only a bundle has.
 #[derive(Default)]
-pub(super) struct OtherKeys<'a> {
-    pub(super) by: Option<&'a Bytes>,
-    pub(super) gets: Vec<&'a Bytes>,
-    pub(super) store: Option<&'a Bytes>,
+pub(crate) struct OtherKeys<'a> {
+    pub(crate) by: Option<&'a Bytes>,
+    pub(crate) gets: Vec<&'a Bytes>,
+    pub(crate) store: Option<&'a Bytes>,
 }
 
 impl OtherKeys<'_> {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.by.is_none() && self.gets.is_empty() && self.store.is_none()
     }
 }
@@ -53,7 +53,7 @@ impl Sort {
         if others.is_empty() { Ok(sort) } else { Err(ParseError::SeveralKeys(name.to_ascii_uppercase())) }
     }
 
-    pub(super) fn parse_all<'a>(
+    pub(crate) fn parse_all<'a>(
         name: &str,
         mut options: &'a [Bytes],
     ) -> Result<(Self, OtherKeys<'a>), ParseError> {
@@ -161,7 +161,7 @@ impl Candidate {
     }
 }
 
-pub(super) fn score(text: &[u8]) -> Option<f64> {
+pub(crate) fn score(text: &[u8]) -> Option<f64> {
     let (score, is_in_range) = double::lenient(text)?;
     if is_in_range && !score.is_subnormal() { Some(score) } else { None }
 }

@@ -21,7 +21,7 @@ use crate::reply::{Class, Reply, Shape};
 use crate::words::{is, pop_count};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum SortedSetCommand {
+pub(crate) enum SortedSetCommand {
     Score(Word),
     Scores(Items),
     Rank {
@@ -46,7 +46,7 @@ pub(super) enum SortedSetCommand {
 
 /// The options of `ZADD`, by their names in Redis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Flags {
+pub(crate) struct Flags {
     nx: bool,
     xx: bool,
     gt: bool,

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use dkvs_core::register::Kind;
 use dkvs_proto::page::{Descriptor, Page, key_of};
 
+use super::bundle::entry::KeyRecord;
 use super::flat::{Element, Flat, Number, has_index};
 use super::paged::{decode_entry, flat_len, hashed_entry, insertion, ordered_entry};
 use super::plain::Collection;
-use crate::transaction::KeyRecord;
 use crate::tree::TreeBuilder;
 
 /// An order of a tree's entries.

@@ -18,7 +18,7 @@ use crate::tree::Route;
 
 /// A view of a stored collection.
 #[derive(Clone, Copy)]
-pub(super) enum Table<'a> {
+pub(crate) enum Table<'a> {
     Flat(Flat<'a>),
     Paged(&'a Paged<'a>),
 }
@@ -27,7 +27,7 @@ type Elements<'a> = Box<dyn DoubleEndedIterator<Item = Element<'a>> + 'a>;
 
 impl<'a> Table<'a> {
     /// Opens a flat value of one of `kinds`. No value is an empty table of the first.
-    pub(super) fn of(value: Option<&'a Value>, kinds: &[Kind]) -> Result<Self, CommandError> {
+    pub(crate) fn of(value: Option<&'a Value>, kinds: &[Kind]) -> Result<Self, CommandError> {
         match value {
             None => Ok(Self::Flat(Flat::empty(kinds[0]))),
             Some(value) if kinds.contains(&value.kind) => {
@@ -38,21 +38,21 @@ impl<'a> Table<'a> {
     }
 
     /// See [`Flat::checked`]. Pages are verified when they are read.
-    pub(super) fn checked(self) -> Result<Self, CommandError> {
+    pub(crate) fn checked(self) -> Result<Self, CommandError> {
         match self {
             Self::Flat(flat) => flat.checked().map(Self::Flat),
             Self::Paged(_) => Ok(self),
         }
     }
 
-    pub(super) fn kind(self) -> Kind {
+    pub(crate) fn kind(self) -> Kind {
         match self {
             Self::Flat(flat) => flat.kind,
             Self::Paged(paged) => paged.kind,
         }
     }
 
-    pub(super) fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         match self {
             Self::Flat(flat) => flat.len(),
             Self::Paged(paged) => paged.len(),
@@ -64,7 +64,7 @@ impl<'a> Table<'a> {
     }
 
     /// Its bytes as one value.
-    pub(super) fn flat_len(self) -> usize {
+    pub(crate) fn flat_len(self) -> usize {
         match self {
             Self::Flat(flat) => {
                 size_of::<Number>() * (1 + flat.ends.len() + flat.index.len()) + flat.data.len()
@@ -98,7 +98,7 @@ impl<'a> Table<'a> {
     }
 
     /// Like [`directed`](Self::directed), for a reply. A range that is too long for one is not even read.
-    pub(super) fn range(
+    pub(crate) fn range(
         self,
         positions: Range<usize>,
         is_reversed: bool,
@@ -108,7 +108,7 @@ impl<'a> Table<'a> {
     }
 
     /// All entries in the order of the flat form, for a reply.
-    pub(super) fn all(self) -> Result<Elements<'a>, CommandError> {
+    pub(crate) fn all(self) -> Result<Elements<'a>, CommandError> {
         let Self::Paged(paged) = self else { return self.range(0..self.len(), false) };
         paged.check_reply(&(0..self.len()))?;
         Ok(Box::new(paged.in_flat_order()))

@@ -64,17 +64,17 @@
 
 mod working_copy;
 
+mod across;
+
 mod tree_transaction;
 
 mod page_commit;
 
-mod bundle;
-
-mod effect;
-
 mod run_pages;
 
 mod miss;
+
+mod bundle_prefetch;
 
 mod owner_prefetch;
 
@@ -84,7 +84,8 @@ mod cached_run;
 
 mod runner;
 
-pub use self::bundle::{KeyRecord, describe_bundle, younger_pages};
+pub use self::across::SortAcross;
+pub use self::bundle_prefetch::younger_pages;
 pub use self::cached_run::{CachedRun, pages_to_cache, run_cached};
 pub use self::miss::Miss;
 pub use self::owner_prefetch::prefetch;
@@ -93,3 +94,5 @@ pub use self::run_pages::{FetchedPages, RunPages};
 pub use self::runner::{Runner, flatten, paginate};
 pub use self::tree_transaction::{Changes, TreeTransaction};
 pub use self::working_copy::WorkingCopy;
+pub use crate::collections::bundle::describe_bundle;
+pub use crate::collections::bundle::entry::KeyRecord;

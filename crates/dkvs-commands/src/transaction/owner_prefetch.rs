@@ -4,7 +4,7 @@ use dkvs_core::register::Kind;
 use dkvs_proto::codec;
 use dkvs_proto::page::{Descriptor, PageIds};
 
-use super::bundle::prefetch_bundle;
+use super::bundle_prefetch::prefetch_bundle;
 use super::miss::{PREFETCH_COMMANDS_MAX, Prefetch, read_paths};
 use crate::command::Command;
 use crate::slot::Slot;

@@ -8,7 +8,7 @@ use dkvs_commands::transaction::WorkingCopy;
 use smallvec::SmallVec;
 
 use super::plan::{Plan, Step};
-use super::spec::{Answer, Spec};
+use super::spec::{Answer, CallContext, Spec};
 use crate::failure::Failure;
 use crate::keyspace::atomic::{Procedure, Returned};
 use crate::machine;
@@ -17,16 +17,6 @@ use crate::session::Session;
 
 /// With at most so many words, a [quick](Spec::is_quick) command needs no worker.
 const QUICK_WORDS_MAX: usize = 16;
-
-/// What a command in a transaction knows of its caller.
-#[derive(Clone, Copy)]
-pub(crate) struct CallContext {
-    /// As the client has named it.
-    pub(crate) db: u8,
-    pub(crate) seed: u64,
-    pub(crate) may_write: bool,
-    pub(crate) may_flush: bool,
-}
 
 /// A command as a procedure. A transaction may run several times, and each run uses up a plan, so it keeps the words.
 pub(super) struct Call {

@@ -9,8 +9,6 @@ use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
 use futures::future::BoxFuture;
 
-use crate::commands::call::CallContext;
-use crate::commands::handlers::bundled;
 use crate::commands::plan::Plan;
 use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
@@ -114,6 +112,16 @@ pub(crate) enum Handler {
 pub(crate) type Start = fn(&Caller, &[Bytes]) -> Result<Running, Failure>;
 pub(crate) type Planner = fn(&[Bytes]) -> Result<Plan, Failure>;
 pub(crate) type BundleHandler = fn(&mut WorkingCopy<'_>, &[Bytes], CallContext) -> Answer;
+
+/// What a command in a transaction knows of its caller.
+#[derive(Clone, Copy)]
+pub(crate) struct CallContext {
+    /// As the client has named it.
+    pub(crate) db: u8,
+    pub(crate) seed: u64,
+    pub(crate) may_write: bool,
+    pub(crate) may_flush: bool,
+}
 
 /// How a command is ordered against the others in its pipeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,10 +248,6 @@ impl Spec {
 
     pub(super) const fn quick(self) -> Self {
         Self { is_quick: true, ..self }
-    }
-
-    pub(super) const fn blocks(self) -> Self {
-        Self { is_blocking: true, ..self.in_bundle(bundled::pop_at_once) }
     }
 
     pub(super) const fn never_queued(self) -> Self {

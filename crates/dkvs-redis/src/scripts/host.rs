@@ -11,10 +11,10 @@ use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
 use super::Invocation;
-use crate::commands::call::{CallContext, call, run_plan};
+use crate::commands::call::{call, run_plan};
 use crate::commands::handlers::{pubsub, server};
 use crate::commands::lookup::checked;
-use crate::commands::spec::{Answer, Execution, Spec};
+use crate::commands::spec::{Answer, CallContext, Execution, Spec};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::atomic::Returned;
 use crate::keyspace::databases;

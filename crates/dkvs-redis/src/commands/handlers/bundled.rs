@@ -2,17 +2,16 @@
 
 use bytes::Bytes;
 use dkvs::register::Value;
-use dkvs_commands::transaction::WorkingCopy;
-use dkvs_commands::{BlockingPop, Command, CommandError, SortAcross, StringCommand, glob, is};
+use dkvs_commands::transaction::{SortAcross, WorkingCopy};
+use dkvs_commands::{BlockingPop, Command, CommandError, StringCommand, glob, is};
 use dkvs_resp::Reply;
 
 use super::copy::CopyRequest;
 use super::flush::check_flush;
 use super::listing::{KEYS_MAX, ScanRequest, too_many_keys};
 use super::values::{pairs, with_key};
-use crate::commands::call::CallContext;
 use crate::commands::plan::answer;
-use crate::commands::spec::Answer;
+use crate::commands::spec::{Answer, CallContext};
 use crate::failure::Failure;
 
 /// Most bytes that `BITOP` reads.
@@ -23,7 +22,7 @@ pub(crate) fn pop_at_once(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: Call
     let pop = BlockingPop::parse(&words[0], &words[1..])?;
     for key in &pop.keys {
         if bundle.has(key)? {
-            let popped = answer(&pop.run_in(bundle, key)?)?;
+            let popped = answer(&bundle.run_pop(&pop, key)?)?;
             return Ok(if pop.is_move() {
                 popped
             } else {

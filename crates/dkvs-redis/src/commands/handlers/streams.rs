@@ -5,9 +5,8 @@ use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{Command, CommandError, Reply as StepReply, StreamError, StreamRead};
 use dkvs_resp::Reply;
 
-use crate::commands::call::CallContext;
 use crate::commands::plan::{Plan, Step, answer};
-use crate::commands::spec::Answer;
+use crate::commands::spec::{Answer, CallContext};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::stream_reads::read_copy;
 

@@ -1,8 +1,9 @@
 //! The rows for hashes, lists, sets and sorted sets.
 
 use super::columns::*;
-use crate::commands::handlers::bundled::across;
+use crate::commands::handlers::bundled::{across, pop_at_once};
 use crate::commands::handlers::values;
+use crate::commands::spec::KeyPositions;
 
 #[rustfmt::skip]
 pub(super) const HASH: &[Spec] = &[
@@ -29,12 +30,12 @@ pub(super) const HASH: &[Spec] = &[
 #[rustfmt::skip]
 pub(super) const LIST: &[Spec] = &[
     blocking_move("blmove", "source destination LEFT|RIGHT LEFT|RIGHT timeout"),
-    row("blmpop", "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]", BLOCKING_COUNTED, NONE, POPS,
-        "Takes elements from the first list that has any, or waits for them").blocks(),
-    row("blpop", "key [key ...] timeout", BLOCKING, BUT_LAST, POPS,
-        "Takes the head of the first list that has one, or waits for it").blocks(),
-    row("brpop", "key [key ...] timeout", BLOCKING, BUT_LAST, POPS,
-        "Takes the tail of the first list that has one, or waits for it").blocks(),
+    pop("blmpop", "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]", BLOCKING_COUNTED, NONE,
+        "Takes elements from the first list that has any, or waits for them"),
+    pop("blpop", "key [key ...] timeout", BLOCKING, BUT_LAST,
+        "Takes the head of the first list that has one, or waits for it"),
+    pop("brpop", "key [key ...] timeout", BLOCKING, BUT_LAST,
+        "Takes the tail of the first list that has one, or waits for it"),
     blocking_move("brpoplpush", "source destination timeout"),
     row("lindex", "key index", READ_ALL, FIRST, READS, "Gets an element. Negative indexes count from the tail"),
     row("linsert", "key BEFORE|AFTER pivot element", WRITE_NEW, FIRST, CHANGES, "Inserts an element beside another"),
@@ -92,12 +93,12 @@ pub(super) const SET: &[Spec] = &[
 
 #[rustfmt::skip]
 pub(super) const SORTED_SET: &[Spec] = &[
-    row("bzmpop", "timeout numkeys key [key ...] MIN|MAX [COUNT count]", BLOCKING_COUNTED, NONE, POPS,
-        "Takes members from the first set that has any, or waits for them").blocks(),
-    row("bzpopmax", "key [key ...] timeout", BLOCKING, BUT_LAST, POPS,
-        "Takes the highest member of the first set that has one, or waits for it").blocks(),
-    row("bzpopmin", "key [key ...] timeout", BLOCKING, BUT_LAST, POPS,
-        "Takes the lowest member of the first set that has one, or waits for it").blocks(),
+    pop("bzmpop", "timeout numkeys key [key ...] MIN|MAX [COUNT count]", BLOCKING_COUNTED, NONE,
+        "Takes members from the first set that has any, or waits for them"),
+    pop("bzpopmax", "key [key ...] timeout", BLOCKING, BUT_LAST,
+        "Takes the highest member of the first set that has one, or waits for it"),
+    pop("bzpopmin", "key [key ...] timeout", BLOCKING, BUT_LAST,
+        "Takes the lowest member of the first set that has one, or waits for it"),
     row("zadd", "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]", WRITE_NEW, FIRST, CHANGES,
         "Sets the scores of members, and counts the new ones"),
     row("zcard", "key", READ, FIRST, READS, "Counts the members"),
@@ -148,7 +149,18 @@ pub(super) const SORTED_SET: &[Spec] = &[
         FIRST, CHANGES_SEVERAL, "Stores the result of ZUNION. Several keys need a bundle").one_key().in_bundle(across),
 ];
 
+const fn pop(
+    name: &'static str,
+    usage: &'static str,
+    flags: Flags,
+    keys: KeyPositions,
+    help: &'static str,
+) -> Spec {
+    let run = Keys(All, Atomic(values::blocking_pop));
+    Spec { is_blocking: true, ..row(name, usage, flags, keys, run, help).in_bundle(pop_at_once) }
+}
+
 const fn blocking_move(name: &'static str, usage: &'static str) -> Spec {
     let help = "Moves an element to another list, or waits for one. Needs a bundle";
-    row(name, usage, BLOCKING, TWO, Keys(All, Atomic(values::needs_bundle)), help).blocks().one_key()
+    Spec { run: Keys(All, Atomic(values::needs_bundle)), ..pop(name, usage, BLOCKING, TWO, help).one_key() }
 }

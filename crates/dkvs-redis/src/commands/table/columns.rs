@@ -51,7 +51,6 @@ pub(super) const READS_ANY: Execution = Keys(Read, Reads(values::one));
 pub(super) const READS: Execution = Keys(Read, Atomic(values::one));
 pub(super) const CHANGES: Execution = Keys(Change, Atomic(values::one));
 pub(super) const CHANGES_SEVERAL: Execution = Keys(Change, Atomic(values::several));
-pub(super) const POPS: Execution = Keys(All, Atomic(values::blocking_pop));
 /// A `numkeys` tells where the keys are, so the pipeline does not know them.
 pub(super) const COUNTED: Execution = Keys(All, Atomic(values::several));
 

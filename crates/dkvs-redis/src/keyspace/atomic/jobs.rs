@@ -283,7 +283,7 @@ fn pop_first(
         let length = copy.run(key, &pop.length());
         let Reply::Integer(count) = length else { return Ok((Done::Popped(key.clone(), length), 0)) };
         if usize::try_from(count).is_ok_and(|count| count > *claimed) {
-            let reply = pop.run_in(copy, key)?;
+            let reply = copy.run_pop(pop, key)?;
             let len = reply.carried_len();
             return Ok((Done::Popped(key.clone(), reply), len));
         }

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};
 
-use super::across::beyond_change;
-use super::combine::SOURCES_LEN_MAX;
-use super::flat::{Element, Flat};
-use super::sort::{OtherKeys, Sort, score};
-use super::table::Table;
+use super::beyond_change;
+use crate::collections::combine::SOURCES_LEN_MAX;
+use crate::collections::flat::{Element, Flat};
+use crate::collections::sort::{OtherKeys, Sort, score};
+use crate::collections::table::Table;
 use crate::command::Command;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX, ParseError};
 use crate::items::{BULK_OVERHEAD, Item, Items};

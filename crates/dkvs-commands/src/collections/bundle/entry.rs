@@ -32,13 +32,13 @@ pub struct KeyRecord {
 
 /// A section of the directory that is ordered by expiry.
 #[derive(Clone, Copy)]
-pub(super) enum Timeline {
+pub(crate) enum Timeline {
     Values = 2,
     Placeholders = 3,
 }
 
 impl KeyRecord {
-    pub(super) fn placeholder(revision: u64, expires: WallMs) -> Self {
+    pub(crate) fn placeholder(revision: u64, expires: WallMs) -> Self {
         let value = Value { kind: PLACEHOLDER, bytes: Bytes::new(), expires: Some(expires) };
         Self { value, revision, timekeeper: 0 }
     }
@@ -95,17 +95,17 @@ impl KeyRecord {
     }
 
     /// The first eight bytes of its expiry's entry.
-    pub(super) fn expiry_key(&self) -> Option<u64> {
+    pub(crate) fn expiry_key(&self) -> Option<u64> {
         let timeline = if self.is_placeholder() { Timeline::Placeholders } else { Timeline::Values };
         Some(timeline.key(self.value.expires?))
     }
 
-    pub(in crate::transaction) fn len_max(&self, name: &[u8]) -> usize {
+    pub(crate) fn len_max(&self, name: &[u8]) -> usize {
         4 * size_of::<u64>() + 3 + name.len() + self.value.bytes.len()
     }
 
     /// Like [`decode`](Self::decode), but the bytes of the value stay in the entry.
-    pub(super) fn split(entry: &[u8]) -> Option<(&[u8], Self, &[u8])> {
+    pub(crate) fn split(entry: &[u8]) -> Option<(&[u8], Self, &[u8])> {
         if key_of(entry) >= Timeline::Values.key(0) {
             return None;
         }
@@ -122,7 +122,7 @@ impl KeyRecord {
 }
 
 impl Timeline {
-    pub(super) fn key(self, expires: WallMs) -> u64 {
+    pub(crate) fn key(self, expires: WallMs) -> u64 {
         (self as u64) << 62 | expires.min((1 << 62) - 2)
     }
 }
@@ -135,7 +135,7 @@ impl Timeline {
 ///   17   a hash of the whole name
 /// ```
 /// So consecutive jobs and their locks share leaves, and a commit writes fewer pages.
-pub(super) fn order(name: &[u8]) -> u64 {
+pub(crate) fn order(name: &[u8]) -> u64 {
     let whole = xxh3_64(name);
     let Some(last) = name.iter().rposition(u8::is_ascii_digit) else { return whole >> 12 };
     let first = if last > 0 && name[last - 1].is_ascii_digit() { last - 1 } else { last };

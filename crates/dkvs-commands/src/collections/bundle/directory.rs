@@ -14,19 +14,23 @@ use crate::collections::partition_point;
 use crate::error::CommandError;
 use crate::tree::{CHANGE_LEN_MAX, Pager, Splice, Tree, build_from};
 
-pub(super) struct Directory<'a> {
-    pub(super) tree: Tree<'a>,
+/// Limits for what one batch removes from each timeline. It has to read those keys.
+const PURGED_COUNT_MAX: usize = 256;
+const PURGED_LEN_MAX: usize = 1 << 20;
+
+pub(crate) struct Directory<'a> {
+    pub(crate) tree: Tree<'a>,
 }
 
 /// The keys that a run has looked up, by name.
-pub(in crate::transaction) type TouchedKeys = BTreeMap<Bytes, TouchedKey>;
+pub(crate) type TouchedKeys = BTreeMap<Bytes, TouchedKey>;
 
 #[derive(Clone, Default)]
-pub(in crate::transaction) struct TouchedKey {
+pub(crate) struct TouchedKey {
     /// As the run has left it so far.
-    pub(in crate::transaction) record: Option<KeyRecord>,
+    pub(crate) record: Option<KeyRecord>,
     /// The number of the transaction that has written it last, if any has.
-    pub(in crate::transaction) written_in: Option<usize>,
+    pub(crate) written_in: Option<usize>,
     /// Its entry in the tree. Without one, it is the empty range where that belongs.
     positions: Range<usize>,
     /// The tree key of its expiry's entry in the tree.
@@ -34,11 +38,11 @@ pub(in crate::transaction) struct TouchedKey {
 }
 
 impl<'a> Directory<'a> {
-    pub(super) fn new(root: Child, pager: &'a Pager<'a>) -> Self {
+    pub(crate) fn new(root: Child, pager: &'a Pager<'a>) -> Self {
         Self { tree: Tree::new(root, pager) }
     }
 
-    pub(super) fn look_up(&self, name: &[u8]) -> Result<TouchedKey, CommandError> {
+    pub(crate) fn look_up(&self, name: &[u8]) -> Result<TouchedKey, CommandError> {
         let (position, entry) = self.find(order(name), name);
         let decode =
             |entry| KeyRecord::decode(entry).map(|(_, record)| record).ok_or(CommandError::Malformed);
@@ -52,22 +56,42 @@ impl<'a> Directory<'a> {
     }
 
     /// The first position whose tree key is at least this.
-    pub(super) fn seek(&self, key: u64) -> usize {
+    pub(crate) fn seek(&self, key: u64) -> usize {
         self.tree.seek(&(0..self.tree.root.count), key)
     }
 
     /// The position after the last key.
-    pub(super) fn keys_end(&self) -> usize {
+    pub(crate) fn keys_end(&self) -> usize {
         self.seek(Timeline::Values.key(0))
     }
 
     /// The positions of the expiries before `time`.
-    pub(super) fn due(&self, timeline: Timeline, time: WallMs) -> Range<usize> {
+    pub(crate) fn due(&self, timeline: Timeline, time: WallMs) -> Range<usize> {
         self.seek(timeline.key(0))..self.seek(timeline.key(time))
     }
 
+    /// The first names on a timeline that expire before `time`: as many as one batch may purge.
+    pub(crate) fn first_due(&self, timeline: Timeline, time: WallMs) -> Vec<Bytes> {
+        let due = self.due(timeline, time);
+        if self.tree.pager.has_fault() {
+            return Vec::new();
+        }
+        let mut names = Vec::new();
+        let mut len = 0;
+        for entry in self.tree.entries(&(due.start..due.end.min(due.start + PURGED_COUNT_MAX))) {
+            let name = KeyRecord::name_in(entry);
+            names.push(Bytes::copy_from_slice(name));
+            let position = self.seek(order(name));
+            len += self.tree.len_of(&(position..position + 1));
+            if len > PURGED_LEN_MAX {
+                break;
+            }
+        }
+        names
+    }
+
     /// The position where this entry is or belongs, and the entry if it is there.
-    pub(super) fn find(&self, key: u64, name: &[u8]) -> (usize, Option<&[u8]>) {
+    pub(crate) fn find(&self, key: u64, name: &[u8]) -> (usize, Option<&[u8]>) {
         let (mut position, mut entry) = self.tree.find(&(0..self.tree.root.count), key);
         if entry.is_some_and(|entry| KeyRecord::name_in(entry) < name) {
             let end = self.seek(key.saturating_add(1));
@@ -80,7 +104,7 @@ impl<'a> Directory<'a> {
 }
 
 /// The root of the directory that has the written keys. `None` if no entry is left.
-pub(super) fn write(
+pub(crate) fn write(
     root: Option<Child>,
     touched: &TouchedKeys,
     pager: &Pager<'_>,

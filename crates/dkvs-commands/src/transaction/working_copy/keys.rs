@@ -4,9 +4,9 @@ use bytes::Bytes;
 use dkvs_core::register::Value;
 use dkvs_proto::page::Descriptor;
 
-use super::entry::KeyRecord;
+use super::WorkingCopy;
+use crate::collections::bundle::entry::KeyRecord;
 use crate::error::CommandError;
-use crate::transaction::WorkingCopy;
 use crate::transaction::runner::paginate_if_long;
 use crate::tree::{CHANGE_LEN_MAX, Pager, Tree, build};
 

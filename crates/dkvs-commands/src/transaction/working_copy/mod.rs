@@ -1,8 +1,28 @@
 //! The keys of one register, as a batch of transactions has changed them so far.
 //!
-//! A [bundle](super::bundle) has many keys, in a directory. Any other register is the case with one key, whose value is
-//! the register's own. Both keep the keys that commands have touched in a map, and an undo log back to the last
-//! savepoint.
+//! A bundle has many keys, in a directory. Any other register is the case with one key, whose value is the register's
+//! own. Both keep the keys that commands have touched in a map, and an undo log back to the last savepoint.
+//!
+//! Servers never run a bundle's commands, so the working copy also does their other work on keys: it expires, lists and
+//! counts them.
+//!
+//! # Invariants in a bundle
+//! - A run that finds a key expired deletes it, so no client sees it again. On a full disk a read counts without that,
+//!   unless the expiry is [fresh](WorkingCopy::has_fresh_expiry).
+//! - Touching a key with an expiry counts as using the time.
+//! - Each write gives its key a new revision, and nothing else does.
+
+mod lookup;
+
+mod expiry;
+
+mod keys;
+
+mod listing;
+
+mod capacity;
+
+mod effect;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -10,10 +30,14 @@ use dkvs_core::register::Value;
 use dkvs_core::register::state::Reading;
 use dkvs_proto::page::{Child, Descriptor};
 
-use super::bundle::{BundlePrefetch, Growth, KeyRecord, TouchedKey, TouchedKeys, describe_bundle};
+use self::capacity::Growth;
+use super::bundle_prefetch::BundlePrefetch;
 use super::miss::Miss;
 use super::run_pages::RunPages;
 use super::tree_transaction::{Changes, TreeTransaction};
+use crate::collections::bundle::describe_bundle;
+use crate::collections::bundle::directory::{TouchedKey, TouchedKeys};
+use crate::collections::bundle::entry::KeyRecord;
 use crate::command::Command;
 use crate::error::{CommandError, StreamError};
 use crate::reply::Reply;
@@ -27,49 +51,49 @@ static ONLY_KEY: Bytes = Bytes::new();
 pub struct WorkingCopy<'a> {
     /// Whether all servers know streams. Otherwise commands for them are refused.
     pub has_streams: bool,
-    pub(super) is_bundle: bool,
+    is_bundle: bool,
     /// The register's value before the run.
     snapshot: Option<Value>,
-    pub(super) clock: Reading,
+    clock: Reading,
     /// Runs the commands of all keys, and has their new and their missing pages.
-    pub(super) tree: TreeTransaction<'a>,
-    pub(super) contents: Contents,
-    pub(super) totals: Totals,
+    tree: TreeTransaction<'a>,
+    contents: Contents,
+    totals: Totals,
     /// Counts the savepoints.
     transaction_number: usize,
-    pub(super) undo: Undo,
-    pub(super) growth: Growth,
+    undo: Undo,
+    growth: Growth,
     /// Since the last savepoint.
-    pub(super) has_run_xadd: bool,
-    pub(super) prefetch: BundlePrefetch,
-    pub(super) uses_time: bool,
-    pub(super) has_fresh_expiry: bool,
+    has_run_xadd: bool,
+    prefetch: BundlePrefetch,
+    uses_time: bool,
+    has_fresh_expiry: bool,
 }
 
 /// A bundle's directory, and the keys that override it.
-pub(super) struct Contents {
-    pub(super) root: Option<Child>,
-    pub(super) touched: TouchedKeys,
+struct Contents {
+    root: Option<Child>,
+    touched: TouchedKeys,
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct Totals {
+struct Totals {
     /// Without placeholders.
-    pub(super) key_count: u64,
+    key_count: u64,
     /// The bytes of the entries that wait for the splice.
     written_len: usize,
-    pub(super) is_changed: bool,
+    is_changed: bool,
 }
 
 /// The way back to the last savepoint.
 #[derive(Default)]
-pub(super) struct Undo {
+struct Undo {
     totals: Totals,
     tree_savepoint: usize,
     /// The keys that were written since, as they were before.
-    pub(super) keys: Vec<(Bytes, TouchedKey)>,
+    keys: Vec<(Bytes, TouchedKey)>,
     /// The first contents that were replaced as a whole. Later writes need no record.
-    pub(super) contents: Option<Contents>,
+    contents: Option<Contents>,
 }
 
 impl<'a> WorkingCopy<'a> {
@@ -201,7 +225,7 @@ impl<'a> WorkingCopy<'a> {
     }
 
     /// Like [`run`](Self::run), with errors apart from the other replies.
-    pub(crate) fn try_run(&mut self, name: &Bytes, command: &Command) -> Result<Reply, CommandError> {
+    pub(super) fn try_run(&mut self, name: &Bytes, command: &Command) -> Result<Reply, CommandError> {
         if !self.has_streams && command.is_for_streams() {
             return Err(StreamError::NotUpgraded.into());
         }
@@ -222,12 +246,12 @@ impl<'a> WorkingCopy<'a> {
     }
 
     /// A flat value, or a descriptor.
-    pub(crate) fn value(&mut self, name: &Bytes) -> Result<Option<Value>, CommandError> {
+    pub(super) fn value(&mut self, name: &Bytes) -> Result<Option<Value>, CommandError> {
         Ok(self.record(name)?.filter(|record| !record.is_placeholder()).map(|record| record.value))
     }
 
     /// Runs `work` on the pages of a key's value. `None` if it has no value.
-    pub(crate) fn inspect<A>(
+    pub(super) fn inspect<A>(
         &mut self,
         name: &Bytes,
         work: impl FnOnce(Value, &Pager<'_>) -> Result<A, CommandError>,
@@ -237,7 +261,7 @@ impl<'a> WorkingCopy<'a> {
     }
 
     /// Gives a touched key a new value, and so a new revision.
-    pub(super) fn set(&mut self, name: &Bytes, value: Option<Value>) -> Result<(), CommandError> {
+    fn set(&mut self, name: &Bytes, value: Option<Value>) -> Result<(), CommandError> {
         let before = self.contents.touched.get(name).and_then(|key| key.record.as_ref());
         let before = before.filter(|record| !record.is_placeholder());
         self.growth.note(before.map(|record| &record.value), value.as_ref());
@@ -249,7 +273,7 @@ impl<'a> WorkingCopy<'a> {
         self.write(name, record)
     }
 
-    pub(super) fn write(&mut self, name: &Bytes, record: Option<KeyRecord>) -> Result<(), CommandError> {
+    fn write(&mut self, name: &Bytes, record: Option<KeyRecord>) -> Result<(), CommandError> {
         // Only a run with a page miss writes a key that it could not look up.
         let Some(key) = self.contents.touched.get_mut(name) else { return Ok(()) };
         let len = |record: &Option<KeyRecord>| record.as_ref().map_or(0, |record| record.len_max(name));
@@ -270,14 +294,14 @@ impl<'a> WorkingCopy<'a> {
         Ok(())
     }
 
-    pub(super) fn replace_contents(&mut self, root: Option<Child>) {
+    fn replace_contents(&mut self, root: Option<Child>) {
         let replaced = std::mem::replace(&mut self.contents, Contents { root, touched: TouchedKeys::new() });
         self.undo.contents.get_or_insert(replaced);
         self.totals.written_len = 0;
     }
 
     /// Keeps the new pages that a key has now, or had at the savepoint.
-    pub(super) fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
+    fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
         let contents = self.undo.contents.iter().chain([&self.contents]);
         let keys = contents.clone().flat_map(|contents| contents.touched.values());
         let keys = keys.chain(self.undo.keys.iter().map(|(_, key)| key));

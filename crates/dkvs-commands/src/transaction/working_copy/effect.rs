@@ -18,7 +18,8 @@ use dkvs_core::register::{Kind, Value};
 use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::Descriptor;
 
-use super::{KeyRecord, WorkingCopy};
+use super::WorkingCopy;
+use crate::collections::bundle::entry::KeyRecord;
 
 /// The most bytes that a lock or a heartbeat adds.
 const LOCK_LEN_MAX: usize = 4 << 10;

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::Descriptor;
 
-use super::combine::{Combination, SOURCES_LEN_MAX};
-use super::flat::{Element, Flat, set_order};
-use super::paged::Paged;
-use super::table::Table;
+use crate::collections::Paged;
+use crate::collections::combine::{Combination, SOURCES_LEN_MAX};
+use crate::collections::flat::{Element, Flat, set_order};
+use crate::collections::table::Table;
 use crate::error::CommandError;
 use crate::transaction::WorkingCopy;
 use crate::tree::Pager;

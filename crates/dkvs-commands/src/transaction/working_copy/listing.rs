@@ -7,9 +7,9 @@ use bytes::Bytes;
 use dkvs_core::register::Kind;
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, NO_TIMEKEEPER};
 
-use super::entry::{KeyRecord, Timeline};
+use super::WorkingCopy;
+use crate::collections::bundle::entry::{KeyRecord, Timeline};
 use crate::error::CommandError;
-use crate::transaction::WorkingCopy;
 use crate::tree::Route;
 
 /// `RANDOMKEY` looks at so many entries first, and doubles that while none is a key.

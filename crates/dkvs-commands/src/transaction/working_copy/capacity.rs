@@ -12,39 +12,39 @@
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::Descriptor;
 
+use super::WorkingCopy;
 use crate::command::Command;
 use crate::error::CommandError;
-use crate::transaction::WorkingCopy;
 use crate::tree::PageLimits;
 
 /// Each of the two reserves is the limit divided by this.
 const RESERVE_DIVISOR: usize = 32;
 
 /// What the present transaction does to the size.
-pub(in crate::transaction) struct Growth {
+pub(super) struct Growth {
     /// How many times a reserve still fits the bundle.
     reserves_left: usize,
     /// It has done what the bundle is too full for.
     adds_work: bool,
     frees: bool,
     /// A command has written a key.
-    pub(in crate::transaction) has_set: bool,
+    pub(super) has_set: bool,
 }
 
 impl Growth {
-    pub(in crate::transaction) fn new(len: usize, limits: PageLimits) -> Self {
+    pub(super) fn new(len: usize, limits: PageLimits) -> Self {
         let len_max = limits.collection_len_max;
         let reserves_left = len_max.saturating_sub(len) / (len_max / RESERVE_DIVISOR).max(1);
         Self { reserves_left, adds_work: false, frees: false, has_set: false }
     }
 
-    pub(in crate::transaction) fn reset(&mut self) {
+    pub(super) fn reset(&mut self) {
         self.adds_work = false;
         self.frees = false;
         self.has_set = false;
     }
 
-    pub(in crate::transaction) fn note(&mut self, before: Option<&Value>, after: Option<&Value>) {
+    pub(super) fn note(&mut self, before: Option<&Value>, after: Option<&Value>) {
         let change = after.map(Descriptor::flat_len_of).cmp(&before.map(Descriptor::flat_len_of));
         self.has_set = true;
         self.frees |= change.is_lt();
@@ -58,12 +58,12 @@ impl Growth {
     }
 
     /// Consumers lengthen a stream too, with pending entries. So only the command tells a producer.
-    pub(in crate::transaction) fn note_change(&mut self, command: &Command) {
+    pub(super) fn note_change(&mut self, command: &Command) {
         self.adds_work |=
             self.reserves_left == 0 && matches!(command, Command::Collection(it) if it.adds_entry());
     }
 
-    pub(in crate::transaction) fn note_flush(&mut self) {
+    pub(super) fn note_flush(&mut self) {
         self.frees = true;
     }
 }

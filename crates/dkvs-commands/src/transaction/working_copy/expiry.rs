@@ -1,17 +1,11 @@
 //! Removes the expired keys of a bundle. No server does that, so an idle bundle keeps them until its next command.
 
-use bytes::Bytes;
-use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
 
-use super::directory::Directory;
-use super::entry::{KeyRecord, Timeline, order};
+use super::WorkingCopy;
+use crate::collections::bundle::directory::Directory;
+use crate::collections::bundle::entry::{KeyRecord, Timeline};
 use crate::error::CommandError;
-use crate::transaction::WorkingCopy;
-
-/// Limits for what one batch removes from each timeline. It has to read those keys.
-const PURGED_COUNT_MAX: usize = 256;
-const PURGED_LEN_MAX: usize = 1 << 20;
 
 /// This long after an expiry, each server has ended the value: that covers its grace, a clock that is behind, and the
 /// lateness of one that goes by the cluster's time.
@@ -26,7 +20,7 @@ impl WorkingCopy<'_> {
         let earliest = self.clock.earliest;
         let both = |directory: &Directory<'_>| {
             Ok([Timeline::Values, Timeline::Placeholders]
-                .map(|timeline| first_due(directory, timeline, earliest)))
+                .map(|timeline| directory.first_due(timeline, earliest)))
         };
         let Some(names) = self.search(both)? else {
             self.prefetch.offer_due(earliest);
@@ -52,24 +46,4 @@ impl WorkingCopy<'_> {
         self.has_fresh_expiry |= (expires..=expires.saturating_add(FRESH_MS)).contains(&self.clock.earliest);
         self.clock.has_passed(expires, record.timekeeper)
     }
-}
-
-/// The first names on a timeline that expire before `time`: as many as one batch may purge.
-pub(super) fn first_due(directory: &Directory<'_>, timeline: Timeline, time: WallMs) -> Vec<Bytes> {
-    let due = directory.due(timeline, time);
-    if directory.tree.pager.has_fault() {
-        return Vec::new();
-    }
-    let mut names = Vec::new();
-    let mut len = 0;
-    for entry in directory.tree.entries(&(due.start..due.end.min(due.start + PURGED_COUNT_MAX))) {
-        let name = KeyRecord::name_in(entry);
-        names.push(Bytes::copy_from_slice(name));
-        let position = directory.seek(order(name));
-        len += directory.tree.len_of(&(position..position + 1));
-        if len > PURGED_LEN_MAX {
-            break;
-        }
-    }
-    names
 }

@@ -1,54 +1,12 @@
-//! Bundles: all keys of a Redis database in one register, so that one step can change several of them.
-//!
-//! ```text
-//!   descriptor ──> directory ──┬──> key: name, revision, expiry, flat value
-//!                              ├──> key: name, revision, descriptor ──> a large collection's tree
-//!                              └──> expiries, the earliest first
-//! ```
-//! This folder has what only the [`WorkingCopy`] of a bundle does. It looks a key up in the directory when a command
-//! first touches it. At the end, one splice writes the changed keys back. Servers never run a bundle's commands, so the
-//! working copy also does their other work on keys: it expires, lists and counts them.
-//!
-//! # Invariants
-//! - A run that finds a key expired deletes it, so no client sees it again. On a full disk a read counts without that,
-//!   unless the expiry is [fresh](WorkingCopy::has_fresh_expiry).
-//! - Touching a key with an expiry counts as using the time.
-//! - Each write gives its key a new revision, and nothing else does.
-//! - No two keys share a page.
-
-mod entry;
-
-mod directory;
-
-mod expiry;
-
-mod keys;
-
-mod listing;
-
-mod capacity;
-
-mod prefetch;
+//! Looks a key up in a bundle's directory when a command first touches it, and writes the changed keys back.
 
 use bytes::Bytes;
 use dkvs_core::limits::KEY_LEN_MAX;
-use dkvs_core::register::{Kind, Value};
-use dkvs_proto::page::{Child, Descriptor};
 
-pub(super) use self::capacity::Growth;
-use self::directory::Directory;
-pub(super) use self::directory::{TouchedKey, TouchedKeys};
-pub use self::entry::KeyRecord;
-pub use self::prefetch::younger_pages;
-pub(super) use self::prefetch::{BundlePrefetch, prefetch_bundle};
-use super::working_copy::{Contents, WorkingCopy};
+use super::{Contents, WorkingCopy};
+use crate::collections::bundle::directory::{self, Directory};
+use crate::collections::bundle::entry::KeyRecord;
 use crate::error::CommandError;
-
-/// The value of a bundle's register, whose directory has this root and so many keys.
-#[must_use]
-pub fn describe_bundle(root: Child, key_count: u64) -> Value {
-    Value { kind: Kind::BUNDLE, bytes: Descriptor::for_bundle(root, key_count).encode(), expires: None }
-}
 
 impl WorkingCopy<'_> {
     /// Touches a key, and deletes it if it has expired.
@@ -92,7 +50,7 @@ impl WorkingCopy<'_> {
     }
 
     /// Runs `work` on the directory, or else returns its default. `None` if it has missed a page.
-    fn search<A: Default>(
+    pub(super) fn search<A: Default>(
         &mut self,
         work: impl FnOnce(&Directory<'_>) -> Result<A, CommandError>,
     ) -> Result<Option<A>, CommandError> {

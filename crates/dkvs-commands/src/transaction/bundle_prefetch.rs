@@ -10,13 +10,12 @@ use dkvs_proto::codec;
 use dkvs_proto::page::{Child, PageId};
 use serde::{Deserialize, Serialize};
 
-use super::directory::Directory;
-use super::entry::Timeline;
-use super::expiry::first_due;
+use super::miss::{Miss, PREFETCH_LEN_MAX, Prefetch, read_paths};
+use crate::collections::bundle::directory::Directory;
+use crate::collections::bundle::entry::Timeline;
 use crate::command::Command;
 use crate::items::Word;
 use crate::slot::Slot;
-use crate::transaction::miss::{Miss, PREFETCH_LEN_MAX, Prefetch, read_paths};
 use crate::tree::Pager;
 
 /// Most bytes of the pages that other front ends have written. Their lower levels may be of no use to this one.
@@ -37,7 +36,7 @@ enum PrefetchItem {
 
 /// Encoded items, as many as fit a request.
 #[derive(Default)]
-pub(in crate::transaction) struct BundlePrefetch {
+pub(super) struct BundlePrefetch {
     encoded: Vec<Bytes>,
     len: usize,
 }
@@ -51,13 +50,13 @@ impl BundlePrefetch {
         self.offer(&PrefetchItem::Key(name.into()));
     }
 
-    pub(in crate::transaction) fn offer_command(&mut self, name: &Bytes, command: &Command) {
+    pub(super) fn offer_command(&mut self, name: &Bytes, command: &Command) {
         if matches!(command, Command::Collection(_)) {
             self.offer(&PrefetchItem::Command(name.into(), command.clone()));
         }
     }
 
-    pub(in crate::transaction) fn into_miss(self, snapshot: Option<Value>, ids: Vec<PageId>) -> Miss {
+    pub(super) fn into_miss(self, snapshot: Option<Value>, ids: Vec<PageId>) -> Miss {
         Prefetch { snapshot, commands: self.encoded }.into_miss(ids)
     }
 
@@ -79,7 +78,7 @@ pub fn younger_pages(snapshot: &Value, root: PageId, known: PageId) -> Miss {
 }
 
 /// Reads the pages that the items of a [`BundlePrefetch`] name, at an owner.
-pub(in crate::transaction) fn prefetch_bundle(root: Child, items: &[Bytes], pager: &Pager<'_>) {
+pub(super) fn prefetch_bundle(root: Child, items: &[Bytes], pager: &Pager<'_>) {
     let directory = Directory::new(root, pager);
     let record = |name: &[u8]| directory.look_up(name).ok()?.record;
     for item in items.iter().filter_map(|item| codec::decode(item).ok()) {
@@ -89,8 +88,8 @@ pub(in crate::transaction) fn prefetch_bundle(root: Child, items: &[Bytes], page
         match item {
             PrefetchItem::Younger(time) => read_younger(root.id, time, pager),
             PrefetchItem::Due(time) => {
-                first_due(&directory, Timeline::Values, time);
-                first_due(&directory, Timeline::Placeholders, time);
+                directory.first_due(Timeline::Values, time);
+                directory.first_due(Timeline::Placeholders, time);
             }
             PrefetchItem::Key(name) => {
                 if let Some(key) = record(&name).and_then(|record| record.expiry_key()) {

@@ -2,17 +2,23 @@
 //!
 //! Each checks the kinds of all its keys before its first change, so that an error changes nothing.
 
+mod sort;
+
+mod sources;
+
 use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};
 
-use super::command::Operation;
-use super::draft::Draft;
-use super::flat::Flat;
-use super::lists::{End, ListCommand};
-use super::ranges::Selection;
-use super::sets::SetCommand;
-use super::several_keys::KeysCommand;
-use super::sorted_sets::SortedSetCommand;
+pub use self::sort::SortAcross;
+use crate::collections::BlockingPop;
+use crate::collections::command::Operation;
+use crate::collections::draft::Draft;
+use crate::collections::flat::Flat;
+use crate::collections::lists::{End, ListCommand};
+use crate::collections::ranges::Selection;
+use crate::collections::sets::SetCommand;
+use crate::collections::several_keys::KeysCommand;
+use crate::collections::sorted_sets::SortedSetCommand;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX, ParseError};
 use crate::items::{Item, Items};
 use crate::reply::Reply;
@@ -21,7 +27,7 @@ use crate::transaction::WorkingCopy;
 use crate::tree::CHANGE_LEN_MAX;
 
 impl WorkingCopy<'_> {
-    /// Runs a command that [`SeveralKeys`](super::SeveralKeys) knows. `LMPOP` and `ZMPOP` also return their key.
+    /// Runs a command that [`SeveralKeys`](crate::SeveralKeys) knows. `LMPOP` and `ZMPOP` also return their key.
     ///
     /// # Errors
     /// Those of Redis, and [`ParseError::Unknown`] for any other command.
@@ -62,8 +68,19 @@ impl WorkingCopy<'_> {
         Ok((reply, None))
     }
 
+    /// Takes the elements of a blocking pop from one key. A move replies with its element alone.
+    ///
+    /// # Errors
+    /// Those of Redis, and at a limit.
+    pub fn run_pop(&mut self, pop: &BlockingPop, key: &Bytes) -> Result<Reply, ParseError> {
+        match &pop.target {
+            Some((target, to)) => self.move_element(key, pop.end, target, *to),
+            None => Ok(self.try_run(key, &pop.pop())?),
+        }
+    }
+
     /// `LMOVE`
-    pub(super) fn move_element(
+    fn move_element(
         &mut self,
         source: &Bytes,
         from: End,
@@ -140,6 +157,6 @@ impl WorkingCopy<'_> {
 }
 
 /// A stored result is limited by its commit, and not by the length of a flat value.
-pub(super) fn beyond_change(error: CommandError) -> CommandError {
+fn beyond_change(error: CommandError) -> CommandError {
     if error == CommandError::CollectionTooLong { CommandError::ChangeTooLarge } else { error }
 }

@@ -1,0 +1,22 @@
+//! Bundles: all keys of a Redis database in one register, so that one step can change several of them.
+//!
+//! ```text
+//!   descriptor ──> directory ──┬──> key: name, revision, expiry, flat value
+//!                              ├──> key: name, revision, descriptor ──> a large collection's tree
+//!                              └──> expiries, the earliest first
+//! ```
+//! The *directory* is a tree like that of a large collection, whose entries are keys. No two keys share a page. Servers
+//! only store it: a bundle's commands run in a front end, on a working copy.
+
+pub(crate) mod entry;
+
+pub(crate) mod directory;
+
+use dkvs_core::register::{Kind, Value};
+use dkvs_proto::page::{Child, Descriptor};
+
+/// The value of a bundle's register, whose directory has this root and so many keys.
+#[must_use]
+pub fn describe_bundle(root: Child, key_count: u64) -> Value {
+    Value { kind: Kind::BUNDLE, bytes: Descriptor::for_bundle(root, key_count).encode(), expires: None }
+}
