@@ -60,8 +60,8 @@ impl Restore {
             }
         }
         for saved in bundles {
-            match self.visit_bundle(&saved, pass).await {
-                Ok(visited) => tally.absorb(visited),
+            match self.visit_bundle(&saved, pass, tally).await {
+                Ok(visited) => *tally = visited,
                 Err(Error::Cluster(error)) if is_refusal(&error) => {
                     return Err(Error::NotChanged(format!(
                         "database {} was not restored: {error}",
@@ -87,10 +87,12 @@ impl Restore {
         Ok(in_use.into_iter().filter(|db| self.has_db(Some(*db))).collect())
     }
 
-    async fn visit_bundle(&self, saved: &IncomingBundle, pass: Pass) -> Result<Tally, Error> {
+    /// Returns the tally with its keys, which count only if the whole bundle is written.
+    async fn visit_bundle(&self, saved: &IncomingBundle, pass: Pass, before: &Tally) -> Result<Tally, Error> {
         saved.check_types(&self.cluster).await?;
         let found = OutgoingBundle::download(&self.cluster, saved.db).await?;
-        let mut tally = Tally::of_expired(saved.expired);
+        let mut tally = before.clone();
+        tally.gone += saved.expired;
         let count = |key, difference| {
             let effect = match difference {
                 Difference::Same => Effect::Same,
@@ -102,7 +104,7 @@ impl Restore {
         };
         bundle::compare(saved, &found, |saved, found| saved == found, count).await?;
         match pass {
-            _ if tally.changes() == 0 => {}
+            _ if tally.changes() == before.changes() => {}
             Pass::Plan => {}
             Pass::Overwrite => saved.store(&self.cluster, None).await?,
             Pass::Fill if tally.only_adds() => saved.store(&self.cluster, Some(&found)).await?,

@@ -16,19 +16,19 @@ const NAMES_MAX: usize = 3;
 /// Columns for a name, its escapes included.
 const NAME_LEN_MAX: usize = 40;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Tally {
     added: Group,
     replaced: Group,
     deleted: Group,
     same: u64,
-    gone: u64,
+    pub(super) gone: u64,
     kept: u64,
     refused: u64,
 }
 
 /// The keys with one kind of change.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Group {
     /// Registers included.
     keys: u64,
@@ -37,10 +37,6 @@ struct Group {
 }
 
 impl Tally {
-    pub(super) fn of_expired(keys: u64) -> Self {
-        Self { gone: keys, ..Self::default() }
-    }
-
     /// Counts a key. A refused one does not end the pass, so that the others are restored.
     pub(super) fn add(
         &mut self,
@@ -70,16 +66,6 @@ impl Tally {
             Effect::Gone => self.gone += 1,
             Effect::Kept => self.kept += 1,
         }
-    }
-
-    pub(super) fn absorb(&mut self, Self { added, replaced, deleted, same, gone, kept, refused }: Self) {
-        self.added.absorb(added);
-        self.replaced.absorb(replaced);
-        self.deleted.absorb(deleted);
-        self.same += same;
-        self.gone += gone;
-        self.kept += kept;
-        self.refused += refused;
     }
 
     pub(super) fn check_none_refused(&self) -> Result<(), Error> {
@@ -163,14 +149,6 @@ impl Group {
         // The first in the file's order, so that a dry run and the restore show the same.
         let index = self.names.partition_point(|other| *other < name);
         self.names.insert(index, name);
-        self.names.truncate(NAMES_MAX);
-    }
-
-    fn absorb(&mut self, other: Self) {
-        self.keys += other.keys;
-        self.registers += other.registers;
-        self.names.extend(other.names);
-        self.names.sort();
         self.names.truncate(NAMES_MAX);
     }
 
