@@ -6,8 +6,8 @@
 //!   the cluster ──> outgoing ──> a temporary file ──────┴──> the lines of an export
 //! ```
 //!
-//! In a file, each key has the same lines as a register. The keys of a bundle belong together, like the jobs of a queue and
-//! its counter. So no operation mixes two states of a bundle: it replaces all keys, or none.
+//! In a file, each key has the same lines as a register. The keys of a bundle belong together, like the jobs of a
+//! queue and its counter. So no operation mixes two states of a bundle: it replaces all keys, or none.
 //!
 //! As with a [large collection](crate::large), no upload or download waits for a pipe, and each can begin anew.
 

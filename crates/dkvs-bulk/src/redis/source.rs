@@ -1,4 +1,4 @@
-//! One Redis server for the length of a scan: its budget, its evictions, and a connection that outlasts transient failures.
+//! One Redis server for the length of a scan: its budget, its evictions, and a connection that is renewed.
 //!
 //! A cursor of `SCAN` means something only to the process that gave it. So a new connection goes on only if `run_id`
 //! proves that it leads to the same process.
