@@ -122,39 +122,10 @@ fn part(value: &Bytes, pos: i64, len: u64) -> Result<Bytes, Failure> {
     Ok(value.slice(start..end))
 }
 
-/// Finds the first occurrence of `needle` in `haystack`; an empty needle is at 0. The algorithm (Knuth,
-/// Morris and Pratt 1977) takes linear time for all inputs. A simple search could take hours on two values of
-/// 8 MiB.
+/// Finds the first occurrence of `needle` in `haystack`; an empty needle is at 0. It takes linear time for all inputs.
+/// A simple search could take hours on two values of 8 MiB.
 fn leftmost(haystack: &[u8], needle: &[u8]) -> Option<usize> {
-    if needle.len() > haystack.len() {
-        return None;
-    }
-    let borders = borders(needle);
-    let mut matched = 0;
-    for (i, &byte) in haystack.iter().enumerate() {
-        if matched == needle.len() {
-            return Some(i - matched);
-        }
-        matched = longer_match(needle, &borders, matched, byte);
-    }
-    if matched == needle.len() { Some(haystack.len() - matched) } else { None }
-}
-
-/// For each prefix of `needle`: the length of the longest shorter prefix that is also its suffix.
-fn borders(needle: &[u8]) -> Vec<usize> {
-    let mut borders = vec![0; needle.len()];
-    for i in 1..needle.len() {
-        borders[i] = longer_match(needle, &borders, borders[i - 1], needle[i]);
-    }
-    borders
-}
-
-/// Returns the length of the match after `byte`, if `matched` bytes of the needle matched before it.
-fn longer_match(needle: &[u8], borders: &[usize], mut matched: usize, byte: u8) -> usize {
-    while matched > 0 && needle[matched] != byte {
-        matched = borders[matched - 1];
-    }
-    if needle.get(matched) == Some(&byte) { matched + 1 } else { matched }
+    memchr::memmem::find(haystack, needle)
 }
 
 #[cfg(test)]
