@@ -31,9 +31,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser, ValueHint};
+use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use dkvs::{Durability, Quorum, Scope};
+use dkvs_bulk::terminal::one_line;
 
 use self::bench::BenchOp;
 use self::bulk::BulkOp;
@@ -46,7 +48,6 @@ use self::numbers::{any_database, count, timeout};
 use self::register::RegisterOp;
 use self::wait::{LockOp, WatchOp};
 use crate::failure::Failure;
-use crate::output::escape_arguments;
 
 /// The client of DKVS, a leaderless, replicated, durable key-value store
 #[derive(Debug, Parser)]
@@ -428,6 +429,29 @@ fn scope() -> impl TypedValueParser<Value = Scope> {
 
 fn bytes() -> impl TypedValueParser<Value = Bytes> {
     OsStringValueParser::new().map(|text: OsString| Bytes::from(text.into_vec()))
+}
+
+/// Escapes the arguments that an error of clap quotes, and hides the login of a URL.
+fn escape_arguments(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
+        let Some(ContextValue::String(argument)) = error.get(kind) else { continue };
+        let shown = one_line(&without_login(argument));
+        if shown != *argument {
+            error.insert(kind, ContextValue::String(shown));
+            // A tip would repeat the argument.
+            error.remove(ContextKind::Suggested);
+        }
+    }
+    error
+}
+
+fn without_login(argument: &str) -> String {
+    if let Some((scheme, rest)) = argument.split_once("://")
+        && let Some((_, location)) = rest.rsplit_once('@')
+    {
+        return format!("{scheme}://***@{location}");
+    }
+    argument.into()
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::time::Duration;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::ErrorKind;
 use dkvs::{Bytes, Context, Got, ServerName, StandIn, Written};
 use dkvs_bulk::Report;
 use dkvs_bulk::terminal::{counted, for_terminal, note, one_line, stacked, wrapped};
@@ -360,29 +360,6 @@ pub(crate) fn uptime(uptime: Duration) -> String {
         (0, h, m, _) => format!("{h}h {m}m"),
         (d, h, _, _) => format!("{d}d {h}h"),
     }
-}
-
-/// Escapes the arguments that an error of clap quotes, and hides the login of a URL.
-pub(crate) fn escape_arguments(mut error: clap::Error) -> clap::Error {
-    for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
-        let Some(ContextValue::String(argument)) = error.get(kind) else { continue };
-        let shown = one_line(&without_login(argument));
-        if shown != *argument {
-            error.insert(kind, ContextValue::String(shown));
-            // A tip would repeat the argument.
-            error.remove(ContextKind::Suggested);
-        }
-    }
-    error
-}
-
-fn without_login(argument: &str) -> String {
-    if let Some((scheme, rest)) = argument.split_once("://")
-        && let Some((_, location)) = rest.rsplit_once('@')
-    {
-        return format!("{scheme}://***@{location}");
-    }
-    argument.into()
 }
 
 /// Prints clap's help, version or usage error.
