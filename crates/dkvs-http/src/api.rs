@@ -14,6 +14,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use dkvs::Context;
 use dkvs_commands::ReadableBytes;
+use dkvs_json::hex;
 use serde_json::{Value as Json, json};
 
 /// The status of a write whose outcome is unknown. A proxy's own 504 means the same, and by default none repeats it.
@@ -76,14 +77,4 @@ impl Api {
             (Self::V1, Err(_)) => json!({ "key_base64": BASE64_STANDARD.encode(key) }),
         }
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut text = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        text.push(DIGITS[usize::from(byte >> 4)].into());
-        text.push(DIGITS[usize::from(byte & 15)].into());
-    }
-    text
 }

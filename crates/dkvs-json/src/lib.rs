@@ -52,6 +52,19 @@ pub fn down(server: &dkvs::ServerName, error: String) -> impl Serialize + use<> 
     Answered { server: server.to_string(), reach: Reach::<()>::Down { error } }
 }
 
+/// The text of a field whose name ends in `_hex`.
+#[doc(hidden)]
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let mut text = String::with_capacity(2 * bytes.len());
+    for byte in bytes {
+        text.push(DIGITS[usize::from(byte >> 4)].into());
+        text.push(DIGITS[usize::from(byte & 15)].into());
+    }
+    text
+}
+
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

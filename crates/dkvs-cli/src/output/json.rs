@@ -209,10 +209,7 @@ impl Formatter for EscapeControls {
 
 /// Returns text as it is, and other bytes as hexadecimal digits.
 pub(crate) fn text_or_hex(bytes: &[u8]) -> Result<&str, String> {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digit = |digit: u8| char::from(DIGITS[usize::from(digit)]);
-    std::str::from_utf8(bytes)
-        .map_err(|_| bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect())
+    std::str::from_utf8(bytes).map_err(|_| dkvs_json::hex(bytes))
 }
 
 #[cfg(test)]
