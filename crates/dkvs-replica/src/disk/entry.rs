@@ -25,6 +25,8 @@ use dkvs_core::causal::version::{Actor, Dot};
 use dkvs_core::merkle::EntryHash;
 use dkvs_proto::record::{self, RecordError};
 
+use super::crc::{self, CRC_LEN};
+
 const LAYOUT_VERSION: u8 = 3;
 const HAS_OWN: u8 = 1;
 const IS_INCOMPLETE: u8 = 2;
@@ -36,7 +38,6 @@ const FINGERPRINT_LEN: usize = 16;
 const HEAD_LEN: usize = 2 + FINGERPRINT_LEN;
 const OWN_LEN: usize = 20;
 const COPIES_LEN: usize = 2;
-const CRC_LEN: usize = 4;
 
 /// A verified, encoded entry. Empty for a key without an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -92,8 +93,7 @@ impl Stored {
         if *copies > 0 {
             bytes.extend_from_slice(&copies.to_be_bytes());
         }
-        let crc = crc32fast::hash(&bytes);
-        bytes.extend_from_slice(&crc.to_be_bytes());
+        crc::append(&mut bytes);
         bytes
     }
 
@@ -231,10 +231,7 @@ fn decode(bytes: &Bytes) -> Result<Entry, RecordError> {
         [] => return Err(malformed),
     };
     let start = record_start(flags);
-    let (head, crc) = bytes.get(..start).and_then(<[u8]>::split_last_chunk).ok_or(malformed)?;
-    if *crc != crc32fast::hash(head).to_be_bytes() {
-        return Err(RecordError::Checksum);
-    }
+    let head = crc::verified(bytes.get(..start).ok_or(malformed)?).ok_or(RecordError::Checksum)?;
     let own = head.get(HEAD_LEN..).and_then(read_dot);
     let record = record::decode(&bytes.slice(start..))?;
     Ok(Entry { record, own, is_incomplete: flags & IS_INCOMPLETE != 0, copies: copies_in(bytes) })

@@ -19,6 +19,7 @@ use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::Durability;
 use dkvs_proto::record::{self, RecordError};
 
+use super::crc::{self, CRC_LEN};
 use super::entry::read_dot;
 use super::{PARTITION_LEN, partition_at};
 
@@ -26,7 +27,6 @@ const LAYOUT_VERSION: u8 = 3;
 const HAS_OWN: u8 = 1;
 const HEAD_LEN: usize = 3;
 const OWN_LEN: usize = 20;
-const CRC_LEN: usize = 4;
 const TARGET_LEN: usize = 8;
 
 /// The server that a hint is for.
@@ -90,8 +90,7 @@ impl Hint {
         if let Some(own) = self.own {
             record::write_dot(own, &mut bytes);
         }
-        let crc = crc32fast::hash(&bytes);
-        bytes.extend_from_slice(&crc.to_be_bytes());
+        crc::append(&mut bytes);
         record::encode(&self.record, &mut bytes);
         bytes.into()
     }
@@ -104,10 +103,7 @@ impl Hint {
             [] => return Err(malformed),
         };
         let start = HEAD_LEN + if flags & HAS_OWN == 0 { 0 } else { OWN_LEN } + CRC_LEN;
-        let (head, crc) = value.get(..start).and_then(<[u8]>::split_last_chunk).ok_or(malformed)?;
-        if *crc != crc32fast::hash(head).to_be_bytes() {
-            return Err(RecordError::Checksum);
-        }
+        let head = crc::verified(value.get(..start).ok_or(malformed)?).ok_or(RecordError::Checksum)?;
         let durability = match durability {
             0 => Durability::Memory,
             1 => Durability::Interval,

@@ -14,12 +14,12 @@ use dkvs_core::causal::record::Record;
 use dkvs_proto::message::Durability;
 use dkvs_proto::record;
 
+use super::crc::{self, CRC_LEN};
 use super::hint::Hint;
 
 const HAS_OWN: u8 = 1;
 const IS_INCOMPLETE: u8 = 2;
 const OWN_LEN: usize = 20;
-const CRC_LEN: usize = 4;
 const HINT: u8 = 1;
 
 /// `None` if it is corrupt.
@@ -53,9 +53,6 @@ pub(crate) fn hint(bytes: &Bytes) -> Option<Hint> {
 /// Decodes the record after a header that has `fixed_len` bytes before `own`.
 fn record_behind(bytes: &Bytes, fixed_len: usize, flags: u8) -> Option<Record> {
     let start = fixed_len + if flags & HAS_OWN == 0 { 0 } else { OWN_LEN } + CRC_LEN;
-    let (head, crc) = bytes.get(..start)?.split_last_chunk()?;
-    if *crc != crc32fast::hash(head).to_be_bytes() {
-        return None;
-    }
+    crc::verified(bytes.get(..start)?)?;
     record::decode(&bytes.slice(start..)).ok()
 }

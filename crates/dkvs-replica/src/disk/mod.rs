@@ -14,6 +14,8 @@
 
 pub(crate) mod collection;
 
+pub(crate) mod crc;
+
 pub(crate) mod entry;
 
 pub(crate) mod expiry;

@@ -10,13 +10,14 @@ use dkvs_storage::{Contents, Keyspace, StoreError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::crc;
+
 const LAYOUT_VERSION: u8 = 1;
 
 pub(crate) fn encode(note: &impl Serialize) -> Vec<u8> {
     let mut bytes = vec![LAYOUT_VERSION];
     codec::encode(note, &mut bytes);
-    let crc = crc32fast::hash(&bytes).to_be_bytes();
-    bytes.extend_from_slice(&crc);
+    crc::append(&mut bytes);
     bytes
 }
 
@@ -27,11 +28,7 @@ pub(crate) fn read_note<N: DeserializeOwned, A>(
     check: impl FnOnce(N) -> Option<A>,
 ) -> Result<Option<A>, StoreError> {
     let decode = |bytes: &Bytes| {
-        let (bytes, crc) = bytes.split_last_chunk()?;
-        let (&[LAYOUT_VERSION], note) = bytes.split_first_chunk()? else { return None };
-        if crc32fast::hash(bytes).to_be_bytes() != *crc {
-            return None;
-        }
+        let (&[LAYOUT_VERSION], note) = crc::verified(bytes)?.split_first_chunk()? else { return None };
         codec::decode(note).ok()
     };
     let Some(bytes) = contents.get(Keyspace::Meta, name)? else { return Ok(None) };

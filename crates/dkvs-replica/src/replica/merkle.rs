@@ -27,6 +27,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Batch, Keyspace, Start};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+use crate::disk::crc;
 use crate::disk::scan::EntryPage;
 use crate::disk::{partition_at, start_of};
 use crate::kind::RecordKind;
@@ -268,17 +269,13 @@ fn encode(leaves: &Leaves, end: Option<Partition>) -> Vec<u8> {
         bytes.extend_from_slice(&partition.number().to_be_bytes());
         bytes.extend_from_slice(sum.as_bytes());
     }
-    let crc = crc32fast::hash(&bytes);
-    bytes.extend_from_slice(&crc.to_be_bytes());
+    crc::append(&mut bytes);
     bytes
 }
 
 /// `None` if corrupt: a rebuild is always safe.
 fn decode(bytes: &Bytes) -> Option<Leaves> {
-    let (bytes, crc) = bytes.split_last_chunk()?;
-    if crc32fast::hash(bytes).to_be_bytes() != *crc {
-        return None;
-    }
+    let bytes = crc::verified(bytes)?;
     let mut leaves = Leaves::empty();
     let rest = match bytes {
         [LAYOUT_VERSION, rest @ ..] => rest,

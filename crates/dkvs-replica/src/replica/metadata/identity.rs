@@ -13,6 +13,7 @@ use dkvs_storage::{Batch, Contents, Keyspace, Start, StoreError};
 use rand::Rng;
 use rand::rngs::StdRng;
 
+use crate::disk::crc;
 use crate::disk::scan::or_corrupt;
 
 const KEY: &[u8] = b"identity";
@@ -74,17 +75,14 @@ impl Identity {
 }
 
 fn encode(incarnation: u64, next_epoch: u32) -> Vec<u8> {
-    let bytes = [&[LAYOUT_VERSION][..], &incarnation.to_be_bytes(), &next_epoch.to_be_bytes()].concat();
-    let crc = crc32fast::hash(&bytes).to_be_bytes();
-    [&bytes[..], &crc].concat()
+    let mut bytes = [&[LAYOUT_VERSION][..], &incarnation.to_be_bytes(), &next_epoch.to_be_bytes()].concat();
+    crc::append(&mut bytes);
+    bytes
 }
 
 /// `None` for anything unreadable: a new incarnation is always safe.
 fn decode(bytes: &Bytes) -> Option<(u64, u32)> {
-    let (bytes, crc) = bytes.split_last_chunk()?;
-    if crc32fast::hash(bytes).to_be_bytes() != *crc {
-        return None;
-    }
+    let bytes = crc::verified(bytes)?;
     let (&[LAYOUT_VERSION], rest) = bytes.split_first_chunk()? else { return None };
     let (incarnation, rest) = rest.split_first_chunk()?;
     let next_epoch = rest.try_into().ok()?;
