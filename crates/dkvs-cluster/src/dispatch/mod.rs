@@ -63,6 +63,7 @@ use crate::requests::coordinator::Coordinator;
 use crate::requests::key::{check_item, check_key, check_range};
 use crate::requests::register::Registers;
 use crate::requests::watch::Watches;
+use crate::shared::millis::ms_u32;
 use crate::shared::owners::{Owners, without_digests};
 use crate::shared::peers::far::fetches_records;
 
@@ -321,8 +322,8 @@ impl Dispatcher {
                 answer(reply, Ok(ReplicaAnswer::Alive));
             }
             Ask::Quiet => {
-                let quiet_ms = u32::try_from(self.owners.peers.far.quiet_for().as_millis());
-                answer(reply, Ok(ReplicaAnswer::Quiet(quiet_ms.unwrap_or(u32::MAX))));
+                let quiet_ms = ms_u32(self.owners.peers.far.quiet_for());
+                answer(reply, Ok(ReplicaAnswer::Quiet(quiet_ms)));
             }
         }
     }

@@ -62,6 +62,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::metrics::MembershipMetrics;
 use crate::shared::kind::{is_known_on, is_trusted_in};
+use crate::shared::millis::ms;
 use crate::shared::owners::Owners;
 
 /// How often to check for an upgrade or an empty disk.
@@ -364,7 +365,7 @@ impl Membership {
 
     /// A random time below `max`.
     fn jitter(&self, max: Duration) -> Duration {
-        let max_ms = u64::try_from(max.as_millis()).unwrap_or(u64::MAX);
+        let max_ms = ms(max);
         Duration::from_millis(self.views.random() % max_ms)
     }
 
@@ -432,7 +433,7 @@ impl Membership {
         }
         let silent = || {
             let since = peers.unchanged_for(server);
-            MemberState::Silent { since_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX) }
+            MemberState::Silent { since_ms: ms(since) }
         };
         let Some(standing) = self.fetch_standing(server).await else { return silent() };
         // The advice for another disk is to empty it, which would destroy the data of a cluster that works.

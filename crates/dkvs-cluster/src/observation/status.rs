@@ -35,6 +35,7 @@ use crate::requests::register::{Registers, check_name};
 use crate::shared::datacenters::stagger::ALL_AFTER;
 use crate::shared::exclusion::Exclusion;
 use crate::shared::kind::all_totals;
+use crate::shared::millis::ms;
 use crate::shared::owners::Owners;
 
 pub(crate) struct Status {
@@ -287,8 +288,4 @@ fn hint_report(target: ServerIndex, key: &[u8], hint: Option<&Hint>, bytes: u64)
         vv: record.into_iter().flat_map(|record| record.vv().iter()).collect(),
         siblings: record.into_iter().flat_map(sibling_reports).collect(),
     }
-}
-
-fn ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -7,6 +7,7 @@
 //! | [`datacenters`] | the lag of other datacenters, and the staggering of anti-entropy with them |
 //! | [`cluster_clock`] | the median of the servers' clocks |
 //! | [`deadline`] | when a request or a call times out |
+//! | [`millis`] | durations as milliseconds |
 //! | [`exclusion`] | why a server refuses all work |
 //! | [`kind`] | what the tasks need to know of quorum keys and of registers |
 //! | [`gc_schedule`] | when this server leads tombstone GC, for either kind |
@@ -20,6 +21,8 @@ pub(crate) mod datacenters;
 pub(crate) mod cluster_clock;
 
 pub(crate) mod deadline;
+
+pub(crate) mod millis;
 
 pub(crate) mod exclusion;
 

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::timer::Times;
 use super::{Coordinator, quorum_missed};
+use crate::shared::millis::ms_u32;
 use crate::shared::peers::no_answer;
 
 /// The outcome of a put that no owner coordinated.
@@ -48,7 +49,7 @@ impl Coordinator {
         let mut tried: Vec<(ServerIndex, OwnerAnswer)> = Vec::new();
         while let Some(owner) = route.next_server() {
             let left = times.deadline.regular.saturating_duration_since(Instant::now());
-            let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+            let timeout_ms = ms_u32(left);
             let request = ClientRequest::put(Put { timeout_ms, forwarded: true, ..put.clone() }, scoped);
             let within = Some(lease.clone());
             let options = CallOptions { silence, within, ..CallOptions::until(times.deadline.regular) };

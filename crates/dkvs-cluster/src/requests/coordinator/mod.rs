@@ -69,6 +69,7 @@ use self::timer::Times;
 use crate::config::ServerConfig;
 use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::deadline::CallDeadline;
+use crate::shared::millis::ms_u32;
 use crate::shared::owners::Owners;
 
 const RING_PAUSE: Duration = Duration::from_millis(10);
@@ -274,7 +275,7 @@ fn quorum_missed<'a>(
         Answer::Failed(reason) => Some((server, OwnerAnswer::clone(reason))),
     };
     let owners = owners.filter_map(part).collect();
-    let waited_ms = u32::try_from(times.start.elapsed().as_millis()).unwrap_or(u32::MAX);
+    let waited_ms = ms_u32(times.start.elapsed());
     Failure::Quorum(QuorumMissed { needed, owners, waited_ms, stand_ins })
 }
 

@@ -19,6 +19,7 @@ use super::Registers;
 use super::backpressure::PROPOSAL_BYTES_MAX;
 use super::pages::INLINE_LEN_MAX;
 use super::queue::{Change, Job, QueuedCommand};
+use crate::shared::millis::ms;
 
 /// The result of a batch. It has an entry for each command.
 #[derive(Default)]
@@ -119,7 +120,7 @@ impl Registers {
     }
 
     fn begin_proposal(&self, state: State) -> (Proposal, Reading) {
-        let listed_ms_max = u64::try_from(self.config.timeout_max.as_millis()).unwrap_or(u64::MAX);
+        let listed_ms_max = ms(self.config.timeout_max);
         let clock = self.read_clock();
         let now = Now { wall_ms: clock.now, timekeeper: clock.timekeeper, listed_ms_max };
         (Proposal::expiring_by(state, now, clock.earliest), clock)

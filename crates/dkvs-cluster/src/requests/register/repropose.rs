@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use super::ballot_box::BallotBox;
 use super::queue::QueuedCommand;
 use super::{CALL_MAX, Registers};
+use crate::shared::millis::ms_u32;
 use crate::shared::peers::Transfer;
 
 /// Registers in one request, so that the outcomes fit a datagram.
@@ -164,7 +165,7 @@ impl Registers {
         time_max: Duration,
     ) -> Vec<Outcome> {
         let peers = &self.owners.peers;
-        let timeout_ms = u32::try_from(time_max.as_millis()).unwrap_or(u32::MAX);
+        let timeout_ms = ms_u32(time_max);
         let propose =
             Propose { ring: peers.ring.id(), owner, passed_over: before.to_vec(), timeout_ms, orders };
         if owner == peers.me {

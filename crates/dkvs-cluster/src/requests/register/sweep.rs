@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Registers;
 use crate::shared::gc_schedule::{CALLS_AT_ONCE, GcSchedule, batch_keys};
+use crate::shared::millis::ms;
 
 /// Time between two sweeps while tombstone GC is off.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);
@@ -89,8 +90,7 @@ impl Registers {
     /// Collects the old tombstones whose first owner is this server, if they are enough for this time slot.
     async fn collect_all(self: &Rc<Self>, now: WallMs, schedule: &mut GcSchedule) {
         let peers = &self.owners.peers;
-        let until =
-            now.saturating_sub(u64::try_from(self.config.timeout_max.as_millis()).unwrap_or(u64::MAX));
+        let until = now.saturating_sub(ms(self.config.timeout_max));
         let is_first = |name: &Bytes| self.group(name).owners.first() == Some(&peers.me);
         let batch = RefCell::new(Vec::new());
         let add_page = async |names: Vec<Bytes>| {

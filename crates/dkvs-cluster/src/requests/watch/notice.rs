@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::requests::key::check_key;
 use crate::requests::register::{Registers, check_name, decode};
+use crate::shared::millis::ms;
 use crate::shared::owners::Owners;
 
 /// The pause between two looks at an unusable copy.
@@ -107,7 +108,7 @@ impl Copies {
             TimerClock::Wall => self.owners.clock.now(),
             // Without a time, all timers run out, and find their copies unusable.
             TimerClock::Cluster => self.registers.confirmed_time().map_or(u64::MAX, |time| time.now),
-            TimerClock::Monotonic => self.start.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
+            TimerClock::Monotonic => ms(self.start.elapsed()),
         }
     }
 

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use self::witness::{candidates, time_of};
 use crate::config::{ServerConfig, SteadyClock};
+use crate::shared::millis::ms;
 use crate::shared::peers::Peers;
 
 /// A slower answer says too little about a clock.
@@ -133,7 +134,7 @@ impl ClusterClock {
     }
 
     fn origin(&self) -> WallMs {
-        (self.wall)().wrapping_sub(u64::try_from((self.steady)().as_millis()).unwrap_or(u64::MAX))
+        (self.wall)().wrapping_sub(ms((self.steady)()))
     }
 
     fn heard(&self) -> MutexGuard<'_, Heard> {

@@ -20,6 +20,8 @@ use dkvs_proto::message::admin::LagReport;
 use dkvs_replica::Target;
 use tokio::time::Instant;
 
+use crate::shared::millis::ms;
+
 /// Milliseconds since the server's start. A write of an earlier run has a negative time.
 type Ms = i64;
 
@@ -183,7 +185,7 @@ impl Lags {
 
     /// For each datacenter, the time before which it has all writes. A put under way is not in its lag yet.
     pub(crate) fn reached(lags: &[LagReport], now: WallMs, put_max: Duration) -> Vec<(String, WallMs)> {
-        let now = now.saturating_sub(u64::try_from(put_max.as_millis()).unwrap_or(u64::MAX));
+        let now = now.saturating_sub(ms(put_max));
         lags.iter().map(|lag| (lag.datacenter.clone(), now.saturating_sub(lag.lag_ms))).collect()
     }
 

@@ -9,6 +9,7 @@ use dkvs_core::causal::hlc::WallMs;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::requests::coordinator::Coordinator;
+use crate::shared::millis::ms;
 
 /// So long after an expiry, no coordinator extends it any more, and earlier extensions have reached their quorums.
 /// A lower `clock_skew_max_ms` takes its place, because that is when the bytes of expired values are due to go.
@@ -36,7 +37,7 @@ impl Coordinator {
     /// A read that began at `began` finds each extension of what has expired before this time. 0 if none is known.
     pub(super) fn extended_before(&self, began: Instant) -> WallMs {
         let Some(time) = self.cluster_clock.confirmed_time(&self.owners.peers) else { return 0 };
-        let elapsed_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let elapsed_ms = ms(began.elapsed());
         let margin_ms = EXTENSION_MS_MAX.min(self.owners.clock.skew_ms_max());
         time.earliest.saturating_sub(elapsed_ms).saturating_sub(margin_ms)
     }
