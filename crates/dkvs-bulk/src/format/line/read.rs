@@ -1,44 +1,19 @@
-//! The lines of an export: one JSON object for each key.
-//!
-//! ```text
-//!   {"dkvs_export":1,"ring":"…","servers":["…"],"started":MS}               the first line
-//!   {"key":"color","value":"green","written":[MS,COUNTER],"expires":MS}     a key with one value
-//!   {"key":"cart","siblings":[{"value":"apples",…},{"deleted":true,…}]}     a key with several
-//!   {"key":"tags","type":"set","elements":["a","b"],"expires":MS}           a collection that merges
-//!   {"partition":"room","sort":"7","value":"hello",…}                       an item, in format 3
-//!   {"db":1,"key":"n","type":"string","value":"7","version":N}              a register, in format 2
-//!   {"db":1,"key":"l","type":"list","elements":["a","b"],"version":N}       a register with a collection
-//!   {"db":16,"key":"n","type":"string","value":"7","version":N}             a key of a bundle, in format 5
-//!   {"dkvs_export":6,"ring":"…","continues":true}                           before the first stream
-//!   {"db":1,"key":"s","type":"stream","elements":[{"entry":…},…],…}         a stream, in format 6
-//!   {"dkvs_export_end":true}                                                the last line
-//! ```
-//!
-//! Text stays text, and other bytes become base64. The first and last lines are optional. They tell an import that it
-//! knows the format and that the file is complete.
-
-use std::borrow::Cow;
+//! Reads and checks a line. Other programs write lines too, so each error says what is wrong.
 
 use bytes::Bytes;
-use dkvs::register::{BUNDLES, Collection, Kind, Versioned};
-use dkvs::{EXPIRES_MAX, Got, Hlc, Version, WallMs};
-use dkvs_commands::{Readable, StreamDecoder, StreamElement};
+use dkvs::register::{BUNDLES, Kind};
+use dkvs::{EXPIRES_MAX, Hlc, WallMs};
 use dkvs_core::item::ItemName;
 use dkvs_core::limits::{KEY_LEN_MAX, SIBLINGS_LEN_MAX};
+use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
 
-use super::header::{FORMAT_KEYS, FORMAT_STREAMS, Header};
-use super::mistakes::{mistake, other_format};
-use super::section::Section;
-use super::text_fields::{bytes, text_or_base64};
-use super::{elements, line_limits};
-use crate::error::Error;
+use super::{COUNTER_BITS, Content, EndJson, FieldsJson, Holds, Line, Part, RegisterLine, Sibling};
+use crate::format::header::{FORMAT_KEYS, FORMAT_STREAMS, Header};
+use crate::format::mistakes::{mistake, other_format};
+use crate::format::text_fields::bytes;
+use crate::format::{elements, line_limits};
 use crate::large::Payload;
-
-/// The low bits of a timestamp, which hold its counter. The milliseconds are above them.
-const COUNTER_BITS: u32 = 16;
 
 /// The earliest expiry accepted, to catch wrong units: 1973 in milliseconds, but the year 5138 in seconds.
 const EXPIRES_MIN: WallMs = 100_000_000_000;
@@ -54,259 +29,6 @@ const NO_VALUE: &str = r#"it has no "value" and no "value_base64""#;
 const NO_DB: &str = r#"it is no hash, set or zset that merges, and a register needs "db" too"#;
 
 const ONLY_PLAIN: &str = r#"has a plain value, and no "type", "elements", "version" or "part""#;
-
-/// A line of a file.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Line {
-    Start(Header),
-    Key { key: Bytes, holds: Holds },
-    End,
-}
-
-/// The content of a key's line.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Holds {
-    Siblings(Vec<Sibling>),
-    /// A hash, set or sorted set that merges.
-    Collection(dkvs::register::Value),
-    Register(RegisterLine),
-}
-
-impl Holds {
-    /// The bytes of its values.
-    pub(crate) fn value_len(&self) -> usize {
-        let len = |value: &Sibling| if let Content::Value(bytes) = &value.content { bytes.len() } else { 0 };
-        match self {
-            Self::Siblings(values) => values.iter().map(len).sum(),
-            Self::Collection(value) => value.bytes.len(),
-            Self::Register(register) => register.value.len(),
-        }
-    }
-
-    pub(crate) fn section(&self, key: &[u8]) -> Section {
-        match self {
-            Self::Siblings(_) | Self::Collection(_) => Section::of_quorum_key(key),
-            Self::Register(register) => Section::Registers(register.db),
-        }
-    }
-}
-
-/// A register.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct RegisterLine {
-    pub(crate) db: u8,
-    pub(crate) kind: Kind,
-    pub(crate) value: Payload,
-    /// 0 in files of other programs.
-    pub(crate) version: u64,
-    pub(crate) expires: Option<WallMs>,
-    /// Set if the value has only some of the elements.
-    pub(crate) part: Option<Part>,
-    /// The elements of a stream. Its value is empty until a [`Joiner`](super::parts::Joiner) has taken them.
-    pub(crate) stream: Vec<StreamElement>,
-}
-
-impl RegisterLine {
-    pub(crate) fn is_bundled(&self) -> bool {
-        BUNDLES.contains(&self.db)
-    }
-}
-
-/// The number of a line among those of its collection, from 1, and their count.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Part(pub(crate) usize, pub(crate) usize);
-
-/// A sibling in a file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Sibling {
-    pub(crate) content: Content,
-    /// The time of its write. Files of other programs do not have it.
-    pub(crate) written: Option<Hlc>,
-    pub(crate) expires: Option<WallMs>,
-}
-
-impl Sibling {
-    pub(crate) fn is_live(&self) -> bool {
-        matches!(self.content, Content::Value(_))
-    }
-
-    pub(crate) fn is_equal(&self, version: &Version) -> bool {
-        match &self.content {
-            Content::Value(value) => version.value.as_ref() == Some(value),
-            Content::Deleted => version.value.is_none() && !version.has_expired(),
-            Content::Expired => version.has_expired(),
-        }
-    }
-}
-
-#[cfg(test)]
-impl Sibling {
-    pub(crate) fn live(text: &'static str, written: u64) -> Self {
-        Self { content: Content::Value(text.into()), written: Some(Hlc::from_bits(written)), expires: None }
-    }
-
-    pub(crate) fn deleted(written: u64) -> Self {
-        Self { content: Content::Deleted, ..Self::live("", written) }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Content {
-    Value(Bytes),
-    Deleted,
-    /// An expired value. Among other siblings it can still be the last write.
-    Expired,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct EndJson {
-    dkvs_export_end: bool,
-}
-
-/// The fields of a key, a sibling and a register. A key with one value has that value's fields inline.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct FieldsJson<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    db: Option<u64>,
-    #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    key: Option<Cow<'a, str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_base64: Option<String>,
-    #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    partition: Option<Cow<'a, str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    partition_base64: Option<String>,
-    #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    sort: Option<Cow<'a, str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    sort_base64: Option<String>,
-    #[serde(rename = "type", borrow, skip_serializing_if = "Option::is_none")]
-    kind: Option<Cow<'a, str>>,
-    #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    value: Option<Cow<'a, str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    part: Option<Part>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    elements: Option<serde_json::Value>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    deleted: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    written: Option<(WallMs, u16)>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires: Option<WallMs>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    siblings: Vec<FieldsJson<'a>>,
-}
-
-/// The first line of an export.
-pub(crate) fn start(header: &Header) -> Vec<u8> {
-    line(header)
-}
-
-/// Whether `bytes` may be a prefix of the first line.
-pub(crate) fn may_start(bytes: &[u8]) -> bool {
-    let always = b"{\"dkvs_export\":";
-    bytes.starts_with(always) || always.starts_with(bytes)
-}
-
-/// The last line of an export.
-pub(crate) fn end() -> Vec<u8> {
-    line(&EndJson { dkvs_export_end: true })
-}
-
-/// The line of a key. `None` if the key has no value.
-pub(crate) fn of_key(key: &[u8], got: &Got) -> Option<Vec<u8>> {
-    let versions = got.versions();
-    versions.iter().find(|version| version.value.is_some())?;
-    let fields = match versions {
-        [Version { value: Some(bytes), expires, .. }] if got.kind() != Kind::STRING => FieldsJson {
-            kind: Some(got.kind().name().into()),
-            elements: Collection::decode(got.kind(), bytes).map(|elements| json!(Readable(&elements))),
-            expires: *expires,
-            ..FieldsJson::default()
-        },
-        [version] => sibling(version),
-        versions => FieldsJson { siblings: versions.iter().map(sibling).collect(), ..FieldsJson::default() },
-    };
-    Some(line(&fields.named(key)))
-}
-
-/// An object with only the fields that name a key or an item.
-pub fn name_json(key: &[u8]) -> impl Serialize {
-    FieldsJson::default().named(key)
-}
-
-/// The line of a key of which only a value is known.
-pub(crate) fn of_value(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let (value, value_base64) = text_or_base64(value);
-    line(&FieldsJson { value, value_base64, ..FieldsJson::default() }.named(key))
-}
-
-/// The line of a register.
-pub(crate) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Vec<u8>, Error> {
-    let unknown = || Error::UnknownType(Bytes::copy_from_slice(key));
-    let elements = match got.kind {
-        Kind::STRING => None,
-        Kind::STREAM => Some(json!(StreamDecoder::decode_flat(&got.value).ok_or_else(unknown)?)),
-        _ => Some(json!(Readable(&got.collection().ok_or_else(unknown)?))),
-    };
-    Ok(of_part(db, key, got, elements, None))
-}
-
-/// The line of a register with these of its elements.
-pub(crate) fn of_part(
-    db: u8,
-    key: &[u8],
-    got: &Versioned,
-    elements: Option<serde_json::Value>,
-    part: Option<Part>,
-) -> Vec<u8> {
-    let (value, value_base64) = if elements.is_some() { (None, None) } else { text_or_base64(&got.value) };
-    let (key, key_base64) = text_or_base64(key);
-    line(&FieldsJson {
-        db: Some(db.into()),
-        key,
-        key_base64,
-        kind: Some(got.kind.name().into()),
-        value,
-        value_base64,
-        part,
-        elements,
-        version: Some(got.version),
-        expires: expiry_in_file(got),
-        ..FieldsJson::default()
-    })
-}
-
-/// Redis commands can give a register any expiry. A file has none after [`EXPIRES_MAX`], in the year 10889.
-pub(crate) fn expiry_in_file(got: &Versioned) -> Option<WallMs> {
-    got.expires.map(|time| time.min(EXPIRES_MAX))
-}
-
-fn sibling(version: &Version) -> FieldsJson<'_> {
-    let (value, value_base64) = version.value.as_deref().map(text_or_base64).unwrap_or_default();
-    let counter = version.written.bits() & ((1 << COUNTER_BITS) - 1);
-    FieldsJson {
-        value,
-        value_base64,
-        deleted: version.value.is_none() && !version.has_expired(),
-        written: Some((version.written.wall_ms(), u16::try_from(counter).unwrap_or(u16::MAX))),
-        expires: version.expires,
-        ..FieldsJson::default()
-    }
-}
-
-fn line(object: &impl Serialize) -> Vec<u8> {
-    let mut line = serde_json::to_vec(object).expect("these objects are always JSON");
-    line.push(b'\n');
-    line
-}
 
 impl Line {
     pub(crate) fn read(line: &[u8]) -> Result<Self, String> {
@@ -393,17 +115,7 @@ fn is_first_or_last(line: &[u8]) -> bool {
     }
 }
 
-impl<'a> FieldsJson<'a> {
-    fn named(mut self, key: &'a [u8]) -> Self {
-        if let Some(item) = ItemName::of(key) {
-            (self.partition, self.partition_base64) = text_or_base64(item.partition_key);
-            (self.sort, self.sort_base64) = text_or_base64(item.sort_key);
-        } else {
-            (self.key, self.key_base64) = text_or_base64(key);
-        }
-        self
-    }
-
+impl FieldsJson<'_> {
     /// The checked key, or the name of the item.
     fn take_name(&mut self) -> Result<Bytes, String> {
         let key = bytes(self.key.take(), self.key_base64.take(), "key")?;
@@ -523,6 +235,8 @@ fn check_expiry(expires: WallMs) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::line::{end, start};
+    use crate::format::text_fields::text_or_base64;
 
     fn key(text: &str) -> Result<(Bytes, Vec<Sibling>), String> {
         match Line::read(text.as_bytes())? {
