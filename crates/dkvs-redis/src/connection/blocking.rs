@@ -8,11 +8,14 @@
 //! So each element goes to one client, whoever is woken. A [queue](crate::keyspace::blocked) counts what its key has
 //! when it is made and after each change, so a write between the first try and the join is not missed.
 
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dkvs_commands::{BlockingPop, Reply as StepReply, StreamRead};
 use dkvs_resp::Reply;
+use futures::poll;
 use tokio::time::{Instant, sleep};
 
 use super::pipeline::outcome;
@@ -130,6 +133,11 @@ impl Connection {
         if self.session.caller.is_in_exec {
             return Ok(popping.await);
         }
+        // Like any command that has arrived, it starts even if its client has left already.
+        let mut popping = pin!(popping);
+        if let Poll::Ready(popped) = poll!(&mut popping) {
+            return Ok(popped);
+        }
         tokio::select! {
             biased;
             () = self.until_closed() => Err(End::Asked),
@@ -181,14 +189,17 @@ impl Connection {
         mut tried: Tried,
         took: Duration,
     ) -> Result<(), End> {
+        let is_pop = matches!(command, BlockingCommand::Pop(_));
         let answer = self.answer_of(command, &mut tried).await;
         if let Some(operation) = spec.operation() {
             self.session.front_end().config.metrics.answered(operation, outcome(&answer), took);
         }
         self.answer_to(spec.name, answer).await?;
-        if let Ok(Some(Found::Elements(popped))) = tried {
-            // Whatever follows in the pipeline, these elements exist nowhere else.
+        if is_pop {
+            // Whatever follows in the pipeline, its elements exist nowhere else.
             self.write().await?;
+        }
+        if let Ok(Some(Found::Elements(popped))) = tried {
             popped.delivered();
         }
         Ok(())
