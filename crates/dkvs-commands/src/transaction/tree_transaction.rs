@@ -18,7 +18,7 @@ use crate::command::Command;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, Pager, SHRINKING_LEN_MAX};
+use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, Pager};
 
 /// A run drops the new pages that later commands have replaced, once they may have this many bytes.
 const SCRATCH_LEN_MAX: usize = 1 << 20;
@@ -156,20 +156,20 @@ impl<'a> TreeTransaction<'a> {
         self.pager.as_ref().map_or(0, |pager| xxh3_64(&pager.next_id(0).to_bytes()))
     }
 
-    /// Now and then drops the new pages that none of `roots` reaches. Fails if the others fit no commit.
-    pub(super) fn keep_only(&mut self, roots: impl Iterator<Item = PageId>) -> Result<(), CommandError> {
-        // The proposer makes all pages of a replay again, so its limit counts the replaced ones too.
-        if let Some(pager) = &self.pager
-            && self.pages_for_commit().is_some()
-            && pager.made_len.get() > self.slack()
-        {
+    /// Whether [`keep_only`](Self::keep_only) is due. It never is for a replay, since the proposer makes all its pages
+    /// again.
+    pub(super) fn has_many_new_pages(&self) -> bool {
+        self.pages_for_commit().is_some()
+            && self.pager.as_ref().is_some_and(|pager| pager.made_len.get() > self.slack())
+    }
+
+    /// Drops the new pages that none of `roots` reaches. Returns the bytes of the others.
+    pub(super) fn keep_only(&mut self, roots: impl Iterator<Item = PageId>) -> usize {
+        if let Some(pager) = &self.pager {
             pager.keep_only(roots);
-            if pager.made_len.get() > SHRINKING_LEN_MAX {
-                return Err(CommandError::ChangeTooLarge);
-            }
             self.pruned_len = pager.made_len.get();
         }
-        Ok(())
+        self.pruned_len
     }
 
     pub(super) fn into_miss(mut self) -> Miss {

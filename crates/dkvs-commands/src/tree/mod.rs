@@ -30,7 +30,7 @@ mod cache;
 pub use self::builder::TreeBuilder;
 pub use self::cache::PageCache;
 pub(crate) use self::pager::{
-    CHANGE_LEN_MAX, Pager, READ_LEN_MAX, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX, fits_proposal,
+    CHANGE_LEN_MAX, Pager, READ_LEN_MAX, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX, fits_proposal, proposal_len_max,
 };
 pub use self::pager::{PageLimits, PageMap, PageSource};
 pub(crate) use self::pass::Route;

@@ -274,10 +274,14 @@ pub(crate) fn fits_proposal<'p>(
     before: Option<&Value>,
     after: Option<&Value>,
 ) -> bool {
+    pages.len() <= LIST_LEN_MAX && pages.map(weight).sum::<usize>() <= proposal_len_max(before, after)
+}
+
+/// The most bytes of new pages that may lead from one value to another.
+pub(crate) fn proposal_len_max(before: Option<&Value>, after: Option<&Value>) -> usize {
     let may_have_scores = after.is_some_and(|after| matches!(after.kind, Kind::SORTED_SET | Kind::BUNDLE));
     let has_shrunk = after.map(Descriptor::flat_len_of) < before.map(Descriptor::flat_len_of);
-    let len_max = if may_have_scores && has_shrunk { SHRINKING_LEN_MAX } else { CHANGE_LEN_MAX };
-    pages.len() <= LIST_LEN_MAX && pages.map(weight).sum::<usize>() <= len_max
+    if may_have_scores && has_shrunk { SHRINKING_LEN_MAX } else { CHANGE_LEN_MAX }
 }
 
 fn collection_len(slot: &Slot) -> usize {

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::Value;
 use dkvs_proto::page::{Child, DIRECTORY_LEVEL, key_of};
 
 use super::entry::{KeyRecord, Timeline, order};
@@ -35,6 +36,12 @@ pub(crate) struct TouchedKey {
     positions: Range<usize>,
     /// The tree key of its expiry's entry in the tree.
     stored_expiry: Option<u64>,
+}
+
+impl TouchedKey {
+    pub(crate) fn value(&self) -> Option<&Value> {
+        self.record.as_ref().map(|record| &record.value)
+    }
 }
 
 impl<'a> Directory<'a> {

@@ -44,7 +44,7 @@ impl WorkingCopy<'_> {
         let mut tally = None;
         for (name, key) in &self.undo.keys {
             let before = key.record.as_ref().filter(|record| !is_expired(record)).map(|record| &record.value);
-            let after = self.contents.touched[name].record.as_ref().map(|record| &record.value);
+            let after = self.contents.touched[name].value();
             // In a bundle, also a key that has come and gone is a write: its watchers must notice.
             if before != after || self.is_bundle && (before.is_some() || self.growth.has_set) {
                 tally

@@ -42,7 +42,7 @@ use crate::command::Command;
 use crate::error::{CommandError, StreamError};
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::tree::{CHANGE_LEN_MAX, PageLimits, Pager};
+use crate::tree::{CHANGE_LEN_MAX, PageLimits, Pager, SHRINKING_LEN_MAX, proposal_len_max};
 
 /// The name in the map of the one key of a register that is no bundle.
 static ONLY_KEY: Bytes = Bytes::new();
@@ -300,13 +300,25 @@ impl<'a> WorkingCopy<'a> {
         self.totals.written_len = 0;
     }
 
-    /// Keeps the new pages that a key has now, or had at the savepoint.
+    /// Keeps the new pages that a key has now, or had at the savepoint. Fails if those fit no commit.
     fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
+        if !self.tree.has_many_new_pages() {
+            return Ok(());
+        }
         let contents = self.undo.contents.iter().chain([&self.contents]);
         let keys = contents.clone().flat_map(|contents| contents.touched.values());
         let keys = keys.chain(self.undo.keys.iter().map(|(_, key)| key));
-        let collections = keys.filter_map(|key| Descriptor::root_of(Some(&key.record.as_ref()?.value)));
-        self.tree.keep_only(collections.chain(contents.filter_map(|contents| Some(contents.root?.id))))
+        let collections = keys.filter_map(|key| Descriptor::root_of(key.value()));
+        let kept_len =
+            self.tree.keep_only(collections.chain(contents.filter_map(|contents| Some(contents.root?.id))));
+        let len_max = match self.undo.keys.first() {
+            Some((name, saved)) if !self.is_bundle => {
+                proposal_len_max(saved.value(), self.contents.touched[name].value())
+            }
+            // Only its new directory will tell whether a bundle shrinks.
+            Some(_) | None => SHRINKING_LEN_MAX,
+        };
+        if kept_len > len_max { Err(CommandError::ChangeTooLarge) } else { Ok(()) }
     }
 
     /// An owner prefetches for a register by running the commands that have missed. For a bundle it needs their keys
@@ -319,14 +331,14 @@ impl<'a> WorkingCopy<'a> {
         }
     }
 
-    fn into_changes(mut self) -> (Slot, Changes) {
+    fn into_changes(self) -> (Slot, Changes) {
         if !self.totals.is_changed {
             return (Slot::new(self.snapshot, self.clock.now), Changes::default());
         }
         let value = if self.is_bundle {
             self.contents.root.map(|root| describe_bundle(root, self.totals.key_count))
         } else {
-            self.contents.touched.remove(&ONLY_KEY).and_then(|key| key.record).map(|record| record.value)
+            self.contents.touched[&ONLY_KEY].value().cloned()
         };
         let changes = self.tree.into_changes(self.snapshot.as_ref(), value.clone());
         (Slot { value, is_changed: true, now: self.clock.now }, changes)
