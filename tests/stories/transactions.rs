@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::Register;
 use dkvs::register::{Command, Forecast, RegisterSnapshot, Transaction};
+use dkvs_commands::transaction::Changes;
 use tokio::time::{Instant, sleep};
 
 use crate::register_stage::{play, set_clock_error, value};
@@ -15,12 +16,12 @@ const INCR: Command = Command::Add { by: 1, ttl_ms: None };
 const LOCK: Command = Command::Add { by: 1, ttl_ms: Some(3_000) };
 
 async fn end_with(
-    transaction: &mut Transaction<Port>,
+    transaction: &mut Transaction,
     RegisterSnapshot { mut slot, .. }: RegisterSnapshot,
     command: &Command,
 ) -> bool {
     command.run(&mut slot);
-    transaction.end(slot).await.unwrap().is_some()
+    transaction.end(slot, Changes::default()).await.unwrap().is_some()
 }
 
 /// Runs a command until it counts. Returns the values that it has seen, guesses with a question mark.

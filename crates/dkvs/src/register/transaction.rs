@@ -24,8 +24,6 @@
 //! - A run that changes the value counts as of its commit, which proves that the snapshot was still current.
 //! - The proposer ends an expiry without grace only if it told the time from which that counts.
 
-use std::marker::PhantomData;
-
 use bytes::Bytes;
 use dkvs_commands::transaction::{Changes, Miss, RunPages};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
@@ -54,21 +52,13 @@ const HOLD_MS: u16 = 100;
 /// The timeout is for the cluster, so the time of this many runs does not count.
 const UNTIMED_RUNS: usize = 3;
 
-/// A transaction under way. Call [`read`](Self::read), run the code and call [`end`](Self::end), until that has a
+/// A transaction under way. Call [`read`](Self::read), [`run`](Self::run) and [`end`](Self::end), until that has a
 /// version.
-pub struct Transaction<S: Socket> {
-    core: TransactionCore,
-    socket: PhantomData<fn() -> S>,
-}
-
-/// A [`Transaction`] on any socket.
-pub(super) struct TransactionCore {
+pub struct Transaction {
     register: RegisterCore,
     /// For the next run. Once the transaction is done, it is for the register's next one.
     forecast: Forecast,
     is_contended: bool,
-    /// Whether the caller can work with a descriptor.
-    takes_pages: bool,
     start: Instant,
     hold_ms: u16,
     runs: usize,
@@ -88,7 +78,7 @@ struct TransactionRun {
     /// The owner that has told the value and the time. `None` for a guess.
     timekeeper: Option<ProposerHint>,
     reservation: Option<Reservation>,
-    /// `None` if collections must stay within 1 MiB.
+    /// `None` in a cluster without pages.
     reader: Option<Box<PageReader>>,
 }
 
@@ -111,18 +101,17 @@ impl<S: Socket> Register<S> {
     /// Begins a transaction. Its timeout runs from now.
     #[doc(hidden)]
     #[must_use]
-    pub fn transaction(&self, forecast: Forecast) -> Transaction<S> {
-        Transaction { core: self.core.transaction(forecast), socket: PhantomData }
+    pub fn transaction(&self, forecast: Forecast) -> Transaction {
+        self.core.transaction(forecast)
     }
 }
 
 impl RegisterCore {
-    pub(super) fn transaction(&self, forecast: Forecast) -> TransactionCore {
-        TransactionCore {
+    pub(super) fn transaction(&self, forecast: Forecast) -> Transaction {
+        Transaction {
             register: self.clone(),
             is_contended: matches!(forecast.source, SnapshotSource::Reservation),
             forecast,
-            takes_pages: false,
             start: Instant::now(),
             hold_ms: HOLD_MS,
             runs: 0,
@@ -134,97 +123,24 @@ impl RegisterCore {
     }
 }
 
-impl<S: Socket> Transaction<S> {
-    /// Lets a large collection come as its descriptor. Commands must then go through [`run`](Self::run).
-    #[must_use]
-    pub fn with_pages(self) -> Self {
-        Self { core: self.core.with_pages(), ..self }
-    }
-
-    /// Begins a run.
-    ///
-    /// # Errors
-    /// Without a majority of the owners. Nothing was done.
-    pub async fn read(&mut self) -> Result<RegisterSnapshot, Error> {
-        self.core.read().await
-    }
-
-    /// Ends a run, and stores its slot if that is changed. Returns the register's version if the run counts, and `None`
-    /// if it has to be repeated.
-    ///
-    /// # Errors
-    /// [`Error::Unknown`] if the run may still take effect. After other errors nothing was done.
-    pub async fn end(&mut self, slot: Slot) -> Result<Option<u64>, Error> {
-        self.end_with(slot, Changes::default()).await
-    }
-
-    /// Like [`end`](Self::end), for a run on a working copy.
-    ///
-    /// # Errors
-    /// As for `end`.
-    pub async fn end_with(&mut self, slot: Slot, changes: Changes) -> Result<Option<u64>, Error> {
-        self.core.end(slot, changes).await
-    }
-
-    /// Runs `code` on the present snapshot until it misses no page. Returns `None` if it needs a new snapshot for that.
-    ///
-    /// # Errors
-    /// If no owner gives the pages. Nothing was done.
-    pub async fn run<T, F: Future<Output = Result<T, Miss>>>(
-        &mut self,
-        code: impl FnMut(Option<RunPages>) -> F,
-    ) -> Result<Option<T>, Error> {
-        self.core.run(code).await
-    }
-
+impl Transaction {
     /// Whether the outcome of the last run is unknown, and [`repeat`](Self::repeat) may yet learn it.
     #[must_use]
     pub fn is_undecided(&self) -> bool {
-        self.core.undecided.is_some()
-    }
-
-    /// Sends an undecided commit again, with a new timeout. It counts once. The result is as for [`end`](Self::end).
-    ///
-    /// # Errors
-    /// [`Error::Unknown`] if the outcome is still unknown.
-    pub async fn repeat(&mut self) -> Result<Option<u64>, Error> {
-        self.core.repeat().await
+        self.undecided.is_some()
     }
 
     /// What the register's next transaction should begin with, once this one is done.
     #[must_use]
     pub fn into_forecast(self) -> Forecast {
-        self.core.forecast
-    }
-}
-
-impl TransactionCore {
-    pub(super) fn with_pages(self) -> Self {
-        Self { takes_pages: true, ..self }
+        self.forecast
     }
 
-    pub(super) async fn run<T, F: Future<Output = Result<T, Miss>>>(
-        &mut self,
-        mut code: impl FnMut(Option<RunPages>) -> F,
-    ) -> Result<Option<T>, Error> {
-        let run = self.run.as_mut().ok_or_else(nonsense)?;
-        let (Some(reader), Some(_)) = (&mut run.reader, run.timekeeper) else {
-            // The tree of a guess may be long gone, so nothing is fetched for it.
-            let pages = run.reader.as_ref().map(|reader| reader.run_pages());
-            return Ok(code(pages).await.ok());
-        };
-        match reader.run(|pages| code(Some(pages))).await {
-            // The owners may have swept the snapshot away while this client was held up.
-            Err(Error::Unavailable(_)) if self.runs == 0 => {
-                self.runs += 1;
-                self.start = Instant::now();
-                Ok(None)
-            }
-            ran => ran.map(Some),
-        }
-    }
-
-    pub(super) fn read(&mut self) -> BoxFuture<'_, Result<RegisterSnapshot, Error>> {
+    /// Takes a snapshot. A large collection comes as its descriptor.
+    ///
+    /// # Errors
+    /// Without a majority of the owners. Nothing was done.
+    pub fn read(&mut self) -> BoxFuture<'_, Result<RegisterSnapshot, Error>> {
         Box::pin(async move {
             self.register.check()?;
             let RegisterCore { client, timeout, .. } = &self.register;
@@ -234,7 +150,7 @@ impl TransactionCore {
             } else {
                 client.with_registers(deadline).await?;
             }
-            let has_pages = self.takes_pages && client.has_pages();
+            let has_pages = client.has_pages();
             let (value, clock, mut run) =
                 match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
                     (SnapshotSource::Guess(value), Some(version)) => (
@@ -268,7 +184,37 @@ impl TransactionCore {
         })
     }
 
-    pub(super) fn end(&mut self, slot: Slot, changes: Changes) -> BoxFuture<'_, Result<Option<u64>, Error>> {
+    /// Runs `code` on the present snapshot until it misses no page. Returns `None` if it needs a new snapshot for that.
+    ///
+    /// # Errors
+    /// If no owner gives the pages. Nothing was done.
+    pub async fn run<T, F: Future<Output = Result<T, Miss>>>(
+        &mut self,
+        mut code: impl FnMut(Option<RunPages>) -> F,
+    ) -> Result<Option<T>, Error> {
+        let run = self.run.as_mut().ok_or_else(nonsense)?;
+        let (Some(reader), Some(_)) = (&mut run.reader, run.timekeeper) else {
+            // The tree of a guess may be long gone, so nothing is fetched for it.
+            let pages = run.reader.as_ref().map(|reader| reader.run_pages());
+            return Ok(code(pages).await.ok());
+        };
+        match reader.run(|pages| code(Some(pages))).await {
+            // The owners may have swept the snapshot away while this client was held up.
+            Err(Error::Unavailable(_)) if self.runs == 0 => {
+                self.runs += 1;
+                self.start = Instant::now();
+                Ok(None)
+            }
+            ran => ran.map(Some),
+        }
+    }
+
+    /// Ends a run, and stores its slot if that is changed. Returns the register's version if the run counts, and `None`
+    /// if it has to be repeated.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if the run may still take effect. After other errors nothing was done.
+    pub fn end(&mut self, slot: Slot, changes: Changes) -> BoxFuture<'_, Result<Option<u64>, Error>> {
         Box::pin(async move {
             let mut run =
                 self.run.take().ok_or_else(|| Error::Usage("a transaction reads before it ends".into()))?;
@@ -318,7 +264,11 @@ impl TransactionCore {
         })
     }
 
-    fn repeat(&mut self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
+    /// Sends an undecided commit again, with a new timeout. It counts once. The result is as for [`end`](Self::end).
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if the outcome is still unknown.
+    pub fn repeat(&mut self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
         Box::pin(async move {
             let mut commit =
                 self.undecided.take().ok_or_else(|| Error::Usage("no commit is undecided".into()))?;
@@ -487,8 +437,8 @@ impl TransactionRun {
     }
 }
 
-impl<S: Socket> std::fmt::Debug for Transaction<S> {
+impl std::fmt::Debug for Transaction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Transaction on {:?}", self.core.register)
+        write!(f, "Transaction on {:?}", self.register)
     }
 }

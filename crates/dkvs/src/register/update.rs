@@ -8,7 +8,7 @@ use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_net::Socket;
 
-use super::transaction::TransactionCore;
+use super::transaction::Transaction;
 use super::{Changed, Forecast, Register, RegisterCore, RegisterError, rejected};
 use crate::error::Error;
 
@@ -36,30 +36,21 @@ impl<S: Socket> Register<S> {
             slot.value = after.clone().map(|bytes| Value { expires, ..Value::string(bytes) });
             Ok(after)
         };
-        let Changed { version, result } =
-            transact(self.core.contended().with_pages(), |mut slot, _| ready((update(&mut slot), slot)))
-                .await?;
-        Ok(Changed { version, result: result.map_err(RegisterError::Rejected)? })
-    }
-
-    /// Runs `work` on the value and its version, and stores the slot that it returns if that is changed: all in one
-    /// step. `work` runs again if another client came between.
-    ///
-    /// # Errors
-    /// [`Error::Unknown`] if the last run may still take effect. After other errors nothing was done.
-    #[doc(hidden)]
-    pub async fn transact<T, F: Future<Output = (T, Slot)>>(
-        &self,
-        work: impl FnMut(Slot, u64) -> F,
-    ) -> Result<Changed<T>, Error> {
-        transact(self.core.contended(), work).await
+        let mut transaction = self.core.contended();
+        loop {
+            let mut slot = transaction.read().await?.slot;
+            let result = update(&mut slot);
+            if let Some(version) = transaction.end(slot, Changes::default()).await? {
+                return Ok(Changed { version, result: result.map_err(RegisterError::Rejected)? });
+            }
+        }
     }
 }
 
 impl RegisterCore {
     /// Runs a change whose reply may be long.
     pub(super) async fn run_in_transaction(&self, command: &Command) -> Result<Changed<Reply>, Error> {
-        let mut transaction = self.contended().with_pages();
+        let mut transaction = self.contended();
         loop {
             let snapshot = transaction.read().await?;
             let run = |pages: Option<RunPages>| {
@@ -76,20 +67,7 @@ impl RegisterCore {
     }
 
     /// Nothing is known about rivals, and a reservation keeps the work from running twice.
-    fn contended(&self) -> TransactionCore {
+    fn contended(&self) -> Transaction {
         self.transaction(Forecast::CONTENDED)
-    }
-}
-
-async fn transact<T, F: Future<Output = (T, Slot)>>(
-    mut transaction: TransactionCore,
-    mut work: impl FnMut(Slot, u64) -> F,
-) -> Result<Changed<T>, Error> {
-    loop {
-        let snapshot = transaction.read().await?;
-        let (result, slot) = work(snapshot.slot, snapshot.version).await;
-        if let Some(version) = transaction.end(slot, Changes::default()).await? {
-            return Ok(Changed { version, result });
-        }
     }
 }

@@ -57,7 +57,7 @@ impl Registers {
         };
         let forecast = lock(&self.forecasts).take(name);
         let timeout = permit.as_ref().map(|permit| permit.timeout);
-        let mut transaction = name.register(&self.cluster, timeout).transaction(forecast).with_pages();
+        let mut transaction = name.register(&self.cluster, timeout).transaction(forecast);
         let mut overruns = 0;
         loop {
             self.take_arrivals(name, queue);
@@ -83,7 +83,7 @@ impl Registers {
                 ran;
             overruns += usize::from(batch.snapshot.is_bundle && took > RESERVED_RUN_MAX);
 
-            let ended = transaction.end_with(slot, changes).await;
+            let ended = transaction.end(slot, changes).await;
             if has_only_read && is_for_full_disk(&ended) {
                 // Only expired keys were to be deleted. They may stay once no server can take them for live.
                 if !has_fresh_expiry {

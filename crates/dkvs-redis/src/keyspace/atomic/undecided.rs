@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use dkvs::register::Transaction;
 use dkvs::{Error, QuorumReport};
-use dkvs_net::Socket;
 use tokio::time::{Instant, sleep};
 
 use super::jobs::{Outcome, QueuedTransaction, Stake};
@@ -45,7 +44,7 @@ impl Registers {
     pub(super) async fn await_outcome(
         &self,
         name: &RegisterName,
-        transaction: &mut Transaction<impl Socket>,
+        transaction: &mut Transaction,
         mut ended: Ended,
         queue: &mut VecDeque<QueuedTransaction>,
         outcomes: &mut Vec<Outcome>,
