@@ -132,7 +132,7 @@ impl Failure {
         Self::several_keys(format_args!("{} does not work in this database", command.to_uppercase()))
     }
 
-    /// Revisions the failure of a multi-key command that has already changed other keys, or may have.
+    /// Marks the failure of a multi-key command that has already changed other keys, or may have.
     pub(crate) fn after_others(self) -> Self {
         if self.kind == FailureKind::Unknown {
             self

@@ -59,8 +59,9 @@
 //! batch, each from a [savepoint](WorkingCopy::savepoint), so that they share a commit
 //! (`dkvs-redis/src/keyspace/atomic/`).
 //!
-//! A single command on a register needs none of this. It goes to the proposer, which has all pages, and runs it with a
-//! [`Runner`].
+//! Most single commands on a register need none of this. They go to the proposer, which has all pages, and runs them
+//! with a [`Runner`]. The exceptions are changes with long replies, and pipelined changes of one key, which share a
+//! commit.
 
 mod working_copy;
 

@@ -37,7 +37,7 @@ pub struct FetchedPages {
     pub missed_runs: u32,
 }
 
-/// The source of a [`TreeTransaction`](super::TreeTransaction). It serves one run.
+/// The source of a [`TreeTransaction`](super::TreeTransaction). At most one run on it may be committed.
 #[derive(Debug)]
 pub struct RunPages {
     fetched: FetchedPages,
@@ -52,7 +52,7 @@ pub struct RunPages {
 }
 
 impl RunPages {
-    /// With `ids`, which no other run may have, the run ends in a page commit. Without them it commits its commands.
+    /// With `ids`, which no other commit may have, the run ends in a page commit. Without them it commits its commands.
     #[must_use]
     pub fn new(
         fetched: FetchedPages,

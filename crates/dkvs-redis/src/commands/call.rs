@@ -1,6 +1,7 @@
 //! Runs a whole Redis command on the working copy of a transaction, for a script or as a job of its own.
 //!
-//! A command with one step needs none of this: it is a plain [job](super::job), and its reply is made after the commit.
+//! Most commands with one step need none of this: they are plain [jobs](super::job), whose replies are made after the
+//! commit.
 
 use bytes::Bytes;
 use dkvs_commands::ParseError;

@@ -67,7 +67,7 @@ pub(crate) fn begin(
                 return transact();
             }
             let plan = planner(arguments)?;
-            if plan.is_sequence() { transact() } else { run(caller, keyspace, plan) }
+            if plan.needs_transaction() { transact() } else { run(caller, keyspace, plan) }
         }
     }
 }

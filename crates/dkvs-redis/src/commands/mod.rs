@@ -9,6 +9,10 @@
 //!   registers and bundles, scripts and `MULTI`, and needs no change of the servers.
 //! - A new operation on a value belongs to the crate `dkvs-commands`. Servers run those too, so it needs a new
 //!   protocol.
+//!
+//! It also needs a line in `docs/reference/redis-commands.md`. The second tier of tests then names the records and
+//! lists of commands that lack it: `dkvs-commands/src/support.txt`, `tests/interface/served.txt` and those in
+//! `tests/full`.
 
 pub(crate) mod lookup;
 

@@ -21,8 +21,10 @@ const UNPACKED_ITEMS_MAX: usize = 1_024;
 /// A worker makes the reply from items with more bytes.
 const INLINE_ITEMS_LEN_MAX: usize = 512 << 10;
 
+/// All steps run, also after one has failed, and `finish` decides what the client is told. Only a limit ends and undoes
+/// a transaction.
 pub(crate) struct Plan {
-    /// Each has another key, or all have the same one. Only `XREAD` may mix the two.
+    /// Each has another key, or all have the same one. Only reads of streams may mix the two.
     pub(crate) steps: SmallVec<[Step; 1]>,
     pub(crate) finish: Finish,
 }
@@ -37,7 +39,7 @@ pub(crate) struct Step {
 /// Makes the reply from those of the steps.
 pub(crate) type Finish = Box<dyn FnOnce(&[StepReply]) -> Result<Reply, Failure> + Send>;
 
-/// A command's keys without duplicates, because two reads of one key could see different values.
+/// A command's keys or fields without duplicates, because two reads of one key could see different values.
 pub(crate) struct Distinct {
     pub(crate) names: Vec<Bytes>,
     /// How often each name occurs in the command.
@@ -73,7 +75,7 @@ impl Plan {
 
     /// Whether it needs no agreement.
     pub(crate) fn merges(&self) -> bool {
-        !self.is_sequence() && self.steps.iter().all(|step| step.command.merges())
+        !self.needs_transaction() && self.steps.iter().all(|step| step.command.merges())
     }
 
     /// The key, if all steps have the same.
@@ -82,8 +84,8 @@ impl Plan {
         self.steps.iter().all(|step| step.key == key).then_some(key)
     }
 
-    /// Whether it has several steps on one key, between which no other client may come.
-    pub(crate) fn is_sequence(&self) -> bool {
+    /// Whether it has several steps on one key. They run as one transaction.
+    pub(crate) fn needs_transaction(&self) -> bool {
         self.steps.len() > 1 && self.only_key().is_some()
     }
 

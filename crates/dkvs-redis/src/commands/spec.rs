@@ -36,7 +36,7 @@ pub(crate) struct Spec {
     pub(crate) run: Execution,
     /// Takes the place of its handler in a bundle.
     pub(crate) in_bundle: Option<BundleHandler>,
-    /// Whether it only looks keys up or moves an element, so that with few arguments it needs no worker.
+    /// Whether the pages that it touches show all its work. Otherwise a worker runs it, if it is a procedure.
     pub(crate) is_quick: bool,
     pub(crate) subcommands: &'static [Spec],
     pub(crate) runs_before_auth: bool,
@@ -105,7 +105,7 @@ pub(crate) enum Handler {
     Both(Planner, Start),
     /// Has only a plan. Quorum keys run it if both the plan and its keys [merge](super::merging), and else refuse it.
     Atomic(Planner),
-    /// Changes registers of the given database one after the other. Quorum keys refuse it.
+    /// Changes registers of the given database one after the other, so not in one step. Quorum keys refuse it.
     Sequence(fn(&Caller, u8, &[Bytes]) -> Result<Running, Failure>),
 }
 

@@ -1,13 +1,12 @@
-//! `WATCH`: notes the version of a register, or the marks of some keys of a bundle. `EXEC` then checks those.
+//! `WATCH`: notes the version of a register, or the revisions of some keys of a bundle. `EXEC` then checks those.
 
 use bytes::Bytes;
-use dkvs_commands::Command;
 use dkvs_resp::Reply;
 
 use super::Connection;
 use crate::commands::spec::Answer;
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Done, Job, Revisions, Watched};
+use crate::keyspace::atomic::{Done, FETCH_VERSION, Job, Revisions, Watched};
 use crate::keyspace::databases::Keyspace;
 use crate::requests::RegisterName;
 use crate::session::{Session, Watch};
@@ -51,7 +50,7 @@ impl Connection {
             Some(version @ Watched::Version(_)) => version,
             None => {
                 let register = name.register(&front_end.cluster, None);
-                Watched::Version(register.run(&Command::FetchShort(0)).await?.version)
+                Watched::Version(register.run(&FETCH_VERSION).await?.version)
             }
         };
         self.session.watch = Some(Box::new(Watch::Register(name, watched)));
@@ -59,7 +58,7 @@ impl Connection {
     }
 }
 
-/// A key that is watched already keeps its earlier mark.
+/// A key that is watched already keeps its earlier revision.
 async fn add_revisions(
     session: &Session,
     bundle: &RegisterName,

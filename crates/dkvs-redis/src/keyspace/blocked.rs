@@ -1,7 +1,7 @@
 //! The clients that wait for elements of a key, longest first.
 //!
-//! A key's queue has one watch, of the number of its elements. It wakes as many clients as there are elements for, so a
-//! push wakes one of a thousand. Front ends do not know each other's queues: their first clients race.
+//! A key's queue follows the number of its elements, with one watch. It wakes as many clients as there are elements
+//! for, so a push wakes one of a thousand. Front ends do not know each other's queues: their first clients race.
 //!
 //! A stream has a queue for each group, and one for each id after which `XREAD` waits. Those count its new entries.
 

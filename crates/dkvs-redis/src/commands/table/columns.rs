@@ -14,7 +14,7 @@ use crate::commands::spec::{Execution, KeyPositions};
 pub(super) use crate::commands::spec::{Flags, Spec, row};
 pub(super) use crate::peers::drain::WhileDraining::{Closes, Fails, FailsIfAlone};
 
-// Flags.
+// Flags. `_ALL` is what Redis does not call fast, `_NEW` what it refuses when full, and `_COUNTED` has `numkeys`.
 pub(super) const READ: Flags = Flags::reads(&["readonly", "fast"]);
 pub(super) const READ_ALL: Flags = Flags::reads(&["readonly"]);
 pub(super) const READ_COUNTED: Flags = Flags::reads(&["readonly", "movablekeys"]);

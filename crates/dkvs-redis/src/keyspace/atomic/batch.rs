@@ -29,7 +29,7 @@ pub(super) const JOBS_MAX: usize = 4_096;
 const REPLIES_LEN_MAX: usize = 16 << 20;
 const TIME_MAX: Duration = Duration::from_millis(10);
 
-/// A batch runs on the front end's own thread if it has no script, and touches at most this many bytes.
+/// A batch runs on the front end's own thread if its procedures are quick, and it touches at most this many bytes.
 const INLINE_LEN_MAX: usize = 1 << 20;
 
 /// What a job counts as, beside the bytes that it touches.

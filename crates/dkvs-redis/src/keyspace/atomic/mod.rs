@@ -50,6 +50,9 @@ use crate::requests::RegisterName;
 #[allow(clippy::cast_possible_truncation, reason = "the constant fits")]
 const FETCH_SHORT: Command = Command::FetchShort(SHORT_LEN as u32);
 
+/// Reads no bytes of the value.
+pub(crate) const FETCH_VERSION: Command = Command::FetchShort(0);
+
 /// Before a commit is tried again, because some failures return at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -124,8 +127,9 @@ impl Registers {
         Ok((reply, charge))
     }
 
-    /// The reply to a read: now, and after each change. The keys of a bundle share one watch of its version, and the
-    /// reads that follow it share a batch. So do the readers of a stream, whose command differs in each wait.
+    /// The reply to a read: now, and after each change. For a pop, the register's owners run the read themselves. They
+    /// cannot for a key in a bundle, and each reader of a stream has another command. Those share one watch of the
+    /// register's version, and read again after each change.
     pub(crate) fn watch_reply(
         self: &Arc<Self>,
         name: RegisterName,
@@ -137,7 +141,7 @@ impl Registers {
         }
         let registers = self.clone();
         let read_again = move |_| registers.clone().read_with_retries(name.clone(), read.clone());
-        register.watch_reply(&Command::FetchShort(0)).err_into().and_then(read_again).boxed()
+        register.watch_reply(&FETCH_VERSION).err_into().and_then(read_again).boxed()
     }
 
     /// Like a watch, it outlasts an outage.

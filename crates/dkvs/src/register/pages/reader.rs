@@ -109,7 +109,7 @@ impl PageReader {
         self.fetched.pages.clone()
     }
 
-    /// Like [`pages`](Self::pages), with the client's cache and with ids for new pages. Each run needs its own.
+    /// Like [`pages`](Self::pages), with the client's cache and with ids for new pages. Each commit needs its own.
     pub(in crate::register) fn run_pages(&self) -> RunPages {
         let client = &self.register.client;
         let has_page_commits = client.snapshot().ring.features().speaks(PAGE_COMMITS_PROTOCOL);
