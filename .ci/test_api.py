@@ -66,6 +66,9 @@ class Api(unittest.TestCase):
         changed = RELEASED.replace("pub port", "port").replace("pub fn get", "pub fn port(&self) {} pub fn get")
         self.assertIn("Client has lost .port", self.problems(changed))
 
+    def test_a_type_may_not_lose_an_auto_trait(self):
+        self.assertIn("Client has lost +Send", self.problems(RELEASED.replace("_socket: S", "_socket: std::rc::Rc<S>")))
+
     def test_a_hidden_name_stays_checked_with_its_members(self):
         self.assertEqual(self.problems(RENAMED, "--record"), "")
         for old, new, lost in [

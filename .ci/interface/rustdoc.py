@@ -23,6 +23,8 @@ def pages(docs: Path) -> Iterator[tuple[str, str, str]]:
 def members(page: str) -> set[str]:
     """The methods, fields, variants and traits on one page of rustdoc, without those that all types have."""
     found, section = set(), "own"
+    # `impl !Send` has the same anchor as `impl Send`.
+    page = re.sub(r' id="impl-[^"]+"(?=(?:(?!</h3>).)*!<a class="trait")', "", page)
     for anchor in map(unquote, re.findall(r' id="([^"]+)"', page)):
         kind, _, name = anchor.partition(".")
         if anchor.endswith("-implementations") or anchor.startswith("deref-methods") or anchor == "implementors":
