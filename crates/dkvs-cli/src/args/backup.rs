@@ -40,7 +40,7 @@ and asks. Without a terminal it needs --yes, unless the cluster is empty. After
 an interruption, run it again with --yes.
 
 Stop the programs that write these keys first. The restore goes key by key: it
-undoes a write that comes before the key's turn, and keeps a later one. A
+undoes a write that comes before it reaches the key, and keeps a later one. A
 bundle, which is a database from 16 to 31, is replaced in one step. --prefix
 leaves bundles out.
 
