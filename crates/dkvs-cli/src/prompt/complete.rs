@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(candidates("--durability f"), ["fsync"]);
         assert_eq!(candidates("put --durability fsync -- k --dur"), [""; 0]);
         assert_eq!(candidates("put k @Cargo.t"), ["@Cargo.toml"]);
-        assert_eq!(candidates("export src/pro"), ["src/program/", "src/progress.rs", "src/prompt/"]);
+        assert_eq!(candidates("export src/i"), ["src/input.rs", "src/inspect/", "src/item.rs"]);
         assert_eq!(candidates("register --db 2 "), ["get", "set", "add", "delete", "help"]);
         assert_eq!(candidates("register set --if"), ["--if-absent", "--if-version"]);
         assert_eq!(candidates("nonsense "), [""; 0]);
