@@ -96,6 +96,26 @@ async fn in_a_bundle_a_read_of_many_streams_sees_a_script_whole_or_not_at_all() 
 }
 
 #[tokio::test]
+async fn a_consumer_gets_the_backlog_of_many_streams_even_if_no_commit_holds_it() {
+    const STREAMS: usize = 40;
+    const ENTRIES: usize = 50;
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(16).await;
+    let fill = format!(
+        "for s = 1, {STREAMS} do redis.call('xgroup','create',s,'g',0,'mkstream') \
+         for id = 1, {ENTRIES} do redis.call('xadd',s,id,'f','v') end end"
+    );
+    assert_eq!(client.ask(&format!("EVAL \"{fill}\" 0")).await, "nil");
+    // Each pending entry has this name.
+    let consumer = "c".repeat(10_000);
+    let keys = String::from_iter((1..=STREAMS).map(|key| format!(" {key}")));
+    let reply =
+        client.ask(&format!("XREADGROUP GROUP g {consumer} STREAMS{keys}{}", " >".repeat(STREAMS))).await;
+    assert_eq!(reply.matches("[f, v]").count(), STREAMS * ENTRIES, "{reply:.200}");
+}
+
+#[tokio::test]
 async fn a_long_list_of_entries_stays_nested() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;

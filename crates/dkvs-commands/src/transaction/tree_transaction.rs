@@ -159,8 +159,12 @@ impl<'a> TreeTransaction<'a> {
     /// Whether [`keep_only`](Self::keep_only) is due. It never is for a replay, since the proposer makes all its pages
     /// again.
     pub(super) fn has_many_new_pages(&self) -> bool {
-        self.pages_for_commit().is_some()
-            && self.pager.as_ref().is_some_and(|pager| pager.made_len.get() > self.slack())
+        self.pages_for_commit().is_some() && self.made_len() > self.slack()
+    }
+
+    /// The bytes of the new pages.
+    pub(super) fn made_len(&self) -> usize {
+        self.pager.as_ref().map_or(0, |pager| pager.made_len.get())
     }
 
     /// Drops the new pages that none of `roots` reaches. Returns the bytes of the others.

@@ -1,5 +1,5 @@
-//! One try of `XREAD` or `XREADGROUP`. In a bundle it is one step. Elsewhere each stream is a register, with a step of
-//! its own.
+//! One try of `XREAD` or `XREADGROUP`. In a bundle it is one step, unless it delivers more than a commit should hold.
+//! Elsewhere each stream is a register, with a step of its own.
 //!
 //! Unlike a pop, a delivery needs no undo if its client leaves. Its entries stay pending, so others can claim them.
 
@@ -23,6 +23,10 @@ const SMALLER_COUNTS: [usize; 4] = [10_000, 500, 16, 1];
 
 /// A read with so many bytes of entries leaves its further streams to the next one.
 const ENOUGH_LEN: usize = VALUES_LEN_MAX / 2;
+
+/// A delivery that has changed so many bytes leaves its further streams to another step. Otherwise a backlog would hold
+/// up the whole bundle, only to meet the limit of a commit.
+const STEP_CHANGED_LEN_MAX: usize = 4 << 20;
 
 /// Makes the command for the stream with an index.
 type StreamStep = fn(&StreamRead, usize) -> Result<Command, ParseError>;
@@ -49,20 +53,28 @@ pub(crate) async fn try_read(
     Ok(None)
 }
 
-/// Reads all streams in one transaction.
-pub(crate) fn read_copy(copy: &mut WorkingCopy<'_>, read: &StreamRead) -> Replies {
+/// Reads the streams in one transaction, from the index `first` on, until it has changed `changed_len_max` bytes.
+pub(crate) fn read_copy(
+    copy: &mut WorkingCopy<'_>,
+    read: &StreamRead,
+    first: usize,
+    changed_len_max: usize,
+) -> Replies {
+    let changed_len_max = changed_len_max.saturating_add(copy.changed_len());
     let mut run = |step: StreamStep| -> Replies {
         let mut replies = Vec::new();
         let mut len = 0;
-        while replies.len() < read.keys.len() && len <= ENOUGH_LEN {
-            let index = replies.len();
-            let reply = Failure::unless_limit(copy.run(&read.keys[index], &step(read, index)?))?;
+        for (index, key) in read.keys.iter().enumerate().skip(first) {
+            let reply = Failure::unless_limit(copy.run(key, &step(read, index)?))?;
             len += reply.carried_len();
             replies.push(reply);
+            if len > ENOUGH_LEN || copy.changed_len() > changed_len_max {
+                break;
+            }
         }
         Ok(replies)
     };
-    if needs_check(read) {
+    if first == 0 && needs_check(read) {
         let checked = run(StreamRead::backlog)?;
         if has_error(&checked) {
             return Ok(checked);
@@ -72,14 +84,23 @@ pub(crate) fn read_copy(copy: &mut WorkingCopy<'_>, read: &StreamRead) -> Replie
 }
 
 async fn read_bundle(registers: &Arc<Registers>, db: u8, read: &StreamRead) -> Replies {
-    within_limits(read, |read| async move {
-        let job = Job::ReadStreams(Box::new(read.into_owned()));
-        let (Done::Streams(replies), _) = registers.run_job(RegisterName::of_bundle(db), job).await? else {
-            unreachable!("the job is a read of streams")
+    let run = |first| async move {
+        let step = |read: Cow<'_, StreamRead>| {
+            let job = Job::ReadStreams {
+                read: Box::new(read.into_owned()),
+                first,
+                changed_len_max: STEP_CHANGED_LEN_MAX,
+            };
+            registers.run_job(RegisterName::of_bundle(db), job)
         };
-        Ok(replies)
-    })
-    .await
+        match within_limits(read, step).await {
+            Ok((Done::Streams(replies), _)) => replies.into_iter().map(Ok).collect(),
+            Ok(_) => unreachable!("the job is a read of streams"),
+            // Each further stream would wait for the same failure.
+            Err(failure) => vec![Err(failure); read.keys.len() - first],
+        }
+    };
+    in_parts(read, run).await
 }
 
 async fn read_registers(registers: &Arc<Registers>, db: u8, read: &StreamRead) -> Replies {
@@ -104,13 +125,22 @@ async fn run_on_registers(
             Failure::unless_limit(registers.run(name, step(&read, index)?).await?.0)
         })
     };
-    let mut results: Vec<Result<Reply, Failure>> = Vec::new();
-    let len =
-        |results: &[Result<Reply, Failure>]| results.iter().flatten().map(Reply::carried_len).sum::<usize>();
-    while results.len() < read.keys.len() && len(&results) <= ENOUGH_LEN {
-        results.extend(join_all((results.len()..read.keys.len()).take(REGISTERS_AT_ONCE).map(run)).await);
+    in_parts(read, |first| join_all((first..read.keys.len()).take(REGISTERS_AT_ONCE).map(run))).await
+}
+
+/// Calls `run` with the index of the first stream without a result, until all have one or the reply is long enough.
+async fn in_parts<F>(read: &StreamRead, run: impl Fn(usize) -> F) -> Replies
+where
+    F: Future<Output = Vec<Result<Reply, Failure>>>,
+{
+    let mut results = Vec::new();
+    let mut len = 0;
+    while results.len() < read.keys.len() && len <= ENOUGH_LEN {
+        let part = run(results.len()).await;
+        len += part.iter().flatten().map(Reply::carried_len).sum::<usize>();
+        results.extend(part);
     }
-    let has_delivered = read.group.is_some() && len(&results) > 0;
+    let has_delivered = read.group.is_some() && len > 0;
     let kept = results.into_iter().map(|result| match result {
         // The consumer must learn of those entries. A fault that lasts shows in a later read.
         Ok(Reply::Error(_)) | Err(_) if has_delivered => Ok(Reply::Nil),

@@ -191,6 +191,12 @@ impl<'a> WorkingCopy<'a> {
         self.tree.is_full() || self.totals.written_len > CHANGE_LEN_MAX / 4
     }
 
+    /// About how many bytes the run has changed so far.
+    #[must_use]
+    pub fn changed_len(&self) -> usize {
+        self.tree.made_len() + self.totals.written_len
+    }
+
     /// Whether any command has missed a page. The run then goes on only to find the others that it needs.
     #[must_use]
     pub fn has_missed(&self) -> bool {

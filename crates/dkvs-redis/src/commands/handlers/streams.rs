@@ -51,7 +51,7 @@ pub(crate) fn read(arguments: &[Bytes]) -> Result<Plan, Failure> {
 /// The same for `XREADGROUP` in a bundle. It delivers nothing unless all streams have the group.
 pub(crate) fn read_group(copy: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let read = StreamRead::parse(&words[0], &words[1..])?;
-    reply_to(&read, &read_copy(copy, &read)?)
+    reply_to(&read, &read_copy(copy, &read, 0, usize::MAX)?)
 }
 
 /// Makes the reply from those of the steps.

@@ -57,8 +57,12 @@ pub(crate) enum Job {
     },
     /// Pops from the first of these keys of a bundle that has more than so many elements.
     Pop(Box<BlockingPop>, Vec<(Bytes, usize)>),
-    /// Reads streams of a bundle.
-    ReadStreams(Box<StreamRead>),
+    /// Reads streams of a bundle, with [`read_copy`].
+    ReadStreams {
+        read: Box<StreamRead>,
+        first: usize,
+        changed_len_max: usize,
+    },
     /// Deletes all keys of a bundle.
     Flush,
 }
@@ -226,7 +230,7 @@ impl Job {
         match self {
             Self::Command { command, .. } => command.carried_len(),
             Self::Procedure(procedure) => procedure.carried_len(),
-            Self::Watch { .. } | Self::Pop(..) | Self::ReadStreams(_) | Self::Flush => 0,
+            Self::Watch { .. } | Self::Pop(..) | Self::ReadStreams { .. } | Self::Flush => 0,
         }
     }
 
@@ -236,7 +240,7 @@ impl Job {
             Self::Command { command, .. } => command.class() != Class::Read,
             Self::Procedure(_) => matches!(done, Done::Procedure(returned) if returned.may_have_written),
             Self::Pop(..) => done.has_data(),
-            Self::ReadStreams(read) => read.group.is_some(),
+            Self::ReadStreams { read, .. } => read.group.is_some(),
             Self::Watch { .. } => false,
             Self::Flush => true,
         }
@@ -261,8 +265,8 @@ impl Job {
                 Ok((Done::Revisions(keys.iter().map(with_revision).collect::<Result<_, _>>()?), 0))
             }
             Self::Pop(pop, claims) => pop_first(copy, pop, claims),
-            Self::ReadStreams(read) => {
-                let done = Done::Streams(read_copy(copy, read)?);
+            Self::ReadStreams { read, first, changed_len_max } => {
+                let done = Done::Streams(read_copy(copy, read, *first, *changed_len_max)?);
                 let len = done.reply_len();
                 Ok((done, len))
             }
