@@ -1,4 +1,4 @@
-//! One try of `XREAD` or `XREADGROUP`. In a bundle it is one step, unless it delivers more than a commit should hold.
+//! One try of `XREAD` or `XREADGROUP`. In a bundle it is one step, unless it delivers a large backlog.
 //! Elsewhere each stream is a register, with a step of its own.
 //!
 //! Unlike a pop, a delivery needs no undo if its client leaves. Its entries stay pending, so others can claim them.
@@ -24,9 +24,13 @@ const SMALLER_COUNTS: [usize; 4] = [10_000, 500, 16, 1];
 /// A read with so many bytes of entries leaves its further streams to the next one.
 const ENOUGH_LEN: usize = VALUES_LEN_MAX / 2;
 
-/// A delivery that has changed so many bytes leaves its further streams to another step. Otherwise a backlog would hold
-/// up the whole bundle, only to meet the limit of a commit.
-const STEP_CHANGED_LEN_MAX: usize = 4 << 20;
+/// A delivery that has changed so many bytes leaves its further streams to another step. That is about what the longest
+/// delivery of one stream changes, so a backlog holds up the bundle no longer than that does.
+const STEP_CHANGED_LEN_MAX: usize = 1 << 20;
+
+/// After a page miss nothing is delivered, so each further stream counts as this. Otherwise each step would fetch the
+/// backlogs of all streams.
+const MISSED_STREAM_LEN: usize = STEP_CHANGED_LEN_MAX / 16;
 
 /// Makes the command for the stream with an index.
 type StreamStep = fn(&StreamRead, usize) -> Result<Command, ParseError>;
@@ -64,11 +68,15 @@ pub(crate) fn read_copy(
     let mut run = |step: StreamStep| -> Replies {
         let mut replies = Vec::new();
         let mut len = 0;
+        let mut missed_len = 0;
         for (index, key) in read.keys.iter().enumerate().skip(first) {
             let reply = Failure::unless_limit(copy.run(key, &step(read, index)?))?;
             len += reply.carried_len();
             replies.push(reply);
-            if len > ENOUGH_LEN || copy.changed_len() > changed_len_max {
+            if copy.has_missed() && read.group.is_some() {
+                missed_len += MISSED_STREAM_LEN;
+            }
+            if len > ENOUGH_LEN || copy.changed_len() + missed_len > changed_len_max {
                 break;
             }
         }
