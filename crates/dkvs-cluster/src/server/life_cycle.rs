@@ -216,7 +216,7 @@ impl ServerCore {
         })
     }
 
-    /// Answers the open requests, and refuses new ones until the [notice](crate::dispatch::stop_notice) ends.
+    /// Answers the open requests, and refuses new ones until the stop notice ends.
     async fn drain(&self, deadline: Instant) {
         let notice = self.net.service().notice.left();
         self.net.finish(deadline).await;

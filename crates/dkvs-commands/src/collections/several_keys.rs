@@ -1,7 +1,7 @@
 //! Commands on collections that name several keys.
 //!
-//! A change is one step on one register. So all its keys must be the same, unless they are [in a
-//! bundle](super::across). A read may take its keys one by one.
+//! A change is one step on one register. So all its keys must be the same, unless they are in a
+//! bundle. A read may take its keys one by one.
 
 use bytes::Bytes;
 

@@ -56,7 +56,7 @@ const HALF_OPEN_MAX: usize = 1_024;
 /// A datagram that belongs to a channel or a handshake.
 #[derive(Debug)]
 pub(crate) enum Arrival<'a> {
-    /// Messages. `is_new_way` is set if this datagram has opened a new channel for [calls](Channels::way) to the
+    /// Messages. `is_new_way` is set if this datagram has opened a new channel for calls to the
     /// sender.
     Sealed { sender: Sender, contents: &'a [u8], is_new_way: bool },
     /// A caller begins a handshake. This answer goes back to it.

@@ -75,7 +75,7 @@ impl Value {
         Head { bytes, len }
     }
 
-    /// The [weight](Entry::weight) of its entry.
+    /// The [weight](BlockEntry::weight) of its entry.
     pub(crate) fn weight(&self, key: &[u8]) -> u64 {
         let pointer_len = if matches!(self, Self::Separated { .. }) { POINTER_LEN } else { 0 };
         BlockEntry::weight(key.len(), pointer_len + self.head().len())

@@ -84,7 +84,7 @@ impl Table {
         &self.file.path
     }
 
-    /// The sum of the entries' [weights](Entry::weight).
+    /// The sum of the entries' [weights](block::BlockEntry::weight).
     pub(crate) fn weight(&self) -> u64 {
         self.footer.weight
     }
