@@ -242,15 +242,9 @@ impl Peers {
                 }
                 Poll::Ready(Ended { end, lane, times_sent, is_busy, deadline })
             }
-            CallState::Waiting(Some(waker)) if waker.will_wake(cx.waker()) => {
-                call.state = CallState::Waiting(Some(waker));
-                Poll::Pending
-            }
-            CallState::Waiting(before) => {
-                call.state = CallState::Waiting(Some(cx.waker().clone()));
-                // Wake the old waker instead of dropping it. Dropping a task's last waker may drop the task, whose
-                // calls would then need the lock that is held here.
-                self.woken.extend(before);
+            CallState::Waiting(mut waker) => {
+                store_waker(&mut waker, cx.waker(), &mut self.woken);
+                call.state = CallState::Waiting(waker);
                 Poll::Pending
             }
             CallState::Over => panic!("a call was asked again after it had ended"),
@@ -374,4 +368,15 @@ impl Peers {
 /// How long a server at this distance may be silent, if a near one may be for `silence`.
 fn allowed(silence: Duration, distance: Duration) -> Duration {
     silence.max(distance / 2 * SILENT_HALF_TRIPS)
+}
+
+/// Notes the task that is being polled as the one to wake.
+pub(super) fn store_waker(stored: &mut Option<Waker>, polled: &Waker, woken: &mut Woken) {
+    if stored.as_ref().is_some_and(|stored| stored.will_wake(polled)) {
+        return;
+    }
+    // Another task's waker is woken instead of dropped. Dropping its last waker may drop that task, whose calls would
+    // then need the lock that is held here. But `will_wake` may also deny the same task, as it does in builds with
+    // several codegen units. That task must not wake itself, or it would never rest.
+    woken.extend(stored.replace(polled.clone()).filter(|before| before.data() != polled.data()));
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::Body;
 use super::call::Woken;
-use super::in_flight::Peers;
+use super::in_flight::{Peers, store_waker};
 use super::link_state::LinkId;
 use super::peer::Peer;
 use crate::link::local::{Reply, Said};
@@ -46,9 +46,7 @@ impl Peers {
     ) -> Result<Option<Vec<Leaving>>, Gone> {
         let (Peer { link, calls, .. }, woken) = self.linked(id)?;
         let link = link.link.as_mut().ok_or(Gone)?;
-        if !link.task.as_ref().is_some_and(|task| task.will_wake(cx.waker())) {
-            woken.extend(link.task.replace(cx.waker().clone()));
-        }
+        store_waker(&mut link.task, cx.waker(), woken);
         if !can_send {
             return Ok(None);
         }
