@@ -281,6 +281,7 @@ fn requests() -> Vec<(Role, Request)> {
         commit_for,
         Action::Reserve { op, hold_ms: 1 },
         Action::ReserveStored { op, hold_ms: 1 },
+        Action::ReserveLong { op, hold_ms: 1 },
         Action::Release(op),
     ];
     let root = PageIds::default().next(0);
@@ -365,7 +366,8 @@ fn requests() -> Vec<(Role, Request)> {
     requests.push((Role::Write, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Spread(Vec::new())))));
     let Request::Client(ClientRequest::Put(plain)) = put(ring, 2) else { panic!("it is a put") };
     requests.push((Role::Write, Request::Client(ClientRequest::ScopedPut(plain, Scoped::default()))));
-    requests.push((Role::Write, Request::Client(ClientRequest::WritePages(write_pages))));
+    requests.push((Role::Write, Request::Client(ClientRequest::WritePages(write_pages.clone()))));
+    requests.push((Role::Write, Request::Client(ClientRequest::WritePagesFor(write_pages, Effect::Job))));
     requests.push((Role::Write, Request::Client(ClientRequest::OutcomesSoFar(op))));
     let barrier = Barrier { ring, owner, since: None, stands_for: CachedGets::default() };
     requests.push((Role::Admin, Request::Client(ClientRequest::Barrier(barrier))));
@@ -418,6 +420,7 @@ fn place(request: &Request) -> usize {
             ClientRequest::Edit(_) => 63,
             ClientRequest::OutcomesSoFar(_) => 65,
             ClientRequest::Barrier(_) => 66,
+            ClientRequest::WritePagesFor(..) => 72,
             ClientRequest::Propose(propose) => match propose.orders[1].action {
                 Action::Read(_) => 30,
                 Action::Change { .. } => 31,
@@ -427,6 +430,7 @@ fn place(request: &Request) -> usize {
                 Action::Commit { .. } => 41,
                 Action::ReserveStored { .. } => 62,
                 Action::CommitFor { .. } => 70,
+                Action::ReserveLong { .. } => 71,
             },
         },
         Request::Admin(request) => match request {
@@ -514,7 +518,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=70), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=72), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

@@ -113,6 +113,7 @@ impl World {
             | ClientRequest::ReadRange(_)
             | ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)
+            | ClientRequest::WritePagesFor(..)
             | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections
             | ClientRequest::Edit(_)

@@ -13,7 +13,7 @@ use crate::register_stage::{play, value};
 use crate::stage::{LONG, Stage, key_of, layout, play_with};
 
 /// Free space at which a server refuses puts, repairs too, and even the deletion of a short value.
-const NO_PUTS: u64 = 200 << 20;
+pub(crate) const NO_PUTS: u64 = 200 << 20;
 const NO_REPAIRS: u64 = 40 << 20;
 const NO_SHORT_DELETES: u64 = 12 << 20;
 
@@ -24,7 +24,7 @@ fn large_list() -> Collection {
     Collection::List((0..5_000).map(|number| format!("{number:096}").into()).collect())
 }
 
-async fn fill(stage: &Stage, servers: &str, free_bytes: u64) {
+pub(crate) async fn fill(stage: &Stage, servers: &str, free_bytes: u64) {
     servers.chars().for_each(|server| stage.disk(server).set_free_bytes(free_bytes));
     // A measurement of free space is valid for a second.
     sleep(Duration::from_millis(1_100)).await;

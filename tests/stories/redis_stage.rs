@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::{Client, WallMs};
+use dkvs_commands::tree::StepLimits;
 use dkvs_redis::Config;
 use dkvs_redis::testing::{ByteStream, Machine, serve};
 use futures::{StreamExt, stream};
@@ -21,6 +22,7 @@ pub(crate) struct Redis(DuplexStream);
 
 struct StoryMachine {
     work_time: Duration,
+    step_limits: StepLimits,
 }
 
 impl Redis {
@@ -30,13 +32,22 @@ impl Redis {
 
     /// Each script takes so long.
     pub(crate) async fn with_work_time(client: &Client<Port>, work_time: Duration) -> Self {
+        Self::with_step_limits(client, work_time, StepLimits::default()).await
+    }
+
+    /// A long step takes `work_time` before each of its requests.
+    pub(crate) async fn with_step_limits(
+        client: &Client<Port>,
+        work_time: Duration,
+        step_limits: StepLimits,
+    ) -> Self {
         client.refresh().await.unwrap();
         let (ours, theirs) = duplex(REPLY_LEN_MAX);
         let connection = Ok((Box::new(theirs) as Box<dyn ByteStream>, address(CALLER)));
         let connections = stream::iter([connection]).chain(stream::pending()).boxed();
         let (config, stop) = (Config { flush: true, ..Config::default() }, CancellationToken::new());
         spawn_local(serve(
-            Arc::new(StoryMachine { work_time }),
+            Arc::new(StoryMachine { work_time, step_limits }),
             address(CLIENT),
             connections,
             client.clone(),
@@ -77,5 +88,9 @@ impl Machine for StoryMachine {
 
     fn work_time(&self) -> Duration {
         self.work_time
+    }
+
+    fn step_limits(&self) -> StepLimits {
+        self.step_limits
     }
 }

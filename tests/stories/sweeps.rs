@@ -13,8 +13,8 @@ use crate::register_stage::play;
 use crate::stage::{Stage, layout};
 
 /// Counts the stored pages, each of which must have all its children.
-fn count_whole_pages(stage: &Stage) -> usize {
-    let entries = stage.disk('A').entries(Keyspace::Pages);
+pub(crate) fn count_whole_pages(stage: &Stage, server: char) -> usize {
+    let entries = stage.disk(server).entries(Keyspace::Pages);
     let pages = Vec::from_iter(entries.into_iter().map(|(_, bytes)| Page::read(bytes).unwrap()));
     let ids: BTreeSet<_> = pages.iter().map(Page::id).collect();
     assert!(pages.iter().flat_map(Page::children).all(|child| ids.contains(&child.id)));
@@ -33,7 +33,7 @@ fn sweeps_that_follow_each_other_overlook_no_page() {
             sleep(Duration::from_millis(50)).await;
             if number % 20 == 0 {
                 // Each change replaces two pages, which may stay for two sweeps of up to three seconds.
-                let count = count_whole_pages(stage);
+                let count = count_whole_pages(stage, 'A');
                 assert!(count <= 21 + 2 * 120, "{count} pages after {number} changes");
             }
         }

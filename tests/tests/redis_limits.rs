@@ -64,15 +64,41 @@ async fn a_long_pop_whose_client_has_left_is_put_back_in_its_order() {
 }
 
 #[tokio::test]
+async fn a_step_that_is_too_large_for_one_proposal_has_its_whole_effect() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let script = "EVAL \"for i = 1, 18 do redis.call('RPUSH', 'k', ('y'):rep(1e6)) end\" 1 k";
+    front_end.select(1).await.check(&[(script, "nil"), ("LLEN k", "18")]).await;
+
+    let mut client = front_end.select(16).await;
+    let pushes = vec![format!("RPUSH k {}", "y".repeat(1_000_000)); 18].join("; ");
+    assert!(last(&mut client, &format!("MULTI; {pushes}; EXEC")).await.ends_with("17, 18]"));
+    client.check(&[("LLEN k", "18")]).await;
+}
+
+#[tokio::test]
+async fn a_command_may_have_megabytes_of_elements_but_no_longer_element() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let [a, b, c] = ["a", "b", "c"].map(|letter| letter.repeat(600_000));
+    for db in [1, 16] {
+        let mut client = front_end.select(db).await;
+        assert_eq!(last(&mut client, &format!("HSET k {a} 1 {b} 2 {c} 3")).await, "3");
+        assert_eq!(last(&mut client, &format!("HMGET k {c} {a}")).await, "[3, 1]");
+        let refusal = last(&mut client, &format!("HSET k short 4 {a} {b}")).await;
+        assert!(refusal.starts_with("ERR arguments exceed"), "{refusal}");
+        assert_eq!(last(&mut client, &format!("HDEL k {a} {b}; HLEN k")).await, "1");
+    }
+}
+
+#[tokio::test]
 async fn any_limit_undoes_a_script_even_under_pcall() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
     let mut client = front_end.select(1).await;
     fill(&mut client, "large", QUEUES[1].1).await;
     let table = [
-        ("large", "for i = 1, 18 do redis.pcall('ZADD', k, 0, ('y'):rep(1e6) .. i) end"),
         ("large", "redis.pcall('ZUNION', 1, k)"),
-        ("small", "for i = 1, 18 do pcall(redis.call, 'RPUSH', k, ('y'):rep(1e6)) end"),
         ("small", "redis.pcall('RPUSH', k, ('y'):rep(2e6))"),
         ("small", "redis.pcall('SET', k, ('y'):rep(2e6))"),
         ("small", "redis.pcall('SETBIT', k, 1e7, 1)"),
@@ -105,7 +131,6 @@ async fn any_limit_discards_a_transaction() {
     let mut client = front_end.select(1).await;
     let long = |len: usize| "y".repeat(len);
     let table = [
-        vec![format!("RPUSH k {}", long(1_000_000)); 18].join("; "),
         format!("RPUSH k {}", long(2 << 20)),
         format!("SET k {}", long(2 << 20)),
         format!("SET other {}", long(2 << 20)),

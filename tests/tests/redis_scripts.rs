@@ -74,6 +74,25 @@ async fn a_script_beyond_its_key_or_its_limits_has_no_effect() {
 }
 
 #[tokio::test]
+async fn a_script_goes_on_while_it_works_on_data_and_until_it_is_killed() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let (mut busy, mut other) = (front_end.select(16).await, front_end.select(17).await);
+    let laborious =
+        "for i = 1, 12 do redis.call('incr', 'n') local _ = ('x'):rep(8e6) end return redis.call('get', 'n')";
+    assert_eq!(busy.ask(&eval(laborious, "0")).await, "12");
+    assert!(other.ask("SCRIPT KILL").await.starts_with("NOTBUSY"));
+
+    let endless = "while true do pcall(redis.call, 'incr', 'n') local _ = ('x'):rep(8e6) end";
+    busy.send(format!("{}\r\n", eval(endless, "0"))).await;
+    while other.ask("SCRIPT KILL").await != "OK" {
+        other.check(&[("SET other 1", "OK")]).await;
+    }
+    assert!(busy.reply().await.starts_with("ERR Script killed by user"));
+    busy.check(&[("INCR n", "13")]).await;
+}
+
+#[tokio::test]
 async fn endless_scripts_keep_no_other_key_waiting() {
     const ENDLESS: usize = 250;
     let cluster = Cluster::start(Plan::of(3)).await;

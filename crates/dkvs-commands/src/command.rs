@@ -211,7 +211,7 @@ impl Command {
     /// Whether no register can hold that value, so that there is no use in sending the command.
     #[must_use]
     pub fn is_too_long(&self) -> bool {
-        self.carried_len() > VALUE_LEN_MAX
+        self.carried_len() > VALUE_LEN_MAX && !matches!(self, Self::Collection(it) if it.has_long_arguments())
     }
 
     /// The value that it stores as a whole.

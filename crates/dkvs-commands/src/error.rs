@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 /// The limit for a reply that a client makes of the pages of a large collection.
 pub(crate) const LONG_REPLY_LEN_MAX: usize = 64 << 20;
 
+/// Most bytes that a command of a long step holds in one piece: its arguments, its sources, its result or its reply.
+pub(crate) const LONG_STEP_LEN_MAX: usize = 256 << 20;
+
 /// The end of each refusal for several keys.
 pub const SEVERAL_KEYS_CURE: &str = "for several keys in one step, use database 16 (any of 16 to 31), or start all \
                                      servers with --redis-db0 bundle";
@@ -82,13 +85,13 @@ pub enum CommandError {
     CollectionFull,
     /// The arguments of a command on a collection are longer than a value may be.
     #[error(
-        "ERR arguments exceed maximum allowed size (1 MiB): send fewer or shorter elements in each command"
+        "ERR arguments exceed maximum allowed size (1 MiB for an element or a stream's entry): send shorter ones"
     )]
     ArgumentsTooLong,
     /// One command or transaction would write too much.
     #[error(
-        "ERR change exceeds maximum allowed size (16 MiB of pages; 4 MiB of commands below protocol 12): make it in \
-         several steps"
+        "ERR change exceeds maximum allowed size (256 MiB for a stored result; 16 MiB below protocol 17, or outside \
+         the Redis port): make it in several steps"
     )]
     ChangeTooLarge,
     /// One command or transaction would read too many pages.
@@ -96,7 +99,8 @@ pub enum CommandError {
     ReadTooLarge,
     /// A reply with elements of a large collection would be too long.
     #[error(
-        "ERR reply exceeds maximum allowed size (64 MiB): ask for a range or a smaller COUNT, or use HSCAN, SSCAN or ZSCAN"
+        "ERR reply exceeds maximum allowed size (256 MiB; 64 MiB below protocol 17, or for a key that merges): ask for a \
+         range or a smaller COUNT, or use HSCAN, SSCAN or ZSCAN"
     )]
     LongReplyTooLong,
     /// The command needs a large collection as one value.

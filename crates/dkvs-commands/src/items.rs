@@ -19,7 +19,7 @@ use dkvs_core::register::VALUE_LEN_MAX;
 use dkvs_proto::wire;
 use serde::{Deserialize, Serialize};
 
-use crate::error::CommandError;
+use crate::error::{CommandError, LONG_STEP_LEN_MAX};
 
 /// Any flat collection fits as a whole. Only repeated elements can make a reply longer.
 pub(crate) const ITEMS_LEN_MAX: usize = 2 * VALUE_LEN_MAX;
@@ -86,9 +86,15 @@ impl Items {
         writer.extend(items).map(|()| writer.finish())
     }
 
-    /// Packs the arguments of a command.
+    /// Packs the arguments of a command, of which none may be longer than an element.
     pub(crate) fn arguments<'a>(items: impl IntoIterator<Item = Item<'a>>) -> Result<Self, CommandError> {
-        Self::pack(items).map_err(|_| CommandError::ArgumentsTooLong)
+        let mut writer = ItemWriter::new(LONG_STEP_LEN_MAX);
+        for item in items {
+            if matches!(item, Item::Bulk(word) if word.len() > VALUE_LEN_MAX) || writer.push(item).is_err() {
+                return Err(CommandError::ArgumentsTooLong);
+            }
+        }
+        Ok(writer.finish())
     }
 
     pub(crate) fn of_words(words: &[Bytes]) -> Result<Self, CommandError> {

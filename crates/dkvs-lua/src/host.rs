@@ -1,6 +1,8 @@
 //! How a script's commands leave the sandbox.
 
 use std::cell::RefCell;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use dkvs_resp::Reply;
@@ -25,6 +27,18 @@ pub trait Host {
     #[doc(hidden)]
     fn has_page_miss(&self) -> bool {
         false
+    }
+
+    /// In a long step, the flag with which another thread ends the script.
+    #[doc(hidden)]
+    fn cancellation(&self) -> Option<Arc<AtomicBool>> {
+        None
+    }
+
+    /// A measure of the replies to the script's commands on data, in bytes. Each such command adds to it.
+    #[doc(hidden)]
+    fn data_len(&self) -> usize {
+        0
     }
 }
 
@@ -52,8 +66,12 @@ impl HostLink {
         host: &mut dyn Host,
         run: impl FnOnce() -> mlua::Result<T>,
     ) -> mlua::Result<T> {
+        let cancellation = host.cancellation();
+        let is_long = cancellation.is_some();
+        meter.cancel_with(cancellation);
         lua.scope(|scope| {
-            let serve = scope.create_function_mut(|_, ()| {
+            let serve = scope.create_function_mut(|lua, ()| {
+                let data_len = host.data_len();
                 self.answer.replace(self.request.take().map(|request| match request {
                     Request::Call(words) => host.call(&words),
                     Request::IsAllowed(words) => {
@@ -62,6 +80,9 @@ impl HostLink {
                 }));
                 if host.has_page_miss() {
                     meter.limit_after_page_miss();
+                } else if is_long && host.data_len() > data_len {
+                    meter.renew(host.data_len());
+                    lua.set_memory_limit(meter.memory_bytes_max())?;
                 }
                 Ok(())
             })?;

@@ -6,8 +6,13 @@
 //!
 //! Some single instructions take time in proportion to the heap, such as `..` and `<` on long strings, or a lookup
 //! among colliding keys. A limit on the thread's CPU time backs the steps up for those.
+//!
+//! In a *long step* the steps and the time begin anew after each command on data, and all limits grow with the data
+//! that commands have returned. So a script on a million keys ends only at its host's limit, and a mere loop soon.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -18,6 +23,9 @@ const STEPS_AFTER_MISS_MIN: usize = 100_000;
 pub(crate) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// Lua's heap, with garbage that is not collected yet.
 pub(crate) const MEMORY_BYTES_MAX: usize = 64 << 20;
+const LONG_MEMORY_BYTES_MAX: usize = 1 << 30;
+/// A long step gets each limit once more for so many bytes of replies.
+const DATA_LEN_PER_ALLOWANCE: usize = 1 << 20;
 
 /// Instructions between two looks at the clock. They are few because each may be a slow one.
 pub(crate) const HOOK_INSTRUCTIONS: u16 = 8;
@@ -42,6 +50,9 @@ pub(crate) struct Meter {
     next_cpu_check: Cell<Instant>,
     cpu_time_max: Duration,
     cpu_deadline: Cell<Option<Duration>>,
+    /// How many times the usual limits it has.
+    allowances: Cell<u32>,
+    cancellation: RefCell<Option<Arc<AtomicBool>>>,
     reason: RefCell<Option<String>>,
     has_passed_limit: Cell<bool>,
 }
@@ -55,6 +66,8 @@ impl Meter {
             next_check_steps: Cell::new(0),
             next_cpu_check: Cell::new(Instant::now()),
             cpu_deadline: Cell::new(None),
+            allowances: Cell::new(1),
+            cancellation: RefCell::new(None),
             reason: RefCell::new(None),
             has_passed_limit: Cell::new(false),
         }
@@ -67,6 +80,28 @@ impl Meter {
         self.next_check_steps.set(0);
         self.next_cpu_check.set(Instant::now() + UNTIMED);
         self.cpu_deadline.set(None);
+        self.allowances.set(1);
+        self.cancellation.take();
+    }
+
+    /// Lets another thread end the run.
+    pub(crate) fn cancel_with(&self, cancellation: Option<Arc<AtomicBool>>) {
+        self.cancellation.replace(cancellation);
+    }
+
+    /// Follows each command of a long step. `data_len` are the bytes of all its replies so far.
+    pub(crate) fn renew(&self, data_len: usize) {
+        let allowances = u16::try_from(1 + data_len / DATA_LEN_PER_ALLOWANCE).unwrap_or(u16::MAX);
+        self.allowances.set(allowances.into());
+        self.steps.set(0);
+        self.steps_max.set(STEPS_MAX.saturating_mul(allowances.into()));
+        self.next_check_steps.set(CHECK_STEPS);
+        self.next_cpu_check.set(Instant::now() + UNTIMED);
+        self.cpu_deadline.set(None);
+    }
+
+    pub(crate) fn memory_bytes_max(&self) -> usize {
+        MEMORY_BYTES_MAX.saturating_mul(self.allowances.get() as usize).min(LONG_MEMORY_BYTES_MAX)
     }
 
     /// Limits the steps until the next command after a [page miss](crate::Host::has_page_miss). The run may double its
@@ -91,7 +126,7 @@ impl Meter {
 
     /// Charges for bytes that are about to be read or copied.
     pub(crate) fn charge_bytes(&self, len: usize) -> Result<(), Stopped> {
-        if len > MEMORY_BYTES_MAX {
+        if len > self.memory_bytes_max() {
             return Err(self.stop_for_memory());
         }
         self.charge(len.div_ceil(BYTES_PER_STEP))
@@ -111,7 +146,7 @@ impl Meter {
     }
 
     pub(crate) fn stop_for_memory(&self) -> Stopped {
-        self.stop_at_limit(format_args!("{} MiB of memory", MEMORY_BYTES_MAX >> 20))
+        self.stop_at_limit(format_args!("{} MiB of memory", self.memory_bytes_max() >> 20))
     }
 
     /// The error for the client, if the run was stopped.
@@ -138,15 +173,19 @@ impl Meter {
         if self.reason.borrow().is_some() {
             return Err(Stopped);
         }
+        if self.cancellation.borrow().as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+            return Err(self.stop("ERR the script was cancelled".into()));
+        }
         if self.steps.get() > self.steps_max.get() {
             return Err(self.stop_at_limit(format_args!("{} steps", self.steps_max.get())));
         }
         let now = Instant::now();
         if now >= self.next_cpu_check.get() {
             let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-            let deadline = self.cpu_deadline.get().unwrap_or(used + self.cpu_time_max);
+            let time_max = self.cpu_time_max.saturating_mul(self.allowances.get());
+            let deadline = self.cpu_deadline.get().unwrap_or(used + time_max);
             let Some(left) = deadline.checked_sub(used) else {
-                return Err(self.stop_at_limit(format_args!("{:?} of CPU time", self.cpu_time_max)));
+                return Err(self.stop_at_limit(format_args!("{time_max:?} of CPU time")));
             };
             self.cpu_deadline.set(Some(deadline));
             self.next_cpu_check.set(now + left);
@@ -169,7 +208,7 @@ impl<'a> Buffer<'a> {
 
     pub(crate) fn put(&mut self, bytes: &[u8]) -> Result<(), Stopped> {
         self.meter.charge_bytes(bytes.len())?;
-        if self.bytes.len() + bytes.len() > MEMORY_BYTES_MAX {
+        if self.bytes.len() + bytes.len() > self.meter.memory_bytes_max() {
             return Err(self.meter.stop_for_memory());
         }
         self.bytes.extend_from_slice(bytes);

@@ -82,7 +82,8 @@ impl Vm {
     /// Prepares for the next run. `None` if the VM holds too much memory, be it in compiled scripts or in stacks.
     pub(crate) fn recycle(self) -> Option<Self> {
         self.state.thrown.take();
-        if self.lua.used_memory() > IDLE_BYTES_MAX || self.compiled.len() >= COMPILED_MAX {
+        let has_grown = self.meter().memory_bytes_max() > MEMORY_BYTES_MAX;
+        if has_grown || self.lua.used_memory() > IDLE_BYTES_MAX || self.compiled.len() >= COMPILED_MAX {
             return None;
         }
         Some(self)

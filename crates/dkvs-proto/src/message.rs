@@ -156,6 +156,7 @@ impl Request {
                 | ClientRequest::ReadRange(_)
                 | ClientRequest::ReadPages(_)
                 | ClientRequest::WritePages(_)
+                | ClientRequest::WritePagesFor(..)
                 | ClientRequest::LargestCollections
                 | ClientRequest::Propose(_)
                 | ClientRequest::ListRegisters { .. }
@@ -222,6 +223,7 @@ impl Request {
                 | ClientRequest::ReadRange(_)
                 | ClientRequest::ReadPages(_)
                 | ClientRequest::WritePages(_)
+                | ClientRequest::WritePagesFor(..)
                 | ClientRequest::OutcomesSoFar(_)
                 | ClientRequest::LargestCollections
                 | ClientRequest::ReadMany(_)

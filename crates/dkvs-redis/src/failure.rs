@@ -15,6 +15,10 @@ use dkvs_metrics::Outcome;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
+/// The errors of the kind [`FailureKind::Oversized`].
+const OVERSIZED: [CommandError; 3] =
+    [CommandError::ChangeTooLarge, CommandError::ReadTooLarge, CommandError::LongReplyTooLong];
+
 /// An error reply.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Failure {
@@ -30,6 +34,10 @@ pub(crate) enum FailureKind {
     Invalid,
     /// Redis would have done it. Many libraries swallow errors, so these are counted and logged.
     Refused(RefusalReason),
+    /// A limit of a short step, which a long one may not have.
+    Oversized,
+    /// A long step holds its register, and it may succeed afterwards.
+    Held,
     /// A bundle has no space. That is counted as a limit, but libraries know the reply from a full Redis.
     BundleFull,
     /// A disk is full, or some memory that has a setting.
@@ -152,33 +160,43 @@ impl Failure {
 
     /// How the metrics of operations count it.
     pub(crate) fn outcome(&self) -> Outcome {
-        use FailureKind::{BundleFull, Conflict, Invalid, NoSpace, Refused, Unavailable, Unknown};
+        use FailureKind::{
+            BundleFull, Conflict, Held, Invalid, NoSpace, Oversized, Refused, Unavailable, Unknown,
+        };
         match self.kind {
-            Invalid | Refused(_) => Outcome::Refused,
-            BundleFull | NoSpace | Conflict | Unavailable => Outcome::Unavailable,
+            Invalid | Refused(_) | Oversized => Outcome::Refused,
+            BundleFull | NoSpace | Conflict | Held | Unavailable => Outcome::Unavailable,
             Unknown => Outcome::Unknown,
         }
     }
 
     /// Why the command has failed, if Redis would have done it.
     pub(crate) fn refusal(&self) -> Option<RefusalReason> {
-        use FailureKind::{BundleFull, Conflict, Invalid, NoSpace, Refused, Unavailable, Unknown};
+        use FailureKind::{
+            BundleFull, Conflict, Held, Invalid, NoSpace, Oversized, Refused, Unavailable, Unknown,
+        };
         match self.kind {
             Refused(reason) => Some(reason),
-            BundleFull => Some(RefusalReason::Limit),
-            Invalid | NoSpace | Conflict | Unavailable | Unknown => None,
+            BundleFull | Oversized => Some(RefusalReason::Limit),
+            Invalid | NoSpace | Conflict | Held | Unavailable | Unknown => None,
         }
     }
 
     /// Whether the command may succeed if it is simply repeated. A full disk needs an operator.
     pub(crate) fn may_pass(&self) -> bool {
-        matches!(self.kind, FailureKind::Conflict | FailureKind::Unavailable | FailureKind::Unknown)
+        matches!(
+            self.kind,
+            FailureKind::Conflict | FailureKind::Held | FailureKind::Unavailable | FailureKind::Unknown
+        )
     }
 
     /// Whether it is a limit of DKVS: a size, an amount of work, or the one key of a step. Programs that were written
     /// for Redis do not expect such an error, so it undoes their whole script or transaction.
     pub(crate) fn is_limit(&self) -> bool {
-        matches!(self.kind, FailureKind::Refused(RefusalReason::Limit | RefusalReason::SeveralKeys))
+        matches!(
+            self.kind,
+            FailureKind::Oversized | FailureKind::Refused(RefusalReason::Limit | RefusalReason::SeveralKeys)
+        )
     }
 
     /// Makes a failure of a reply that reports a [limit](Self::is_limit), and passes any other.
@@ -206,6 +224,7 @@ impl From<CommandError> for Failure {
     fn from(error: CommandError) -> Self {
         let kind = match error.refusal() {
             _ if error == CommandError::BundleFull => FailureKind::BundleFull,
+            _ if OVERSIZED.contains(&error) => FailureKind::Oversized,
             Some(reason) => FailureKind::Refused(reason),
             None => FailureKind::Invalid,
         };
@@ -215,6 +234,9 @@ impl From<CommandError> for Failure {
 
 impl From<ParseError> for Failure {
     fn from(error: ParseError) -> Self {
+        if let ParseError::Argument(error) = error {
+            return error.into();
+        }
         Self::new(error.refusal().map_or(FailureKind::Invalid, FailureKind::Refused), error.to_string())
     }
 }
@@ -229,6 +251,9 @@ impl From<Error> for Failure {
             Error::Unavailable(report) if report.has_full_disk() => {
                 Self::new(FailureKind::NoSpace, format!("OOM {report}"))
             }
+            Error::Unavailable(report) if report.is_held() => {
+                Self::new(FailureKind::Held, format!("TRYAGAIN {error}"))
+            }
             Error::Unavailable(report) if report.kind == QuorumKind::Read => {
                 unavailable(format!("CLUSTERDOWN {report}"))
             }
@@ -240,12 +265,13 @@ impl From<Error> for Failure {
             Error::Refused { .. } if error.kind() == ErrorKind::Overloaded => {
                 unavailable(format!("TRYAGAIN {error}"))
             }
-            // The library has no variant for a proposer that has found a bundle full.
-            Error::Usage(text) if *text == CommandError::BundleFull.to_string() => {
-                CommandError::BundleFull.into()
+            // The errors of a command come as its reply. So the library has objected to a key, a value or a commit. It
+            // has no variants for that.
+            Error::Usage(text) => {
+                let mut known = OVERSIZED.into_iter().chain([CommandError::BundleFull]);
+                let is_meant = |known: &CommandError| known.to_string().trim_start_matches("ERR ") == text;
+                known.find(is_meant).map_or_else(|| Self::limit(text), Self::from)
             }
-            // The errors of a command come as its reply. So the library has objected to a key, a value or a commit.
-            Error::Usage(_) => Self::limit(error),
             Error::Refused { .. } | Error::Siblings(_) | Error::TooManySiblings { .. } => Self::other(error),
         }
     }

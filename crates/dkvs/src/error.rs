@@ -265,6 +265,13 @@ impl QuorumReport {
         self.kind == QuorumKind::NotSent || self.owners.iter().any(|(_, report)| is_busy(report))
     }
 
+    /// Whether a long step holds the register, so that the change may succeed afterwards.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.owners.iter().any(|(_, report)| matches!(report, OwnerReport::Failed(why) if why == HELD))
+    }
+
     /// Whether a server refused a write because its disk is full.
     #[must_use]
     pub fn has_full_disk(&self) -> bool {
@@ -332,6 +339,9 @@ impl fmt::Display for Seconds {
 const DISK_FULL: &str = "disk full";
 
 const CORRUPT: &str = "its copy of the key is corrupt, and being repaired from the other owners";
+
+/// The reason of a proposer whose register is reserved for long.
+pub(crate) const HELD: &str = "a long script or transaction holds the key";
 
 /// The reason of a server that sheds load.
 pub(crate) const OVERLOADED: &str = "overloaded";

@@ -779,7 +779,7 @@ fn every_message_has_a_vector() {
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
-        ("client_request", Kind::ClientRequest, "", 21),
+        ("client_request", Kind::ClientRequest, "", 22),
         ("client_answer", Kind::ClientAnswer, "", 17),
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 22),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 8),

@@ -135,6 +135,7 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
             | ClientRequest::CheckContext { .. }
             | ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)
+            | ClientRequest::WritePagesFor(..)
             | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections,
         )

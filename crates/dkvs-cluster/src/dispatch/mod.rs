@@ -44,7 +44,7 @@ use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, List, Listed, Put, Read, ReadMany,
 };
 use dkvs_proto::message::range::ReadRange;
-use dkvs_proto::message::register::{Propose, ReadRegisters};
+use dkvs_proto::message::register::{Effect, Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Refusal, Request};
@@ -184,7 +184,8 @@ impl Dispatcher {
             ClientRequest::ListRegisters { list, db } => self.list_registers(list, db, reply),
             ClientRequest::ReadRegisters(read) => self.read_registers(read, reply),
             ClientRequest::ReadPages(read) => self.read_pages(read, reply),
-            ClientRequest::WritePages(write) => self.write_pages(write, reply),
+            ClientRequest::WritePages(write) => self.write_pages(write, Effect::Put, reply),
+            ClientRequest::WritePagesFor(write, effect) => self.write_pages(write, effect, reply),
             ClientRequest::LargestCollections => self.largest_collections(reply),
 
             // Barriers and watches cover both kinds, and the front end neither.
@@ -215,6 +216,7 @@ impl Dispatcher {
             ClientRequest::FrontEnd(_) | ClientRequest::CheckContext { .. } => Ok(()),
             ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)
+            | ClientRequest::WritePagesFor(..)
             | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections => self.registers.check(),
         }

@@ -7,7 +7,7 @@ use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure, List};
 use dkvs_proto::message::pages::{LARGEST_MAX, ReadPages, WritePages};
-use dkvs_proto::message::register::{Outcome, Propose, ReadRegisters, RegisterAsk};
+use dkvs_proto::message::register::{Effect, Outcome, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::{RecordKind, ReplicaError};
@@ -101,10 +101,10 @@ impl Dispatcher {
         self.answer_client(reply, async move { registers.read_pages(read).await.map(ClientAnswer::Pages) });
     }
 
-    pub(super) fn write_pages(&self, write: WritePages, reply: ClientReply) {
+    pub(super) fn write_pages(&self, write: WritePages, effect: Effect, reply: ClientReply) {
         let registers = self.registers.clone();
         self.answer_client(reply, async move {
-            registers.write_pages(write).await.map(|()| ClientAnswer::PagesWritten)
+            registers.write_pages(write, effect).await.map(|()| ClientAnswer::PagesWritten)
         });
     }
 

@@ -32,7 +32,8 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | ClientRequest::ScopedPut(..)
             | ClientRequest::Edit(_)
             | ClientRequest::OutcomesSoFar(_)
-            | ClientRequest::WritePages(_),
+            | ClientRequest::WritePages(_)
+            | ClientRequest::WritePagesFor(..),
         ) => Role::Write,
         Request::Client(ClientRequest::FrontEnd(ask)) if ask.is_publish() => Role::Write,
         Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Activity)) => Role::Admin,
@@ -47,6 +48,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
                 | Action::CommitFor { .. }
                 | Action::Reserve { .. }
                 | Action::ReserveStored { .. }
+                | Action::ReserveLong { .. }
                 | Action::Release(_) => Role::Write,
                 Action::Settle => Role::Server,
             };

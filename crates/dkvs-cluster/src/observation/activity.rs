@@ -71,6 +71,7 @@ impl Activity {
             | ClientRequest::CheckContext { .. }
             | ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)
+            | ClientRequest::WritePagesFor(..)
             | ClientRequest::LargestCollections
             | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::Barrier(_) => {}

@@ -42,6 +42,7 @@ impl ClientReply {
             | ClientRequest::CheckContext { .. }
             | ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)
+            | ClientRequest::WritePagesFor(..)
             | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections
             | ClientRequest::FrontEnd(_) => None,
@@ -114,7 +115,13 @@ pub(crate) fn is_foreground(request: &ClientRequest) -> bool {
     if let ClientRequest::ReadPages(read) = request {
         return !read.prefetch.is_empty();
     }
-    !matches!(request, ClientRequest::FrontEnd(_) | ClientRequest::Watch(_) | ClientRequest::WritePages(_))
+    !matches!(
+        request,
+        ClientRequest::FrontEnd(_)
+            | ClientRequest::Watch(_)
+            | ClientRequest::WritePages(_)
+            | ClientRequest::WritePagesFor(..)
+    )
 }
 
 fn outcome(operation: Operation, answer: &ClientAnswer) -> Outcome {

@@ -144,7 +144,8 @@ impl Combination {
         for value in values {
             // Opening a source is work too, however short it is.
             len += value.map_or(0, |value| value.bytes.len() + size_of::<Table<'_>>());
-            if len > SOURCES_LEN_MAX {
+            // A bundle has counted its sources, and has its own limit for them.
+            if len > SOURCES_LEN_MAX && self.full_counts.is_empty() {
                 return Err(CommandError::TooMuchWork);
             }
             tables.push(Table::of(value, self.kinds())?.checked()?);

@@ -1,7 +1,7 @@
 //! All commands on collections in one type.
 
 use bytes::Bytes;
-use dkvs_core::register::Kind;
+use dkvs_core::register::{Kind, VALUE_LEN_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::combine::Combination;
@@ -124,8 +124,24 @@ impl CollectionCommand {
         self.for_stream().is_some_and(StreamCommand::needs_time)
     }
 
+    /// Whether it has so many elements that no message takes it. Only a long step can run it then.
+    pub(crate) fn has_long_arguments(&self) -> bool {
+        let takes_many = matches!(
+            &*self.operation,
+            Operation::Hash(HashCommand::GetMany(_) | HashCommand::Set { .. } | HashCommand::Delete(_))
+                | Operation::List(ListCommand::Push { .. })
+                | Operation::Set(SetCommand::HasMany(_) | SetCommand::Add(_) | SetCommand::Remove(_))
+                | Operation::SortedSet(
+                    SortedSetCommand::Scores(_) | SortedSetCommand::Add(..) | SortedSetCommand::Remove(_)
+                )
+                | Operation::Stream(StreamCommand::Delete(_) | StreamCommand::Acknowledge(..))
+        );
+        takes_many && self.carried_len() > VALUE_LEN_MAX
+    }
+
     pub(crate) fn class(&self) -> Class {
         match &*self.operation {
+            _ if self.has_long_arguments() => Class::Long,
             Operation::Hash(command) => command.class(),
             Operation::List(command) => command.class(),
             Operation::Set(command) => command.class(),
@@ -151,6 +167,9 @@ impl CollectionCommand {
 
     pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
         let seed = self.seed;
+        if self.has_long_arguments() && pager.is_none_or(|pager| pager.long_run.is_none()) {
+            return Err(CommandError::ChangeTooLarge);
+        }
         let budget = WorkBudget(pager);
         budget.spend_bytes(self.carried_len())?;
         if let Some(value) = &slot.value

@@ -24,8 +24,6 @@ pub(crate) struct Draft<'a> {
     /// The new flat value or descriptor. `Some(None)` if the last element is gone.
     written: Option<Option<Bytes>>,
     keeps_expiry: bool,
-    /// Whether the cluster has pages, so that a flat result may be longer than a stored value.
-    has_pages: bool,
 }
 
 impl Draft<'_> {
@@ -42,13 +40,7 @@ impl Draft<'_> {
             None => Table::of(slot.value.as_ref(), kinds)?,
         };
         let kind = table.kind();
-        let mut draft = Draft {
-            table,
-            budget: WorkBudget(pager),
-            written: None,
-            keeps_expiry: true,
-            has_pages: pager.is_some(),
-        };
+        let mut draft = Draft { table, budget: WorkBudget(pager), written: None, keeps_expiry: true };
         let reply = command(&mut draft)?;
         if let Some(bytes) = draft.written {
             let expires = if draft.keeps_expiry { slot.expires() } else { None };
@@ -109,6 +101,13 @@ impl Draft<'_> {
     }
 
     fn write(&mut self, edit: TableEdit<'_>) -> Result<(), CommandError> {
+        // A stream's record is longer than the entry in it.
+        let is_too_long =
+            |(_, element): &(usize, Element<'_>)| element.name.len() + element.value.len() > VALUE_LEN_MAX;
+        if self.table.kind() != Kind::STREAM && edit.added.iter().any(is_too_long) {
+            return Err(CommandError::ArgumentsTooLong);
+        }
+        let flat_len_max = self.budget.0.map(|pager| pager.unless_long(UNPAGED_LEN_MAX));
         let written = match self.table {
             Table::Paged(set) if set.kind == Kind::SORTED_SET && edit.added.is_empty() => {
                 remove_ranks(set, edit.removed)
@@ -116,9 +115,11 @@ impl Draft<'_> {
             Table::Paged(paged) => paged.apply(edit),
             // Merges may leave a quorum key beyond the limit, and it must be able to shrink.
             Table::Flat(flat) if edit.added.is_empty() => edit.apply(flat, usize::MAX),
-            Table::Flat(flat) if !self.has_pages => edit.apply(flat, VALUE_LEN_MAX),
-            Table::Flat(flat) => match edit.apply(flat, UNPAGED_LEN_MAX) {
-                Err(CommandError::CollectionTooLong) => Err(CommandError::ChangeTooLarge),
+            // With pages, a flat result may be longer than a stored value.
+            Table::Flat(flat) => match edit.apply(flat, flat_len_max.unwrap_or(VALUE_LEN_MAX)) {
+                Err(CommandError::CollectionTooLong) if flat_len_max.is_some() => {
+                    Err(CommandError::ChangeTooLarge)
+                }
                 written => written,
             },
         };

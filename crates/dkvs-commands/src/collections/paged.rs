@@ -145,7 +145,7 @@ impl<'a> Paged<'a> {
 
     /// Fails if one command may not read all elements.
     pub(super) fn check_whole_pass(&self) -> Result<(), CommandError> {
-        if self.tree.is_longer(&(0..self.len()), READ_LEN_MAX) {
+        if self.tree.is_longer(&(0..self.len()), self.pager.unless_long(READ_LEN_MAX)) {
             Err(CommandError::ReadTooLarge)
         } else {
             Ok(())

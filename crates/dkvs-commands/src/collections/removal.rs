@@ -6,7 +6,7 @@
 //! ```
 //! There are two ways to change the half by name, and a removal takes the cheaper one. It *looks up* the members that
 //! go, which copies up to a leaf for each. Or it cuts off that whole half, and *rebuilds* it from the members that
-//! stay, without reading the others. So a removal is too large only if many members go and many stay.
+//! stay, without reading the others. So a removal needs a long step only if many members go and many stay.
 
 use std::ops::Range;
 
@@ -59,7 +59,7 @@ pub(super) fn remove_ranks(
 
 /// The positions of the second entries, by which names are found, for the members with these ascending ranks.
 fn find_by_name(set: &Paged<'_>, ranks: &[Range<usize>]) -> Result<Vec<Range<usize>>, CommandError> {
-    if count(ranks) > LOOKUPS_MAX {
+    if count(ranks) > set.pager.unless_long(LOOKUPS_MAX) {
         return Err(CommandError::ChangeTooLarge);
     }
     let mut members = Vec::new();

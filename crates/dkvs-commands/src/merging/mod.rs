@@ -52,7 +52,7 @@ impl Command {
             }
             Self::String(StringCommand::GetEx(_)) => true,
             Self::String(_) | Self::Bits(_) => self.class() == Class::Read,
-            Self::Collection(command) => command.merges(),
+            Self::Collection(command) => command.merges() && !command.has_long_arguments(),
             Self::Create(_)
             | Self::FetchTimed
             | Self::FetchStored

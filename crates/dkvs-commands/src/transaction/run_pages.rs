@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dkvs_proto::page::{Page, PageId, PageIds, total_len};
 
-use crate::tree::{PageCache, PageLimits, PageMap, PageSource};
+use crate::tree::{LongRun, PageCache, PageLimits, PageMap, PageSource};
 
 /// So many runs with a page miss are normal for commands that do not depend on each other.
 const MISSED_RUNS_USUAL: u32 = 2;
@@ -49,6 +49,9 @@ pub struct RunPages {
     pub(super) read: RefCell<PageMap>,
     /// The rest of the budget, in bytes of pages. `None` once the run is over budget.
     work_left: Cell<Option<usize>>,
+    /// The most commands of one transaction, if it can go on as a long step.
+    pub(super) commands_max: Option<usize>,
+    pub(super) long_run: Option<LongRun>,
 }
 
 impl RunPages {
@@ -60,13 +63,36 @@ impl RunPages {
         ids: Option<PageIds>,
         limits: PageLimits,
     ) -> Self {
-        Self { fetched, cache, ids, limits, read: RefCell::default(), work_left: Cell::new(Some(usize::MAX)) }
+        Self {
+            fetched,
+            cache,
+            ids,
+            limits,
+            read: RefCell::default(),
+            work_left: Cell::new(Some(usize::MAX)),
+            commands_max: None,
+            long_run: None,
+        }
     }
 
     /// Gives a run on an event loop a budget of work, in bytes of pages.
     #[must_use]
     pub fn with_work_max(self, len: usize) -> Self {
         Self { work_left: Cell::new(Some(len)), ..self }
+    }
+
+    /// Ends a transaction as too large once its runs have had about so many commands. Its caller makes it a long step.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_commands_max(self, count: usize) -> Self {
+        Self { commands_max: Some(count / (self.fetched.missed_runs as usize + 1)), ..self }
+    }
+
+    /// Makes it a long run.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_long_run(self, long_run: LongRun) -> Self {
+        Self { long_run: Some(long_run), ..self }
     }
 
     /// Whether the run has needed more work than that. Its result then means nothing.
@@ -96,6 +122,9 @@ impl RunPages {
     }
 
     fn find(&self, id: PageId) -> Option<Page> {
+        if self.long_run.is_some() {
+            return self.cache.as_ref()?.page(id);
+        }
         let mut read = self.read.borrow_mut();
         if let Some(page) = read.page(id) {
             return Some(page);

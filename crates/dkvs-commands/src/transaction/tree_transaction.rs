@@ -1,8 +1,9 @@
 //! The pages of one run in a client: it runs commands on values that may be trees, and makes the commit of the new
 //! pages.
 //!
-//! That is a [page commit](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the commands. The
-//! values themselves are the caller's, usually a [`WorkingCopy`](super::WorkingCopy).
+//! That is a [page commit](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the commands. A
+//! long run with many new pages uploads them, and commits only their descriptor. The values themselves are the
+//! caller's, usually a [`WorkingCopy`](super::WorkingCopy).
 
 use dkvs_core::register::Value;
 use dkvs_proto::message::register::Effect;
@@ -18,10 +19,11 @@ use crate::command::Command;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, Pager};
+use crate::tree::{CHANGE_LEN_MAX, LongRun, PageLimits, PageMap, Pager};
 
 /// A run drops the new pages that later commands have replaced, once they may have this many bytes.
 const SCRATCH_LEN_MAX: usize = 1 << 20;
+const SCRATCH_LEN_PER_KEY: usize = 128;
 
 /// One run of a transaction.
 #[derive(Default)]
@@ -45,6 +47,8 @@ pub struct TreeTransaction<'a> {
 pub struct Changes {
     page_commit: Option<Box<PageCommit>>,
     replay: ReplayLog,
+    /// Whether the owners have all pages already.
+    is_uploaded: bool,
     /// The greatest effect of the run's transactions. Without it, a full disk goes by the collection's size.
     #[doc(hidden)]
     pub effect: Option<Effect>,
@@ -119,8 +123,21 @@ impl<'a> TreeTransaction<'a> {
 impl<'a> TreeTransaction<'a> {
     /// Like [`new`](Self::new), but with a cache and page commits.
     pub(super) fn on(pages: Option<&'a RunPages>) -> Self {
-        let pager = pages.map(|pages| Pager::new(pages, pages.limits, pages.ids.unwrap_or_default()));
+        let pager = pages.map(|pages| {
+            let mut pager = Pager::new(pages, pages.limits, pages.ids.unwrap_or_default());
+            pager.long_run = pages.long_run.as_ref();
+            pager
+        });
         Self { pager, pages, ..Self::default() }
+    }
+
+    pub(super) fn long_run(&self) -> Option<&'a LongRun> {
+        self.pages?.long_run.as_ref()
+    }
+
+    /// See [`RunPages::with_commands_max`].
+    pub(super) fn commands_max(&self) -> Option<usize> {
+        self.pages?.commands_max
     }
 
     /// Does other work than a command, within the same limits. `None` if it misses a page of the tree below `root`.
@@ -157,9 +174,9 @@ impl<'a> TreeTransaction<'a> {
     }
 
     /// Whether [`keep_only`](Self::keep_only) is due. It never is for a replay, since the proposer makes all its pages
-    /// again.
-    pub(super) fn has_many_new_pages(&self) -> bool {
-        self.pages_for_commit().is_some() && self.made_len() > self.slack()
+    /// again. It has to look at `key_count` keys.
+    pub(super) fn has_many_new_pages(&self, key_count: usize) -> bool {
+        self.pages_for_commit().is_some() && self.made_len() > self.slack() + key_count * SCRATCH_LEN_PER_KEY
     }
 
     /// The bytes of the new pages.
@@ -184,12 +201,28 @@ impl<'a> TreeTransaction<'a> {
         self.pager.into_iter().flat_map(|pager| pager.missing.take()).collect()
     }
 
-    pub(super) fn into_changes(self, snapshot: Option<&Value>, value: Option<Value>) -> Changes {
+    /// Fails if a long run is over before it has uploaded its result.
+    pub(super) fn into_changes(
+        self,
+        snapshot: Option<&Value>,
+        value: Option<Value>,
+    ) -> Result<Changes, CommandError> {
         let (Some(pages), Some(pager), Some(value)) = (self.pages_for_commit(), self.pager, value) else {
-            return Changes { page_commit: None, replay: self.replay, effect: None };
+            return Ok(Changes { replay: self.replay, ..Changes::default() });
         };
-        let page_commit = PageCommit::of(snapshot, value, pager.made.take(), &pages.read.borrow());
-        Changes { page_commit: page_commit.map(Box::new), ..Changes::default() }
+        let Some(root) = Descriptor::root_of(Some(&value)) else { return Ok(Changes::default()) };
+        let page_commit = match &pages.long_run {
+            None => PageCommit::of(snapshot, value, pager.made.take(), &pages.read.borrow()),
+            Some(long_run) => {
+                pager.keep_only([root].into_iter());
+                let is_small = pager.made_len.get() <= long_run.limits.change_len_max();
+                let Some(parents) = long_run.take_parents().filter(|_| is_small) else {
+                    return upload(root, &pager, long_run);
+                };
+                PageCommit::of(snapshot, value, pager.made.take(), &parents)
+            }
+        };
+        Ok(Changes { page_commit: page_commit.map(Box::new), ..Changes::default() })
     }
 
     /// Runs a command, and prepares the commit of its change. After an error the slot is as it was.
@@ -247,11 +280,24 @@ impl<'a> TreeTransaction<'a> {
     }
 }
 
+/// Gives the owners the rest of the tree below `root`.
+fn upload(root: PageId, pager: &Pager<'_>, long_run: &LongRun) -> Result<Changes, CommandError> {
+    let root = pager.read(root).ok_or(CommandError::TooMuchWork)?;
+    let mut pages = pager.made.take();
+    pages.remove(&root.id());
+    long_run.upload(pages);
+    long_run.upload_root(root);
+    if long_run.is_over() {
+        return Err(CommandError::TooMuchWork);
+    }
+    Ok(Changes { is_uploaded: true, ..Changes::default() })
+}
+
 impl Changes {
     /// The command that commits a run which has ended with this slot.
     #[must_use]
     pub fn into_commit(self, slot: &Slot) -> Command {
-        if Descriptor::root_of(slot.value.as_ref()).is_none() {
+        if self.is_uploaded || Descriptor::root_of(slot.value.as_ref()).is_none() {
             return Command::Store { value: slot.value.clone(), ttl_ms: None };
         }
         match self.page_commit {

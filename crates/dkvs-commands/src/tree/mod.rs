@@ -11,7 +11,7 @@
 //! one descent finds an entry by its position, or by its key where keys are in order. What entries mean is up to the
 //! collections above.
 //!
-//! Nothing here waits for a disk or a network. A page that the [`PageSource`] does not have at hand is a *page miss*:
+//! Only a `LongRun` waits for a disk or a network. For any other, a page that the [`PageSource`] does not have at hand is a *page miss*:
 //! the `Pager` notes its id, and it reads as empty. The work goes on, to find further missing pages, but its result
 //! does not count. The caller fetches the pages and runs it again.
 
@@ -27,12 +27,16 @@ mod builder;
 
 mod cache;
 
+mod long_run;
+
 pub use self::builder::TreeBuilder;
 pub use self::cache::PageCache;
+#[doc(hidden)]
+pub use self::long_run::{AskOwners, LongRun, PageRequest, StepLimits};
 pub(crate) use self::pager::{
     CHANGE_LEN_MAX, Pager, READ_LEN_MAX, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX, fits_proposal, proposal_len_max,
 };
 pub use self::pager::{PageLimits, PageMap, PageSource};
 pub(crate) use self::pass::Route;
 pub(crate) use self::read::{FILL_MAX, Tree};
-pub(crate) use self::splice::{Splice, append, build, build_from};
+pub(crate) use self::splice::{Splice, append, build, build_from, copy};

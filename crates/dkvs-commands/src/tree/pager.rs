@@ -10,7 +10,8 @@ use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, Value};
 use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::page::{Child, Descriptor, Page, PageId, PageIds, reachable};
 
-use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
+use super::long_run::LongRun;
+use crate::error::{CommandError, LONG_REPLY_LEN_MAX, LONG_STEP_LEN_MAX};
 use crate::reply::Reply;
 use crate::slot::Slot;
 
@@ -86,6 +87,8 @@ enum Fault {
 
 pub(crate) struct Pager<'a> {
     source: &'a dyn PageSource,
+    /// With this, it misses no page, and the limits on the pages of a command do not apply.
+    pub(crate) long_run: Option<&'a LongRun>,
     pub(crate) limits: PageLimits,
     pub(crate) ids: Cell<PageIds>,
     /// The new pages. None of them is stored yet.
@@ -107,6 +110,7 @@ impl<'a> Pager<'a> {
     pub(crate) fn new(source: &'a dyn PageSource, limits: PageLimits, ids: PageIds) -> Self {
         Self {
             source,
+            long_run: None,
             limits,
             ids: Cell::new(ids),
             made: RefCell::default(),
@@ -143,8 +147,13 @@ impl<'a> Pager<'a> {
     pub(crate) fn begin_command(&self, reply_len_max: usize) {
         self.fault.set(None);
         self.is_stopped.set(false);
-        self.read_len_left.set(READ_LEN_MAX);
-        self.reply_len_max.set(reply_len_max);
+        self.read_len_left.set(self.unless_long(READ_LEN_MAX));
+        self.reply_len_max.set(if self.long_run.is_some() { LONG_STEP_LEN_MAX } else { reply_len_max });
+    }
+
+    /// A limit that only a short run has.
+    pub(crate) fn unless_long(&self, limit: usize) -> usize {
+        if self.long_run.is_some() { usize::MAX } else { limit }
     }
 
     pub(crate) fn reply_len_max(&self) -> usize {
@@ -187,15 +196,25 @@ impl<'a> Pager<'a> {
 
     /// See [`PageSource::try_spend`].
     pub(crate) fn spend(&self, len: usize) {
-        if !self.source.try_spend(len) {
+        if !self.source.try_spend(len) || self.long_run.is_some_and(LongRun::is_over) {
             self.stop(CommandError::TooMuchWork);
         }
     }
 
     pub(crate) fn read(&self, id: PageId) -> Option<Page> {
+        self.read_below(None, id)
+    }
+
+    /// The parent tells a long run what else it may soon need.
+    pub(super) fn read_below(&self, parent: Option<&Page>, id: PageId) -> Option<Page> {
         if let Some(page) = self.made.borrow().get(&id) {
             self.spend(page.bytes().len());
             return Some(page.clone());
+        }
+        if let Some(long_run) = self.long_run {
+            let page = long_run.page(id, parent, self.source);
+            self.spend(0);
+            return page;
         }
         if self.read_len_left.get() == 0 {
             self.stop(CommandError::ReadTooLarge);
@@ -222,6 +241,12 @@ impl<'a> Pager<'a> {
         self.spend(weight(&page));
         let child = page.as_child();
         self.add(page);
+        if let Some(long_run) = self.long_run
+            && self.made_len.get() > long_run.limits.new_len_max
+        {
+            self.made_len.set(0);
+            long_run.upload(self.made.take());
+        }
         child
     }
 

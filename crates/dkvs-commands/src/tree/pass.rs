@@ -51,7 +51,7 @@ impl Tree<'_> {
         if let Some(top) = self.top() {
             // Callers visit all listed positions or fail, so the inner pages tell whether the pass is too long. Without
             // this check, a front end would fill its memory with leaves before it met the limit.
-            if matches!(route, Route::Listed(_)) && self.root.len > READ_LEN_MAX {
+            if matches!(route, Route::Listed(_)) && self.root.len > self.pager.unless_long(READ_LEN_MAX) {
                 if self.leaves_len(top, 0, route) > READ_LEN_MAX {
                     return Err(CommandError::ReadTooLarge);
                 }

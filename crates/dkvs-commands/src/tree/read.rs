@@ -184,11 +184,11 @@ impl<'a> Tree<'a> {
     }
 
     pub(super) fn top(&self) -> Option<&Node> {
-        self.load(&self.top, self.root.id)
+        self.load(&self.top, None, self.root.id)
     }
 
     pub(super) fn child<'n>(&self, parent: &'n Node, branch: &Branch) -> Option<&'n Node> {
-        let child = self.load(&parent.children[branch.index], branch.child.id);
+        let child = self.load(&parent.children[branch.index], Some(&parent.page), branch.child.id);
         if child.is_none() && branch.child.id.is_leaf() {
             self.pager.first_missed_leaf.update(|first| first.or(Some(branch.positions.start)));
         }
@@ -253,14 +253,14 @@ impl<'a> Tree<'a> {
         node.branches(start).filter(|branch| overlap(&branch.positions, wanted)).map(len).sum()
     }
 
-    fn load<'n>(&self, lazy: &'n LazyNode, id: PageId) -> Option<&'n Node> {
+    fn load<'n>(&self, lazy: &'n LazyNode, parent: Option<&Page>, id: PageId) -> Option<&'n Node> {
         if let Some(node) = lazy.get() {
             return Some(node);
         }
         if self.pager.is_stopped() {
             return None;
         }
-        let page = self.pager.read(id)?;
+        let page = self.pager.read_below(parent, id)?;
         self.read_len.update(|len| len + page.bytes().len());
         Some(lazy.get_or_init(|| Box::new(Node::new(page))))
     }

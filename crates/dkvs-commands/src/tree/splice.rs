@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use dkvs_proto::page::{Child, ENTRY_OVERHEAD, is_leaf_level};
+use dkvs_proto::page::{Child, ENTRY_OVERHEAD, Page, PageId, is_leaf_level};
 
 use super::pager::{Pager, SHRINKING_LEN_MAX};
 use super::read::{Branch, FILL_MAX, Node, Tree, covers, overlap};
@@ -35,14 +35,14 @@ struct Rewrite<'a> {
 }
 
 impl Splice {
-    /// The new root, which is the old one if no entry differs. `None` if no entry is left. It gives up once it has made
-    /// `len_max` bytes of pages.
+    /// The new root, which is the old one if no entry differs. `None` if no entry is left. A short run gives up once it
+    /// has made `len_max` bytes of pages.
     pub(crate) fn apply(mut self, tree: &Tree<'_>, len_max: usize) -> Result<Option<Child>, CommandError> {
         tree.pager.check()?;
         self.removed.retain(|removed| !removed.is_empty());
         self.removed.sort_unstable_by_key(|removed| removed.start);
         self.added.sort_by_key(|(position, _)| *position);
-        let made_len_max = tree.pager.made_len.get() + len_max;
+        let made_len_max = tree.pager.unless_long(tree.pager.made_len.get() + len_max);
         let mut rewrite = Rewrite { tree, removed: &self.removed, added: &self.added, made_len_max };
         let entries = tree.top().and_then(|top| rewrite.node(top, 0));
         tree.pager.check()?;
@@ -73,6 +73,18 @@ pub(crate) fn build_from(
         }
         pack(level, &mut step, &mut leaves, pager);
     }
+}
+
+/// Copies a collection's tree to new pages, one path at a time. After a miss it still names the other missing pages.
+pub(crate) fn copy(id: PageId, parent: Option<&Page>, pager: &Pager<'_>) -> Option<Child> {
+    let page = pager.read_below(parent, id).filter(|_| !pager.is_stopped())?;
+    if id.is_leaf() {
+        return Some(pager.make(id.level(), &Vec::from_iter(page.entries())));
+    }
+    let children = Vec::from_iter(page.subtrees().map(|child| copy(child.id, Some(&page), pager)));
+    let entries: Vec<_> =
+        children.into_iter().map(|child| child.map(Child::encode)).collect::<Option<_>>()?;
+    Some(pager.make(id.level(), &entries))
 }
 
 /// Adds entries at the end of a tree, and returns the new root.

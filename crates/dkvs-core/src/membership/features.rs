@@ -69,6 +69,9 @@ pub const ACTIVITY_PROTOCOL: u16 = 16;
 /// The protocol in which a commit tells its effect on the disk, so that the workers of a queue go on when that is full.
 pub const EFFECTS_PROTOCOL: u16 = 17;
 
+/// The protocol in which a long step holds its register for as long as it runs, and uploads its pages ahead.
+pub const LONG_STEPS_PROTOCOL: u16 = 17;
+
 /// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
 #[deprecated(note = "use `REGISTER_CLOCKS_PROTOCOL`")]
 pub const THIRD_PROTOCOL: u16 = REGISTER_CLOCKS_PROTOCOL;

@@ -15,7 +15,7 @@ use super::edit::{Edit, EditDone};
 use super::front_end::{FrontEndAnswer, FrontEndAsk};
 use super::pages::{CollectionSize, ReadPages, WritePages};
 use super::range::{OwnRange, ReadRange};
-use super::register::{Held, Outcome, Propose, ReadRegisters};
+use super::register::{Effect, Held, Outcome, Propose, ReadRegisters};
 pub use super::value::{Found, OwnCopy, PutBody, Token};
 use super::watch::{Notices, Watch};
 use super::{Durability, Refusal};
@@ -79,6 +79,9 @@ pub enum ClientRequest {
     OutcomesSoFar(OpId),
     /// Ask one owner which keys have changed. Needs protocol 13.
     Barrier(Barrier),
+    /// Like `WritePages`, for a long step whose effect decides whether a nearly full disk takes them. Needs
+    /// protocol 17.
+    WritePagesFor(WritePages, Effect),
 }
 
 impl ClientRequest {

@@ -45,6 +45,10 @@ impl Procedure for Call {
         self.spec.is_quick && self.words.len() <= QUICK_WORDS_MAX
     }
 
+    fn is_read_only(&self) -> bool {
+        !self.spec.may_write(&self.words)
+    }
+
     fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
         match call(self.spec, &self.words, self.context, copy) {
             Err(failure) if failure.is_limit() => Err(failure),

@@ -3,6 +3,7 @@
 //! A simulation replaces them with a [`Machine`]. It runs many front ends on one thread, each in its own Tokio runtime,
 //! so the current runtime tells whose machine is meant.
 
+pub(crate) mod long_worker;
 pub(crate) mod time;
 pub(crate) mod workers;
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use dkvs::WallMs;
 use dkvs::register::PageMemory;
-use dkvs_commands::tree::PageLimits;
+use dkvs_commands::tree::{PageLimits, StepLimits};
 use tokio::runtime::{Handle, Id};
 
 /// The bytes of the page cache, which all threads of a front end share.
@@ -33,6 +34,12 @@ pub trait Machine: Send + Sync {
     /// Draws other sizes of pages and of their cache than the usual ones.
     fn page_memory(&self) -> Option<PageMemory> {
         None
+    }
+
+    /// Draws the sizes of long steps.
+    #[doc(hidden)]
+    fn step_limits(&self) -> StepLimits {
+        StepLimits::default()
     }
 }
 
@@ -66,4 +73,8 @@ pub(crate) fn random() -> u64 {
 pub(crate) fn page_memory() -> PageMemory {
     let simulated = simulated().and_then(|machine| machine.page_memory());
     simulated.unwrap_or_else(|| PageMemory::new(PAGE_CACHE_LEN, PageLimits::default()))
+}
+
+pub(crate) fn step_limits() -> StepLimits {
+    simulated().map_or_else(StepLimits::default, |machine| machine.step_limits())
 }

@@ -1,5 +1,7 @@
 //! `redis.call`: runs a script's commands on the working copy, with the caller's role.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +22,9 @@ use crate::keyspace::atomic::Returned;
 use crate::keyspace::databases;
 use crate::pubsub::{MESSAGE_LEN_MAX, message_len};
 
+/// What a reply counts as, beside its values.
+const REPLY_LEN: usize = 16;
+
 pub(super) struct Host<'a, 'p> {
     invocation: &'a Invocation,
     /// The key of `copy`. `None` in a run that looks for it.
@@ -27,6 +32,8 @@ pub(super) struct Host<'a, 'p> {
     copy: &'a mut WorkingCopy<'p>,
     /// How many commands the script has run.
     calls: u64,
+    /// The bytes of their replies.
+    data_len: usize,
     may_have_written: bool,
     /// The key that such a run has found.
     pub(super) touched: Option<Bytes>,
@@ -49,6 +56,7 @@ impl<'a, 'p> Host<'a, 'p> {
             key,
             copy,
             calls: 0,
+            data_len: 0,
             may_have_written: false,
             touched: None,
             messages: Vec::new(),
@@ -65,10 +73,17 @@ impl<'a, 'p> Host<'a, 'p> {
                 Err(Failure::new(self.last_failure.unwrap_or(FailureKind::Invalid), text.into_owned()))
             }
             Ok(reply) => Ok(reply),
-            // Unless this host has ended the script, the sandbox has, at one of its own limits.
+            // Unless this host has ended the script, the sandbox has, at one of its own limits. In a long step those
+            // grow with the work on data. After a page miss, made-up replies may have kept the script in a loop.
             Err(text) => {
-                let limit = || Failure::new(FailureKind::Refused(RefusalReason::Limit), text);
-                return Err(self.refusal.take().unwrap_or_else(limit));
+                let may_fit_long_step =
+                    self.calls > 0 && self.copy.may_become_long() && !self.copy.has_missed();
+                let kind = if may_fit_long_step {
+                    FailureKind::Oversized
+                } else {
+                    FailureKind::Refused(RefusalReason::Limit)
+                };
+                return Err(self.refusal.take().unwrap_or_else(|| Failure::new(kind, text)));
             }
         };
         Ok(Returned {
@@ -82,6 +97,7 @@ impl<'a, 'p> Host<'a, 'p> {
         let spec = self.check(words)?;
         if spec.planner().is_some() || spec.uses_database() && self.copy.is_bundle() {
             let answer = self.run_on_keys(spec, words);
+            self.data_len += REPLY_LEN + answer.as_ref().map_or(0, Reply::payload_len);
             if self.copy.is_over_budget_after_miss() {
                 return Err(self
                     .refusal
@@ -207,6 +223,14 @@ impl dkvs_lua::Host for Host<'_, '_> {
 
     fn has_page_miss(&self) -> bool {
         self.copy.has_missed()
+    }
+
+    fn cancellation(&self) -> Option<Arc<AtomicBool>> {
+        self.copy.cancellation()
+    }
+
+    fn data_len(&self) -> usize {
+        self.data_len
     }
 
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {

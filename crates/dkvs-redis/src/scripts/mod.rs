@@ -86,6 +86,10 @@ impl Procedure for Invocation {
         self.arguments.iter().map(Bytes::len).max().unwrap_or(0)
     }
 
+    fn is_read_only(&self) -> bool {
+        self.is_read_only || self.role.is_some_and(|role| role < Role::Write)
+    }
+
     fn run_time(&self) -> Duration {
         *lock(&self.run_time)
     }

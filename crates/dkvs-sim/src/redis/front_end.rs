@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dkvs::register::PageMemory;
 use dkvs_cluster::Server;
+use dkvs_commands::tree::StepLimits;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_fake_disk::FakeStore;
@@ -61,6 +62,20 @@ impl Machine for SimMachine {
         // The small cache holds about ten pages.
         let cache_len_max = if self.random().is_multiple_of(3) { 2 << 10 } else { 1 << 20 };
         Some(PageMemory::new(cache_len_max, limits))
+    }
+
+    fn step_limits(&self) -> StepLimits {
+        if self.shared.plan.redis.page_limits.is_none() || self.random().is_multiple_of(2) {
+            return StepLimits::default();
+        }
+        // Most scripts and transactions become long steps, which keep a few pages and keys at most.
+        let mut random = self.random.lock().expect("nobody panics with the lock");
+        StepLimits {
+            short_commands_max: random.random_range(2..8),
+            new_len_max: random.random_range(0..8_000),
+            kept_len_max: random.random_range(0..4_000),
+            touched_keys_max: random.random_range(0..4),
+        }
     }
 }
 

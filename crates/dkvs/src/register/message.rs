@@ -40,7 +40,11 @@ impl ClientCore {
             Action::Change { command, .. } | Action::Read(command) => command.len(),
             Action::Commit { command, .. } => command.len() + VERSION_LEN,
             Action::CommitFor { command, .. } => command.len() + VERSION_LEN + EFFECT_LEN,
-            Action::Reserve { .. } | Action::ReserveStored { .. } | Action::Release(_) | Action::Settle => 0,
+            Action::Reserve { .. }
+            | Action::ReserveStored { .. }
+            | Action::ReserveLong { .. }
+            | Action::Release(_)
+            | Action::Settle => 0,
         };
         let len = CHANGE_LEN + command.name.len() + command_len;
         let is_local = self.local_servers(&to.snapshot).contains(&to.owner);

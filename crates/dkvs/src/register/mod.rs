@@ -36,6 +36,7 @@ mod usual_time;
 
 // Transactions, which run in the client on a copy of the value, and the pages of large collections.
 mod forecast;
+mod long_step;
 mod pages;
 mod snapshot;
 mod transaction;

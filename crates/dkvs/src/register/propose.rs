@@ -3,6 +3,7 @@
 //! ```text
 //!   the owner is silent, or cannot propose      ask the next one, and name the first, so that it does not redirect
 //!   the owner knows that an earlier one is up   go there
+//!   a long step holds the register              ask the same owner again
 //!   the command may have been proposed          go on, and mark it as repeated
 //!   its first copy may still begin              wait until it cannot: the outcome is unknown
 //! ```
@@ -24,7 +25,7 @@ use tokio::time::{Instant, sleep_until};
 use super::shared::{Destination, ProposerAnswer, ProposerHint};
 use super::{Decided, RegisterCore, nonsense};
 use crate::client::core::{NONSENSE, silent};
-use crate::error::{Error, ErrorKind, OVERLOADED, OwnerReport, QuorumKind, in_words};
+use crate::error::{Error, ErrorKind, HELD, OVERLOADED, OwnerReport, QuorumKind, in_words};
 use crate::front_end::progress::OVERLOAD_PAUSE;
 use crate::lock;
 use crate::read::order::Owners;
@@ -50,6 +51,7 @@ const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 pub(super) const FORGOTTEN: &str = "too many changes have followed to tell whether it was done";
 
 /// A command that a proposer has carried out.
+#[derive(Clone)]
 pub(super) struct Executed {
     pub(super) outcome: Outcome,
     proposer: Destination,
@@ -208,6 +210,12 @@ impl Submission<'_> {
     ) -> Attempt<Executed> {
         let is_redirected = std::mem::take(&mut self.route.is_redirected);
         match answer {
+            Ok(Outcome::Elsewhere(other)) if other == owner => {
+                self.route.snapshot.trust(owner);
+                self.report(owner, OwnerReport::Failed(HELD.into()), attempts);
+                self.route.next = Some(owner);
+                pause(RETRY_PAUSE, attempts).await;
+            }
             Ok(Outcome::Elsewhere(other))
                 if self.route.snapshot.knows(other) && !self.route.passed_over.contains(&other) =>
             {

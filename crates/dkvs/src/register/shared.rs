@@ -40,6 +40,7 @@ pub(super) type WaitingRead = (Instant, oneshot::Sender<Direct>);
 pub(super) type ProposerAnswer = Result<Outcome, CallError>;
 
 /// Changes share a message if they go to the same proposer, and have the same timeout.
+#[derive(Clone)]
 pub(super) struct Destination {
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) owner: ServerIndex,

@@ -17,6 +17,8 @@
 //! The copy of a large collection is its descriptor. A run that lacks pages is repeated once they are fetched, and its
 //! commit carries its new pages. The fetched pages stay after a conflict, so the next run is quick.
 //!
+//! A transaction that is too large for that runs once, as a [long step](super::long_step).
+//!
 //! # Invariants
 //! - A snapshot has the value and the time of a moment after [`Transaction::read`] was called. A guess has only the
 //!   client's own time.
@@ -26,6 +28,7 @@
 
 use bytes::Bytes;
 use dkvs_commands::transaction::{Changes, Miss, RunPages};
+use dkvs_commands::tree::PageRequest;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::membership::features::{EFFECTS_PROTOCOL, REGISTER_CLOCKS_PROTOCOL};
 use dkvs_core::register::Value;
@@ -33,11 +36,13 @@ use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::{Condition, Reading, Stamp};
 use dkvs_net::Socket;
 use dkvs_proto::message::register::{Action, Effect, Outcome};
+use dkvs_proto::page::Page;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::forecast::{Forecast, SnapshotSource};
 use super::id::PendingChange;
+use super::long_step::{LONG_HOLD_MS, LongStep};
 use super::pages::reader::PageReader;
 use super::propose::{Executed, FORGOTTEN};
 use super::shared::ProposerHint;
@@ -59,6 +64,7 @@ pub struct Transaction {
     /// For the next run. Once the transaction is done, it is for the register's next one.
     forecast: Forecast,
     is_contended: bool,
+    is_long: bool,
     start: Instant,
     hold_ms: u16,
     runs: usize,
@@ -80,6 +86,7 @@ struct TransactionRun {
     reservation: Option<Reservation>,
     /// `None` in a cluster without pages.
     reader: Option<Box<PageReader>>,
+    long_step: Option<Box<LongStep>>,
 }
 
 struct Reservation {
@@ -92,7 +99,8 @@ struct Reservation {
 /// The request that stores the result of a run.
 struct Commit {
     action: Action,
-    is_on_guess: bool,
+    /// Whether the proposer may well lack pages that it names: those of a guess, or of an upload.
+    may_lack_pages: bool,
     /// While it is held, the register keeps the commit in its list of changes.
     _waiting: Option<PendingChange>,
 }
@@ -111,6 +119,7 @@ impl RegisterCore {
         Transaction {
             register: self.clone(),
             is_contended: matches!(forecast.source, SnapshotSource::Reservation),
+            is_long: false,
             forecast,
             start: Instant::now(),
             hold_ms: HOLD_MS,
@@ -143,6 +152,8 @@ impl Transaction {
     pub fn read(&mut self) -> BoxFuture<'_, Result<RegisterSnapshot, Error>> {
         Box::pin(async move {
             self.register.check()?;
+            // This ends the renewals of a long run that was given up.
+            self.run = None;
             let RegisterCore { client, timeout, .. } = &self.register;
             let deadline = client.allow_for_start(self.start + *timeout);
             if is_bundle(&self.register.name) {
@@ -179,6 +190,12 @@ impl Transaction {
                 reader.move_to(snapshot.slot.value.as_ref());
                 reader.catch_up(snapshot.slot.value.as_ref()).await;
             }
+            if self.is_long {
+                let long_step = run.long_step.insert(Box::new(LongStep::new(self.register.clone())));
+                if let Some(Reservation { reserved, stamp, .. }) = &run.reservation {
+                    long_step.renew(stamp.op, run.version, reserved.clone());
+                }
+            }
             self.run = Some(run);
             Ok(snapshot)
         })
@@ -209,6 +226,53 @@ impl Transaction {
         }
     }
 
+    /// Lets the runs fail once they have fetched so many bytes of pages.
+    pub fn set_fetched_len_max(&mut self, len_max: Option<usize>) {
+        if let Some(reader) = self.run.as_mut().and_then(|run| run.reader.as_mut()) {
+            reader.set_len_max(len_max);
+        }
+    }
+
+    /// Makes it a long step, which needs protocol 17. One that may write reserves the register from its start.
+    ///
+    /// In place of [`run`](Self::run), the caller starts one run on [`long_pages`](Self::long_pages). Until that ends, it
+    /// [serves](Self::serve) its requests, and calls [`keep_alive`](Self::keep_alive) a few times a second.
+    pub fn make_long(&mut self, may_write: bool) {
+        self.is_long = true;
+        self.forecast.source = if may_write { SnapshotSource::Reservation } else { SnapshotSource::Read };
+    }
+
+    /// The pages on which a long run begins.
+    ///
+    /// # Errors
+    /// Unless this is a long step that has read.
+    pub fn long_pages(&mut self) -> Result<RunPages, Error> {
+        Ok(self.long_step()?.1.run_pages())
+    }
+
+    /// Fetches or uploads pages for a long run.
+    ///
+    /// # Errors
+    /// Without the owners. Nothing was done.
+    pub async fn serve(&mut self, request: PageRequest) -> Result<Vec<Page>, Error> {
+        let (long_step, reader) = self.long_step()?;
+        long_step.serve(request, reader).await
+    }
+
+    /// Keeps the pages of a long run. Returns `false` if the register has changed, so that it needs a new snapshot.
+    ///
+    /// # Errors
+    /// Without the owners. Nothing was done.
+    pub async fn keep_alive(&mut self) -> Result<bool, Error> {
+        self.start = Instant::now();
+        let (long_step, reader) = self.long_step()?;
+        if long_step.is_outdated() {
+            self.forecast.source = SnapshotSource::Reservation;
+            return Ok(false);
+        }
+        long_step.renew_pins(reader).await.map(|()| true)
+    }
+
     /// Ends a run, and stores its slot if that is changed. Returns the register's version if the run counts, and `None`
     /// if it has to be repeated.
     ///
@@ -220,7 +284,9 @@ impl Transaction {
                 self.run.take().ok_or_else(|| Error::Usage("a transaction reads before it ends".into()))?;
             let worked = run.began.elapsed();
             self.runs += 1;
-            if self.runs <= UNTIMED_RUNS {
+            if self.is_long {
+                self.start = Instant::now();
+            } else if self.runs <= UNTIMED_RUNS {
                 self.start += worked;
             }
             if !slot.is_changed {
@@ -281,6 +347,11 @@ impl Transaction {
         })
     }
 
+    fn long_step(&mut self) -> Result<(&mut LongStep, &mut PageReader), Error> {
+        let run = self.run.as_mut().ok_or_else(nonsense)?;
+        run.long_step.as_deref_mut().zip(run.reader.as_deref_mut()).ok_or_else(nonsense)
+    }
+
     async fn read_directly(
         &self,
         has_pages: bool,
@@ -300,8 +371,13 @@ impl Transaction {
         let (stamp, waiting) = self.register.client.commit_stamp(&self.register.name);
         let op = stamp.op;
         let hold_ms = self.hold_ms;
-        let action =
-            if has_pages { Action::ReserveStored { op, hold_ms } } else { Action::Reserve { op, hold_ms } };
+        let action = if self.is_long {
+            Action::ReserveLong { op, hold_ms: LONG_HOLD_MS }
+        } else if has_pages {
+            Action::ReserveStored { op, hold_ms }
+        } else {
+            Action::Reserve { op, hold_ms }
+        };
         let reserved = self.submit(action, false, None).await?;
         let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
         let reply = Reply::decode(reply).ok_or_else(nonsense)?;
@@ -360,7 +436,7 @@ impl Transaction {
             Action::Change { command, condition: Condition::Unchanged(run.version), stamp }
         };
         let is_batched = has_company && run.reservation.is_none();
-        let commit = Commit { action, is_on_guess: run.timekeeper.is_none(), _waiting };
+        let commit = Commit { action, may_lack_pages: run.timekeeper.is_none() || self.is_long, _waiting };
         self.send_commit(commit, is_batched, run.timekeeper).await
     }
 
@@ -384,7 +460,7 @@ impl Transaction {
         is_batched: bool,
         hint: Option<ProposerHint>,
     ) -> Result<Option<u64>, Error> {
-        let is_on_guess = commit.is_on_guess;
+        let may_lack_pages = commit.may_lack_pages;
         let executed = self.submit(commit.action.clone(), is_batched, hint).await;
         if let Err(Error::Unknown(report)) = &executed
             && !report.owners.iter().any(|(_, owner)| *owner == OwnerReport::Failed(FORGOTTEN.into()))
@@ -396,8 +472,8 @@ impl Transaction {
             return Ok(None);
         }
         if let Reply::Error(error) = stored.reply()? {
-            if is_on_guess && error == CommandError::Malformed {
-                // The collection has shrunk, and the proposer has flattened the tree that this client wrote.
+            if may_lack_pages && error == CommandError::Malformed {
+                // The proposer has flattened the tree that this client wrote, or the upload has not outlasted an outage.
                 return Ok(None);
             }
             return Err(rejected(error));
@@ -433,7 +509,7 @@ impl Transaction {
 
 impl TransactionRun {
     fn new(version: u64, timekeeper: Option<ProposerHint>) -> Self {
-        Self { version, began: Instant::now(), timekeeper, reservation: None, reader: None }
+        Self { version, began: Instant::now(), timekeeper, reservation: None, reader: None, long_step: None }
     }
 }
 

@@ -5,7 +5,7 @@ use dkvs_core::register::Kind;
 use dkvs_proto::codec;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::pages::{CollectionSize, Delta, ReadPages, WritePages};
-use dkvs_proto::message::register::{Action, Phase, RegisterAsk, Voted};
+use dkvs_proto::message::register::{Action, Effect, Phase, RegisterAsk, Voted};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::{Answer, Request};
 use dkvs_proto::page::{Descriptor, Page, PageIds};
@@ -28,7 +28,8 @@ pub(super) fn messages() -> Vec<Golden> {
     let size = CollectionSize { name: "\x01k".into(), kind: Kind::LIST, len: 15 };
     vec![
         asks("client_request/read_pages", ClientRequest::ReadPages(read.clone())),
-        asks("client_request/write_pages", ClientRequest::WritePages(write)),
+        asks("client_request/write_pages", ClientRequest::WritePages(write.clone())),
+        asks("client_request/write_pages_for", ClientRequest::WritePagesFor(write, Effect::Job)),
         asks("client_request/largest_collections", ClientRequest::LargestCollections),
         asks("client_request/outcomes_so_far", ClientRequest::OutcomesSoFar(OpId { client: 1, sequence: 2 })),
         answers("client_answer/pages", ClientAnswer::Pages(vec![leaf()])),
@@ -44,6 +45,7 @@ pub(super) fn layouts() -> Vec<Golden> {
         Descriptor { root: leaf().as_child(), flat_len: 15, insertions: 2, garbage: 3, generation: 4 };
     let accept = Phase::AcceptPages(None, "s".into(), Box::new(Delta { base: None, pages: vec![leaf()] }));
     let reserve = Action::ReserveStored { op: OpId { client: 1, sequence: 2 }, hold_ms: 100 };
+    let reserve_long = Action::ReserveLong { op: OpId { client: 1, sequence: 2 }, hold_ms: 100 };
     vec![
         Golden::Bytes("page/leaf", leaf().bytes().to_vec()),
         Golden::Bytes("page/inner", inner().bytes().to_vec()),
@@ -51,6 +53,7 @@ pub(super) fn layouts() -> Vec<Golden> {
         Golden::Bytes("phase/accept_pages", codec::to_vec(&accept)),
         Golden::Bytes("voted/behind", codec::to_vec(&Voted::Behind)),
         Golden::Bytes("action/reserve_stored", codec::to_vec(&reserve)),
+        Golden::Bytes("action/reserve_long", codec::to_vec(&reserve_long)),
     ]
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dkvs_commands::transaction::Runner;
 use dkvs_commands::tree::PageSource;
-use dkvs_commands::{Command, Reply, Slot};
+use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::state::{
     Answer, Applied, COMMANDS_MAX, NO_TIMEKEEPER, Now, Proposal, Ran, Reading, State,
 };
@@ -229,13 +229,17 @@ fn apply(
     let outcome = match job {
         None => Outcome::Late,
         Some(Job::Read(command)) => Outcome::Done { version: *version, reply: read(command) },
-        Some(Job::Reserve(_, _, fetch)) => Outcome::Reserved { version: *version, reply: read(fetch), now },
+        Some(Job::Reserve(_, fetch)) => Outcome::Reserved { version: *version, reply: read(fetch), now },
         // Its client sends it again at once.
         Some(Job::Change(_)) if runner.is_some_and(Runner::is_full) => Outcome::Late,
         Some(Job::Change(change)) => {
             let timekeeper = if change.has_own_time { timekeeper } else { NO_TIMEKEEPER };
             let mut is_crowded_out = false;
             let run = |value| {
+                if change.lacks_upload {
+                    let reply = Reply::Error(CommandError::Malformed).encode()[..].into();
+                    return Ran { value, is_changed: false, reply };
+                }
                 let ran = run(&change.command, Slot::new(value, now), runner);
                 is_crowded_out = runner.is_some_and(Runner::is_crowded_out);
                 ran

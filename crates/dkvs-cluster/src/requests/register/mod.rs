@@ -4,7 +4,8 @@
 //!   Propose ──> queue ──> proposer ──> votes ──> acceptor      here, and on the other owners
 //!   ReadRegisters ─────────────────────────────> acceptor
 //! ```
-//! - [`queue`] admits commands, and queues them by key. Those that wait together share a proposal.
+//! - [`queue`] admits commands, and queues them by key. Those that wait together share a proposal. A
+//!   [`reservation`] holds them back for a transaction.
 //! - [`proposer`] drives the two phases, [`apply`] runs the commands, and [`votes`] sends the phases in batches.
 //!   The answers to a phase collect in its [`ballot_box`].
 //! - [`backpressure`] paces long states, and [`overtime`] lets commands wait for slow owners.
@@ -18,6 +19,8 @@
 //! A [`Registers`] belongs to one ring. A new view ends its rounds and its commands, and clients repeat those.
 
 mod queue;
+
+mod reservation;
 
 mod proposer;
 

@@ -32,7 +32,6 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Outcome, Phase, Purpose, Settled, Vote, Voted};
 use dkvs_proto::page::PageId;
 use dkvs_proto::register::Accepted;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::Registers;
@@ -40,14 +39,12 @@ use super::apply::{AppliedBatch, purpose_of};
 use super::backpressure::{SHORT_LEN, proposal_len};
 use super::ballot_box::BallotBox;
 use super::queue::{Job, QueuedCommand};
+use super::reservation::Released;
 use super::votes::accept_phase;
 use crate::shared::deadline::OVERTIME_STEP;
 
 /// A proposer that seems cut off tries for this long, so that its clients have time for another one.
 const CUT_OFF_MAX: Duration = Duration::from_millis(200);
-
-/// A reservation's time limit, and its end.
-pub(super) type Hold = (Duration, oneshot::Receiver<()>);
 
 /// Why an attempt has decided nothing.
 enum Failure {
@@ -77,7 +74,7 @@ impl Registers {
         self: &Rc<Self>,
         name: &Bytes,
         mut commands: Vec<QueuedCommand>,
-    ) -> Option<Hold> {
+    ) -> Option<Released> {
         // The outcome of a command whose time runs out. After a missed quorum, it tells who has voted.
         let mut missed = Outcome::Late;
         let mut permit = None;
@@ -87,7 +84,7 @@ impl Registers {
             let has_permit = permit.is_some();
             // Rare paths are boxed, so that they do not enlarge every register's task.
             let outcome = match self.attempt(name, &mut commands, deadline, has_permit, &lost_roots).await {
-                Ok(hold) => return hold,
+                Ok(released) => return released,
                 // If a rival has ended the round, the next attempt begins with a random pause.
                 Err(Failure::Outbid) => continue,
                 Err(Failure::Lacks(root)) => {
@@ -144,7 +141,7 @@ impl Registers {
         deadline: Instant,
         has_permit: bool,
         lost_roots: &[PageId],
-    ) -> Result<Option<Hold>, Failure> {
+    ) -> Result<Option<Released>, Failure> {
         let peers = &self.owners.peers;
         let group = self.group(name);
         let is_cut_off = !group.is_quorum(|owner| owner == peers.me || peers.is_up(owner));
@@ -219,14 +216,14 @@ impl Registers {
                     },
                 },
                 ProposerStep::Answer => {
-                    let (hold, reproposals) = self.answer(name, std::mem::take(commands), run);
+                    let (released, reproposals) = self.answer(name, std::mem::take(commands), run);
                     if let Some(settled) = settled
                         && let Some(votes) = votes
                         && !reproposals.is_empty()
                     {
                         self.answer_reproposals(name, proposer.tally(), votes, settled, reproposals);
                     }
-                    return Ok(hold);
+                    return Ok(released);
                 }
                 ProposerStep::Outbid => return Err(Failure::Outbid),
                 ProposerStep::NoQuorum { is_final } => {
@@ -431,16 +428,16 @@ impl Registers {
         name: &[u8],
         commands: Vec<QueuedCommand>,
         run: AppliedBatch,
-    ) -> (Option<Hold>, Vec<QueuedCommand>) {
-        let mut hold = None;
+    ) -> (Option<Released>, Vec<QueuedCommand>) {
+        let mut released = None;
         let mut reproposals = Vec::new();
         for (command, outcome) in commands.into_iter().zip(run.into_outcomes()) {
-            if let Job::Reserve(op, time, _) = command.job {
-                hold = Some((time, self.reserve(name, op, outcome.clone())));
+            if let Job::Reserve(hold, _) = command.job {
+                released = Some(self.reserve(name, hold, outcome.clone()));
             }
             if command.is_reproposal() { reproposals.push(command) } else { self.end(command, outcome) }
         }
-        (hold, reproposals)
+        (released, reproposals)
     }
 }
 

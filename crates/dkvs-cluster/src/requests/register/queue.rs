@@ -3,17 +3,12 @@
 //! Each register with commands has one task. It takes up to 32 of them, first come, first served, and decides them in
 //! one proposal. So a hot key costs one sync for 32 commands.
 //!
-//! A transaction *reserves* its register: the commands behind it wait until it ends, or for its time limit. Its last
-//! step skips the queue. Reservations only keep transactions from starving. Safety rests on the condition of that last
-//! step.
-//!
 //! A request has one answer, which waits for its slowest command. Meanwhile its client may ask for the outcomes so far.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::collections::btree_map::Entry;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::{Class, Command};
@@ -28,9 +23,10 @@ use dkvs_proto::message::register::{Action, Effect, Order, Outcome, Propose, bat
 use dkvs_proto::page::Descriptor;
 use dkvs_replica::registers::Pin;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::Registers;
+use super::reservation::{Hold, Reservation};
 use crate::shared::deadline::Deadline;
 
 /// Most commands that wait for one register.
@@ -39,24 +35,13 @@ pub(super) const WAITING_MAX: usize = 1_024;
 /// Most commands in one request.
 const ORDERS_MAX: usize = 128;
 
-/// The longest reservation.
-const HOLD_MAX: Duration = Duration::from_secs(2);
-
 /// The commands for one register.
 #[derive(Default)]
 pub(super) struct Queue {
-    waiting: VecDeque<QueuedCommand>,
-    holder: Option<Reservation>,
+    pub(super) waiting: VecDeque<QueuedCommand>,
+    pub(super) holder: Option<Reservation>,
     /// The transaction that has ended last. A retransmission of its first step must not reserve the register again.
     ended: Option<OpId>,
-}
-
-struct Reservation {
-    op: OpId,
-    /// For a retransmission.
-    outcome: Outcome,
-    /// Dropping it wakes the task.
-    _end: oneshot::Sender<()>,
 }
 
 /// A decoded [`Action`].
@@ -65,7 +50,7 @@ pub(super) enum Job {
     Read(Command),
     Change(Change),
     /// With the command that fetches the value.
-    Reserve(OpId, Duration, &'static Command),
+    Reserve(Hold, &'static Command),
     Release(OpId),
     Repropose,
 }
@@ -79,6 +64,8 @@ pub(super) struct Change {
     pub(super) has_own_time: bool,
     /// `None` unless its client has told it.
     pub(super) effect: Option<Effect>,
+    /// Whether this server lacks the upload that it stores. It can then only learn the outcome of an earlier copy.
+    pub(super) lacks_upload: bool,
 }
 
 /// A command that has no outcome yet.
@@ -123,11 +110,11 @@ impl Drop for Request {
 
 impl Queue {
     /// The outcome for a transaction that asks for its reservation again. `None` if the request is new.
-    fn outcome_if_repeated(&self, op: OpId) -> Option<Outcome> {
-        if let Some(holder) = &self.holder
-            && holder.op == op
+    fn outcome_if_repeated(&mut self, op: OpId) -> Option<Outcome> {
+        if let Some(holder) = &mut self.holder
+            && holder.hold.op == op
         {
-            return Some(holder.outcome.clone());
+            return Some(holder.repeat());
         }
         if self.ended == Some(op) {
             return Some(Outcome::Late); // Nobody would release a second reservation.
@@ -168,7 +155,7 @@ impl Job {
     fn transaction(&self) -> Option<OpId> {
         match self {
             Self::Change(change) => Some(change.stamp.op),
-            Self::Reserve(op, ..) | Self::Release(op) => Some(*op),
+            Self::Reserve(Hold { op, .. }, _) | Self::Release(op) => Some(*op),
             Self::Read(_) | Self::Repropose => None,
         }
     }
@@ -274,15 +261,21 @@ impl Registers {
                 return Err(Outcome::Refused(Refusal::Invalid(reason)));
             }
             let command = decode(&command, Class::Short).map_err(Outcome::Refused)?;
+            let mut lacks_upload = false;
             if let Some(root) = Descriptor::root_of(command.stored_value()) {
-                // The client goes on to an owner that has got all of its upload.
-                let pin =
-                    self.owners.replica.whole_pin(name, root).ok_or(Outcome::Refused(Refusal::NoVote))?;
-                request.uploads.borrow_mut().push(pin);
+                match self.owners.replica.whole_pin(name, root) {
+                    Some(pin) => request.uploads.borrow_mut().push(pin),
+                    // A long step must learn its outcome, even after an outage that has outlasted all pins.
+                    None if stamp.is_repeated && matches!(condition, Condition::Unchanged(_)) => {
+                        lacks_upload = true;
+                    }
+                    // The client goes on to an owner that has got all of its upload.
+                    None => return Err(Outcome::Refused(Refusal::NoVote)),
+                }
             }
-            Ok(Job::Change(Change { command, condition, stamp, has_own_time, effect }))
+            Ok(Job::Change(Change { command, condition, stamp, has_own_time, effect, lacks_upload }))
         };
-        let hold = |hold_ms: u16| Duration::from_millis(hold_ms.into()).min(HOLD_MAX);
+        let fetch_stored = if is_bundle(name) { &Command::FetchClocked } else { &Command::FetchStored };
         Ok(match action {
             Action::Read(command) => Job::Read(decode(&command, Class::Read).map_err(Outcome::Refused)?),
             Action::Change { command, condition, stamp } => change(command, condition, stamp, true, None)?,
@@ -292,11 +285,9 @@ impl Registers {
             Action::CommitFor { command, version, stamp, has_your_time, effect } => {
                 change(command, Condition::Unchanged(version), stamp, has_your_time, Some(effect))?
             }
-            Action::Reserve { op, hold_ms } => Job::Reserve(op, hold(hold_ms), &Command::Fetch),
-            Action::ReserveStored { op, hold_ms } if is_bundle(name) => {
-                Job::Reserve(op, hold(hold_ms), &Command::FetchClocked)
-            }
-            Action::ReserveStored { op, hold_ms } => Job::Reserve(op, hold(hold_ms), &Command::FetchStored),
+            Action::Reserve { op, hold_ms } => Job::Reserve(Hold::short(op, hold_ms), &Command::Fetch),
+            Action::ReserveStored { op, hold_ms } => Job::Reserve(Hold::short(op, hold_ms), fetch_stored),
+            Action::ReserveLong { op, hold_ms } => Job::Reserve(Hold::long(op, hold_ms), fetch_stored),
             Action::Release(op) => Job::Release(op),
             Action::Settle => Job::Repropose,
         })
@@ -316,14 +307,14 @@ impl Registers {
             }
         };
         let mut queue = queue.borrow_mut();
-        let is_its = |holder: &Reservation| command.job.transaction() == Some(holder.op);
-        if let Job::Reserve(op, ..) = command.job
+        let is_its = |holder: &Reservation| command.job.transaction() == Some(holder.hold.op);
+        if let Job::Reserve(Hold { op, .. }, _) = command.job
             && let Some(outcome) = queue.outcome_if_repeated(op)
         {
             self.end(command, outcome);
             return false;
         }
-        let ended = queue.holder.take_if(|holder| is_its(holder)).map(|holder| holder.op);
+        let ended = queue.holder.take_if(|holder| is_its(holder)).map(|holder| holder.hold.op);
         queue.ended = ended.or(queue.ended);
         if matches!(command.job, Job::Release(_)) {
             self.end(command, Outcome::Done { version: 0, reply: Bytes::new() });
@@ -343,8 +334,8 @@ impl Registers {
     async fn serve(self: Rc<Self>, name: Bytes, queue: Rc<RefCell<Queue>>) {
         while let Some(mut commands) = self.take(&queue) {
             self.join_reproposal(&name, &mut commands);
-            if let Some((hold, ended)) = self.decide(&name, commands).await {
-                let _ = timeout(hold, ended).await;
+            if let Some(released) = self.decide(&name, commands).await {
+                self.await_release(&name, &queue, released).await;
             }
         }
         self.queues.borrow_mut().remove(&name);
@@ -363,15 +354,6 @@ impl Registers {
             waiting.drain(..reserve.map_or(COMMANDS_MAX.min(waiting.len()), |at| at + 1)).collect();
         self.metrics.waiting.set(waiting.len());
         Some(commands)
-    }
-
-    /// Reserves a register. The result completes when the transaction ends.
-    pub(super) fn reserve(&self, name: &[u8], op: OpId, outcome: Outcome) -> oneshot::Receiver<()> {
-        let (_end, ended) = oneshot::channel();
-        if let Some(queue) = self.queues.borrow().get(name) {
-            queue.borrow_mut().holder = Some(Reservation { op, outcome, _end });
-        }
-        ended
     }
 
     /// Stores a command's outcome, and drops it. Dropping the last command of a request sends the answer.

@@ -107,7 +107,8 @@ impl<'a> Records<'a> {
     fn change(&mut self, address: Address, record: Option<Vec<u8>>) -> Result<(), CommandError> {
         self.budget.spend_elements(1)?;
         self.changed_len += record.as_ref().unwrap_or(&address).len();
-        if self.changed_len > CHANGE_LEN_MAX {
+        if self.changed_len > self.budget.0.map_or(CHANGE_LEN_MAX, |pager| pager.unless_long(CHANGE_LEN_MAX))
+        {
             return Err(CommandError::ChangeTooLarge);
         }
         self.changed.insert(address, record);

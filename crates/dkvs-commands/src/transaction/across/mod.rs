@@ -40,7 +40,11 @@ impl WorkingCopy<'_> {
             KeysCommand::Change { key, others, operation } => (key, others, operation),
             KeysCommand::Read(keys, mut combination) => {
                 let values = self.sources(&mut combination, keys)?;
-                return Ok((combination.reply(values.iter().map(Option::as_ref), LONG_REPLY_LEN_MAX), None));
+                return Ok((
+                    combination
+                        .reply(values.iter().map(Option::as_ref), self.flat_len_max(LONG_REPLY_LEN_MAX)),
+                    None,
+                ));
             }
         };
         let reply = match operation {
@@ -53,7 +57,8 @@ impl WorkingCopy<'_> {
             }
             Operation::Store(mut combination, _) => {
                 let values = self.sources(&mut combination, others)?;
-                let combined = combination.value(values.iter().map(Option::as_ref), CHANGE_LEN_MAX);
+                let combined =
+                    combination.value(values.iter().map(Option::as_ref), self.flat_len_max(CHANGE_LEN_MAX));
                 let (value, count) = combined.map_err(beyond_change)?;
                 self.store(key, value)?;
                 Reply::length(count)
@@ -125,12 +130,13 @@ impl WorkingCopy<'_> {
         range: &Selection,
     ) -> Result<Reply, CommandError> {
         let kind = Kind::SORTED_SET;
+        let len_max = self.flat_len_max(CHANGE_LEN_MAX);
         let mut bytes = None;
         let count = self.inspect(source, |value, pager| {
             Draft::with(&mut Slot::new(Some(value), 0), Some(pager), &[kind], |draft| {
                 let positions = range.positions(draft.table);
                 let members = draft.table.range(positions.clone(), false)?;
-                bytes = Flat::encode(kind, members, CHANGE_LEN_MAX).map_err(beyond_change)?;
+                bytes = Flat::encode(kind, members, len_max).map_err(beyond_change)?;
                 Ok(Reply::length(positions.len()))
             })
         })?;

@@ -56,7 +56,7 @@ impl<'a> SortAcross<'a> {
     /// # Errors
     /// Those of Redis, and at a limit.
     pub fn run(mut self, bundle: &mut WorkingCopy<'_>) -> Result<Reply, ParseError> {
-        let value = bundle.flat_value(self.key, SOURCES_LEN_MAX)?;
+        let value = bundle.flat_value(self.key, bundle.flat_len_max(SOURCES_LEN_MAX))?;
         let table = Table::of(value.as_ref(), &[Kind::LIST, Kind::SET, Kind::SORTED_SET])?.checked()?;
         let sorted = self.sorted(bundle, table)?;
         let own = Bytes::from_static(b"#");
@@ -69,10 +69,14 @@ impl<'a> SortAcross<'a> {
         }
         let Some(target) = self.others.store else {
             let items = results.iter().map(|result| result.as_deref().map_or(Item::Nil, Item::Bulk));
-            return Ok(Reply::Items(Shape::Array, Items::pack_within(items, LONG_REPLY_LEN_MAX)?));
+            return Ok(Reply::Items(
+                Shape::Array,
+                Items::pack_within(items, bundle.flat_len_max(LONG_REPLY_LEN_MAX))?,
+            ));
         };
         let elements = results.iter().map(|result| Element::named(result.as_deref().unwrap_or_default()));
-        let bytes = Flat::encode(Kind::LIST, elements, CHANGE_LEN_MAX).map_err(beyond_change)?;
+        let bytes =
+            Flat::encode(Kind::LIST, elements, bundle.flat_len_max(CHANGE_LEN_MAX)).map_err(beyond_change)?;
         bundle.store(target, bytes.map(|bytes| Value { kind: Kind::LIST, bytes, expires: None }))?;
         Ok(Reply::length(results.len()))
     }

@@ -37,13 +37,14 @@ impl WorkingCopy<'_> {
                 .full_counts
                 .push(self.inspect(key, |value, pager| count_members(&value, pager))?.unwrap_or(0));
         }
+        let len_max = self.flat_len_max(SOURCES_LEN_MAX);
         let pivot = combination.pivot(&lens);
-        let pivot_value = pivot.map_or(Ok(None), |index| self.flat_value(&keys[index], SOURCES_LEN_MAX))?;
+        let pivot_value = pivot.map_or(Ok(None), |index| self.flat_value(&keys[index], len_max))?;
         let members = Table::of(pivot_value.as_ref(), combination.kinds())?.checked()?;
-        let ratio_max = if lens.iter().sum::<usize>() < SOURCES_LEN_MAX { LOOKUP_RATIO_MIN } else { 1 };
+        let ratio_max = if lens.iter().sum::<usize>() < len_max { LOOKUP_RATIO_MIN } else { 1 };
         let read_len_max = pivot.map_or(usize::MAX, |index| ratio_max * lens[index]);
 
-        let mut len_left = SOURCES_LEN_MAX;
+        let mut len_left = len_max;
         let mut values = Vec::with_capacity(keys.len());
         for (key, len) in keys.iter().zip(lens) {
             let (value, work) = if len <= read_len_max {
@@ -51,7 +52,7 @@ impl WorkingCopy<'_> {
             } else {
                 (self.inspect(key, |value, pager| only(members, value, pager))?.flatten(), members.flat_len())
             };
-            len_left = len_left.checked_sub(work).ok_or(CommandError::TooMuchWork)?;
+            len_left = len_left.checked_sub(work).ok_or(CommandError::ReadTooLarge)?;
             values.push(value);
         }
         Ok(values)
@@ -60,7 +61,7 @@ impl WorkingCopy<'_> {
     /// A key's value without pages.
     pub(super) fn flat_value(&mut self, key: &Bytes, len_max: usize) -> Result<Option<Value>, CommandError> {
         self.inspect(key, |value, pager| match Paged::of(Some(&value), Some(pager)) {
-            _ if Descriptor::flat_len_of(&value) > len_max => Err(CommandError::TooMuchWork),
+            _ if Descriptor::flat_len_of(&value) > len_max => Err(CommandError::ReadTooLarge),
             Some(paged) => Ok(Value { bytes: paged.to_flat()?, ..value }),
             None => Ok(value),
         })
@@ -83,5 +84,6 @@ fn only(members: Table<'_>, value: Value, pager: &Pager<'_>) -> Result<Option<Va
     } else {
         found.sort_unstable_by(Element::by_score);
     }
-    Ok(Flat::encode(value.kind, found, SOURCES_LEN_MAX)?.map(|bytes| Value { bytes, ..value }))
+    Ok(Flat::encode(value.kind, found, Descriptor::flat_len_of(&value))?
+        .map(|bytes| Value { bytes, ..value }))
 }

@@ -10,6 +10,7 @@
 //! | 1 GiB | grows the bundle at all | the proposer has this limit for each register |
 
 use dkvs_core::register::{Kind, Value};
+use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::Descriptor;
 
 use super::WorkingCopy;
@@ -27,6 +28,9 @@ pub(super) struct Growth {
     /// It has done what the bundle is too full for.
     adds_work: bool,
     frees: bool,
+    /// The bytes of the values that it has replaced, and of the new ones.
+    len_before: usize,
+    len_after: usize,
     /// A command has written a key.
     pub(super) has_set: bool,
 }
@@ -35,17 +39,23 @@ impl Growth {
     pub(super) fn new(len: usize, limits: PageLimits) -> Self {
         let len_max = limits.collection_len_max;
         let reserves_left = len_max.saturating_sub(len) / (len_max / RESERVE_DIVISOR).max(1);
-        Self { reserves_left, adds_work: false, frees: false, has_set: false }
+        Self { reserves_left, adds_work: false, frees: false, len_before: 0, len_after: 0, has_set: false }
     }
 
     pub(super) fn reset(&mut self) {
         self.adds_work = false;
         self.frees = false;
+        self.len_before = 0;
+        self.len_after = 0;
         self.has_set = false;
     }
 
     pub(super) fn note(&mut self, before: Option<&Value>, after: Option<&Value>) {
-        let change = after.map(Descriptor::flat_len_of).cmp(&before.map(Descriptor::flat_len_of));
+        let len_before = before.map(Descriptor::flat_len_of);
+        let len_after = after.map(Descriptor::flat_len_of);
+        let change = len_after.cmp(&len_before);
+        self.len_before = self.len_before.saturating_add(len_before.unwrap_or(0));
+        self.len_after = self.len_after.saturating_add(len_after.unwrap_or(0));
         self.has_set = true;
         self.frees |= change.is_lt();
         self.adds_work |= after.is_some_and(|after| match after.kind {
@@ -63,8 +73,20 @@ impl Growth {
             self.reserves_left == 0 && matches!(command, Command::Collection(it) if it.adds_entry());
     }
 
-    pub(super) fn note_flush(&mut self) {
+    pub(super) fn note_flush(&mut self, len: usize) {
         self.frees = true;
+        self.len_before = self.len_before.saturating_add(len);
+    }
+
+    /// A rough [`WorkingCopy::effect`], which needs no list of the keys.
+    pub(super) fn effect(&self) -> Effect {
+        if self.len_after <= self.len_before {
+            Effect::Removal
+        } else if self.frees {
+            Effect::Job
+        } else {
+            Effect::Put
+        }
     }
 }
 

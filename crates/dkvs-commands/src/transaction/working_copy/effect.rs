@@ -34,8 +34,9 @@ impl WorkingCopy<'_> {
     /// register the value that it had.
     #[must_use]
     pub fn effect(&self) -> Option<Effect> {
+        // The undo log ends at a flush, and when keys are written to the directory.
         if self.undo.contents.is_some() {
-            return Some(Effect::Removal);
+            return Some(self.growth.effect());
         }
         let is_expired = |record: &KeyRecord| {
             self.is_bundle

@@ -8,7 +8,7 @@ use super::WorkingCopy;
 use crate::collections::bundle::entry::KeyRecord;
 use crate::error::CommandError;
 use crate::transaction::runner::paginate_if_long;
-use crate::tree::{CHANGE_LEN_MAX, Pager, Tree, build};
+use crate::tree::{CHANGE_LEN_MAX, Pager, copy};
 
 /// The watch of an absent key lasts at least this long. Its placeholder gets twice the time, so that few watches write.
 const ABSENT_WATCH_MS: u64 = 60_000;
@@ -53,6 +53,7 @@ impl WorkingCopy<'_> {
 
     /// Moves a key's value to another key, if it has one. A large collection keeps its pages.
     pub fn rename(&mut self, from: &Bytes, to: &Bytes) -> Result<(), CommandError> {
+        self.begin_command()?;
         self.record(to)?;
         let Some(record) = self.record(from)?.filter(|record| !record.is_placeholder()) else {
             return Ok(());
@@ -63,6 +64,7 @@ impl WorkingCopy<'_> {
 
     /// Copies a key's value to another key, if it has one.
     pub fn copy(&mut self, from: &Bytes, to: &Bytes) -> Result<(), CommandError> {
+        self.begin_command()?;
         let source = self.record(from)?;
         let Some((copy, source)) = self.inspect(from, with_new_pages)?.zip(source) else { return Ok(()) };
         self.store(to, Some(copy))?;
@@ -88,8 +90,8 @@ impl WorkingCopy<'_> {
     pub fn flush(&mut self) {
         // A bundle without keys stays as it is, so the watches on its placeholders go on.
         if self.totals.key_count > 0 {
+            self.growth.note_flush(self.contents.root.map_or(0, |root| root.len));
             self.replace_contents(None);
-            self.growth.note_flush();
             self.totals.key_count = 0;
             self.totals.is_changed = true;
         }
@@ -98,11 +100,9 @@ impl WorkingCopy<'_> {
 
 fn with_new_pages(value: Value, pager: &Pager<'_>) -> Result<Value, CommandError> {
     let Some(descriptor) = Descriptor::of(&value) else { return Ok(value) };
-    if descriptor.root.len > CHANGE_LEN_MAX {
+    if descriptor.root.len > pager.unless_long(CHANGE_LEN_MAX) {
         return Err(CommandError::ChangeTooLarge);
     }
-    let tree = Tree::new(descriptor.root, pager);
-    let entries = tree.entries(&(0..descriptor.root.count));
-    let root = build(entries.into_iter().map(<[u8]>::to_vec), pager).ok_or(CommandError::Malformed)?;
+    let root = copy(descriptor.root.id, None, pager).ok_or(CommandError::Malformed)?;
     Ok(Value { bytes: Descriptor { root, ..descriptor }.encode(), ..value })
 }

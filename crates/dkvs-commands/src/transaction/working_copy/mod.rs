@@ -24,10 +24,13 @@ mod capacity;
 
 mod effect;
 
+mod long_step;
+
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
 use dkvs_core::register::state::Reading;
+use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Child, Descriptor};
 
 use self::capacity::Growth;
@@ -65,6 +68,7 @@ pub struct WorkingCopy<'a> {
     growth: Growth,
     /// Since the last savepoint.
     has_run_xadd: bool,
+    command_count: usize,
     prefetch: BundlePrefetch,
     uses_time: bool,
     has_fresh_expiry: bool,
@@ -130,6 +134,7 @@ impl<'a> WorkingCopy<'a> {
             undo: Undo { totals, ..Undo::default() },
             growth: Growth::new(root.map_or(0, |root| root.len), limits),
             has_run_xadd: false,
+            command_count: 0,
             prefetch: BundlePrefetch::default(),
             uses_time: false,
             has_fresh_expiry: false,
@@ -147,6 +152,7 @@ impl<'a> WorkingCopy<'a> {
         self.undo = Undo { totals: self.totals, tree_savepoint: self.tree.savepoint(), ..Undo::default() };
         self.growth.reset();
         self.has_run_xadd = false;
+        self.command_count = 0;
         self.tree.renew_budget_after_miss();
     }
 
@@ -215,11 +221,14 @@ impl<'a> WorkingCopy<'a> {
     /// # Errors
     /// If it has missed a page.
     pub fn finish(mut self) -> Result<Result<(Slot, Changes), CommandError>, Miss> {
+        if let Some(long_run) = self.tree.long_run() {
+            long_run.effect.set(self.effect().unwrap_or(Effect::Removal));
+        }
         let written = self.write_directory();
         if self.has_missed() {
             return Err(self.into_miss());
         }
-        Ok(written.map(|()| self.into_changes()))
+        Ok(written.and_then(|()| self.into_changes()))
     }
 
     /// Ends a run that only reads. Nothing commits the deletion of the expired keys that it has met.
@@ -237,7 +246,7 @@ impl<'a> WorkingCopy<'a> {
         }
         self.uses_time |= command.needs_time();
         self.has_run_xadd |= matches!(command, Command::Collection(it) if it.adds_entry());
-        self.drop_replaced_pages()?;
+        self.begin_command()?;
         let name = if self.is_bundle { name } else { &ONLY_KEY };
         let mut slot = Slot::new(self.value(name)?, self.clock.now);
         let reply = self.tree.run(command, &mut slot);
@@ -287,7 +296,7 @@ impl<'a> WorkingCopy<'a> {
             |record: &Option<KeyRecord>| record.iter().filter(|it| !it.is_placeholder()).count() as u64;
         let replaced_len = if key.written_in.is_some() { len(&key.record) } else { 0 };
         let written_len = self.totals.written_len + len(&record) - replaced_len;
-        if written_len > CHANGE_LEN_MAX {
+        if written_len > CHANGE_LEN_MAX && self.tree.long_run().is_none() {
             return Err(CommandError::ChangeTooLarge);
         }
         if key.written_in != Some(self.transaction_number) && self.undo.contents.is_none() {
@@ -306,9 +315,9 @@ impl<'a> WorkingCopy<'a> {
         self.totals.written_len = 0;
     }
 
-    /// Keeps the new pages that a key has now, or had at the savepoint. Fails if those fit no commit.
+    /// Keeps the new pages that a key has now, or had at the savepoint. A short run fails if those fit no commit.
     fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
-        if !self.tree.has_many_new_pages() {
+        if !self.tree.has_many_new_pages(self.contents.touched.len()) {
             return Ok(());
         }
         let contents = self.undo.contents.iter().chain([&self.contents]);
@@ -324,7 +333,7 @@ impl<'a> WorkingCopy<'a> {
             // Only its new directory will tell whether a bundle shrinks.
             Some(_) | None => SHRINKING_LEN_MAX,
         };
-        if kept_len > len_max { Err(CommandError::ChangeTooLarge) } else { Ok(()) }
+        if kept_len > len_max && !self.is_long() { Err(CommandError::ChangeTooLarge) } else { Ok(()) }
     }
 
     /// An owner prefetches for a register by running the commands that have missed. For a bundle it needs their keys
@@ -337,16 +346,16 @@ impl<'a> WorkingCopy<'a> {
         }
     }
 
-    fn into_changes(self) -> (Slot, Changes) {
+    fn into_changes(self) -> Result<(Slot, Changes), CommandError> {
         if !self.totals.is_changed {
-            return (Slot::new(self.snapshot, self.clock.now), Changes::default());
+            return Ok((Slot::new(self.snapshot, self.clock.now), Changes::default()));
         }
         let value = if self.is_bundle {
             self.contents.root.map(|root| describe_bundle(root, self.totals.key_count))
         } else {
             self.contents.touched[&ONLY_KEY].value().cloned()
         };
-        let changes = self.tree.into_changes(self.snapshot.as_ref(), value.clone());
-        (Slot { value, is_changed: true, now: self.clock.now }, changes)
+        let changes = self.tree.into_changes(self.snapshot.as_ref(), value.clone())?;
+        Ok((Slot { value, is_changed: true, now: self.clock.now }, changes))
     }
 }

@@ -161,6 +161,14 @@ pub enum Action {
         /// Decides whether a nearly full disk takes it.
         effect: Effect,
     },
+    /// Like `ReserveStored`, for a long step. Each repetition renews the reservation. Meanwhile the proposer serves
+    /// reads, and sends changes back with [`Outcome::Elsewhere`]. Needs protocol 17.
+    ReserveLong {
+        /// The transaction.
+        op: OpId,
+        /// How long the reservation lasts unless it is renewed, in milliseconds.
+        hold_ms: u16,
+    },
 }
 
 /// What a transaction does to the disk. A filling disk refuses the greatest first.
@@ -187,6 +195,7 @@ impl Action {
             Self::Read(_)
             | Self::Reserve { .. }
             | Self::ReserveStored { .. }
+            | Self::ReserveLong { .. }
             | Self::Release(_)
             | Self::Settle => None,
         }
@@ -230,7 +239,8 @@ pub enum Outcome {
     },
     /// The state was accepted again.
     Settled(Settled),
-    /// Nothing was done: this owner comes first, and is up.
+    /// Nothing was done: this owner comes first, and is up. If it is the one that was asked, a long step holds the
+    /// register. Clients of all releases then ask that owner again, and do not pass over it.
     Elsewhere(ServerIndex),
     /// Nothing was done: the order's lease ended while it waited.
     Late,

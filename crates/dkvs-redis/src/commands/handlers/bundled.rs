@@ -14,6 +14,9 @@ use crate::commands::plan::answer;
 use crate::commands::spec::{Answer, CallContext};
 use crate::failure::Failure;
 
+/// Most keys that `KEYS` returns as a long step.
+const LONG_STEP_KEYS_MAX: usize = 2_000_000;
+
 /// Most bytes that `BITOP` reads.
 const BITOP_LEN_MAX: usize = 64 << 20;
 
@@ -138,14 +141,21 @@ pub(crate) fn keys(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext
             Vec::new()
         }));
     }
+    let count_max = if bundle.is_long() { LONG_STEP_KEYS_MAX } else { KEYS_MAX };
     let mut found = Vec::new();
     bundle.scan(0, usize::MAX, |key, _| {
         if glob::matches(pattern, key) {
             found.push(Reply::Bulk(Bytes::copy_from_slice(key)));
         }
-        found.len() <= KEYS_MAX
+        found.len() <= count_max
     })?;
-    if found.len() > KEYS_MAX { Err(too_many_keys()) } else { Ok(Reply::Array(found)) }
+    if found.len() <= count_max {
+        Ok(Reply::Array(found))
+    } else if bundle.may_become_long() {
+        Err(CommandError::ReadTooLarge.into())
+    } else {
+        Err(too_many_keys(count_max))
+    }
 }
 
 pub(crate) fn randomkey(bundle: &mut WorkingCopy<'_>, _: &[Bytes], context: CallContext) -> Answer {

@@ -126,15 +126,15 @@ pub(crate) fn keys(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> 
             // Copied, so that a key does not keep the buffer of its whole page alive.
             found.extend(matching.map(|key| Reply::Bulk(Bytes::copy_from_slice(key))));
             if found.len() > KEYS_MAX {
-                return Err(too_many_keys());
+                return Err(too_many_keys(KEYS_MAX));
             }
         }
         Ok(Reply::Array(found))
     })
 }
 
-pub(super) fn too_many_keys() -> Failure {
-    Failure::limit(format_args!("KEYS would find more than {KEYS_MAX} keys: use SCAN"))
+pub(super) fn too_many_keys(count_max: usize) -> Failure {
+    Failure::limit(format_args!("KEYS would find more than {count_max} keys: use SCAN"))
 }
 
 /// `RANDOMKEY`

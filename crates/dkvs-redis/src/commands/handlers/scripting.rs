@@ -69,7 +69,11 @@ pub(crate) fn flush(session: &mut Session, arguments: &[Bytes]) -> Answer {
     Ok(Reply::OK)
 }
 
-/// `SCRIPT KILL`: a script ends by itself at its limit, and keeps no client waiting that could kill it.
-pub(crate) fn kill(_: &mut Session, _: &[Bytes]) -> Answer {
-    Err(Failure::fixed("NOTBUSY No scripts in execution right now."))
+/// `SCRIPT KILL`: ends long steps. A short one ends by itself within a second, or becomes long.
+pub(crate) fn kill(session: &mut Session, _: &[Bytes]) -> Answer {
+    if session.front_end().registers.long_steps.kill(session.caller.db, session.may_write()) {
+        Ok(Reply::OK)
+    } else {
+        Err(Failure::fixed("NOTBUSY No scripts in execution right now."))
+    }
 }

@@ -35,7 +35,7 @@ const SCRIPT_SUBCOMMANDS: &[Spec] = &[
     row("script|exists", "sha1 [sha1 ...]", TALK, NONE, Session(scripting::exists), "Tells which scripts are cached"),
     row("script|flush", "[ASYNC|SYNC]", TALK, NONE, Session(scripting::flush), "Empties the cache").role(Role::Write),
     row("script|help", "", TALK, NONE, Commands(introspection::help), "Lists the subcommands"),
-    row("script|kill", "", TALK, NONE, Session(scripting::kill), "Does nothing, because scripts end at their limit"),
+    row("script|kill", "", TALK, NONE, Session(scripting::kill), "Ends the long scripts at this server, without an effect"),
     row("script|load", "script", TALK, NONE, Keys(All, Own(scripting::load)), "Caches a script, and tells its hash"),
 ];
 

@@ -21,7 +21,7 @@ use dkvs_proto::message::register::Effect;
 use tokio::time::Instant;
 
 use super::jobs::{Job, Outcome, Transaction};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 
 /// No further transaction joins a write once this many jobs have run, their replies have this many bytes, or this much
 /// time has passed.
@@ -93,6 +93,10 @@ impl Batch {
                 break;
             }
             if let Err(failure) = &outcome {
+                // A long step fetches what it needs, so the pages that this run has missed do not matter.
+                if index == 0 && failure.kind() == FailureKind::Oversized && copy.may_become_long() {
+                    return Ok(Ok(self.failed(failure.clone())));
+                }
                 copy.roll_back();
                 if index > 0 && failure.is_limit() && !copy.has_missed() {
                     break;

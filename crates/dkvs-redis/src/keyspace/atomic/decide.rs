@@ -10,20 +10,22 @@
 //! | an unknown outcome | the same commit, which counts once | [`Registers::await_outcome`] | nobody waits for it |
 //!
 //! A fetch of pages or a commit may fail for the sake of one transaction, at a limit, a lost page or a full disk. Those
-//! that have shared it then run one at a time, so each gets only its own error.
+//! that have shared it then run one at a time, so each gets only its own error. One that is too large or too slow even
+//! then becomes a [long step](super::long_steps).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::RegisterSnapshot;
+use dkvs::register::{RegisterSnapshot, Transaction};
 use dkvs::{Error, ErrorKind};
 use dkvs_commands::transaction::{Miss, RunPages};
 use dkvs_commands::{CommandError, Reply};
 use tokio::time::{Instant, sleep};
 
 use super::batch::{Batch, JOBS_MAX, Ran};
-use super::jobs::{Job, Outcome, QueuedTransaction};
+use super::jobs::{Job, Outcome, QueuedTransaction, StepSize};
+use super::long_steps::LongStep;
 use super::{FETCH_SHORT, Registers};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::backpressure::LongPermit;
@@ -33,10 +35,18 @@ use crate::{lock, reply_budget};
 /// Between the reads of a key that has just expired, while a full disk refuses its deletion.
 const EXPIRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// No reservation covers a longer run, so beside another writer it never commits. In a bundle all other keys would
-/// wait behind it, so it fails after a few tries.
+/// A short reservation would hardly cover a slower step, so beside another writer it might never commit.
+const SHORT_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// No short reservation covers a longer run. In a bundle all other keys would wait behind its tries.
 const RESERVED_RUN_MAX: Duration = Duration::from_secs(2);
 const OVERRUNS_MAX: usize = 2;
+
+/// A long step starts again if it loses its reservation or its pages, as in a failover.
+const LONG_RUNS_MAX: usize = 5;
+
+/// A transaction that needs more bytes of pages becomes a long step, which need not keep them all.
+const SHORT_FETCHED_LEN_MAX: usize = 64 << 20;
 
 const OUTPACED: Failure = Failure::of(
     FailureKind::Conflict,
@@ -55,33 +65,56 @@ impl Registers {
             Ok(permit) => permit,
             Err(failure) => return vec![Err(failure); queue.len()],
         };
+        let long_step = match &queue[0] {
+            QueuedTransaction { size: StepSize::Long, transaction, .. } => {
+                Some(self.long_steps.begin(name.db, transaction.may_write()).await)
+            }
+            QueuedTransaction { size: StepSize::Shared | StepSize::Alone, .. } => None,
+        };
         let forecast = lock(&self.forecasts).take(name);
         let timeout = permit.as_ref().map(|permit| permit.timeout);
         let mut transaction = name.register(&self.cluster, timeout).transaction(forecast);
+        if long_step.is_some() {
+            transaction.make_long(queue[0].transaction.may_write());
+        }
         let mut overruns = 0;
+        let mut long_runs = 0;
         loop {
+            long_runs += usize::from(long_step.is_some());
+            if long_runs > LONG_RUNS_MAX {
+                return vec![Err(OUTPACED)];
+            }
             self.take_arrivals(name, queue);
             // A read is current only for those that have arrived before it begins. So only they fail with it.
             let before_read = queue.len();
             let snapshot = match transaction.read().await {
                 Ok(snapshot) => snapshot,
-                Err(error) => return vec![Err(error.into()); before_read],
+                Err(error) => return fail_unless_held(before_read, error),
             };
             // The latecomers may still share the commit, which saves them a sync.
             self.take_arrivals(name, queue);
             let batch = Arc::new(self.next_batch(name, queue, snapshot, before_read));
-            let ran = match transaction.run(|pages| self.run_batch(batch.clone(), pages)).await {
-                Ok(Some(Ok(ran))) => ran,
-                // The snapshot was a guess, or is too old to fetch pages for.
+            let began = Instant::now();
+            let ran = match self.run_once(&mut transaction, long_step.as_deref(), &batch).await {
+                Ok(Some(ran)) => ran,
+                // The snapshot was a guess, or is out of date.
                 Ok(None) => continue,
-                Ok(Some(Err(limit))) => {
-                    return fail_or_separate(&batch, queue, batch.transactions.len(), limit);
+                Err(failure) => {
+                    return self.fail_or_separate(&batch, queue, batch.transactions.len(), failure);
                 }
-                Err(error) => return fail_or_separate(&batch, queue, batch.transactions.len(), error),
             };
+            if let [Err(failure)] = &ran.outcomes[..]
+                && failure.kind() == FailureKind::Oversized
+                && long_step.is_none()
+                && self.has_long_steps()
+            {
+                return run_again(queue, 1, StepSize::Long);
+            }
+            let is_slow = began.elapsed() > SHORT_TIME_MAX;
             let Ran { slot, changes, mut outcomes, took, has_used_time, has_only_read, has_fresh_expiry } =
                 ran;
-            overruns += usize::from(batch.snapshot.is_bundle && took > RESERVED_RUN_MAX);
+            overruns +=
+                usize::from(batch.snapshot.is_bundle && took > RESERVED_RUN_MAX && !self.has_long_steps());
 
             let ended = transaction.end(slot, changes).await;
             if has_only_read && is_for_full_disk(&ended) {
@@ -108,18 +141,22 @@ impl Registers {
                     lock(&self.forecasts).put(name, forecast);
                     return outcomes;
                 }
+                Ok(None) if is_slow && long_step.is_none() && self.has_long_steps() => {
+                    let size = if outcomes.len() == 1 { StepSize::Long } else { StepSize::Alone };
+                    return run_again(queue, outcomes.len(), size);
+                }
                 Ok(None) if overruns >= OVERRUNS_MAX && outcomes.len() == 1 => return vec![Err(OUTPACED)],
                 Ok(None) if overruns >= OVERRUNS_MAX => {
-                    return fail_or_separate(&batch, queue, outcomes.len(), OUTPACED);
+                    return self.fail_or_separate(&batch, queue, outcomes.len(), OUTPACED);
                 }
                 // The snapshot was out of date, so the batch runs again.
                 Ok(None) => {}
                 // The commit was too large, or the disk takes only some kinds of writes.
                 Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::DiskFull) => {
-                    return fail_or_separate(&batch, queue, outcomes.len(), error);
+                    return self.fail_or_separate(&batch, queue, outcomes.len(), error.into());
                 }
                 // The owners are away, so each would meet the same error alone.
-                Err(error) => return vec![Err(error.into()); outcomes.len()],
+                Err(error) => return fail_unless_held(outcomes.len(), error),
             }
         }
     }
@@ -147,7 +184,7 @@ impl Registers {
         snapshot: RegisterSnapshot,
         before_read: usize,
     ) -> Batch {
-        let is_alone = queue[0].is_alone;
+        let is_alone = queue[0].size != StepSize::Shared;
         let shared = queue.iter().take(if is_alone { 1 } else { JOBS_MAX });
         let batch = Batch {
             key: name.key.clone(),
@@ -160,6 +197,47 @@ impl Registers {
         };
         self.transacted_len.saw(batch.value_len());
         batch
+    }
+
+    /// Runs a batch on the present snapshot. `None` if it needs a newer one.
+    async fn run_once(
+        &self,
+        transaction: &mut Transaction,
+        long_step: Option<&LongStep>,
+        batch: &Arc<Batch>,
+    ) -> Result<Option<Ran>, Failure> {
+        if let Some(long_step) = long_step {
+            // Boxed, so that this rare path does not enlarge every register's task.
+            return Box::pin(long_step.run(transaction, batch.clone())).await;
+        }
+        let may_become_long = self.has_long_steps();
+        let is_single = batch.transactions.len() == 1;
+        transaction.set_fetched_len_max(Some(SHORT_FETCHED_LEN_MAX).filter(|_| may_become_long && is_single));
+        let commands_max = self.long_steps.limits.short_commands_max;
+        let limited =
+            |pages: RunPages| if may_become_long { pages.with_commands_max(commands_max) } else { pages };
+        let ran = transaction.run(|pages| self.run_batch(batch.clone(), pages.map(limited))).await?;
+        Ok(ran.transpose()?)
+    }
+
+    /// Handles a failure after which the first `len` transactions have had no effect. If they are several, none has an
+    /// outcome yet, and each runs again alone.
+    fn fail_or_separate(
+        &self,
+        batch: &Batch,
+        queue: &mut VecDeque<QueuedTransaction>,
+        len: usize,
+        failure: Failure,
+    ) -> Vec<Outcome> {
+        let may_fit_long_step = failure.kind() == FailureKind::Oversized && self.has_long_steps();
+        if len == 1 && may_fit_long_step && queue[0].size != StepSize::Long {
+            run_again(queue, len, StepSize::Long)
+        } else if len == 1 && (batch.is_alone || !batch.snapshot.is_bundle) {
+            vec![Err(failure)]
+        } else {
+            // In a bundle, even one may have shared its batch with a purge.
+            run_again(queue, len, StepSize::Alone)
+        }
     }
 
     /// Runs a batch once, on a worker if that may take long.
@@ -188,20 +266,16 @@ fn is_for_full_disk(ended: &Result<Option<u64>, Error>) -> bool {
     matches!(ended, Err(Error::Unavailable(report) | Error::Unknown(report)) if report.has_full_disk())
 }
 
-/// Handles an error after which the first `len` transactions have had no effect. If they are several, none has an
-/// outcome yet, and each runs again alone.
-fn fail_or_separate(
-    batch: &Batch,
-    queue: &mut VecDeque<QueuedTransaction>,
-    len: usize,
-    error: impl Into<Failure>,
-) -> Vec<Outcome> {
-    // In a bundle, even one may have shared its batch with a purge.
-    if len == 1 && (batch.is_alone || !batch.snapshot.is_bundle) {
-        return vec![Err(error.into())];
-    }
+/// The outcomes of `len` transactions that have had no effect. Behind another front end's long step they try again.
+fn fail_unless_held(len: usize, error: Error) -> Vec<Outcome> {
+    let failure = Failure::from(error);
+    if failure.kind() == FailureKind::Held { Vec::new() } else { vec![Err(failure); len] }
+}
+
+/// Leaves the first `len` transactions without an outcome, for another try.
+fn run_again(queue: &mut VecDeque<QueuedTransaction>, len: usize, size: StepSize) -> Vec<Outcome> {
     for queued in queue.iter_mut().take(len) {
-        queued.is_alone = true;
+        queued.size = size;
     }
     Vec::new()
 }

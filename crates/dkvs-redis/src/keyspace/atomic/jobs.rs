@@ -29,8 +29,18 @@ pub(super) struct QueuedTransaction {
     pub(super) caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
     /// The id of its connection, if that may have others in the queue.
     pub(super) pipeline: Option<u64>,
-    /// Whether it must have a batch to itself.
-    pub(super) is_alone: bool,
+    pub(super) size: StepSize,
+}
+
+/// How a transaction runs. It begins as the first, and moves down when that has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StepSize {
+    /// In a batch with others.
+    Shared,
+    /// In a batch of its own, so that it gets only its own error.
+    Alone,
+    /// As a [long step](super::long_steps).
+    Long,
 }
 
 /// What `WATCH` has seen.
@@ -76,6 +86,9 @@ pub(crate) trait Procedure: Send + Sync {
     fn is_quick(&self) -> bool {
         false
     }
+
+    /// Whether it is sure to write nothing.
+    fn is_read_only(&self) -> bool;
 
     /// How long its Lua code has run so far, in all attempts.
     fn run_time(&self) -> Duration {
@@ -196,6 +209,14 @@ impl Transaction {
         Ok((Some(results), replies_len))
     }
 
+    pub(super) fn may_write(&self) -> bool {
+        self.jobs.iter().any(|job| match job {
+            Job::Command { command, .. } => command.class() != Class::Read,
+            Job::Procedure(procedure) => !procedure.is_read_only(),
+            Job::Watch { .. } | Job::Pop(..) | Job::ReadStreams { .. } | Job::Flush => true,
+        })
+    }
+
     /// What is at stake in the commit of a run that has had this outcome.
     pub(super) fn stake(&self, outcome: &Outcome) -> Stake {
         let Ok((Some(results), _)) = outcome else { return Stake::Nothing };
@@ -284,7 +305,7 @@ fn pop_first(
     claims: &[(Bytes, usize)],
 ) -> Result<(Done, usize), Failure> {
     for (key, claimed) in claims {
-        let length = copy.run(key, &pop.length());
+        let length = Failure::unless_limit(copy.run(key, &pop.length()))?;
         let Reply::Integer(count) = length else { return Ok((Done::Popped(key.clone(), length), 0)) };
         if usize::try_from(count).is_ok_and(|count| count > *claimed) {
             let reply = copy.run_pop(pop, key)?;

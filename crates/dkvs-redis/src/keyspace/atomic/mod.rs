@@ -17,6 +17,8 @@ mod jobs;
 
 mod undecided;
 
+mod long_steps;
+
 mod large;
 
 mod forecasts;
@@ -29,7 +31,7 @@ use std::time::Duration;
 use dkvs::Client;
 use dkvs::register::{Changed, PageMemory, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
-use dkvs_core::membership::features::STREAMS_PROTOCOL;
+use dkvs_core::membership::features::{LONG_STEPS_PROTOCOL, STREAMS_PROTOCOL};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -38,13 +40,14 @@ use tokio::time::sleep;
 
 use self::forecasts::Forecasts;
 pub(crate) use self::jobs::{Done, Job, Procedure, Returned, Revisions, Watched};
+use self::long_steps::LongSteps;
 use self::transactions::Arrivals;
 use self::work_queue::WorkQueue;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::keyspace::backpressure::{Backpressure, SHORT_LEN};
 use crate::machine::workers::Workers;
-use crate::reply_budget;
 use crate::requests::RegisterName;
+use crate::{machine, reply_budget};
 
 /// Reads a value if it is short, and otherwise its length.
 #[allow(clippy::cast_possible_truncation, reason = "the constant fits")]
@@ -67,6 +70,7 @@ pub(crate) struct Registers {
     work_queue: Arc<WorkQueue>,
     /// The permits of long reads, each of which may hold many pages.
     long_reads: Semaphore,
+    pub(crate) long_steps: Arc<LongSteps>,
     arrivals: Arc<Arrivals>,
     forecasts: Arc<Mutex<Forecasts>>,
     page_memory: PageMemory,
@@ -91,6 +95,7 @@ impl Registers {
             backpressure,
             work_queue: WorkQueue::new(workers),
             long_reads: Semaphore::new(large::LONG_READS_MAX),
+            long_steps: Arc::new(LongSteps::new(machine::step_limits())),
             arrivals: Arc::default(),
             forecasts: Arc::default(),
             page_memory,
@@ -103,6 +108,7 @@ impl Registers {
         let arrivals = self.arrivals.clone();
         let forecasts = self.forecasts.clone();
         Arc::new(Self {
+            long_steps: self.long_steps.clone(),
             arrivals,
             forecasts,
             ..Self::new(cluster, self.backpressure.clone(), workers, self.page_memory.clone())
@@ -118,7 +124,10 @@ impl Registers {
         // Older owners cannot decode such a command. A transaction waits for a new cluster, and refuses it otherwise.
         let is_too_new = command.is_for_streams() && !self.has_streams();
         if !name.is_bundled() && !is_too_new && (command.class() != Class::Long || command.is_too_long()) {
-            return self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
+            let ran = self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
+            if !self.needs_transaction(&ran) {
+                return ran;
+            }
         }
         let job = Job::Command { key: name.key.clone(), command, count: 1 };
         let (Done::Command(reply), charge) = self.run_job(name, job).await? else {
@@ -173,6 +182,20 @@ impl Registers {
         let ran = if is_too_long { Box::pin(self.read_long(name, command)).await? } else { ran };
         let charge = reply_budget::charge(&self.budget, ran.result.carried_len());
         Ok((ran, charge))
+    }
+
+    /// Whether a command has done nothing at its proposer, but may succeed as a long step or after one.
+    fn needs_transaction(&self, ran: &Result<Charged<Reply>, Failure>) -> bool {
+        let kind = match ran {
+            Ok((Reply::Error(error), _)) => Failure::from(*error).kind(),
+            Ok(_) => return false,
+            Err(failure) => failure.kind(),
+        };
+        matches!(kind, FailureKind::Oversized | FailureKind::Held) && self.has_long_steps()
+    }
+
+    fn has_long_steps(&self) -> bool {
+        self.cluster.ring().features().speaks(LONG_STEPS_PROTOCOL)
     }
 
     fn has_streams(&self) -> bool {

@@ -14,7 +14,7 @@ use dkvs_core::key_queue::KeyQueue;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::jobs::{Done, Job, QueuedTransaction, Results, Transaction, Watched};
+use super::jobs::{Done, Job, QueuedTransaction, Results, StepSize, Transaction, Watched};
 use super::{Charged, RETRY_PAUSE, Registers};
 use crate::failure::Failure;
 use crate::requests::RegisterName;
@@ -93,8 +93,12 @@ impl Registers {
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
         let name = name.home();
         let (caller, outcome) = oneshot::channel();
-        let queued =
-            QueuedTransaction { transaction: Arc::new(transaction), caller, pipeline, is_alone: false };
+        let queued = QueuedTransaction {
+            transaction: Arc::new(transaction),
+            caller,
+            pipeline,
+            size: StepSize::Shared,
+        };
         let was_idle = lock(&self.arrivals.0).push(name.clone(), queued);
         if was_idle {
             tokio::spawn(self.clone().serve(name));

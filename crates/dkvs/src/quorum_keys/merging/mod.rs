@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::{Collection, Command, CommandError, Reply};
 use dkvs_core::quorum::scope::Scope;
-use dkvs_core::register::{Kind, Value};
+use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_net::Socket;
 use dkvs_proto::message::Durability;
 
@@ -225,7 +225,11 @@ impl MergingKey {
 
     /// Runs a Redis command that replies with a number.
     async fn change(&self, name: &str, arguments: Vec<Bytes>) -> Result<i64, Error> {
-        let mut commands = vec![Command::parse(name.as_bytes(), &arguments).map_err(rejected)?];
+        let command = Command::parse(name.as_bytes(), &arguments).map_err(rejected)?;
+        if command.carried_len() > VALUE_LEN_MAX {
+            return Err(rejected(CommandError::MergingFull));
+        }
+        let mut commands = vec![command];
         if let Some(ttl) = self.ttl {
             commands.push(Command::parse(b"pexpire", &[milliseconds(ttl)?, "NX".into()]).map_err(rejected)?);
         }

@@ -210,7 +210,11 @@ impl PageReader {
     }
 
     /// At least one of these pages.
-    pub(super) async fn ask(&mut self, ids: &[PageId], prefetch: Bytes) -> Result<Vec<Page>, Error> {
+    pub(in crate::register) async fn ask(
+        &mut self,
+        ids: &[PageId],
+        prefetch: Bytes,
+    ) -> Result<Vec<Page>, Error> {
         let start = Instant::now();
         let needs_pin = prefetch.is_empty() || self.began.elapsed() > PIN_AFTER;
         let pin = if needs_pin { self.root } else { None };
@@ -242,6 +246,11 @@ impl PageReader {
         Err(Error::Unavailable(no_server(reports, start)))
     }
 
+    pub(in crate::register) async fn renew_pin(&mut self) -> Result<(), Error> {
+        let Some(root) = self.root else { return Ok(()) };
+        self.ask(&[root], Bytes::new()).await.map(drop)
+    }
+
     fn keep(&mut self, pages: Vec<Page>) {
         self.fetched.len += total_len(&pages);
         if self.fetched.len <= SMALL_LEN_MAX
@@ -256,7 +265,7 @@ impl PageReader {
         if self.fetched.len <= SMALL_LEN_MAX || self.large_permit.is_some() {
             return Ok(());
         }
-        let Some((memory, root)) = self.memory().cloned().zip(self.root) else { return Ok(()) };
+        let Some(memory) = self.memory().cloned() else { return Ok(()) };
         if memory.large_permit.available_permits() == 0
             && let Some(share) = memory.shared_budget.try_take(added_len)
         {
@@ -271,7 +280,7 @@ impl PageReader {
                 self.shares.clear();
                 return Ok(());
             }
-            self.ask(&[root], Bytes::new()).await?;
+            self.renew_pin().await?;
         }
     }
 

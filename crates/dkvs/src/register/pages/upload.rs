@@ -17,6 +17,7 @@ use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::join::join_all;
 use dkvs_proto::message::client::ClientRequest;
 use dkvs_proto::message::pages::{PAGES_LEN_MAX, WritePages};
+use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Page, PageId, PageIds, Walk, WalkStep};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
@@ -44,6 +45,8 @@ pub(in crate::register) struct Receivers {
     /// Why the others have dropped out.
     reports: Vec<(ServerName, OwnerReport)>,
     start: Instant,
+    /// Decides whether a nearly full disk takes the next pages.
+    pub(in crate::register) effect: Effect,
 }
 
 /// Where the pages of an upload come from.
@@ -95,7 +98,14 @@ impl Receivers {
         register.version().await?;
         let snapshot = register.client.snapshot();
         let owners = snapshot.ring.group(partition_of(&register.name)).owners.to_vec();
-        Ok(Self { register: register.clone(), snapshot, owners, reports: Vec::new(), start: Instant::now() })
+        Ok(Self {
+            register: register.clone(),
+            snapshot,
+            owners,
+            reports: Vec::new(),
+            start: Instant::now(),
+            effect: Effect::Put,
+        })
     }
 
     pub(in crate::register) async fn write_tree(
@@ -126,11 +136,21 @@ impl Receivers {
     }
 
     /// Stores pages under the pin of `root`. Fails if no majority is left.
-    pub(super) fn write(&mut self, root: PageId, pages: Vec<Page>) -> BoxFuture<'_, Result<(), Error>> {
+    pub(in crate::register) fn write(
+        &mut self,
+        root: PageId,
+        pages: Vec<Page>,
+    ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let request = WritePages { name: self.register.name.clone(), root, pages };
+            let write = WritePages { name: self.register.name.clone(), root, pages };
+            let request = match self.effect {
+                Effect::Put => ClientRequest::WritePages(write),
+                Effect::Removal | Effect::Job | Effect::Lock => {
+                    ClientRequest::WritePagesFor(write, self.effect)
+                }
+            };
             let snapshot = self.snapshot.clone();
-            let group = snapshot.ring.group(partition_of(&request.name));
+            let group = snapshot.ring.group(partition_of(&self.register.name));
             let asked = std::mem::take(&mut self.owners);
             let mut silent = self.write_to_each(asked, &request).await;
             let deadline = Instant::now() + self.register.timeout;
@@ -153,7 +173,7 @@ impl Receivers {
     }
 
     /// Records which of the `asked` owners store the pages, and which fail. Returns those that were silent.
-    async fn write_to_each(&mut self, asked: Vec<ServerIndex>, request: &WritePages) -> Vec<ServerIndex> {
+    async fn write_to_each(&mut self, asked: Vec<ServerIndex>, request: &ClientRequest) -> Vec<ServerIndex> {
         let Self { register, snapshot, owners, reports, .. } = self;
         let written = join_all(asked.iter().map(|owner| register.write_to(snapshot, *owner, request))).await;
         let mut silent = Vec::new();
@@ -194,11 +214,11 @@ impl RegisterCore {
         &self,
         snapshot: &Snapshot,
         owner: ServerIndex,
-        request: &WritePages,
+        request: &ClientRequest,
     ) -> Result<(), OwnerReport> {
         let deadline = Instant::now() + self.timeout;
         loop {
-            match self.call_owner(snapshot, owner, ClientRequest::WritePages(request.clone())).await {
+            match self.call_owner(snapshot, owner, request.clone()).await {
                 Err(OwnerReport::Failed(reason)) if reason == OVERLOADED && Instant::now() < deadline => {
                     sleep(OVERLOAD_PAUSE).await;
                 }

@@ -10,12 +10,14 @@ use dkvs_commands::{Command, Slot};
 use dkvs_core::membership::features::PAGES_PROTOCOL;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::{IDS_MAX, PAGES_LEN_MAX, ReadPages, WritePages};
+use dkvs_proto::message::register::Effect;
 use dkvs_proto::message::replica::Cause;
 use dkvs_proto::page::{Descriptor, Page, PageId};
 use dkvs_replica::ReplicaError;
 use tokio::time::Instant;
 
 use super::INLINE_LEN_MAX;
+use crate::requests::register::apply::purpose_of;
 use crate::requests::register::{Registers, check_name};
 
 /// Each retransmission repeats a direct read. One that is more work than so many bytes of pages is left to the
@@ -110,6 +112,7 @@ impl Registers {
     pub(crate) async fn write_pages(
         &self,
         WritePages { name, root, pages }: WritePages,
+        effect: Effect,
     ) -> Result<(), Refusal> {
         self.check().and_then(|()| self.own_group(&name))?;
         if !self.has_pages() {
@@ -125,7 +128,8 @@ impl Registers {
                 .lacking_pages(&pin, pages.iter().flat_map(Page::children).map(|child| child.id).collect())
                 .await?;
             replica.admit_client()?;
-            Ok(replica.done(replica.store_pages(&pin, &pages, Cause::Put)?).await?)
+            replica.check_space_for(purpose_of(effect))?;
+            Ok(replica.done(replica.store_pages(&pin, &pages, Cause::Background)?).await?)
         };
         let began = Instant::now();
         store.await.map_err(ReplicaError::refusal)?;

@@ -1,0 +1,209 @@
+//! The pages of a *long run*, which is too large to keep its pages in memory, or to begin again after each miss.
+//!
+//! It has a thread of its own, and so may wait for the register's owners:
+//!
+//! | when | a short run | a long run |
+//! |---|---|---|
+//! | it lacks a page | notes a miss, and is repeated | fetches the page, and goes on |
+//! | it has read many pages | fails | forgets some |
+//! | it has made many pages | fails | uploads them. No state names them before the commit, so nobody sees them |
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use dkvs_proto::message::pages::PAGES_LEN_MAX;
+use dkvs_proto::message::register::Effect;
+use dkvs_proto::page::{Page, PageId, total_len};
+
+use super::cache::PageCache;
+use super::pager::{PageMap, PageSource};
+use super::read::FILL_MAX;
+
+/// A second miss below one of so many parents shows a pass over their children.
+const RECENT_PARENTS: usize = 8;
+
+/// The sizes of steps. Tests lower them, so that a few commands make a long step.
+#[derive(Clone, Copy, Debug)]
+pub struct StepLimits {
+    /// A transaction with more commands becomes a long step. All its runs count together.
+    pub short_commands_max: usize,
+    /// A long run uploads its new pages once they have so many bytes.
+    pub new_len_max: usize,
+    /// The bytes of stored pages that it keeps.
+    pub kept_len_max: usize,
+    /// It writes the keys that it has touched to the bundle's directory once they are so many.
+    pub touched_keys_max: usize,
+}
+
+/// What a long run asks of the register's owners.
+#[derive(Debug)]
+pub enum PageRequest {
+    /// At least one of these pages.
+    Fetch(Vec<PageId>),
+    /// Store pages whose children they have. A nearly full disk goes by the effect.
+    Upload(Vec<Page>, Effect),
+    /// The same for the root of the result, after which a commit may name it.
+    UploadRoot(Page, Effect),
+}
+
+/// Waits for the owners' answer, which has the pages of a fetch. `None` ends the run.
+pub type AskOwners = Box<dyn Fn(PageRequest) -> Option<Vec<Page>> + Send>;
+
+/// The source of a long run's stored pages, and the way out for its new ones.
+pub struct LongRun {
+    pub(crate) limits: StepLimits,
+    ask_owners: AskOwners,
+    is_cancelled: Arc<AtomicBool>,
+    has_failed: Cell<bool>,
+    kept: PageCache,
+    /// The bytes that `kept` has been given.
+    given_len: Cell<usize>,
+    recent_parents: RefCell<VecDeque<PageId>>,
+    /// The stored pages with children that it has read, which a page commit needs. `None` once it must upload.
+    parents: RefCell<Option<PageMap>>,
+    parents_len: Cell<usize>,
+    /// What the run has done to the disk so far.
+    pub(crate) effect: Cell<Effect>,
+}
+
+impl Default for StepLimits {
+    fn default() -> Self {
+        Self {
+            short_commands_max: 50_000,
+            new_len_max: 64 << 20,
+            kept_len_max: 256 << 20,
+            touched_keys_max: 1 << 17,
+        }
+    }
+}
+
+impl StepLimits {
+    /// The most bytes of a page commit, of the pages that it replaces, and of the keys that wait for the directory.
+    pub(crate) fn change_len_max(self) -> usize {
+        self.new_len_max / 4
+    }
+}
+
+impl LongRun {
+    /// Another thread may end the run with `is_cancelled`. Its result then means nothing.
+    #[must_use]
+    pub fn new(limits: StepLimits, ask_owners: AskOwners, is_cancelled: Arc<AtomicBool>) -> Self {
+        Self {
+            limits,
+            ask_owners,
+            is_cancelled,
+            has_failed: Cell::new(false),
+            kept: PageCache::new(limits.kept_len_max),
+            given_len: Cell::new(0),
+            recent_parents: RefCell::default(),
+            parents: RefCell::new(Some(PageMap::new())),
+            parents_len: Cell::new(0),
+            // A step that removes a backlog must get through a nearly full disk, even before its first command ends.
+            effect: Cell::new(Effect::Removal),
+        }
+    }
+
+    pub(crate) fn cancellation(&self) -> &Arc<AtomicBool> {
+        &self.is_cancelled
+    }
+
+    /// Whether it was cancelled, or the owners have failed it.
+    pub(crate) fn is_over(&self) -> bool {
+        self.has_failed.get() || self.is_cancelled.load(Ordering::Relaxed)
+    }
+
+    /// `shared` has the pages of the front end's other runs. `None` if the run is over.
+    pub(crate) fn page(&self, id: PageId, parent: Option<&Page>, shared: &dyn PageSource) -> Option<Page> {
+        let page = self.kept.page(id).or_else(|| shared.page(id)).or_else(|| self.fetch(id, parent))?;
+        self.note_if_parent(&page);
+        Some(page)
+    }
+
+    /// Gives new pages to the owners, children first.
+    pub(crate) fn upload(&self, pages: PageMap) {
+        self.parents.take();
+        let mut pages = pages.into_values().rev().peekable();
+        while let Some(level) = pages.peek().map(|page| page.id().level()) {
+            let mut batch = Vec::new();
+            let mut len = 0;
+            while let Some(page) = pages.next_if(|page| page.id().level() == level && len < PAGES_LEN_MAX) {
+                len += page.bytes().len();
+                batch.push(page);
+            }
+            self.keep(&batch);
+            self.ask(PageRequest::Upload(batch, self.effect.get()));
+        }
+    }
+
+    pub(crate) fn upload_root(&self, root: Page) {
+        self.ask(PageRequest::UploadRoot(root, self.effect.get()));
+    }
+
+    /// The pages for a page commit. `None` if the result must be uploaded instead.
+    pub(crate) fn take_parents(&self) -> Option<PageMap> {
+        self.parents.take()
+    }
+
+    fn fetch(&self, id: PageId, parent: Option<&Page>) -> Option<Page> {
+        let mut ids = vec![id];
+        ids.extend(
+            parent
+                .filter(|parent| self.reads_ahead_in(parent))
+                .map_or_else(Vec::new, |it| self.siblings(id, it)),
+        );
+        loop {
+            let pages = self.ask(PageRequest::Fetch(ids))?;
+            self.keep(&pages);
+            if let Some(page) = pages.into_iter().find(|page| page.id() == id) {
+                return Some(page);
+            }
+            ids = vec![id];
+        }
+    }
+
+    /// A request costs more than a few pages do. But once the memory is full, scattered lookups would lose most
+    /// siblings before they need them.
+    fn reads_ahead_in(&self, parent: &Page) -> bool {
+        let mut recent = self.recent_parents.borrow_mut();
+        let is_pass = recent.contains(&parent.id());
+        recent.push_front(parent.id());
+        recent.truncate(RECENT_PARENTS);
+        is_pass || self.given_len.get() < self.limits.kept_len_max
+    }
+
+    /// The other children of `parent` that are worth fetching. Long entries are not.
+    fn siblings(&self, id: PageId, parent: &Page) -> Vec<PageId> {
+        let short = parent.subtrees().filter(|child| child.id.level() > 0 || child.len <= FILL_MAX);
+        short.map(|child| child.id).filter(|other| *other != id && self.kept.page(*other).is_none()).collect()
+    }
+
+    fn keep(&self, pages: &[Page]) {
+        self.given_len.update(|len| len + total_len(pages));
+        self.kept.insert(pages);
+    }
+
+    fn note_if_parent(&self, page: &Page) {
+        let mut parents = self.parents.borrow_mut();
+        if let Some(known) = &mut *parents
+            && page.children().next().is_some()
+            && known.insert(page.id(), page.clone()).is_none()
+        {
+            self.parents_len.update(|len| len + page.bytes().len());
+            parents.take_if(|_| self.parents_len.get() > self.limits.change_len_max());
+        }
+    }
+
+    fn ask(&self, request: PageRequest) -> Option<Vec<Page>> {
+        let answer = if self.is_over() { None } else { (self.ask_owners)(request) };
+        self.has_failed.set(answer.is_none());
+        answer
+    }
+}
+
+impl std::fmt::Debug for LongRun {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "LongRun within {:?}", self.limits)
+    }
+}

@@ -1,0 +1,99 @@
+//! A thread for one piece of work that may take minutes, and that asks its task for what needs the network.
+//!
+//! Only one of the two runs at a time. On a simulated machine the task blocks until the thread asks or ends, so the
+//! simulation stays deterministic.
+
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+
+use dkvs_lua::STACK_LEN;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use crate::failure::Failure;
+use crate::machine;
+
+const LOST: Failure = Failure::fixed("ERR no worker could run the transaction: see the server's log");
+
+/// The task's end. Once it is dropped, the work gets no more answers.
+pub(crate) struct LongWorker<Question, Answer, Output> {
+    events: Receiver<Event<Question, Output>>,
+    has_event: Arc<Notify>,
+    answers: Sender<Answer>,
+    /// On a simulated machine: when the present part of the work will have taken its time.
+    busy_until: Option<Instant>,
+}
+
+/// Why the work has stopped.
+pub(crate) enum Event<Question, Output> {
+    Asked(Question),
+    Done(Output),
+}
+
+/// Asks the task, and waits for its answer. `None` if it is gone.
+pub(crate) type Ask<Question, Answer> = Box<dyn Fn(Question) -> Option<Answer> + Send>;
+
+/// Wakes the task when the thread ends, also by a panic.
+struct WakeOnDrop(Arc<Notify>);
+
+impl<Question: Send + 'static, Answer: Send + 'static, Output: Send + 'static>
+    LongWorker<Question, Answer, Output>
+{
+    pub(crate) fn start(
+        work: impl FnOnce(Ask<Question, Answer>) -> Output + Send + 'static,
+    ) -> Result<Self, Failure> {
+        let (tell, events) = channel();
+        let (answers, answered) = channel();
+        let has_event = Arc::<Notify>::default();
+        let ask = {
+            let tell = tell.clone();
+            let has_event = has_event.clone();
+            move |question| {
+                tell.send(Event::Asked(question)).ok()?;
+                has_event.notify_one();
+                answered.recv().ok()
+            }
+        };
+        let wake = WakeOnDrop(has_event.clone());
+        let runtime = Handle::current();
+        let run = move || {
+            let _wake = wake;
+            // Dropped first, so that the task finds the channel closed.
+            let tell = tell;
+            // The work reads the runtime's clock.
+            let _entered = runtime.enter();
+            drop(tell.send(Event::Done(work(Box::new(ask)))));
+        };
+        let thread = std::thread::Builder::new().name("redis-long-step".into()).stack_size(STACK_LEN);
+        thread.spawn(run).map_err(|error| Failure::other(format_args!("cannot start a worker: {error}")))?;
+        Ok(Self { events, has_event, answers, busy_until: None })
+    }
+
+    /// Waits until the work asks or ends. Dropping the future loses nothing.
+    pub(crate) async fn next(&mut self) -> Result<Event<Question, Output>, Failure> {
+        if let Some(machine) = machine::simulated() {
+            sleep_until(*self.busy_until.get_or_insert_with(|| Instant::now() + machine.work_time())).await;
+            self.busy_until = None;
+            return self.events.recv().map_err(|_| LOST);
+        }
+        loop {
+            match self.events.try_recv() {
+                Ok(event) => return Ok(event),
+                Err(TryRecvError::Empty) => self.has_event.notified().await,
+                Err(TryRecvError::Disconnected) => return Err(LOST),
+            }
+        }
+    }
+
+    pub(crate) fn answer(&self, answer: Answer) {
+        // If the thread has ended, `next` tells.
+        drop(self.answers.send(answer));
+    }
+}
+
+impl Drop for WakeOnDrop {
+    fn drop(&mut self) {
+        self.0.notify_one();
+    }
+}

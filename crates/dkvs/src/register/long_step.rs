@@ -1,0 +1,106 @@
+//! What a [transaction](super::transaction) needs from the owners while it runs for seconds or minutes.
+//!
+//! It renews its reservation, so that other writers wait. It fetches and uploads pages as its run asks, and renews their
+//! pins. None of this is needed for safety. If the reservation lapses, the commit meets a conflict. If a pin does, the
+//! owners refuse the pages above those that they have swept.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_commands::tree::PageRequest;
+use dkvs_core::causal::record::OpId;
+use dkvs_proto::message::register::{Action, Effect, Outcome};
+use dkvs_proto::page::{Page, PageId};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+use super::RegisterCore;
+use super::pages::reader::PageReader;
+use super::pages::upload::Receivers;
+use super::propose::Executed;
+use crate::error::Error;
+
+/// The longest that a proposer allows. So long the register stays reserved after this client has died.
+pub(super) const LONG_HOLD_MS: u16 = 2_000;
+
+/// Several renewals in a row may fail.
+const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
+
+/// Owners keep a pin for ten seconds.
+const PIN_PAUSE: Duration = Duration::from_secs(1);
+
+/// The state of one long run.
+pub(super) struct LongStep {
+    register: RegisterCore,
+    /// From the first upload on. The id names the pin, and no page.
+    upload: Option<(Receivers, PageId)>,
+    pinned_at: Instant,
+    /// The task that renews the reservation. It ends when this is dropped, or once another writer has got through.
+    renewals: Option<oneshot::Sender<()>>,
+}
+
+impl LongStep {
+    pub(super) fn new(register: RegisterCore) -> Self {
+        Self { register, upload: None, pinned_at: Instant::now(), renewals: None }
+    }
+
+    /// Keeps the register reserved, as long as it has this version.
+    pub(super) fn renew(&mut self, op: OpId, version: u64, mut reserved: Executed) {
+        let register = self.register.clone();
+        let (renewals, mut ended) = oneshot::channel();
+        self.renewals = Some(renewals);
+        self.register.client.spawn(async move {
+            // A renewal is never given up halfway, or it might reserve the register after the release.
+            while matches!(reserved.outcome, Outcome::Reserved { version: held, .. } if held == version)
+                && timeout(RENEWAL_PAUSE, &mut ended).await.is_err()
+            {
+                let action = Action::ReserveLong { op, hold_ms: LONG_HOLD_MS };
+                // After a failover, this reserves the register at the next proposer.
+                match register.submit(action, Instant::now(), false, Some(reserved.hint())).await {
+                    Ok(renewed) => reserved = renewed,
+                    Err(error) => tracing::debug!(%error, "a long step cannot renew its reservation now"),
+                }
+            }
+            register.release(&reserved, op, Instant::now()).await;
+        });
+    }
+
+    /// Whether the register has changed, so that the run is in vain.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.renewals.as_ref().is_some_and(oneshot::Sender::is_closed)
+    }
+
+    pub(super) async fn serve(
+        &mut self,
+        request: PageRequest,
+        reader: &mut PageReader,
+    ) -> Result<Vec<Page>, Error> {
+        let (root, pages, effect) = match request {
+            PageRequest::Fetch(ids) => return reader.ask(&ids, Bytes::new()).await,
+            PageRequest::Upload(pages, effect) => (None, pages, effect),
+            // The commit needs a pin that is named after the root.
+            PageRequest::UploadRoot(page, effect) => (Some(page.id()), vec![page], effect),
+        };
+        let (receivers, pin) = match &mut self.upload {
+            Some(upload) => upload,
+            None => {
+                let pin = self.register.client.page_ids().next(0);
+                self.upload.insert((Receivers::of(&self.register).await?, pin))
+            }
+        };
+        receivers.effect = effect;
+        receivers.write(root.unwrap_or(*pin), pages).await.map(|()| Vec::new())
+    }
+
+    /// Keeps the snapshot and the uploaded pages from the sweep, if that is due.
+    pub(super) async fn renew_pins(&mut self, reader: &mut PageReader) -> Result<(), Error> {
+        if self.pinned_at.elapsed() < PIN_PAUSE {
+            return Ok(());
+        }
+        self.pinned_at = Instant::now();
+        reader.renew_pin().await?;
+        let Some((receivers, pin)) = &mut self.upload else { return Ok(()) };
+        receivers.effect = Effect::Removal;
+        receivers.write(*pin, Vec::new()).await
+    }
+}
