@@ -14,7 +14,8 @@ from pathlib import Path
 
 MIB = 1 << 20
 ROOT = Path(__file__).resolve().parents[2]
-UNUSED_PORTS = random.sample(range(20_000, 30_000), 10_000)
+# Tests run a benchmark too, and their own servers may be down for a while, on ports below these.
+UNUSED_PORTS = random.sample(range(30_000, 32_768), 2_768)
 
 
 def find_programs(given: Path | None) -> Path:

@@ -40,6 +40,7 @@ mod real_disks;
 mod reaping;
 mod redis;
 mod redis_applications;
+mod redis_backlogs;
 mod redis_clients;
 mod redis_collections;
 mod redis_connections;
